@@ -83,10 +83,11 @@ impl Hook {
         priority: 0,
         kind: "filter",
     };
-    /// `type filter hook input priority filter`.
-    pub const INPUT: Self = Self {
+    /// `type filter hook input priority 110`: after IPVS, which takes the packets to its virtual servers at priority 99
+    /// (`ip_vs_ops4` in net/netfilter/ipvs/ip_vs_core.c).
+    pub const LATE_INPUT: Self = Self {
         number: InetHookNumber::LocalIn,
-        priority: 0,
+        priority: 110,
         kind: "filter",
     };
     /// `type filter hook output priority filter`.

@@ -100,7 +100,7 @@ pub(super) fn replace(
         (DENY, None),
         (PODS, None),
         (FORWARD, Some(Hook::FORWARD)),
-        (INPUT, Some(Hook::INPUT)),
+        (INPUT, Some(Hook::LATE_INPUT)),
         (OUTPUT, Some(Hook::OUTPUT)),
     ] {
         transaction.add_chain(&Chain { name, hook });
@@ -422,6 +422,9 @@ fn fixed_rules(settings: &Settings) -> Vec<(&'static str, Expr)> {
         // With IPVS, packets from a pod to a Service pass this hook instead of `forward`.
         rules.push((OUTPUT, from_known.then(Expr::jump(PODS))));
     }
+    // So do those of other hosts to a node port or a load balancer.
+    let from_outside = to_pods().then(Expr::source_is_local(false));
+    rules.push((OUTPUT, from_outside.then(Expr::jump(PODS))));
     for chain in [REFUSE, DENY] {
         let own = FAMILIES
             .iter()
@@ -447,8 +450,8 @@ pub(super) fn expected_uses(settings: &Settings, rules: &RuleSet) -> BTreeMap<St
     for (chain, _) in fixed_rules(settings) {
         count(chain, 1);
     }
-    // The jumps from `forward` and, for each family, `output`.
-    count(PODS, 1 + FAMILIES.len());
+    // The jumps from `forward` and `output`, which has another one for each family.
+    count(PODS, 2 + FAMILIES.len());
     for (name, chain) in &rules.chains {
         let rules = chain.rules.iter();
         let rules = rules.map(|rule| (decide(rule, name.direction()).len(), &rule.verdict));
