@@ -34,7 +34,9 @@ tree() {
     install -D -t "$1/usr/bin" "$programs/heddle"
     install -D -t "$1/usr/lib/heddle" "$programs/heddle-cni"
     install -d "$1/usr/lib/systemd/system" "$1/usr/share/man/man1"
-    sed 's|/usr/local/bin/|/usr/bin/|' conf/heddle.service >"$1/usr/lib/systemd/system/heddle.service"
+    for unit in heddle.service heddle-early.service; do
+        sed 's|/usr/local/bin/|/usr/bin/|' conf/$unit >"$1/usr/lib/systemd/system/$unit"
+    done
     dist/heddle man "$1/usr/share/man/man1"
     gzip --no-name --best "$1/usr/share/man/man1/"*
     for completion in bash:bash-completion/completions/heddle fish:fish/vendor_completions.d/heddle.fish "zsh:zsh/$2/_heddle"; do

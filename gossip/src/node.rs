@@ -22,12 +22,19 @@ pub struct Node {
 }
 
 /// The public keys of a node's two WireGuard devices. To replace a key, the traffic moves to the other device first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TunnelKeys {
     /// The key of each device; usually the same one.
     pub keys: [[u8; 32]; 2],
     /// Whether peers should use the second device, because the key of the first one is about to change.
     pub uses_second: bool,
+}
+
+impl TunnelKeys {
+    /// Whether the node is replacing its key, which requires the second device.
+    pub fn is_rotating(&self) -> bool {
+        self.uses_second || self.keys[0] != self.keys[1]
+    }
 }
 
 /// Result of failure detection for a node.

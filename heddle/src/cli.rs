@@ -7,6 +7,7 @@ mod cnitool;
 mod daemon;
 mod doctor;
 mod documents;
+mod encryption;
 mod events;
 mod gc;
 mod import;
@@ -16,7 +17,6 @@ mod pods;
 mod policy;
 mod removal;
 mod report;
-mod rotate_key;
 #[cfg(test)]
 mod snapshots;
 mod status;
@@ -196,6 +196,8 @@ enum Command {
     Import(ImportCommand),
     /// Replace the WireGuard key of this node without interrupting connections
     RotateKey,
+    /// Drop unencrypted packets of pods before the daemon starts, if encryption is required
+    BlockUnencrypted,
     /// Remove everything that the daemon created on this node
     Cleanup {
         /// Also while the daemon is running
@@ -370,7 +372,8 @@ impl Command {
                 flannel_prefix,
                 format,
             }) => import::flannel_etcd(&settings.load()?, &flannel_prefix, format).await,
-            Self::RotateKey => rotate_key::run(&settings.load_optional()?).await,
+            Self::RotateKey => encryption::rotate_key(&settings.load_optional()?).await,
+            Self::BlockUnencrypted => encryption::block_unencrypted(&settings.load()?),
             Self::Cleanup { force } => removal::cleanup(&settings.load()?, force).await,
             Self::Install(install) => install.run(settings).await,
             Self::Cnitool(cnitool) => cnitool.run(),

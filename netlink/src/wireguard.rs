@@ -85,6 +85,8 @@ pub enum Change {
         /// Its addresses within the tunnel.
         allowed_ips: BTreeSet<IpNetwork>,
     },
+    /// Sets the endpoint of an existing peer. Unlike [`Change::SetPeer`], it drops no packet.
+    SetEndpoint(PublicKey, SocketAddr),
     /// Removes a peer.
     RemovePeer(PublicKey),
 }
@@ -182,6 +184,11 @@ impl Handle {
                         endpoint,
                         allowed_ips,
                     } => peers.extend(set_peer(*key, *endpoint, allowed_ips)),
+                    Change::SetEndpoint(key, endpoint) => peers.push(WireguardPeer(vec![
+                        WireguardPeerAttribute::PublicKey(*key),
+                        WireguardPeerAttribute::Flags(WireguardPeerFlags::UpdateOnly),
+                        WireguardPeerAttribute::Endpoint(*endpoint),
+                    ])),
                     Change::RemovePeer(key) => peers.push(WireguardPeer(vec![
                         WireguardPeerAttribute::PublicKey(*key),
                         WireguardPeerAttribute::Flags(WireguardPeerFlags::RemoveMe),

@@ -186,7 +186,7 @@ pub async fn run(mut config: Config) -> Result<(), Error> {
         never = probe::run(config.clone(), unavailable_ports.clone(), report.clone(), probes_out, datagrams_out, queries_out) => match never {},
         result = policy::run(&config, &enforcer, membership.clone(), report.clone(), announcements) => result.map_err(Error::Host),
         result = http::serve(&config, state.clone()) => result.map_err(Error::Host),
-        result = encryption::replace_keys(&config, key_channels, report.clone(), rotations) => result.map_err(Error::Host),
+        never = encryption::replace_keys(&config, key_channels, report.clone(), rotations) => match never {},
         () = tunnel_counters::run(&config, tunnel_counters_out) => Ok(()),
         () = coordinator.run(membership, report, probes, tunnel_keys) => Ok(()),
         () = plugin_calls::run(&config, plugin_calls) => Ok(()),

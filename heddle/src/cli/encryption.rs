@@ -1,14 +1,15 @@
-//! `heddle rotate-key`.
+//! `heddle rotate-key` and `heddle block-unencrypted`.
 
 use std::process::ExitCode;
 
 use heddle::client;
 use hyper::{Method, StatusCode};
-use overlay_daemon::config::Config;
+use overlay_daemon::config::{Config, Encryption};
+use overlay_daemon::reconcile::{closure, netlink_problem};
 
 use super::output::{Failure, Result, print};
 
-pub async fn run(config: &Config) -> Result {
+pub async fn rotate_key(config: &Config) -> Result {
     let response = client::request(&config.run_dir, Method::POST, "/rotate-key").await;
     match response.map_err(Failure::unavailable)? {
         (StatusCode::ACCEPTED, _) => {
@@ -24,4 +25,16 @@ pub async fn run(config: &Config) -> Result {
             "cannot replace the key: the daemon responded {status}"
         ))),
     }
+}
+
+/// Only the daemon and `heddle cleanup` remove the barriers.
+pub fn block_unencrypted(config: &Config) -> Result {
+    if config.encryption == Encryption::Required {
+        closure::apply_at_start(config)
+            .map_err(|error| Failure::unavailable(netlink_problem(&error)))?;
+        print("unencrypted packets of pods are dropped")?;
+    } else {
+        print("nothing to do: \"encryption\" is not \"required\"")?;
+    }
+    Ok(ExitCode::SUCCESS)
 }

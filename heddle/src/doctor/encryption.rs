@@ -1,11 +1,11 @@
 //! Encryption: unencrypted packets are dropped if it is required, and the peers to which packets are not encrypted.
 
-use std::fs;
-
 use itertools::Itertools;
 use overlay_daemon::api::status::PeerPath;
-use overlay_daemon::config::Encryption;
+use overlay_daemon::config::{Encryption, MembershipKind};
 use overlay_daemon::model::names::{ENCRYPTION_TABLE, PROTOCOL};
+use overlay_daemon::node::encryption::key_age_days;
+use overlay_daemon::reconcile::closure;
 
 use super::context::Context;
 use super::problem::Problem;
@@ -65,15 +65,31 @@ fn barriers(context: &mut Context) -> Vec<Problem> {
         }
         Err(error) => problems.push(Problem::unknown(SUBJECT, error)),
     }
+    problems.extend(dropped_packets(context));
     problems
 }
 
+fn dropped_packets(context: &mut Context) -> Option<Problem> {
+    match closure::dropped_packets(&mut context.nft) {
+        Ok((0, 0)) => None,
+        Ok((sent, received)) => Some(Problem::warning(
+            SUBJECT,
+            format!(
+                "unencrypted packets were dropped: {sent} from this node, {received} from other hosts"
+            ),
+            "if the numbers grow, set \"encryption\" on the nodes that `heddle peers` shows without a key",
+        )),
+        Err(error) => Some(Problem::unknown(SUBJECT, error)),
+    }
+}
+
 fn key_age(context: &Context) -> Option<Problem> {
-    let file = context.config.state_dir.join("wireguard.key");
-    let age = fs::metadata(file).ok()?.modified().ok()?.elapsed().ok()?;
-    let days = age.as_secs() / 86_400;
-    Some(Problem::ok(
-        SUBJECT,
-        format!("the WireGuard key is {days} days old"),
-    ))
+    let days = key_age_days(context.config)?;
+    let text = format!("the WireGuard key is {days} days old");
+    let limit = u64::from(context.config.key_rotation_days);
+    let is_rotated = limit > 0 && context.config.membership != MembershipKind::Static;
+    Some(match is_rotated && days > limit {
+        true => Problem::warning(SUBJECT, text, "heddle rotate-key"),
+        false => Problem::ok(SUBJECT, text),
+    })
 }

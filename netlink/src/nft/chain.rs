@@ -102,6 +102,11 @@ impl Hook {
         priority: -300,
         kind: "filter",
     };
+    /// `type filter hook prerouting priority raw - 1`: before the chains with [`Self::RAW_PREROUTING`].
+    pub const EARLY_RAW_PREROUTING: Self = Self {
+        priority: -301,
+        ..Self::RAW_PREROUTING
+    };
     /// `type filter hook output priority raw`: before connection tracking.
     pub const RAW_OUTPUT: Self = Self {
         number: InetHookNumber::LocalOut,

@@ -28,6 +28,8 @@ pub struct RuleHandle {
     pub jump: Option<String>,
     /// The constants that it compares packets with or writes to them, such as an address in network byte order.
     pub values: Vec<Vec<u8>>,
+    /// The number of packets that its `counter` has counted; 0 if it has none.
+    pub packets: u64,
 }
 
 /// The rules of one chain, in order.
@@ -74,7 +76,7 @@ pub(crate) fn parse_handle(payload: &[u8]) -> Result<RuleHandle> {
 }
 
 impl RuleHandle {
-    /// Reads one expression: `immediate` (a verdict or a constant), `cmp`, or the match `comment` of `iptables`.
+    /// Reads one expression: `immediate` (a verdict or a constant), `cmp`, `counter`, or the match `comment` of `iptables`.
     fn note(&mut self, expression: &[u8]) {
         /// `NFTA_EXPR_NAME`, `NFTA_EXPR_DATA`.
         const NAME: u16 = 1;
@@ -89,6 +91,8 @@ impl RuleHandle {
         /// `NFTA_MATCH_NAME`, `NFTA_MATCH_INFO`.
         const MATCH: u16 = 1;
         const INFO: u16 = 3;
+        /// `NFTA_COUNTER_PACKETS`.
+        const PACKETS: u16 = 2;
         let data = find(expression, DATA);
         match text(&find(expression, NAME)).as_str() {
             "immediate" => {
@@ -101,6 +105,10 @@ impl RuleHandle {
                 self.values.push(find(&set, VALUE));
             }
             "cmp" => self.values.push(find(&find(&data, COMPARED), VALUE)),
+            "counter" => {
+                let bytes = find(&data, PACKETS).try_into().unwrap_or_default();
+                self.packets = u64::from_be_bytes(bytes);
+            }
             "match" if text(&find(&data, MATCH)) == "comment" => {
                 self.comment = Some(text(&find(&data, INFO)));
             }

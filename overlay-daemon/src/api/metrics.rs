@@ -150,6 +150,11 @@ fn register_node(sources: &Sources, registry: &mut Registry) {
             "Bytes that were sent to and received from peers through WireGuard",
             by_direction(state.sent_bytes, state.received_bytes),
         );
+        registry.register(
+            "unencrypted_dropped_packets",
+            "Unencrypted packets that were dropped, because encryption is required",
+            by_direction(state.dropped_sent, state.dropped_received),
+        );
     }
     if let Some(state) = &status.fast_path {
         gauge(

@@ -94,6 +94,15 @@ pub struct EncryptionState {
     pub received_bytes: u64,
     /// Sent bytes.
     pub sent_bytes: u64,
+    /// Unencrypted packets from this node that were dropped, because encryption is required.
+    #[serde(default)]
+    pub dropped_sent: u64,
+    /// The same for packets from other hosts.
+    #[serde(default)]
+    pub dropped_received: u64,
+    /// Changes with the key of any node. Events are derived from it.
+    #[serde(skip)]
+    pub keys_hash: u64,
 }
 
 /// The encrypted connection to a peer.
@@ -320,11 +329,15 @@ impl Sources<'_> {
     fn encryption_state(&self) -> Option<EncryptionState> {
         let keys = self.report.tunnel_keys?;
         let (received_bytes, sent_bytes) = self.tunnel_counters.totals();
+        let (dropped_sent, dropped_received) = self.tunnel_counters.dropped;
         Some(EncryptionState {
             mode: self.encryption,
             public_key: encode_key(&keys.keys[usize::from(keys.uses_second)]),
             received_bytes,
             sent_bytes,
+            dropped_sent,
+            dropped_received,
+            keys_hash: self.report.keys_hash,
         })
     }
 
@@ -379,6 +392,7 @@ impl Sources<'_> {
 
     fn replaced_port(&self) -> Vec<Warning> {
         let replaced = self.report.replaced_port.iter();
+        let replaced = replaced.chain(&self.report.replaced_tunnel_ports);
         let warning = replaced.map(|text| Warning {
             about: About::Ports,
             verdict: Severity::Warning,

@@ -65,7 +65,7 @@ pub fn diff(old: &Status, new: &Status) -> Vec<EventDetails> {
     events
 }
 
-/// Changes of this node's pod CIDRs, underlay addresses and overlay MTU.
+/// Changes of this node's pod CIDRs, underlay addresses, WireGuard key and overlay MTU.
 fn node_events(old: &Status, new: &Status) -> Vec<EventDetails> {
     let mut events = Vec::new();
     let mut add = |kind, severity, text: String, remedy: Option<&str>| {
@@ -119,6 +119,12 @@ fn node_events(old: &Status, new: &Status) -> Vec<EventDetails> {
             Some("add an address to the uplink, or set \"underlay\" to another interface"),
         ),
     }
+    if let (Some(before), Some(now)) = (&old.encryption, &new.encryption)
+        && before.public_key != now.public_key
+    {
+        let text = format!("has the new WireGuard key {}", now.public_key);
+        add(EventKind::Underlay, Severity::Ok, text, None);
+    }
     if let (Some(before), Some(now)) = (old.mtu, new.mtu)
         && before != now
     {
@@ -140,6 +146,7 @@ fn kernel_events(old: &Status, new: &Status) -> Vec<EventDetails> {
             status.underlay.clone(),
             status.endpoints.clone(),
             status.mtu,
+            status.encryption.as_ref().map(|state| state.keys_hash),
         )
     };
     let has_cause = old.passes == 0 || own(old) != own(new) || !has_same_paths(old, new);

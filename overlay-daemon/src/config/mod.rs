@@ -66,6 +66,8 @@ pub struct Config {
     pub encryption: Encryption,
     /// UDP port of WireGuard, the same on all nodes. The next port is used as well.
     pub wireguard_port: u16,
+    /// Age at which the WireGuard key is replaced; 0 for never.
+    pub key_rotation_days: u16,
     /// Whether traffic from pods to destinations outside the cluster gets the node's source address.
     pub masquerade: bool,
     /// Destinations outside the cluster that are exempt from masquerading.
@@ -211,6 +213,7 @@ impl Default for Config {
             routing: Routing::Auto,
             encryption: Encryption::Off,
             wireguard_port: 7950,
+            key_rotation_days: 30,
             masquerade: true,
             masquerade_exclude: Vec::new(),
             max_connections_per_pod: 65_536,
@@ -247,6 +250,14 @@ impl Default for Config {
 }
 
 impl Config {
+    /// The UDP ports of the WireGuard devices; none if encryption is off.
+    pub fn wireguard_ports(&self) -> Vec<u16> {
+        match self.encryption {
+            Encryption::Off => Vec::new(),
+            _ => vec![self.wireguard_port, self.wireguard_port.wrapping_add(1)],
+        }
+    }
+
     /// Reads and validates the configuration: the file, overridden by the environment, overridden by `flags`.
     ///
     /// # Errors

@@ -268,3 +268,16 @@ fn former_values_of_routing_are_accepted() {
     assert_eq!(routing("direct_routing = \"always\""), Routing::Native);
     assert_eq!(routing("routing = \"native\""), Routing::Native);
 }
+
+#[test]
+fn second_wireguard_port_must_be_available() {
+    let with = |port| {
+        load(&format!(
+            "{GOOD}encryption = \"required\"\nwireguard_port = {port}"
+        ))
+    };
+    assert!(with(8470).is_ok());
+    for port in [8471, 65_535] {
+        assert!(with(port).unwrap_err().contains("used as well"));
+    }
+}

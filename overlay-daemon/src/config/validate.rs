@@ -168,6 +168,12 @@ impl Config {
             ("probe_port", self.probe_port),
             ("wireguard_port", self.wireguard_port),
         ];
+        if let [first, second] = self.wireguard_ports()[..]
+            && (second == 0 || ports.iter().any(|(_, port)| *port == second))
+        {
+            let cause = format!("the port after {first} is used as well, but it is not available");
+            return Err(invalid("wireguard_port", cause, "write another port"));
+        }
         for (index, (key, port)) in ports.iter().enumerate() {
             if *port == 0 {
                 return Err(invalid(key, "0 is not a valid port", "write 1 to 65535"));

@@ -3,31 +3,39 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use netlink::Handle;
 use netlink::wireguard::{self, Peer, PublicKey};
+use netlink::{Handle, nft};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 use tracing::debug;
 
 use crate::config::{Config, Encryption};
 use crate::model::names::TUNNELS;
-use crate::system::ticks;
+use crate::reconcile::closure;
 
-const READ_INTERVAL: Duration = Duration::from_secs(5);
+const MIN_READ_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval grows with the number of peers, so that the CPU time of an idle daemon does not.
+const READ_INTERVAL_PER_PEER: Duration = Duration::from_millis(30);
 
-/// The peers of each device by public key.
+/// The counters of encrypted and of dropped packets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TunnelCounters([BTreeMap<PublicKey, Peer>; 2]);
+pub struct TunnelCounters {
+    /// The peers of each device by public key.
+    peers: [BTreeMap<PublicKey, Peer>; 2],
+    /// See [`closure::dropped_packets`].
+    pub dropped: (u64, u64),
+}
 
 impl TunnelCounters {
     /// A peer of a device.
     pub fn get(&self, (device, key): (usize, PublicKey)) -> Option<&Peer> {
-        self.0[device].get(&key)
+        self.peers[device].get(&key)
     }
 
     /// Received and sent bytes of all peers.
     pub fn totals(&self) -> (u64, u64) {
-        let peers = self.0.iter().flat_map(BTreeMap::values);
+        let peers = self.peers.iter().flat_map(BTreeMap::values);
         peers.fold((0, 0), |(received, sent), peer| {
             (received + peer.received, sent + peer.sent)
         })
@@ -39,26 +47,27 @@ pub async fn run(config: &Config, out: watch::Sender<TunnelCounters>) {
     if config.encryption == Encryption::Off {
         return std::future::pending().await;
     }
-    let mut interval = ticks::every(READ_INTERVAL);
     loop {
-        interval.tick().await;
         // The kernel can be busy with other devices for seconds.
         match spawn_blocking(read).await {
             Ok(Ok(counters)) => drop(out.send_replace(counters)),
             Ok(Err(error)) => debug!(%error, "cannot read the WireGuard devices"),
             Err(error) => debug!(%error, "reading the WireGuard devices was interrupted"),
         }
+        let peers = u32::try_from(out.borrow().peers[0].len()).unwrap_or(u32::MAX);
+        sleep(MIN_READ_INTERVAL.max(READ_INTERVAL_PER_PEER * peers)).await;
     }
 }
 
 fn read() -> netlink::Result<TunnelCounters> {
     let (mut route, mut wireguard) = (Handle::new()?, wireguard::Handle::new()?);
     let mut counters = TunnelCounters::default();
-    for (peers, name) in counters.0.iter_mut().zip(TUNNELS) {
+    for (peers, name) in counters.peers.iter_mut().zip(TUNNELS) {
         if let Some(link) = route.link(name)? {
             let device = wireguard.device(link.index)?;
             *peers = device.unwrap_or_default().peers;
         }
     }
+    counters.dropped = closure::dropped_packets(&mut nft::Handle::new()?)?;
     Ok(counters)
 }

@@ -12,7 +12,7 @@ use netlink::{Handle, link};
 use serde_json::{Value, json};
 
 use super::status_file::StatusFile;
-use crate::config::{Config, Encryption, IngressPolicy, SOCKET};
+use crate::config::{Config, IngressPolicy, SOCKET};
 use crate::model::Problem;
 use crate::reconcile::netlink_problem;
 
@@ -246,18 +246,12 @@ fn remove_file(path: &Path) -> Result<(), Problem> {
 
 fn reserved_ports(config: &Config) -> Vec<String> {
     let udp = [config.vxlan_port, config.gossip_port, config.probe_port];
-    let wireguard = match config.encryption {
-        Encryption::Off => Vec::new(),
-        Encryption::Preferred | Encryption::Required => {
-            vec![config.wireguard_port, config.wireguard_port + 1]
-        }
-    };
     let tcp = [
         config.http.map(|address| address.port()),
         config.metrics_port,
     ];
     let tcp = tcp.into_iter().flatten().map(|port| format!("{port}/tcp"));
-    let udp = udp.into_iter().chain(wireguard);
+    let udp = udp.into_iter().chain(config.wireguard_ports());
     let udp = udp.map(|port| format!("{port}/udp"));
     udp.chain(tcp).collect()
 }

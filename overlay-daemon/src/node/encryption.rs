@@ -6,8 +6,9 @@
 //!              └── traffic uses the first device ◀──handshakes with all peers── new key on the first device ◀────┘
 //! ```
 //!
-//! The file contains the keys of both devices, so that a restarted daemon continues.
+//! The file contains the keys of both devices, so that a restarted daemon continues. The age of the key can take the place of the command.
 
+use std::convert::Infallible;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -33,6 +34,12 @@ const FILE: &str = "wireguard.key";
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time in which all peers learn that they should use the other device.
 const HANDOVER_TIME: Duration = Duration::from_secs(10);
+/// A peer that has not completed its rotation within this time is probably down.
+const PEER_ROTATION_TIMEOUT: Duration = Duration::from_secs(120);
+/// The interval at which the age of the key is read. The first check is after [`HANDOVER_TIME`], when the peers are known.
+const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+/// The delay after the file could not be written.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Checks that the kernel supports WireGuard. Without it, `encryption = "preferred"` is changed to `"off"`. Disables the fast path, which
 /// does not encrypt.
@@ -92,6 +99,12 @@ pub fn load_keys(config: &Config) -> Result<Option<OwnKeys>, Problem> {
     Ok(Some(keys))
 }
 
+/// The age of the key in whole days; `None` if there is none, or if the clock is before its creation.
+pub fn key_age_days(config: &Config) -> Option<u64> {
+    let file = fs::metadata(config.state_dir.join(FILE)).ok()?;
+    Some(file.modified().ok()?.elapsed().ok()?.as_secs() / 86_400)
+}
+
 fn new_key(config: &Config) -> Result<[u8; 32], Problem> {
     let mut key = [0; 32];
     let filled = SysRng.try_fill_bytes(&mut key);
@@ -137,16 +150,13 @@ impl KeyChannels {
     }
 }
 
-/// Replaces the keys for each command. Returns only if that is impossible.
-///
-/// # Errors
-/// If the file cannot be written.
+/// Replaces the keys for each command, and when they are `key_rotation_days` old.
 pub async fn replace_keys(
     config: &Config,
     channels: KeyChannels,
     mut report: watch::Receiver<Report>,
     mut commands: mpsc::Receiver<()>,
-) -> Result<(), Problem> {
+) -> Infallible {
     let current = channels.own.borrow().clone();
     // With a static `nodes_file`, peers cannot learn a new key from this node.
     let can_publish = config.membership != MembershipKind::Static;
@@ -156,26 +166,53 @@ pub async fn replace_keys(
     };
     loop {
         if keys.private[0] == keys.private[1] {
-            if commands.recv().await.is_none() {
-                return Ok(());
+            tokio::select! {
+                Some(()) = commands.recv() => {}
+                () = wait_until_expired(config) => {}
             }
-            keys.private[1] = PrivateKey(new_key(config)?);
-            store(config, &keys)?;
+            // The second device may carry the traffic to a peer that is replacing its key. Nodes that start at the same time do not
+            // disturb each other: neither proceeds before a handshake with the new key of the other one.
+            let is_unused = report.wait_for(|report| !report.has_rotating_peer);
+            let _ = timeout(PEER_ROTATION_TIMEOUT, is_unused).await;
+            keys.private[1] = PrivateKey(retry(|| new_key(config)).await);
+            retry(|| store(config, &keys)).await;
         }
         info!("replacing the WireGuard key");
         channels.send(&keys);
         wait_for_handshakes(&mut report, &keys, 1).await;
+        info!("moving the traffic to the second WireGuard device");
         keys.uses_second = true;
         channels.send(&keys);
         sleep(HANDOVER_TIME).await;
+        info!("replacing the key of the first WireGuard device");
         keys.private[0] = keys.private[1].clone();
-        store(config, &keys)?;
+        retry(|| store(config, &keys)).await;
         channels.send(&keys);
         wait_for_handshakes(&mut report, &keys, 0).await;
+        info!("moving the traffic to the first WireGuard device");
         keys.uses_second = false;
         channels.send(&keys);
         sleep(HANDOVER_TIME).await;
         info!("the WireGuard key has been replaced");
+    }
+}
+
+async fn wait_until_expired(config: &Config) {
+    let limit = u64::from(config.key_rotation_days);
+    sleep(HANDOVER_TIME).await;
+    while limit == 0 || key_age_days(config) < Some(limit) {
+        sleep(AGE_CHECK_INTERVAL).await;
+    }
+}
+
+/// Repeats a step until it succeeds. The current keys keep working, for example while the disk is full.
+async fn retry<T>(step: impl Fn() -> Result<T, Problem>) -> T {
+    loop {
+        match step() {
+            Ok(result) => return result,
+            Err(problem) => warn!("the replacement of the WireGuard key is delayed: {problem}"),
+        }
+        sleep(RETRY_DELAY).await;
     }
 }
 

@@ -40,6 +40,18 @@ pub fn apply(route: &mut Handle, nft: &mut nft::Handle, config: &Config) -> netl
     Ok(has_changed)
 }
 
+/// The numbers of unencrypted packets that the nftables table has dropped since its creation: sent and received ones.
+///
+/// # Errors
+/// The kernel's error.
+pub fn dropped_packets(nft: &mut nft::Handle) -> netlink::Result<(u64, u64)> {
+    let mut count = |chain| -> netlink::Result<u64> {
+        let rules = nft.rule_handles(ENCRYPTION_TABLE, chain)?;
+        Ok(rules.iter().map(|rule| rule.packets).sum())
+    };
+    Ok((count(SENT)?, count(RECEIVED)?))
+}
+
 fn apply_routes(route: &mut Handle, config: &Config) -> netlink::Result<bool> {
     let mut wanted = Vec::new();
     if config.encryption == Encryption::Required {
@@ -91,7 +103,7 @@ fn replace(transaction: &mut Transaction, rules: &[(&'static str, Expr)], commen
     transaction.add_table();
     for (name, hook) in [
         (SENT, Hook::LAST_POSTROUTING),
-        (RECEIVED, Hook::RAW_PREROUTING),
+        (RECEIVED, Hook::EARLY_RAW_PREROUTING),
     ] {
         let hook = Some(hook);
         transaction.add_chain(&Chain { name, hook });
@@ -103,7 +115,7 @@ fn replace(transaction: &mut Transaction, rules: &[(&'static str, Expr)], commen
 
 fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
     let accept = |rule: Expr| rule.then(Expr::accept());
-    let drop = |rule: Expr| rule.then(Expr::drop_packet());
+    let drop = |rule: Expr| rule.counted().then(Expr::drop_packet());
     let mut rules = Vec::new();
     for name in [LOOPBACK, &config.bridge] {
         rules.push((SENT, accept(Expr::output_interface(name, true))));

@@ -1,7 +1,7 @@
 //! The nftables table `inet heddle`: masquerading of packets that leave the cluster, source validation, a limit for the connections of
 //! each pod, a rate limit for the status port, and a packet mark for connections that the fast path may forward.
 //!
-//! Source validation: pods cannot send packets to the VXLAN and gossip ports, because this node would masquerade them as its
+//! Source validation: pods cannot send packets to the VXLAN, WireGuard and gossip ports, because this node would masquerade them as its
 //! own. VXLAN packets are accepted from peers only, on the interface that leads to the peer. Packets with the address of a pod are
 //! accepted on the uplink only if the route to that pod uses it.
 
@@ -69,6 +69,8 @@ pub struct Firewall {
     vni: u32,
     /// `None` if the membership source is not gossip.
     gossip_port: Option<u16>,
+    /// Empty if encryption is off.
+    wireguard_ports: Vec<u16>,
     /// The bridge of the pods.
     bridge: String,
     uplink: String,
@@ -126,6 +128,7 @@ impl Firewall {
             vni: config.vni,
             gossip_port: (config.membership == MembershipKind::Gossip)
                 .then_some(config.gossip_port),
+            wireguard_ports: config.wireguard_ports(),
             bridge: config.bridge.clone(),
             uplink: underlay.name.clone(),
             uplink_index: underlay.index,
@@ -412,6 +415,7 @@ impl Firewall {
 
         let ports = [Some(self.vxlan_port), self.gossip_port];
         let ports = ports.into_iter().flatten();
+        let ports = ports.chain(self.wireguard_ports.iter().copied());
         let checked = ports.clone().chain([self.probe_port]);
         rules.extend(checked.map(|port| {
             let packet = Expr::destination_port(port);

@@ -64,6 +64,12 @@ pub struct Report {
     pub tunnel_keys: Option<TunnelKeys>,
     /// Whether a handshake with a peer is missing, for each WireGuard device.
     pub lacks_handshakes: [bool; 2],
+    /// Whether a peer is replacing its WireGuard key.
+    pub has_rotating_peer: bool,
+    /// A hash of the WireGuard keys of all nodes.
+    pub keys_hash: u64,
+    /// Why WireGuard devices do not use the configured ports.
+    pub replaced_tunnel_ports: Vec<String>,
     /// What prevented the last pass from reaching the desired state.
     pub problems: Vec<Problem>,
     /// Why the VXLAN devices do not use the configured port, if so.
@@ -129,7 +135,7 @@ impl Reconciler {
 }
 
 /// An error of the kernel with its remedy.
-pub(crate) fn netlink_problem(error: &netlink::Error) -> Problem {
+pub fn netlink_problem(error: &netlink::Error) -> Problem {
     use nix::errno::Errno;
     let problem = Problem::new("kernel", error);
     match error.errno() {

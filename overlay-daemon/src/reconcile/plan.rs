@@ -22,6 +22,7 @@ use crate::reconcile::tunnel_state::{TunnelPeer, TunnelState};
 use crate::reconcile::underlay::{Underlay, Vtep};
 
 const MISSING_KEY: &str = "it has no WireGuard key, but \"encryption\" is \"required\": set \"encryption\" to \"preferred\" on it first";
+const COPIED_KEY: &str = "its WireGuard key is also this node's: delete wireguard.key in its \"state_dir\", and restart its daemon";
 
 /// The complete desired state. Objects of ours that are not part of it are deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -213,9 +214,16 @@ impl Desired {
             paths.fail(MISSING_KEY.to_owned());
             return paths;
         }
+        let tunnels = underlay.tunnels.as_deref().zip(peer.tunnel_keys);
+        // The kernel ignores such a peer, so that each pass would add it again.
+        if let Some((state, theirs)) = tunnels
+            && theirs.keys.iter().any(|key| state.own.keys.contains(key))
+        {
+            paths.fail(COPIED_KEY.to_owned());
+            return paths;
+        }
         self.firewall.accept(&peer.endpoints);
-        let tunnels = underlay.tunnels.as_deref();
-        let tunnels = tunnels.zip(peer.tunnel_keys).zip(vtep);
+        let tunnels = tunnels.zip(vtep);
         let tunnel = tunnels.and_then(|((state, keys), _)| tunnel(state, &keys, config));
         paths.tunnel = tunnel
             .zip(peer.tunnel_keys)

@@ -1,4 +1,4 @@
-//! The WireGuard devices. Each node has two with the same peers: one carries the traffic, and the key of the other one can be replaced.
+//! The WireGuard devices. Each node has two: one carries the traffic, and the key of the other one can be replaced.
 //!
 //! Packets to a peer use a device after its first handshake with that peer, so that both nodes know each other's keys.
 
@@ -11,6 +11,7 @@ use ipnetwork::IpNetwork;
 use netlink::link::{self, Wireguard};
 use netlink::wireguard::{self, Change, Device, PrivateKey, PublicKey};
 use netlink::{Handle, Link, address};
+use nix::errno::Errno;
 use tracing::info;
 
 use crate::config::{Config, Encryption};
@@ -18,6 +19,7 @@ use crate::model::names::TUNNELS;
 use crate::reconcile::plan::Desired;
 use crate::reconcile::tunnel_state::{TunnelPeer, TunnelState};
 use crate::reconcile::underlay::{Underlay, is_ipv6_enabled};
+use crate::system::port_holder::{Protocol, port_holder};
 
 const KIND: &str = "wireguard";
 
@@ -49,6 +51,8 @@ fn public_key(private: &PrivateKey) -> PublicKey {
 pub struct Tunnels {
     handle: wireguard::Handle,
     observed: [Option<Observed>; 2],
+    /// Why each device does not use its port, if so.
+    port_conflicts: [Option<String>; 2],
 }
 
 #[derive(Debug)]
@@ -69,6 +73,7 @@ impl Tunnels {
             Encryption::Preferred | Encryption::Required => Ok(Some(Self {
                 handle: wireguard::Handle::new()?,
                 observed: [None, None],
+                port_conflicts: [None, None],
             })),
         }
     }
@@ -106,6 +111,11 @@ impl Tunnels {
         self.observed.each_ref().map(index)
     }
 
+    /// Why devices do not use their configured ports.
+    pub fn port_conflicts(&self) -> impl Iterator<Item = &String> {
+        self.port_conflicts.iter().flatten()
+    }
+
     /// The state after the last [`Self::refresh`]. The handshakes of a device whose key changes do not count.
     pub fn state(&self, own: &OwnKeys, underlay: &Underlay, config: &Config) -> TunnelState {
         let public = own.public();
@@ -118,7 +128,7 @@ impl Tunnels {
         };
         let mut names = TUNNELS.into_iter();
         TunnelState {
-            uses_second: own.uses_second,
+            own: public,
             has_ipv6: underlay.tunnel_mtu() >= 1280
                 && names.all(|name| is_ipv6_enabled(config, name)),
             established: [established(0), established(1)],
@@ -137,6 +147,7 @@ impl Tunnels {
         deletes_stale: bool,
     ) -> netlink::Result<usize> {
         let mut count = 0;
+        let state = underlay.tunnels.clone().unwrap_or_default();
         for (number, name) in TUNNELS.into_iter().enumerate() {
             let mtu = underlay.tunnel_mtu();
             let observed = self.observed[number].take();
@@ -159,19 +170,16 @@ impl Tunnels {
                 }
             };
             let index = observed.link.index;
-            let has_ipv6 = underlay
-                .tunnels
-                .as_ref()
-                .is_some_and(|state| state.has_ipv6);
-            let requests = link_changes(&observed, desired, mtu, has_ipv6);
+            let requests = link_changes(&observed, desired, mtu, state.has_ipv6);
             let port = config.wireguard_port + u16::from(number == 1);
-            let changes = changes(
+            let mut changes = changes(
                 &observed.device,
                 &desired.tunnel_peers,
-                number,
+                (&state, number),
                 (&own.private[number], port),
-                deletes_stale,
             );
+            changes.retain(|change| deletes_stale || !matches!(change, Change::RemovePeer(_)));
+            count += usize::from(self.set_port(number, &observed, port)?);
             self.observed[number] = Some(observed);
             count += requests.len() + changes.len();
             if !requests.is_empty() {
@@ -183,6 +191,31 @@ impl Tunnels {
             }
         }
         Ok(count)
+    }
+
+    /// Returns whether the port was changed. Any user can hold the configured one. The device then keeps the port that the kernel has
+    /// selected, which peers learn from its handshakes.
+    fn set_port(&mut self, number: usize, observed: &Observed, port: u16) -> netlink::Result<bool> {
+        let known = self.port_conflicts[number].take();
+        if observed.device.port == port {
+            return Ok(false);
+        }
+        match self
+            .handle
+            .change(observed.link.index, &[Change::SetPort(port)])
+        {
+            Err(error) if error.errno() == Some(Errno::EADDRINUSE) => {
+                self.port_conflicts[number] = known.or_else(|| {
+                    let holder = port_holder(Protocol::Udp, port);
+                    let name = TUNNELS[number];
+                    Some(format!(
+                        "{holder} holds UDP port {port}: {name} uses another one"
+                    ))
+                });
+                Ok(false)
+            }
+            changed => changed.map(|()| true),
+        }
     }
 }
 
@@ -242,15 +275,11 @@ fn link_changes(
 fn changes(
     observed: &Device,
     peers: &BTreeMap<String, TunnelPeer>,
-    number: usize,
+    (state, number): (&TunnelState, usize),
     (key, port): (&PrivateKey, u16),
-    deletes_stale: bool,
 ) -> Vec<Change> {
     let mut changes = Vec::new();
-    if observed.port != port {
-        changes.push(Change::SetPort(port));
-    }
-    let is_new = observed.public_key != Some(public_key(key));
+    let is_new = observed.public_key != Some(state.own.keys[number]);
     if is_new {
         changes.push(Change::SetKey(key.clone()));
     }
@@ -260,18 +289,22 @@ fn changes(
         .collect();
     for (key, peer) in &wanted {
         let endpoint = SocketAddr::new(peer.endpoint, port);
-        let is_correct = observed.peers.get(*key).is_some_and(|found| {
-            found.endpoint == Some(endpoint) && found.allowed_ips == peer.allowed_ips
-        });
-        if is_new || !is_correct {
-            changes.push(Change::SetPeer {
+        match observed.peers.get(*key).filter(|_| !is_new) {
+            None if !state.needs(number, &peer.keys) => {}
+            Some(found) if found.allowed_ips == peer.allowed_ips => {
+                // The port is that of the peer's last packet: see `Tunnels::set_port`.
+                if found.endpoint.map(|found| found.ip()) != Some(peer.endpoint) {
+                    changes.push(Change::SetEndpoint(**key, endpoint));
+                }
+            }
+            _ => changes.push(Change::SetPeer {
                 key: **key,
                 endpoint,
                 allowed_ips: peer.allowed_ips.clone(),
-            });
+            }),
         }
     }
-    if deletes_stale && !is_new {
+    if !is_new {
         let stale = observed
             .peers
             .keys()

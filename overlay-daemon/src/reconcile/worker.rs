@@ -19,6 +19,7 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Read;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
@@ -39,6 +40,7 @@ use crate::model::view::View;
 use crate::reconcile::diff::{self, Change};
 use crate::reconcile::observed::Observed;
 use crate::reconcile::plan::{AffectedKeys, Desired, Plan};
+use crate::reconcile::tunnel_state::TunnelState;
 use crate::reconcile::tunnels::{self, OwnKeys, Tunnels};
 use crate::reconcile::underlay::Underlay;
 use crate::reconcile::{closure, firewall, sysctls};
@@ -55,6 +57,8 @@ const MIN_PASS_GAP: Duration = Duration::from_millis(50);
 const MAX_RESYNC_GAP: Duration = Duration::from_millis(200);
 /// The delay until the first check for missing handshakes of WireGuard, which cause no event. It doubles with each check.
 const HANDSHAKE_DELAY: Duration = Duration::from_millis(50);
+/// After encryption was disabled, peers use the WireGuard devices until they have learned of it.
+const TUNNEL_REMOVAL_DELAY: Duration = Duration::from_secs(20);
 /// Up to this number, changes are logged one by one.
 const MAX_LOGGED_CHANGES: usize = 8;
 
@@ -74,6 +78,8 @@ pub(super) struct Worker {
     plan: Option<Plan>,
     /// The WireGuard devices; `None` if encryption is off.
     tunnels: Option<Tunnels>,
+    /// When the devices of an earlier configuration are deleted; `None` if that is done, or if encryption is on.
+    tunnel_removal: Option<Instant>,
     /// The time between the last two checks for missing handshakes.
     handshake_delay: Duration,
     /// Whether the last pass deleted objects that are not part of the desired state.
@@ -128,6 +134,8 @@ impl Worker {
         Ok(Self {
             vxlan_port: config.vxlan_port,
             tunnels: Tunnels::new(&config)?,
+            tunnel_removal: (config.encryption == Encryption::Off)
+                .then(|| Instant::now() + TUNNEL_REMOVAL_DELAY),
             handshake_delay: HANDSHAKE_DELAY,
             config,
             route: Handle::new()?,
@@ -288,10 +296,11 @@ impl Worker {
             let closed = closure::apply(&mut self.route, &mut self.nft, &self.config);
             problems.extend(closed.err().map(|error| netlink_problem(&error)));
         }
-        if self.tunnels.is_none() && reason == ResyncReason::Interval {
-            // Peers use them until they know that this node does not encrypt any more.
-            let deleted = tunnels::delete(&mut self.route);
-            problems.extend(deleted.err().map(|error| netlink_problem(&error)));
+        if self.tunnel_removal.is_some_and(|time| time <= start) {
+            match tunnels::delete(&mut self.route) {
+                Ok(_) => self.tunnel_removal = None,
+                Err(error) => problems.push(netlink_problem(&error)),
+            }
         }
         match Underlay::find(&mut self.route, &self.config) {
             Ok(underlay) => {
@@ -373,8 +382,7 @@ impl Worker {
         self.deletes_stale = input.is_complete;
         let desired = plan.desired();
         if let Some(state) = &underlay.tunnels {
-            self.report.tunnel_keys = input.tunnel_keys.as_ref().map(OwnKeys::public);
-            self.report.lacks_handshakes = state.lacks_handshakes(&desired.tunnel_peers);
+            self.report_keys(state, desired);
         }
         let keys = input.tunnel_keys.as_ref();
         match self.write(desired, &underlay, keys, observed, affected, problems) {
@@ -387,6 +395,18 @@ impl Worker {
             self.report.peers = Arc::new(desired.peers.clone());
         }
         self.plan = Some(plan);
+    }
+
+    fn report_keys(&mut self, state: &TunnelState, desired: &Desired) {
+        let peers = || desired.tunnel_peers.values().map(|peer| peer.keys);
+        let mut hasher = DefaultHasher::new();
+        peers()
+            .chain([state.own])
+            .for_each(|keys| keys.hash(&mut hasher));
+        self.report.keys_hash = hasher.finish();
+        self.report.tunnel_keys = Some(state.own);
+        self.report.has_rotating_peer = peers().any(|keys| keys.is_rotating());
+        self.report.lacks_handshakes = state.lacks_handshakes(&desired.tunnel_peers);
     }
 
     /// Writes the differences and returns the resulting kernel state. Only `affected` objects are compared, if given.
@@ -418,6 +438,7 @@ impl Worker {
                 *self.report.changes.entry("wireguard").or_default() += count as u64;
             }
             observed.tunnels = tunnels.indices();
+            self.report.replaced_tunnel_ports = tunnels.port_conflicts().cloned().collect();
         }
         self.vxlan_indices = [observed.index(0), observed.index(1)];
         if self.vxlan_indices[0].is_some() {

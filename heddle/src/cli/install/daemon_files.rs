@@ -11,9 +11,18 @@ use crate::cli::documents::{completion_script, manual_pages};
 use crate::cli::output::{Failure, Result};
 
 const CONFIG: &str = "/etc/heddle/heddle.toml";
-const UNIT_PATH: &str = "/etc/systemd/system/heddle.service";
-const UNIT: &str = include_str!("../../../../conf/heddle.service");
-/// The program in `conf/heddle.service`.
+const UNIT_DIRECTORY: &str = "/etc/systemd/system";
+const UNITS: [(&str, &str); 2] = [
+    (
+        "heddle.service",
+        include_str!("../../../../conf/heddle.service"),
+    ),
+    (
+        "heddle-early.service",
+        include_str!("../../../../conf/heddle-early.service"),
+    ),
+];
+/// The program in these units.
 const UNIT_PROGRAM: &str = "/usr/local/bin/heddle";
 const COMPLETIONS: [(Shell, &str); 3] = [
     (Shell::Bash, "share/bash-completion/completions/heddle"),
@@ -24,7 +33,6 @@ const COMPLETIONS: [(Shell, &str); 3] = [
 /// The running program first, then the other files. An existing configuration is not one of them, since it belongs to the operator.
 pub fn daemon_files(prefix: &Path) -> Result<Vec<NewFile>> {
     let program = prefix.join("bin/heddle");
-    let unit = UNIT.replace(UNIT_PROGRAM, &program.to_string_lossy());
     let bytes = fs::read("/proc/self/exe")
         .map_err(|error| Failure::new(format!("cannot read the running program: {error}")))?;
     let file = |path: PathBuf, bytes: Vec<u8>| NewFile {
@@ -32,13 +40,17 @@ pub fn daemon_files(prefix: &Path) -> Result<Vec<NewFile>> {
         bytes,
         mode: 0o644,
     };
-    let mut files = vec![
-        NewFile {
-            mode: 0o755,
-            ..file(program, bytes)
-        },
-        file(UNIT_PATH.into(), unit.into_bytes()),
-    ];
+    let mut files = vec![NewFile {
+        mode: 0o755,
+        ..file(program.clone(), bytes)
+    }];
+    for (name, unit) in UNITS {
+        let unit = unit.replace(UNIT_PROGRAM, &program.to_string_lossy());
+        files.push(file(
+            Path::new(UNIT_DIRECTORY).join(name),
+            unit.into_bytes(),
+        ));
+    }
     if !Path::new(CONFIG).exists() {
         files.push(NewFile {
             mode: 0o600,

@@ -27,6 +27,9 @@ fn complete_text() -> String {
             public_key: String::new(),
             received_bytes: 1,
             sent_bytes: 1,
+            dropped_sent: 1,
+            dropped_received: 1,
+            keys_hash: 0,
         }),
         ..Status::default()
     };

@@ -259,3 +259,18 @@ fn a_peer_without_a_key_is_not_reached_if_encryption_is_required() {
     assert!(desired.routes.is_empty() && desired.devices[0].fdb.is_empty());
     assert_eq!(desired.peers["n2"].problem.as_deref(), Some(MISSING_KEY));
 }
+
+#[test]
+fn a_peer_with_the_key_of_this_node_is_rejected() {
+    let own = node(1, &[V4[0]]);
+    let state = TunnelState::default();
+    let peer = Node {
+        tunnel_keys: Some(state.own),
+        ..node(2, &[V4[1]])
+    };
+    let mut underlay = underlay(&own);
+    underlay.tunnels = Some(state.into());
+    let desired = plan_of(&underlay, &own, &[&peer]);
+    assert!(desired.routes.is_empty() && desired.tunnel_peers.is_empty());
+    assert_eq!(desired.peers["n2"].problem.as_deref(), Some(COPIED_KEY));
+}
