@@ -211,7 +211,10 @@ impl Desired {
             return paths;
         }
         if config.encryption == Encryption::Required && peer.tunnel_keys.is_none() {
-            paths.fail(MISSING_KEY.to_owned());
+            // A new Node of Kubernetes has neither until its daemon has started.
+            if !peer.pod_cidrs.is_empty() {
+                paths.fail(MISSING_KEY.to_owned());
+            }
             return paths;
         }
         let tunnels = underlay.tunnels.as_deref().zip(peer.tunnel_keys);

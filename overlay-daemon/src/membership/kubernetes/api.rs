@@ -143,8 +143,16 @@ fn used_metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ObjectMet
         annotations: BTreeMap<String, String>,
     }
     let mut meta = Meta::deserialize(deserializer)?;
-    meta.annotations
-        .retain(|key, _| [ENDPOINTS, VTEP_MAC, CAPABILITIES, PUBLIC_KEY].contains(&key.as_str()));
+    meta.annotations.retain(|key, _| {
+        [
+            ENDPOINTS,
+            VTEP_MAC,
+            CAPABILITIES,
+            PUBLIC_KEY,
+            WIREGUARD_KEYS,
+        ]
+        .contains(&key.as_str())
+    });
     Ok(ObjectMeta {
         name: meta.name,
         resource_version: meta.resource_version,

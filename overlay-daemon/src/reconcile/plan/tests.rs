@@ -252,12 +252,17 @@ fn a_peer_without_a_key_is_not_reached_if_encryption_is_required() {
         encryption: Encryption::Required,
         ..Config::default()
     };
-    let view = View::new([peer], &[]);
+    let new = Node {
+        pod_cidrs: Vec::new(),
+        ..node(3, &[])
+    };
+    let view = View::new([peer, new], &[]);
     let mut underlay = underlay(&own);
     underlay.tunnels = Some(Default::default());
     let desired = plan(&view, &own, &underlay, &config);
     assert!(desired.routes.is_empty() && desired.devices[0].fdb.is_empty());
     assert_eq!(desired.peers["n2"].problem.as_deref(), Some(MISSING_KEY));
+    assert_eq!(desired.peers["n3"].problem, None);
 }
 
 #[test]

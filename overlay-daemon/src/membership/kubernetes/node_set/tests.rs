@@ -9,6 +9,7 @@ use serde_json::json;
 use super::{NodeSet, condition, pod_cidrs};
 use crate::config::Config;
 use crate::membership::kubernetes::api::KubeNode;
+use crate::model::tunnel_keys::encode_key;
 use crate::model::view::InvalidNode;
 
 /// A Node as returned by the API server, including unused fields.
@@ -253,4 +254,14 @@ proptest! {
             evaluation = Some(updated);
         }
     }
+}
+
+#[test]
+fn wireguard_keys_are_read_from_the_annotation() {
+    let annotations = json!({"heddle.dev/wireguard-keys": encode_key(&[7; 32])});
+    let object = json!({"metadata": {"name": "peer", "annotations": annotations}});
+    let mut nodes = NodeSet::default();
+    nodes.insert(&serde_json::from_value(object).unwrap());
+    let keys = nodes.evaluate(&Config::default()).nodes[0].tunnel_keys;
+    assert_eq!(keys.unwrap().keys, [[7; 32]; 2]);
 }
