@@ -182,6 +182,7 @@ impl Machine {
         };
         // The session number must be on disk before a datagram contains it.
         machine.store(now);
+        machine.announce_tunnel_keys();
         machine.advance(now);
         let outputs = machine.finish(now);
         (machine, outputs)

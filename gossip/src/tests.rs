@@ -481,3 +481,25 @@ fn first_record_of_a_restarted_node_has_its_cidrs() {
     let restarted = known.find(|member| member.node.name == "node-0").unwrap();
     assert_eq!(restarted.node.pod_cidrs, [cidr]);
 }
+
+#[test]
+fn all_known_nodes_get_a_new_wireguard_key_at_the_start() {
+    let mut net = Net::new();
+    (0..12).for_each(|node| net.start(node, &["key"]));
+    net.run(30);
+    let tunnel_keys = Some(TunnelKeys::default());
+    let settings = Settings {
+        tunnel_keys,
+        ..settings(5, &["key"])
+    };
+    let (_, outputs) = Gossip::new(settings, net.disks.get(&5).cloned(), net.time());
+    net.nodes.remove(&5);
+    net.carry_out(5, outputs);
+    for gossip in net.nodes.values() {
+        assert!(
+            gossip
+                .nodes()
+                .any(|member| member.node.tunnel_keys == tunnel_keys)
+        );
+    }
+}

@@ -70,6 +70,19 @@ impl Machine {
         }
     }
 
+    /// Sends this node's record to all nodes that it knew before the restart. If its WireGuard key is new, they cannot reach its pods
+    /// until they have the record, for which gossip needs several rounds.
+    pub(super) fn announce_tunnel_keys(&mut self) {
+        if self.settings.tunnel_keys.is_none() {
+            return;
+        }
+        let update = Message::Updates(vec![self.records.own().clone()]);
+        let known = self.restored.values().filter(|known| !known.forgotten);
+        for address in known.map(|known| known.address).collect::<Vec<_>>() {
+            self.send(address, &update);
+        }
+    }
+
     /// Contacts electors that are not members: all of them while this node has no peers, otherwise one at a time.
     pub(super) fn discover(&mut self, now: Time) {
         let is_alone = self.swim.active().is_empty();

@@ -6,6 +6,7 @@
 pub mod closure;
 pub mod diff;
 pub mod firewall;
+mod first_handshakes;
 pub mod observed;
 pub mod plan;
 pub mod sysctls;

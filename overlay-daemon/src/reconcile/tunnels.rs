@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::time::Instant;
 
 use curve25519_dalek::MontgomeryPoint;
 use gossip::TunnelKeys;
@@ -16,6 +17,7 @@ use tracing::info;
 
 use crate::config::{Config, Encryption};
 use crate::model::names::TUNNELS;
+use crate::reconcile::first_handshakes::FirstHandshakes;
 use crate::reconcile::plan::Desired;
 use crate::reconcile::tunnel_state::{TunnelPeer, TunnelState};
 use crate::reconcile::underlay::{Underlay, is_ipv6_enabled};
@@ -51,6 +53,7 @@ fn public_key(private: &PrivateKey) -> PublicKey {
 pub struct Tunnels {
     handle: wireguard::Handle,
     observed: [Option<Observed>; 2],
+    first_handshakes: [FirstHandshakes; 2],
     /// Why each device does not use its port, if so.
     port_conflicts: [Option<String>; 2],
 }
@@ -73,6 +76,7 @@ impl Tunnels {
             Encryption::Preferred | Encryption::Required => Ok(Some(Self {
                 handle: wireguard::Handle::new()?,
                 observed: [None, None],
+                first_handshakes: Default::default(),
                 port_conflicts: [None, None],
             })),
         }
@@ -179,6 +183,11 @@ impl Tunnels {
                 (&own.private[number], port),
             );
             changes.retain(|change| deletes_stale || !matches!(change, Change::RemovePeer(_)));
+            let handshakes = &mut self.first_handshakes[number];
+            match changes.is_empty() {
+                true => changes = handshakes.repetitions(&observed.device, Instant::now()),
+                false => handshakes.record(&changes, Instant::now()),
+            }
             count += usize::from(self.set_port(number, &observed, port)?);
             self.observed[number] = Some(observed);
             count += requests.len() + changes.len();

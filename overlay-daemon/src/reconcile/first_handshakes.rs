@@ -1,0 +1,56 @@
+//! Repeats first handshakes of WireGuard that have crossed.
+//!
+//! Two nodes that learn each other's keys at the same time both send an initiation. Each discards its own handshake when it answers the
+//! other one, and the kernel tries again only after five seconds (`REKEY_TIMEOUT`, drivers/net/wireguard/messages.h). Adding the peer
+//! again starts a handshake at once. Only the node with the lower key does so.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use netlink::wireguard::{Change, Device, PublicKey};
+
+/// Longer than the round trip of most underlays.
+const HANDSHAKE_TIME: Duration = Duration::from_millis(250);
+
+/// The peers that were recently added to a device, with the time.
+#[derive(Debug, Default)]
+pub(super) struct FirstHandshakes(BTreeMap<PublicKey, Instant>);
+
+impl FirstHandshakes {
+    /// Records the peers that these changes add.
+    pub fn record(&mut self, changes: &[Change], now: Instant) {
+        for change in changes {
+            if let Change::SetPeer { key, .. } = change {
+                self.0.insert(*key, now);
+            }
+        }
+    }
+
+    /// The changes that repeat the handshakes, once for each peer.
+    pub fn repetitions(&mut self, device: &Device, now: Instant) -> Vec<Change> {
+        let mut changes = Vec::new();
+        self.0.retain(|&key, added| {
+            if now < *added + HANDSHAKE_TIME {
+                return true;
+            }
+            if let Some(peer) = device.peers.get(&key)
+                && let Some(endpoint) = peer.endpoint
+                && peer.received > 0
+                && peer.last_handshake.is_none()
+                && device.public_key < Some(key)
+            {
+                let allowed_ips = peer.allowed_ips.clone();
+                changes.extend([
+                    Change::RemovePeer(key),
+                    Change::SetPeer {
+                        key,
+                        endpoint,
+                        allowed_ips,
+                    },
+                ]);
+            }
+            false
+        });
+        changes
+    }
+}
