@@ -31,6 +31,17 @@ pub fn new_link(kind: &str, error: netlink::Error) -> Error {
     }
 }
 
+/// Converts the error of a sysctl that every kernel with IPv6 has.
+pub fn ipv6_sysctl(error: netlink::Error) -> Error {
+    match error.is_not_found() {
+        true => Error::new(
+            Code::InvalidConfig,
+            "this kernel has no IPv6: remove the IPv6 addresses from \"ipam\", or boot without ipv6.disable=1",
+        ),
+        false => kernel(error),
+    }
+}
+
 /// Treats "not found" as success, for the removal of an object that may be gone already.
 ///
 /// # Errors

@@ -8,7 +8,7 @@ use cni::Result;
 use ipnetwork::IpNetwork;
 use netlink::sysctl;
 
-use crate::error::kernel;
+use crate::error::{ipv6_sysctl, kernel};
 use crate::lock;
 
 /// One sysctl in each line, which was 0 before. `installer/src/node.rs` reads it.
@@ -22,7 +22,8 @@ pub fn enable(addresses: &[IpNetwork]) -> Result<()> {
     for is_ipv6 in [false, true] {
         if addresses.iter().any(|address| address.is_ipv6() == is_ipv6) {
             let key = key(is_ipv6);
-            if sysctl::ensure(key, "1").map_err(kernel)? {
+            let convert = if is_ipv6 { ipv6_sysctl } else { kernel };
+            if sysctl::ensure(key, "1").map_err(convert)? {
                 // Without the record, forwarding only stays enabled when the plugins are removed.
                 let _ = record(key);
             }

@@ -9,7 +9,7 @@ use ipnetwork::IpNetwork;
 use netlink::netns::Netns;
 use netlink::{Handle, Link, Mac, address, link, route, sysctl};
 
-use crate::error::{ignore_missing, kernel};
+use crate::error::{ignore_missing, ipv6_sysctl, kernel};
 use crate::subnet::{self, same_family};
 use crate::{links, pod_netns};
 
@@ -130,7 +130,7 @@ impl ContainerInterface<'_> {
             &[]
         };
         // Packets to the pod's own addresses go through lo, where IPv6 may be disabled, too.
-        sysctl::ensure("net/ipv6/conf/lo/disable_ipv6", "0").map_err(kernel)?;
+        sysctl::ensure("net/ipv6/conf/lo/disable_ipv6", "0").map_err(ipv6_sysctl)?;
         for (key, value) in ALWAYS.iter().chain(detection) {
             let key = format!("net/ipv6/conf/{}/{key}", self.name);
             sysctl::ensure(&key, value).map_err(kernel)?;
