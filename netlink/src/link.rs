@@ -21,7 +21,7 @@ mod vrf;
 mod vxlan;
 mod wireguard;
 
-pub use self::bridge::{Bridge, BridgeInfo, set_vlan_filtering};
+pub use self::bridge::{Bridge, BridgeInfo, set_multicast_snooping, set_vlan_filtering};
 pub use self::change::{
     delete, disable_address_generation, enable_arp_notify, set_alias, set_alias_by_name, set_down,
     set_mac, set_mtu, set_promisc, set_up, set_up_by_name,

@@ -58,14 +58,25 @@ impl BridgeInfo {
 /// Enables or disables VLAN filtering. Equals `ip link set dev NAME type bridge vlan_filtering 0|1`. The kernel
 /// requires `CONFIG_BRIDGE_VLAN_FILTERING`.
 pub fn set_vlan_filtering(index: u32, on: bool) -> Request {
-    let mut message = by_index(index);
-    let data = InfoData::Bridge(vec![InfoBridge::VlanFiltering(on)]);
-    message.attributes.push(info(InfoKind::Bridge, Some(data)));
-    Request::new(
-        RTM_NEWLINK,
-        0,
-        &message,
+    set(
+        index,
+        InfoBridge::VlanFiltering(on),
         "set VLAN filtering of",
-        format!("bridge {index}"),
     )
+}
+
+/// Enables or disables IGMP and MLD snooping. Equals `ip link set dev NAME type bridge mcast_snooping 0|1`.
+pub fn set_multicast_snooping(index: u32, on: bool) -> Request {
+    set(
+        index,
+        InfoBridge::MulticastSnooping(on),
+        "set multicast snooping of",
+    )
+}
+
+fn set(index: u32, setting: InfoBridge, verb: &'static str) -> Request {
+    let mut message = by_index(index);
+    let data = InfoData::Bridge(vec![setting]);
+    message.attributes.push(info(InfoKind::Bridge, Some(data)));
+    Request::new(RTM_NEWLINK, 0, &message, verb, format!("bridge {index}"))
 }

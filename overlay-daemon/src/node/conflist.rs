@@ -152,6 +152,7 @@ impl Conflist {
                 "hairpinMode": true,
                 "sourceCheck": true,
                 "macFromAddress": true,
+                "multicastSnooping": false,
                 // Without it, frames between pods of this node bypass netfilter.
                 "portIsolation": self.ingress_policy == Some(IngressPolicy::Isolated),
                 "mtu": mtu,

@@ -43,6 +43,9 @@ pub struct BridgeConf {
     pub source_check: bool,
     /// Derive the MAC of the container interface from its address, which then needs no announcement to the other pods.
     pub mac_from_address: bool,
+    /// IGMP and MLD snooping of a new bridge; `None` for the kernel's default. With it, the kernel restarts the timers of all ports for
+    /// each new one (`br_port_state_selection`, net/bridge/br_stp.c).
+    pub multicast_snooping: Option<bool>,
     /// Let IPv6 detect duplicate addresses.
     pub duplicate_address_detection: bool,
     /// Leave the container interface down.
@@ -94,6 +97,7 @@ struct Raw {
     mac_spoof_check: bool,
     source_check: bool,
     mac_from_address: bool,
+    multicast_snooping: Option<bool>,
     #[serde(rename = "enabledad")]
     enable_dad: bool,
     disable_container_interface: bool,
@@ -173,6 +177,7 @@ impl BridgeConf {
             mac_spoof_check: raw.mac_spoof_check,
             source_check: raw.source_check,
             mac_from_address: raw.mac_from_address,
+            multicast_snooping: raw.multicast_snooping,
             duplicate_address_detection: raw.enable_dad,
             disable_container_interface: raw.disable_container_interface,
             vlans: Vlans {

@@ -149,6 +149,10 @@ fn create(host: &mut Handle, conf: &BridgeConf) -> Result<BridgeDevice> {
         link::set_alias(link.index, MARK),
         link::set_mac(link.index, mac),
     ];
+    changes.extend(
+        conf.multicast_snooping
+            .map(|on| link::set_multicast_snooping(link.index, on)),
+    );
     if conf.promisc {
         changes.push(link::set_promisc(link.index, true));
     }

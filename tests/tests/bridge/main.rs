@@ -26,6 +26,7 @@ fn main() -> ExitCode {
         removal::number_of_waiting_processes_is_bounded: [Need::Program("strace")],
         reuse::next_pod_with_an_address_has_the_same_mac,
         reuse::address_of_a_pod_with_another_mac_is_announced,
+        settings::multicast_snooping_is_on_unless_disabled,
         settings::port_settings_are_applied,
         settings::frames_with_a_spoofed_mac_are_dropped,
         settings::mtu_comes_from_the_configuration_or_the_default_route,

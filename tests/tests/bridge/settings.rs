@@ -273,3 +273,13 @@ pub fn adopted_bridge_keeps_its_mac() -> Result {
     assert_eq!(mac()?, before);
     Ok(())
 }
+
+pub fn multicast_snooping_is_on_unless_disabled() -> Result {
+    for (keys, expected) in [(json!({}), 1), (json!({"multicastSnooping": false}), 0)] {
+        let testbed = Testbed::new()?;
+        testbed.add(&conf::bridge(keys), "pod")?;
+        let bridge = ip_one(testbed.node.space(), "link show cbr0")?;
+        assert_eq!(bridge["linkinfo"]["info_data"]["mcast_snooping"], expected);
+    }
+    Ok(())
+}

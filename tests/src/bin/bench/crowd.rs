@@ -19,9 +19,9 @@ const STEPS: [u16; 3] = [0, 250, 1_000];
 const ROUNDS: usize = 30;
 
 pub fn run(sides: &[Side]) -> Result<Findings> {
-    // As in the network of the daemon. The reference plugins ignore the last key.
+    // As in the network of the daemon. The reference plugins ignore the last two keys.
     let conf = conf::bridge(
-        json!({"cniVersion": "1.0.0", "isDefaultGateway": true, "macFromAddress": true}),
+        json!({"cniVersion": "1.0.0", "isDefaultGateway": true, "macFromAddress": true, "multicastSnooping": false}),
     );
     let (mut findings, mut lines) = (Findings::default(), Vec::<Line>::new());
     for pods in STEPS {
