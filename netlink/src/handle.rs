@@ -128,6 +128,14 @@ impl Handle {
         tc::redirect_targets(&mut self.0, index)
     }
 
+    /// Whether a link has the queueing discipline `ingress` or `clsact`. Equals `tc qdisc show dev NAME ingress`.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn has_ingress_qdisc(&mut self, index: u32) -> Result<bool> {
+        tc::has_ingress_qdisc(&mut self.0, index)
+    }
+
     /// Deletes the token bucket and the ingress queueing discipline of a link, if they exist. Equals
     /// `tc qdisc delete dev NAME root` and `tc qdisc delete dev NAME ingress`.
     ///

@@ -14,6 +14,8 @@ use crate::socket::Socket;
 const GROUPS: [u32; 7] = [1, 3, 5, 7, 9, 11, 32];
 /// `RTNLGRP_LINK`.
 const LINKS: [u32; 1] = [1];
+/// `RTNLGRP_LINK`, `RTNLGRP_TC`.
+const LINKS_AND_QDISCS: [u32; 2] = [1, 4];
 /// `NFNLGRP_NFTABLES`, include/uapi/linux/netfilter/nfnetlink.h.
 const NFTABLES: u32 = 7;
 
@@ -62,6 +64,14 @@ impl Monitor {
     /// If no socket can be opened.
     pub fn links() -> Result<Self> {
         Self::route_groups(&LINKS)
+    }
+
+    /// As [`Monitor::links`]. A change of a queueing discipline is reported as one of its link.
+    ///
+    /// # Errors
+    /// If no socket can be opened.
+    pub fn links_and_qdiscs() -> Result<Self> {
+        Self::route_groups(&LINKS_AND_QDISCS)
     }
 
     fn route_groups(groups: &[u32]) -> Result<Self> {
@@ -155,6 +165,8 @@ fn route_event(kind: u16, payload: &[u8]) -> Option<Event> {
         24..=26 => payload.get(5).copied().map(Event::Route),
         // struct ndmsg
         28..=30 => index().map(Event::Neighbour),
+        // struct tcmsg
+        36..=37 => index().map(Event::Link),
         // struct nhmsg: the third byte is the protocol
         104..=106 => payload.get(2).copied().map(Event::Nexthop),
         _ => None,

@@ -200,6 +200,16 @@ pub(crate) fn token_bucket(socket: &mut Socket, index: u32) -> Result<Option<Tok
     Ok(buckets.into_iter().next())
 }
 
+/// Whether a link has a queueing discipline for ingress filters.
+pub(crate) fn has_ingress_qdisc(socket: &mut Socket, index: u32) -> Result<bool> {
+    let query = header(index, 0, 0, 0);
+    let qdiscs = socket.dump(RTM_GETQDISC, &query, QUEUES, |_, payload| {
+        let (found, parent, ..) = parse(payload)?;
+        Ok((found == index && parent == INGRESS).then_some(()))
+    })?;
+    Ok(!qdiscs.is_empty())
+}
+
 /// Indices of the links to which ingress filters redirect packets.
 pub(crate) fn redirect_targets(socket: &mut Socket, index: u32) -> Result<Vec<u32>> {
     let query = header(index, 0, INGRESS_HANDLE, 0);

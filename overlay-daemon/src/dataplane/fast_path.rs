@@ -1,4 +1,4 @@
-//! The fast path: eBPF programs that forward established connections between pods of different nodes past the bridge,
+//! The fast path: eBPF programs that forward established connections between pods past the bridge,
 //! netfilter and routing. `bpf/fast_path.c` describes how.
 //!
 //! This module attaches the programs to the links of pods. When the daemon ends, they have no effect any more, and all packets use
@@ -20,7 +20,7 @@ use tracing::{info, warn};
 
 use self::programs::{AttachedPrograms, LinkKind, Programs, prepare};
 pub use self::recorded::RecordedPaths;
-use crate::config::{Config, FastPath};
+use crate::config::{Config, FastPath, Routing};
 use crate::model::Problem;
 use crate::model::names::DEVICES;
 
@@ -74,8 +74,9 @@ pub fn start(
     let (states, state) = watch::channel(Some(FastPathState::default()));
     let worker = Worker {
         bridge: config.bridge.clone(),
+        has_direct_paths: config.routing != Routing::Vxlan,
         route: Handle::new().map_err(|error| failed(&error))?,
-        events: Monitor::links().map_err(|error| failed(&error))?,
+        events: Monitor::links_and_qdiscs().map_err(|error| failed(&error))?,
         programs,
         links: BTreeMap::new(),
         states,
@@ -89,6 +90,8 @@ pub fn start(
 
 struct Worker {
     bridge: String,
+    /// Whether packets of pods can use the uplink without VXLAN.
+    has_direct_paths: bool,
     route: Handle,
     events: Monitor,
     programs: Programs,
@@ -136,7 +139,13 @@ impl Worker {
     }
 
     /// Updates the list after changes of these links.
-    fn find_links(&mut self, changed: Option<BTreeSet<u32>>) -> netlink::Result<()> {
+    fn find_links(&mut self, mut changed: Option<BTreeSet<u32>>) -> netlink::Result<()> {
+        let uplink = self.uplink(changed.as_ref())?;
+        self.links
+            .retain(|index, link| link.kind != LinkKind::Uplink || Some(*index) == uplink);
+        if let Some(changed) = &mut changed {
+            changed.extend(uplink);
+        }
         let bridge = self.route.link(&self.bridge)?.map(|bridge| bridge.index);
         let links = match &changed {
             None => self.route.links()?,
@@ -149,6 +158,8 @@ impl Worker {
         };
         let kind = |link: &Link| match link.kind.as_deref() {
             _ if DEVICES.contains(&&*link.name) => Some(LinkKind::Vxlan),
+            // The programs expect an Ethernet header.
+            _ if Some(link.index) == uplink => link.mac.map(|_| LinkKind::Uplink),
             Some("veth")
                 if link.peer_netns_id.is_some()
                     && link.master.is_some()
@@ -170,13 +181,32 @@ impl Worker {
             self.links.entry(index).or_insert_with(|| KnownLink {
                 name: link.name,
                 kind,
-                progress: Progress::Waiting(match kind {
-                    LinkKind::Pod => Instant::now() + PLUGINS_TIME,
-                    LinkKind::Vxlan => Instant::now(),
-                }),
+                progress: match kind {
+                    LinkKind::Pod => Progress::Waiting(Instant::now() + PLUGINS_TIME),
+                    LinkKind::Vxlan => Progress::Waiting(Instant::now()),
+                    LinkKind::Uplink => Progress::Prepared,
+                },
             });
         }
         Ok(())
+    }
+
+    /// The index of the uplink, if it should have the programs. They would take packets past the ingress filters of others.
+    fn uplink(&mut self, changed: Option<&BTreeSet<u32>>) -> netlink::Result<Option<u32>> {
+        if !self.has_direct_paths {
+            return Ok(None);
+        }
+        let device = self.route.link(DEVICES[0])?;
+        let local = device.and_then(|device| device.vxlan?.local);
+        let mut addresses = self.route.addresses(None)?.into_iter();
+        let Some(address) = addresses.find(|address| Some(address.network.ip()) == local) else {
+            return Ok(None);
+        };
+        let index = address.index;
+        // The kernel lists the queueing disciplines of all links.
+        let is_known = self.links.contains_key(&index)
+            && changed.is_some_and(|changed| !changed.contains(&index));
+        Ok((is_known || !self.route.has_ingress_qdisc(index)?).then_some(index))
     }
 
     /// Takes the next step for each link that is due.

@@ -200,12 +200,13 @@ impl Prober {
         // Peers expect the first address of each family.
         sources.sort_unstable();
         let is_same = sources == self.sources && Arc::ptr_eq(&self.peers, &report.peers);
+        if is_same {
+            return;
+        }
         (self.sources, self.peers) = (sources, Arc::clone(&report.peers));
         self.update(|table| {
             table.set_peers(&self.peers, now);
-            if !is_same {
-                table.one_way.set_peers(&self.peers, &self.sources, now);
-            }
+            table.one_way.set_peers(&self.peers, &self.sources, now);
         });
     }
 

@@ -28,7 +28,7 @@ use super::cache::{self, Cached};
 use super::source::{About, Inputs, Membership, Warning};
 use crate::config::Config;
 use crate::model::view::validate_pod_cidr;
-use crate::model::{Problem, Severity, error_chain};
+use crate::model::{Problem, Severity, error_chain, node_lists};
 
 /// Nodes per page of a list. A page is held in memory completely, with at least 16 KB per Node.
 const PAGE_SIZE: u32 = 100;
@@ -257,13 +257,23 @@ impl NodeWatcher<'_> {
 
     fn publish(&mut self, publish_error: Option<&ApiError>) {
         let membership = self.membership(publish_error);
+        let current = match (&self.evaluation, &self.cached) {
+            (Some(evaluation), _) => &evaluation.nodes[..],
+            (None, Some(cached)) if self.uses_cache => &cached.nodes,
+            (None, _) => &[],
+        };
         self.out.send_if_modified(|published| {
-            let is_new = *published != membership;
-            *published = membership;
+            let mut nodes = std::mem::take(&mut published.nodes);
+            let is_new = node_lists::assign(&mut nodes, current) || *published != membership;
+            *published = Membership {
+                nodes,
+                ..membership
+            };
             is_new
         });
     }
 
+    /// The membership without its nodes.
     fn membership(&mut self, publish_error: Option<&ApiError>) -> Membership {
         let mut membership = Membership {
             restored_backups: *self.restored_backups.borrow(),
@@ -277,7 +287,6 @@ impl NodeWatcher<'_> {
                 let evaluation = self.nodes.apply_changes(previous, &changed, self.config);
                 self.set_own_cidrs(evaluation.own_cidrs.as_deref(), &mut membership);
                 membership.is_cordoned = evaluation.is_cordoned;
-                membership.nodes.clone_from(&evaluation.nodes);
                 membership.rejected.clone_from(&evaluation.rejected);
                 membership.notes.clone_from(&evaluation.notes);
                 membership.keys = Arc::clone(&evaluation.keys);
@@ -288,7 +297,6 @@ impl NodeWatcher<'_> {
             }
             (false, Some(cached)) => {
                 membership.own_cidrs.clone_from(&cached.own_cidrs);
-                membership.nodes.clone_from(&cached.nodes);
                 membership.is_known = true;
                 membership.notes.push(
                     "the API server has not answered since the start; the cached nodes are used"

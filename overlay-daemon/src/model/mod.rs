@@ -4,6 +4,7 @@ mod escape;
 mod health;
 pub mod names;
 mod networks;
+pub mod node_lists;
 mod problem;
 mod severity;
 pub mod tunnel_keys;

@@ -14,24 +14,27 @@
 //! exactly what a full evaluation would return (property-tested). If a change is large or involves a conflict, it performs the
 //! full evaluation.
 
+mod index;
 mod tracker;
+mod unique;
 mod update;
 mod validate;
 
 use std::collections::{BTreeMap, HashMap};
-use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 use itertools::EitherOrBoth::Both;
 use itertools::Itertools;
-use netlink::Mac;
 
-use crate::model::tunnel_keys::encode_key;
+use self::index::Index;
+use self::unique::unique_values;
+use crate::model::node_lists::changed_ranges;
 use crate::model::{Node, overlap};
 
 pub use tracker::ViewTracker;
+pub use unique::UniqueValue;
 pub use validate::{InvalidNode, printable_name, validate_pod_cidr};
 
 /// All valid nodes, sorted by name, and the reasons why others are excluded.
@@ -39,6 +42,8 @@ pub use validate::{InvalidNode, printable_name, validate_pod_cidr};
 pub struct View {
     nodes: Vec<Arc<Node>>,
     conflicts: BTreeMap<String, Conflict>,
+    /// Used only if there are no conflicts.
+    index: Index,
 }
 
 /// Why a node is excluded.
@@ -65,33 +70,6 @@ pub enum Conflict {
         /// The other node.
         owner: String,
     },
-}
-
-/// A value that must be unique among the nodes.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum UniqueValue {
-    /// Node name.
-    Name(String),
-    /// MAC address of the VTEP.
-    VtepMac(Mac),
-    /// Underlay address.
-    Endpoint(IpAddr),
-    /// Node CIDR.
-    PodCidr(IpNetwork),
-    /// Key of a WireGuard device.
-    TunnelKey([u8; 32]),
-}
-
-impl fmt::Display for UniqueValue {
-    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        match self {
-            Self::Name(name) => write!(f, "name {name}"),
-            Self::VtepMac(mac) => write!(f, "VTEP MAC {mac}"),
-            Self::Endpoint(ip) => write!(f, "underlay address {ip}"),
-            Self::PodCidr(cidr) => write!(f, "pod CIDR {cidr}"),
-            Self::TunnelKey(key) => write!(f, "WireGuard key {}", encode_key(key)),
-        }
-    }
 }
 
 impl View {
@@ -142,6 +120,7 @@ impl View {
             view.nodes.push(Arc::clone(node));
         }
         view.nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        view.index = Index::new(&view.nodes);
         view
     }
 
@@ -159,10 +138,10 @@ impl View {
     /// The nodes of this view that are missing or different in `later`, and the nodes of `later` that are new or different.
     pub fn differences<'a>(&'a self, later: &'a Self) -> (Vec<&'a Node>, Vec<&'a Node>) {
         let (mut removed, mut added) = (Vec::new(), Vec::new());
-        let pairs = self
-            .nodes
+        let (old, new) = changed_ranges(&self.nodes, &later.nodes);
+        let pairs = self.nodes[old]
             .iter()
-            .merge_join_by(&later.nodes, |a, b| a.name.cmp(&b.name));
+            .merge_join_by(&later.nodes[new], |a, b| a.name.cmp(&b.name));
         for pair in pairs {
             match pair {
                 Both(old, new) if Arc::ptr_eq(old, new) || old == new => {}
@@ -186,22 +165,6 @@ impl View {
             .iter()
             .map(|(name, conflict)| (name.as_str(), conflict))
     }
-}
-
-/// The values of a node that must be unique, except its CIDRs, which may also overlap partially.
-fn unique_values(node: &Node) -> impl Iterator<Item = UniqueValue> + use<'_> {
-    let endpoints = node.endpoints.iter().map(|ip| UniqueValue::Endpoint(*ip));
-    [
-        UniqueValue::Name(node.name.clone()),
-        UniqueValue::VtepMac(Mac::from(node.vtep_mac)),
-    ]
-    .into_iter()
-    .chain(endpoints)
-    .chain(tunnel_keys(node).map(UniqueValue::TunnelKey))
-}
-
-fn tunnel_keys(node: &Node) -> impl Iterator<Item = [u8; 32]> + use<'_> {
-    node.tunnel_keys.iter().flat_map(|keys| keys.keys)
 }
 
 /// Node CIDRs with their owners, by first address. No two entries overlap.

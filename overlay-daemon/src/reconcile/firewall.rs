@@ -172,19 +172,36 @@ impl Firewall {
         }
     }
 
+    /// Whether VXLAN packets from this address are accepted.
+    pub fn accepts(&self, endpoint: &IpAddr) -> bool {
+        self.peers.contains(endpoint)
+    }
+
+    /// Fills the transaction that adds those of the addresses that are accepted, and deletes the others. Returns false if there are none.
+    pub fn change_peers<'a>(
+        &self,
+        addresses: impl Iterator<Item = &'a IpAddr>,
+        transaction: &mut Transaction,
+    ) -> bool {
+        let (added, removed): (Vec<_>, Vec<_>) =
+            addresses.copied().partition(|ip| self.accepts(ip));
+        for (set, elements) in elements(&removed) {
+            transaction.delete_elements(set, &elements);
+        }
+        for (set, elements) in elements(&added) {
+            transaction.add_elements(set, &elements);
+        }
+        !removed.is_empty() || !added.is_empty()
+    }
+
     /// Fills the transaction that replaces `observed` by this content. Returns false if there is no difference. The
     /// transaction is atomic, so the rules always apply.
     pub fn diff(&self, observed: &ObservedFirewall, transaction: &mut Transaction) -> bool {
         if self.rules == observed.rules {
-            let removed: Vec<_> = observed.peers.difference(&self.peers).copied().collect();
-            let added: Vec<_> = self.peers.difference(&observed.peers).copied().collect();
-            for (set, elements) in elements(&removed) {
-                transaction.delete_elements(set, &elements);
-            }
-            for (set, elements) in elements(&added) {
-                transaction.add_elements(set, &elements);
-            }
-            return !removed.is_empty() || !added.is_empty();
+            return self.change_peers(
+                self.peers.symmetric_difference(&observed.peers),
+                transaction,
+            );
         }
         // nftables cannot delete a table that may be missing, hence the first `add`.
         transaction.add_table();
@@ -273,30 +290,35 @@ impl Firewall {
             (OUTPUT, flood.then(Expr::drop_packet()))
         }));
         if self.has_fast_path {
-            let mark = |from: Expr, to: Expr| {
-                from.then(to)
-                    .then(Expr::ct_state_established())
-                    .then(Expr::ct_status_no_nat())
-                    .then(Expr::set_mark_bits(MARK))
-            };
-            rules.extend([
-                (
-                    FAST_PATH,
-                    mark(
-                        Expr::input_interface(&self.bridge, true),
-                        Expr::output_interface_prefix(DEVICE, true),
-                    ),
-                ),
-                (
-                    FAST_PATH,
-                    mark(
-                        Expr::input_interface_prefix(DEVICE, true),
-                        Expr::output_interface(&self.bridge, true),
-                    ),
-                ),
-            ]);
+            rules.extend(self.fast_path_marks().map(|rule| (FAST_PATH, rule)));
         }
         rules
+    }
+
+    /// Marks packets between pods: through VXLAN, on direct paths, and within this node.
+    fn fast_path_marks(&self) -> impl Iterator<Item = Expr> {
+        let from_pods = || Expr::input_interface(&self.bridge, true);
+        let to_pods = || Expr::output_interface(&self.bridge, true);
+        let encapsulated = [
+            from_pods().then(Expr::output_interface_prefix(DEVICE, true)),
+            to_pods().then(Expr::input_interface_prefix(DEVICE, true)),
+        ];
+        let others = self.cluster_cidrs.iter().flat_map(move |cidr| {
+            let to_peers = from_pods().then(Expr::output_interface(&self.uplink, true));
+            [
+                to_peers.then(Expr::destination(*cidr, true)),
+                to_pods().then(Expr::source(*cidr, true)),
+            ]
+        });
+        let marks = encapsulated.into_iter().chain(others).map(|packets| {
+            packets
+                .then(Expr::ct_state_established())
+                .then(Expr::ct_status_no_nat())
+                .then(Expr::set_mark_bits(MARK))
+                .then(Expr::accept())
+        });
+        // Each VXLAN packet passes this chain, also those of the fast path.
+        std::iter::once(self.untracked_port().then(Expr::accept())).chain(marks)
     }
 
     /// Drops new connections of pods that have too many.

@@ -376,6 +376,8 @@ impl Worker {
             let state = tunnels.state(keys, &underlay, &self.config);
             underlay.tunnels = Some(Arc::new(state));
         }
+        // Releasing thousands of nodes can wait until the kernel is updated.
+        let _previous = self.plan.as_ref().map(Plan::view);
         let plan = Plan::update(self.plan.take(), view, &input.own, &underlay, &self.config);
         let is_in_sync = is_in_sync && self.deletes_stale == input.is_complete;
         let affected = plan.affected().filter(|_| is_in_sync);
@@ -451,8 +453,28 @@ impl Worker {
                 change.record(&mut observed);
             }
         }
-        self.write_firewall(desired)?;
+        match affected.filter(|_| self.deletes_stale) {
+            Some(affected) => self.write_firewall_peers(desired, affected)?,
+            None => self.write_firewall(desired)?,
+        }
         Ok(observed)
+    }
+
+    /// Does not read the table. If another program has changed it, a resync follows.
+    fn write_firewall_peers(
+        &mut self,
+        desired: &Desired,
+        affected: &AffectedKeys,
+    ) -> netlink::Result<()> {
+        let mut transaction = nft::Transaction::new(TABLE);
+        if desired
+            .firewall
+            .change_peers(affected.endpoints.iter(), &mut transaction)
+        {
+            self.nft.commit(&transaction)?;
+            self.count_firewall_write();
+        }
+        Ok(())
     }
 
     /// Without the kernel modules `nft_limit` and `nft_connlimit`, everything but the limits is written.
@@ -490,11 +512,15 @@ impl Worker {
             Ok(firewall.diff(&observed, transaction))
         })?;
         if has_changed {
-            self.report.writes += 1;
-            *self.report.changes.entry("nftables").or_default() += 1;
-            info!(table = TABLE.name, "nftables table updated");
+            self.count_firewall_write();
         }
         Ok(())
+    }
+
+    fn count_firewall_write(&mut self) {
+        self.report.writes += 1;
+        *self.report.changes.entry("nftables").or_default() += 1;
+        info!(table = TABLE.name, "nftables table updated");
     }
 
     /// Selects another port for the VXLAN devices, which the next pass uses. Any user can hold the configured port.
@@ -534,12 +560,6 @@ impl Worker {
         if changes.is_empty() {
             return;
         }
-        match changes.len() {
-            ..=MAX_LOGGED_CHANGES => changes
-                .iter()
-                .for_each(|change| info!(%change, "kernel object changed")),
-            count => info!(count, "kernel objects changed"),
-        }
         let requests = changes
             .iter()
             .map(|change| change.request(desired))
@@ -562,6 +582,12 @@ impl Worker {
                 problems.push(self.replace_port());
             }
             Err(error) => problems.push(netlink_problem(&error)),
+        }
+        match changes.len() {
+            ..=MAX_LOGGED_CHANGES => changes
+                .iter()
+                .for_each(|change| info!(%change, "kernel object changed")),
+            count => info!(count, "kernel objects changed"),
         }
         self.report.writes += changes.len() as u64;
         for change in changes {

@@ -5,7 +5,7 @@ use aya::programs::tc::{
     NlOptions, SchedClassifier, SchedClassifierLink, TcAttachOptions, TcAttachType, TcError,
     TcHandle, qdisc_add_clsact, qdisc_detach_program,
 };
-use aya::programs::{Program, ProgramError};
+use aya::programs::{LinkOrder, Program, ProgramError};
 use aya::{Ebpf, EbpfLoader, include_bytes_aligned};
 use nix::errno::Errno;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -37,6 +37,8 @@ pub enum LinkKind {
     Vxlan,
     /// The host end of a pod's veth pair.
     Pod,
+    /// The uplink, for peers that are reached without VXLAN.
+    Uplink,
 }
 
 /// The loaded programs, which share one flow table.
@@ -80,7 +82,7 @@ impl Programs {
         })
     }
 
-    /// Attaches the programs for this kind of link. [`prepare`] must have been called for it.
+    /// Attaches the programs for this kind of link. [`prepare`] must have been called for it, except for the uplink.
     ///
     /// # Errors
     /// If the link does not exist, or another program has enabled ingress filters only.
@@ -88,10 +90,10 @@ impl Programs {
         let [from_pod, to_pod, from_peer, to_peer] = PROGRAMS.map(|(attached, _)| attached);
         let (ingress, egress) = match kind {
             LinkKind::Pod => (from_pod, to_pod),
-            LinkKind::Vxlan => (from_peer, to_peer),
+            LinkKind::Vxlan | LinkKind::Uplink => (from_peer, to_peer),
         };
-        let ingress = self.attach_one(ingress, link, TcAttachType::Ingress)?;
-        let egress = self.attach_one(egress, link, TcAttachType::Egress)?;
+        let ingress = self.attach_one(ingress, link, kind, TcAttachType::Ingress)?;
+        let egress = self.attach_one(egress, link, kind, TcAttachType::Egress)?;
         Ok(AttachedPrograms {
             _filters: [ingress, egress],
         })
@@ -101,15 +103,22 @@ impl Programs {
         &mut self,
         name: &str,
         link: &str,
+        kind: LinkKind,
         direction: TcAttachType,
     ) -> Result<SchedClassifierLink, Problem> {
-        // That of an earlier daemon. It is an error if there is none.
-        let _ = qdisc_detach_program(link, direction, name);
-        let options = TcAttachOptions::Netlink(NlOptions {
-            priority: PRIORITY,
-            handle: TcHandle::new(0, 1),
-            classid: None,
-        });
+        let options = match kind {
+            // The link is not ours. Nothing remains of tcx (Linux 6.6) when the daemon ends.
+            LinkKind::Uplink => TcAttachOptions::TcxOrder(LinkOrder::last()),
+            LinkKind::Pod | LinkKind::Vxlan => {
+                // That of an earlier daemon. It is an error if there is none.
+                let _ = qdisc_detach_program(link, direction, name);
+                TcAttachOptions::Netlink(NlOptions {
+                    priority: PRIORITY,
+                    handle: TcHandle::new(0, 1),
+                    classid: None,
+                })
+            }
+        };
         classifier(self.loaded.program_mut(name))
             .and_then(|program| {
                 let id = program.attach_with_options(link, direction, options)?;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use aya::maps::{HashMap, Map, MapData, MapError};
 use netlink::conntrack::Tuple;
 
-/// `struct flow`: source and destination address, ports, protocol and direction, link.
+/// `struct flow`: source and destination address, ports, protocol and EtherType, link.
 type Flow = [u32; 11];
 /// `struct way`.
 type Way = [u64; 4];

@@ -1,7 +1,7 @@
 //! The Nodes of the API server, and the peers that result from them. The result depends on the set only, not on the order of
 //! events.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -53,6 +53,8 @@ pub(super) struct Evaluation {
     pub rejected: BTreeMap<String, InvalidNode>,
     /// Information for the operator.
     pub notes: Vec<String>,
+    /// The names of the Nodes that are gone.
+    gone: BTreeSet<String>,
 }
 
 impl NodeEntry {
@@ -163,6 +165,9 @@ impl NodeSet {
         let mut keys = BTreeMap::new();
         for entry in self.0.values() {
             let node = &entry.node;
+            evaluation
+                .gone
+                .extend(entry.is_gone.then(|| node.name.clone()));
             let successor = unique_values(node)
                 .find_map(|value| Some((*owners.get(&value)?, value)))
                 .filter(|_| entry.is_gone);

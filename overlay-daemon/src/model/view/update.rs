@@ -1,17 +1,20 @@
 //! Incremental update of the view, see [the module `view`](super).
 
 use std::collections::BTreeMap;
+use std::hint::black_box;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
-use itertools::EitherOrBoth::{Both, Left, Right};
+use itertools::EitherOrBoth::Both;
 use itertools::Itertools;
 
+use super::View;
+use super::unique::tunnel_keys;
 use super::validate::validate;
-use super::{View, tunnel_keys};
+use crate::model::node_lists::changed_ranges;
 use crate::model::{Node, overlap};
 
-/// Up to this many changed nodes are compared with all others one by one.
+/// Up to this many nodes are added and removed one by one.
 const MAX_CHANGES: usize = 16;
 
 impl View {
@@ -28,30 +31,45 @@ impl View {
 
     /// `None` if a full evaluation is necessary.
     fn updated(&self, nodes: &[Arc<Node>], cluster_cidrs: &[IpNetwork]) -> Option<Self> {
-        if !self.conflicts.is_empty() || !nodes.is_sorted_by(|a, b| a.name < b.name) {
+        let (old, new) = changed_ranges(&self.nodes, nodes);
+        let with_neighbours = &nodes[new.start.saturating_sub(1)..nodes.len().min(new.end + 1)];
+        if !self.conflicts.is_empty() || !with_neighbours.is_sorted_by(|a, b| a.name < b.name) {
             return None;
         }
-        let (mut all, mut changed) = (Vec::with_capacity(nodes.len()), Vec::new());
-        let pairs = self
-            .nodes
+        // The processor overlaps the cache misses of these reads, but not those of the atomic increments that follow.
+        black_box(nodes.iter().map(Arc::strong_count).max());
+        let (mut all, mut removed, mut added) =
+            (Vec::with_capacity(nodes.len()), Vec::new(), Vec::new());
+        all.extend_from_slice(&nodes[..new.start]);
+        let pairs = self.nodes[old]
             .iter()
-            .merge_join_by(nodes, |a, b| a.name.cmp(&b.name));
+            .merge_join_by(&nodes[new.clone()], |a, b| a.name.cmp(&b.name));
         for pair in pairs {
             match pair {
-                Left(_) => {}
-                Both(old, new) if Arc::ptr_eq(old, new) || old == new => all.push(Arc::clone(old)),
-                Both(_, new) | Right(new) => {
-                    if changed.len() == MAX_CHANGES {
-                        return None;
+                Both(old, new) if Arc::ptr_eq(old, new) || old == new => all.push(Arc::clone(new)),
+                _ if removed.len().max(added.len()) == MAX_CHANGES => return None,
+                pair => {
+                    let (old, new) = pair.left_and_right();
+                    removed.extend(old);
+                    if let Some(new) = new {
+                        let new = validate(Arc::clone(new), cluster_cidrs).ok()?;
+                        added.push(Arc::clone(&new));
+                        all.push(new);
                     }
-                    let new = validate(Arc::clone(new), cluster_cidrs).ok()?;
-                    changed.push(Arc::clone(&new));
-                    all.push(new);
                 }
             }
         }
-        let has_conflict = |node: &Arc<Node>| all.iter().any(|other| conflict(node, other));
-        (!changed.iter().any(has_conflict)).then_some(Self {
+        all.extend_from_slice(&nodes[new.end..]);
+        let mut index = self.index.clone();
+        removed.into_iter().for_each(|node| index.remove(node));
+        for node in &added {
+            if index.may_conflict(node) {
+                return None;
+            }
+            index.insert(node);
+        }
+        Some(Self {
+            index,
             nodes: all,
             conflicts: BTreeMap::new(),
         })
@@ -61,9 +79,9 @@ impl View {
 /// Whether two nodes with different names have a value in common that must be unique.
 pub(super) fn conflict(a: &Node, b: &Node) -> bool {
     let overlaps = |cidr| b.pod_cidrs.iter().any(|other| overlap(cidr, *other));
-    a.name != b.name
-        && (a.vtep_mac == b.vtep_mac
-            || a.endpoints.iter().any(|ip| b.endpoints.contains(ip))
-            || tunnel_keys(a).any(|key| tunnel_keys(b).any(|other| key == other))
-            || a.pod_cidrs.iter().any(|cidr| overlaps(*cidr)))
+    (a.vtep_mac == b.vtep_mac
+        || a.endpoints.iter().any(|ip| b.endpoints.contains(ip))
+        || tunnel_keys(a).any(|key| tunnel_keys(b).any(|other| key == other))
+        || a.pod_cidrs.iter().any(|cidr| overlaps(*cidr)))
+        && a.name != b.name
 }

@@ -21,11 +21,18 @@ pub struct AffectedKeys {
     pub nexthops: BTreeSet<u32>,
     /// Of [`Desired::routes`].
     pub routes: BTreeSet<IpNetwork>,
+    /// The underlay addresses that the firewall of exactly one of the plans accepts.
+    pub endpoints: BTreeSet<IpAddr>,
 }
 
 impl AffectedKeys {
     /// Adds the keys of all objects that a plan can contain for a peer.
     pub(super) fn add(&mut self, peer: &Node, plan: &Desired) {
+        for endpoint in peer.endpoints.iter().filter(|ip| plan.firewall.accepts(ip)) {
+            if !self.endpoints.remove(endpoint) {
+                self.endpoints.insert(*endpoint);
+            }
+        }
         let mac = Mac::from(peer.vtep_mac);
         self.fdb.insert(mac);
         self.neighbours.insert(vtep_gateway(mac).into());

@@ -41,6 +41,11 @@ impl Plan {
         })
     }
 
+    /// The nodes from which it was computed.
+    pub fn view(&self) -> Arc<View> {
+        Arc::clone(&self.view)
+    }
+
     /// The desired state.
     pub fn desired(&self) -> &Desired {
         &self.desired

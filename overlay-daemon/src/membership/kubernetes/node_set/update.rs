@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use itertools::Either;
+
 use super::{Evaluation, NodeEntry, NodeSet, different_settings};
 use crate::config::Config;
 
@@ -40,8 +42,19 @@ impl NodeSet {
                 .nodes
                 .binary_search_by(|node| node.name.cmp(name));
             let entry = self.0.get(name);
+            match entry.is_some_and(|entry| entry.is_gone) {
+                true => evaluation.gone.insert(name.clone()),
+                false => evaluation.gone.remove(name),
+            };
             if let Some(entry) = entry {
-                let mut others = self.0.values().filter(|other| other.node.name != *name);
+                // A conflict changes the result only if one of the Nodes is gone.
+                let others = match entry.is_gone {
+                    true => Either::Left(self.0.values()),
+                    false => {
+                        Either::Right(evaluation.gone.iter().filter_map(|name| self.0.get(name)))
+                    }
+                };
+                let mut others = others.filter(|other| other.node.name != *name);
                 if entry.invalid.is_some()
                     || others.any(|other| entry.conflicts_with(other))
                     || different_settings(entry, config).is_some()

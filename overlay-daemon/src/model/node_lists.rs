@@ -1,0 +1,43 @@
+//! Compares lists of shared nodes without reading the nodes that both contain. With thousands of nodes, these reads miss the processor's
+//! caches, and would take most of the time of a change.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+/// The part of each list between their common beginning and their common end.
+pub fn changed_ranges<T>(old: &[Arc<T>], new: &[Arc<T>]) -> (Range<usize>, Range<usize>) {
+    let is_shared = |(old, new): &(&Arc<T>, &Arc<T>)| Arc::ptr_eq(old, new);
+    let start = old.iter().zip(new).take_while(is_shared).count();
+    let from_end = old[start..].iter().rev().zip(new[start..].iter().rev());
+    let end = from_end.take_while(is_shared).count();
+    (start..old.len() - end, start..new.len() - end)
+}
+
+/// Makes `list` a copy of `new`. Returns whether their contents differed.
+pub fn assign<T: Eq>(list: &mut Vec<Arc<T>>, new: &[Arc<T>]) -> bool {
+    let (removed, added) = changed_ranges(list, new);
+    let has_changed = list[removed.clone()] != new[added.clone()];
+    list.splice(removed, new[added].iter().cloned());
+    has_changed
+}
+
+#[cfg(test)]
+mod tests {
+    use itertools::Itertools;
+
+    use super::*;
+
+    #[test]
+    fn each_list_can_be_assigned_to_each_other() {
+        let lists = [1, 2, 2, 3]
+            .map(Arc::new)
+            .into_iter()
+            .powerset()
+            .collect_vec();
+        for (old, new) in lists.iter().cartesian_product(&lists) {
+            let mut list = old.clone();
+            assert_eq!(assign(&mut list, new), old != new);
+            assert_eq!(list, *new);
+        }
+    }
+}
