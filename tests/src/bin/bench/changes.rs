@@ -14,7 +14,7 @@ use crate::row::{Findings, Row};
 use crate::times::{MEDIAN, Times};
 
 const SIZES: [u16; 2] = [10, 5_000];
-const CHANGES: u16 = 100;
+const CHANGES: u16 = 200;
 /// The pause between changes: longer than a pass of the reconciler.
 const CALM: Duration = Duration::from_millis(150);
 

@@ -4,22 +4,42 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use curve25519_dalek::MontgomeryPoint;
 use lab::kubernetes::{self, FakeApiServer};
 use lab::{Daemon, Node, Result, find};
-use netlink::{Mac, RouteFilter};
+use netlink::{Mac, RouteFilter, wireguard};
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 
 use crate::peers;
 use crate::side::command_output;
 
 /// The reason if it is not measured.
 pub const MISSING: &str = "no flanneld in target/tools/reference: run `make bench-peers`";
-/// The device that flanneld creates.
+/// The VXLAN device that flanneld creates.
 pub const DEVICE: &str = "flannel.1";
+
+/// How a daemon connects the nodes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Backend {
+    Vxlan,
+    Wireguard,
+}
+
+impl Backend {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Vxlan => "vxlan",
+            Self::Wireguard => "wireguard",
+        }
+    }
+}
 
 /// A node with flanneld.
 pub struct Flanneld {
     pub node: Node,
+    backend: Backend,
     daemon: Option<Daemon>,
 }
 
@@ -31,16 +51,27 @@ pub fn name() -> Option<String> {
 }
 
 /// A Node with the annotations of both Heddle and flanneld.
-pub fn node(name: &str, endpoint: Ipv4Addr, cidr: &str, mac: Mac) -> (String, Value) {
+pub fn node(
+    name: &str,
+    endpoint: Ipv4Addr,
+    cidr: &str,
+    mac: Mac,
+    backend: Backend,
+) -> (String, Value) {
     let (name, mut node) = kubernetes::node(name, &endpoint.to_string(), cidr);
     let annotations = &mut node["metadata"]["annotations"];
+    let data = match backend {
+        Backend::Vxlan => json!({"VNI": 1, "VtepMAC": mac.to_string()}),
+        Backend::Wireguard => {
+            let key = BASE64_STANDARD.encode(public_key(&name));
+            annotations["heddle.dev/wireguard-keys"] = key.clone().into();
+            json!({"PublicKey": key})
+        }
+    };
     for (key, value) in [
         ("kube-subnet-manager", "true".to_owned()),
-        ("backend-type", "vxlan".to_owned()),
-        (
-            "backend-data",
-            json!({"VNI": 1, "VtepMAC": mac.to_string()}).to_string(),
-        ),
+        ("backend-type", backend.name().to_owned()),
+        ("backend-data", data.to_string()),
         ("public-ip", endpoint.to_string()),
     ] {
         annotations[format!("flannel.alpha.coreos.com/{key}")] = value.into();
@@ -48,18 +79,32 @@ pub fn node(name: &str, endpoint: Ipv4Addr, cidr: &str, mac: Mac) -> (String, Va
     (name, node)
 }
 
+fn private_key(node: &str) -> [u8; 32] {
+    Sha256::digest(node).into()
+}
+
+fn public_key(node: &str) -> [u8; 32] {
+    MontgomeryPoint::mul_base_clamped(private_key(node)).to_bytes()
+}
+
 impl Flanneld {
     /// Configures flanneld on a node with the uplink `eth0`, for the pod network `range` and the API server at `server`.
-    pub fn on(node: &Node, server: SocketAddr, range: &str) -> Result<Flanneld> {
-        let config = json!({"Network": range, "Backend": {"Type": "vxlan"}}).to_string();
+    pub fn on(node: &Node, server: SocketAddr, range: &str, backend: Backend) -> Result<Flanneld> {
+        let config = json!({"Network": range, "Backend": {"Type": backend.name()}}).to_string();
         node.run(|| -> Result {
             fs::create_dir_all("/etc/kube-flannel")?;
+            fs::create_dir_all("/run/flannel")?;
+            fs::write(
+                "/run/flannel/wgkey",
+                BASE64_STANDARD.encode(private_key(node.name())),
+            )?;
             fs::write("/etc/kube-flannel/net-conf.json", config)?;
             let kubeconfig = FakeApiServer::kubeconfig(server);
             Ok(fs::write("/etc/kube-flannel/kubeconfig", kubeconfig)?)
         })?;
         Ok(Flanneld {
             node: node.clone(),
+            backend,
             daemon: None,
         })
     }
@@ -82,6 +127,13 @@ impl Flanneld {
             ],
         )?);
         peers::wait_for_routes(&self.node, size, |handle| {
+            if self.backend == Backend::Wireguard {
+                // It has one route for all peers. Reading them delays flanneld, hence the pause.
+                std::thread::sleep(Duration::from_millis(100));
+                let link = handle.link("flannel-wg")?.context("no device")?;
+                let device = wireguard::Handle::new()?.device(link.index)?;
+                return Ok(device.unwrap_or_default().peers.len());
+            }
             let link = handle.link(DEVICE)?.context(DEVICE)?;
             let of_device = RouteFilter {
                 dev: Some(link.index),

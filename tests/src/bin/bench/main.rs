@@ -46,7 +46,7 @@ use crate::side::Side;
 type Section = fn(&[Side]) -> Result<Findings>;
 
 /// The sections, in the order of the table.
-const SECTIONS: [(&str, Section); 13] = [
+const SECTIONS: [(&str, Section); 14] = [
     ("start", start::run),
     ("pod", pod::run),
     ("leases", leases::run),
@@ -59,6 +59,7 @@ const SECTIONS: [(&str, Section); 13] = [
     ("served", |_| served::run()),
     ("packet", |_| packet::run()),
     ("checks", |_| packet::checks::run()),
+    ("encryption", |_| packet::encrypted::run()),
     ("policy", |_| policy::run()),
 ];
 

@@ -1,6 +1,7 @@
 //! Latency and throughput between pods. Both ends are pinned to one CPU, and so is the kernel's work for their packets. The results
 //! therefore contain the cost of the complete path, also on machines with few CPUs.
 pub mod checks;
+pub mod encrypted;
 mod many_pods;
 mod paths;
 
@@ -20,13 +21,14 @@ use crate::row::{Findings, Row};
 use crate::times::{MEDIAN, Times};
 use crate::{flanneld, progress};
 
-const ROUNDS: usize = 9;
+/// Many short rounds, because the speed of a shared machine changes within seconds.
+const ROUNDS: usize = 31;
 /// Round trips in a round, after the same number for warming up.
-const TURNS: usize = 2000;
+const TURNS: usize = 500;
 /// Connections in a round.
-const CONNECTIONS: usize = 300;
+const CONNECTIONS: usize = 100;
 /// The duration of a stream in a round, after the same time for warming up.
-const STREAM: Duration = Duration::from_millis(250);
+const STREAM: Duration = Duration::from_millis(60);
 /// The number of concurrent streams.
 const STREAMS: usize = 8;
 /// The size of a write or read on a stream, in bytes.
@@ -56,23 +58,29 @@ struct Figures {
 }
 
 /// A path of Heddle, the prefix of its ids, its description, and the paths that it is compared with.
-const SIDES: [(&str, &str, &str, &[&str]); 4] = [
+const SIDES: [(&str, &str, &str, &[&str]); 5] = [
     (
         paths::SLOW,
         "packet",
-        "between pods of two nodes",
+        "through VXLAN, without eBPF",
         &[paths::FLANNEL, paths::BY_HAND],
     ),
     (
         paths::FAST,
         "packet.fast_path",
-        "the same with the fast path",
+        "through VXLAN",
         &[paths::FLANNEL, paths::BY_HAND],
     ),
     (
         paths::DIRECT,
         "packet.direct",
-        "between pods of two nodes without VXLAN",
+        "on a direct path",
+        &[paths::FLANNEL],
+    ),
+    (
+        paths::DIRECT_SLOW,
+        "packet.direct.slow",
+        "on a direct path, without eBPF",
         &[paths::FLANNEL],
     ),
     (

@@ -4,13 +4,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use lab::inspect::sh;
 use lab::kubernetes::{ApiResponse, FakeApiServer};
 use lab::{Daemon, Fabric, Node, Result, wait};
 use netlink::{Mac, Monitor};
 use serde_json::Value;
 
 use crate::changes::{self, RANKS, time, wait_for_entry};
-use crate::flanneld::{self, Flanneld};
+use crate::flanneld::{self, Backend, Flanneld};
 use crate::peers::{self, IDLE, Idle, TIMEOUT, millis, peer};
 use crate::progress;
 use crate::row::{Findings, Row};
@@ -30,6 +31,11 @@ struct Figures {
 }
 
 pub fn run() -> Result<Findings> {
+    compare(&SIZES, Backend::Vxlan)
+}
+
+/// Compares the daemons with these numbers of peers.
+pub fn compare(sizes: &[u16], backend: Backend) -> Result<Findings> {
     let mut findings = Findings::default();
     let fabric = Fabric::new()?;
     fabric.switch(1)?;
@@ -37,16 +43,23 @@ pub fn run() -> Result<Findings> {
     if name.is_none() {
         findings.skipped.push(flanneld::MISSING.to_owned());
     }
-    for (number, size) in (0..).zip(SIZES) {
+    for (number, &size) in (0..).zip(sizes) {
         progress(&format!("served: {size} peers, Heddle"));
         let own = format!("node{number}");
         let (api_server, mut member) = FakeApiServer::with_member(
             &fabric,
             &own,
             101 + number,
-            nodes(&own, 101 + number, size),
+            nodes(&own, 101 + number, size, backend),
         )?;
         peers::remove_cluster_cidrs(&member)?;
+        if backend == Backend::Wireguard {
+            let keys = format!("encryption = \"required\"\ncluster_cidrs = [\"{RANGE}\"]");
+            sh(
+                member.node.space(),
+                &format!("echo '{keys}' >>/etc/heddle/heddle.toml"),
+            )?;
+        }
         let empty = peers::start(&mut member, size)?;
         let daemon = member.running()?;
         let ours = measure(
@@ -63,7 +76,7 @@ pub fn run() -> Result<Findings> {
             progress(&format!("served: {size} peers, {name}"));
             Ok((
                 name.as_str(),
-                measure_flanneld(&fabric, 201 + number, size)?,
+                measure_flanneld(&fabric, 201 + number, size, backend)?,
             ))
         });
         rows(&mut findings, size, &ours, theirs.transpose()?.as_ref());
@@ -71,35 +84,37 @@ pub fn run() -> Result<Findings> {
     Ok(findings)
 }
 
-fn measure_flanneld(fabric: &Fabric, host: u8, size: u16) -> Result<Figures> {
+fn measure_flanneld(fabric: &Fabric, host: u8, size: u16, backend: Backend) -> Result<Figures> {
     let own = format!("flannel{size}");
     let server = SocketAddr::new([192, 0, 1, 1].into(), 8000 + u16::from(host));
-    let api_server = FakeApiServer::start(fabric.space(), server, nodes(&own, host, size))?;
+    let api_server =
+        FakeApiServer::start(fabric.space(), server, nodes(&own, host, size, backend))?;
     let node = Node::new(&own)?;
     fabric.join(&node, 1, host)?;
-    let mut flanneld = Flanneld::on(&node, server, RANGE)?;
+    let mut flanneld = Flanneld::on(&node, server, RANGE, backend)?;
     let empty = flanneld.start(size)?;
     let daemon = flanneld.running()?;
     measure(&api_server, &node, daemon, flanneld::DEVICE, size, empty)
 }
 
 /// The node `own`, which is host `host` on switch 1, and `size` peers.
-fn nodes(own: &str, host: u8, size: u16) -> ApiResponse {
+fn nodes(own: &str, host: u8, size: u16, backend: Backend) -> ApiResponse {
     let endpoint = Ipv4Addr::new(192, 0, 1, host);
     let own = flanneld::node(
         own,
         endpoint,
         "10.31.0.0/24",
         Mac::from([2, 2, 0, 0, 0, host]),
+        backend,
     );
-    let peers = (0..size).map(|n| served(n, false));
+    let peers = (0..size).map(|n| served(n, false, backend));
     ApiResponse::Nodes(peers.chain([own]).collect())
 }
 
-fn served(n: u16, moved: bool) -> (String, Value) {
+fn served(n: u16, moved: bool, backend: Backend) -> (String, Value) {
     let ((endpoint, cidr), [high, low]) = (peer(n, moved), n.to_be_bytes());
     let mac = Mac::from([2, 1, 0, 0, high, low]);
-    flanneld::node(&format!("p{n}"), endpoint, &cidr, mac)
+    flanneld::node(&format!("p{n}"), endpoint, &cidr, mac, backend)
 }
 
 fn measure(
@@ -116,16 +131,20 @@ fn measure(
     })?;
     thread::sleep(Duration::from_secs(3));
     let memory = daemon.memory()?;
-    let device = peers::index(node, device)?;
     let (mut idle, mut changes) = (None, None);
     match size {
         IDLE => idle = Some(Idle::of(daemon)?),
         _ => {
+            let device = peers::index(node, device)?;
             changes = Some(time(|n| {
                 // Starts when the server sends the changed Node.
                 let mut events = node.run(Monitor::route)?;
                 let start = Instant::now();
-                api_server.update_nodes(vec![served(n % size, (n / size).is_multiple_of(2))]);
+                api_server.update_nodes(vec![served(
+                    n % size,
+                    (n / size).is_multiple_of(2),
+                    Backend::Vxlan,
+                )]);
                 wait_for_entry(&mut events, device, start)
             })?)
         }

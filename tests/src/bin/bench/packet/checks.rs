@@ -4,7 +4,7 @@ use lab::Result;
 use lab::inspect::sh;
 use lab::overlay::Cluster;
 
-use super::{TestPath, paths};
+use super::paths;
 use crate::progress;
 use crate::row::{Findings, Row};
 use crate::times::{MEDIAN, Times};
@@ -41,23 +41,14 @@ fn compare(config: &str) -> Result<[f64; 2]> {
     let mut sides = Vec::new();
     for name in [WITH, WITHOUT] {
         let cluster = paths::heddle(&format!("routing = \"vxlan\"\n{config}"))?;
-        let pods = cluster.pods()?;
+        let path = paths::between_pods(name, &cluster)?;
         for member in &cluster.members {
-            member.wait_for("the fast path", |status| {
-                status["fast_path"].is_null() || status["fast_path"]["links"] == 1
-            })?;
             // A running daemon would restore the rules, and uses the processor.
             member.pause(true)?;
         }
         if name == WITHOUT {
             remove_checks(&cluster)?;
         }
-        let path = TestPath {
-            name,
-            from: pods[0].pod.space().clone(),
-            to: pods[1].pod.space().clone(),
-            address: pods[1].addresses[0],
-        };
         sides.push((cluster, path, Times::default()));
     }
     for round in 1..=ROUNDS {

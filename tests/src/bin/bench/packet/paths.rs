@@ -7,19 +7,21 @@ use std::time::Duration;
 use anyhow::ensure;
 use lab::inspect::sh;
 use lab::kubernetes::{ApiResponse, FakeApiServer};
-use lab::overlay::{Cluster, Member};
+use lab::overlay::{Cluster, Member, gossip_config};
 use lab::{Fabric, Node, Pod, Result, wait};
 use netlink::Mac;
 use serde_json::Value;
 
 use super::TestPath;
 use crate::crowd::fill;
-use crate::flanneld::{self, Flanneld};
+use crate::flanneld::{self, Backend, Flanneld};
+use crate::peers::TIMEOUT;
 
 pub const HOSTS: &str = "host to host";
 pub const SLOW: &str = "Heddle";
 pub const FAST: &str = "Heddle, fast path";
 pub const DIRECT: &str = "Heddle, direct";
+pub const DIRECT_SLOW: &str = "Heddle, direct, without eBPF";
 pub const NEAR: &str = "Heddle, same node";
 pub const BY_HAND: &str = "VXLAN by hand, no rules";
 pub const FLANNEL: &str = "flannel's data path";
@@ -48,7 +50,7 @@ impl Paths {
         let (plain, flannel) = (pair()?, pair()?);
         tunnel(&plain)?;
         match flanneld::name() {
-            Some(_) => configure_by_flanneld(&flannel)?,
+            Some(_) => configure_by_flanneld(&flannel, Backend::Vxlan)?,
             None => {
                 tunnel(&flannel)?;
                 for (node, own) in flannel.iter().map(|(node, _)| node).zip([1, 2]) {
@@ -56,18 +58,14 @@ impl Paths {
                 }
             }
         }
-        for (node, _) in &flannel {
-            sh(
-                node.space(),
-                "sysctl -qw net.bridge.bridge-nf-call-iptables=1",
-            )?;
-        }
+        enable_br_netfilter(&flannel)?;
         let near = flannel[0].0.pod("near")?;
         plug(&flannel[0].0, &near, 1, 3)?;
         let clusters = vec![
             heddle("routing = \"vxlan\"\nfast_path = false")?,
             heddle("routing = \"vxlan\"\nfast_path = true")?,
-            heddle("routing = \"auto\"")?,
+            heddle("")?,
+            heddle("fast_path = false")?,
         ];
         let mut all = vec![TestPath {
             name: HOSTS,
@@ -75,35 +73,22 @@ impl Paths {
             to: plain[1].0.space().clone(),
             address: FAR_NODE,
         }];
-        for (name, pair) in [(BY_HAND, &plain), (FLANNEL, &flannel)] {
-            all.push(TestPath {
-                name,
-                from: pair[0].1.space().clone(),
-                to: pair[1].1.space().clone(),
-                address: FAR_POD,
-            });
-        }
+        all.extend([
+            between_pair(BY_HAND, &plain),
+            between_pair(FLANNEL, &flannel),
+        ]);
         all.push(TestPath {
             name: NEAR_FLANNEL,
             from: flannel[0].1.space().clone(),
             to: near.space().clone(),
             address: NEAR_POD,
         });
-        for (name, cluster) in [SLOW, FAST, DIRECT].into_iter().zip(&clusters) {
-            let pods = cluster.pods()?;
-            if name == FAST {
-                for member in &cluster.members {
-                    member.wait_for("the fast path", |status| status["fast_path"]["links"] == 1)?;
-                }
-            }
-            all.push(TestPath {
-                name,
-                from: pods[0].pod.space().clone(),
-                to: pods[1].pod.space().clone(),
-                address: pods[1].addresses[0],
-            });
+        for (name, cluster) in [SLOW, FAST, DIRECT, DIRECT_SLOW].into_iter().zip(&clusters) {
+            all.push(between_pods(name, cluster)?);
         }
-        let [from, to] = ["from", "to"].map(|name| clusters[0].members[0].add_pod(name));
+        let [from, to] = ["from", "to"].map(|name| clusters[2].members[0].add_pod(name));
+        clusters[2].members[0]
+            .wait_for("the fast path", |status| status["fast_path"]["links"] == 3)?;
         let to = to?;
         all.push(TestPath {
             name: NEAR,
@@ -147,6 +132,39 @@ impl Paths {
     }
 }
 
+/// Adds a pod to both nodes, and waits for their fast path if there is one.
+pub fn between_pods(name: &'static str, cluster: &Cluster) -> Result<TestPath> {
+    let pods = cluster.pods()?;
+    for member in &cluster.members {
+        member.wait_for("the fast path", |status| {
+            status["fast_path"].is_null() || status["fast_path"]["links"] == 1
+        })?;
+    }
+    Ok(TestPath {
+        name,
+        from: pods[0].pod.space().clone(),
+        to: pods[1].pod.space().clone(),
+        address: pods[1].addresses[0],
+    })
+}
+
+/// The path between the pods of a [`pair`].
+pub fn between_pair(name: &'static str, pair: &[(Node, Pod); 2]) -> TestPath {
+    TestPath {
+        name,
+        from: pair[0].1.space().clone(),
+        to: pair[1].1.space().clone(),
+        address: FAR_POD,
+    }
+}
+
+/// flannel requires it.
+pub fn enable_br_netfilter(pair: &[(Node, Pod); 2]) -> Result {
+    let command = "sysctl -qw net.bridge.bridge-nf-call-iptables=1";
+    pair.iter()
+        .try_for_each(|(node, _)| sh(node.space(), command).map(drop))
+}
+
 /// Connects two nodes directly instead of through the fabric's switch, which would add the same cost to all paths and hide their
 /// differences.
 pub fn cable(fabric: &Fabric, nodes: [&Node; 2]) -> Result {
@@ -172,19 +190,18 @@ pub fn cable(fabric: &Fabric, nodes: [&Node; 2]) -> Result {
 pub fn heddle(config: &str) -> Result<Cluster> {
     let fabric = Fabric::new()?;
     fabric.switch(1)?;
-    let config = format!("membership = \"static\"\n{config}");
+    let config = gossip_config(&["192.0.1.11"], config);
     let member = |name, host| Member::new(&fabric, name, 1, host, &config);
     let members = vec![member("n1", 11)?, member("n2", 12)?];
     cable(&fabric, [&members[0].node, &members[1].node])?;
     let mut cluster = Cluster { fabric, members };
-    cluster.write_nodes(&[("n1", &["192.0.1.11"], 1), ("n2", &["192.0.1.12"], 2)])?;
     cluster.start()?;
     cluster.ready()?;
     Ok(cluster)
 }
 
 /// Two nodes with a bridge and a pod each.
-fn pair() -> Result<[(Node, Pod); 2]> {
+pub fn pair() -> Result<[(Node, Pod); 2]> {
     let fabric = Fabric::new()?;
     fabric.switch(1)?;
     let place = |name: &str, host: u8| -> Result<(Node, Pod)> {
@@ -224,18 +241,21 @@ fn tunnel(pair: &[(Node, Pod); 2]) -> Result {
 }
 
 /// Runs flanneld on two nodes until it has configured them. Each has its own fake API server.
-fn configure_by_flanneld(pair: &[(Node, Pod); 2]) -> Result {
+pub fn configure_by_flanneld(pair: &[(Node, Pod); 2], backend: Backend) -> Result {
     let server = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 8001);
     let nodes: BTreeMap<String, Value> = [("h1", 1), ("h2", 2)]
         .map(|(name, own)| {
             let endpoint = Ipv4Addr::new(192, 0, 1, 10 + own);
             let mac = Mac::from([2, 0, 0, 0, 0x99, own]);
-            flanneld::node(name, endpoint, &format!("10.99.{own}.0/24"), mac)
+            flanneld::node(name, endpoint, &format!("10.99.{own}.0/24"), mac, backend)
         })
         .into();
     for (node, _) in pair {
         FakeApiServer::start(node.space(), server, ApiResponse::Nodes(nodes.clone()))?;
-        Flanneld::on(node, server, "10.99.0.0/16")?.start(1)?;
+        let mut flanneld = Flanneld::on(node, server, "10.99.0.0/16", backend)?;
+        flanneld.start(1)?;
+        let rules = "iptables-save | grep MASQUERADE; iptables-save | grep 'j FLANNEL-FWD'";
+        wait::until(TIMEOUT, "rules of flanneld", || sh(node.space(), rules))?;
     }
     Ok(())
 }
