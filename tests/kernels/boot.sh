@@ -3,7 +3,7 @@
 # files, environment and current directory of this machine. The program can only change the files in $HEDDLE_KERNEL.
 set -eu
 kernel=$HEDDLE_KERNEL
-memory=4G
+memory=2G
 rm -f "$kernel/status" "$kernel/socket"
 
 # Quotes its arguments for a shell.
@@ -26,18 +26,21 @@ while ! [ -S "$kernel/socket" ]; do
     sleep 0.1
 done
 
-# QEMU emulates the processor, which is about ten times slower, unless KVM uses that of this machine. (The module kvm_pvm only runs
-# kernels that were built for it.)
-accelerator=tcg
-if [ -w /dev/kvm ] && ls -d /sys/module/kvm_intel /sys/module/kvm_amd >/dev/null 2>&1; then accelerator=kvm; fi
-# Without these features, an emulated processor needs a third less time for a system call.
-processor=max,-la57,-smap,-smep,-pku,-umip
+# Without KVM, QEMU emulates one processor, and the clock advances by a nanosecond for each instruction. Timeouts and measured times
+# are then those of a slow but real machine, whatever the load on this one. Vector instructions take longer to emulate than the code
+# that they replace. (The module kvm_pvm only runs kernels that were built for it.)
+processor="-accel tcg -icount shift=0 -cpu qemu64,+rdrand"
+if [ -w /dev/kvm ] && { [ -d /sys/module/kvm_intel ] || [ -d /sys/module/kvm_amd ]; }; then processor="-accel kvm -cpu host -smp 2"; fi
+# With fixed addresses, QEMU translates each program only once.
+parameters="norandmaps mitigations=off init_on_alloc=0 cryptomgr.notests no_timer_check"
+case ${1##*/} in without_ipv6-*) parameters="$parameters ipv6.disable=1" ;; esac
+# shellcheck disable=SC2086
 qemu-system-x86_64 -nodefaults -no-user-config -no-reboot -display none -serial stdio \
-    -machine "q35,accel=$accelerator,memory-backend=memory" -cpu $processor -smp 2 -m "$memory" \
+    -machine q35,memory-backend=memory $processor -m "$memory" \
     -object "memory-backend-memfd,id=memory,size=$memory,share=on" \
     -chardev "socket,id=files,path=$kernel/socket" -device vhost-user-fs-pci,chardev=files,tag=files \
     -kernel "$kernel"/files/boot/vmlinuz-* -initrd "$kernel/initramfs" \
-    -append "console=ttyS0 quiet loglevel=3 panic=-1 mitigations=off no_timer_check HEDDLE_KERNEL=$kernel" </dev/null
+    -append "console=ttyS0 quiet loglevel=3 panic=-1 $parameters HEDDLE_KERNEL=$kernel" </dev/null
 if ! [ -s "$kernel/status" ]; then
     echo "the virtual machine ended before the program" >&2
     exit 1

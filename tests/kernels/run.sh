@@ -13,15 +13,20 @@ main() {
     if [ "$1" = --document ]; then document=1 && shift; fi
     status=0
     tested=
+    # Commands in the background ignore Ctrl-C.
+    trap 'kill 0' INT
     for package in $(packages); do
         directory=$kernels/${package#linux-image-}
         [ -e "$directory/initramfs" ] || prepare "$package"
-        rm -f "$directory/features"
+        rm -f "$directory/features" "$directory/passed"
         echo "=== Linux $(cat "$directory/version") ($package)"
         if [ -n "$document" ]; then export HEDDLE_FEATURES="$directory/features"; fi
-        HEDDLE_KERNEL=$directory "$@" || status=$?
+        # An emulated machine uses one processor, so the kernels run at the same time.
+        { HEDDLE_KERNEL=$directory "$@" 2>&1 && touch "$directory/passed"; } | sed -u "s/^/$(cat "$directory/version"): /" &
         tested="$tested $directory"
     done
+    wait
+    for directory in $tested; do [ -e "$directory/passed" ] || status=1; done
     if [ -z "$tested" ]; then
         echo "apt offers no package linux-image-${KERNEL:-*}-cloud-amd64: run \`apt-get update\`, or select another KERNEL" >&2
         exit 1

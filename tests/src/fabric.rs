@@ -3,6 +3,7 @@ use anyhow::Context;
 use netlink::link::{self, Bridge};
 use netlink::sysctl;
 
+use crate::network::{get, has_ipv6, next_mac};
 use crate::{Node, Result, Space};
 
 /// Switches and the router that connects them. Switch `n` has the subnets 192.0.`n`.0/24 and fd00:`n`::/64; the router has
@@ -18,6 +19,9 @@ impl Fabric {
         let space = Space::bare("fabric")?;
         space.run(|| {
             sysctl::set("net/ipv4/ip_forward", "1")?;
+            if !has_ipv6() {
+                return Ok(());
+            }
             sysctl::set("net/ipv6/conf/all/forwarding", "1")?;
             sysctl::set("net/ipv6/conf/default/accept_dad", "0")
         })?;
@@ -36,9 +40,12 @@ impl Fabric {
             name: &name,
             ..Bridge::default()
         };
-        self.space.netlink()?.execute(vec![bridge.request()])?;
-        let [v4, v6] = addresses(n, 1);
-        self.space.configure(&name, &[&v4, &v6])
+        let mut netlink = self.space.netlink()?;
+        netlink.execute(vec![bridge.request()])?;
+        // Otherwise it has the MAC of a port, and the nodes lose their router for half a minute when that port is deleted.
+        let index = get(&mut netlink, &name)?.index;
+        netlink.execute(vec![link::set_mac(index, next_mac())])?;
+        configure(&self.space, &name, n, 1)
     }
 
     /// Connects a node's `eth0` to switch `n` with host number `host` in both subnets. The switch's end of the link has the
@@ -53,10 +60,12 @@ impl Fabric {
     /// Gives a node's `eth0` host number `host` in the subnets of switch `n` and default routes through the router, and sets
     /// it up.
     pub fn address(&self, node: &Node, n: u8, host: u8) -> Result {
-        let [v4, v6] = addresses(n, host);
-        node.space().configure("eth0", &[&v4, &v6])?;
+        configure(node.space(), "eth0", n, host)?;
         node.space().route("0.0.0.0/0", &format!("192.0.{n}.1"))?;
-        node.space().route("::/0", &format!("fd00:{n}::1"))
+        if has_ipv6() {
+            node.space().route("::/0", &format!("fd00:{n}::1"))?;
+        }
+        Ok(())
     }
 
     /// Disconnects a node from its switch, or connects it again.
@@ -73,10 +82,14 @@ impl Fabric {
     }
 }
 
-/// The addresses of host `host` on switch `n`.
-fn addresses(n: u8, host: u8) -> [String; 2] {
-    [
+/// Gives a link the addresses of host `host` on switch `n`.
+fn configure(space: &Space, link: &str, n: u8, host: u8) -> Result {
+    let (v4, v6) = (
         format!("192.0.{n}.{host}/24"),
         format!("fd00:{n}::{host}/64"),
-    ]
+    );
+    match has_ipv6() {
+        true => space.configure(link, &[&v4, &v6]),
+        false => space.configure(link, &[&v4]),
+    }
 }

@@ -29,7 +29,7 @@
 //! | [`overlay`], [`drill`] | nodes with a daemon, diagnosis of injected faults |
 //! | [`probe`] | packets between namespaces |
 //! | [`inspect`], [`snapshot`] | the state of a namespace, read by `ip`, `tc` and `nft` |
-//! | [`podman`], [`kubernetes`], [`oci`] | container runtimes, a Kubernetes cluster, images |
+//! | [`podman`], [`kubernetes`], [`ipvs`], [`oci`] | container runtimes, a Kubernetes cluster, its Services, images |
 //! | [`wait`], [`soak`], [`report`] | conditions, long versions of tests, tables and diagrams |
 
 // The lab runs in tests and in the demo, where an unexpected state must end the run.
@@ -50,6 +50,7 @@ mod fabric;
 pub mod find;
 pub mod guide;
 pub mod inspect;
+pub mod ipvs;
 #[cfg(feature = "kubernetes")]
 pub mod kubernetes;
 mod launcher;

@@ -9,6 +9,9 @@ use netlink::link::Bridge;
 use netlink::tap::Tap;
 use netlink::tc::TokenBucket;
 
+use crate::inspect::sh;
+use crate::network::has_ipv6;
+use crate::probe::sctp_socket;
 use crate::space::LOOPBACK;
 use crate::{Result, Space, find};
 
@@ -45,8 +48,16 @@ pub enum Need {
     BridgeNetfilter,
     /// The virtual machine of `make test-kernels`, in which cases may change the kernel.
     VirtualMachine,
-    /// A queueing discipline, as `tc qdisc add` names it; only `tbf` is known.
+    /// A queueing discipline, as `tc qdisc add` names it.
     Qdisc(&'static str),
+    /// The filter `matchall` of `tc`.
+    Matchall,
+    /// IPVS, and the program `ipvsadm`.
+    Ipvs,
+    /// SCTP sockets.
+    Sctp,
+    /// A kernel that was started with `ipv6.disable=1`.
+    NoIpv6,
     /// Time namespaces for a child process of `unshare` (time_namespaces(7), Linux 6.3).
     TimeNamespace,
 }
@@ -73,6 +84,10 @@ impl Need {
             Need::VirtualMachine => Some("modules that are not loaded automatically".into()),
             Need::BridgeNetfilter => Some("netfilter for bridged packets".into()),
             Need::Qdisc(kind) => Some(format!("queueing discipline {kind}")),
+            Need::Matchall => Some("filter matchall".into()),
+            Need::Ipvs => Some("IPVS".into()),
+            Need::Sctp => Some("SCTP sockets".into()),
+            Need::NoIpv6 => Some("parameter ipv6.disable=1".into()),
             Need::TimeNamespace => Some("time namespaces for child processes".into()),
             _ => None,
         }
@@ -128,6 +143,21 @@ impl Need {
                 (!is_virtual_machine()).then(|| "only `make test-kernels` runs it".into())
             }
             Need::Qdisc(kind) => self.probe(|space| qdisc(space, kind)),
+            Need::Matchall => self.probe(|space| {
+                sh(
+                    space,
+                    "tc qdisc add dev lo clsact; tc filter add dev lo ingress matchall action pass",
+                )
+                .map(drop)
+            }),
+            Need::Ipvs => Need::Program("ipvsadm").check().or_else(|| {
+                self.probe(|space| sh(space, "ipvsadm -A -t '[fd96::1]:80' -s rr").map(drop))
+            }),
+            Need::Sctp => self.probe(|space| Ok(space.run(|| sctp_socket(true)).map(drop)?)),
+            Need::NoIpv6 => self.probe(|_| {
+                ensure!(!has_ipv6(), "it has IPv6");
+                Ok(())
+            }),
             Need::TimeNamespace => self.probe(|space| {
                 let words = "--time --boottime 1000000000 cat /proc/uptime";
                 let uptime = space.command("unshare").args(words.split(' ')).ok()?;
@@ -159,9 +189,12 @@ fn link(space: &Space, kind: &str) -> Result {
     Ok(())
 }
 
-/// Replaces the queueing discipline of `lo` by one of this kind.
+/// Adds a queueing discipline of this kind to `lo`.
 fn qdisc(space: &Space, kind: &str) -> Result {
-    ensure!(kind == "tbf", "the lab cannot probe {kind}");
+    if kind != "tbf" {
+        let parent = if kind == "clsact" { "" } else { "root" };
+        return sh(space, &format!("tc qdisc add dev lo {parent} {kind}")).map(drop);
+    }
     let bucket = TokenBucket {
         rate: 125_000,
         burst: 10_000,

@@ -1,4 +1,5 @@
 //! Links, addresses and routes of a namespace, configured by netlink: the lab needs no `ip`.
+use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::Context;
@@ -78,13 +79,18 @@ impl Space {
     }
 }
 
-fn get(netlink: &mut Handle, name: &str) -> Result<Link> {
+/// False if the kernel was started with `ipv6.disable=1`.
+pub(crate) fn has_ipv6() -> bool {
+    Path::new("/proc/sys/net/ipv6").exists()
+}
+
+pub(crate) fn get(netlink: &mut Handle, name: &str) -> Result<Link> {
     let link = netlink.link(name)?;
     link.with_context(|| format!("there is no link {name}"))
 }
 
 /// A locally administered address that no other link of this process has.
-fn next_mac() -> Mac {
+pub(crate) fn next_mac() -> Mac {
     static NEXT: AtomicU32 = AtomicU32::new(1);
     let [a, b, c, d] = NEXT.fetch_add(1, Ordering::Relaxed).to_be_bytes();
     Mac::from([0x02, 0x4c, a, b, c, d])

@@ -18,10 +18,8 @@ pub const NEEDS: [Need; 3] = [Need::HeddleCni, Need::Heddle, Need::Link("vxlan")
 pub const CLUSTER: [&str; 2] = ["10.32.0.0/16", "fd32::/48"];
 /// How long a node may take to reach a state. The daemon needs about a second; a busy machine needs more.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(20);
-/// The same in an emulated machine, which is at least ten times slower.
-const EMULATED_STATUS_TIMEOUT: Duration = Duration::from_secs(180);
-/// The pause between two commands there, which leaves processor time for the daemons.
-const EMULATED_STATUS_PAUSE: Duration = Duration::from_secs(1);
+/// The pause between two commands in a virtual machine, which leaves its only processor to the daemons.
+const EMULATED_STATUS_PAUSE: Duration = Duration::from_millis(300);
 
 /// A node of an overlay with installed plugins and, between [`Member::start`] and [`Member::stop`], a running daemon.
 #[derive(Debug)]
@@ -153,17 +151,16 @@ impl Member {
 
     /// Waits until `good` accepts the status, and returns the status.
     pub fn wait_for(&self, what: &str, good: impl Fn(&Value) -> bool) -> Result<Value> {
-        let is_emulated = Need::VirtualMachine.missing().is_none();
-        let (timeout, pause) = match is_emulated {
-            true => (EMULATED_STATUS_TIMEOUT, EMULATED_STATUS_PAUSE),
-            false => (STATUS_TIMEOUT, Duration::ZERO),
+        let pause = match Need::VirtualMachine.missing() {
+            None => EMULATED_STATUS_PAUSE,
+            Some(_) => Duration::ZERO,
         };
         let attempt = || -> Result<Value> {
             let status = self.status()?;
             ensure!(good(&status), "{status:#}");
             Ok(status)
         };
-        let waited = wait::until(timeout, what, || {
+        let waited = wait::until(STATUS_TIMEOUT, what, || {
             attempt().inspect_err(|_| std::thread::sleep(pause))
         });
         waited.with_context(|| format!("{}: {}", self.node.name(), tail(&self.log())))

@@ -285,6 +285,32 @@ impl Call {
         Ok(Reply::new(output, trace))
     }
 
+    /// Makes the call under callgrind. Also returns the number of instructions that the plugin executed outside of the kernel.
+    pub fn send_and_count(&self) -> Result<(Reply, usize)> {
+        let mut command = self
+            .node
+            .command(find::program("valgrind").context("no valgrind")?);
+        // The plugin searches its environment.
+        for (key, _) in std::env::vars_os() {
+            command.env_remove(key);
+        }
+        command
+            .args([
+                "--tool=callgrind",
+                "--callgrind-out-file=/dev/null",
+                "--vgdb=no",
+                "--child-silent-after-fork=yes",
+            ])
+            .arg(self.program_file()?);
+        let output = command.envs(&self.env).stdin(self.stdin.clone()).output()?;
+        let count = output
+            .stderr
+            .lines()
+            .find_map(|line| line.split_once("Collected : "));
+        let count = count.with_context(|| output.stderr.clone())?.1.parse()?;
+        Ok((Reply::new(output, Trace::default()), count))
+    }
+
     fn program_file(&self) -> Result<PathBuf> {
         let path = self
             .env

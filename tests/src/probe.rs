@@ -14,7 +14,7 @@ pub use http::{http_request, http_request_with_body};
 pub use icmp::{Echo, ping, ping_within};
 pub use loss::{Loss, LossMeter};
 pub use packet::{Packet, Vxlan};
-pub use sctp::{SctpServer, exchange_sctp};
+pub use sctp::{SctpServer, exchange_sctp, sctp_socket};
 pub use tcp::{Exchange, TcpEcho, exchange};
 pub use throughput::throughput;
 pub use udp::{UdpEcho, exchange_datagram};

@@ -39,6 +39,12 @@ impl Case {
         self
     }
 
+    /// VXLAN does not count, because every case with a daemon needs it.
+    fn depends_on_kernel(&self) -> bool {
+        let mut needs = self.needs.iter();
+        needs.any(|need| *need != Need::Link("vxlan") && need.kernel_feature().is_some())
+    }
+
     fn kernel_features(&self) -> impl Iterator<Item = String> {
         self.needs.iter().filter_map(|need| need.kernel_feature())
     }
@@ -95,9 +101,8 @@ fn run_cases(cases: impl IntoIterator<Item = Case>, threads: Option<usize>) -> E
     let filter = arguments.filter.clone().unwrap_or_default();
     let mut trials = Vec::new();
     let needs_feature = env::var_os(FEATURES).is_some();
-    let is_selected = |case: &Case| {
-        case.name.contains(&filter) && (!needs_feature || case.kernel_features().count() > 0)
-    };
+    let is_selected =
+        |case: &Case| case.name.contains(&filter) && (!needs_feature || case.depends_on_kernel());
     for case in cases.into_iter().filter(is_selected) {
         let missing = case.needs.iter().find_map(|need| need.missing());
         if let (Some(reason), false) = (&missing, arguments.list) {

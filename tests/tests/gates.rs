@@ -1,12 +1,13 @@
-//! Upper bounds for size, system calls and started programs of `heddle-cni`, and the ELF headers of both programs. These tests count
+//! Upper bounds for size, instructions, system calls and started programs of `heddle-cni`, and the ELF headers of both programs. These tests count
 //! and do not measure time, so they do not depend on the machine.
 use std::env;
 use std::fs;
+use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use lab::whole_chain::{NEEDS, WholeChain};
-use lab::{Case, Need, Node, Plugins, Result, Trace, conf, find};
+use lab::{Call, Case, Need, Node, Plugins, Reply, Result, Trace, conf, find};
 use object::elf;
 use object::read::elf::{ElfFile64, FileHeader, ProgramHeader};
 use object::{Endianness, Object, ObjectSection};
@@ -26,6 +27,9 @@ const COUNTS: [(&str, &str, [usize; 3]); 10] = [
     ("DEL", "bridge", [1, 27, 104]),
 ];
 
+/// Thousands of instructions for the same calls of the shipped program on x86_64.
+const INSTRUCTIONS: [usize; 10] = [0; 10];
+
 fn main() -> ExitCode {
     let shipped = Need::Shipped("heddle-cni");
     let traced = [Need::HeddleCni, Need::Program("strace")];
@@ -37,6 +41,8 @@ fn main() -> ExitCode {
             .needs([shipped, Need::Program("strace")]),
         Case::new("calls_need_few_processes_messages_and_system_calls", counts)
             .needs([&NEEDS[..], &traced].concat()),
+        Case::new("calls_need_few_instructions", instructions)
+            .needs([&NEEDS[..], &[shipped, Need::Program("valgrind")]].concat()),
         Case::new("add_does_not_depend_on_the_number_of_leases", leases).needs(traced),
     ])
 }
@@ -115,21 +121,58 @@ fn version() -> Result {
     Ok(())
 }
 
-/// Each value may grow by 5 %. Reduce it after an improvement. A call sometimes repeats a query that a concurrent change has
-/// interrupted, so one of three runs has to be within the limits.
 fn counts() -> Result {
-    let mut exceeded = Vec::new();
+    let limits = COUNTS.map(|(.., limits)| limits);
+    expect_within(&limits, &find::heddle_cni()?, |call| {
+        let reply = call.traced().send()?;
+        let counts =
+            [Trace::forks, Trace::netlink_messages, Trace::work].map(|count| count(&reply.trace));
+        Ok((reply, counts))
+    })
+}
+
+fn instructions() -> Result {
+    let limits = INSTRUCTIONS.map(|limit| [limit]);
+    expect_within(&limits, &find::shipped("heddle-cni")?, |call| {
+        let (reply, count) = call.send_and_count()?;
+        Ok((reply, [count / 1000]))
+    })
+}
+
+/// Makes a call, and counts its work.
+type Measure<const N: usize> = fn(Call) -> Result<(Reply, [usize; N])>;
+
+/// Each value may grow by 5 %. Reduce it after an improvement. A call sometimes repeats a query that a concurrent change has
+/// interrupted, so it has to be within its limits in one of three runs.
+fn expect_within<const N: usize>(
+    limits: &[[usize; N]],
+    program: &Path,
+    measure: Measure<N>,
+) -> Result {
+    let mut exceeded: Vec<usize> = (0..limits.len()).collect();
+    let mut found = Vec::new();
     for _ in 0..3 {
-        exceeded = exceeded_counts()?;
+        found = measure_chain(program, measure)?;
+        let is_exceeded = |(count, limit): (&usize, usize)| count * 100 > limit * 105;
+        exceeded.retain(|call| found[*call].iter().zip(limits[*call]).any(is_exceeded));
         if exceeded.is_empty() {
             return Ok(());
         }
     }
-    bail!("{exceeded:#?}")
+    let lines = exceeded.into_iter().map(|call| {
+        let (verb, kind, _) = COUNTS[call];
+        format!(
+            "{verb} of {kind}: {:?} instead of {:?}",
+            found[call], limits[call]
+        )
+    });
+    bail!("{:#?}", lines.collect::<Vec<_>>())
 }
 
-fn exceeded_counts() -> Result<Vec<String>> {
-    let chain = WholeChain::new(conf::dual_stack())?;
+/// Makes the calls in [`COUNTS`].
+fn measure_chain<const N: usize>(program: &Path, measure: Measure<N>) -> Result<Vec<[usize; N]>> {
+    let plugins = Plugins::install(&Node::new("node")?, program)?;
+    let chain = WholeChain::on(&plugins, conf::dual_stack())?;
     // The first pod creates the objects that all pods share.
     let mut first = chain.clone();
     first.confs[1]["runtimeConfig"]["portMappings"] =
@@ -138,41 +181,17 @@ fn exceeded_counts() -> Result<Vec<String>> {
     let pod = chain.node.pod("x")?;
     let mut found = Vec::new();
     let mut previous = None;
-    for plugin in 0..chain.confs.len() {
-        let reply = chain
-            .call("ADD", plugin, &pod, previous.as_ref())
-            .traced()
-            .send()?;
-        previous = Some(reply.result()?);
-        found.push(("ADD", plugin, reply.trace));
-    }
-    for plugin in (0..chain.confs.len()).rev() {
-        let call = chain.call("DEL", plugin, &pod, previous.as_ref());
-        let reply = call.traced().send()?;
-        reply.done()?;
-        found.push(("DEL", plugin, reply.trace));
-    }
-    let mut exceeded = Vec::new();
-    for (verb, plugin, trace) in found {
-        let kind = chain.confs[plugin]["type"].as_str().unwrap_or_default();
-        let counted = [trace.forks(), trace.netlink_messages(), trace.work()];
-        let limits = COUNTS
-            .iter()
-            .find(|(of_verb, of_kind, _)| (*of_verb, *of_kind) == (verb, kind))
-            .with_context(|| format!("no limit for {verb} of {kind}: {counted:?}"));
-        match limits {
-            Ok((_, _, limits)) => {
-                let is_exceeded = |(count, limit): (&usize, &usize)| count * 100 > limit * 105;
-                if counted.iter().zip(limits).any(is_exceeded) {
-                    exceeded.push(format!(
-                        "{verb} of {kind}: {counted:?} instead of {limits:?}"
-                    ));
-                }
-            }
-            Err(error) => exceeded.push(error.to_string()),
+    for (verb, kind, _) in COUNTS {
+        let plugin = chain.confs.iter().position(|conf| conf["type"] == kind);
+        let (reply, counts) =
+            measure(chain.call(verb, plugin.context(kind)?, &pod, previous.as_ref()))?;
+        match verb {
+            "ADD" => previous = Some(reply.result()?),
+            _ => reply.done()?,
         }
+        found.push(counts);
     }
-    Ok(exceeded)
+    Ok(found)
 }
 
 /// The trace of the second ADD on a node. The first one creates the bridge and the index of leases.

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
+use lab::overlay::Cluster;
 use lab::{Need, Node, Plugins, Result, cases, conf, with_prev};
 use serde_json::{Value, json};
 
@@ -14,6 +15,7 @@ fn main() -> ExitCode {
         [Need::HeddleCni, Need::VirtualMachine];
         errors_name_the_modules_of_links,
         errors_name_the_modules_of_rules,
+        required_encryption_names_its_module: [Need::Heddle],
     ])
 }
 
@@ -42,6 +44,20 @@ fn errors_name_the_modules_of_rules() -> Result {
         json!({"runtimeConfig": {"portMappings": ports}}),
     ))?;
     add_after_loading_modules(&conf::plugin("firewall", json!({})))
+}
+
+/// The daemon does not start, but the node is closed.
+fn required_encryption_names_its_module() -> Result {
+    fs::write("/proc/sys/kernel/modprobe", "\n")?;
+    sh(
+        Node::new("modules")?.space(),
+        "modprobe -a veth bridge nft_ct",
+    )?;
+    let cluster = Cluster::new("membership = \"static\"\nencryption = \"required\"")?;
+    let member = &cluster.members[0];
+    let output = member.heddle("daemon").output()?;
+    ensure!(output.stderr.contains("modprobe wireguard"), "{output:?}");
+    sh(member.node.space(), "nft list table inet heddle_encryption").map(drop)
 }
 
 /// Repeats ADD, and runs the command that each error contains, until ADD succeeds.

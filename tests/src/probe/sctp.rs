@@ -2,6 +2,7 @@
 //! nftables support it anyway.
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, UdpSocket};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::thread::JoinHandle;
@@ -36,6 +37,21 @@ pub fn exchange_sctp(to: SocketAddr, timeout: Duration) -> io::Result<()> {
         }
     }
     Err(ErrorKind::TimedOut.into())
+}
+
+/// A socket of the kernel's own SCTP, which is used like one of TCP (RFC 6458, section 4).
+pub fn sctp_socket(is_ipv4: bool) -> nix::Result<OwnedFd> {
+    let family = if is_ipv4 {
+        AddressFamily::Inet
+    } else {
+        AddressFamily::Inet6
+    };
+    socket(
+        family,
+        SockType::Stream,
+        SockFlag::SOCK_CLOEXEC,
+        SockProtocol::Sctp,
+    )
 }
 
 /// A server that responds to INIT chunks on all ports. It stops when dropped.

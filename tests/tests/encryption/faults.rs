@@ -1,18 +1,22 @@
 //! No fault sends an unencrypted packet.
 use std::fs;
+use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Placed, gossip_config};
-use lab::probe::{Capture, LossMeter, UdpEcho, ping_within};
-use lab::{Result, wait};
+use lab::probe::{Capture, LossMeter, UdpEcho, exchange_datagram, ping_within};
+use lab::{Need, Result, wait};
+use overlay_daemon::model::names::ENCRYPTION_TABLE;
 
-use crate::{clear_packets, cluster, expect_encrypted};
+use crate::{KEY_FILE, clear_packets, cluster, expect_encrypted, public_key, wait_for_log};
 
-/// Until the connectivity is restored. It takes less than a second, but up to ten times longer in an emulated machine.
-pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(180);
-const PING_TIMEOUT: Duration = Duration::from_millis(500);
+/// Until the connectivity is restored on a busy machine.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same in a virtual machine, whose clock does not depend on other load.
+const REPAIR_LIMIT: Duration = Duration::from_secs(1);
+const PING_TIMEOUT: Duration = Duration::from_millis(100);
 /// The interval between the datagrams of each pair of pods.
 const INTERVAL: Duration = Duration::from_millis(20);
 
@@ -49,9 +53,7 @@ pub fn missing_kernel_objects_send_no_clear_packets() -> Result {
         let traffic = send_to_all(&pods)?;
         let capture = Capture::start(cluster.fabric.space(), None)?;
         sh(cluster.members[0].node.space(), command)?;
-        let start = Instant::now();
-        wait_for_pods(&pods)?;
-        eprintln!("{what}: repaired after {:?}", start.elapsed());
+        expect_repair(&pods, what)?;
         cluster.ready()?;
         drop(traffic);
         expect_encrypted(capture, what)?;
@@ -73,7 +75,7 @@ pub fn stopped_daemon_sends_no_clear_packets() -> Result {
         sh(cluster.members[0].node.space(), command)?;
         std::thread::sleep(Duration::from_secs(1));
         cluster.members[0].start()?;
-        wait_for_pods(&pods)?;
+        expect_repair(&pods, &format!("{what}, after the start"))?;
         cluster.ready()?;
         drop(traffic);
         expect_encrypted(capture, what)?;
@@ -94,27 +96,47 @@ pub fn stopped_daemon_sends_no_clear_packets() -> Result {
 
 /// The node creates a new key, and its peers use it.
 pub fn lost_key_is_replaced() -> Result {
-    let mut cluster = cluster("required")?;
+    lose_key(cluster("required")?)
+}
+
+/// Packets of WireGuard take longer than gossip, so that both nodes of a pair start a handshake.
+pub fn crossed_handshakes_are_repeated() -> Result {
+    let cluster = cluster("required")?;
+    sh(
+        cluster.fabric.space(),
+        "for node in n1 n2 n3; do\n\
+           tc qdisc add dev $node root handle 1: prio bands 4\n\
+           tc qdisc add dev $node parent 1:4 netem delay 25ms\n\
+           tc filter add dev $node parent 1: protocol ip u32 match ip dport 7950 0xffff flowid 1:4\n\
+         done",
+    )?;
+    lose_key(cluster)
+}
+
+fn lose_key(mut cluster: Cluster) -> Result {
+    // A node stores its peers at most every ten seconds.
+    wait::until(REPAIR_TIMEOUT, "stored peers", || {
+        let state = cluster.members[0]
+            .node
+            .run(|| fs::read_to_string("/var/lib/heddle/gossip.json"))?;
+        ensure!(state.matches("/24").count() == 2, "{state}");
+        Ok(())
+    })?;
     let pods = cluster.pods()?;
     let traffic = send_to_all(&pods)?;
     let capture = Capture::start(cluster.fabric.space(), None)?;
-    let key = |cluster: &Cluster| -> Result<_> {
-        Ok(cluster.members[0].status()?["encryption"]["public_key"].clone())
-    };
-    let before = key(&cluster)?;
+    let before = public_key(&cluster.members[0])?;
     cluster.members[0].stop(true)?;
-    cluster.members[0]
-        .node
-        .run(|| fs::remove_file("/var/lib/heddle/wireguard.key"))?;
+    cluster.members[0].node.run(|| fs::remove_file(KEY_FILE))?;
     cluster.members[0].start()?;
-    let start = Instant::now();
-    wait_for_pods(&pods)?;
-    eprintln!(
-        "connectivity {:?} after the start with a new key",
-        start.elapsed()
-    );
+    // The device keeps the old key until then.
+    wait_for_log(&cluster.members[0], "WireGuard device changed")?;
+    expect_repair(&pods, "lost key")?;
     cluster.ready()?;
-    ensure!(key(&cluster)? != before, "the key is still {before}");
+    ensure!(
+        public_key(&cluster.members[0])? != before,
+        "the key is still {before}"
+    );
     drop(traffic);
     expect_encrypted(capture, "lost key")?;
     Ok(())
@@ -164,6 +186,15 @@ pub fn nodes_without_a_key_are_not_reached() -> Result {
         leaked.map(ToString::to_string).unwrap_or_default()
     );
 
+    let findings = cluster.members[0].heddle("doctor --json").output()?.stdout;
+    ensure!(
+        findings.contains("unencrypted packets were dropped"),
+        "{findings}"
+    );
+    cluster.members[0].wait_for("dropped packets", |status| {
+        status["encryption"]["dropped_received"].as_u64() > Some(0)
+    })?;
+
     // Without the daemon, its other table, and the routes, which fail the reverse path filter, only this barrier drops them.
     cluster.members[0].stop(true)?;
     let node = cluster.members[0].node.space().clone();
@@ -187,6 +218,36 @@ pub fn nodes_without_a_key_are_not_reached() -> Result {
     Ok(())
 }
 
+/// Any user can open the port while the device is missing.
+pub fn held_port_interrupts_nothing() -> Result {
+    let mut cluster = cluster("required")?;
+    let pods = cluster.pods()?;
+    let member = &mut cluster.members[0];
+    member.stop(true)?;
+    sh(member.node.space(), "ip link delete wg.heddle")?;
+    let _holder = member.node.run(|| UdpSocket::bind("0.0.0.0:7950"))?;
+    member.start()?;
+    expect_repair(&pods, "held port")?;
+    member.wait_for("a warning", |status| {
+        status["warnings"]
+            .to_string()
+            .contains("holds UDP port 7950")
+    })?;
+    cluster.ready()
+}
+
+/// The packets would have the address of the node.
+pub fn pods_cannot_send_to_the_ports() -> Result {
+    let cluster = cluster("required")?;
+    let pod = cluster.members[0].add_pod("pod")?;
+    for (port, is_open) in [(7952, true), (7950, false), (7951, false)] {
+        let server = UdpEcho::start(cluster.fabric.space(), ([192, 0, 1, 1], port).into())?;
+        let echo = exchange_datagram(pod.pod.space(), server.address(), b"hello");
+        ensure!(echo.is_ok() == is_open, "port {port}: {echo:?}");
+    }
+    Ok(())
+}
+
 /// Datagrams from the pod of the first node to the others, and back.
 pub fn send_to_all(pods: &[Placed]) -> Result<Vec<(UdpEcho, LossMeter)>> {
     let mut traffic = Vec::new();
@@ -200,12 +261,31 @@ pub fn send_to_all(pods: &[Placed]) -> Result<Vec<(UdpEcho, LossMeter)>> {
     Ok(traffic)
 }
 
-/// Waits until the pod of the first node reaches all others.
-pub fn wait_for_pods(pods: &[Placed]) -> Result {
-    for address in pods[1..].iter().flat_map(|pod| &pod.addresses) {
-        wait::until(REPAIR_TIMEOUT, "repair", || {
-            ping_within(pods[0].pod.space(), *address, PING_TIMEOUT).map(drop)
-        })?;
-    }
+/// Waits until the pod of the first node reaches all others, and that node has both barriers.
+pub fn expect_repair(pods: &[Placed], what: &str) -> Result {
+    let start = Instant::now();
+    let node = pods[0].pod.node();
+    wait::until(REPAIR_TIMEOUT, what, || {
+        ensure!(
+            node.space().netlink()?.reject_routes()?.len() == 2,
+            "no routes"
+        );
+        let rules = node.run(|| netlink::nft::Handle::new()?.rules(ENCRYPTION_TABLE))?;
+        ensure!(!rules.is_empty(), "no rules");
+        ping_others(pods)
+    })?;
+    let time = start.elapsed();
+    eprintln!("{what}: repaired after {time:.0?}");
+    ensure!(
+        time < REPAIR_LIMIT || Need::VirtualMachine.missing().is_some(),
+        "{what}: repaired after {time:?}"
+    );
     Ok(())
+}
+
+/// From the pod of the first node.
+pub fn ping_others(pods: &[Placed]) -> Result {
+    let mut addresses = pods[1..].iter().flat_map(|pod| &pod.addresses);
+    addresses
+        .try_for_each(|address| ping_within(pods[0].pod.space(), *address, PING_TIMEOUT).map(drop))
 }

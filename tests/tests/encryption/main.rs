@@ -2,17 +2,32 @@
 //! lost when encryption is enabled or a key is replaced.
 mod changes;
 mod faults;
+mod kubernetes;
+mod restarts;
 mod services;
 mod traffic;
 
 use std::net::IpAddr;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use ipnetwork::IpNetwork;
 use lab::overlay::{CLUSTER, Cluster, Member, NEEDS, gossip_config};
 use lab::probe::{Capture, Packet};
-use lab::{Need, Result, cases};
+use lab::{Need, Result, cases, wait};
+
+const KEY_FILE: &str = "/var/lib/heddle/wireguard.key";
+/// What the daemon logs at each step of a key rotation, and at its end.
+const ROTATION_STEPS: [&str; 4] = [
+    "replacing the WireGuard key",
+    "moving the traffic to the second",
+    "replacing the key of the first",
+    "moving the traffic to the first",
+];
+const ROTATED: &str = "the WireGuard key has been replaced";
+/// A rotation takes about 20 seconds.
+const ROTATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
     let needs = || {
@@ -30,9 +45,17 @@ fn main() -> ExitCode {
         faults::missing_kernel_objects_send_no_clear_packets,
         faults::stopped_daemon_sends_no_clear_packets,
         faults::lost_key_is_replaced,
+        faults::crossed_handshakes_are_repeated: [Need::Qdisc("netem")],
         faults::nodes_without_a_key_are_not_reached,
+        faults::held_port_interrupts_nothing,
+        faults::pods_cannot_send_to_the_ports,
         changes::encryption_is_enabled_without_loss,
-        changes::key_is_replaced_without_loss,
+        changes::keys_are_replaced_without_loss,
+        changes::only_old_keys_are_replaced_automatically,
+        restarts::booting_node_sends_no_clear_packets,
+        restarts::daemon_is_killed_at_each_step_of_its_start: [Need::Program("strace")],
+        restarts::daemon_is_killed_at_each_step_of_a_rotation,
+        kubernetes::annotations_publish_the_keys,
     ])
 }
 
@@ -43,6 +66,22 @@ fn cluster(encryption: &str) -> Result<Cluster> {
     cluster.start()?;
     cluster.ready()?;
     Ok(cluster)
+}
+
+fn public_key(member: &Member) -> Result<String> {
+    let status = member.status()?;
+    Ok(status["encryption"]["public_key"]
+        .as_str()
+        .context("no public key")?
+        .to_owned())
+}
+
+fn wait_for_log(member: &Member, text: &str) -> Result {
+    wait::until(ROTATION_TIMEOUT, text, || {
+        let log = member.log();
+        ensure!(log.contains(text), "{log}");
+        Ok(())
+    })
 }
 
 /// Waits until the packets to all peers are encrypted, or none.

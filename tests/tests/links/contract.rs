@@ -105,16 +105,18 @@ impl Testbed {
     /// and with `invalid`, a configuration that ADD would reject. Every DEL must succeed and
     /// restore the node.
     pub fn ensure_del_succeeds(&self, conf: &Value, invalid: &Value) -> Result {
-        // A VLAN can have only one link.
-        let other = match conf.get("vlanId") {
-            Some(_) => conf::with(conf.clone(), json!({"vlanId": 200})),
+        // A VLAN can have only one link, which stays if DEL cannot enter the namespace.
+        let mut vlans = 200..;
+        let mut unique = || match conf.get("vlanId") {
+            Some(_) => conf::with(conf.clone(), json!({"vlanId": vlans.next()})),
             None => conf.clone(),
         };
-        self.attach(&other, "other")?;
+        self.attach(&unique(), "other")?;
         let before = self.snapshot()?;
         for state in NetnsState::ALL {
             for passed in ["result", "no-result", "invalid"] {
                 let name = format!("{state:?}-{passed}");
+                let conf = &unique();
                 let (pod, result) = self.attach(conf, &name)?;
                 ensure!(self.snapshot()? != before, "ADD changed nothing");
                 let conf = match passed {

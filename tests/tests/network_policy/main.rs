@@ -5,6 +5,7 @@
 mod announcements;
 mod attempt;
 mod cluster_policies;
+mod ipvs;
 mod many_selectors;
 mod new_pods;
 mod revocation;
@@ -24,6 +25,7 @@ use serde_json::json;
 use self::announcements::peers_allow_new_pods_before_the_api_server_reports_them;
 use self::attempt::Outcome;
 use self::cluster_policies::cluster_policies_decide_before_and_after_network_policies;
+use self::ipvs::policies_apply_to_the_backends_of_ipvs;
 use self::many_selectors::selectors_that_share_a_set_have_their_own_results;
 use self::new_pods::{
     first_connections_have_the_final_result,
@@ -64,6 +66,7 @@ fn main() -> ExitCode {
         commands_explain_the_policies,
         rebooted_nodes_use_the_stored_policies,
         services_work_with_and_without_br_netfilter: [Need::BridgeNetfilter],
+        policies_apply_to_the_backends_of_ipvs: lab::ipvs::NEEDS,
         addresses_belong_to_the_pod_that_got_them_last,
         peers_allow_new_pods_before_the_api_server_reports_them,
         truth_tables_hold_for_packets,

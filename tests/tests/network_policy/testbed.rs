@@ -26,7 +26,7 @@ pub struct Testbed {
     /// The number of created pods.
     created: AtomicU32,
     _server: FakeApiServer,
-    _fabric: Fabric,
+    pub fabric: Fabric,
 }
 
 pub fn connect(space: &Space, to: SocketAddr) -> Result<Outcome> {
@@ -95,7 +95,7 @@ impl Testbed {
             members,
             created: AtomicU32::new(0),
             _server: server,
-            _fabric: fabric,
+            fabric,
         })
     }
 

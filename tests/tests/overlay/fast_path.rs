@@ -3,7 +3,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use lab::inspect::{ip, ip_one, sh, tool};
+use lab::inspect::{conntrack, ip, ip_one, sh, tool};
 use lab::overlay::{Cluster, Member, Placed};
 use lab::probe::{LossMeter, TcpEcho, UdpEcho, exchange, ping};
 use lab::{Daemon, Node, Pod, Result, wait};
@@ -103,8 +103,7 @@ pub fn other_traffic_uses_the_slow_path() -> Result {
         flow.bridged_frames(node)? < MAX_BRIDGED,
         "a plain connection uses the slow path"
     );
-    let port = ip(node.space(), "link show master cbr0")?;
-    let port = port[0]["ifname"].as_str().context("no port on cbr0")?;
+    let port = first_port(node)?;
     sh(
         node.space(),
         &format!("tc qdisc add dev {port} root handle 1: tbf rate 1gbit burst 1mb limit 10mb"),
@@ -188,6 +187,114 @@ pub fn forged_packets_do_not_use_the_fast_path() -> Result {
             forged.send_to(b"forged", (*target, 7000))?;
         }
     }
+    Ok(())
+}
+
+/// Connections that seem open would count against `max_connections_per_pod`.
+pub fn connection_tracking_sees_the_end_of_connections() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let echo = TcpEcho::start(pods[2].pod.space(), (pods[2].addresses[0], 0).into())?;
+    for _ in 0..20 {
+        exchange(pods[0].pod.space(), echo.address(), b"hello")?;
+    }
+    wait::until(Duration::from_secs(5), "closed connections", || {
+        let table = conntrack(cluster.members[0].node.space())?;
+        ensure!(
+            table.contains("TIME_WAIT") && !table.contains("LAST_ACK"),
+            "{table}"
+        );
+        Ok(())
+    })
+}
+
+/// Before Linux 6.6, direct paths use the slow path.
+pub fn direct_paths_use_it_unless_the_uplink_has_filters() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let node = &cluster.members[0].node;
+    let has_tcx = std::fs::read_to_string("/proc/kallsyms")?.contains(" tcx_link_attach\n");
+    for address in &pods[1].addresses {
+        let echo = UdpEcho::start(pods[1].pod.space(), (*address, 0).into())?;
+        let flow = Flow::new(&pods[0].pod, echo.address())?;
+        for (command, is_fast) in [("add", false), ("delete", has_tcx)] {
+            sh(
+                node.space(),
+                &format!("tc qdisc {command} dev eth0 ingress"),
+            )?;
+            wait::until(Duration::from_secs(20), "change of the path", || {
+                let bridged = flow.bridged_frames(node)?;
+                ensure!(
+                    (bridged < MAX_BRIDGED) == is_fast,
+                    "{command}: {bridged} bridged frames"
+                );
+                Ok(())
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Bridged packets keep their hop limit.
+pub fn pods_of_one_node_use_it() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let node = cluster.members[0].node.space();
+    let near = cluster.members[0].add_pod("near")?;
+    wait_for_links(&cluster.members[0], 2)?;
+    sh(
+        node,
+        "sysctl -qw net.bridge.bridge-nf-call-iptables=1 net.bridge.bridge-nf-call-ip6tables=1\n\
+         nft 'table inet t { chain c { type filter hook forward priority 0; udp dport 7000 counter; }; }'",
+    )?;
+    sh(
+        near.pod.space(),
+        "nft 'table inet t { chain c { type filter hook input priority 0; ip ttl 63 drop; ip6 hoplimit 63 drop; }; }'",
+    )?;
+    for address in &near.addresses {
+        let echo = UdpEcho::start(near.pod.space(), (*address, 7000).into())?;
+        let flow = Flow::new(&pods[0].pod, echo.address())?;
+        (0..ROUND_TRIPS).try_for_each(|_| flow.round_trip(&[7; 64]))?;
+    }
+    let counted = sh(
+        node,
+        "nft list table inet t | sed -n 's/.*packets \\([0-9]*\\).*/\\1/p'",
+    )?;
+    ensure!(
+        (2..MAX_BRIDGED).contains(&counted.trim().parse()?),
+        "netfilter saw {counted}"
+    );
+    Ok(())
+}
+
+/// Without an FDB entry, as after five idle minutes, the bridge copies a frame to each port. The first port gets the last copy.
+pub fn flooded_frames_are_not_recorded() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let member = &cluster.members[2];
+    let server = member.add_pod("server")?;
+    wait_for_links(member, 2)?;
+    sh(
+        member.node.space(),
+        "ip link set cbr0 type bridge ageing_time 0",
+    )?;
+    let echo = UdpEcho::start(server.pod.space(), (server.addresses[0], 0).into())?;
+    let flow = Flow::new(&pods[0].pod, echo.address())?;
+    (0..100).try_for_each(|_| flow.round_trip(&[7; 64]))
+}
+
+pub fn filters_of_others_see_each_packet() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let node = &cluster.members[0].node;
+    let place = format!("dev {} ingress pref 1", first_port(node)?);
+    sh(
+        node.space(),
+        &format!("tc filter add {place} matchall action continue"),
+    )?;
+    let echo = UdpEcho::start(pods[2].pod.space(), (pods[2].addresses[0], 0).into())?;
+    let bridged = Flow::new(&pods[0].pod, echo.address())?.bridged_frames(node)?;
+    ensure!(bridged < MAX_BRIDGED, "{bridged} frames were bridged");
+    let filters = tool(node.space(), "tc", &format!("-j -s filter show {place}"))?;
+    let counts = filters
+        .iter()
+        .filter_map(|filter| filter["options"]["actions"][0]["stats"]["packets"].as_u64());
+    ensure!(counts.sum::<u64>() >= ROUND_TRIPS, "{filters:#?}");
     Ok(())
 }
 
@@ -283,4 +390,12 @@ fn bridge_rx_packets(node: &Node) -> Result<u64> {
     link["stats64"]["rx"]["packets"]
         .as_u64()
         .with_context(|| format!("{link:#}"))
+}
+
+fn first_port(node: &Node) -> Result<String> {
+    let ports = ip(node.space(), "link show master cbr0")?;
+    Ok(ports[0]["ifname"]
+        .as_str()
+        .context("no port on cbr0")?
+        .to_owned())
 }

@@ -12,6 +12,7 @@ mod events;
 mod fast_path;
 mod gossip;
 mod monitoring;
+mod netem;
 mod observability;
 mod repair;
 mod restarts;
@@ -60,7 +61,12 @@ fn main() -> ExitCode {
         address_families::nodes_with_one_family_join,
         fast_path::connections_use_the_fast_path,
         fast_path::other_traffic_uses_the_slow_path,
-        fast_path::forged_packets_do_not_use_the_fast_path,
+        fast_path::forged_packets_do_not_use_the_fast_path: [Need::Qdisc("clsact")],
+        fast_path::connection_tracking_sees_the_end_of_connections,
+        fast_path::direct_paths_use_it_unless_the_uplink_has_filters,
+        fast_path::pods_of_one_node_use_it: [Need::BridgeNetfilter],
+        fast_path::flooded_frames_are_not_recorded: [Need::Qdisc("clsact")],
+        fast_path::filters_of_others_see_each_packet: [Need::Matchall],
         fast_path::missing_capability_disables_the_fast_path,
         repair::each_object_is_repaired,
         repair::saved_ruleset_can_be_loaded,
@@ -81,6 +87,8 @@ fn main() -> ExitCode {
         gossip::peers_that_answer_probes_are_kept_without_gossip,
         gossip::exhausted_cluster_cidr_is_reported,
         gossip::unresolvable_and_duplicate_names_are_reported,
+        netem::gossip_works_on_an_unreliable_underlay: [Need::Qdisc("netem")],
+        netem::probes_measure_delay_and_loss: [Need::Qdisc("netem")],
         diagnosis::first_problem_is_the_injected_fault: [Need::BridgeNetfilter],
         diagnosis::lines_fit_a_terminal: [Need::Program("script")],
         diagnosis::gossip_faults_are_reported_first,
@@ -102,6 +110,7 @@ fn main() -> ExitCode {
         trace::scale::trace_is_fast_with_1000_peers,
         trace::services::rules_of_every_proxy_mode_are_followed:
             [Need::Program("iptables-nft"), Need::Program("iptables-legacy"), Need::BridgeNetfilter],
+        trace::services::virtual_servers_of_ipvs_are_followed: lab::ipvs::NEEDS,
         events::changes_are_reported_with_object_and_remedy,
         observability::status_api_serves_socket_and_port,
         observability::output_has_the_requested_format_and_width: [Need::Program("script")],

@@ -2,6 +2,7 @@
 //! rules.
 mod networks;
 mod robustness;
+mod sctp;
 mod traffic;
 
 use std::net::{IpAddr, SocketAddr};
@@ -26,6 +27,7 @@ fn main() -> ExitCode {
         traffic::pods_cannot_reach_the_loopback_address_of_the_host,
         traffic::udp_flows_follow_a_changed_mapping,
         traffic::sctp_ports_are_mapped,
+        sctp::associations_reach_the_pod: [Need::Sctp],
         robustness::add_without_ports_changes_nothing,
         robustness::invalid_configurations_are_rejected,
         robustness::check_detects_each_missing_part,

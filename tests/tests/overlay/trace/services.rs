@@ -1,9 +1,12 @@
 //! Traces to Services: the backends in kube-proxy's rules, in each proxy mode, and missing rules.
 use std::fs;
+use std::net::SocketAddr;
 
 use anyhow::ensure;
 use lab::inspect::sh;
+use lab::ipvs::add_service;
 use lab::overlay::{Cluster, Member};
+use lab::probe::{TcpEcho, exchange};
 use lab::{Result, wait};
 
 use super::{TIMEOUT, object_kinds, problem_hop, trace};
@@ -134,6 +137,36 @@ pub fn rules_of_every_proxy_mode_are_followed() -> Result {
     sh(space, &format!("sysctl -qw {sysctl}=1"))?;
     let backends = [(beside.as_str(), true), (pod2.as_str(), true)];
     tracer.expect_backends("iptables", "10.96.0.10", &backends)
+}
+
+pub fn virtual_servers_of_ipvs_are_followed() -> Result {
+    let cluster = Cluster::fixed("")?;
+    let pods = cluster.pods()?;
+    let member = &cluster.members[0];
+    for (family, service) in ["10.96.0.10", "fd96::10"].into_iter().enumerate() {
+        let backend = TcpEcho::start(
+            pods[2].pod.space(),
+            (pods[2].addresses[family], 8080).into(),
+        )?;
+        let address = SocketAddr::new(service.parse()?, 80);
+        add_service(member.node.space(), address, &[backend.address()])?;
+        add_service(member.node.space(), (address.ip(), 81).into(), &[])?;
+        exchange(pods[0].pod.space(), address, b"from a pod")?;
+        exchange(member.node.space(), address, b"from the node")?;
+
+        let from = pods[0].addresses[family].to_string();
+        let (success, trace) = trace(member, &from, &format!("{service} --port 80"))?;
+        let found = &trace["service"];
+        ensure!(
+            success
+                && found["form"] == "IPVS"
+                && found["backends"][0]["address"] == backend.address().to_string(),
+            "{trace:#}"
+        );
+        Tracer { member, from }
+            .expect_problem(&format!("{service} --port 81"), "has no endpoints")?;
+    }
+    Ok(())
 }
 
 /// Loads rules on a node with two backends.

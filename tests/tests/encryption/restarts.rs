@@ -1,0 +1,132 @@
+//! A node that boots, and a daemon that is killed at each step.
+use std::fs;
+use std::time::Duration;
+
+use anyhow::ensure;
+use lab::inspect::sh;
+use lab::overlay::Member;
+use lab::probe::{Capture, ping_within};
+use lab::{Result, find, wait};
+
+use crate::faults::{expect_repair, ping_others, send_to_all};
+use crate::{
+    ROTATED, ROTATION_STEPS, clear_packets, cluster, expect_encrypted, public_key, wait_for_log,
+};
+
+/// The node gets new namespaces and its old files, and runs the commands of the systemd units.
+pub fn booting_node_sends_no_clear_packets() -> Result {
+    let mut cluster = cluster("required")?;
+    let mut pods = cluster.pods()?;
+    let old = &mut cluster.members[0];
+    let key = public_key(old)?;
+    old.stop(true)?;
+    sh(
+        old.node.space(),
+        "ip link delete eth0; tar -cf /run/files /etc/heddle /var/lib/heddle",
+    )?;
+    let files = old.node.run(|| fs::read("/run/files"))?;
+    let member = Member::new(&cluster.fabric, "n1", 1, 11, "")?;
+    member.node.run(|| fs::write("/run/files", files))?;
+    let node = member.node.space().clone();
+    sh(&node, "tar -xf /run/files")?;
+    cluster.members[0] = member;
+    // Unlike a real one, its uplink has a new MAC address.
+    for space in [cluster.fabric.space(), cluster.members[1].node.space()] {
+        sh(space, "ip neighbour flush all")?;
+    }
+    let targets = pods[2].addresses.clone();
+    let send = || {
+        for address in &targets {
+            drop(ping_within(&node, *address, Duration::from_millis(200)));
+        }
+    };
+
+    let capture = Capture::start(cluster.fabric.space(), None)?;
+    send();
+    ensure!(
+        !clear_packets(&capture.stop()?)?.is_empty(),
+        "no packet is sent even without barriers"
+    );
+
+    let unit = fs::read_to_string(find::workspace().join("conf/heddle-early.service"))?;
+    for command in unit
+        .lines()
+        .filter_map(|line| line.strip_prefix("ExecStart=/usr/local/bin/heddle "))
+    {
+        cluster.members[0].heddle(command).ok()?;
+    }
+    let capture = Capture::start(cluster.fabric.space(), None)?;
+    send();
+    cluster.members[0].start()?;
+    send();
+    cluster.ready()?;
+    pods[0] = cluster.members[0].add_pod("pod")?;
+    expect_repair(&pods, "boot")?;
+    ensure!(
+        public_key(&cluster.members[0])? == key,
+        "the key has changed"
+    );
+    expect_encrypted(capture, "boot")
+}
+
+/// Each start finds only the barriers, and is killed one netlink message later, until one has written everything.
+pub fn daemon_is_killed_at_each_step_of_its_start() -> Result {
+    let mut cluster = cluster("required")?;
+    let pods = cluster.pods()?;
+    let capture = Capture::start(cluster.fabric.space(), None)?;
+    let member = &mut cluster.members[0];
+    member.stop(true)?;
+    let node = member.node.space().clone();
+    for step in 1.. {
+        let _traffic = send_to_all(&pods)?;
+        sh(
+            &node,
+            "printf 'link delete %s\\n' wg.heddle wg.heddle2 vxlan.heddle | ip -force -batch - || true; nft delete table inet heddle || true",
+        )?;
+        let fault = format!("--inject=sendto:signal=KILL:when={step}");
+        member.start_by(&["strace", "-Df", "-o/dev/null", "--trace=sendto", &fault])?;
+        let is_complete = wait::until(Duration::from_secs(30), "end of the start", || {
+            let is_running = member.running()?.is_running();
+            let is_complete =
+                ping_others(&pods).is_ok() && member.log().contains("nftables table updated");
+            ensure!(is_complete || !is_running, "{}", member.log());
+            Ok(is_complete)
+        })?;
+        if is_complete {
+            eprintln!("the start has {step} steps");
+            ensure!(step > 20, "the daemon was not killed");
+            break;
+        }
+    }
+    expect_encrypted(capture, "interrupted starts")
+}
+
+/// The next daemon completes the rotation.
+pub fn daemon_is_killed_at_each_step_of_a_rotation() -> Result {
+    let mut cluster = cluster("required")?;
+    let pods = cluster.pods()?;
+    let _traffic = send_to_all(&pods)?;
+    let capture = Capture::start(cluster.fabric.space(), None)?;
+    let member = &mut cluster.members[0];
+    for step in ROTATION_STEPS {
+        let before = public_key(member)?;
+        member.heddle("rotate-key").ok()?;
+        wait_for_log(member, step)?;
+        // The second restart empties the log.
+        for _ in 0..2 {
+            member.stop(true)?;
+            member.start()?;
+            member.wait_for("the first pass", |status| status["encryption"].is_object())?;
+            expect_repair(&pods, step)?;
+            if member.log().contains(ROTATION_STEPS[0]) {
+                wait_for_log(member, ROTATED)?;
+            }
+            member.wait_ready(2)?;
+        }
+        ensure!(
+            public_key(member)? != before,
+            "{step}: the key is still {before}"
+        );
+    }
+    expect_encrypted(capture, "interrupted rotations")
+}
