@@ -1,6 +1,6 @@
 # Heddle's everyday commands. `make demo` and `make test` require root (or sudo) to create namespaces.
 .DEFAULT_GOAL := build
-.PHONY: build other-machine fast-path sbom release test-package image programs test try test-kernels fresh test-k8s conformance policy-conformance soak demo bench bench-peers lint deps missing required install clean
+.PHONY: build other-machine fast-path hot-functions sbom release test-package image programs test try test-kernels fresh test-k8s conformance policy-conformance soak demo bench bench-encryption bench-peers lint deps missing required install clean
 
 # The directory of the built programs.
 DIST    := dist
@@ -25,6 +25,8 @@ export CC_$(subst -,_,$(OTHER_TARGET)) ?= $(OTHER_CC)
 export CARGO_TARGET_$(shell echo $(OTHER_TARGET) | tr a-z- A-Z_)_LINKER ?= $(OTHER_CC)
 # Paths of the build machine do not become part of the programs: the same commit results in the same bytes.
 BUILD_FLAGS = $(RUSTFLAGS) $(STATIC) --remap-path-prefix=$(CURDIR)=. --remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)=cargo
+BUILD_PLUGINS = RUSTFLAGS="$(BUILD_FLAGS)" cargo rustc --locked --profile dist-plugins --target $(TARGET) -p heddle-cni -- -C relocation-model=$(RELOCATION)
+HOT_FUNCTIONS := plugins/hot-functions
 OUTPUT   = $(or $(CARGO_TARGET_DIR),target)
 AS_ROOT := $(if $(filter 0,$(shell id -u)),,sudo -E)
 TOOLS   := $(CURDIR)/target/tools
@@ -57,7 +59,7 @@ OPTIONAL := ip:iproute2 nft:nftables iptables:iptables conntrack:conntrack sysct
             busybox:busybox-static /usr/lib/cni/bridge:containernetworking-plugins containerd:containerd runc:runc \
             podman:podman etcd:etcd-server etcdctl:etcd-client chromium:chromium curl:curl dig:bind9-dnsutils \
             nc:netcat-openbsd prometheus:prometheus bird:bird2 /usr/lib/frr/bgpd:frr gobgpd:gobgpd \
-            rpmbuild:rpm qemu-aarch64-static:qemu-user-static
+            rpmbuild:rpm qemu-aarch64-static:qemu-user-static ipvsadm:ipvsadm valgrind:valgrind
 # The packages of the parts in list $(1) that are not installed.
 absent = $(strip $(foreach part,$(1),$(shell part=$(firstword $(subst :, ,$(part))); \
          command -v $$part >/dev/null || test -e $$part || echo $(lastword $(subst :, ,$(part))))))
@@ -65,7 +67,7 @@ RUSTUP := https://sh.rustup.rs
 
 build: required ## The static programs, in dist/
 	RUSTFLAGS="$(BUILD_FLAGS)" cargo build --locked --profile dist --target $(TARGET) -p heddle
-	RUSTFLAGS="$(BUILD_FLAGS)" cargo rustc --locked --profile dist-plugins --target $(TARGET) -p heddle-cni -- -C relocation-model=$(RELOCATION)
+	$(BUILD_PLUGINS) -C link-arg=-Wl,-T,$(HOT_FUNCTIONS).ld
 	install -D -t $(DIST) $(OUTPUT)/$(TARGET)/dist-plugins/heddle-cni $(OUTPUT)/$(TARGET)/dist/heddle
 	@stat -c '%n: %s bytes, for $(TARGET)' $(DIST)/heddle-cni $(DIST)/heddle
 
@@ -106,8 +108,9 @@ demo: required ## Three virtual nodes, their pods and the packets between them; 
 	cargo build --locked --profile $(DEMO_PROFILE) --no-default-features -p heddle -p heddle-cni -p lab --bin heddle --bin heddle-cni --bin demo
 	@$(AS_ROOT) $(OUTPUT)/$(DEMO_PROFILE:dev=debug)/demo
 
+# With a test among the targets, the dependencies have the same features as for `cargo test`.
 programs: required # The programs under test, for debugging
-	cargo build --locked --workspace --bin heddle --bin heddle-cni
+	cargo build --locked --workspace --bin heddle --bin heddle-cni --test lab
 
 # Lab suites to run, for example `make test SUITES="bridge portmap"`; empty means all tests of all crates.
 SUITES ?=
@@ -120,7 +123,7 @@ try: programs ## One test case: T=suite::case
 	$(CARGO_TEST) --quiet --test $(firstword $(subst ::, ,$(T))) -- $(filter-out $(T),$(T:$(firstword $(subst ::, ,$(T)))::%=%))
 
 # The suites whose cases depend on features that some kernels lack.
-KERNEL_SUITES := links encryption
+KERNEL_SUITES := bridge encryption links missing_modules network_policy overlay portmap without_ipv6
 
 # The shipped programs need a third of the time in an emulated processor.
 test-kernels: RUNNER = $(AS_ROOT) $(CURDIR)/tests/kernels/boot.sh
@@ -160,6 +163,10 @@ bench: build missing ## Heddle, the reference plugins and the kernel's minimum, 
 	cargo build --locked --quiet --release -p lab --bin bench
 	@$(SHIPPED) $(AS_ROOT) $(OUTPUT)/release/bench
 
+bench-encryption: build missing ## WireGuard with Heddle and with flanneld, in virtual machines with Debian's kernels (KERNEL=6.12: only that)
+	cargo build --locked --quiet --release -p lab --bin bench
+	@KERNEL="$(KERNEL)" tests/kernels/run.sh env $(SHIPPED) BENCH=encryption $(AS_ROOT) tests/kernels/boot.sh $(OUTPUT)/release/bench
+
 bench-peers: ## The latest reference plugins and flannel, for `make bench` and the migration from flannel (requires Go and a C compiler)
 	GOBIN=$(PEERS) go install $(addprefix $(PLUGINS)/plugins/,$(PEER_PLUGINS:%=%@latest))
 	go version -m $(PEERS)/bridge | awk '$$1 == "mod" { print $$3 }' > $(PEERS)/VERSION
@@ -175,6 +182,11 @@ bench-peers: ## The latest reference plugins and flannel, for `make bench` and t
 fast-path: ## The committed object of the fast path's eBPF programs (requires clang and llvm 14, libbpf-dev)
 	clang -O2 -g -ffile-prefix-map=$(CURDIR)=. -target bpf -Wall -I/usr/include/$(shell uname -m)-linux-gnu -c $(FAST_PATH).c -o $(FAST_PATH).o
 	llvm-strip -g --remove-section=.BTF.ext $(FAST_PATH).o
+
+hot-functions: ## The committed order of the functions in heddle-cni (requires valgrind)
+	$(BUILD_PLUGINS) -C strip=none
+	$(AS_ROOT) unshare --net --mount $(HOT_FUNCTIONS).sh $(OUTPUT)/$(TARGET)/dist-plugins/heddle-cni >$(OUTPUT)/hot-functions.ld
+	mv $(OUTPUT)/hot-functions.ld $(HOT_FUNCTIONS).ld
 
 lint: ## What a change must pass besides the tests
 	cargo fmt --all --check
