@@ -124,12 +124,14 @@ try: programs ## One test case: T=suite::case
 
 # The suites whose cases depend on features that some kernels lack.
 KERNEL_SUITES := bridge encryption links missing_modules network_policy overlay portmap without_ipv6
+# A complete run leaves out these cases. They take minutes in an emulated machine, and `make test` runs them on common kernels.
+SLOW_CASES := diagnosis:: rules_of_every_proxy_mode tap:: macvlan::add_is_undone macvlan::del_ macvlan::concurrent macvlan::check
 
 # The shipped programs need a third of the time in an emulated processor.
 test-kernels: RUNNER = $(AS_ROOT) $(CURDIR)/tests/kernels/boot.sh
 test-kernels: build missing ## Suites in virtual machines with Debian's kernels (KERNEL=6.12, SUITES="links", FOCUS=case: only those)
-	@KERNEL="$(KERNEL)" tests/kernels/run.sh $(if $(KERNEL)$(SUITES)$(FOCUS),,--document) env $(SHIPPED) $(CARGO_TEST) --no-fail-fast \
-	$(patsubst %,--test %,$(or $(SUITES),$(KERNEL_SUITES))) -- $(FOCUS)
+	@KERNEL="$(KERNEL)" tests/kernels/run.sh $(if $(SUITES)$(FOCUS),,--features) env $(SHIPPED) $(CARGO_TEST) --no-fail-fast \
+	$(patsubst %,--test %,$(or $(SUITES),$(KERNEL_SUITES))) -- $(or $(FOCUS),$(if $(SUITES),,$(SLOW_CASES:%=--skip %)))
 
 fresh: ## README's first commands in a bare Debian 12 without network; SUITES= runs all tests there
 	@$(AS_ROOT) tests/fresh.sh

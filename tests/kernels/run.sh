@@ -1,16 +1,16 @@
 #!/bin/sh
 # `make test-kernels`: for each of Debian's kernels, runs the given command, which starts tests through tests/kernels/boot.sh.
 # Environment: KERNEL, a version such as 6.12 (empty: the newest kernel of each series that apt offers).
-# With the first argument `--document`, only the cases that need a kernel feature run, and the table in docs/kernels.md is updated if
-# all pass.
+# With the first argument `--features`, only the cases that need a kernel feature run, and the table in docs/kernels.md is updated if
+# all pass with all kernels.
 set -eu
 cd "$(dirname "$0")/../.."
 kernels=$PWD/target/kernels
 
 main() {
     check_requirements
-    document=
-    if [ "$1" = --document ]; then document=1 && shift; fi
+    features=
+    if [ "$1" = --features ]; then features=1 && shift; fi
     status=0
     tested=
     # Commands in the background ignore Ctrl-C.
@@ -20,7 +20,7 @@ main() {
         [ -e "$directory/initramfs" ] || prepare "$package"
         rm -f "$directory/features" "$directory/passed"
         echo "=== Linux $(cat "$directory/version") ($package)"
-        if [ -n "$document" ]; then export HEDDLE_FEATURES="$directory/features"; fi
+        if [ -n "$features" ]; then export HEDDLE_FEATURES="$directory/features"; fi
         # An emulated machine uses one processor, so the kernels run at the same time.
         { HEDDLE_KERNEL=$directory "$@" 2>&1 && touch "$directory/passed"; } | sed -u "s/^/$(cat "$directory/version"): /" &
         tested="$tested $directory"
@@ -32,7 +32,7 @@ main() {
         exit 1
     fi
     # shellcheck disable=SC2086
-    if [ -n "$document" ] && [ $status = 0 ]; then document $tested; fi
+    if [ -n "$features" ] && [ -z "${KERNEL:-}" ] && [ $status = 0 ]; then document $tested; fi
     exit $status
 }
 

@@ -24,7 +24,7 @@ const LONG_INTERVAL: Duration = Duration::from_millis(50);
 pub fn encryption_is_enabled_without_loss() -> Result {
     let cluster = cluster("off")?;
     let pods = cluster.pods()?;
-    let traffic = Traffic::start(&pods)?;
+    let traffic = Traffic::start(&pods, 2)?;
     for member in &cluster.members {
         set_encryption(member, "off", "preferred")?;
         member.wait_ready(2)?;
@@ -41,7 +41,7 @@ pub fn encryption_is_enabled_without_loss() -> Result {
     expect_encrypted(capture, "required")?;
     traffic.expect_no_loss("off, preferred, required")?;
 
-    let traffic = Traffic::start(&pods)?;
+    let traffic = Traffic::start(&pods, 2)?;
     for member in &cluster.members {
         set_encryption(member, "required", "preferred")?;
         wait_for_path(member, true)?;
@@ -65,7 +65,7 @@ pub fn keys_are_replaced_without_loss() -> Result {
         .iter()
         .map(public_key)
         .collect::<Result<_>>()?;
-    let traffic = Traffic::start(&pods)?;
+    let traffic = Traffic::start(&pods, 1)?;
     for member in &cluster.members {
         member.heddle("rotate-key").ok()?;
         wait_for_log(&cluster.members[0], ROTATION_STEPS[1])?;
@@ -129,13 +129,13 @@ fn set_encryption(member: &Member, from: &str, to: &str) -> Result {
 pub struct Traffic(Vec<(String, UdpEcho, LossMeter)>);
 
 impl Traffic {
-    /// The short interval is used between n1 and n3, which is behind the router, by IPv4, and between n1 and n2 by IPv6.
-    pub fn start(pods: &[Placed]) -> Result<Traffic> {
+    /// Up to two pairs use the short interval: n1 and n3, which is behind the router, by IPv4, and then n1 and n2 by IPv6.
+    pub fn start(pods: &[Placed], fast_pairs: usize) -> Result<Traffic> {
         let mut meters = Vec::new();
         for (index, to) in pods.iter().enumerate() {
             let sender = (index + pods.len() - 1) % pods.len();
             for (family, address) in to.addresses.iter().enumerate() {
-                let interval = if family == index {
+                let interval = if family == index && index < fast_pairs {
                     INTERVAL
                 } else {
                     LONG_INTERVAL

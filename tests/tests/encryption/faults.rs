@@ -99,15 +99,15 @@ pub fn lost_key_is_replaced() -> Result {
     lose_key(cluster("required")?)
 }
 
-/// Packets of WireGuard take longer than gossip, so that both nodes of a pair start a handshake.
+/// Initiations, the messages of type 1, take longer than gossip, so that both nodes of a pair start a handshake.
 pub fn crossed_handshakes_are_repeated() -> Result {
     let cluster = cluster("required")?;
     sh(
         cluster.fabric.space(),
         "for node in n1 n2 n3; do\n\
            tc qdisc add dev $node root handle 1: prio bands 4\n\
-           tc qdisc add dev $node parent 1:4 netem delay 25ms\n\
-           tc filter add dev $node parent 1: protocol ip u32 match ip dport 7950 0xffff flowid 1:4\n\
+           tc qdisc add dev $node parent 1:4 netem delay 150ms\n\
+           tc filter add dev $node parent 1: protocol ip u32 match ip dport 7950 0xffff match u8 1 0xff at 28 flowid 1:4\n\
          done",
     )?;
     lose_key(cluster)

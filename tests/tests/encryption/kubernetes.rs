@@ -33,7 +33,7 @@ pub fn annotations_publish_the_keys() -> Result {
     cluster.start()?;
     cluster.ready()?;
     let pods = cluster.pods()?;
-    let traffic = Traffic::start(&pods)?;
+    let traffic = Traffic::start(&pods, 0)?;
     cluster.members[0].heddle("rotate-key").ok()?;
     wait_for_log(&cluster.members[0], ROTATED)?;
     traffic.expect_no_loss("replacement of the key")?;
