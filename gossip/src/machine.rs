@@ -5,7 +5,7 @@ mod members;
 mod name_owners;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use rand::rngs::{SmallRng, StdRng};
@@ -92,7 +92,7 @@ impl Machine {
         }
         // A session may add generations to its number: leave a distance of one second.
         let session = (now.wall.as_micros() as u64).max(state.session.saturating_add(1_000_000));
-        let address = gossip_address(&settings.endpoints, settings.listen_port);
+        let address = discovery::gossip_address(&settings.endpoints, settings.listen_port);
         let own = Record {
             node: Node {
                 name: settings.name.clone(),
@@ -552,12 +552,6 @@ impl Machine {
             known,
         })));
     }
-}
-
-/// Gossip address of a node with these endpoints; unspecified without endpoints.
-fn gossip_address(endpoints: &[IpAddr], port: u16) -> SocketAddr {
-    let unspecified = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
-    SocketAddr::new(endpoints.first().copied().unwrap_or(unspecified), port)
 }
 
 /// Time since a majority of the current electors confirmed the stored claim, by the wall clock.

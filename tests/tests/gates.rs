@@ -28,7 +28,7 @@ const COUNTS: [(&str, &str, [usize; 3]); 10] = [
 ];
 
 /// Thousands of instructions for the same calls of the shipped program on x86_64.
-const INSTRUCTIONS: [usize; 10] = [0; 10];
+const INSTRUCTIONS: [usize; 10] = [667, 394, 779, 326, 388, 233, 220, 854, 417, 504];
 
 fn main() -> ExitCode {
     let shipped = Need::Shipped("heddle-cni");

@@ -1,12 +1,12 @@
 //! Peer discovery: contacts electors and known nodes, exchanges records, and follows changes of this node's addresses.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use rand::RngExt;
 
+use super::Machine;
 use super::name_owners::{Sender, is_accepted, is_moderately_ahead};
-use super::{Machine, gossip_address};
 use crate::interface::Time;
 use crate::record::{Identity, Record, name_hash};
 use crate::wire::Message;
@@ -250,4 +250,10 @@ impl Machine {
         }
         self.change_own(|own| (own.node.endpoints, own.address) = (endpoints, address));
     }
+}
+
+/// Gossip address of a node with these endpoints; unspecified without endpoints.
+pub(super) fn gossip_address(endpoints: &[IpAddr], port: u16) -> SocketAddr {
+    let unspecified = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+    SocketAddr::new(endpoints.first().copied().unwrap_or(unspecified), port)
 }

@@ -129,7 +129,7 @@ impl Flanneld {
         peers::wait_for_routes(&self.node, size, |handle| {
             if self.backend == Backend::Wireguard {
                 // It has one route for all peers. Reading them delays flanneld, hence the pause.
-                std::thread::sleep(Duration::from_millis(100));
+                std::thread::sleep(Duration::from_secs(1));
                 let link = handle.link("flannel-wg")?.context("no device")?;
                 let device = wireguard::Handle::new()?.device(link.index)?;
                 return Ok(device.unwrap_or_default().peers.len());

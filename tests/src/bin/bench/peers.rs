@@ -19,6 +19,8 @@ const SIZES: [u16; 4] = [100, 1_000, 5_000, 10_000];
 pub const IDLE: u16 = 1_000;
 const IDLE_FOR: Duration = Duration::from_secs(10);
 pub const TIMEOUT: Duration = Duration::from_secs(60);
+/// With WireGuard, the time that flanneld needs for a peer grows with the number of peers.
+const PROGRAMMING_TIMEOUT: Duration = Duration::from_secs(900);
 /// The daemon's VXLAN device.
 pub const DEVICE: &str = "vxlan.heddle";
 /// The protocol number of the daemon's routes.
@@ -261,7 +263,7 @@ pub fn wait_for_routes(
 ) -> Result {
     node.run(|| {
         let mut handle = Handle::new()?;
-        wait::until(TIMEOUT, "all routes", || {
+        wait::until(PROGRAMMING_TIMEOUT, "all routes", || {
             let routes = count(&mut handle)?;
             ensure!(routes == usize::from(size), "{routes} routes");
             Ok(())
