@@ -28,6 +28,7 @@ const COUNTS: [(&str, &str, [usize; 3]); 10] = [
 ];
 
 /// Thousands of instructions for the same calls of the shipped program on x86_64.
+#[cfg(target_arch = "x86_64")]
 const INSTRUCTIONS: [usize; 10] = [667, 394, 779, 326, 388, 233, 220, 854, 417, 504];
 
 fn main() -> ExitCode {
@@ -41,6 +42,7 @@ fn main() -> ExitCode {
             .needs([shipped, Need::Program("strace")]),
         Case::new("calls_need_few_processes_messages_and_system_calls", counts)
             .needs([&NEEDS[..], &traced].concat()),
+        #[cfg(target_arch = "x86_64")]
         Case::new("calls_need_few_instructions", instructions)
             .needs([&NEEDS[..], &[shipped, Need::Program("valgrind")]].concat()),
         Case::new("add_does_not_depend_on_the_number_of_leases", leases).needs(traced),
@@ -131,6 +133,7 @@ fn counts() -> Result {
     })
 }
 
+#[cfg(target_arch = "x86_64")]
 fn instructions() -> Result {
     let limits = INSTRUCTIONS.map(|limit| [limit]);
     expect_within(&limits, &find::shipped("heddle-cni")?, |call| {

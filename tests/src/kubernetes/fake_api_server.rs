@@ -173,7 +173,7 @@ impl FakeApiServer {
             for (name, mut node) in changed {
                 inner.resource_version += 1;
                 node["metadata"]["resourceVersion"] = inner.resource_version.to_string().into();
-                events += &format!("{}\n", json!({"type": "MODIFIED", "object": node}));
+                events += &modified(&node);
                 if let ApiResponse::Nodes(nodes) = &mut inner.response {
                     nodes.insert(name, node);
                 }
@@ -201,6 +201,11 @@ impl FakeApiServer {
     fn locked<T>(&self, f: impl FnOnce(&mut Inner) -> T) -> T {
         f(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
+}
+
+/// The line of a watch for a changed Node.
+fn modified(node: &Value) -> String {
+    format!("{}\n", json!({"type": "MODIFIED", "object": node}))
 }
 
 /// Serves HTTP on a thread until the test process ends.
@@ -256,7 +261,7 @@ async fn list_or_watch(
     Query(query): Query<HashMap<String, String>>,
 ) -> Response {
     let response = server.locked(|inner| match query.contains_key("watch") {
-        true => inner.watch(),
+        true => inner.watch(&query),
         false => inner.list(&query),
     });
     match response {
@@ -276,12 +281,23 @@ struct NodeList<'a> {
 
 impl Inner {
     /// The response to a watch; `None` if there is to be none.
-    fn watch(&mut self) -> Option<Response> {
+    fn watch(&mut self, query: &HashMap<String, String>) -> Option<Response> {
         self.counts.watches += 1;
-        if !matches!(self.response, ApiResponse::Nodes(_)) {
+        let ApiResponse::Nodes(nodes) = &self.response else {
             return self.fixed_response();
-        }
+        };
         let (sender, receiver) = unbounded_channel();
+        // Other clients can have patched their Nodes since this one has listed them.
+        let listed = query
+            .get("resourceVersion")
+            .and_then(|text| text.parse::<u64>().ok());
+        let version = |node: &Value| node["metadata"]["resourceVersion"].as_str()?.parse().ok();
+        for node in nodes
+            .values()
+            .filter(|node| self.applies_patches && version(node) > listed)
+        {
+            drop(sender.send(modified(node).into()));
+        }
         self.watches.push(sender);
         let events = futures_util::stream::unfold(receiver, |mut receiver| async {
             let bytes = receiver.recv().await?;
