@@ -24,8 +24,9 @@ OTHER_CC := $(OTHER)-linux-gnu-gcc
 export CC_$(subst -,_,$(OTHER_TARGET)) ?= $(OTHER_CC)
 export CARGO_TARGET_$(shell echo $(OTHER_TARGET) | tr a-z- A-Z_)_LINKER ?= $(OTHER_CC)
 # Paths of the build machine do not become part of the programs: the same commit results in the same bytes.
-BUILD_FLAGS = $(RUSTFLAGS) $(STATIC) --remap-path-prefix=$(CURDIR)=. --remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)=cargo
-BUILD_PLUGINS = RUSTFLAGS="$(BUILD_FLAGS)" cargo rustc --locked --profile dist-plugins --target $(TARGET) -p heddle-cni -- -C relocation-model=$(RELOCATION)
+# With symbol names of version 0, the list of hot functions distinguishes the instances of a generic function.
+BUILD_FLAGS = $(RUSTFLAGS) $(STATIC) -C symbol-mangling-version=v0 --remap-path-prefix=$(CURDIR)=. --remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)=cargo
+BUILD_PLUGINS = RUSTFLAGS="$(BUILD_FLAGS)" cargo rustc --locked --profile dist --target $(TARGET) -p heddle-cni -- -C relocation-model=$(RELOCATION)
 HOT_FUNCTIONS := plugins/hot-functions
 OUTPUT   = $(or $(CARGO_TARGET_DIR),target)
 AS_ROOT := $(if $(filter 0,$(shell id -u)),,sudo -E)
@@ -68,7 +69,7 @@ RUSTUP := https://sh.rustup.rs
 build: required ## The static programs, in dist/
 	RUSTFLAGS="$(BUILD_FLAGS)" cargo build --locked --profile dist --target $(TARGET) -p heddle
 	$(BUILD_PLUGINS) -C link-arg=-Wl,-T,$(HOT_FUNCTIONS).ld
-	install -D -t $(DIST) $(OUTPUT)/$(TARGET)/dist-plugins/heddle-cni $(OUTPUT)/$(TARGET)/dist/heddle
+	install -D -t $(DIST) $(OUTPUT)/$(TARGET)/dist/heddle-cni $(OUTPUT)/$(TARGET)/dist/heddle
 	@stat -c '%n: %s bytes, for $(TARGET)' $(DIST)/heddle-cni $(DIST)/heddle
 
 other-machine: # The programs for $(OTHER), in dist/$(OTHER).
@@ -187,7 +188,7 @@ fast-path: ## The committed object of the fast path's eBPF programs (requires cl
 
 hot-functions: ## The committed order of the functions in heddle-cni (requires valgrind)
 	$(BUILD_PLUGINS) -C strip=none
-	$(AS_ROOT) unshare --net --mount $(HOT_FUNCTIONS).sh $(OUTPUT)/$(TARGET)/dist-plugins/heddle-cni >$(OUTPUT)/hot-functions.ld
+	$(AS_ROOT) unshare --net --mount $(HOT_FUNCTIONS).sh $(OUTPUT)/$(TARGET)/dist/heddle-cni >$(OUTPUT)/hot-functions.ld
 	mv $(OUTPUT)/hot-functions.ld $(HOT_FUNCTIONS).ld
 
 lint: ## What a change must pass besides the tests

@@ -16,22 +16,32 @@ cat >net.conflist <<END
   {"type": "bandwidth", "ingressRate": 1000000, "ingressBurst": 1000000, "egressRate": 1000000, "egressBurst": 1000000},
   {"type": "firewall"}]}
 END
+cat >plain.conflist <<END
+{"cniVersion": "1.0.0", "name": "plain", "plugins": [
+  {"type": "bridge", "bridge": "plain", "isDefaultGateway": true, "clsact": true, "ipam": {"type": "host-local", "subnet": "10.89.0.0/16"}}]}
+END
 ip netns add first
 ip netns add second
 # Only the first pod creates the bridge.
+CNI_IFNAME=eth1 ./heddle-cni cnitool add plain /run/netns/first >/dev/null
 ./heddle-cni cnitool add net /run/netns/first >/dev/null
 export CAP_ARGS='{"portMappings": [{"hostPort": 80, "containerPort": 80, "protocol": "tcp"}]}'
-for verb in add del; do
-    valgrind -q --tool=callgrind --trace-children=yes --demangle=no --compress-strings=no --callgrind-out-file="/run/bin/$verb.%p" \
-        ./heddle-cni cnitool $verb net /run/netns/second >/dev/null
+record() {
+    valgrind -q --tool=callgrind --trace-children=yes --demangle=no --compress-strings=no --callgrind-out-file="/run/bin/$1.%p" \
+        ./heddle-cni cnitool "$1" "$2" /run/netns/second >/dev/null
+}
+for network in net plain; do
+    record add $network
+    record del $network
 done
 
 echo '/* Written by `make hot-functions`; see docs/decisions/0035-order-of-functions.md. */'
-echo 'SECTIONS { .text.hot : {'
-echo '*crt*.o(.text .text.*) *libc.a:*(.text .text.*)'
-for call in add:bridge del:bridge add:portmap del:portmap add:bandwidth del:bandwidth add:firewall del:firewall; do
-    # The hashes in the names change with each build.
+echo 'SECTIONS { .fini : { KEEP (*(SORT_NONE(.fini))) } .text.hot : {'
+echo '*crt*.o(.text .text.*) *libc.a:*(.text .text.*) *(.text.main)'
+# Under valgrind, bridge does not recognise host-local as its own executable, and starts it.
+for call in add:bridge add:host-local del:bridge del:host-local add:portmap del:portmap add:bandwidth del:bandwidth add:firewall del:firewall; do
+    # The hashes in the names change with each build, and with their length the references to earlier parts of a name.
     grep -l "^cmd: */run/bin/${call#*:}" "${call%:*}".* | xargs sed -n "s/^fn=\(_[RZ][^']*\).*/\1/p" |
-        sed -E 's/17h[0-9a-f]{16}E.*/17h*/; s/Cs[0-9A-Za-z]+_/Cs*_/g' | sort
-done | awk '!seen[$0]++ { print "*(.text*." $0 ")" }'
+        sed -E 's/Cs[0-9A-Za-z]+_/Cs*_/g; s/B[0-9A-Za-z]{1,2}_/B*_/g; s/\.[0-9]+$//' | sort
+done | awk '!seen[$0]++ { print "*(.text*." $0 "*)" }'
 echo '} } INSERT BEFORE .text;'
