@@ -243,15 +243,19 @@ impl Store {
         str::from_utf8(&bytes).ok()?.trim().parse().ok()
     }
 
+    /// Overwrites the file in place. ext4 writes a file that was truncated to the disk when it is closed (`auto_da_alloc`), and the next
+    /// call would wait for that.
     fn write_last_reserved(&self, set: usize, address: IpAddr) -> io::Result<()> {
         let mut file = File::options()
             .write(true)
             .create(true)
-            .truncate(true)
+            .truncate(false)
             .mode(0o600)
             .custom_flags((OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits())
             .open(self.last_reserved_path(set))?;
-        file.write_all(address.to_canonical().to_string().as_bytes())
+        let text = address.to_canonical().to_string();
+        file.write_all(text.as_bytes())?;
+        file.set_len(text.len() as u64)
     }
 
     fn last_reserved_path(&self, set: usize) -> PathBuf {
