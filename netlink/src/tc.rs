@@ -124,14 +124,25 @@ impl TokenBucket {
 
 /// Enables ingress filters on a link. Equals `tc qdisc add dev NAME ingress`.
 pub fn add_ingress_qdisc(index: u32) -> Request {
+    add_filter_qdisc(index, "ingress")
+}
+
+/// Enables filters in both directions on a link. Equals `tc qdisc add dev NAME clsact`.
+///
+/// If the link is up, the kernel drops its outgoing packets for an RCU grace period (`qdisc_graft`, net/sched/sch_api.c).
+pub fn add_clsact_qdisc(index: u32) -> Request {
+    add_filter_qdisc(index, "clsact")
+}
+
+fn add_filter_qdisc(index: u32, name: &str) -> Request {
     let mut message = header(index, INGRESS_HANDLE, INGRESS, 0);
-    message.extend(kind("ingress"));
+    message.extend(kind(name));
     Request::new(
         RTM_NEWQDISC,
         NLM_F_CREATE | NLM_F_EXCL,
         &Bytes(message),
         "create",
-        format!("the ingress queue of link {index}"),
+        format!("the {name} queue of link {index}"),
     )
 }
 

@@ -12,7 +12,7 @@ use netlink::{Handle, link};
 use serde_json::{Value, json};
 
 use super::status_file::StatusFile;
-use crate::config::{Config, IngressPolicy, SOCKET};
+use crate::config::{Config, FastPath, IngressPolicy, SOCKET};
 use crate::model::Problem;
 use crate::reconcile::netlink_problem;
 
@@ -36,6 +36,7 @@ pub struct Conflist {
     policy_socket: Option<PathBuf>,
     /// UDP and TCP ports of the daemon, as `portmap` expects them.
     reserved_ports: Vec<String>,
+    has_fast_path: bool,
 }
 
 impl Conflist {
@@ -50,6 +51,7 @@ impl Conflist {
             cluster_cidrs: config.cluster_cidrs.clone(),
             policy_socket: config.network_policy.then(|| config.run_dir.join(SOCKET)),
             reserved_ports: reserved_ports(config),
+            has_fast_path: config.fast_path != FastPath::Off,
         }
     }
 
@@ -167,6 +169,11 @@ impl Conflist {
             }),
             json!({"type": "heddle-bandwidth", "capabilities": {"bandwidth": true}}),
         ];
+        if self.has_fast_path {
+            // Adding it to the link of a running pod would drop packets.
+            plugins[0]["clsact"] = json!(true);
+            plugins[0]["capabilities"] = json!({"bandwidth": true});
+        }
         if let Some(socket) = &self.policy_socket {
             plugins[0]["policySocket"] = json!(socket);
         }

@@ -12,6 +12,8 @@ use crate::{ipam, new_pod, subnet};
 
 /// Default of `bridge`, as for the reference plugin.
 const DEFAULT_BRIDGE: &str = "cni0";
+/// The runtime passes it to plugins with the capability `bandwidth`.
+const EGRESS_RATE: [&str; 3] = ["runtimeConfig", "bandwidth", "egressRate"];
 
 /// The validated configuration.
 #[derive(Debug)]
@@ -46,6 +48,8 @@ pub struct BridgeConf {
     /// IGMP and MLD snooping of a new bridge; `None` for the kernel's default. With it, the kernel restarts the timers of all ports for
     /// each new one (`br_port_state_selection`, net/bridge/br_stp.c).
     pub multicast_snooping: Option<bool>,
+    /// Add the queueing discipline `clsact` to the port. Not with an egress limit, for which `bandwidth` adds another one in its place.
+    pub clsact: bool,
     /// Let IPv6 detect duplicate addresses.
     pub duplicate_address_detection: bool,
     /// Leave the container interface down.
@@ -98,6 +102,7 @@ struct Raw {
     source_check: bool,
     mac_from_address: bool,
     multicast_snooping: Option<bool>,
+    clsact: bool,
     #[serde(rename = "enabledad")]
     enable_dad: bool,
     disable_container_interface: bool,
@@ -178,6 +183,7 @@ impl BridgeConf {
             source_check: raw.source_check,
             mac_from_address: raw.mac_from_address,
             multicast_snooping: raw.multicast_snooping,
+            clsact: raw.clsact && call.conf.parse_key::<u64>(&EGRESS_RATE)? == 0,
             duplicate_address_detection: raw.enable_dad,
             disable_container_interface: raw.disable_container_interface,
             vlans: Vlans {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cni::{Call, Code, Error, Result, identity};
 use netlink::netns::Netns;
-use netlink::{Handle, Mac, link, sysctl};
+use netlink::{Handle, Mac, link, sysctl, tc};
 
 use super::conf::BridgeConf;
 use super::device::BridgeDevice;
@@ -47,6 +47,11 @@ pub fn create<'a>(
     let pair = veth::create(host, call, settings, netns, set_alias_and_flags, undo)?;
     if conf.vlans.any() {
         set_vlans(host, &pair.host_name, conf)?;
+    }
+    if conf.clsact {
+        let index = links::require(host, &pair.host_name)?.index;
+        // A kernel without this queueing discipline has no fast path either.
+        ignore_missing(host.execute(vec![tc::add_clsact_qdisc(index)]))?;
     }
     // The bridge receives all packets of the port. Otherwise the kernel adds an address and three routes to it, whose number makes
     // each change of a link slower.

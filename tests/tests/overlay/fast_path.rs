@@ -279,6 +279,38 @@ pub fn flooded_frames_are_not_recorded() -> Result {
     (0..100).try_for_each(|_| flow.round_trip(&[7; 64]))
 }
 
+/// The kernel drops packets while it adds a queueing discipline, so ADD does this and not the daemon. The key is written as by containerd.
+pub fn links_are_prepared_unless_egress_is_limited() -> Result {
+    let mut cluster = Cluster::fixed(CONFIG)?;
+    let member = &mut cluster.members[0];
+    member.stop(true)?;
+    for (key, expected) in [("IngressRate", "clsact"), ("EgressRate", "ingress")] {
+        let pod = member.node.pod(key)?;
+        member
+            .node
+            .command("/opt/cni/bin/heddle-cni")
+            .env("CNI_PATH", "/opt/cni/bin")
+            .env(
+                "CAP_ARGS",
+                format!(r#"{{"bandwidth": {{"{key}": 1000000}}}}"#),
+            )
+            .args(["cnitool", "add", "heddle", &pod.netns().to_string_lossy()])
+            .ok()?;
+        let port = first_port(&member.node)?;
+        let qdiscs = tool(
+            member.node.space(),
+            "tc",
+            &format!("-j qdisc show dev {port}"),
+        )?;
+        ensure!(
+            qdiscs.iter().any(|qdisc| qdisc["kind"] == expected),
+            "{key}: {qdiscs:#?}"
+        );
+        member.delete_pod(&pod)?;
+    }
+    Ok(())
+}
+
 pub fn filters_of_others_see_each_packet() -> Result {
     let (cluster, pods) = start_cluster()?;
     let node = &cluster.members[0].node;
