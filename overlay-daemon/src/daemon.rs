@@ -14,11 +14,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cni::files;
+use futures_util::FutureExt;
 use netlink::{Handle, RouteFilter};
 use nix::fcntl::OFlag;
 use nix::sys::resource::{Resource, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
 use crate::api::events::{EventDetails, EventKind, EventLog};
@@ -26,9 +28,9 @@ use crate::api::state::DaemonState;
 use crate::api::{http, status_diff, summaries};
 use crate::config::{Config, Encryption};
 use crate::dataplane::bgp;
-use crate::dataplane::drops::{self, Drops};
+use crate::dataplane::drops::DropCounters;
 use crate::dataplane::fast_path::{self, RecordedPaths};
-use crate::dataplane::probe::{self, PeerProbe, ProbeTable};
+use crate::dataplane::probe::{self, ProbeTable};
 use crate::dataplane::tunnel_counters::{self, TunnelCounters};
 use crate::membership::{self, Inputs, Membership, RequestCounts};
 use crate::model::names::{PROTOCOL, vtep_mac};
@@ -109,7 +111,6 @@ pub async fn run(mut config: Config) -> Result<(), Error> {
     let (reachable_out, reachable) = watch::channel(BTreeSet::new());
     let (counters_out, gossip_counters) = watch::channel(gossip::Counters::default());
     let etcd_requests = RequestCounts::default();
-    let (drops_out, drops) = watch::channel(Drops::default());
     let (tunnel_counters_out, tunnel_counters) = watch::channel(TunnelCounters::default());
     let plugin_calls = plugin_calls::new_durations();
     let unavailable_ports = UnavailablePorts::default();
@@ -133,7 +134,7 @@ pub async fn run(mut config: Config) -> Result<(), Error> {
         fast_path,
         plugin_calls: plugin_calls.clone(),
         unavailable_ports: unavailable_ports.clone(),
-        drops,
+        drops: DropCounters::default(),
         enforcer: enforcer.clone(),
         bgp: bgp_state,
         events: events.clone(),
@@ -165,8 +166,8 @@ pub async fn run(mut config: Config) -> Result<(), Error> {
         out: membership_out,
     });
     let coordinator = Coordinator {
-        config: &config,
-        reconciler: &reconciler,
+        config: config.clone(),
+        reconciler,
         conflist: Conflist::new(&config),
         status_file: StatusFile::new(&config),
         endpoints_out,
@@ -180,17 +181,21 @@ pub async fn run(mut config: Config) -> Result<(), Error> {
         public: public_keys_out,
     };
     record_start(&config, &events);
+    // Each wake-up of this task polls all futures below. A change of a node does not wait for that.
+    let mut tasks = JoinSet::new();
+    tasks.spawn(membership_task);
+    let coordinating = coordinator.run(membership.clone(), report.clone(), probes, tunnel_keys);
+    tasks.spawn(coordinating.map(Ok));
     tokio::select! {
-        result = membership_task => result.map_err(Error::Host),
+        Some(ended) = tasks.join_next() => ended.unwrap_or_else(|error| Err(Problem::new("daemon", error))).map_err(Error::Host),
         never = bgp::run(&config, announcer, &unavailable_ports, bgp_out) => match never {},
         never = probe::run(config.clone(), unavailable_ports.clone(), report.clone(), probes_out, datagrams_out, queries_out) => match never {},
         result = policy::run(&config, &enforcer, membership.clone(), report.clone(), announcements) => result.map_err(Error::Host),
         result = http::serve(&config, state.clone()) => result.map_err(Error::Host),
         never = encryption::replace_keys(&config, key_channels, report.clone(), rotations) => match never {},
         () = tunnel_counters::run(&config, tunnel_counters_out) => Ok(()),
-        () = coordinator.run(membership, report, probes, tunnel_keys) => Ok(()),
         () = plugin_calls::run(&config, plugin_calls) => Ok(()),
-        () = drops::run(drops_out) => Ok(()),
+        () = state.drops.run() => Ok(()),
         () = status_diff::run(state.clone()) => Ok(()),
         () = summaries::run(state.clone(), queries) => Ok(()),
         signal = termination_signal() => {
@@ -338,9 +343,9 @@ fn update_findings(findings: &mut Arc<ProbeFindings>, probes: &ProbeTable) -> bo
 }
 
 /// Passes the results of one task to the others, and keeps the conflist and the status file up to date.
-struct Coordinator<'a> {
-    config: &'a Config,
-    reconciler: &'a Reconciler,
+struct Coordinator {
+    config: Config,
+    reconciler: Reconciler,
     conflist: Conflist,
     status_file: StatusFile,
     endpoints_out: watch::Sender<Vec<IpAddr>>,
@@ -350,7 +355,7 @@ struct Coordinator<'a> {
     events: EventLog,
 }
 
-impl Coordinator<'_> {
+impl Coordinator {
     async fn run(
         self,
         mut membership: watch::Receiver<Membership>,
@@ -372,10 +377,11 @@ impl Coordinator<'_> {
                 Ok(()) = tunnel_keys.changed() => has_changed = true,
                 Ok(()) = report.changed() => {
                     self.publish_endpoints(report.borrow_and_update().underlay.as_ref());
+                    views.prepare();
                 }
                 Ok(()) = probes.changed() => {
                     let probes = probes.borrow_and_update();
-                    self.publish_reachable(&report.borrow(), &probes);
+                    self.publish_reachable(&probes);
                     has_changed = update_findings(&mut findings, &probes);
                 }
                 _ = interval.tick() => {
@@ -397,7 +403,7 @@ impl Coordinator<'_> {
                 view_expiry = views.next_expiry(now);
                 let view = (view, Arc::clone(&findings));
                 let keys = tunnel_keys.borrow_and_update().clone();
-                let input = reconciler_input(self.config, &membership, view, keys, revision);
+                let input = reconciler_input(&self.config, &membership, view, keys, revision);
                 self.reconciler.send(input);
             }
             let conflist = self.update_conflist(&membership.borrow(), &report.borrow());
@@ -435,9 +441,8 @@ impl Coordinator<'_> {
     }
 
     /// Tells the membership source which peers answer probes.
-    fn publish_reachable(&self, report: &Report, probes: &ProbeTable) {
-        let answers = |name: &&String| probes.get(name).is_some_and(PeerProbe::is_reachable);
-        let reachable: BTreeSet<String> = report.peers.keys().filter(answers).cloned().collect();
+    fn publish_reachable(&self, probes: &ProbeTable) {
+        let reachable: BTreeSet<String> = probes.reachable().cloned().collect();
         self.reachable_out.send_if_modified(|current| {
             let has_changed = *current != reachable;
             *current = reachable;

@@ -342,7 +342,7 @@ proptest! {
             }
             let view = Arc::new(View::new(nodes.values().cloned(), &config().cluster_cidrs));
             let sorted: Vec<Arc<Node>> = nodes.values().cloned().map(Arc::new).collect();
-            let updated = View::apply_changes(previous_view.as_ref(), &sorted, &config().cluster_cidrs);
+            let updated = View::apply_changes(previous_view.take(), &sorted, &config().cluster_cidrs);
             prop_assert_eq!(&updated, &*view);
             previous_view = Some(updated);
             let plan = Plan::update(previous, &view, &own(), &underlay(), &config());

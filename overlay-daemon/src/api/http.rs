@@ -145,7 +145,7 @@ fn metrics_text(state: &DaemonState) -> String {
         probes: &state.probes.borrow(),
         plugin_calls: &state.plugin_calls,
         events: &state.events,
-        drops: &state.drops.borrow(),
+        drops: &state.drops.current(),
         gossip: &state.gossip_counters.borrow(),
         etcd_requests: &state.etcd_requests,
         leases: &leases(&state.network).unwrap_or_default(),

@@ -6,7 +6,7 @@ use crate::api::events::EventLog;
 use crate::api::status::{Sources, Status};
 use crate::config::Encryption;
 use crate::dataplane::bgp::BgpState;
-use crate::dataplane::drops::Drops;
+use crate::dataplane::drops::DropCounters;
 use crate::dataplane::fast_path::FastPathState;
 use crate::dataplane::probe::ProbeTable;
 use crate::dataplane::tunnel_counters::TunnelCounters;
@@ -43,7 +43,7 @@ pub struct DaemonState {
     /// Ports that another process holds.
     pub unavailable_ports: UnavailablePorts,
     /// Packets dropped by the host.
-    pub drops: watch::Receiver<Drops>,
+    pub drops: DropCounters,
     /// The enforcement of NetworkPolicies.
     pub enforcer: Enforcer,
     /// The announcements by BGP.
@@ -73,7 +73,7 @@ impl DaemonState {
             probes: &self.probes.borrow(),
             conflist: &self.conflist.borrow(),
             fast_path: &self.fast_path.borrow(),
-            drops: &self.drops.borrow(),
+            drops: &self.drops.current(),
             encryption: self.encryption,
             wireguard_port: self.wireguard_port,
             tunnel_counters: &self.tunnel_counters.borrow(),

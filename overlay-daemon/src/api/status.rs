@@ -284,13 +284,15 @@ impl Sources<'_> {
             .and_then(|state| state.problem.as_ref());
         node_problems.extend(policy_problem.map(|cause| Problem::new("NetworkPolicy", cause)));
         let mut problems: Vec<String> = node_problems.iter().map(Problem::to_string).collect();
-        let mut peers = BTreeMap::new();
-        for (name, paths) in self.report.peers.iter() {
-            if let Some(problem) = &paths.problem {
-                problems.push(format!("{name}: {problem}"));
-            }
-            peers.insert(name.clone(), self.peer(name, paths));
-        }
+        let paths = || self.report.peers.iter();
+        problems.extend(
+            paths()
+                .filter_map(|(name, paths)| Some(format!("{name}: {}", paths.problem.as_ref()?))),
+        );
+        // `collect` fills the nodes of the map completely, `insert` by half.
+        let peers = paths()
+            .map(|(name, paths)| (name.clone(), self.peer(name, paths)))
+            .collect();
         let underlay = self.report.underlay.as_ref();
         Status {
             node: self.node.to_owned(),

@@ -14,6 +14,8 @@ use crate::model::{Problem, Severity};
 
 /// The time between a change and the comparison. Changes that are reverted within it cause no event.
 const COMPARISON_DELAY: Duration = Duration::from_secs(1);
+/// With more than 1,000 peers the delay is longer, because a comparison blocks the other tasks for about a microsecond per peer.
+const DELAY_PER_PEER: Duration = Duration::from_millis(1);
 /// If the same happens to more peers, there is one event for all of them.
 const MAX_EVENTS_PER_CHANGE: usize = 8;
 /// The number of peers that such an event names.
@@ -37,7 +39,8 @@ pub async fn run(state: DaemonState) {
             Ok(()) = bgp.changed() => {}
             else => return,
         }
-        tokio::time::sleep(COMPARISON_DELAY).await;
+        let delay = DELAY_PER_PEER.mul_f64(previous.peers.len() as f64);
+        tokio::time::sleep(delay.max(COMPARISON_DELAY)).await;
         membership.mark_unchanged();
         report.mark_unchanged();
         conflist.mark_unchanged();

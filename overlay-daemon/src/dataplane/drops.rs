@@ -1,18 +1,20 @@
 //! Packets that the host drops on the data path, from the counters of the kernel.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fs;
+use std::fs::{self, File};
+use std::io::Read;
 use std::path::Path;
-use std::time::Duration;
-
-use tokio::sync::watch;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use crate::model::names::DEVICES;
 use crate::system::ticks;
 
-const READ_INTERVAL: Duration = Duration::from_secs(2);
-/// The number of readings for [`Drops::recent`], which cover ten seconds.
-const READINGS: usize = 5;
+/// The counters are read at this interval, and for each request unless the last reading is younger than [`MAX_AGE`].
+const READ_INTERVAL: Duration = Duration::from_secs(5);
+const MAX_AGE: Duration = Duration::from_secs(1);
+/// The age of the oldest reading for [`Drops::recent`].
+const RECENT: Duration = Duration::from_secs(10);
 
 /// UDP packets with a wrong checksum (`InCsumErrors` in /proc/net/snmp and snmp6).
 pub const CHECKSUM: &str = "checksum";
@@ -32,22 +34,37 @@ pub struct Drops {
     pub recent: BTreeMap<&'static str, u64>,
 }
 
-/// Reads the counters periodically. Does not return.
-pub async fn run(out: watch::Sender<Drops>) {
-    let mut readings = VecDeque::new();
-    let mut interval = ticks::every(READ_INTERVAL);
-    loop {
-        interval.tick().await;
-        readings.push_back(read());
-        if readings.len() > READINGS {
-            readings.pop_front();
+type Reading = (Instant, BTreeMap<&'static str, u64>);
+
+/// The recent readings of the counters. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct DropCounters(Arc<Mutex<VecDeque<Reading>>>);
+
+impl DropCounters {
+    /// Reads the counters periodically, so that a request finds an earlier reading to compare with. Does not return.
+    pub async fn run(&self) {
+        let mut interval = ticks::every(READ_INTERVAL);
+        loop {
+            interval.tick().await;
+            self.current();
         }
-        if let (Some(first), Some(last)) = (readings.front(), readings.back()) {
-            out.send_replace(Drops {
-                recent: increases(first, last),
-                total: last.clone(),
-            });
+    }
+
+    /// The dropped packets, at most a second old.
+    pub fn current(&self) -> Drops {
+        let mut readings = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        readings.retain(|(time, _)| time.elapsed() <= RECENT);
+        if readings
+            .back()
+            .is_none_or(|(time, _)| time.elapsed() > MAX_AGE)
+        {
+            readings.push_back((Instant::now(), read()));
         }
+        let ends = readings.front().zip(readings.back());
+        ends.map_or_else(Drops::default, |((_, first), (_, last))| Drops {
+            recent: increases(first, last),
+            total: last.clone(),
+        })
     }
 }
 
@@ -65,7 +82,6 @@ fn increases(
 
 /// Counters that the kernel does not have are 0.
 fn read() -> BTreeMap<&'static str, u64> {
-    let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let checksum = value_in_column(&text("/proc/net/snmp"), "Udp:", "InCsumErrors")
         + value_in_line(&text("/proc/net/snmp6"), "Udp6InCsumErrors");
     let devices = DEVICES.map(|device| Path::new("/sys/class/net").join(device).join("statistics"));
@@ -87,6 +103,13 @@ fn read() -> BTreeMap<&'static str, u64> {
         ),
         (VXLAN, vxlan.sum()),
     ])
+}
+
+/// Files in /proc report no size, so that `fs::read_to_string` would need ten system calls. Empty if the file cannot be read.
+fn text(path: &str) -> String {
+    let mut text = String::with_capacity(8192);
+    let _ = File::open(path).and_then(|mut file| file.read_to_string(&mut text));
+    text
 }
 
 /// A value from two lines with the same prefix: the first contains the names, the second the values.

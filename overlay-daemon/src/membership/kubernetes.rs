@@ -171,10 +171,11 @@ impl NodeWatcher<'_> {
                         publish_at.get_or_insert(Instant::now());
                     }
                 }
-                () = sleep_until_some(publish_at) => {
-                    (publish_at, last_publish) = (None, Instant::now());
-                    self.publish(publish_error.borrow().as_ref());
-                }
+                () = sleep_until_some(publish_at) => {}
+            }
+            if publish_at.take_if(|time| *time <= Instant::now()).is_some() {
+                last_publish = Instant::now();
+                self.publish(publish_error.borrow().as_ref());
             }
         }
     }

@@ -139,9 +139,9 @@ pub(super) fn publish_problem(out: &watch::Sender<Membership>, problem: Problem)
 
 /// This node's underlay addresses, as soon as there is one.
 pub(super) async fn wait_for_endpoint(endpoints: &mut watch::Receiver<Vec<IpAddr>>) -> Vec<IpAddr> {
-    match endpoints.wait_for(|endpoints| !endpoints.is_empty()).await {
-        Ok(endpoints) => endpoints.clone(),
-        // The reconciler has terminated, so the process is about to exit.
-        Err(_) => std::future::pending().await,
+    if let Ok(endpoints) = endpoints.wait_for(|endpoints| !endpoints.is_empty()).await {
+        return endpoints.clone();
     }
+    // The reconciler has terminated, so the process is about to exit.
+    std::future::pending().await
 }

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 use itertools::{Either, Itertools};
 use netlink::link::{self, Vxlan};
-use netlink::{FdbEntry, Mac, Neighbour, Nexthop, Request, Route, address};
+use netlink::{Event, FdbEntry, Mac, Neighbour, Nexthop, Request, Route, address};
 
 use crate::model::names::{DEVICES, PROTOCOL};
 use crate::reconcile::observed::{Observed, ObservedDevice};
@@ -315,6 +315,17 @@ impl Change {
                 "nexthop"
             }
             Change::AddRoute(_) | Change::ReplaceRoute(_) | Change::DeleteRoute(_) => "route",
+        }
+    }
+
+    /// The event that the kernel sends for it. `None` for changes that can affect other objects, so that a resync has to follow.
+    pub fn event(&self) -> Option<Event> {
+        match self {
+            Change::ReplaceFdb(entry) => Some(Event::Neighbour(entry.dev)),
+            Change::ReplaceNeighbour(entry) => Some(Event::Neighbour(entry.dev)),
+            Change::AddNexthop(_) => Some(Event::Nexthop(PROTOCOL)),
+            Change::AddRoute(_) => Some(Event::Route(PROTOCOL)),
+            _ => None,
         }
     }
 

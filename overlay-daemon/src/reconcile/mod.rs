@@ -7,6 +7,7 @@ pub mod closure;
 pub mod diff;
 pub mod firewall;
 mod first_handshakes;
+mod kernel_events;
 pub mod observed;
 pub mod plan;
 pub mod sysctls;

@@ -140,10 +140,10 @@ pub fn plan(view: &View, own: &Node, underlay: &Underlay, config: &Config) -> De
         peers: BTreeMap::new(),
         has_id_collision: false,
     };
-    for peer in view.nodes().filter(|node| node.name != own.name) {
-        let paths = desired.add(peer, own, underlay, config);
-        desired.peers.insert(peer.name.clone(), paths);
-    }
+    let peers = view.nodes().filter(|node| node.name != own.name);
+    desired.peers = peers
+        .map(|peer| (peer.name.clone(), desired.add(peer, own, underlay, config)))
+        .collect();
     for (name, reason) in view.conflicts() {
         let paths = desired.peers.entry(name.to_owned()).or_default();
         paths.problem = Some(reason.to_string());
@@ -199,6 +199,7 @@ impl Desired {
     fn add(&mut self, peer: &Node, own: &Node, underlay: &Underlay, config: &Config) -> PeerPaths {
         let (vtep, other_endpoint) = underlay.vteps(peer);
         let mut paths = PeerPaths {
+            paths: Vec::with_capacity(peer.pod_cidrs.len()),
             endpoint: vtep.map(|vtep| vtep.address),
             other_endpoint,
             ..PeerPaths::default()

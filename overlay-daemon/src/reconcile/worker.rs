@@ -21,12 +21,13 @@ use std::borrow::Cow;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Read;
+use std::iter::repeat_n;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use netlink::{Event, Handle, Monitor, nft};
+use netlink::{Event, Handle, nft};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use tokio::sync::watch;
@@ -35,9 +36,10 @@ use tracing::{debug, debug_span, info, warn};
 use super::{ReconcilerInput, Report, netlink_problem};
 use crate::config::{Config, Encryption};
 use crate::model::Problem;
-use crate::model::names::{PROTOCOL, TABLE};
+use crate::model::names::TABLE;
 use crate::model::view::View;
 use crate::reconcile::diff::{self, Change};
+use crate::reconcile::kernel_events::{KernelEvents, Links};
 use crate::reconcile::observed::Observed;
 use crate::reconcile::plan::{AffectedKeys, Desired, Plan};
 use crate::reconcile::tunnel_state::TunnelState;
@@ -61,13 +63,14 @@ const HANDSHAKE_DELAY: Duration = Duration::from_millis(50);
 const TUNNEL_REMOVAL_DELAY: Duration = Duration::from_secs(20);
 /// Up to this number, changes are logged one by one.
 const MAX_LOGGED_CHANGES: usize = 8;
+/// Limits the memory for requests, which the allocator would keep.
+const MAX_ENCODED_CHANGES: usize = 1000;
 
 pub(super) struct Worker {
     config: Config,
     route: Handle,
     nft: nft::Handle,
-    events: Monitor,
-    ruleset_events: Monitor,
+    events: KernelEvents,
     woken: UnixStream,
     inputs: watch::Receiver<Option<ReconcilerInput>>,
     input: Option<ReconcilerInput>,
@@ -140,8 +143,7 @@ impl Worker {
             config,
             route: Handle::new()?,
             nft: nft::Handle::new()?,
-            events: Monitor::route()?,
-            ruleset_events: Monitor::nftables()?,
+            events: KernelEvents::new()?,
             woken,
             inputs,
             input: None,
@@ -168,7 +170,7 @@ impl Worker {
                 false => resync_at,
             };
             match self.wait(deadline) {
-                // The writes of an applied input cause events too: the resync waits for the end of a burst of inputs.
+                // The resync waits for the end of a burst of inputs.
                 Ok(true) => {
                     let at = earliest_resync.max(earliest_apply);
                     if at < resync_at {
@@ -227,32 +229,17 @@ impl Worker {
         // poll(2) counts in milliseconds: rounded down, it would return repeatedly in the last one.
         let left = left + Duration::from_millis(u64::from(!left.is_zero()));
         let timeout = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
-        let mut descriptors = [
-            PollFd::new(self.events.as_fd(), PollFlags::POLLIN),
-            PollFd::new(self.ruleset_events.as_fd(), PollFlags::POLLIN),
-            PollFd::new(self.woken.as_fd(), PollFlags::POLLIN),
-        ];
+        let [routes, ruleset] = self.events.descriptors();
+        let mut descriptors = [routes, ruleset, self.woken.as_fd()]
+            .map(|descriptor| PollFd::new(descriptor, PollFlags::POLLIN));
         // The only expected error is EINTR, after which the caller waits again.
         let _ = poll(&mut descriptors, timeout);
-        let (uplink, vxlan) = (self.uplink_index, self.vxlan_indices);
         let tunnels = self.tunnels.as_ref().map(Tunnels::indices);
-        let tunnels = tunnels.unwrap_or_default();
-        // While one of them is missing, a change of any link can be its return.
-        let is_missing = uplink.is_none() || vxlan[0].is_none();
-        let is_ours = |index: u32| {
-            let index = Some(index);
-            is_missing || index == uplink || vxlan.contains(&index) || tunnels.contains(&index)
-        };
-        let mut is_relevant = false;
-        self.events.drain(|event| {
-            is_relevant |= match event {
-                Event::Link(index) | Event::Address(index) => is_ours(index),
-                Event::Neighbour(index) => vxlan.contains(&Some(index)),
-                Event::Nexthop(protocol) => protocol == PROTOCOL,
-                Event::Route(_) | Event::Ruleset | Event::Overrun => true,
-            }
+        let is_relevant = self.events.require_resync(Links {
+            uplink: self.uplink_index,
+            vxlan: self.vxlan_indices,
+            tunnels: tunnels.unwrap_or_default(),
         })?;
-        self.ruleset_events.drain(|_| is_relevant = true)?;
         let mut bytes = [0; 64];
         while matches!((&self.woken).read(&mut bytes), Ok(1..)) {}
         if self.inputs.has_changed().unwrap_or(false) {
@@ -448,7 +435,9 @@ impl Worker {
             if self.deletes_stale {
                 changes.extend(diff::stale(desired, &observed, affected));
             }
-            self.apply(&changes, desired, problems);
+            if self.apply(&changes, desired, problems) && affected.is_some() {
+                self.events.expect(changes.iter().filter_map(Change::event));
+            }
             for change in changes {
                 change.record(&mut observed);
             }
@@ -472,6 +461,9 @@ impl Worker {
             .change_peers(affected.endpoints.iter(), &mut transaction)
         {
             self.nft.commit(&transaction)?;
+            // One for each element, and one for the new generation.
+            let count = affected.endpoints.len() + 1;
+            self.events.expect(repeat_n(Event::Ruleset, count));
             self.count_firewall_write();
         }
         Ok(())
@@ -556,15 +548,22 @@ impl Worker {
         text
     }
 
-    fn apply(&mut self, changes: &[Change], desired: &Desired, problems: &mut Vec<Problem>) {
+    /// Returns whether the kernel has executed each change.
+    fn apply(
+        &mut self,
+        changes: &[Change],
+        desired: &Desired,
+        problems: &mut Vec<Problem>,
+    ) -> bool {
         if changes.is_empty() {
-            return;
+            return true;
         }
-        let requests = changes
-            .iter()
-            .map(|change| change.request(desired))
-            .collect();
-        match self.route.execute(requests) {
+        let mut result = Ok(());
+        for batch in changes.chunks(MAX_ENCODED_CHANGES) {
+            let requests = batch.iter().map(|change| change.request(desired));
+            result = result.and(self.route.execute(requests.collect()));
+        }
+        match &result {
             Ok(()) => {}
             // The kernel deleted the object together with one that it depended on, such as a route with its nexthop.
             Err(error) if error.is_not_found() => {}
@@ -581,7 +580,7 @@ impl Worker {
             Err(error) if error.errno() == Some(Errno::EADDRINUSE) => {
                 problems.push(self.replace_port());
             }
-            Err(error) => problems.push(netlink_problem(&error)),
+            Err(error) => problems.push(netlink_problem(error)),
         }
         match changes.len() {
             ..=MAX_LOGGED_CHANGES => changes
@@ -593,5 +592,6 @@ impl Worker {
         for change in changes {
             *self.report.changes.entry(change.kind()).or_default() += 1;
         }
+        result.is_ok()
     }
 }

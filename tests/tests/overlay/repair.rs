@@ -260,6 +260,27 @@ pub fn membership_changes_are_applied() -> Result {
     })
 }
 
+/// A resync would be a second pass for each change. The events of other programs still cause one.
+pub fn own_writes_cause_no_resync() -> Result {
+    let cluster = Cluster::fixed("routing = \"vxlan\"")?;
+    let member = &cluster.members[2];
+    let passes = || member.status()?["passes"].as_u64().context("no passes");
+    let mut counts = Vec::new();
+    // Other passes, such as the periodic one, can coincide with some of the changes.
+    for host in 1..=5 {
+        let (before, endpoint) = (passes()?, format!("192.0.9.{host}"));
+        cluster.write_nodes(&[NODES[0], NODES[1], NODES[2], ("n4", &[&endpoint], 4)])?;
+        member.wait_for("the changed peer", |status| {
+            status["peers"]["n4"]["endpoint"] == endpoint
+        })?;
+        std::thread::sleep(REPAIR_LIMIT / 2);
+        counts.push(passes()? - before);
+    }
+    ensure!(counts.contains(&1), "passes for each change: {counts:?}");
+    let fault = "bridge fdb replace $(bridge fdb show dev vxlan.heddle | head -n 1 | cut -d ' ' -f 1) dev vxlan.heddle dst 192.0.9.9 self permanent";
+    expect_repair(&cluster, "FDB entry", fault)
+}
+
 /// Membership changes take precedence over a resync, but a flood of them must not delay a repair.
 pub fn drift_is_repaired_during_membership_changes() -> Result {
     let cluster = Cluster::fixed("")?;

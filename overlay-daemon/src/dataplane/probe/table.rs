@@ -35,7 +35,8 @@ const LOSS_BUCKETS: [f64; 7] = [0.0, 0.1, 0.2, 0.3, 0.5, 0.9, 1.0];
 /// The probes of all peers.
 #[derive(Debug, Default)]
 pub struct ProbeTable {
-    peers: BTreeMap<String, PeerProbe>,
+    /// Boxed, because half of the slots of a map are unused if it is filled in order.
+    peers: BTreeMap<String, Box<PeerProbe>>,
     /// All peers; the first is probed next.
     queue: VecDeque<String>,
     /// The peers with a pending reply, by the id of the probe.
@@ -120,7 +121,13 @@ pub struct PeerProbe {
 impl ProbeTable {
     /// The probes of one peer.
     pub fn get(&self, name: &str) -> Option<&PeerProbe> {
-        self.peers.get(name)
+        self.peers.get(name).map(Box::as_ref)
+    }
+
+    /// The names of the peers that reply.
+    pub fn reachable(&self) -> impl Iterator<Item = &String> {
+        let peers = self.peers.iter();
+        peers.filter_map(|(name, probe)| probe.is_reachable().then_some(name))
     }
 
     /// Whether probes of this peer arrive at this node. The timeout assumes that it probes as many peers as this node does.
@@ -140,7 +147,7 @@ impl ProbeTable {
 
     /// `announces_change` means that the underlay addresses of the sender have changed.
     pub(super) fn record_request(&mut self, from: IpAddr, announces_change: bool, now: Instant) {
-        let is_sender = |(_, probe): &(&String, &mut PeerProbe)| {
+        let is_sender = |(_, probe): &(&String, &mut Box<PeerProbe>)| {
             let mut underlay = probe.addresses.iter();
             probe.address == from
                 || underlay.any(|all| all.endpoint == from || all.other == Some(from))
@@ -246,7 +253,7 @@ impl ProbeTable {
             {
                 let mut probe = PeerProbe::new(address, mtu, direct);
                 probe.addresses = addresses(address, paths);
-                self.peers.insert(name.clone(), probe);
+                self.peers.insert(name.clone(), Box::new(probe));
                 self.queue.push_front(name.clone());
             }
         }

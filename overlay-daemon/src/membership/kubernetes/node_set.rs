@@ -130,7 +130,7 @@ fn unique_values(node: &Node) -> impl Iterator<Item = UniqueValue> + Clone + use
 fn pod_cidrs(object: &KubeNode) -> Vec<IpNetwork> {
     let listed = object.spec.pod_cidrs.iter();
     let all = listed.chain([&object.spec.pod_cidr]);
-    let mut cidrs: Vec<IpNetwork> = Vec::new();
+    let mut cidrs: Vec<IpNetwork> = Vec::with_capacity(object.spec.pod_cidrs.len().min(2));
     for cidr in all.filter_map(|cidr| cidr.parse::<IpNetwork>().ok()) {
         if !cidrs.iter().any(|other| other.is_ipv4() == cidr.is_ipv4()) {
             cidrs.push(cidr);

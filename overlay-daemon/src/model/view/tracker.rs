@@ -21,6 +21,8 @@ pub struct ViewTracker {
     cluster_cidrs: Vec<IpNetwork>,
     grace: Duration,
     view: Arc<View>,
+    /// A copy of `view`, which the reconciler shares, for the next update.
+    copy: Option<View>,
     /// The last valid data of excluded nodes, and until when they are used.
     retained: BTreeMap<String, (Arc<Node>, Instant)>,
 }
@@ -32,6 +34,7 @@ impl ViewTracker {
             cluster_cidrs,
             grace,
             view: Arc::default(),
+            copy: None,
             retained: BTreeMap::new(),
         }
     }
@@ -45,7 +48,8 @@ impl ViewTracker {
         now: Instant,
     ) -> Arc<View> {
         let previous = Arc::clone(&self.view);
-        let mut view = View::apply_changes(Some(&previous), nodes, &self.cluster_cidrs);
+        self.prepare();
+        let mut view = View::apply_changes(self.copy.take(), nodes, &self.cluster_cidrs);
         if !view.conflicts.is_empty() || !rejected.is_empty() {
             view = View::with_incumbents(nodes.iter().cloned(), &self.cluster_cidrs, &previous);
             let rejected = rejected.iter();
@@ -56,6 +60,11 @@ impl ViewTracker {
         self.retain_excluded(&previous, &mut view, now);
         self.view = Arc::new(view);
         Arc::clone(&self.view)
+    }
+
+    /// Does the part of the next update that takes time for each node, so that it does not delay that change.
+    pub fn prepare(&mut self) {
+        self.copy.get_or_insert_with(|| View::clone(&self.view));
     }
 
     fn retain_excluded(&mut self, previous: &View, view: &mut View, now: Instant) {

@@ -1,7 +1,5 @@
 //! Incremental update of the view, see [the module `view`](super).
 
-use std::collections::BTreeMap;
-use std::hint::black_box;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
@@ -20,7 +18,7 @@ const MAX_CHANGES: usize = 16;
 impl View {
     /// Returns the same as [`View::new`], computed from the previous view if few nodes changed and there are no conflicts.
     pub fn apply_changes(
-        previous: Option<&Self>,
+        previous: Option<Self>,
         nodes: &[Arc<Node>],
         cluster_cidrs: &[IpNetwork],
     ) -> Self {
@@ -30,23 +28,21 @@ impl View {
     }
 
     /// `None` if a full evaluation is necessary.
-    fn updated(&self, nodes: &[Arc<Node>], cluster_cidrs: &[IpNetwork]) -> Option<Self> {
+    fn updated(mut self, nodes: &[Arc<Node>], cluster_cidrs: &[IpNetwork]) -> Option<Self> {
         let (old, new) = changed_ranges(&self.nodes, nodes);
         let with_neighbours = &nodes[new.start.saturating_sub(1)..nodes.len().min(new.end + 1)];
         if !self.conflicts.is_empty() || !with_neighbours.is_sorted_by(|a, b| a.name < b.name) {
             return None;
         }
-        // The processor overlaps the cache misses of these reads, but not those of the atomic increments that follow.
-        black_box(nodes.iter().map(Arc::strong_count).max());
-        let (mut all, mut removed, mut added) =
-            (Vec::with_capacity(nodes.len()), Vec::new(), Vec::new());
-        all.extend_from_slice(&nodes[..new.start]);
-        let pairs = self.nodes[old]
+        let (mut changed, mut removed, mut added) = (Vec::new(), Vec::new(), Vec::new());
+        let pairs = self.nodes[old.clone()]
             .iter()
-            .merge_join_by(&nodes[new.clone()], |a, b| a.name.cmp(&b.name));
+            .merge_join_by(&nodes[new], |a, b| a.name.cmp(&b.name));
         for pair in pairs {
             match pair {
-                Both(old, new) if Arc::ptr_eq(old, new) || old == new => all.push(Arc::clone(new)),
+                Both(old, new) if Arc::ptr_eq(old, new) || old == new => {
+                    changed.push(Arc::clone(new))
+                }
                 _ if removed.len().max(added.len()) == MAX_CHANGES => return None,
                 pair => {
                     let (old, new) = pair.left_and_right();
@@ -54,13 +50,12 @@ impl View {
                     if let Some(new) = new {
                         let new = validate(Arc::clone(new), cluster_cidrs).ok()?;
                         added.push(Arc::clone(&new));
-                        all.push(new);
+                        changed.push(new);
                     }
                 }
             }
         }
-        all.extend_from_slice(&nodes[new.end..]);
-        let mut index = self.index.clone();
+        let index = &mut self.index;
         removed.into_iter().for_each(|node| index.remove(node));
         for node in &added {
             if index.may_conflict(node) {
@@ -68,11 +63,8 @@ impl View {
             }
             index.insert(node);
         }
-        Some(Self {
-            index,
-            nodes: all,
-            conflicts: BTreeMap::new(),
-        })
+        self.nodes.splice(old, changed);
+        Some(self)
     }
 }
 
