@@ -73,21 +73,23 @@ impl Plugins {
     /// The same with another `heddle-cni`.
     pub fn install(node: &Node, heddle_cni: &Path) -> Result<Plugins> {
         let program = fs::read(heddle_cni).context("cannot read heddle-cni")?;
-        let dir = Path::new("/opt/cni/bin");
-        node.run(|| -> Result {
-            let file = dir.join("heddle-cni");
-            fs::write(&file, &program).context("cannot copy heddle-cni")?;
-            fs::set_permissions(&file, fs::Permissions::from_mode(0o755))?;
-            for kind in TYPES {
-                symlink("heddle-cni", dir.join(kind))?;
-                symlink("heddle-cni", dir.join(format!("heddle-{kind}")))?;
-            }
-            Ok(())
-        })?;
+        node.run(|| Plugins::copy_to(Path::new("/opt/cni/bin"), &program))?;
         Ok(Plugins {
             node: node.clone(),
             path: "/opt/cni/bin".into(),
         })
+    }
+
+    /// Writes `heddle-cni` and the links to it into a directory.
+    pub fn copy_to(dir: &Path, program: &[u8]) -> Result {
+        let file = dir.join("heddle-cni");
+        fs::write(&file, program).context("cannot copy heddle-cni")?;
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o755))?;
+        for kind in TYPES {
+            symlink("heddle-cni", dir.join(kind))?;
+            symlink("heddle-cni", dir.join(format!("heddle-{kind}")))?;
+        }
+        Ok(())
     }
 
     /// The reference plugins of this machine.

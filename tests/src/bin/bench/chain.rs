@@ -104,14 +104,25 @@ fn one_by_one(side_nodes: &[SideNode]) -> Result<Vec<Row>> {
             wait_for_deletions()
         });
     }
-    comparison.warm_up()?;
-    comparison.run(ROUNDS)?;
     let mut rows = Vec::new();
-    for verb in ["ADD", "DEL"] {
-        let id = format!("chain.{}", verb.to_lowercase());
-        let what = format!("bridge, portmap (2 ports), bandwidth, firewall: {verb}");
-        rows.extend(comparison.rows(&id, &what, verb, MEDIAN));
+    let mut measure = |id: &str, pod: &str| -> Result {
+        comparison.warm_up()?;
+        comparison.run(ROUNDS)?;
+        for verb in ["ADD", "DEL"] {
+            let id = format!("chain.{}{id}", verb.to_lowercase());
+            let what = format!("bridge, portmap (2 ports), bandwidth, firewall: {verb} of {pod}");
+            rows.extend(comparison.rows(&id, &what, verb, MEDIAN));
+        }
+        Ok(())
+    };
+    // Heddle deletes its tables with the last pod, so each of these ADDs creates them. The reference plugins keep theirs.
+    measure("", "the only pod")?;
+    for side_node in side_nodes {
+        let node = side_node.plugins.node();
+        node.pod("first")?;
+        node.run(|| add(&side_node.side, &self::conflist(PODS + 1), "first"))?;
     }
+    measure(".second", "a second pod")?;
     if Need::Program("strace").missing().is_none() {
         let programs: Vec<f64> = side_nodes.iter().map(programs).collect::<Result<_>>()?;
         let peers = side_nodes.iter().zip(&programs).skip(1);

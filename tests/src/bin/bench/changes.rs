@@ -14,8 +14,8 @@ use crate::row::{Findings, Row};
 use crate::times::{MEDIAN, Times};
 
 const SIZES: [u16; 2] = [10, 5_000];
-const CHANGES: u16 = 200;
-/// The pause between changes: longer than a pass of the reconciler.
+const CHANGES: u16 = 400;
+/// The pause between changes of one daemon: longer than a pass of the reconciler.
 const CALM: Duration = Duration::from_millis(150);
 
 pub fn run() -> Result<Findings> {
@@ -27,12 +27,12 @@ pub fn run() -> Result<Findings> {
         let mut large = Large::new(&fabric, number, size)?;
         peers::start(&mut large.member, size)?;
         let device = peers::index(&large.member.node, peers::DEVICE)?;
-        let times = time(|n| {
+        let times = time(1, |_, n| {
             let mut events = large.member.node.run(Monitor::route)?;
             let start = large.change_one(n)?;
             wait_for_entry(&mut events, device, start)
         })?;
-        findings.rows.extend(rows("event", size, "file", &times));
+        findings.rows.extend(rows("event", size, "file", &times[0]));
         large.member.stop(true)?;
     }
     Ok(findings)
@@ -49,12 +49,17 @@ pub fn rows(kind: &str, size: u16, from: &str, times: &Times) -> [Row; 2] {
 /// The percentiles of [`rows`], with their names.
 pub const RANKS: [(usize, &str); 2] = [(MEDIAN, "p50"), (99, "p99")];
 
-/// Measures changes one after another.
-pub fn time(mut change: impl FnMut(u16) -> Result<Duration>) -> Result<Times> {
-    let mut times = Times::default();
+/// Measures changes of several daemons in turn. `change` gets the number of the daemon and that of the change.
+pub fn time(
+    daemons: usize,
+    mut change: impl FnMut(usize, u16) -> Result<Duration>,
+) -> Result<Vec<Times>> {
+    let mut times = vec![Times::default(); daemons];
     for number in 0..CHANGES {
-        thread::sleep(CALM);
-        times.push(change(number)?);
+        for (daemon, times) in times.iter_mut().enumerate() {
+            thread::sleep(CALM.div_f64(daemons as f64));
+            times.push(change(daemon, number)?);
+        }
     }
     Ok(times)
 }

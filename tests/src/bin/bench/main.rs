@@ -38,7 +38,7 @@ use std::sync::OnceLock;
 use std::time::Instant;
 
 use anyhow::{Context, bail};
-use lab::Result;
+use lab::{Result, find};
 
 use crate::row::Findings;
 use crate::side::Side;
@@ -91,7 +91,8 @@ fn bench() -> Result {
             known.join(", ")
         );
     }
-    let (sides, missing) = Side::all();
+    let plugins = tempfile::tempdir_in(find::workspace().join("target"))?;
+    let (sides, missing) = Side::all(plugins.path())?;
     let mut findings = Findings {
         skipped: missing,
         ..Findings::default()

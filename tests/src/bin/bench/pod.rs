@@ -168,11 +168,7 @@ fn cold(sides: &[Side]) -> Result<Vec<Row>> {
         let dir = disk.path().join(number.to_string());
         fs::create_dir(&dir)?;
         for kind in ["bridge", "host-local"] {
-            let from = match side.ours {
-                true => find::heddle_cni()?,
-                false => side.directory().join(kind),
-            };
-            fs::copy(from, dir.join(kind))?;
+            fs::copy(side.directory().join(kind), dir.join(kind))?;
             // Pages that are not written back cannot be dropped.
             File::open(dir.join(kind))?.sync_all()?;
         }

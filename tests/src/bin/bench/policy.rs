@@ -33,7 +33,7 @@ pub fn run() -> Result<Findings> {
     };
     findings.rows.extend(adds(&plain, largest)?);
     progress("policy: changes");
-    let times = time(|number| largest.change(number as u8))?;
+    let times = time(1, |_, number| largest.change(number as u8))?.remove(0);
     for (rank, name) in RANKS {
         let what = format!("a changed pod among 10000, watch event to nftables, {name}");
         let id = format!("policy.event.{name}");

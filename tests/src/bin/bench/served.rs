@@ -61,40 +61,51 @@ pub fn compare(sizes: &[u16], backend: Backend) -> Result<Findings> {
             )?;
         }
         let empty = peers::start(&mut member, size)?;
-        let daemon = member.running()?;
-        let ours = measure(
-            &api_server,
-            &member.node,
-            daemon,
-            peers::DEVICE,
-            size,
-            empty,
-        )?;
-        member.stop(true)?;
-
-        let theirs = name.as_ref().map(|name| -> Result<_> {
+        let mut ours = measure(&api_server, member.running()?, size, empty)?;
+        let mut targets = vec![(api_server, member.node.clone(), peers::DEVICE)];
+        let (mut theirs, mut running) = (None, Vec::new());
+        if let Some(name) = &name {
             progress(&format!("served: {size} peers, {name}"));
-            Ok((
+            let (own, host) = (format!("flannel{size}"), 201 + number);
+            let server = SocketAddr::new([192, 0, 1, 1].into(), 8000 + u16::from(host));
+            let api_server =
+                FakeApiServer::start(fabric.space(), server, nodes(&own, host, size, backend))?;
+            let node = Node::new(&own)?;
+            fabric.join(&node, 1, host)?;
+            let mut flanneld = Flanneld::on(&node, server, RANGE, backend)?;
+            let empty = flanneld.start(size)?;
+            theirs = Some((
                 name.as_str(),
-                measure_flanneld(&fabric, 201 + number, size, backend)?,
-            ))
-        });
-        rows(&mut findings, size, &ours, theirs.transpose()?.as_ref());
+                measure(&api_server, flanneld.running()?, size, empty)?,
+            ));
+            targets.push((api_server, node, flanneld::DEVICE));
+            running.push(flanneld);
+        }
+        if size != IDLE {
+            progress(&format!("served: {size} peers, changes"));
+            let mut times = measure_changes(&targets, size)?.into_iter();
+            ours.changes = times.next();
+            if let Some((_, theirs)) = &mut theirs {
+                theirs.changes = times.next();
+            }
+        }
+        member.stop(true)?;
+        rows(&mut findings, size, &ours, theirs.as_ref());
     }
     Ok(findings)
 }
 
-fn measure_flanneld(fabric: &Fabric, host: u8, size: u16, backend: Backend) -> Result<Figures> {
-    let own = format!("flannel{size}");
-    let server = SocketAddr::new([192, 0, 1, 1].into(), 8000 + u16::from(host));
-    let api_server =
-        FakeApiServer::start(fabric.space(), server, nodes(&own, host, size, backend))?;
-    let node = Node::new(&own)?;
-    fabric.join(&node, 1, host)?;
-    let mut flanneld = Flanneld::on(&node, server, RANGE, backend)?;
-    let empty = flanneld.start(size)?;
-    let daemon = flanneld.running()?;
-    measure(&api_server, &node, daemon, flanneld::DEVICE, size, empty)
+/// For each API server with a node and its VXLAN device: the times from sending a changed Node until the kernel has the entry.
+fn measure_changes(targets: &[(FakeApiServer, Node, &str)], size: u16) -> Result<Vec<Times>> {
+    time(targets.len(), |daemon, n| {
+        let (api_server, node, device) = &targets[daemon];
+        let device = peers::index(node, device)?;
+        let changed = served(n % size, (n / size).is_multiple_of(2), Backend::Vxlan);
+        let mut events = node.run(Monitor::route)?;
+        let start = Instant::now();
+        api_server.update_nodes(vec![changed]);
+        wait_for_entry(&mut events, device, start)
+    })
 }
 
 /// The node `own`, which is host `host` on switch 1, and `size` peers.
@@ -119,9 +130,7 @@ fn served(n: u16, moved: bool, backend: Backend) -> (String, Value) {
 
 fn measure(
     api_server: &FakeApiServer,
-    node: &Node,
     daemon: &Daemon,
-    device: &str,
     size: u16,
     empty: Duration,
 ) -> Result<Figures> {
@@ -130,30 +139,11 @@ fn measure(
         Ok(())
     })?;
     thread::sleep(Duration::from_secs(3));
-    let memory = daemon.memory()?;
-    let (mut idle, mut changes) = (None, None);
-    match size {
-        IDLE => idle = Some(Idle::of(daemon)?),
-        _ => {
-            let device = peers::index(node, device)?;
-            changes = Some(time(|n| {
-                // Starts when the server sends the changed Node.
-                let mut events = node.run(Monitor::route)?;
-                let start = Instant::now();
-                api_server.update_nodes(vec![served(
-                    n % size,
-                    (n / size).is_multiple_of(2),
-                    Backend::Vxlan,
-                )]);
-                wait_for_entry(&mut events, device, start)
-            })?)
-        }
-    }
     Ok(Figures {
         empty,
-        memory,
-        idle,
-        changes,
+        memory: daemon.memory()?,
+        idle: (size == IDLE).then(|| Idle::of(daemon)).transpose()?,
+        changes: None,
     })
 }
 

@@ -1,4 +1,5 @@
 //! Calls plugins, with no other work in the measured time.
+use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -26,10 +27,14 @@ pub struct SideNode {
 
 impl Side {
     /// Heddle's plugins, then the installed sets of reference plugins. Also returns which ones are not installed.
-    pub fn all() -> (Vec<Side>, Vec<String>) {
+    ///
+    /// Heddle's are installed in `directory`, which should be on a disk as the others are. Programs start more slowly from the overlay
+    /// file system of a node.
+    pub fn all(directory: &Path) -> Result<(Vec<Side>, Vec<String>)> {
+        Plugins::copy_to(directory, &fs::read(find::heddle_cni()?)?)?;
         let mut sides = vec![Side {
             name: "Heddle".into(),
-            directory: "/opt/cni/bin".into(),
+            directory: directory.into(),
             ours: true,
         }];
         let mut missing = Vec::new();
@@ -57,7 +62,7 @@ impl Side {
                 )),
             }
         }
-        (sides, missing)
+        Ok((sides, missing))
     }
 
     /// The same plugins in another directory.
