@@ -17,13 +17,13 @@ use std::time::{Duration, Instant};
 
 use cni::{Attachment, Code, Error, Result, files, identity};
 
-/// The directory of the lock files. Only `heddle install --uninstall` deletes them; there are at most 49.
+/// The directory of the lock files. Only `heddle install --uninstall` deletes them; there are at most 145.
 const DIRECTORY: &str = "/run/heddle-cni";
 const HOST_FILE: &str = "host.lock";
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
-/// Maximum number of processes that wait for the kernel to free deleted links.
-const DELETION_SLOTS: u32 = 32;
+/// Maximum number of processes that wait for the kernel to free deleted links. Each waits about 30 ms, so this allows 4,000 DELs per second.
+const DELETION_SLOTS: u32 = 128;
 
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before the second attempt; doubled for each further one, up to [`MAX_RETRY_DELAY`].

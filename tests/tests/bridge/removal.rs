@@ -71,7 +71,7 @@ pub fn number_of_waiting_processes_is_bounded() -> Result {
             file.lock()?;
             Ok(file)
         };
-        (0..32).map(create).collect()
+        (0..128).map(create).collect()
     })?;
     ensure!(!starts_process()?, "DEL started one more process");
     drop(locks);
