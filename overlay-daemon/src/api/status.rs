@@ -291,7 +291,7 @@ impl Sources<'_> {
         );
         // `collect` fills the nodes of the map completely, `insert` by half.
         let peers = paths()
-            .map(|(name, paths)| (name.clone(), self.peer(name, paths)))
+            .map(|(name, paths)| (name.to_string(), self.peer(name, paths)))
             .collect();
         let underlay = self.report.underlay.as_ref();
         Status {

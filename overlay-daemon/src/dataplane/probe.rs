@@ -9,7 +9,6 @@ mod one_way;
 mod send;
 mod table;
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -30,7 +29,7 @@ use crate::dataplane::summary::{self, SummaryQuery};
 use crate::model::names::DIRECT_TEST_MAGIC;
 use crate::node::ports::{Alternatives, Port, UnavailablePorts};
 use crate::reconcile::Report;
-use crate::reconcile::plan::PeerPaths;
+use crate::reconcile::plan::Peers;
 use crate::system::port_holder::Protocol;
 use crate::system::{sockets, ticks};
 
@@ -167,7 +166,7 @@ struct Prober {
     cluster_cidrs: Vec<IpNetwork>,
     /// The addresses of this node's VXLAN device.
     sources: Vec<IpAddr>,
-    peers: Arc<BTreeMap<String, PeerPaths>>,
+    peers: Arc<Peers>,
     port: u16,
     v4: Arc<UdpSocket>,
     /// `None` if the kernel has no IPv6.
@@ -283,7 +282,7 @@ impl Prober {
         let Some((name, is_small)) = table.last_probed() else {
             return Vec::new();
         };
-        let paths = self.peers.get(name);
+        let paths = self.peers.get(name.as_str());
         paths.map_or_else(Vec::new, |paths| {
             one_way::datagrams(paths, &self.sources, is_small)
         })

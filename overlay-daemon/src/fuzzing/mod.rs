@@ -19,7 +19,7 @@ use crate::api::events::{Event, EventLog};
 use crate::api::http;
 use crate::api::state::DaemonState;
 use crate::config::{Config, Encryption};
-use crate::dataplane::drops::Drops;
+use crate::dataplane::drops::DropCounters;
 use crate::dataplane::path_query::{PathQuery, PathReply};
 use crate::dataplane::probe::ProbeTable;
 use crate::dataplane::tunnel_counters::TunnelCounters;
@@ -152,7 +152,7 @@ fn state() -> DaemonState {
         fast_path: watch::channel(None).1,
         plugin_calls: plugin_calls::new_durations(),
         unavailable_ports: UnavailablePorts::default(),
-        drops: watch::channel(Drops::default()).1,
+        drops: DropCounters::default(),
         enforcer: Enforcer::disabled(),
         bgp: watch::channel(Default::default()).1,
         events: EventLog::default(),

@@ -111,7 +111,9 @@ async fn receive(
             && sequences.accept(&node, announcement.sequence)
         {
             let peers = report.borrow().peers.clone();
-            sequences.0.retain(|name, _| peers.contains_key(name));
+            sequences
+                .0
+                .retain(|name, _| peers.contains_key(name.as_str()));
             enforcer.send(Input::Announced(node, announcement.pods));
         }
         sleep(MIN_VERIFICATION_INTERVAL).await;
@@ -132,8 +134,8 @@ fn verify(
     if !unverified.addresses().all(|address| owns(peer, address)) {
         return None;
     }
-    let announcement = unverified.verify(membership.keys.get(name)?)?;
-    Some((name.clone(), announcement))
+    let announcement = unverified.verify(membership.keys.get(&**name)?)?;
+    Some((name.to_string(), announcement))
 }
 
 fn owns(peer: &PeerPaths, address: IpAddr) -> bool {
@@ -167,13 +169,22 @@ mod tests {
     fn only_the_owner_of_the_cidr_can_announce_an_address() {
         let keys = [PrivateKey::new([1; 32]), PrivateKey::new([2; 32])];
         let names = ["a", "b"].map(str::to_owned);
-        let peer = |cidr: &str| PeerPaths {
-            paths: vec![(cidr.parse().unwrap(), Path::Vxlan)],
-            ..PeerPaths::default()
+        let peer = |cidr: &str| {
+            Arc::new(PeerPaths {
+                paths: vec![(cidr.parse().unwrap(), Path::Vxlan)],
+                ..PeerPaths::default()
+            })
         };
         let peers = [peer("10.0.1.0/24"), peer("10.0.2.0/24")];
         let report = Report {
-            peers: Arc::new(names.clone().into_iter().zip(peers).collect()),
+            peers: Arc::new(
+                names
+                    .clone()
+                    .map(Arc::from)
+                    .into_iter()
+                    .zip(peers)
+                    .collect(),
+            ),
             ..Report::default()
         };
         let public = keys.iter().map(PrivateKey::public);

@@ -26,7 +26,7 @@ use ipnetwork::IpNetwork;
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::watch;
 
-use self::plan::PeerPaths;
+use self::plan::Peers;
 use self::tunnels::OwnKeys;
 use self::underlay::{ProbeFindings, Underlay};
 use self::worker::Worker;
@@ -61,7 +61,7 @@ pub struct Report {
     /// The uplink and its addresses; `None` while there is no usable uplink.
     pub underlay: Option<Underlay>,
     /// How each peer is reached, by name.
-    pub peers: Arc<BTreeMap<String, PeerPaths>>,
+    pub peers: Arc<Peers>,
     /// The keys of the WireGuard devices in the last pass.
     pub tunnel_keys: Option<TunnelKeys>,
     /// Whether a handshake with a peer is missing, for each WireGuard device.

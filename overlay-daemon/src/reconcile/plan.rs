@@ -2,17 +2,19 @@
 
 mod affected;
 mod incremental;
+mod peers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 use netlink::Mac;
 use netlink::link::VxlanInfo;
-use netlink::wireguard::PublicKey;
 
 pub use self::affected::AffectedKeys;
 pub use self::incremental::Plan;
+pub use self::peers::{Path, PeerChange, PeerPaths, Peers, changed_peers};
 use crate::config::{Config, Encryption, Routing};
 use crate::model::names::{DEVICES, TUNNEL, nexthop_id, vtep_gateway, vtep_mac};
 use crate::model::view::View;
@@ -40,7 +42,7 @@ pub struct Desired {
     /// The nftables table.
     pub firewall: Firewall,
     /// How each peer is reached, by name.
-    pub peers: BTreeMap<String, PeerPaths>,
+    pub peers: Peers,
     /// Whether two nexthops had the same id, so that one of them got the next free id.
     has_id_collision: bool,
 }
@@ -93,39 +95,6 @@ pub struct PeerRoute {
     pub mtu: Option<u32>,
 }
 
-/// How packets get to a peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Path {
-    /// Encapsulated, through a VXLAN device.
-    Vxlan,
-    /// Unchanged, through the uplink: the peer is in the same layer 2 segment.
-    Direct,
-    /// Unchanged, through the uplink and routers of the underlay.
-    Native,
-    /// Encrypted, through a WireGuard device.
-    Wireguard,
-}
-
-/// How a peer is reached.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PeerPaths {
-    /// The path to each of its pod CIDRs, sorted. Unreachable CIDRs are missing.
-    pub paths: Vec<(IpNetwork, Path)>,
-    /// Its underlay address.
-    pub endpoint: Option<IpAddr>,
-    /// Its underlay address of the other address family, which is used if `endpoint` does not respond. `None` if one of the nodes has only
-    /// one family.
-    pub other_endpoint: Option<IpAddr>,
-    /// The size in bytes of the largest packet that fits all paths and the interface of a pod.
-    pub mtu: Option<u32>,
-    /// Why some of its pod CIDRs are not reachable.
-    pub problem: Option<String>,
-    /// Whether VXLAN is used because packets with pod addresses are lost on the direct path.
-    pub is_filtered: bool,
-    /// The WireGuard device that carries the packets, and the peer's key; `None` if they are not encrypted.
-    pub tunnel: Option<(usize, PublicKey)>,
-}
-
 /// Computes the desired state for `view` on the node `own`. Other nodes with the name of this node are ignored.
 pub fn plan(view: &View, own: &Node, underlay: &Underlay, config: &Config) -> Desired {
     let mut desired = Desired {
@@ -142,11 +111,16 @@ pub fn plan(view: &View, own: &Node, underlay: &Underlay, config: &Config) -> De
     };
     let peers = view.nodes().filter(|node| node.name != own.name);
     desired.peers = peers
-        .map(|peer| (peer.name.clone(), desired.add(peer, own, underlay, config)))
+        .map(|peer| {
+            (
+                peer.name.as_str().into(),
+                desired.add(peer, own, underlay, config).into(),
+            )
+        })
         .collect();
     for (name, reason) in view.conflicts() {
-        let paths = desired.peers.entry(name.to_owned()).or_default();
-        paths.problem = Some(reason.to_string());
+        let paths = desired.peers.entry(name.into()).or_default();
+        Arc::make_mut(paths).problem = Some(reason.to_string());
     }
     desired
 }
@@ -174,18 +148,6 @@ fn device(number: usize, own: &Node, underlay: &Underlay, config: &Config) -> De
             .collect(),
         fdb: BTreeMap::new(),
         neighbours: BTreeMap::new(),
-    }
-}
-
-impl PeerPaths {
-    /// The reachable pod CIDRs.
-    pub fn cidrs(&self) -> impl Iterator<Item = &IpNetwork> {
-        self.paths.iter().map(|(cidr, _)| cidr)
-    }
-
-    /// Only the first problem is reported, because others are often its consequence.
-    fn fail(&mut self, reason: String) {
-        self.problem.get_or_insert(reason);
     }
 }
 

@@ -41,7 +41,7 @@ use crate::model::view::View;
 use crate::reconcile::diff::{self, Change};
 use crate::reconcile::kernel_events::{KernelEvents, Links};
 use crate::reconcile::observed::Observed;
-use crate::reconcile::plan::{AffectedKeys, Desired, Plan};
+use crate::reconcile::plan::{AffectedKeys, Desired, Plan, changed_peers};
 use crate::reconcile::tunnel_state::TunnelState;
 use crate::reconcile::tunnels::{self, OwnKeys, Tunnels};
 use crate::reconcile::underlay::Underlay;
@@ -380,7 +380,10 @@ impl Worker {
             Err(error) => problems.push(netlink_problem(&error)),
         }
         problems.extend(sysctls::configure(&underlay, &self.config));
-        if *self.report.peers != desired.peers {
+        if changed_peers(&self.report.peers, &desired.peers)
+            .next()
+            .is_some()
+        {
             self.report.peers = Arc::new(desired.peers.clone());
         }
         self.plan = Some(plan);

@@ -6,13 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 use super::{MAX_PROBES_PER_SECOND, SMALL_PAYLOAD, headers, payload};
-use crate::reconcile::plan::PeerPaths;
+use crate::reconcile::plan::{PeerPaths, Peers, changed_peers};
 
 /// The first bytes of a datagram. Zeros follow.
 pub(super) const MAGIC: &[u8; 4] = b"hdl>";
@@ -39,7 +40,9 @@ pub enum Received {
 pub(super) struct OneWayProbes {
     /// By the address of the peer's VXLAN device.
     arrivals: BTreeMap<IpAddr, Arrivals>,
-    peers: u32,
+    /// The last arguments of [`OneWayProbes::set_peers`].
+    peers: Arc<Peers>,
+    own: Vec<IpAddr>,
     /// Times are seconds since this one, which need less memory.
     start: Instant,
 }
@@ -57,7 +60,8 @@ impl Default for OneWayProbes {
     fn default() -> Self {
         Self {
             arrivals: BTreeMap::new(),
-            peers: 0,
+            peers: Arc::default(),
+            own: Vec::new(),
             start: Instant::now(),
         }
     }
@@ -65,19 +69,23 @@ impl Default for OneWayProbes {
 
 impl OneWayProbes {
     /// Replaces the set of peers. `own` are the addresses of this node's VXLAN device. The results of unchanged peers are kept.
-    pub(super) fn set_peers(
-        &mut self,
-        peers: &BTreeMap<String, PeerPaths>,
-        own: &[IpAddr],
-        now: Instant,
-    ) {
+    pub(super) fn set_peers(&mut self, peers: &Arc<Peers>, own: &[IpAddr], now: Instant) {
         let now = self.seconds(now);
-        self.peers = u32::try_from(peers.len()).unwrap_or(u32::MAX);
-        let addresses = peers.values().flat_map(|paths| common(paths, own));
-        let addresses: BTreeSet<IpAddr> = addresses.collect();
-        self.arrivals
-            .retain(|address, _| addresses.contains(address));
-        for address in addresses {
+        let mut previous = std::mem::replace(&mut self.peers, Arc::clone(peers));
+        let (mut old, mut new) = (BTreeSet::new(), BTreeSet::new());
+        if self.own != own {
+            // The common address families of each peer can change.
+            old.extend(self.arrivals.keys());
+            (self.own, previous) = (own.to_vec(), Arc::default());
+        }
+        for change in changed_peers(&previous, peers) {
+            old.extend(change.old.into_iter().flat_map(|paths| common(paths, own)));
+            new.extend(change.new.into_iter().flat_map(|paths| common(paths, own)));
+        }
+        for address in old.difference(&new) {
+            self.arrivals.remove(address);
+        }
+        for address in new {
             self.arrivals.entry(address).or_insert(Arrivals {
                 last: now,
                 last_large: now,
@@ -103,7 +111,8 @@ impl OneWayProbes {
         let arrivals = self.arrivals.get(&from)?;
         let now = self.seconds(now);
         // Each peer sends to as many nodes as this one.
-        let round = Duration::from_secs(1) / MAX_PROBES_PER_SECOND * self.peers;
+        let peers = u32::try_from(self.peers.len()).unwrap_or(u32::MAX);
+        let round = Duration::from_secs(1) / MAX_PROBES_PER_SECOND * peers;
         let timeout = MIN_TIMEOUT.max(round * 3).as_secs();
         let is_lost = |last: u32, timeout| u64::from(now.saturating_sub(last)) > timeout;
         Some(if is_lost(arrivals.last, timeout) {
@@ -185,7 +194,7 @@ mod tests {
     fn lost_datagrams_are_noticed_for_each_family_and_size() {
         let mut probes = OneWayProbes::default();
         let start = Instant::now();
-        let peers = BTreeMap::from([("n3".to_owned(), peer())]);
+        let peers = Arc::new(Peers::from([("n3".into(), peer().into())]));
         probes.set_peers(&peers, &OWN, start);
         let [v4, v6] = ["10.32.3.0", "fd32:0:0:3::"].map(|ip| ip.parse().expect("an address"));
         assert_eq!(probes.received(v4, start), Some(Received::Untested));
@@ -207,5 +216,8 @@ mod tests {
         }
         probes.set_peers(&peers, &OWN[1..], now);
         assert_eq!(probes.received(v4, now), None);
+        assert_eq!(probes.received(v6, now), Some(Received::All));
+        probes.set_peers(&Arc::default(), &OWN[1..], now);
+        assert_eq!(probes.received(v6, now), None);
     }
 }

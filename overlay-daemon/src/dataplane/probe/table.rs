@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::histogram::Histogram;
@@ -11,7 +12,7 @@ use super::direct_paths::DirectPaths;
 use super::endpoints::{Addresses, EndpointTests, Reason};
 use super::one_way::{OneWayProbes, Received};
 use super::{MAX_PROBES_PER_SECOND, REQUEST_MAGIC, SMALL_PAYLOAD, headers, payload, random_id};
-use crate::reconcile::plan::{Path, PeerPaths};
+use crate::reconcile::plan::{Path, PeerChange, PeerPaths, Peers, changed_peers};
 
 /// The minimum time between two probes of one peer. Slightly less than two send intervals, whose length varies.
 const PROBE_INTERVAL: Duration = Duration::from_millis(1900);
@@ -37,6 +38,8 @@ const LOSS_BUCKETS: [f64; 7] = [0.0, 0.1, 0.2, 0.3, 0.5, 0.9, 1.0];
 pub struct ProbeTable {
     /// Boxed, because half of the slots of a map are unused if it is filled in order.
     peers: BTreeMap<String, Box<PeerProbe>>,
+    /// The last argument of [`ProbeTable::set_peers`].
+    paths: Arc<Peers>,
     /// All peers; the first is probed next.
     queue: VecDeque<String>,
     /// The peers with a pending reply, by the id of the probe.
@@ -207,54 +210,48 @@ impl ProbeTable {
 
     /// Replaces the set of peers. Probes are sent to the first address of the first pod CIDR of a peer, which is that of its
     /// VXLAN device. The results of unchanged peers are kept.
-    pub(super) fn set_peers(&mut self, peers: &BTreeMap<String, PeerPaths>, now: Instant) {
-        let target = |paths: &PeerPaths| {
-            let ((cidr, path), mtu) = paths.paths.first().zip(paths.mtu)?;
-            let direct = paths.endpoint.filter(|_| *path == Path::Direct);
-            Some((cidr.network(), mtu, direct))
-        };
-        let before = self.peers.len();
-        let mut has_new_endpoint = false;
-        self.peers.retain(|name, probe| {
-            let Some(paths) = peers.get(name) else {
-                return false;
-            };
-            let underlay = |all: Option<Addresses>| all.map(|all| (all.endpoint, all.other));
-            let addresses = addresses(probe.address, paths);
-            if underlay(probe.addresses) != underlay(addresses) {
-                has_new_endpoint = true;
-                if let Some(addresses) = addresses {
-                    let reason = Reason::OwnChange;
-                    self.endpoint_tests.start(name, addresses, reason, now);
+    pub(super) fn set_peers(&mut self, peers: &Arc<Peers>, now: Instant) {
+        let previous = std::mem::replace(&mut self.paths, Arc::clone(peers));
+        let (mut removed, mut added) = (BTreeSet::new(), Vec::new());
+        for PeerChange { name, new, .. } in changed_peers(&previous, peers) {
+            if let Some(probe) = self.peers.get_mut(name) {
+                if let Some(paths) = new {
+                    let underlay = |all: Addresses| (all.endpoint, all.other);
+                    let known = probe.addresses.map(underlay);
+                    probe.addresses = addresses(probe.address, paths);
+                    if let Some(addresses) =
+                        probe.addresses.filter(|all| Some(underlay(*all)) != known)
+                    {
+                        self.endpoint_tests
+                            .start(name, addresses, Reason::OwnChange, now);
+                    }
+                    if target(paths) == Some((probe.address, probe.target_mtu, probe.direct)) {
+                        continue;
+                    }
                 }
+                self.peers.remove(name);
+                removed.insert(name);
             }
-            probe.addresses = addresses;
-            target(paths) == Some((probe.address, probe.target_mtu, probe.direct))
-        });
-        if has_new_endpoint || self.peers.len() < before {
-            let endpoints = || {
-                peers
-                    .values()
-                    .flat_map(|paths| [paths.endpoint, paths.other_endpoint])
-            };
-            let is_used = |address| endpoints().any(|endpoint| endpoint == Some(address));
-            self.endpoint_tests.retain(is_used);
-            self.direct_paths.retain(is_used);
+            added.extend(new.map(|paths| (name, paths)));
         }
-        let current = &self.peers;
-        if current.len() < before {
-            self.pending.retain(|_, name| current.contains_key(name));
-            self.late.retain(|_, name| current.contains_key(name));
-            self.queue.retain(|name| current.contains_key(name));
+        let is_used = |address| {
+            let mut all = peers.values();
+            all.any(|paths| [paths.endpoint, paths.other_endpoint].contains(&Some(address)))
+        };
+        self.endpoint_tests.retain(is_used);
+        self.direct_paths.retain(is_used);
+        if !removed.is_empty() {
+            let is_kept = |name: &str| !removed.contains(name);
+            self.pending.retain(|_, name| is_kept(name));
+            self.late.retain(|_, name| is_kept(name));
+            self.queue.retain(|name| is_kept(name));
         }
-        for (name, paths) in peers {
-            if let Some((address, mtu, direct)) = target(paths)
-                && !self.peers.contains_key(name)
-            {
+        for (name, paths) in added {
+            if let Some((address, mtu, direct)) = target(paths) {
                 let mut probe = PeerProbe::new(address, mtu, direct);
                 probe.addresses = addresses(address, paths);
-                self.peers.insert(name.clone(), Box::new(probe));
-                self.queue.push_front(name.clone());
+                self.peers.insert(name.to_owned(), Box::new(probe));
+                self.queue.push_front(name.to_owned());
             }
         }
     }
@@ -362,6 +359,13 @@ fn addresses(overlay: IpAddr, paths: &PeerPaths) -> Option<Addresses> {
         other,
         is_other_used,
     })
+}
+
+/// The destination of the probes, their largest size, and the underlay address if the path is direct.
+fn target(paths: &PeerPaths) -> Option<(IpAddr, u32, Option<IpAddr>)> {
+    let ((cidr, path), mtu) = paths.paths.first().zip(paths.mtu)?;
+    let direct = paths.endpoint.filter(|_| *path == Path::Direct);
+    Some((cidr.network(), mtu, direct))
 }
 
 impl PeerProbe {

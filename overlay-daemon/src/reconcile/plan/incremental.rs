@@ -75,7 +75,9 @@ impl Plan {
         }
         for node in added.into_iter().filter(is_peer) {
             let paths = self.desired.add(node, &self.own, &self.underlay, config);
-            self.desired.peers.insert(node.name.clone(), paths);
+            self.desired
+                .peers
+                .insert(node.name.as_str().into(), paths.into());
             affected.add(node, &self.desired);
         }
         self.affected = Some(affected);
@@ -89,7 +91,7 @@ impl Desired {
     fn remove(&mut self, peer: &Node) {
         self.firewall.remove(&peer.endpoints);
         self.tunnel_peers.remove(&peer.name);
-        let paths = self.peers.remove(&peer.name).unwrap_or_default();
+        let paths = self.peers.remove(peer.name.as_str()).unwrap_or_default();
         for route in paths.cidrs().filter_map(|cidr| self.routes.remove(cidr)) {
             // The routes of both address families can share a nexthop.
             if let Some(nexthop) = self.nexthops.remove(&route.nexthop)

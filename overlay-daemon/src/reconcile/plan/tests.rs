@@ -56,7 +56,7 @@ fn device_to(desired: &Desired, peer: &Node) -> usize {
         let device = &desired.devices[number];
         assert_eq!(device.neighbours[&nexthop.gateway], peer.vtep_mac.into());
         assert_eq!(
-            desired.peers[&peer.name].endpoint,
+            desired.peers[&*peer.name].endpoint,
             device.fdb.get(&peer.vtep_mac.into()).copied()
         );
         number
@@ -108,7 +108,7 @@ fn both_nodes_select_the_same_family() {
             let family = |desired: &Desired, peer: &Node| {
                 let is_ipv4 =
                     |device: usize| desired.devices[device].info.local.map(|ip| ip.is_ipv4());
-                desired.peers[&peer.name]
+                desired.peers[&*peer.name]
                     .endpoint
                     .and_then(|_| is_ipv4(device_to(desired, peer)))
             };

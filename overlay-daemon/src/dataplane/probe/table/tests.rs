@@ -5,7 +5,7 @@ use crate::reconcile::plan::Path;
 
 const STEP: Duration = Duration::from_millis(50);
 
-fn peers(names: &[&str]) -> BTreeMap<String, PeerPaths> {
+fn peers(names: &[&str]) -> Arc<Peers> {
     let peer = |(number, name): (usize, &&str)| {
         let cidr = format!("10.32.{number}.0/24").parse().expect("a CIDR");
         let paths = PeerPaths {
@@ -13,9 +13,13 @@ fn peers(names: &[&str]) -> BTreeMap<String, PeerPaths> {
             mtu: Some(1450),
             ..PeerPaths::default()
         };
-        ((*name).to_owned(), paths)
+        ((*name).into(), paths.into())
     };
-    names.iter().enumerate().map(peer).collect()
+    Arc::new(names.iter().enumerate().map(peer).collect())
+}
+
+fn paths_of<'a>(peers: &'a mut Arc<Peers>, name: &str) -> &'a mut PeerPaths {
+    Arc::make_mut(Arc::make_mut(peers).get_mut(name).expect("the peer"))
 }
 
 #[test]
@@ -81,6 +85,21 @@ fn new_peers_are_probed_first_and_removed_ones_no_longer() {
     assert_eq!((table.queue.len(), table.pending.len()), (1, 1));
 }
 
+#[test]
+fn results_are_kept_unless_the_target_of_the_probes_changes() {
+    let (mut table, mut peers) = (ProbeTable::default(), peers(&["a", "b", "c"]));
+    let start = Instant::now();
+    table.set_peers(&peers, start);
+    while let Some((_, datagram)) = table.next_probe(start) {
+        table.record_reply(id_of(&datagram), start + STEP);
+    }
+    paths_of(&mut peers, "a").endpoint = Some([192, 0, 2, 9].into());
+    paths_of(&mut peers, "b").mtu = Some(1280);
+    table.set_peers(&peers, start + STEP);
+    assert_eq!(table.reachable().collect::<Vec<_>>(), ["a", "c"]);
+    assert_eq!((table.queue.len(), &*table.queue[0]), (3, "b"));
+}
+
 /// Sends a probe every two seconds. The peer replies to those with underlay addresses if `runs`, and to others if `is_open` too.
 fn probe_direct_path(
     table: &mut ProbeTable,
@@ -103,7 +122,7 @@ fn probe_direct_path(
 #[test]
 fn direct_path_is_filtered_only_if_the_peer_runs() {
     let mut peers = peers(&["a"]);
-    let paths = peers.get_mut("a").expect("the peer");
+    let paths = paths_of(&mut peers, "a");
     paths.endpoint = Some([192, 0, 2, 9].into());
     paths.paths[0].1 = Path::Direct;
     for was_open in [false, true] {
@@ -122,7 +141,7 @@ fn direct_path_is_filtered_only_if_the_peer_runs() {
 #[test]
 fn a_slow_direct_path_is_not_filtered() {
     let mut peers = peers(&["a"]);
-    let paths = peers.get_mut("a").expect("the peer");
+    let paths = paths_of(&mut peers, "a");
     let underlay = IpAddr::from([192, 0, 2, 9]);
     paths.endpoint = Some(underlay);
     paths.paths[0].1 = Path::Direct;
