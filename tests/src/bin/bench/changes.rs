@@ -1,5 +1,6 @@
 //! The time from the change of one node until the kernel is updated, with few and with thousands of nodes.
 use std::os::fd::AsFd;
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -55,13 +56,32 @@ pub fn time(
     mut change: impl FnMut(usize, u16) -> Result<Duration>,
 ) -> Result<Vec<Times>> {
     let mut times = vec![Times::default(); daemons];
+    // Otherwise this thread can wait for the CPU of a daemon that has already written the entry.
+    set_scheduling("--fifo", "1")?;
     for number in 0..CHANGES {
         for (daemon, times) in times.iter_mut().enumerate() {
             thread::sleep(CALM.div_f64(daemons as f64));
             times.push(change(daemon, number)?);
         }
     }
+    set_scheduling("--other", "0")?;
     Ok(times)
+}
+
+/// Sets the policy and the priority of the main thread, but not of threads and programs that it starts.
+fn set_scheduling(policy: &str, priority: &str) -> Result {
+    let thread = std::process::id().to_string();
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "it runs on this machine, not on a virtual node"
+    )]
+    let status = Command::new("chrt")
+        .args([policy, "--reset-on-fork", "--pid", priority, &thread])
+        .status()?;
+    if !status.success() {
+        progress("without a real-time priority, the times can include waiting for a CPU");
+    }
+    Ok(())
 }
 
 /// Waits for a changed neighbour or FDB entry of a device; returns the time since `start`.

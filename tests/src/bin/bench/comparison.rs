@@ -95,6 +95,17 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
+    /// Adds the measured times of sides that cannot run at the same time as these.
+    pub fn merge(&mut self, finished: Comparison<'_>) {
+        self.0
+            .extend(finished.0.into_iter().map(|participant| Participant {
+                name: participant.name,
+                role: participant.role,
+                round: Box::new(|_| Ok(())),
+                samples: participant.samples,
+            }));
+    }
+
     /// Compares the times of the operation `key`: one row for each peer, or a single one if there is none.
     pub fn rows(&self, id: &str, what: &str, key: &str, rank: usize) -> Vec<Row> {
         let times = |role: Role| {

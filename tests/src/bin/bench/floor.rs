@@ -32,11 +32,6 @@ impl Floor {
         Ok(Floor { node, pod })
     }
 
-    /// The node with the bridge.
-    pub fn node(&self) -> &Node {
-        &self.node
-    }
-
     /// Measures one ADD and one DEL.
     pub fn round(&self, samples: &mut Samples) -> Result {
         self.round_by(|verb, act| {
@@ -61,8 +56,19 @@ impl Floor {
     }
 }
 
-/// The requests of `bridge` for a pod with one IPv4 address and a default route, in the same order.
-fn add(host: &mut Handle, pod: &mut Handle, netns: &Netns) -> Result {
+/// Measures only the first step of an ADD on a node with a bridge: the creation of the port.
+pub fn add_port(node: &Node, pod: &Pod, samples: &mut Samples) -> Result {
+    node.run(|| {
+        let (netns, mut host) = (Netns::open(pod.netns())?, Handle::new()?);
+        let start = Instant::now();
+        create_port(&mut host, &netns)?;
+        samples.push("ADD", start.elapsed());
+        delete(&mut host)
+    })
+}
+
+/// Returns the index of the bridge.
+fn create_port(host: &mut Handle, netns: &Netns) -> Result<u32> {
     let bridge = host.link("cbr0")?.context("the floor's bridge")?.index;
     let veth = Veth {
         name: HOST_END,
@@ -80,6 +86,12 @@ fn add(host: &mut Handle, pod: &mut Handle, netns: &Netns) -> Result {
         isolated: None,
     };
     host.execute(vec![veth.request(), port.request(HOST_END)])?;
+    Ok(bridge)
+}
+
+/// The requests of `bridge` for a pod with one IPv4 address and a default route, in the same order.
+fn add(host: &mut Handle, pod: &mut Handle, netns: &Netns) -> Result {
+    let bridge = create_port(host, netns)?;
     host.addresses(Some(bridge))?;
     let eth = pod.link("eth0")?.context("the pod's end")?.index;
     let nodad = address::Flags {

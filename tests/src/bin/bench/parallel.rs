@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use lab::{Result, conf, wait_for_deletions};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::comparison::Comparison;
 use crate::progress;
@@ -13,42 +13,32 @@ use crate::side::{Side, SideNode};
 use crate::times::MEDIAN;
 
 const PODS: usize = 100;
+const VERBS: [&str; 2] = ["ADD", "DEL"];
 /// The number of concurrent calls and of rounds.
-const STEPS: [(usize, usize); 4] = [(1, 1), (4, 1), (16, 5), (64, 1)];
+const STEPS: [(usize, usize); 4] = [(1, 1), (4, 1), (16, 9), (64, 1)];
 
 pub fn run(sides: &[Side]) -> Result<Findings> {
     let conf = conf::bridge(json!({"cniVersion": "1.0.0", "isDefaultGateway": true}));
-    let pods: Vec<String> = (0..PODS).map(|n| format!("pod{n}")).collect();
-    let side_nodes: Vec<SideNode> = sides.iter().map(Side::on_new_node).collect::<Result<_>>()?;
-    for side_node in &side_nodes {
-        for pod in &pods {
-            side_node.plugins.node().pod(pod)?;
-        }
-    }
     let (mut findings, mut lines) = (Findings::default(), [Vec::new(), Vec::new()]);
-    for (concurrent, rounds) in STEPS {
-        progress(&format!("parallel: {PODS} pods, {concurrent} at a time"));
-        let mut comparison = Comparison::default();
-        for side_node in &side_nodes {
-            comparison.add(side_node, |side_node, samples| {
-                for verb in ["ADD", "DEL"] {
-                    let work = |pod: &String| side_node.side.timed(verb, &conf, pod).map(drop);
-                    samples.push(verb, run_concurrently(&pods, concurrent, work)?);
-                }
-                wait_for_deletions()
-            });
-        }
-        comparison.run(rounds)?;
-        for (verb, lines) in ["ADD", "DEL"].iter().zip(&mut lines) {
-            let id = format!("parallel.{}.{concurrent}", verb.to_lowercase());
-            let what = format!("{PODS} pods, {concurrent} at a time: {verb}s");
-            let rows = comparison.rows(&id, &what, verb, MEDIAN);
-            findings
-                .rows
-                .extend(rows.into_iter().map(|row| rate(row, PODS)));
-            comparison.points(lines, verb, concurrent as f64);
+    for step in STEPS {
+        let comparison = measure(sides, &conf, step)?;
+        findings
+            .rows
+            .extend(rows(&comparison, "parallel", "", step.0));
+        for (verb, lines) in VERBS.iter().zip(&mut lines) {
+            comparison.points(lines, verb, step.0 as f64);
         }
     }
+    // As in conf/10-heddle.conflist. The reference plugins ignore these keys.
+    let conf = conf::with(
+        conf,
+        json!({"macFromAddress": true, "multicastSnooping": false}),
+    );
+    let comparison = measure(sides, &conf, STEPS[2])?;
+    let what = ", with macFromAddress and without snooping";
+    findings
+        .rows
+        .extend(rows(&comparison, "parallel.own", what, STEPS[2].0));
     let [adds, dels] = lines.map(rates);
     findings.plots.push(Plot {
         file: "parallel-add",
@@ -65,6 +55,43 @@ pub fn run(sides: &[Side]) -> Result<Findings> {
         lines: dels,
     });
     Ok(findings)
+}
+
+fn measure(
+    sides: &[Side],
+    conf: &Value,
+    (concurrent, rounds): (usize, usize),
+) -> Result<Comparison<'static>> {
+    progress(&format!("parallel: {PODS} pods, {concurrent} at a time"));
+    let pods: Vec<String> = (0..PODS).map(|n| format!("pod{n}")).collect();
+    let side_nodes: Vec<SideNode> = sides.iter().map(Side::on_new_node).collect::<Result<_>>()?;
+    let mut comparison = Comparison::default();
+    for side_node in &side_nodes {
+        for pod in &pods {
+            side_node.plugins.node().pod(pod)?;
+        }
+        comparison.add(side_node, |side_node, samples| {
+            for verb in VERBS {
+                let work = |pod: &String| side_node.side.timed(verb, conf, pod).map(drop);
+                samples.push(verb, run_concurrently(&pods, concurrent, work)?);
+            }
+            wait_for_deletions()
+        });
+    }
+    comparison.warm_up()?;
+    comparison.run(rounds)?;
+    let mut finished = Comparison::default();
+    finished.merge(comparison);
+    Ok(finished)
+}
+
+fn rows(comparison: &Comparison, id: &str, network: &str, concurrent: usize) -> Vec<Row> {
+    let rows = VERBS.iter().flat_map(|verb| {
+        let id = format!("{id}.{}.{concurrent}", verb.to_lowercase());
+        let what = format!("{PODS} pods, {concurrent} at a time{network}: {verb}s");
+        comparison.rows(&id, &what, verb, MEDIAN)
+    });
+    rows.map(|row| rate(row, PODS)).collect()
 }
 
 /// Converts the time for `pods` pods to a rate.
@@ -90,7 +117,7 @@ fn rates(lines: Vec<Line>) -> Vec<Line> {
         .collect()
 }
 
-/// Runs `work` for all items, `together` at a time; returns the total time. Must run on the node.
+/// Runs `work` for all items, `concurrent` at a time; returns the total time. Must run on the node.
 pub fn run_concurrently<T: Sync>(
     items: &[T],
     concurrent: usize,

@@ -4,16 +4,17 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::kubernetes::{ApiResponse, FakeApiServer};
 use lab::overlay::{Cluster, Member, gossip_config};
 use lab::{Fabric, Node, Pod, Result, wait};
-use netlink::Mac;
+use netlink::link::{self, Veth};
+use netlink::netns::Netns;
+use netlink::{Handle, Mac, sysctl};
 use serde_json::Value;
 
 use super::TestPath;
-use crate::crowd::fill;
 use crate::flanneld::{self, Backend, Flanneld};
 use crate::peers::TIMEOUT;
 
@@ -272,6 +273,40 @@ fn plug(node: &Node, pod: &Pod, own: u8, host: u8) -> Result {
         "ip link set lo up\nip address add 10.99.{own}.{host}/24 dev eth0\nip link set eth0 up\nip route add default via 10.99.{own}.1"
     );
     sh(pod.space(), &script).map(drop)
+}
+
+/// Attaches this number of veth pairs to a bridge. Their other ends are in one network namespace.
+fn fill(node: &Node, bridge: &str, pods: u16) -> Result {
+    let crowd = node.pod("crowd")?;
+    // Duplicate address detection on a thousand interfaces would flood the bridge for seconds.
+    crowd.run(|| sysctl::ensure("net/ipv6/conf/default/disable_ipv6", "1"))?;
+    node.run(|| {
+        let netns = Netns::open(crowd.netns())?;
+        let mut host = Handle::new()?;
+        let bridge = host.link(bridge)?.context("no bridge")?.index;
+        let mac = |end: u8, number: u16| {
+            let [high, low] = number.to_be_bytes();
+            Mac::from([2, 9, 0, end, high, low])
+        };
+        for number in 0..pods {
+            let (name, peer_name) = (format!("crowd{number}"), format!("eth{number}"));
+            let veth = Veth {
+                name: &name,
+                peer_name: &peer_name,
+                peer_netns: &netns,
+                mtu: None,
+                mac: mac(0, number),
+                peer_mac: mac(1, number),
+                master: Some(bridge),
+                up: true,
+            };
+            host.execute(vec![veth.request()])?;
+        }
+        let mut inside = Handle::in_netns(&netns)?;
+        let ends = inside.links()?;
+        let ups = ends.iter().map(|end| link::set_up(end.index));
+        Ok(inside.execute(ups.collect())?)
+    })
 }
 
 /// The iptables rules of flanneld 0.28 with `--ip-masq`.
