@@ -129,7 +129,8 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
         undo.push("the source check", || {
             source_check::remove(&mut rules::open()?, call)
         });
-        source_check::add(nft.open()?, call, container_mac, &addresses)?;
+        let is_quiet = port::is_quiet(conf, &bridge);
+        source_check::add(nft.open()?, call, container_mac, &addresses, is_quiet)?;
     }
 
     // An announcement must pass the port. Otherwise the port is set up last, when it has a carrier: the bridge then updates the state of all
@@ -145,11 +146,11 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
             duplicate_address_detection: conf.duplicate_address_detection,
             subnet_via_gateway: conf.policy_socket.is_some(),
             ignore_router_advertisements: conf.source_check,
-            announce,
+            announce: false,
             mac: derived.map(|(mac, _)| mac),
         };
-        interface.configure(&mut pod, &result, || match announce {
-            true => Ok(()),
+        interface.configure(&mut pod, &result, |pod, index| match announce {
+            true => port::announce(&mut host, &veth.host_name, pod, index, container_mac),
             false => port::set_up(&mut host, &veth.host_name),
         })?;
     }
@@ -159,7 +160,7 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
         });
         masquerade::add(nft.open()?, call, &addresses)?;
     }
-    if !conf.disable_container_interface {
+    if !announce && !conf.disable_container_interface {
         port::wait_until_forwarding(&mut host, &veth.host_name)?;
     }
     // The gateway addresses come last, because they are not undone: other pods may use them immediately.

@@ -54,7 +54,7 @@ pub struct ContainerInterface<'a> {
 
 impl ContainerInterface<'_> {
     /// Adds the addresses and routes of `result`, brings the interface up, calls `connect`, and waits until the addresses are usable. `pod`
-    /// is a handle in the pod's namespace. `connect` brings up the other end, if the caller has not done so.
+    /// is a handle in the pod's namespace. `connect` gets it with the index of the interface, and completes the path to other hosts.
     ///
     /// # Errors
     /// The kernel's error for the first request that fails.
@@ -62,12 +62,12 @@ impl ContainerInterface<'_> {
         &self,
         pod: &mut Handle,
         result: &AddResult,
-        connect: impl FnOnce() -> Result<()>,
+        connect: impl FnOnce(&mut Handle, u32) -> Result<()>,
     ) -> Result<()> {
         let index = links::require(pod, self.name)?.index;
         if self.ignore_router_advertisements {
             let key = format!("net/ipv6/conf/{}/accept_ra", self.name);
-            let written = self.netns.run(|| sysctl::ensure(&key, "0").map(drop));
+            let written = self.netns.run(|| sysctl::set(&key, "0"));
             ignore_missing(written.map_err(kernel)?)?;
         }
         if result.ips.iter().any(|ip| ip.address.is_ipv6()) {
@@ -106,7 +106,7 @@ impl ContainerInterface<'_> {
             ),
             false => kernel(error),
         })?;
-        connect()?;
+        connect(pod, index)?;
         let addresses: Vec<IpAddr> = result.ips.iter().map(|ip| ip.address.ip()).collect();
         if addresses.iter().all(IpAddr::is_ipv4) {
             return Ok(());

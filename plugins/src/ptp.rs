@@ -115,6 +115,7 @@ fn add<'a>(call: &'a Call, conf: &PtpConf, undo: &mut Undo<'a>) -> Result<AddRes
     };
     let settings = veth::VethSettings {
         mtu,
+        host_mac: None,
         container_mac: None,
         master: None,
         up: false,
@@ -143,7 +144,7 @@ fn add<'a>(call: &'a Call, conf: &PtpConf, undo: &mut Undo<'a>) -> Result<AddRes
         });
         source_check::add(nft.open()?, call)?;
     }
-    interface.configure(&mut pod, &result, || Ok(()))?;
+    interface.configure(&mut pod, &result, |_, _| Ok(()))?;
     if conf.ip_masq {
         undo.push("the masquerade rules", || {
             masquerade::remove(&mut rules::open()?, call)

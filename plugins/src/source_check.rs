@@ -5,8 +5,11 @@
 //! `sources4` or `sources6`. All other frames, router advertisements, redirects and the messages of DHCP servers are dropped. The
 //! cost of a packet does not depend on the number of pods. Frames are dropped before the bridge learns their MAC, so that a pod
 //! cannot fill its forwarding database.
+//!
+//! A new interface sends about five IPv6 frames for duplicate address detection and MLD snooping, and the bridge copies each of them to
+//! all ports. They are dropped for the ports in `quiet_ports`.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::Ipv6Addr;
 
 use cni::{Call, Result, identity};
 use ipnetwork::IpNetwork;
@@ -25,9 +28,10 @@ const TABLE: Table = Table {
     name: NAME,
 };
 const PORTS: &str = "source_ports";
+const QUIET_PORTS: &str = "quiet_ports";
 const IPV4: &str = "sources4";
 const IPV6: &str = "sources6";
-const SETS: [&str; 3] = [PORTS, IPV4, IPV6];
+const SETS: [&str; 4] = [PORTS, QUIET_PORTS, IPV4, IPV6];
 const BASE_CHAIN: &str = "sources";
 const CHECK_CHAIN: &str = "sources-check";
 const PART: TablePart = TablePart {
@@ -49,23 +53,39 @@ const REDIRECT: u8 = 137;
 const DHCP_SERVER: u16 = 67;
 const DHCPV6_SERVER: u16 = 547;
 
-/// Drops frames from the attachment's port with another source than `mac` and `addresses`.
+/// Drops frames from the attachment's port with another source than `mac` and `addresses`. With `is_quiet`, also drops those for duplicate
+/// address detection and MLD snooping.
 ///
 /// # Errors
 /// The kernel's error.
-pub fn add(nft: &mut Handle, call: &Call, mac: Mac, addresses: &[IpNetwork]) -> Result<()> {
-    let added = commit(nft, call, mac, addresses);
-    match added {
+pub fn add(
+    nft: &mut Handle,
+    call: &Call,
+    mac: Mac,
+    addresses: &[IpNetwork],
+    is_quiet: bool,
+) -> Result<()> {
+    let port = identity::host_link_name(&call.attachment);
+    let mut keys = keys(&port, mac, addresses);
+    keys.push(match is_quiet {
+        true => (QUIET_PORTS, Key::interface(&port)),
+        // The source of duplicate address detection (RFC 4862, section 5.4.2).
+        false => (
+            IPV6,
+            Key::interface_source(&port, mac, Ipv6Addr::UNSPECIFIED.into()),
+        ),
+    });
+    match commit(nft, call, &keys) {
         // Elements of an attachment of the same name that was not deleted.
         Err(error) if error.is_already_exists() => {
             remove(nft, call)?;
-            commit(nft, call, mac, addresses).map_err(kernel)
+            commit(nft, call, &keys).map_err(kernel)
         }
         outcome => outcome.map_err(kernel),
     }
 }
 
-fn commit(nft: &mut Handle, call: &Call, mac: Mac, addresses: &[IpNetwork]) -> netlink::Result<()> {
+fn commit(nft: &mut Handle, call: &Call, keys: &[(&str, Key)]) -> netlink::Result<()> {
     let owner = rules::owner_comment(call);
     nft.commit_with_retry(TABLE, |nft, transaction| {
         if nft.chain(TABLE, BASE_CHAIN)?.is_none() {
@@ -75,10 +95,10 @@ fn commit(nft: &mut Handle, call: &Call, mac: Mac, addresses: &[IpNetwork]) -> n
                 create(transaction);
             }
         }
-        for (set, key) in keys(call, mac, addresses) {
+        for (set, key) in keys {
             let element = Element {
                 comment: Some(owner.clone()),
-                ..Element::from(key)
+                ..Element::from(key.clone())
             };
             transaction.add_elements(set, &[element]);
         }
@@ -86,16 +106,13 @@ fn commit(nft: &mut Handle, call: &Call, mac: Mac, addresses: &[IpNetwork]) -> n
     })
 }
 
-/// The attachment's elements: set and key.
-fn keys(call: &Call, mac: Mac, addresses: &[IpNetwork]) -> Vec<(&'static str, Key)> {
-    let port = identity::host_link_name(&call.attachment);
-    // The unspecified address is the source of duplicate address detection (RFC 4862, section 5.4.2).
-    let ipv6 = [link_local(mac), Ipv6Addr::UNSPECIFIED].map(IpAddr::V6);
-    let sources = addresses.iter().map(IpNetwork::ip).chain(ipv6);
-    let mut keys = vec![(PORTS, Key::interface(&port))];
-    keys.extend(sources.map(|address| {
+/// The elements that each attachment has: set and key.
+fn keys(port: &str, mac: Mac, addresses: &[IpNetwork]) -> Vec<(&'static str, Key)> {
+    let sources = addresses.iter().map(IpNetwork::ip);
+    let mut keys = vec![(PORTS, Key::interface(port))];
+    keys.extend(sources.chain([link_local(mac).into()]).map(|address| {
         let set = if address.is_ipv4() { IPV4 } else { IPV6 };
-        (set, Key::interface_source(&port, mac, address))
+        (set, Key::interface_source(port, mac, address))
     }));
     keys
 }
@@ -127,6 +144,7 @@ fn create(transaction: &mut Transaction) {
     transaction.add_table();
     for (name, key) in [
         (PORTS, Type::InterfaceName),
+        (QUIET_PORTS, Type::InterfaceName),
         (IPV4, Type::InterfaceMacIpv4),
         (IPV6, Type::InterfaceMacIpv6),
     ] {
@@ -185,6 +203,11 @@ fn check_rules() -> Vec<Expr> {
         drop(Expr::protocol(ETHER_TYPE_IPV6).then(Expr::udp_source_port(DHCPV6_SERVER))),
         drop(icmpv6(ROUTER_ADVERTISEMENT)),
         drop(icmpv6(REDIRECT)),
+        drop(
+            Expr::protocol(ETHER_TYPE_IPV6)
+                .then(Expr::solicited_node_report())
+                .then(Expr::input_interface_in_set(QUIET_PORTS)),
+        ),
         accept(
             icmpv6(NEIGHBOUR_ADVERTISEMENT)
                 .then(source(FrameSource::NeighbourAdvertisement, IPV6))
@@ -248,7 +271,8 @@ fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()>
 /// Code 999 for the first missing element.
 pub fn check(call: &Call, mac: Mac, addresses: &[IpNetwork]) -> Result<()> {
     let mut nft = rules::open()?;
-    for (set, key) in keys(call, mac, addresses) {
+    let port = identity::host_link_name(&call.attachment);
+    for (set, key) in keys(&port, mac, addresses) {
         if nft.element(TABLE, set, &key).map_err(kernel)?.is_none() {
             return Err(check_failed(format!(
                 "\"sourceCheck\" does not apply to the pod: an element is missing in `nft list set bridge {NAME} {set}`"

@@ -14,6 +14,8 @@ use crate::{link_removal, links, pod_netns, stale};
 pub struct VethSettings {
     /// MTU of both ends, in bytes.
     pub mtu: u32,
+    /// MAC of the host end; `None` derives it from the attachment.
+    pub host_mac: Option<Mac>,
     /// MAC of the container end; `None` derives it from the attachment.
     pub container_mac: Option<Mac>,
     /// Index of the bridge to which the host end is attached.
@@ -47,12 +49,13 @@ pub fn create<'a>(
     undo: &mut Undo<'a>,
 ) -> Result<VethPair> {
     let attachment = &call.attachment;
+    let derived = |end| Mac::from(identity::mac(attachment, end));
     let pair = VethPair {
         host_name: identity::host_link_name(attachment),
-        host_mac: Mac::from(identity::mac(attachment, "host")),
+        host_mac: settings.host_mac.unwrap_or_else(|| derived("host")),
         container_mac: settings
             .container_mac
-            .unwrap_or_else(|| Mac::from(identity::mac(attachment, "container"))),
+            .unwrap_or_else(|| derived("container")),
     };
     let veth = link::Veth {
         name: &pair.host_name,

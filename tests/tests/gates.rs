@@ -15,7 +15,7 @@ use serde_json::json;
 
 /// What each plugin of a chain needs for one pod: processes, netlink messages, and system calls ([`Trace::work`]).
 const COUNTS: [(&str, &str, [usize; 3]); 10] = [
-    ("ADD", "bridge", [0, 31, 147]),
+    ("ADD", "bridge", [0, 32, 150]),
     ("ADD", "portmap", [0, 16, 61]),
     ("ADD", "firewall", [0, 40, 61]),
     ("ADD", "bandwidth", [0, 14, 36]),
@@ -29,7 +29,7 @@ const COUNTS: [(&str, &str, [usize; 3]); 10] = [
 
 /// Thousands of instructions for the same calls of the shipped program on x86_64.
 #[cfg(target_arch = "x86_64")]
-const INSTRUCTIONS: [usize; 10] = [667, 394, 779, 326, 388, 233, 220, 854, 417, 504];
+const INSTRUCTIONS: [usize; 10] = [673, 394, 779, 326, 388, 233, 220, 854, 417, 504];
 
 fn main() -> ExitCode {
     let shipped = Need::Shipped("heddle-cni");

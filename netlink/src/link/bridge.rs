@@ -22,6 +22,8 @@ pub struct Bridge<'a> {
 pub struct BridgeInfo {
     /// Whether VLAN filtering is enabled.
     pub vlan_filtering: bool,
+    /// Whether IGMP and MLD snooping is enabled.
+    pub multicast_snooping: bool,
 }
 
 impl Bridge<'_> {
@@ -51,6 +53,7 @@ impl BridgeInfo {
     pub(super) fn read(settings: &[InfoBridge]) -> Self {
         Self {
             vlan_filtering: settings.contains(&InfoBridge::VlanFiltering(true)),
+            multicast_snooping: settings.contains(&InfoBridge::MulticastSnooping(true)),
         }
     }
 }

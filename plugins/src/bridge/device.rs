@@ -23,6 +23,8 @@ pub struct BridgeDevice {
     pub mac: Mac,
     /// MTU in bytes.
     pub mtu: u32,
+    /// Whether IGMP and MLD snooping is enabled.
+    pub multicast_snooping: bool,
 }
 
 /// Finds or creates the bridge. Returns it with a lock that prevents other calls from deleting it.
@@ -90,17 +92,14 @@ fn assigned_mac(link: &Link) -> Option<Mac> {
 fn adapt(host: &mut Handle, call: &Call, conf: &BridgeConf, link: Link) -> Result<BridgeDevice> {
     require_bridge(&link)?;
     let is_own = link.alias.as_deref() == Some(MARK);
-    let has_vlan_filtering = link
-        .bridge
-        .as_ref()
-        .is_some_and(|bridge| bridge.vlan_filtering);
+    let settings = link.bridge.unwrap_or_default();
     let mut changes = Vec::new();
     let mut mtu = link.mtu;
     if let Some(expected) = conf.mtu.filter(|expected| is_own && *expected != mtu) {
         changes.push(link::set_mtu(link.index, expected));
         mtu = expected;
     }
-    if is_own && conf.vlans.any() && !has_vlan_filtering {
+    if is_own && conf.vlans.any() && !settings.vlan_filtering {
         changes.push(link::set_vlan_filtering(link.index, true));
     }
     if conf.promisc && link.promiscuity == 0 {
@@ -121,6 +120,7 @@ fn adapt(host: &mut Handle, call: &Call, conf: &BridgeConf, link: Link) -> Resul
         name: link.name,
         mac,
         mtu,
+        multicast_snooping: settings.multicast_snooping,
     })
 }
 
@@ -163,6 +163,7 @@ fn create(host: &mut Handle, conf: &BridgeConf) -> Result<BridgeDevice> {
         name: link.name,
         mac,
         mtu,
+        multicast_snooping: conf.multicast_snooping.unwrap_or(true),
     })
 }
 

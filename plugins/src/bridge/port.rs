@@ -32,6 +32,8 @@ pub fn create<'a>(
 ) -> Result<VethPair> {
     let settings = veth::VethSettings {
         mtu,
+        // The bridge has a static FDB entry for each MAC of a port, and examines all of them for each new port.
+        host_mac: conf.mac_from_address.then_some(bridge.mac),
         container_mac: conf.mac,
         master: Some(bridge.index),
         up: false,
@@ -85,6 +87,32 @@ pub fn mac_from_address(
         Err(_) => false,
     };
     Some((mac, !is_known))
+}
+
+/// Announces the IPv4 addresses of the pod's interface `index`, which has this MAC, as soon as the port is forwarding. When the interface
+/// comes up, the bridge may not know yet that the port has a carrier (net/core/link_watch.c), and would drop the announcement.
+///
+/// # Errors
+/// As for [`wait_until_forwarding`].
+pub fn announce(
+    host: &mut Handle,
+    port: &str,
+    pod: &mut Handle,
+    index: u32,
+    mac: Mac,
+) -> Result<()> {
+    wait_until_forwarding(host, port)?;
+    // The kernel also announces an unchanged MAC (`inetdev_event`, net/ipv4/devinet.c).
+    let requests = vec![link::enable_arp_notify(index), link::set_mac(index, mac)];
+    pod.execute(requests).map_err(kernel)
+}
+
+/// Whether nothing needs the frames with which IPv6 announces the addresses of the pod: there is neither snooping nor duplicate address
+/// detection.
+pub fn is_quiet(conf: &BridgeConf, bridge: &BridgeDevice) -> bool {
+    conf.multicast_snooping == Some(false)
+        && !bridge.multicast_snooping
+        && !conf.duplicate_address_detection
 }
 
 /// Adds the port to its VLANs: untagged to the access VLAN (which is also the PVID), tagged to those of the trunk. Removes

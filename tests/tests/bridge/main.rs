@@ -25,6 +25,7 @@ fn main() -> ExitCode {
         removal::namespace_can_be_deleted_immediately_after_del,
         removal::number_of_waiting_processes_is_bounded: [Need::Program("strace")],
         reuse::next_pod_with_an_address_has_the_same_mac,
+        reuse::ports_share_the_mac_of_the_bridge,
         reuse::address_of_a_pod_with_another_mac_is_announced,
         settings::multicast_snooping_is_on_unless_disabled,
         settings::port_settings_are_applied,
@@ -46,6 +47,7 @@ fn main() -> ExitCode {
         settings::adopted_bridge_keeps_its_mac,
         settings::bridge_without_a_mac_gets_one,
         sources::spoofed_source_addresses_are_dropped,
+        sources::new_pod_sends_no_frames_to_others_without_snooping,
         sources::router_advertisements_are_dropped,
         sources::check_detects_and_del_removes_the_source_check,
     ])

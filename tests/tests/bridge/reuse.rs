@@ -59,6 +59,29 @@ pub fn next_pod_with_an_address_has_the_same_mac() -> Result {
     testbed.plugins.check(&conf, &second, &next)?.done()
 }
 
+/// The FDB entry of this MAC must outlive each port.
+pub fn ports_share_the_mac_of_the_bridge() -> Result {
+    let testbed = Testbed::new()?;
+    let conf = network(true);
+    let (mut previous, _) = testbed.add(&conf, "first")?;
+    for name in ["second", "third"] {
+        let (pod, result) = testbed.add(&conf, name)?;
+        let port = result["interfaces"][1]["name"]
+            .as_str()
+            .context("no port")?;
+        let port = ip_one(testbed.node.space(), &format!("link show dev {port}"))?;
+        for interface in [0, 1] {
+            assert_eq!(port["address"], result["interfaces"][interface]["mac"]);
+        }
+        testbed.plugins.del(&conf, &previous)?.done()?;
+        for gateway in ["10.88.0.1", "fd88::1"] {
+            ping(pod.space(), gateway.parse()?)?;
+        }
+        previous = pod;
+    }
+    Ok(())
+}
+
 /// The previous pod was created before `macFromAddress` was set.
 pub fn address_of_a_pod_with_another_mac_is_announced() -> Result {
     let testbed = Testbed::new()?;
@@ -69,7 +92,9 @@ pub fn address_of_a_pod_with_another_mac_is_announced() -> Result {
     ping(testbed.node.space(), address)?;
     testbed.plugins.del(&with_address(false), &first)?.done()?;
 
-    let (_, next) = testbed.add(&with_address(true), "second")?;
+    // For `clsact`, the plugin reads the port. The kernel then notices that it has no carrier yet, as it otherwise does once a second.
+    let conf = conf::with(with_address(true), json!({"clsact": true}));
+    let (_, next) = testbed.add(&conf, "second")?;
     wait::until(TIMEOUT, "new MAC in the other pod", || {
         let known = known_mac(&neighbour, ADDRESSES[0])?;
         ensure!(known == next["interfaces"][2]["mac"], "{known}");

@@ -4,10 +4,11 @@ use std::os::fd::AsRawFd;
 use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use lab::inspect::{ip_one, sh};
 use lab::probe::{Capture, ping};
-use lab::{Pod, Result, Snapshot, conf, result_address};
+use lab::{Pod, Result, Snapshot, conf, result_address, wait};
+use netlink::Mac;
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrIn6, sendto, socket,
 };
@@ -61,6 +62,44 @@ pub fn spoofed_source_addresses_are_dropped() -> Result {
                 .any(|packet| packet.is_between(source, to.ip()) && packet.protocol == "udp");
             ensure!(found == is_delivered, "from {source}: {packets:?}");
         }
+    }
+    Ok(())
+}
+
+/// The bridge would copy each of them to all ports.
+pub fn new_pod_sends_no_frames_to_others_without_snooping() -> Result {
+    let no_snooping = json!({"multicastSnooping": false, "macFromAddress": true});
+    let quiet = conf::with(checked(), no_snooping);
+    let with_detection = conf::with(quiet.clone(), json!({"enabledad": true}));
+    // The first pod creates the bridge.
+    for (first, second, is_quiet) in [
+        (&quiet, &quiet, true),
+        (&quiet, &with_detection, false),
+        (&checked(), &quiet, false),
+    ] {
+        let testbed = Testbed::new()?;
+        let (receiver, other) = testbed.add(first, "receiver")?;
+        let capture = Capture::start(receiver.space(), Some("eth0"))?;
+        let (sender, own) = testbed.add(second, "sender")?;
+        wait::until(Duration::from_secs(60), "the link-local address", || {
+            sh(
+                sender.space(),
+                "ip -6 address show dev eth0 scope link -tentative | grep fe80",
+            )
+        })?;
+        sleep(Duration::from_millis(300));
+        let mac: Mac = own["interfaces"][2]["mac"]
+            .as_str()
+            .context("no MAC")?
+            .parse()?;
+        let mut packets = capture.stop()?;
+        packets.retain(|packet| packet.macs.is_some_and(|(source, _)| source == mac.bytes()));
+        ensure!(packets.is_empty() == is_quiet, "{second}: {packets:?}");
+        for family in [0, 1] {
+            ping(receiver.space(), result_address(&own, family)?)?;
+            ping(sender.space(), result_address(&other, family)?)?;
+        }
+        testbed.plugins.check(second, &sender, &own)?.done()?;
     }
     Ok(())
 }

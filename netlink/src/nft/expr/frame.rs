@@ -61,6 +61,17 @@ impl Expr {
         ])
     }
 
+    /// `icmpv6 type mld2-listener-report @th,96,104 0xff0200000000000000000001ff`: matches MLDv2 reports that begin with a solicited-node
+    /// address (RFC 3810, section 5.2; RFC 4291, section 2.7.1).
+    pub fn solicited_node_report() -> Self {
+        const REPORT: u8 = 143;
+        const PREFIX: [u8; 13] = [0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff];
+        Self::icmpv6_type(REPORT).then(Self(vec![
+            payload(TRANSPORT_HEADER, 12, 13),
+            compare(PREFIX.to_vec()),
+        ]))
+    }
+
     /// `udp sport PORT`.
     pub fn udp_source_port(port: u16) -> Self {
         /// `IPPROTO_UDP`.
