@@ -84,7 +84,8 @@ fn page(findings: &Findings) -> Result<String> {
         equally. Unless stated otherwise, a time is the median from before the fork until after the exit of the program. The floor is\n\
         the minimum that the kernel needs: the same objects, created by netlink messages in a loop, without a process, JSON or\n\
         leases. Absolute times depend on the machine; compare the ratios. \"× better\" is the time of the peer divided by that of\n\
-        Heddle, or the inverse for rates. \"÷ floor\" is the time of Heddle divided by the floor.\n";
+        Heddle, or the inverse for rates. \"÷ floor\" is the time of Heddle divided by the floor.\n\n\
+        Next to other pods, the sides run one after the other, and the floor is only the creation of the port.\n";
     if !findings.skipped.is_empty() {
         page += "\n## Not measured\n\n";
         for skipped in &findings.skipped {
