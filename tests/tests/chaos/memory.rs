@@ -12,7 +12,7 @@ use lab::probe::ping;
 use lab::{Result, wait};
 
 /// The number of peers that are added after the limit is set.
-const NEW_PEERS: usize = 2_000;
+const NEW_PEERS: usize = 5_000;
 /// The memory above its current use that the daemon can allocate.
 const HEADROOM_KB: usize = 2_000;
 /// `RestartSec` of the systemd unit.
@@ -22,8 +22,14 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// With a limit on the address space (`RLIMIT_AS` of getrlimit(2)), allocations and the start of threads fail.
 pub fn address_space_limit_loses_no_route() -> Result {
     let mut scenario = Scenario::new()?;
-    let size = scenario.memory_kb("VmSize:")?;
-    let prlimit = format!("prlimit --as={} --", (size + HEADROOM_KB) * 1024);
+    // glibc reserves 64 MiB for each thread. If the limit prevents that, the rest of it would be free.
+    let one_arena = "env MALLOC_ARENA_MAX=1";
+    let first = &mut scenario.cluster.members[0];
+    first.stop(false)?;
+    first.start_by(&one_arena.split(' ').collect::<Vec<_>>())?;
+    first.wait_ready(2)?;
+    let limit = (scenario.memory_kb("VmSize:")? + HEADROOM_KB) * 1024;
+    let prlimit = format!("{one_arena} prlimit --as={limit} --");
     scenario.run(&prlimit.split(' ').collect::<Vec<_>>(), |_| Ok(()))
 }
 
