@@ -1,5 +1,6 @@
 //! The files of a snapshot: kind, mode and content.
 use std::fs;
+use std::io::ErrorKind;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::Path;
 
@@ -23,36 +24,44 @@ fn walk(dir: &Path, lines: &mut Vec<String>) -> Result {
         if path == Path::new("/run/heddle-cni") {
             continue;
         }
-        let metadata = fs::symlink_metadata(&path)?;
-        let (kind, mode) = (metadata.file_type(), metadata.permissions().mode() & 0o7777);
-        let name = path.display();
-        if kind.is_dir() {
-            lines.push(format!("file {name}/ {mode:o}"));
-            walk(&path, lines)?;
-        } else if kind.is_symlink() {
-            lines.push(format!(
-                "file {name} -> {}",
-                fs::read_link(&path)?.display()
-            ));
-        } else if kind.is_socket() || kind.is_fifo() {
-            lines.push(format!(
-                "file {name} {mode:o} {}",
-                if kind.is_socket() { "socket" } else { "fifo" }
-            ));
-        } else if path.parent() == Some(Path::new("/run/netns")) {
-            // A mounted namespace cannot be read.
-            let mounted = fs::read(&path).is_err();
-            lines.push(format!(
-                "file {name} {}",
-                if mounted { "netns" } else { "plain" }
-            ));
-        } else {
-            let bytes = fs::read(&path).with_context(|| format!("{name}"))?;
-            lines.push(format!(
-                "file {name} {mode:o} {:?}",
-                String::from_utf8_lossy(&bytes)
-            ));
+        match describe(&path, lines) {
+            // A running program, such as a container runtime, has just deleted it.
+            Err(_)
+                if fs::symlink_metadata(&path)
+                    .is_err_and(|error| error.kind() == ErrorKind::NotFound) => {}
+            outcome => outcome?,
         }
+    }
+    Ok(())
+}
+
+fn describe(path: &Path, lines: &mut Vec<String>) -> Result {
+    let metadata = fs::symlink_metadata(path)?;
+    let (kind, mode) = (metadata.file_type(), metadata.permissions().mode() & 0o7777);
+    let name = path.display();
+    if kind.is_dir() {
+        lines.push(format!("file {name}/ {mode:o}"));
+        walk(path, lines)?;
+    } else if kind.is_symlink() {
+        lines.push(format!("file {name} -> {}", fs::read_link(path)?.display()));
+    } else if kind.is_socket() || kind.is_fifo() {
+        lines.push(format!(
+            "file {name} {mode:o} {}",
+            if kind.is_socket() { "socket" } else { "fifo" }
+        ));
+    } else if path.parent() == Some(Path::new("/run/netns")) {
+        // A mounted namespace cannot be read.
+        let mounted = fs::read(path).is_err();
+        lines.push(format!(
+            "file {name} {}",
+            if mounted { "netns" } else { "plain" }
+        ));
+    } else {
+        let bytes = fs::read(path).with_context(|| format!("{name}"))?;
+        lines.push(format!(
+            "file {name} {mode:o} {:?}",
+            String::from_utf8_lossy(&bytes)
+        ));
     }
     Ok(())
 }
