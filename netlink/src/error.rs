@@ -109,6 +109,12 @@ impl Error {
             || matches!(self.errno(), Some(Errno::EBUSY | Errno::ENOBUFS))
     }
 
+    /// Whether the kernel rejected a transaction because another process has changed its objects. Unlike [`Error::is_busy`], it is false if
+    /// the socket failed.
+    pub fn is_concurrent_change(&self) -> bool {
+        !matches!(self, Self::Io { .. }) && (self.is_busy() || self.is_not_found())
+    }
+
     /// Whether a path does not lead to a network namespace.
     pub fn is_not_netns(&self) -> bool {
         matches!(self, Self::NotNetns { .. })
@@ -121,5 +127,17 @@ impl Error {
 
     pub(crate) fn decode(about: &'static str) -> impl FnOnce(DecodeError) -> Self {
         move |source| Self::Decode { about, source }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_socket_is_no_concurrent_change() {
+        let failed = Error::io("send")(Errno::ENOBUFS.into());
+        assert!(failed.is_busy() && !failed.is_concurrent_change());
+        assert!(Error::RulesetChanged.is_concurrent_change());
     }
 }

@@ -169,7 +169,7 @@ fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()>
                 Ok(true) => {}
                 Ok(false) => break,
                 // Other programs change the ruleset all the time.
-                Err(error) if error.is_busy() || error.is_not_found() => {
+                Err(error) if error.is_concurrent_change() => {
                     remove_one_by_one(nft, table, &is_owned)?;
                     break;
                 }

@@ -196,7 +196,7 @@ fn remove_unused_bridges(nft: &mut nft::Handle) -> Result<()> {
     });
     match removed {
         // The concurrent call that changes the table removes them.
-        Err(error) if error.is_busy() || error.is_not_found() => Ok(()),
+        Err(error) if error.is_concurrent_change() => Ok(()),
         outcome => outcome.map_err(kernel),
     }
 }

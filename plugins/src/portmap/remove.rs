@@ -71,7 +71,7 @@ fn delete_table(nft: &mut Handle) -> Result<()> {
     });
     match deleted {
         // The concurrent call that changes the table deletes it.
-        Err(error) if error.is_busy() || error.is_not_found() => Ok(()),
+        Err(error) if error.is_concurrent_change() => Ok(()),
         outcome => outcome.map_err(kernel),
     }
 }

@@ -35,7 +35,7 @@ impl VerdictMaps {
         });
         let removed = match removed {
             // Other programs change the ruleset all the time.
-            Err(error) if error.is_busy() || error.is_not_found() => {
+            Err(error) if error.is_concurrent_change() => {
                 let elements = find(nft).map_err(kernel)?;
                 self.remove_one_by_one(nft, &elements)?
             }
@@ -67,7 +67,7 @@ impl VerdictMaps {
         });
         match removed {
             // The concurrent call that changes the table removes the chains.
-            Err(error) if error.is_busy() || error.is_not_found() => Ok(()),
+            Err(error) if error.is_concurrent_change() => Ok(()),
             outcome => outcome.map_err(kernel),
         }
     }
