@@ -1,6 +1,6 @@
 //! The token bucket filters of one pod, and the `ifb` device for packets from it.
 
-use cni::{Call, Result, identity};
+use cni::{Call, Error, Result, identity};
 use netlink::link::{self, Ifb};
 use netlink::tc::{self, TokenBucket};
 use netlink::{Handle, Link};
@@ -24,7 +24,7 @@ pub fn ifb_name(call: &Call) -> String {
 /// Adds the filters to the host end `link`. Returns the `ifb` device if packets from the pod are limited.
 ///
 /// # Errors
-/// Any error of the kernel, for example if it does not support `ifb`.
+/// Code 7 if the link has a conflicting queueing discipline; otherwise any error of the kernel, for example if it does not support `ifb`.
 pub fn apply(
     host: &mut Handle,
     call: &Call,
@@ -49,8 +49,14 @@ pub fn apply(
     // before it adds the filter.
     batch.extend(ingress);
     batch.push(tc::redirect_ingress(link.index, ifb.index));
-    host.execute(batch).map_err(kernel)?;
-    Ok(Some(ifb))
+    match host.execute(batch) {
+        Ok(()) => Ok(Some(ifb)),
+        Err(error) if error.is_already_exists() => Err(Error::invalid_config(format!(
+            "\"egressRate\" conflicts with a queueing discipline of {0}: remove \"clsact\" from the configuration of bridge, or see `tc qdisc show dev {0}`",
+            link.name
+        ))),
+        Err(error) => Err(kernel(error)),
+    }
 }
 
 fn create_ifb(host: &mut Handle, name: &str, mtu: u32) -> Result<Link> {

@@ -48,7 +48,7 @@ pub struct BridgeConf {
     /// IGMP and MLD snooping of a new bridge; `None` for the kernel's default. With it, the kernel restarts the timers of all ports for
     /// each new one (`br_port_state_selection`, net/bridge/br_stp.c).
     pub multicast_snooping: Option<bool>,
-    /// Add the queueing discipline `clsact` to the port. Not with an egress limit, for which `bandwidth` adds another one in its place.
+    /// Add the queueing discipline `clsact` to the port. False if the runtime passes an egress limit, which conflicts with it.
     pub clsact: bool,
     /// Let IPv6 detect duplicate addresses.
     pub duplicate_address_detection: bool,

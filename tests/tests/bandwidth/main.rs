@@ -29,6 +29,7 @@ fn main() -> ExitCode {
         each_interface_of_a_pod_has_its_own_ifb,
         robustness::add_without_limits_changes_nothing,
         robustness::invalid_configurations_are_rejected,
+        robustness::egress_limit_is_rejected_on_a_link_with_clsact: [Need::Qdisc("clsact")],
         robustness::check_detects_each_missing_part,
         robustness::gc_removes_only_stale_attachments,
         robustness::concurrent_calls_succeed,

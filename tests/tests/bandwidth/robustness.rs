@@ -55,6 +55,16 @@ pub fn invalid_configurations_are_rejected() -> Result {
     chain.plugins.status(&full_configuration())?.done()
 }
 
+pub fn egress_limit_is_rejected_on_a_link_with_clsact() -> Result {
+    let chain = Chain::new()?;
+    let pod = chain.attach("pod")?;
+    let add_qdisc = format!("tc qdisc add dev {} clsact", pod.host_link()?);
+    sh(chain.node.space(), &add_qdisc)?;
+    let (code, message) = chain.rejected_add(&full_configuration(), &pod)?;
+    ensure!(code == 7 && message.contains("clsact"), "{code}: {message}");
+    Ok(())
+}
+
 pub fn full_configuration() -> Value {
     bandwidth(json!({"ingressRate": 50 * MBIT, "ingressBurst": MBIT, "egressRate": 50 * MBIT}))
 }
