@@ -213,7 +213,10 @@ impl ProbeTable {
     pub(super) fn set_peers(&mut self, peers: &Arc<Peers>, now: Instant) {
         let previous = std::mem::replace(&mut self.paths, Arc::clone(peers));
         let (mut removed, mut added) = (BTreeSet::new(), Vec::new());
-        for PeerChange { name, new, .. } in changed_peers(&previous, peers) {
+        let endpoints = |paths: &PeerPaths| [paths.endpoint, paths.other_endpoint];
+        let mut has_lost_endpoint = false;
+        for PeerChange { name, old, new } in changed_peers(&previous, peers) {
+            has_lost_endpoint |= old.is_some() && old.map(endpoints) != new.map(endpoints);
             if let Some(probe) = self.peers.get_mut(name) {
                 if let Some(paths) = new {
                     let underlay = |all: Addresses| (all.endpoint, all.other);
@@ -234,12 +237,15 @@ impl ProbeTable {
             }
             added.extend(new.map(|paths| (name, paths)));
         }
-        let is_used = |address| {
-            let mut all = peers.values();
-            all.any(|paths| [paths.endpoint, paths.other_endpoint].contains(&Some(address)))
-        };
-        self.endpoint_tests.retain(is_used);
-        self.direct_paths.retain(is_used);
+        // This searches all peers for each unreachable or filtered address.
+        if has_lost_endpoint {
+            let is_used = |address| {
+                let mut all = peers.values();
+                all.any(|paths| endpoints(paths).contains(&Some(address)))
+            };
+            self.endpoint_tests.retain(is_used);
+            self.direct_paths.retain(is_used);
+        }
         if !removed.is_empty() {
             let is_kept = |name: &str| !removed.contains(name);
             self.pending.retain(|_, name| is_kept(name));

@@ -139,6 +139,25 @@ fn direct_path_is_filtered_only_if_the_peer_runs() {
 }
 
 #[test]
+fn filtered_path_is_removed_with_the_endpoint() {
+    let mut filtered = peers(&["a"]);
+    let paths = paths_of(&mut filtered, "a");
+    paths.endpoint = Some([192, 0, 2, 9].into());
+    paths.paths[0].1 = Path::Direct;
+    let (mut in_vxlan, mut moved) = (filtered.clone(), filtered.clone());
+    paths_of(&mut in_vxlan, "a").paths[0].1 = Path::Vxlan;
+    paths_of(&mut moved, "a").endpoint = Some([192, 0, 2, 10].into());
+    for (next, expected) in [(in_vxlan, 1), (moved, 0), (peers(&[]), 0)] {
+        let mut table = ProbeTable::default();
+        table.set_peers(&filtered, Instant::now());
+        probe_direct_path(&mut table, 0..24, true, false);
+        assert_eq!(table.filtered().len(), 1);
+        table.set_peers(&next, Instant::now());
+        assert_eq!(table.filtered().len(), expected);
+    }
+}
+
+#[test]
 fn a_slow_direct_path_is_not_filtered() {
     let mut peers = peers(&["a"]);
     let paths = paths_of(&mut peers, "a");
