@@ -347,6 +347,8 @@ fn an_invalid_last_reserved_ip_is_ignored() {
     assert_eq!(add("k", &conf), "10.0.0.2");
     data_dir.write("last_reserved_ip.0", "192.0.2.1");
     assert_eq!(add("l", &conf), "10.0.0.3");
+    // Nothing remains of the longer previous content.
+    assert_eq!(data_dir.read("last_reserved_ip.0"), "10.0.0.3");
 }
 
 #[test]

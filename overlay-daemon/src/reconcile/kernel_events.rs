@@ -45,24 +45,30 @@ impl KernelEvents {
         self.expected.extend(events.take(free));
     }
 
-    /// Reads the pending events. Returns whether an unexpected one concerns our kernel objects, or an expected one is missing.
+    /// Reads the pending events. Returns whether an unexpected one affects our kernel objects, or an expected one is missing.
     pub fn require_resync(&mut self, links: Links) -> netlink::Result<bool> {
-        let mut expected = std::mem::take(&mut self.expected);
-        let mut is_relevant = false;
+        let expected = std::mem::take(&mut self.expected);
+        let mut received = Vec::new();
         for monitor in &mut self.monitors {
-            monitor.drain(
-                |event| match expected.iter().position(|own| *own == event) {
-                    Some(position) => drop(expected.swap_remove(position)),
-                    None => is_relevant |= links.are_concerned_by(event),
-                },
-            )?;
+            monitor.drain(|event| received.push(event))?;
         }
-        Ok(is_relevant || !expected.is_empty())
+        Ok(indicates_drift(expected, &received, links))
     }
 }
 
+fn indicates_drift(mut expected: Vec<Event>, received: &[Event], links: Links) -> bool {
+    for event in received {
+        match expected.iter().position(|own| own == event) {
+            Some(position) => drop(expected.swap_remove(position)),
+            None if links.are_affected_by(*event) => return true,
+            None => {}
+        }
+    }
+    !expected.is_empty()
+}
+
 impl Links {
-    fn are_concerned_by(&self, event: Event) -> bool {
+    fn are_affected_by(&self, event: Event) -> bool {
         match event {
             Event::Link(index) | Event::Address(index) => {
                 // While one of them is missing, a change of any link can be its return.
@@ -73,6 +79,31 @@ impl Links {
             Event::Neighbour(index) => self.vxlan.contains(&Some(index)),
             Event::Nexthop(protocol) => protocol == PROTOCOL,
             Event::Route(_) | Event::Ruleset | Event::Overrun => true,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn additional_and_missing_events_indicate_drift() {
+        let links = Links {
+            uplink: Some(2),
+            vxlan: [Some(3), None],
+            tunnels: [None; 2],
+        };
+        let (own, unrelated) = (Event::Neighbour(3), Event::Neighbour(9));
+        for (received, is_drift) in [
+            (&[own][..], false),
+            (&[unrelated, own], false),
+            (&[own, own], true),
+            (&[own, Event::Overrun], true),
+            (&[], true),
+        ] {
+            let result = indicates_drift(vec![own], received, links);
+            assert_eq!(result, is_drift, "{received:?}");
         }
     }
 }

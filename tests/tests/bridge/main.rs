@@ -27,6 +27,7 @@ fn main() -> ExitCode {
         reuse::next_pod_with_an_address_has_the_same_mac,
         reuse::ports_share_the_mac_of_the_bridge,
         reuse::address_of_a_pod_with_another_mac_is_announced,
+        settings::add_fails_if_the_port_is_not_forwarding,
         settings::multicast_snooping_is_on_unless_disabled,
         settings::port_settings_are_applied,
         settings::frames_with_a_spoofed_mac_are_dropped,

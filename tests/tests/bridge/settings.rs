@@ -274,6 +274,23 @@ pub fn adopted_bridge_keeps_its_mac() -> Result {
     Ok(())
 }
 
+/// With STP, a new port is not forwarding for 30 seconds. The order of the steps of ADD depends on `macFromAddress`.
+pub fn add_fails_if_the_port_is_not_forwarding() -> Result {
+    for mac_from_address in [false, true] {
+        let testbed = Testbed::new()?;
+        let create = "ip link add cbr0 up type bridge stp_state 1";
+        sh(testbed.node.space(), create)?;
+        let conf = conf::bridge(json!({"macFromAddress": mac_from_address}));
+        let pod = testbed.node.pod("pod")?;
+        let (code, message) = testbed.plugins.add(&conf, &pod)?.failure()?;
+        assert!(
+            code == 11 && message.contains("does not forward"),
+            "{code}: {message}"
+        );
+    }
+    Ok(())
+}
+
 pub fn multicast_snooping_is_on_unless_disabled() -> Result {
     for (keys, expected) in [(json!({}), 1), (json!({"multicastSnooping": false}), 0)] {
         let testbed = Testbed::new()?;
