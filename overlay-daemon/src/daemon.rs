@@ -181,7 +181,7 @@ pub async fn run(mut config: Config) -> Result<(), Error> {
         public: public_keys_out,
     };
     record_start(&config, &events);
-    // Each wake-up of this task polls all futures below. A change of a node does not wait for that.
+    // These are separate tasks, so that a membership change does not wait until `select!` has polled all other futures.
     let mut tasks = JoinSet::new();
     tasks.spawn(membership_task);
     let coordinating = coordinator.run(membership.clone(), report.clone(), probes, tunnel_keys);

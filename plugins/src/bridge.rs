@@ -146,6 +146,7 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
             duplicate_address_detection: conf.duplicate_address_detection,
             subnet_via_gateway: conf.policy_socket.is_some(),
             ignore_router_advertisements: conf.source_check,
+            // `port::announce` does this, when the port is forwarding.
             announce: false,
             mac: derived.map(|(mac, _)| mac),
         };

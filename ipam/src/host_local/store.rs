@@ -243,8 +243,8 @@ impl Store {
         str::from_utf8(&bytes).ok()?.trim().parse().ok()
     }
 
-    /// Overwrites the file in place. ext4 writes a file that was truncated to the disk when it is closed (`auto_da_alloc`), and the next
-    /// call would wait for that.
+    /// Overwrites the file in place. After `O_TRUNC`, ext4 flushes a file when it is closed (`auto_da_alloc`), and the next call would
+    /// wait for the disk.
     fn write_last_reserved(&self, set: usize, address: IpAddr) -> io::Result<()> {
         let mut file = File::options()
             .write(true)

@@ -289,7 +289,7 @@ impl Sources<'_> {
             paths()
                 .filter_map(|(name, paths)| Some(format!("{name}: {}", paths.problem.as_ref()?))),
         );
-        // `collect` fills the nodes of the map completely, `insert` by half.
+        // `collect` needs half the memory of repeated `insert`, which leaves the B-tree half empty.
         let peers = paths()
             .map(|(name, paths)| (name.to_string(), self.peer(name, paths)))
             .collect();

@@ -21,7 +21,7 @@ pub struct ViewTracker {
     cluster_cidrs: Vec<IpNetwork>,
     grace: Duration,
     view: Arc<View>,
-    /// A copy of `view`, which the reconciler shares, for the next update.
+    /// A copy of `view` for the next update to modify. The reconciler shares `view` itself.
     copy: Option<View>,
     /// The last valid data of excluded nodes, and until when they are used.
     retained: BTreeMap<String, (Arc<Node>, Instant)>,
@@ -62,7 +62,7 @@ impl ViewTracker {
         Arc::clone(&self.view)
     }
 
-    /// Does the part of the next update that takes time for each node, so that it does not delay that change.
+    /// Copies the view for the next update in advance. Copying thousands of nodes would otherwise delay that update.
     pub fn prepare(&mut self) {
         self.copy.get_or_insert_with(|| View::clone(&self.view));
     }

@@ -34,14 +34,14 @@ impl View {
         if !self.conflicts.is_empty() || !with_neighbours.is_sorted_by(|a, b| a.name < b.name) {
             return None;
         }
-        let (mut changed, mut removed, mut added) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut replacement, mut removed, mut added) = (Vec::new(), Vec::new(), Vec::new());
         let pairs = self.nodes[old.clone()]
             .iter()
             .merge_join_by(&nodes[new], |a, b| a.name.cmp(&b.name));
         for pair in pairs {
             match pair {
                 Both(old, new) if Arc::ptr_eq(old, new) || old == new => {
-                    changed.push(Arc::clone(new))
+                    replacement.push(Arc::clone(new))
                 }
                 _ if removed.len().max(added.len()) == MAX_CHANGES => return None,
                 pair => {
@@ -50,7 +50,7 @@ impl View {
                     if let Some(new) = new {
                         let new = validate(Arc::clone(new), cluster_cidrs).ok()?;
                         added.push(Arc::clone(&new));
-                        changed.push(new);
+                        replacement.push(new);
                     }
                 }
             }
@@ -63,7 +63,7 @@ impl View {
             }
             index.insert(node);
         }
-        self.nodes.splice(old, changed);
+        self.nodes.splice(old, replacement);
         Some(self)
     }
 }
