@@ -124,7 +124,15 @@ fn lose_and_get_ipv4(cluster: &Cluster, number: usize, (switch, host): (u8, u8))
     expect_connection(&pods, "start", Instant::now())?;
     let routes =
         "ip route show protocol 176; ip -6 route show protocol 176; ip nexthop show protocol 176";
-    let before = sh(first.node.space(), routes)?;
+    // A direct path can fall back to VXLAN briefly at the start. Its nexthop remains until the membership is complete.
+    let before = wait::until(TIMEOUT, "deletion of unused nexthops", || {
+        let now = sh(first.node.space(), routes)?;
+        let mut ids = now
+            .lines()
+            .filter_map(|line| line.strip_prefix("id ")?.split(' ').next());
+        ensure!(ids.all(|id| now.contains(&format!("nhid {id} "))), "{now}");
+        Ok(now)
+    })?;
     ensure!(!has_second_device(first)?);
 
     let start = Instant::now();
