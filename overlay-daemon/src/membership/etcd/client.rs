@@ -360,7 +360,12 @@ fn encode(request: &impl Serialize) -> Bytes {
 
 /// Why an endpoint does not execute a request.
 fn rejection(endpoint: &str, status: StatusCode, body: &[u8]) -> Error {
-    match parse::<Status>(body) {
+    // If a stream fails before its first message, the body is an element of the stream.
+    let parsed = match parse::<Element<serde::de::IgnoredAny>>(body) {
+        Ok(Element::Error(status)) => Ok(status),
+        _ => parse::<Status>(body),
+    };
+    match parsed {
         // No leader, too many requests, or a member that is stopping.
         Ok(Status { code, message }) if [UNAVAILABLE, DEADLINE_EXCEEDED].contains(&code) => {
             Error::unreachable(endpoint, message)

@@ -163,3 +163,15 @@ fn next_endpoint_is_used_if_one_cannot_answer() {
         assert!(matches!(result, Err(Error::NoGateway(_))), "{result:?}");
     });
 }
+
+#[test]
+fn member_without_a_leader_is_unreachable_also_for_a_watch() {
+    for body in [
+        r#"{"error":"no leader","message":"no leader","code":14}"#,
+        r#"{"error":{"grpc_code":14,"http_code":503,"message":"no leader"}}"#,
+        r#"{"error":{"code":14,"message":"no leader"}}"#,
+    ] {
+        let error = rejection("member", StatusCode::SERVICE_UNAVAILABLE, body.as_bytes());
+        assert_eq!(error, Error::unreachable("member", "no leader"), "{body}");
+    }
+}
