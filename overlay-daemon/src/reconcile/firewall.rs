@@ -5,6 +5,8 @@
 //! own. VXLAN packets are accepted from peers only, on the interface that leads to the peer. Packets with the address of a pod are
 //! accepted on the uplink only if the route to that pod uses it.
 
+mod fast_path;
+
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -16,7 +18,7 @@ use sha2::{Digest, Sha256};
 
 use crate::config::{Config, Encryption, FastPath, MembershipKind};
 use crate::model::Node;
-use crate::model::names::{DEVICE, DIRECT_TEST_MAGIC, MARK, TABLE, TUNNEL};
+use crate::model::names::{DEVICE, DIRECT_TEST_MAGIC, TABLE, TUNNEL};
 use crate::reconcile::underlay::Underlay;
 
 const PEERS_V4: &str = "peers4";
@@ -47,7 +49,6 @@ pub const LIMITED: [(&str, Type); 2] = [
 const LIMITED_TIMEOUT: Duration = Duration::from_secs(300);
 /// The maximum number of elements in these sets: a node has fewer pods.
 const MAX_PODS: u32 = 65_536;
-const FAST_PATH: &str = "fast-path";
 /// Connections per second to the status port by processes on this host that do not run as root. Above it, they could keep
 /// kubelet's probes from being answered.
 const MAX_STATUS_RATE: u64 = 50;
@@ -238,11 +239,11 @@ impl Firewall {
             (VXLAN_PEERS, None),
             (SOURCE_CHECK, Some(Hook::RAW_PREROUTING)),
             (OUTPUT, Some(Hook::RAW_OUTPUT)),
-            (FAST_PATH, Some(Hook::LAST_POSTROUTING)),
         ];
+        let chains = chains.into_iter().chain(fast_path::CHAINS);
         // A NAT chain enables connection tracking for all packets, so it is created only if it has rules.
         let has_rules = |name: &str| rules.iter().any(|(chain, _)| *chain == name);
-        for (name, hook) in chains.into_iter().filter(|(name, _)| has_rules(name)) {
+        for (name, hook) in chains.filter(|(name, _)| has_rules(name)) {
             transaction.add_chain(&Chain { name, hook });
         }
         let peers: Vec<IpAddr> = self.peers.iter().copied().collect();
@@ -289,36 +290,8 @@ impl Firewall {
                 .then(Expr::over_rate(MAX_STATUS_RATE, MAX_STATUS_BURST));
             (OUTPUT, flood.then(Expr::drop_packet()))
         }));
-        if self.has_fast_path {
-            rules.extend(self.fast_path_marks().map(|rule| (FAST_PATH, rule)));
-        }
+        rules.extend(self.fast_path_rules());
         rules
-    }
-
-    /// Marks packets between pods: through VXLAN, on direct paths, and within this node.
-    fn fast_path_marks(&self) -> impl Iterator<Item = Expr> {
-        let from_pods = || Expr::input_interface(&self.bridge, true);
-        let to_pods = || Expr::output_interface(&self.bridge, true);
-        let encapsulated = [
-            from_pods().then(Expr::output_interface_prefix(DEVICE, true)),
-            to_pods().then(Expr::input_interface_prefix(DEVICE, true)),
-        ];
-        let others = self.cluster_cidrs.iter().flat_map(move |cidr| {
-            let to_peers = from_pods().then(Expr::output_interface(&self.uplink, true));
-            [
-                to_peers.then(Expr::destination(*cidr, true)),
-                to_pods().then(Expr::source(*cidr, true)),
-            ]
-        });
-        let marks = encapsulated.into_iter().chain(others).map(|packets| {
-            packets
-                .then(Expr::ct_state_established())
-                .then(Expr::ct_status_no_nat())
-                .then(Expr::set_mark_bits(MARK))
-                .then(Expr::accept())
-        });
-        // Each VXLAN packet passes this chain, also those of the fast path.
-        std::iter::once(self.untracked_port().then(Expr::accept())).chain(marks)
     }
 
     /// Drops new connections of pods that have too many.
