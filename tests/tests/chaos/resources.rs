@@ -30,14 +30,20 @@ pub fn full_disk_is_reported_and_survived() -> Result {
     }
     cluster.start()?;
     cluster.ready()?;
+    let fourth = Member::new(&cluster.fabric, "n4", 2, 14, &one_elector())?;
+    cluster.members.push(fourth);
     full_state_directory(&mut cluster)?;
     full_configuration_directory(&cluster.members[0])?;
     full_run_directory(&cluster.members[0])
 }
 
-/// The elector cannot record new claims, so it grants none. Everything that exists is kept, also over a restart.
+/// The elector cannot record new claims, so it grants none to n4, which is started here. Everything that exists is kept, also over a
+/// restart.
 fn full_state_directory(cluster: &mut Cluster) -> Result {
-    let pods = cluster.pods()?;
+    let pods = cluster.members[..3]
+        .iter()
+        .map(|member| member.add_pod("pod"));
+    let pods = pods.collect::<Result<Vec<_>>>()?;
     let cidrs = cluster.members[0].status()?["pod_cidrs"].clone();
     fill(&cluster.members[0], "/var/lib/heddle")?;
     wait_for_problem(&cluster.members[0], "No space left on device")?;
@@ -46,7 +52,7 @@ fn full_state_directory(cluster: &mut Cluster) -> Result {
     cluster.members[2].wait_for("an established elector", |status| {
         status["peers"]["n1"]["state"] == "established"
     })?;
-    let mut fourth = Member::new(&cluster.fabric, "n4", 2, 14, &one_elector())?;
+    let fourth = &mut cluster.members[3];
     fourth.start()?;
     std::thread::sleep(Duration::from_secs(3));
     ensure!(
@@ -62,8 +68,7 @@ fn full_state_directory(cluster: &mut Cluster) -> Result {
     ping(pods[2].pod.space(), pods[0].addresses[0])?;
     free(&cluster.members[0], "/var/lib/heddle")?;
     let start = Instant::now();
-    cluster.members[0].wait_ready(3)?;
-    fourth.wait_ready(3)?;
+    cluster.ready()?;
     println!(
         "disk space available again: elector ready and new node with a CIDR after {:.1} s",
         start.elapsed().as_secs_f64()
