@@ -122,6 +122,15 @@ pub fn cleanup(config: &Config) -> Result<Vec<String>, Error> {
     }
 }
 
+/// Checks that [`cleanup`] would not refuse. Changes nothing.
+///
+/// # Errors
+/// If there are pods on the bridge.
+pub fn check(config: &Config) -> Result<(), Problem> {
+    let mut handle = Handle::new().map_err(|error| netlink_problem(&error))?;
+    unused_bridge(&mut handle, config).map(drop)
+}
+
 /// Removes a directory with its content. Returns false if it does not exist. A mount point remains, but is empty.
 fn remove_directory(directory: &Path) -> io::Result<bool> {
     match fs::remove_dir_all(directory) {
