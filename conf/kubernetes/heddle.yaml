@@ -119,6 +119,8 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
+              # The directory can belong to another user, as with Kubespray. The container has no other writable one.
+              add: [DAC_OVERRIDE]
           resources:
             requests: {cpu: 10m, memory: 16Mi}
           volumeMounts:
@@ -141,8 +143,9 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-              # For links, routes, neighbours, nftables and network sysctls; BPF for the fast path only.
-              add: [NET_ADMIN, BPF]
+              # NET_ADMIN for links, routes, neighbours, nftables and network sysctls, BPF for the fast path, and NET_BIND_SERVICE for
+              # ports below 1024, such as that of BGP.
+              add: [NET_ADMIN, BPF, NET_BIND_SERVICE]
           startupProbe:
             httpGet: {host: 127.0.0.1, port: 7948, path: /healthz}
             periodSeconds: 1

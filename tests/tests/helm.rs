@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use lab::{Need, Node, Output, Result, cases, find};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// An overlay of `conf/kubernetes` and a file of `distributions` in the chart.
 const DISTRIBUTIONS: [&str; 5] = ["debian", "gke", "k3s", "microk8s", "openshift"];
@@ -21,6 +21,7 @@ fn main() -> ExitCode {
         metrics_render_the_component: [Need::KubernetesProgram("kubectl")],
         distributions_render_the_overlays: [Need::KubernetesProgram("kubectl")],
         values_reach_the_objects: [Need::Heddle],
+        directories_of_the_configuration_are_mounted,
         invalid_values_are_rejected,
     ])
 }
@@ -163,19 +164,36 @@ fn values_reach_the_objects() -> Result {
         (&pod["initContainers"][0]["image"], "example.org/heddle:1"),
         (&daemon["image"], "example.org/heddle:1"),
         (&daemon["readinessProbe"]["httpGet"]["host"], "127.0.0.1"),
-        (
-            &daemon["securityContext"]["capabilities"]["add"][0],
-            "NET_ADMIN",
-        ),
         (&daemon["resources"]["limits"]["memory"], "64Mi"),
         (&pod["nodeSelector"]["pool"], "a"),
     ] {
         ensure!(value == expected, "{value}, not {expected}: {pod:#}");
     }
     ensure!(
+        daemon["securityContext"]["capabilities"]["add"]
+            == json!(["NET_ADMIN", "NET_BIND_SERVICE"]),
+        "{daemon:#}"
+    );
+    ensure!(
         daemon["livenessProbe"]["httpGet"]["port"] == 9000,
         "{daemon:#}"
     );
+    Ok(())
+}
+
+fn directories_of_the_configuration_are_mounted() -> Result {
+    let objects = rendered("--set config.state_dir=/a,config.run_dir=/b,config.cni_conf_dir=/c")?;
+    let pod = &find_kind(&objects, "DaemonSet")?["spec"]["template"]["spec"];
+    for (name, path) in [("state", "/a"), ("run", "/b"), ("cni-conf", "/c")] {
+        for (list, pointer) in [
+            (&pod["volumes"], "/hostPath/path"),
+            (&pod["containers"][0]["volumeMounts"], "/mountPath"),
+        ] {
+            let mut entries = list.as_array().into_iter().flatten();
+            let entry = entries.find(|entry| entry["name"] == name).context(name)?;
+            ensure!(entry.pointer(pointer) == Some(&json!(path)), "{entry:#}");
+        }
+    }
     Ok(())
 }
 

@@ -16,6 +16,14 @@
 {{- if eq .name "cni-bin" }}{{ $_ := set . "mountPath" $plugins }}{{ end }}
 {{- end }}
 {{- $paths := dict "cni-bin" $plugins "cni-conf" .Values.directories.configuration }}
+{{- /* Plugins and commands on the node use these directories too, so they have the same paths in the container. */}}
+{{- range $key, $volume := dict "state_dir" "state" "run_dir" "run" "cni_conf_dir" "cni-conf" }}
+{{- with get $.Values.config $key }}
+{{- $path := . }}
+{{- $_ := set $paths $volume $path }}
+{{- range $daemon.volumeMounts }}{{ if eq .name $volume }}{{ $_ := set . "mountPath" $path }}{{ end }}{{ end }}
+{{- end }}
+{{- end }}
 {{- range $pod.volumes }}
 {{- if hasKey $paths .name }}{{ $_ := set .hostPath "path" (get $paths .name) }}{{ end }}
 {{- end }}
@@ -38,7 +46,7 @@
 {{- end }}
 
 {{- if not .Values.fastPath }}
-{{- $_ := set $daemon.securityContext.capabilities "add" (list "NET_ADMIN") }}
+{{- $_ := set $daemon.securityContext.capabilities "add" (without $daemon.securityContext.capabilities.add "BPF") }}
 {{- end }}
 {{- if .Values.openshift }}
 {{- range list $install $daemon }}{{ $_ := set . "securityContext" (dict "privileged" true) }}{{ end }}
