@@ -203,6 +203,9 @@ enum Command {
         /// Also while the daemon is running
         #[arg(long)]
         force: bool,
+        /// Change nothing, but fail if pods would prevent the removal
+        #[arg(long)]
+        check: bool,
     },
     /// Install the CNI plugins where the container runtimes of this machine expect them, and the daemon, or remove them
     Install(install::Install),
@@ -374,7 +377,8 @@ impl Command {
             }) => import::flannel_etcd(&settings.load()?, &flannel_prefix, format).await,
             Self::RotateKey => encryption::rotate_key(&settings.load_optional()?).await,
             Self::BlockUnencrypted => encryption::block_unencrypted(&settings.load()?),
-            Self::Cleanup { force } => removal::cleanup(&settings.load()?, force).await,
+            Self::Cleanup { check: true, .. } => removal::check_cleanup(&settings.load()?),
+            Self::Cleanup { force, .. } => removal::cleanup(&settings.load()?, force).await,
             Self::Install(install) => install.run(settings).await,
             Self::Cnitool(cnitool) => cnitool.run(),
             Self::Completion { shell } => completion(shell),

@@ -57,6 +57,11 @@ fn obstacle(status: &Status, node: &str, force: bool) -> Option<String> {
     }
 }
 
+pub fn check_cleanup(config: &Config) -> Result {
+    overlay_daemon::node::cleanup::check(config)?;
+    Ok(ExitCode::SUCCESS)
+}
+
 pub async fn cleanup(config: &Config, force: bool) -> Result {
     let removed = clean_node(config, force).await?;
     print(&match removed.is_empty() {
