@@ -13,7 +13,6 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cni::files;
 use futures_util::FutureExt;
 use netlink::{Handle, RouteFilter};
 use nix::fcntl::OFlag;
@@ -27,11 +26,11 @@ use crate::api::events::{EventDetails, EventKind, EventLog};
 use crate::api::state::DaemonState;
 use crate::api::{http, status_diff, summaries};
 use crate::config::{Config, Encryption};
-use crate::dataplane::bgp;
 use crate::dataplane::drops::DropCounters;
 use crate::dataplane::fast_path::{self, RecordedPaths};
 use crate::dataplane::probe::{self, ProbeTable};
 use crate::dataplane::tunnel_counters::{self, TunnelCounters};
+use crate::dataplane::{bgp, connection_limit};
 use crate::membership::{self, Inputs, Membership, RequestCounts};
 use crate::model::names::{PROTOCOL, vtep_mac};
 use crate::model::view::{View, ViewTracker};
@@ -41,12 +40,12 @@ use crate::node::encryption::{self, KeyChannels};
 use crate::node::ports::UnavailablePorts;
 use crate::node::readiness::HealthTracker;
 use crate::node::status_file::StatusFile;
-use crate::node::{key, plugin_calls};
+use crate::node::{key, paths, plugin_calls};
 use crate::policy::{self, Announcements, Enforcer};
 use crate::reconcile::tunnels::OwnKeys;
 use crate::reconcile::underlay::{ProbeFindings, Underlay};
 use crate::reconcile::{Reconciler, ReconcilerInput, Report, closure, netlink_problem};
-use crate::system::ticks;
+use crate::system::{service_manager, ticks};
 
 /// The interval at which the conflist and the status file are checked without another reason.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,7 +71,8 @@ pub enum Error {
 pub async fn run(mut config: Config) -> Result<(), Error> {
     // The memory contains keys. Lowering this limit does not fail.
     let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
-    check_directories(&config)?;
+    paths::check_directories(&config).map_err(Error::Host)?;
+    paths::check_credentials(&config).map_err(Error::Host)?;
     let _lock = lock(&config)?;
     check_routes(&config)?;
     match closure::apply_at_start(&config) {
@@ -90,6 +90,7 @@ pub async fn run(mut config: Config) -> Result<(), Error> {
     let paths = RecordedPaths::default();
     let fast_path = fast_path::start(&mut config, &paths).map_err(Error::Host)?;
     let (reconciler, report) = Reconciler::start(config.clone()).map_err(Error::Host)?;
+    connection_limit::start(&config, report.clone()).map_err(Error::Host)?;
     let (new_pods_out, new_pods) = mpsc::channel(MAX_QUEUED_ANNOUNCEMENTS);
     let (datagrams_out, datagrams) = mpsc::channel(MAX_QUEUED_ANNOUNCEMENTS);
     let (queries_out, queries) = mpsc::channel(MAX_QUEUED_SUMMARY_QUERIES);
@@ -115,6 +116,7 @@ pub async fn run(mut config: Config) -> Result<(), Error> {
     let plugin_calls = plugin_calls::new_durations();
     let unavailable_ports = UnavailablePorts::default();
     let (bgp_out, bgp_state) = watch::channel(bgp::BgpState::default());
+    let notifying = service_manager::report_health(programmed(report.clone()), health.clone());
     let announcer = bgp::Inputs {
         health: health.clone(),
         report: report.clone(),
@@ -193,6 +195,7 @@ pub async fn run(mut config: Config) -> Result<(), Error> {
         result = policy::run(&config, &enforcer, membership.clone(), report.clone(), announcements) => result.map_err(Error::Host),
         result = http::serve(&config, state.clone()) => result.map_err(Error::Host),
         never = encryption::replace_keys(&config, key_channels, report.clone(), rotations) => match never {},
+        never = notifying => match never {},
         () = tunnel_counters::run(&config, tunnel_counters_out) => Ok(()),
         () = plugin_calls::run(&config, plugin_calls) => Ok(()),
         () = state.drops.run() => Ok(()),
@@ -203,6 +206,12 @@ pub async fn run(mut config: Config) -> Result<(), Error> {
             Ok(())
         }
     }
+}
+
+/// Waits until the kernel has the objects for this node's pod CIDRs. After a reboot, the conflist exists before them.
+async fn programmed(mut report: watch::Receiver<Report>) {
+    let has_cidrs = |report: &Report| report.programmed_cidrs.iter().flatten().next().is_some();
+    drop(report.wait_for(has_cidrs).await);
 }
 
 async fn termination_signal() -> Result<&'static str, Error> {
@@ -235,18 +244,6 @@ fn record_start(config: &Config, events: &EventLog) {
             object: file,
         });
     }
-}
-
-fn check_directories(config: &Config) -> Result<(), Error> {
-    let directories = [
-        ("run_dir", &config.run_dir),
-        ("state_dir", &config.state_dir),
-        ("cni_conf_dir", &config.cni_conf_dir),
-    ];
-    directories.iter().try_for_each(|(key, directory)| {
-        files::reject_foreign_links(directory)
-            .map_err(|error| Error::Host(Problem::new(format!("\"{key}\""), error)))
-    })
 }
 
 /// Only one daemon can use a run directory.

@@ -8,22 +8,28 @@ use std::process::{Command, ExitCode};
 
 use overlay_daemon::config::{Config, LogFormat, block_reload_signal};
 use overlay_daemon::daemon::{self, Error};
+use overlay_daemon::node::paths;
+use overlay_daemon::system::{access, service_manager};
 use tracing_subscriber::EnvFilter;
 
 use super::Settings;
 use super::output::{EscapedLog, Failure, Result};
 
 pub async fn run(settings: &Settings) -> Result {
-    let config = settings.load()?;
+    let load = || {
+        access::check_configuration(&settings.config)?;
+        Config::load(&settings.config, settings)
+    };
+    let config = load().map_err(Failure::configuration)?;
     start_log(config.log_format);
-    let load = || Config::load(&settings.config, settings);
+    let reload = || load().and_then(|new| paths::check_credentials(&new).map(|()| new));
     tokio::select! {
         result = daemon::run(config.clone()) => match result {
             Ok(()) => Ok(ExitCode::SUCCESS),
             Err(Error::Configuration(error)) => Err(Failure::configuration(error)),
             Err(Error::Host(error)) => Err(Failure::unavailable(error)),
         },
-        result = config.wait_for_reload(load) => {
+        result = config.wait_for_reload(reload) => {
             result?;
             Err(execute_again())
         }
@@ -45,6 +51,7 @@ fn start_log(format: LogFormat) {
 /// Replaces this process by a new daemon with the same process id. Returns only if this fails.
 fn execute_again() -> Failure {
     block_reload_signal();
+    service_manager::report_reload();
     // The path is invalid if an upgrade has replaced the file.
     let program = env::current_exe().ok().filter(|path| path.is_file());
     #[allow(

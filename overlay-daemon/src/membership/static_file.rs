@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 use itertools::{EitherOrBoth, Itertools};
@@ -20,7 +20,7 @@ use crate::model::names::vtep_mac;
 use crate::model::tunnel_keys::decode_key;
 use crate::model::view::validate_pod_cidr;
 use crate::model::{Node, Problem, TunnelKeys};
-use crate::system::ticks;
+use crate::system::{access, ticks};
 
 /// How often the file's metadata are compared, in case inotify is not available.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -67,10 +67,10 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     }
 }
 
-/// Inode, size and modification time of the file; `None` if it does not exist.
-fn file_version(path: &Path) -> Option<(u64, u64, SystemTime)> {
+/// Inode, size and change time of the file, which also follows its owner and mode; `None` if it does not exist.
+fn file_version(path: &Path) -> Option<(u64, u64, i64, i64)> {
     let meta = fs::metadata(path).ok()?;
-    Some((meta.ino(), meta.len(), meta.modified().ok()?))
+    Some((meta.ino(), meta.len(), meta.ctime(), meta.ctime_nsec()))
 }
 
 /// Notifies about files that were written or renamed in the file's directory, if inotify is available.
@@ -107,6 +107,7 @@ fn reuse_unchanged(nodes: &mut [Arc<Node>], previous: &[Arc<Node>]) {
 }
 
 fn read(path: &Path, config: &Config) -> Result<Membership, Problem> {
+    access::check_readable("\"nodes_file\"", path)?;
     let text = fs::read_to_string(path)
         .map_err(|error| invalid(path, format!("cannot read it: {error}")))?;
     parse(&text, path, config)

@@ -27,7 +27,8 @@ impl fmt::Display for Protocol {
 }
 
 /// What holds a port in this network namespace, for example `python3 (PID 4711)`. Of several processes with the same socket, it is
-/// the oldest, which opened it. Of a process in another PID namespace, only the user is known.
+/// the oldest, which opened it. Only the user is known of a process in another PID namespace, or with capabilities that this one
+/// lacks (ptrace(2), "Ptrace access mode checking").
 pub fn port_holder(protocol: Protocol, port: u16) -> String {
     // The sockets of the kernel, such as those of VXLAN devices, are not in the tables.
     let Some((inode, uid)) = socket(protocol, port) else {
@@ -40,7 +41,10 @@ pub fn port_holder(protocol: Protocol, port: u16) -> String {
     let holders = holders.filter_map(|process| process.stat().ok());
     match holders.min_by_key(|stat| stat.starttime) {
         Some(stat) => format!("{} (PID {})", stat.comm, stat.pid),
-        None => format!("a process of user {uid}"),
+        None => {
+            let protocol = protocol.to_string().to_lowercase();
+            format!("a process of user {uid} (see `ss -lnp --{protocol} sport {port}`)")
+        }
     }
 }
 

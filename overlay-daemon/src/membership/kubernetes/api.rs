@@ -16,6 +16,7 @@ use serde::{Deserialize, Deserializer};
 
 use crate::config::Config;
 use crate::model::{Problem, error_chain};
+use crate::system::access;
 
 /// Annotation on a Node: its underlay addresses, separated by commas.
 pub(super) const ENDPOINTS: &str = "heddle.dev/endpoints";
@@ -165,12 +166,18 @@ fn used_metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ObjectMet
 
 /// Creates a client from `kubeconfig` or the pod's service account; returns it with the API server's URL.
 pub(crate) async fn connect(config: &Config) -> Result<(Client, String), Problem> {
+    let mut obstacle = None;
     let mut client_config = match &config.kubeconfig {
         Some(path) => {
             let file = Kubeconfig::read_from(path).map_err(|error| invalid_kubeconfig(&error))?;
+            obstacle = check_named_files(&file).err();
             kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default())
                 .await
-                .map_err(|error| invalid_kubeconfig(&error))?
+                .map_err(|error| {
+                    obstacle
+                        .take()
+                        .unwrap_or_else(|| invalid_kubeconfig(&error))
+                })?
         }
         None => kube::Config::incluster().map_err(|error| {
             Problem::new("service account", error_chain(&error))
@@ -179,8 +186,34 @@ pub(crate) async fn connect(config: &Config) -> Result<(Client, String), Problem
     };
     client_config.connect_timeout = Some(CONNECT_TIMEOUT);
     let server = client_config.cluster_url.to_string();
-    let client = Client::try_from(client_config).map_err(|error| invalid_kubeconfig(&error))?;
+    let client = Client::try_from(client_config)
+        .map_err(|error| obstacle.unwrap_or_else(|| invalid_kubeconfig(&error)))?;
     Ok((client, server))
+}
+
+/// Checks the access to the certificates, the key and the token of the current context.
+fn check_named_files(file: &Kubeconfig) -> Result<(), Problem> {
+    let mut contexts = file.contexts.iter();
+    let current = contexts.find(|named| Some(&named.name) == file.current_context.as_ref());
+    let Some(context) = current.and_then(|named| named.context.as_ref()) else {
+        return Ok(());
+    };
+    let authorities = file
+        .clusters
+        .iter()
+        .filter(|named| named.name == context.cluster)
+        .filter_map(|named| named.cluster.as_ref())
+        .map(|cluster| &cluster.certificate_authority);
+    let credentials = file
+        .auth_infos
+        .iter()
+        .filter(|named| Some(&named.name) == context.user.as_ref())
+        .filter_map(|named| named.auth_info.as_ref())
+        .flat_map(|user| [&user.client_certificate, &user.client_key, &user.token_file]);
+    authorities
+        .chain(credentials)
+        .flatten()
+        .try_for_each(|path| access::check_readable("\"kubeconfig\"", path.as_ref()))
 }
 
 fn invalid_kubeconfig(error: &dyn std::error::Error) -> Problem {
