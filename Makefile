@@ -1,6 +1,6 @@
 # Heddle's everyday commands. `make demo` and `make test` require root (or sudo) to create namespaces.
 .DEFAULT_GOAL := build
-.PHONY: build other-machine fast-path hot-functions sbom release test-package image programs test try test-kernels fresh test-k8s conformance policy-conformance soak demo bench bench-encryption bench-peers lint deps missing required install clean
+.PHONY: build other-machine fast-path hot-functions sbom release packages test-package test-systemd image programs test try test-kernels fresh test-k8s conformance policy-conformance soak demo bench bench-encryption bench-peers lint deps missing required install clean
 
 # The directory of the built programs.
 DIST    := dist
@@ -94,9 +94,15 @@ release: build other-machine sbom ## Archives, packages and the container image 
 	others=$$(cd dist && ls -d $(OTHER) 2>/dev/null); $(OUTPUT)/debug/image dist/heddle-image.tar $$others && \
 	IMAGE=dist/heddle-image.tar packaging/release.sh $(shell uname -m) $$others
 
-test-package: build ## Packs the programs, then installs and removes them in a bare Debian 12, in each documented way
+packages: build # The archive and the packages for this machine, in dist/release.
 	packaging/release.sh $(shell uname -m)
+
+test-package: packages ## Packs the programs, then installs and removes them in a bare Debian 12, in each documented way
 	@$(AS_ROOT) tests/fresh.sh package
+
+test-systemd: packages ## The packages on machines with systemd: a cluster from installation to removal, and the unit (CASE=name: one case)
+	@$(AS_ROOT) tests/fresh.sh systemd
+	HEDDLE_SYSTEM="$(CURDIR)/target/fresh/systemd" HEDDLE_RELEASE="$(CURDIR)/dist/release" $(CARGO_TEST) --test systemd -- $(CASE)
 
 image: build ## The container image for Kubernetes, dist/heddle-image.tar (`ctr image import`, `podman load`)
 	cargo build --locked --quiet --workspace --bin image
@@ -183,7 +189,7 @@ bench-peers: ## The latest reference plugins and flannel, for `make bench` and t
 	GOBIN=$(PEERS) CGO_ENABLED=0 go install $(FLANNEL_PLUGIN)
 
 fast-path: ## The committed object of the fast path's eBPF programs (requires clang and llvm 14, libbpf-dev)
-	clang -O2 -g -ffile-prefix-map=$(CURDIR)=. -target bpf -Wall -I/usr/include/$(shell uname -m)-linux-gnu -c $(FAST_PATH).c -o $(FAST_PATH).o
+	clang -O2 -g -fno-strict-aliasing -ffile-prefix-map=$(CURDIR)=. -target bpf -Wall -I/usr/include/$(shell uname -m)-linux-gnu -c $(FAST_PATH).c -o $(FAST_PATH).o
 	llvm-strip -g --remove-section=.BTF.ext $(FAST_PATH).o
 
 hot-functions: ## The committed order of the functions in heddle-cni (requires valgrind)

@@ -3,11 +3,12 @@
 # unchanged. The repository, its target directory and the Rust toolchain are the host's; everything else is what README
 # installs. Environment: SUITES, the suites that `make test` runs there (empty: all). `make demo` tests the daemon there.
 # `tests/fresh.sh package`, run by `make test-package`, installs and removes the release there.
+# `tests/fresh.sh systemd`, run by `make test-systemd`, creates the system that the machines of the suite `systemd` boot.
 set -eu
 cd "$(dirname "$0")/.."
 
 : "${CARGO_HOME:=$HOME/.cargo}" "${RUSTUP_HOME:=$HOME/.rustup}" "${SUITES=lab probes bridge portmap}"
-cache=$PWD/target/fresh # bare: the result of debootstrap; archives: downloaded packages; root: the system under test
+cache=$PWD/target/fresh # bare: the result of debootstrap; archives: downloaded packages; root: the system under test; systemd: see below
 root=$cache/root
 
 # Creates the system in $root.
@@ -68,6 +69,17 @@ package() {
     rm -rf "$root"
 }
 
+# The system stays in the cache. It has no procps: the unit must work without /bin/kill.
+systemd() {
+    [ ! -d "$cache/systemd" ] || return 0
+    create_root
+    run chroot "apt-get update && apt-get install -y --no-install-recommends systemd rpm sudo iproute2 nftables ca-certificates" \
+        >"$cache/apt.log" 2>&1 || { tail -n 20 "$cache/apt.log"; exit 1; }
+    # Each machine gets its own at its first boot.
+    : >"$root/etc/machine-id"
+    mv "$root" "$cache/systemd"
+}
+
 # What the lab could change on the host.
 state() {
     ip -o link | cut -d' ' -f 2-
@@ -113,5 +125,6 @@ enter() {
 case "${1:-}" in
 enter) enter "$2" "$3" ;;
 package) package ;;
+systemd) systemd ;;
 *) main ;;
 esac

@@ -5,7 +5,6 @@
 //! earliest versions that accept the configurations.
 //! The nodes have no CNI plugin and no network configuration, like new nodes before `kubectl apply`.
 mod certificates;
-mod cgroups;
 mod control_plane;
 mod fake_api_server;
 mod fake_objects;

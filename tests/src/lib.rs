@@ -19,14 +19,15 @@
 //! |---|---|
 //! | `runner`, `need` | test cases and their requirements |
 //! | `space` | namespaces, the files and programs in them, and those of failed cases |
-//! | `node`, `netns_state`, `processes` | virtual nodes, their pods, PID namespaces |
+//! | `node`, `netns_state`, `processes`, `cgroups` | virtual nodes, their pods, PID namespaces and cgroups |
+//! | [`systemd`] | machines that boot Debian |
 //! | `network`, `fabric` | links and routes, the underlay |
 //! | `daemon`, `launcher` | programs in the background |
 //! | `authority` | certificates |
 //! | [`find`], [`conf`], `plugins` | programs under test, configurations, calls of plugins |
 //! | [`guide`] | the commands in the documentation |
 //! | [`chain`], [`whole_chain`], [`leases`] | a chained plugin, the chain of a cluster, many leases |
-//! | [`overlay`], [`drill`] | nodes with a daemon, diagnosis of injected faults |
+//! | [`overlay`], [`shipped`], [`drill`] | nodes with a daemon, its capabilities, diagnosis of injected faults |
 //! | [`probe`] | packets between namespaces |
 //! | [`inspect`], [`snapshot`] | the state of a namespace, read by `ip`, `tc` and `nft` |
 //! | [`podman`], [`kubernetes`], [`ipvs`], [`oci`] | container runtimes, a Kubernetes cluster, its Services, images |
@@ -42,6 +43,8 @@
 
 #[cfg(feature = "kubernetes")]
 mod authority;
+#[cfg(feature = "kubernetes")]
+mod cgroups;
 pub mod chain;
 pub mod conf;
 mod daemon;
@@ -67,9 +70,12 @@ pub mod probe;
 mod processes;
 pub mod report;
 mod runner;
+pub mod shipped;
 pub mod snapshot;
 pub mod soak;
 mod space;
+#[cfg(feature = "kubernetes")]
+pub mod systemd;
 pub mod wait;
 pub mod whole_chain;
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 pub use cluster::{Cluster, GOSSIP_KEY, NODES, gossip_config};
 
-use crate::{Command, Daemon, Fabric, Need, Node, Plugins, Pod, Result, find, wait};
+use crate::{Command, Daemon, Fabric, Need, Node, Plugins, Pod, Result, find, shipped, wait};
 
 /// The requirements of every case with a daemon.
 pub const NEEDS: [Need; 3] = [Need::HeddleCni, Need::Heddle, Need::Link("vxlan")];
@@ -61,15 +61,26 @@ impl Member {
         Ok(member)
     }
 
-    /// Starts the daemon.
+    /// Starts the daemon with the shipped capabilities.
     pub fn start(&mut self) -> Result {
         self.start_by(&[])
     }
 
-    /// Starts the daemon through another program, for example `setpriv`, which gets its command line as arguments.
+    /// Starts the daemon through another program, for example `unshare`, which gets its command line as arguments. Only the daemon is
+    /// restricted to the shipped capabilities.
     pub fn start_by(&mut self, before: &[&str]) -> Result {
-        let words = [before, &["/opt/cni/heddle", "daemon"]].concat();
-        self.daemon = Some(Daemon::start(self.node.space(), &words)?);
+        self.launch(before, &shipped::capabilities())
+    }
+
+    /// Starts the daemon with other capabilities than the shipped ones, such as `NET_ADMIN`.
+    pub fn start_with_capabilities(&mut self, capabilities: &[&str]) -> Result {
+        self.launch(&[], capabilities)
+    }
+
+    fn launch(&mut self, before: &[&str], capabilities: &[&str]) -> Result {
+        let space = self.node.space();
+        let daemon = shipped::start_daemon(space, before, "/opt/cni/heddle", capabilities)?;
+        self.daemon = Some(daemon);
         Ok(())
     }
 
@@ -169,13 +180,7 @@ impl Member {
     /// Waits until the node is ready and has `peers` established peers.
     pub fn wait_ready(&self, peers: usize) -> Result<Value> {
         self.wait_for(&format!("readiness with {peers} peers"), |status| {
-            let all = status["peers"].as_object();
-            let established = all.map_or(0, |all| {
-                all.values()
-                    .filter(|peer| peer["state"] == "established")
-                    .count()
-            });
-            status["ready"] == true && established == peers
+            is_ready(status, peers)
         })
     }
 
@@ -217,6 +222,13 @@ impl Member {
             .args(["cnitool", verb, "heddle", &netns])
             .ok()
     }
+}
+
+/// Whether a status is that of a ready node with `peers` established peers.
+pub fn is_ready(status: &Value, peers: usize) -> bool {
+    let all = status["peers"].as_object().into_iter().flatten();
+    let established = all.filter(|(_, peer)| peer["state"] == "established");
+    status["ready"] == true && established.count() == peers
 }
 
 fn tail(log: &str) -> String {

@@ -121,6 +121,8 @@ impl Plugins {
             names.map(|name| (name.to_owned(), String::new())).into();
         env.insert("CNI_COMMAND".into(), command.into());
         env.insert("CNI_PATH".into(), self.path.clone());
+        // As below an init system and a container runtime, which the plugins recognise by their names.
+        env.insert("HEDDLE_CNI_ORPHANS_COLLECTED".into(), "1".into());
         let stdin = conf.to_string().into_bytes();
         Call {
             node: self.node.clone(),

@@ -8,7 +8,7 @@ use nix::unistd::Pid;
 use crate::{Command, Daemon, Node, Result};
 
 /// Joins the cgroups in `$CGROUPS`, then runs the program that the arguments name.
-const JOIN_CGROUPS: &str =
+pub(crate) const JOIN_CGROUPS: &str =
     "for group in $CGROUPS; do echo $$ >$group/cgroup.procs; done; exec \"$@\"";
 
 /// A PID namespace on a node, with its own `/proc`. When this is dropped, the kernel kills all processes in it.
@@ -125,7 +125,7 @@ impl Drop for Processes {
 }
 
 /// The child of `nsenter` or `unshare`: the process that is inside the namespace.
-fn child(daemon: &Daemon) -> Result<String> {
+pub(crate) fn child(daemon: &Daemon) -> Result<String> {
     let children = format!("/proc/{0}/task/{0}/children", daemon.pid());
     let children = std::fs::read_to_string(&children)?;
     let first = children.split_whitespace().next();

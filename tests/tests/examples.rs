@@ -8,8 +8,8 @@ use anyhow::{Context, ensure};
 use lab::chain::world;
 use lab::inspect::{ip, sh};
 use lab::probe::{TcpEcho, exchange, ping};
-use lab::{Case, Need, Node, Plugins, Pod, Result, Snapshot, find};
-use serde_json::Value;
+use lab::{Case, Need, Node, Plugins, Pod, Result, Snapshot, find, shipped};
+use serde_json::{Value, json};
 
 /// A file in `conf/` and its test.
 type Example = (&'static str, fn() -> Result);
@@ -34,7 +34,27 @@ fn main() -> ExitCode {
     let needs = [Need::HeddleCni, Need::Program("ip"), Need::Program("nft")];
     let examples = EXAMPLES.map(|(file, body)| Case::new(file, body).needs(needs));
     let completeness = Case::new("every_example_is_tested", every_example_is_tested);
-    lab::main(examples.into_iter().chain([completeness]))
+    let capabilities = Case::new(
+        "daemonset_has_the_capabilities_of_the_unit",
+        daemonset_has_the_capabilities_of_the_unit,
+    );
+    lab::main(examples.into_iter().chain([completeness, capabilities]))
+}
+
+/// The lab starts daemons with those of the unit.
+fn daemonset_has_the_capabilities_of_the_unit() -> Result {
+    for file in ["base/daemonset.yaml", "heddle.yaml"] {
+        let text = fs::read_to_string(find::workspace().join("conf/kubernetes").join(file))?;
+        let objects: Vec<Value> = serde_saphyr::from_multiple(&text)?;
+        let daemonset = objects.iter().find(|object| object["kind"] == "DaemonSet");
+        let daemon = &daemonset.context(file)?["spec"]["template"]["spec"]["containers"][0];
+        assert_eq!(
+            daemon["securityContext"]["capabilities"],
+            json!({"drop": ["ALL"], "add": shipped::capabilities()}),
+            "{file}"
+        );
+    }
+    Ok(())
 }
 
 fn every_example_is_tested() -> Result {

@@ -7,9 +7,9 @@ use anyhow::Context;
 use nix::sys::signal::Signal;
 
 use super::certificates::kubeconfig;
-use super::cgroups::Cgroups;
 use super::image::{self, BUSYBOX};
 use super::{CLUSTER_CIDRS, CONFIG_DIR, Programs};
+use crate::cgroups::Cgroups;
 use crate::{Command, Daemon, Disk, Fabric, Node, Processes, Result, Space, find, wait};
 
 const CONTAINERD_CONFIG: &str = r#"

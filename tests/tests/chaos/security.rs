@@ -26,15 +26,7 @@ const FLOOD: &str = r#"use Socket; use Fcntl; my $to = sockaddr_in(9946, inet_at
 pub fn daemon_needs_only_cap_net_admin() -> Result {
     let mut cluster = Cluster::new(&one_elector())?;
     for member in &mut cluster.members {
-        member.start_by(&[
-            "setpriv",
-            "--bounding-set",
-            "-all,+net_admin",
-            "--inh-caps",
-            "-all",
-            "--no-new-privs",
-            "--",
-        ])?;
+        member.start_with_capabilities(&["NET_ADMIN"])?;
     }
     cluster.ready()?;
     let third = &cluster.members[2];

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use lab::inspect::sh;
 use lab::overlay::CLUSTER;
-use lab::{Daemon, Fabric, Node, Result, find, soak, wait};
+use lab::{Daemon, Fabric, Node, Result, find, shipped, soak, wait};
 use serde_json::{Value, json};
 
 use crate::config;
@@ -40,7 +40,13 @@ impl Host {
     fn start(&mut self) -> Result {
         let program = find::heddle()?;
         let program = program.to_str().context("the path is not UTF-8")?;
-        self.daemon = Some(Daemon::start(self.node.space(), &[program, "daemon"])?);
+        let capabilities = shipped::capabilities();
+        self.daemon = Some(shipped::start_daemon(
+            self.node.space(),
+            &[],
+            program,
+            &capabilities,
+        )?);
         Ok(())
     }
 

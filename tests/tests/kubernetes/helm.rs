@@ -1,21 +1,23 @@
 //! The Helm chart in `conf/helm/heddle`: installation, changed values, rollback and removal.
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
 use lab::kubernetes::{CLUSTER_CIDRS, Kubectl};
-use lab::probe::http_request;
-use lab::{Result, find};
+use lab::probe::{exchange, http_request, ping_within};
+use lab::{Result, find, inspect, shipped};
 
 use crate::packet_loss::expect_no_loss;
-use crate::shared_cluster::{self, NEXT_IMAGE, SharedCluster};
+use crate::shared_cluster::{self, NEXT_IMAGE, SharedCluster, TIMEOUT};
 use crate::uninstall::{delete_manifests, uninstall};
 
 /// The address of n1 and the default port of the metrics.
 const METRICS_ADDRESS: &str = "192.0.1.11:7949";
+/// The default address of the status on each node.
+const HTTP_ADDRESS: &str = "127.0.0.1:7948";
 
-/// Changes of a release lose no packet, and each node has its initial state after the release is removed. Afterwards, Heddle is
-/// installed from the manifests again.
+/// With default values apart from the cluster's CIDRs, pods use the fast path. Changes of a release lose no packet, and each node has its
+/// initial state after the release is removed. Afterwards, Heddle is installed from the manifests again.
 pub fn release_is_installed_changed_and_removed() -> Result {
     shared_cluster::with(|cluster| {
         let released = uninstall(cluster, delete_manifests).and_then(|()| release(cluster));
@@ -28,6 +30,9 @@ fn release(cluster: &mut SharedCluster) -> Result {
     let chart = find::workspace().join("conf/helm/heddle").canonicalize()?;
     let chart = chart.to_str().context("the path is not UTF-8")?;
     let cidrs = format!("clusterCidrs={{{}}}", CLUSTER_CIDRS.join(","));
+    // As Kubespray creates it.
+    let n2 = cluster.kubernetes.worker("n2").node().space();
+    inspect::sh(n2, "chown nobody /opt/cni/bin")?;
     cluster.install_by(|kubectl| helm(kubectl, &["install", "heddle", chart, "--set", &cidrs]))?;
     println!(
         "helm install: all nodes were ready after {:.1} s, the first packet passed after {:.1} s",
@@ -35,6 +40,7 @@ fn release(cluster: &mut SharedCluster) -> Result {
         cluster.connected_after.as_secs_f64()
     );
     ensure!(metrics(cluster).is_err(), "the metrics are on by default");
+    expect_fast_path(cluster)?;
 
     let values = format!("image={NEXT_IMAGE},metrics.enabled=true,config.grace_seconds=120");
     let upgrade = [
@@ -54,6 +60,32 @@ fn release(cluster: &mut SharedCluster) -> Result {
     uninstall(cluster, |kubectl| {
         helm(kubectl, &["uninstall", "heddle", "--wait"])
     })
+}
+
+/// Each pod reaches the pod of the next node, directly or through VXLAN, and the fast path of that node carries the packets.
+fn expect_fast_path(cluster: &SharedCluster) -> Result {
+    let pods = cluster.web_pods()?;
+    for (client, server) in pods.iter().zip(pods.iter().cycle().skip(1)) {
+        let _echoes = server.echo_servers(7000)?;
+        for ip in server.ips {
+            ping_within(&client.space, ip, TIMEOUT)?;
+            exchange(&client.space, SocketAddr::new(ip, 7000), &[1; 100_000])?;
+        }
+        let status = || {
+            let node = cluster.kubernetes.worker(&server.node).node();
+            let response = node.run(|| {
+                http_request(
+                    TcpStream::connect(HTTP_ADDRESS)?,
+                    "GET /status HTTP/1.1\r\nHost: localhost",
+                )
+            })?;
+            let (_, body) = response.split_once("\r\n\r\n").context("no body")?;
+            serde_json::from_str(body).context(response.clone())
+        };
+        shipped::wait_for_fast_path(&client.space, &server.space, server.ip, status)
+            .with_context(|| server.node.clone())?;
+    }
+    Ok(())
 }
 
 /// Changes the release, and waits until each daemon has been replaced.

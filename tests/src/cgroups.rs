@@ -1,9 +1,9 @@
-//! A separate part of the machine's cgroup hierarchy for each node, so that kubelet and containerd limit and count only
+//! A separate part of the machine's cgroup hierarchy for each node, so that kubelet, containerd and systemd manage only
 //! the processes of their own node.
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 
 use crate::{Node, Processes, Result};
 
@@ -20,8 +20,23 @@ pub struct Cgroups {
 impl Cgroups {
     /// Creates the cgroups of the node `name`.
     pub fn new(name: &str) -> Result<Cgroups> {
+        Cgroups::create(name, hierarchies()?)
+    }
+
+    /// The same in the hierarchy of cgroup v2 only.
+    pub fn unified(name: &str) -> Result<Cgroups> {
+        let mut hierarchies = hierarchies()?;
+        hierarchies.retain(|hierarchy| hierarchy.join("cgroup.controllers").exists());
+        ensure!(
+            !hierarchies.is_empty(),
+            "cgroup v2 is not mounted in {ROOT}"
+        );
+        Cgroups::create(name, hierarchies)
+    }
+
+    fn create(name: &str, hierarchies: Vec<PathBuf>) -> Result<Cgroups> {
         let mut cgroups = Cgroups { dirs: Vec::new() };
-        for hierarchy in hierarchies()? {
+        for hierarchy in hierarchies {
             remove_stale(&hierarchy);
             let dir = hierarchy.join(format!("{PREFIX}{}-{name}", std::process::id()));
             fs::create_dir_all(&dir).with_context(|| format!("{}", dir.display()))?;
@@ -36,15 +51,16 @@ impl Cgroups {
         Ok(cgroups)
     }
 
+    /// Their paths, separated by spaces.
+    pub fn list(&self) -> String {
+        let dirs: Vec<_> = self.dirs.iter().map(|dir| dir.to_string_lossy()).collect();
+        dirs.join(" ")
+    }
+
     /// A PID namespace on `node` whose processes see these cgroups as the roots of the hierarchies, also in
     /// `/sys/fs/cgroup`.
     pub fn processes(&self, node: &Node) -> Result<Processes> {
-        let dirs: Vec<String> = self
-            .dirs
-            .iter()
-            .map(|dir| dir.display().to_string())
-            .collect();
-        let processes = Processes::in_cgroups(node, dirs.join(" "))?;
+        let processes = Processes::in_cgroups(node, self.list())?;
         processes.sh("mkdir /run/cgroup\nmount -t tmpfs lab /run/cgroup")?;
         for dir in &self.dirs {
             let hierarchy = dir.parent().unwrap_or(dir);
