@@ -1,5 +1,7 @@
 //! Lists and deletes conntrack entries.
 
+pub(crate) mod state;
+
 use std::net::IpAddr;
 
 use netlink_packet_core::{DefaultNla, NLA_F_NESTED, NlasIterator, Parseable};
@@ -8,6 +10,8 @@ use netlink_packet_netfilter::conntrack::{
 };
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterProtoFamily};
 
+pub use self::state::{BE_LIBERAL, DATA_UNACKNOWLEDGED, MAXACK_SET, TcpChange, TcpState, Tracked};
+use crate::attributes;
 use crate::error::{Error, Result};
 use crate::request::{Bytes, Request, emit};
 use crate::socket::Socket;
@@ -42,6 +46,37 @@ pub struct Connection {
     /// Packets of the reply direction, before NAT.
     pub reply: Tuple,
 }
+
+/// The addresses of a conntrack entry of any protocol, and whether its connection has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Addresses {
+    /// Source of the original direction: the host that opened the connection.
+    pub initiator: IpAddr,
+    /// Destination of the original direction, before DNAT.
+    pub destination: IpAddr,
+    /// Source of the reply direction: the destination after DNAT.
+    pub responder: IpAddr,
+    /// Destination of the reply direction: the source after SNAT.
+    pub reply_destination: IpAddr,
+    /// Whether it is a TCP connection in the state `TIME_WAIT` or `CLOSE`.
+    pub is_closed: bool,
+}
+
+impl Addresses {
+    /// All four addresses.
+    pub fn all(&self) -> [IpAddr; 4] {
+        [
+            self.initiator,
+            self.destination,
+            self.responder,
+            self.reply_destination,
+        ]
+    }
+}
+
+/// A conntrack entry of any protocol and zone, as the message that deletes it.
+#[derive(Clone, Debug)]
+pub struct Entry(Vec<u8>);
 
 /// A netfilter socket for the conntrack entries of one network namespace.
 #[derive(Debug)]
@@ -84,6 +119,33 @@ impl Handle {
                 && port.is_none_or(|port| connection.original.destination_port == port)
         };
         Ok(found.into_iter().filter(wanted).collect())
+    }
+
+    /// The entries of both address families that `is_wanted` selects, from one walk through the table. Equals `conntrack -L`.
+    ///
+    /// The kernel's filter compares one address of one direction, and would need a walk for each of them.
+    ///
+    /// # Errors
+    /// If the kernel has no connection tracking or no `CONFIG_NF_CT_NETLINK`.
+    pub fn entries(&mut self, mut is_wanted: impl FnMut(&Addresses) -> bool) -> Result<Vec<Entry>> {
+        let query = emit(&NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, 0));
+        self.0.dump(GET, &query, "connections", |_, payload| {
+            parse_entry(payload, &mut is_wanted)
+        })
+    }
+
+    /// Deletes entries, many in one system call. It is not an error if one has expired.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn delete_entries(&mut self, entries: Vec<Entry>) -> Result<()> {
+        let request =
+            |Entry(message)| Request::new(DELETE, 0, &Bytes(message), "delete", "a connection");
+        let requests: Vec<_> = entries.into_iter().map(request).collect();
+        match self.0.execute(&requests) {
+            Err(error) if error.is_not_found() => Ok(()),
+            outcome => outcome,
+        }
     }
 
     /// The entry to which a packet belongs, in either direction. Equals `conntrack -G`.
@@ -168,6 +230,97 @@ fn message(family: NetfilterProtoFamily, attribute: &ConntrackAttribute) -> Vec<
     let mut bytes = emit(&NetfilterHeader::new(family, 0, 0));
     bytes.extend(emit(attribute));
     bytes
+}
+
+/// Parses only the addresses of an entry, because a table has up to millions of them. `None` if it is not wanted.
+pub(crate) fn parse_entry(
+    payload: &[u8],
+    is_wanted: &mut dyn FnMut(&Addresses) -> bool,
+) -> Result<Option<Entry>> {
+    /// `CTA_TUPLE_ORIG`, `CTA_TUPLE_REPLY`, `CTA_PROTOINFO`, `CTA_ID`, `CTA_ZONE`.
+    const ORIGINAL: u16 = 1;
+    const REPLY: u16 = 2;
+    const PROTOCOL_STATE: u16 = 4;
+    const ID: u16 = 12;
+    const ZONE: u16 = 18;
+    let (header, body) = attributes::split::<HEADER>("a connection", payload)?;
+    let (mut original, mut reply, mut is_closed) = (None, None, false);
+    attributes::each("a connection", body, &mut |kind, value| {
+        match kind {
+            ORIGINAL => original = tuple_addresses(value)?,
+            REPLY => reply = tuple_addresses(value)?,
+            PROTOCOL_STATE => is_closed = is_closed_tcp(value)?,
+            _ => {}
+        }
+        Ok(())
+    })?;
+    // A request without a tuple would delete all entries.
+    let Some(((initiator, destination), (responder, reply_destination))) = original.zip(reply)
+    else {
+        return Ok(None);
+    };
+    let addresses = Addresses {
+        initiator,
+        destination,
+        responder,
+        reply_destination,
+        is_closed,
+    };
+    if !is_wanted(&addresses) {
+        return Ok(None);
+    }
+    let mut message = header.to_vec();
+    attributes::each("a connection", body, &mut |kind, value| {
+        let kind = match kind {
+            ORIGINAL => ORIGINAL | NLA_F_NESTED,
+            ID | ZONE => kind,
+            _ => return Ok(()),
+        };
+        message.extend(emit(&DefaultNla::new(kind, value.to_vec())));
+        Ok(())
+    })?;
+    Ok(Some(Entry(message)))
+}
+
+fn is_closed_tcp(protocol_state: &[u8]) -> Result<bool> {
+    /// `CTA_PROTOINFO_TCP`; in it `CTA_PROTOINFO_TCP_STATE` with `TCP_CONNTRACK_TIME_WAIT` or `TCP_CONNTRACK_CLOSE`.
+    const TCP: u16 = 1;
+    const STATE: u16 = 1;
+    const TIME_WAIT: u8 = 7;
+    const CLOSE: u8 = 8;
+    let mut is_closed = false;
+    attributes::each("a connection", protocol_state, &mut |protocol, fields| {
+        attributes::each("a connection", fields, &mut |kind, value| {
+            is_closed |= matches!((protocol, kind, value), (TCP, STATE, [TIME_WAIT | CLOSE]));
+            Ok(())
+        })
+    })?;
+    Ok(is_closed)
+}
+
+/// Source and destination of an encoded tuple.
+fn tuple_addresses(tuple: &[u8]) -> Result<Option<(IpAddr, IpAddr)>> {
+    /// `CTA_TUPLE_IP`; in it `CTA_IP_V4_SRC`, `CTA_IP_V4_DST`, `CTA_IP_V6_SRC`, `CTA_IP_V6_DST`.
+    const IP: u16 = 1;
+    const SOURCE_V4: u16 = 1;
+    const DESTINATION_V4: u16 = 2;
+    const SOURCE_V6: u16 = 3;
+    const DESTINATION_V6: u16 = 4;
+    let (mut source, mut destination) = (None, None);
+    attributes::each("a connection", tuple, &mut |kind, value| {
+        if kind != IP {
+            return Ok(());
+        }
+        attributes::each("a connection", value, &mut |kind, value| {
+            match kind {
+                SOURCE_V4 | SOURCE_V6 => source = attributes::ip(value),
+                DESTINATION_V4 | DESTINATION_V6 => destination = attributes::ip(value),
+                _ => {}
+            }
+            Ok(())
+        })
+    })?;
+    Ok(source.zip(destination))
 }
 
 /// Parses an entry; `None` for a protocol without ports.

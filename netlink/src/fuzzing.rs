@@ -28,6 +28,7 @@ pub fn datagram(bytes: &[u8]) -> usize {
 fn payload(bytes: &[u8]) {
     let _ = address::parse(bytes);
     let _ = conntrack::parse(bytes);
+    let _ = conntrack::parse_entry(bytes, &mut |_| true);
     let _ = fdb::parse(bytes);
     let _ = link::read::link(bytes);
     let _ = link::settings::parse(bytes);

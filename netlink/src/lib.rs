@@ -13,8 +13,10 @@
 //! - [`link`], [`address`], [`route`], `rule`, `nexthop`, `neighbour`, `fdb`: objects of `ip` and `bridge`
 //! - [`tc`]: queueing disciplines and redirection
 //! - [`nft`]: tables, chains, rules, sets and transactions
+//! - [`ruleset`]: which rules of other programs must see each packet of a connection
 //! - [`conntrack`]: conntrack entries
 //! - [`wireguard`]: keys and peers of WireGuard devices
+//! - [`features`]: probes for kernel features
 //! - `monitor`, `wait`: notifications about changes
 //! - [`netns`], [`sysctl`], [`tap`], [`device`]: what the kernel provides as files
 //! - `mac`, `error`: shared types
@@ -26,6 +28,7 @@ pub mod conntrack;
 pub mod device;
 mod error;
 mod fdb;
+pub mod features;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod handle;
@@ -39,6 +42,7 @@ pub mod nft;
 mod request;
 pub mod route;
 mod rule;
+pub mod ruleset;
 mod socket;
 pub mod sysctl;
 pub mod tap;

@@ -12,6 +12,7 @@ use netlink_packet_netfilter::nftables::{
 };
 
 use super::message::{Attributes, GET_ELEMENT, Table, body, comment, message, read_comment};
+use super::rule::find;
 use super::set::Key;
 use crate::error::{Error, Result};
 use crate::request::emit;
@@ -38,6 +39,8 @@ pub enum Value {
     Jump(String),
     /// Destination address and port for NAT.
     AddressPort(IpAddr, u16),
+    /// The packets that the `counter` of an element of a dynamic set has counted. Only the kernel sets it.
+    Packets(u64),
 }
 
 impl From<Key> for Element {
@@ -96,17 +99,18 @@ pub(super) fn encode(element: &Element) -> Vec<u8> {
     let mut attributes = vec![SetElementAttribute::Key(DataAttribute::Value(
         element.key.0.clone(),
     ))];
-    let value = element.value.as_ref().map(|value| match value {
-        Value::Jump(chain) => DataAttribute::Verdict(vec![
+    let value = element.value.as_ref().and_then(|value| match value {
+        Value::Jump(chain) => Some(DataAttribute::Verdict(vec![
             VerdictAttribute::Code(Verdict::Jump),
             VerdictAttribute::Chain(chain.clone()),
-        ]),
+        ])),
         Value::AddressPort(address, port) => {
             let mut bytes = Key::from(*address).0;
             bytes.extend(port.to_be_bytes());
             bytes.extend([0, 0]);
-            DataAttribute::Value(bytes)
+            Some(DataAttribute::Value(bytes))
         }
+        Value::Packets(_) => None,
     });
     attributes.extend(value.map(SetElementAttribute::Data));
     attributes.extend(
@@ -174,10 +178,29 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Vec<Element>> {
                 let why = DecodeError::from("an element's key or value is cut short".to_owned());
                 return Err(malformed()(why));
             }
-            elements.extend(decode(ListAttribute::parse(&element).map_err(malformed())?));
+            let decoded = decode(ListAttribute::parse(&element).map_err(malformed())?);
+            elements.extend(decoded.map(|mut decoded| {
+                decoded.value = decoded.value.or_else(|| packets(element.value()));
+                decoded
+            }));
         }
     }
     Ok(elements)
+}
+
+/// The count of an element's `counter`.
+fn packets(element: &[u8]) -> Option<Value> {
+    /// `NFTA_SET_ELEM_EXPR`; in it `NFTA_EXPR_NAME` and `NFTA_EXPR_DATA`, which contains `NFTA_COUNTER_PACKETS`.
+    const EXPRESSION: u16 = 7;
+    const NAME: u16 = 1;
+    const DATA: u16 = 2;
+    const PACKETS: u16 = 2;
+    let expression = find(element, EXPRESSION);
+    if find(&expression, NAME) != b"counter\0" {
+        return None;
+    }
+    let bytes = find(&find(&expression, DATA), PACKETS).try_into().ok()?;
+    Some(Value::Packets(u64::from_be_bytes(bytes)))
 }
 
 /// Whether the nested attributes of an element's key and value have valid lengths, which the packet crate does not

@@ -32,6 +32,8 @@ pub enum Type {
     Ipv4ServiceInterface,
     /// `ipv6_addr . inet_proto . inet_service . ifname`.
     Ipv6ServiceInterface,
+    /// `ifname . ether_addr`.
+    InterfaceMac,
     /// `ifname . ether_addr . ipv4_addr`.
     InterfaceMacIpv4,
     /// `ifname . ether_addr . ipv6_addr`.
@@ -111,6 +113,7 @@ impl Type {
             Self::ServiceInterface => (SERVICE << 6) | INTERFACE,
             Self::Ipv4ServiceInterface => (7 << 18) | (SERVICE << 6) | INTERFACE,
             Self::Ipv6ServiceInterface => (8 << 18) | (SERVICE << 6) | INTERFACE,
+            Self::InterfaceMac => (INTERFACE << 6) | MAC,
             Self::InterfaceMacIpv4 => (INTERFACE << 12) | (MAC << 6) | 7,
             Self::InterfaceMacIpv6 => (INTERFACE << 12) | (MAC << 6) | 8,
             Self::Ipv4AddressPort => (7 << 6) | 13,
@@ -144,7 +147,7 @@ impl Type {
             Self::Ipv4Service => 12,
             Self::Ipv4ServiceNumbered => 16,
             Self::Ipv6AddressPort | Self::Ipv6Numbered => 20,
-            Self::Ipv6Service | Self::ServiceInterface => 24,
+            Self::Ipv6Service | Self::ServiceInterface | Self::InterfaceMac => 24,
             Self::Ipv4ServiceInterface | Self::InterfaceMacIpv4 | Self::Ipv6ServiceNumbered => 28,
             Self::Ipv6Pair => 32,
             Self::Ipv6ServiceInterface | Self::InterfaceMacIpv6 => 40,
@@ -269,11 +272,17 @@ impl Key {
         self
     }
 
-    /// The key of an interface, a MAC address and an IP address.
-    pub fn interface_source(interface: &str, mac: Mac, address: IpAddr) -> Self {
+    /// The key of an interface and a MAC address.
+    pub fn interface_mac(interface: &str, mac: Mac) -> Self {
         let mut key = Self::interface(interface);
         key.0.extend(mac.bytes());
         key.0.extend([0; 2]);
+        key
+    }
+
+    /// The key of an interface, a MAC address and an IP address.
+    pub fn interface_source(interface: &str, mac: Mac, address: IpAddr) -> Self {
+        let mut key = Self::interface_mac(interface, mac);
         key.0.extend(Self::from(address).0);
         key
     }

@@ -103,7 +103,7 @@ pub fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result
                 Some(Value::Jump(chain)) => {
                     chains.insert(chain);
                 }
-                None => {}
+                Some(Value::Packets(_)) | None => {}
             }
         }
         chains

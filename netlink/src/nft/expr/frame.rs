@@ -1,10 +1,13 @@
 //! Expressions for frames in a table of the family `bridge`.
 
+use ipnetwork::IpNetwork;
+use netlink_packet_core::NLA_F_NESTED;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
 use super::service::{header, meta};
 use super::{
-    Expr, LINK_HEADER, NETWORK_HEADER, TRANSPORT_HEADER, compare, load_meta, member, payload,
+    Expr, LINK_HEADER, NETWORK_HEADER, Step, TRANSPORT_HEADER, attribute, bytes, compare, compared,
+    load_meta, mask, member, payload, untyped,
 };
 
 /// The fields of a frame that contain its source, for [`Expr::frame_source_in_set`].
@@ -22,23 +25,109 @@ pub enum FrameSource {
     NeighbourAdvertisement,
 }
 
+impl FrameSource {
+    /// Header and offset of the MAC.
+    fn mac(self) -> (u32, u32) {
+        match self {
+            Self::ArpSender => (NETWORK_HEADER, 8),
+            _ => (LINK_HEADER, 6),
+        }
+    }
+
+    /// Header, offset and length of the IP address.
+    fn address(self) -> (u32, u32, u32) {
+        match self {
+            Self::Ipv4 => (NETWORK_HEADER, 12, 4),
+            Self::Ipv6 => (NETWORK_HEADER, 8, 16),
+            Self::ArpFrame | Self::ArpSender => (NETWORK_HEADER, 14, 4),
+            Self::NeighbourAdvertisement => (TRANSPORT_HEADER, 8, 16),
+        }
+    }
+
+    /// Loads the input interface and the MAC as the start of a key.
+    fn load_interface_and_mac(self) -> Expr {
+        let (base, offset) = self.mac();
+        Expr(vec![
+            meta(MetaKey::Iifname, Register::Reg1),
+            header(Register::Reg32_04, base, offset, 6),
+        ])
+    }
+}
+
 impl Expr {
     /// `iifname . SOURCE @SET`, with a set of the type `InterfaceMacIpv4` or `InterfaceMacIpv6`.
     pub fn frame_source_in_set(source: FrameSource, set: &str) -> Self {
-        let frame_mac = (LINK_HEADER, 6);
-        let (mac, (base, offset, length)) = match source {
-            FrameSource::Ipv4 => (frame_mac, (NETWORK_HEADER, 12, 4)),
-            FrameSource::Ipv6 => (frame_mac, (NETWORK_HEADER, 8, 16)),
-            FrameSource::ArpFrame => (frame_mac, (NETWORK_HEADER, 14, 4)),
-            FrameSource::ArpSender => ((NETWORK_HEADER, 8), (NETWORK_HEADER, 14, 4)),
-            FrameSource::NeighbourAdvertisement => (frame_mac, (TRANSPORT_HEADER, 8, 16)),
-        };
-        Self(vec![
-            meta(MetaKey::Iifname, Register::Reg1),
-            header(Register::Reg32_04, mac.0, mac.1, 6),
+        let (base, offset, length) = source.address();
+        source.load_interface_and_mac().then(Self(vec![
             header(Register::Reg32_06, base, offset, length),
             member(set),
+        ]))
+    }
+
+    /// `iifname . ether saddr @SET`, or with the MAC of another source; the set has the type `InterfaceMac`.
+    pub fn frame_mac_in_set(source: FrameSource, set: &str) -> Self {
+        let lookup = Self(vec![member(set)]);
+        source.load_interface_and_mac().then(lookup)
+    }
+
+    /// `ip saddr NETWORK`, or with the address of another source, which has the family of `network`.
+    pub fn frame_address_in(source: FrameSource, network: IpNetwork) -> Self {
+        let (base, offset, length) = source.address();
+        Self(vec![
+            payload(base, offset, length),
+            mask(bytes(network.mask())),
+            compare(bytes(network.network())),
         ])
+    }
+
+    /// Matches an address in `fe80::/64` that is not derived from a MAC: it lacks the bytes `ff:fe` in the middle of its interface
+    /// identifier (RFC 4291, appendix A). `source` has an IPv6 address.
+    pub fn frame_address_is_opaque_link_local(source: FrameSource) -> Self {
+        let (base, offset, _) = source.address();
+        Self(vec![
+            payload(base, offset, 8),
+            compare(vec![0xfe, 0x80, 0, 0, 0, 0, 0, 0]),
+            payload(base, offset + 11, 2),
+            compared(vec![0xff, 0xfe], false),
+        ])
+    }
+
+    /// `meta pkttype != host`: matches frames that are not addressed to the bridge itself.
+    pub fn frame_is_for_other_hosts() -> Self {
+        /// `NFTA_META_DREG` with `NFT_REG_1`, `NFTA_META_KEY` with `NFT_META_PKTTYPE`, and `PACKET_HOST`.
+        const FIELDS: [(u16, u32); 2] = [(1, 1), (2, 19)];
+        const HOST: u8 = 0;
+        Self(vec![untyped("meta", &FIELDS), compared(vec![HOST], false)])
+    }
+
+    /// `update @SET { iifname counter }`: counts the frame for its interface, and restarts the timeout of that element.
+    pub fn count_input_interface(set: &str) -> Self {
+        /// `NFTA_DYNSET_SET_NAME`, `NFTA_DYNSET_OP` with `NFT_DYNSET_OP_UPDATE`, `NFTA_DYNSET_SREG_KEY` with `NFT_REG_1`, and
+        /// `NFTA_DYNSET_EXPR`, which contains `NFTA_EXPR_NAME`.
+        const SET: u16 = 1;
+        const OPERATION: u16 = 3;
+        const UPDATE: u32 = 1;
+        const KEY: u16 = 4;
+        const REGISTER: u32 = 1;
+        const EXPRESSION: u16 = 7;
+        const NAME: u16 = 1;
+        let fields = [
+            attribute(SET, &[set.as_bytes(), &[0]].concat()),
+            attribute(OPERATION, &UPDATE.to_be_bytes()),
+            attribute(KEY, &REGISTER.to_be_bytes()),
+            attribute(EXPRESSION | NLA_F_NESTED, &attribute(NAME, b"counter\0")),
+        ];
+        Self(vec![
+            load_meta(MetaKey::Iifname),
+            Step::new("dynset", fields.concat()),
+        ])
+    }
+
+    /// `meta l4proto igmp`.
+    pub fn igmp() -> Self {
+        /// `IPPROTO_IGMP`.
+        const IGMP: u8 = 2;
+        Self(vec![load_meta(MetaKey::L4Proto), compare(vec![IGMP])])
     }
 
     /// `meta protocol ETHERTYPE`.

@@ -1,0 +1,243 @@
+//! Probes for kernel features. Each one makes the request that needs the feature, so that the kernel also loads its modules.
+
+use std::net::Ipv4Addr;
+use std::thread;
+
+use nix::errno::Errno;
+use nix::sched::{CloneFlags, unshare};
+
+use crate::error::Result;
+use crate::nft::{self, Chain, DataMap, Expr, Family, Hook, ServiceKey, Table, Transaction, Type};
+use crate::{Handle, conntrack, tc};
+
+/// A kernel feature.
+#[derive(Clone, Copy, Debug)]
+pub struct Feature {
+    /// The name for people.
+    pub name: &'static str,
+    /// The modules that provide it, as arguments of `modprobe -a`.
+    pub modules: &'static str,
+    /// Returns whether the kernel has it.
+    probe: fn() -> Result<bool>,
+}
+
+impl PartialEq for Feature {
+    fn eq(&self, other: &Self) -> bool {
+        self.name == other.name
+    }
+}
+
+impl Eq for Feature {}
+
+/// Links of type `veth`.
+pub const VETH: Feature = feature("veth", "veth", || link_kind("veth"));
+/// Links of type `bridge`.
+pub const BRIDGE: Feature = feature("bridge", "bridge", || link_kind("bridge"));
+/// Links of type `vxlan`.
+pub const VXLAN: Feature = feature("VXLAN", "vxlan", || link_kind("vxlan"));
+/// Links of type `wireguard`.
+pub const WIREGUARD: Feature = feature("WireGuard", "wireguard", || link_kind("wireguard"));
+/// `ip nexthop`, which is part of the IPv4 stack.
+pub const NEXTHOPS: Feature = feature("nexthop objects (Linux 5.3)", "", || {
+    is_supported(Handle::new()?.nexthops(0).map(drop))
+});
+/// Base chains in tables of the family `bridge`.
+pub const BRIDGE_FILTER: Feature = feature(
+    "nftables for bridges (CONFIG_NF_TABLES_BRIDGE)",
+    "nf_tables",
+    has_bridge_filter,
+);
+/// NAT chains and `masquerade` in tables of the family `inet`.
+pub const MASQUERADE: Feature = feature("nftables NAT", "nft_chain_nat nft_masq", || {
+    accepts_rule(Hook::SNAT_POSTROUTING, Expr::masquerade())
+});
+/// `dnat`.
+pub const DNAT: Feature = feature("nftables DNAT", "nft_chain_nat nft_nat", has_dnat);
+/// `ct` and `notrack`.
+pub const CONNTRACK: Feature = feature("nftables connection tracking", "nft_ct", || {
+    let rule = Expr::ct_state_established().then(Expr::notrack());
+    accepts_rule(Hook::RAW_PREROUTING, rule)
+});
+/// `fib` in tables of the family `inet`, which requires that of both address families.
+pub const FIB: Feature = feature("nftables route lookups", "nft_fib_inet", || {
+    accepts_rule(Hook::RAW_PREROUTING, Expr::return_route_missing())
+});
+/// `counter`, a module before Linux 5.17.
+pub const COUNTER: Feature = feature("nftables counters", "nft_counter", || {
+    accepts_rule(Hook::FORWARD, Expr::default().counted())
+});
+/// `limit`.
+pub const LIMIT: Feature = feature("nftables rate limits", "nft_limit", || {
+    accepts_rule(Hook::OUTPUT, Expr::over_rate(1, 1))
+});
+/// `reject` in tables of the family `inet`.
+pub const REJECT: Feature = feature("nftables reject", "nft_reject_inet", || {
+    accepts_rule(Hook::FORWARD, Expr::reject_prohibited())
+});
+/// The match `conntrack` of iptables in an nftables rule.
+pub const IPTABLES_MATCH: Feature = feature("iptables matches", "nft_compat xt_conntrack", || {
+    let rule = Expr::iptables_ctstate_related_established();
+    accepts(Family::Ipv4, Hook::FORWARD, |_| rule)
+});
+/// Listing and deleting conntrack entries.
+pub const CONNTRACK_NETLINK: Feature = feature(
+    "netlink access to conntrack entries",
+    "nf_conntrack_netlink",
+    has_conntrack_netlink,
+);
+/// The queueing discipline `clsact`.
+pub const CLSACT: Feature = feature("queueing discipline clsact", "sch_ingress", || {
+    is_supported(Handle::new()?.execute(vec![tc::add_clsact_qdisc(LOOPBACK)]))
+});
+/// Token buckets, and the redirection of received packets to an `ifb` device.
+pub const SHAPING: Feature = feature(
+    "traffic shaping",
+    "sch_tbf ifb sch_ingress cls_u32 act_mirred",
+    has_shaping,
+);
+
+/// What the routes and tables of the daemon need in every configuration.
+pub const OVERLAY: [Feature; 5] = [VXLAN, NEXTHOPS, CONNTRACK, FIB, COUNTER];
+
+/// The index of `lo` in every namespace (`LOOPBACK_IFINDEX`, include/net/flow.h).
+const LOOPBACK: u32 = 1;
+const TABLE: &str = "heddle_probe";
+
+const fn feature(
+    name: &'static str,
+    modules: &'static str,
+    probe: fn() -> Result<bool>,
+) -> Feature {
+    Feature {
+        name,
+        modules,
+        probe,
+    }
+}
+
+impl Feature {
+    /// What an operator can do if the kernel lacks it.
+    pub fn remedy(&self) -> String {
+        match self.modules {
+            "" => "use a kernel that has it".to_owned(),
+            modules => format!("run `modprobe -a {modules}`, or use a kernel that has it"),
+        }
+    }
+}
+
+/// Those of `features` that the kernel does not have. Each probe runs in a temporary network namespace of a separate thread.
+///
+/// Returns `None` if that cannot be determined, for example without `CAP_SYS_ADMIN`.
+pub fn missing(features: &[Feature]) -> Option<Vec<Feature>> {
+    let probe_all = || {
+        let mut missing = Vec::new();
+        for feature in features {
+            unshare(CloneFlags::CLONE_NEWNET).ok()?;
+            if !(feature.probe)().or_else(absent_if_unsupported).ok()? {
+                missing.push(*feature);
+            }
+        }
+        Some(missing)
+    };
+    thread::scope(|scope| {
+        let thread = thread::Builder::new().spawn_scoped(scope, probe_all).ok()?;
+        thread.join().ok()?
+    })
+}
+
+/// Probes [`BRIDGE_FILTER`] in the namespace of the calling thread, which requires `CAP_NET_ADMIN` only and leaves the ruleset as it is.
+///
+/// # Errors
+/// Any error of the kernel that does not mean that the feature is missing.
+pub fn has_bridge_filter() -> Result<bool> {
+    accepts(Family::Bridge, Hook::BRIDGE_PREROUTING, |_| Expr::accept())
+}
+
+fn link_kind(kind: &str) -> Result<bool> {
+    Handle::new()?.supports_link_kind(kind)
+}
+
+fn has_dnat() -> Result<bool> {
+    const MAP: &str = "targets";
+    accepts(Family::Inet, Hook::DNAT_PREROUTING, |transaction| {
+        transaction.add_map(&DataMap {
+            name: MAP,
+            key: Type::Service,
+            value: Type::Ipv4AddressPort,
+        });
+        let key = ServiceKey {
+            v6: false,
+            by_address: false,
+        };
+        Expr::service_dnat(key, MAP)
+    })
+}
+
+fn has_conntrack_netlink() -> Result<bool> {
+    /// `IPPROTO_UDP`.
+    const UDP: u8 = 17;
+    let packet = conntrack::Tuple {
+        source: Ipv4Addr::LOCALHOST.into(),
+        source_port: 1,
+        destination: Ipv4Addr::LOCALHOST.into(),
+        destination_port: 1,
+    };
+    match conntrack::Handle::new()?.connection(UDP, &packet) {
+        // The reply for an unknown subsystem (`nfnetlink_rcv_msg`, net/netfilter/nfnetlink.c).
+        Err(error) if error.errno() == Some(Errno::EINVAL) => Ok(false),
+        found => is_supported(found.map(drop)),
+    }
+}
+
+fn has_shaping() -> Result<bool> {
+    let bucket = tc::TokenBucket {
+        rate: 1_000_000,
+        burst: 100_000,
+        limit: 100_000,
+    };
+    let requests = vec![
+        bucket.request(LOOPBACK),
+        tc::add_ingress_qdisc(LOOPBACK),
+        tc::redirect_ingress(LOOPBACK, LOOPBACK),
+    ];
+    Ok(is_supported(Handle::new()?.execute(requests))? && link_kind("ifb")?)
+}
+
+fn accepts_rule(hook: Hook, rule: Expr) -> Result<bool> {
+    accepts(Family::Inet, hook, |_| rule)
+}
+
+/// Creates a table with one rule and deletes it in the same transaction, so that no packet passes the rule.
+fn accepts(
+    family: Family,
+    hook: Hook,
+    rule: impl FnOnce(&mut Transaction) -> Expr,
+) -> Result<bool> {
+    const CHAIN: &str = "probe";
+    let mut transaction = Transaction::new(Table {
+        family,
+        name: TABLE,
+    });
+    transaction.add_table();
+    transaction.add_chain(&Chain {
+        name: CHAIN,
+        hook: Some(hook),
+    });
+    let rule = rule(&mut transaction);
+    transaction.add_rule(CHAIN, rule, None);
+    transaction.delete_table();
+    is_supported(nft::Handle::new()?.commit(&transaction))
+}
+
+fn is_supported(outcome: Result<()>) -> Result<bool> {
+    outcome.map(|()| true).or_else(absent_if_unsupported)
+}
+
+/// The kernel returns `ENOENT` for an unknown type of chain, expression, queueing discipline or filter.
+fn absent_if_unsupported(error: crate::Error) -> Result<bool> {
+    if error.is_unsupported() || error.is_not_found() {
+        Ok(false)
+    } else {
+        Err(error)
+    }
+}
