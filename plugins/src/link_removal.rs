@@ -2,7 +2,9 @@
 //!
 //! The kernel removes the link, its addresses and routes within a millisecond. It then blocks the sender of the request for several RCU
 //! grace periods, 10 ms or more, until the memory can be freed (`netdev_run_todo`, net/core/dev.c). A second process sends the request,
-//! so that the plugin does not wait. See docs/decisions/0027-delete-links-in-a-second-process.md.
+//! so that the plugin does not wait, unless that process could stay a zombie. See docs/decisions/0027-delete-links-in-a-second-process.md.
+
+mod orphans;
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode, Stdio};
@@ -21,9 +23,11 @@ pub const COMMAND: &str = "delete-link";
 /// # Errors
 /// The kernel's error.
 pub fn delete(host: &mut Handle, index: u32) -> Result<()> {
-    // If this fails, or if the second process was killed, the next request deletes the link.
-    let _ = delete_in_second_process(index);
-    // Otherwise it finds no link, but only after the kernel has released the lock under which it removes addresses and routes.
+    if orphans::are_collected() {
+        // If this fails, or if the second process was killed, the next request deletes the link.
+        let _ = delete_in_second_process(index);
+    }
+    // After the second process it finds no link, but only after the kernel has released the lock under which it removes addresses and routes.
     ignore_missing(host.execute(vec![link::delete(index)]))
 }
 
