@@ -19,6 +19,12 @@ impl CniArgs {
         &self.0
     }
 
+    /// The value of the last pair with this key, whatever the other pairs are.
+    pub fn value(&self, key: &str) -> Option<&str> {
+        let mut pairs = self.0.rsplit(';');
+        pairs.find_map(|pair| pair.strip_prefix(key)?.strip_prefix('='))
+    }
+
     /// Parses `K=V;K=V` and returns the pairs whose keys are in `known`. Keys are case-sensitive; the last of several equal
     /// keys takes precedence.
     ///

@@ -14,6 +14,9 @@ mod range;
 mod resolv_conf;
 mod store;
 
+use std::collections::HashSet;
+use std::net::IpAddr;
+
 use cni::{AddResult, Attachment, Call, Code, Error, IpConfig, Plugin, Result};
 
 pub use self::lease::{Lease, Owner, read_all as read_leases};
@@ -118,6 +121,17 @@ impl Plugin for HostLocal {
             Some(store) => allocate::require_free_address(&store, &conf),
             None => Ok(()),
         }
+    }
+}
+
+/// The leased addresses of the call's network.
+///
+/// # Errors
+/// Code 5 if the leases cannot be read, code 11 after a timeout for their lock.
+pub fn leased_addresses(call: &Call) -> Result<HashSet<IpAddr>> {
+    match Store::open(&DataDir::new(call)?)? {
+        Some(store) => store.leased_addresses(),
+        None => Ok(HashSet::new()),
     }
 }
 

@@ -19,5 +19,5 @@ mod static_addresses;
 
 #[cfg(any(test, fuzzing))]
 pub use host_local::fuzzing;
-pub use host_local::{HostLocal, Lease, Owner, read_leases};
+pub use host_local::{HostLocal, Lease, Owner, leased_addresses, read_leases};
 pub use static_addresses::Static;

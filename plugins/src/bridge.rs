@@ -2,6 +2,7 @@
 //!
 //! This file contains the order of the steps; the steps themselves are in `bridge/`.
 
+mod announcement;
 mod check;
 mod conf;
 mod device;
@@ -14,14 +15,17 @@ use cni::{AddResult, Call, Interface, Plugin, Result};
 use ipnetwork::IpNetwork;
 use netlink::Handle;
 
+use self::announcement::Announcement;
 use self::conf::BridgeConf;
 use crate::error::{Failures, kernel};
 use crate::interface::{self, ContainerInterface};
 use crate::ipam::{self, Ipam};
 use crate::lock::Lock;
+use crate::reuse::connections;
 use crate::rules::LazyHandle;
+use crate::source_check::Sources;
 use crate::undo::{self, Undo};
-use crate::{mac_spoof, masquerade, new_pod, pod_netns, rules, source_check, veth};
+use crate::{features, mac_spoof, masquerade, new_pod, pod_netns, rules, source_check, veth};
 
 /// The plugin. Its keys are in `bridge/conf.rs`.
 #[derive(Debug)]
@@ -83,13 +87,12 @@ impl Plugin for Bridge {
 
     fn status(&self, call: &Call) -> Result<()> {
         let conf = BridgeConf::from_call(call)?;
+        // First, because a missing feature is also the reason why the daemon is not ready.
+        features::require(&conf.required_features())?;
         if let Some(file) = &conf.status_file {
             node_status::status(file)?;
         }
         device::status(&conf)?;
-        if conf.ip_masq || conf.mac_spoof_check || conf.source_check {
-            masquerade::status()?;
-        }
         ipam::status(call)
     }
 }
@@ -113,47 +116,50 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
     let gateways = gateway::plan(&mut host, conf, &bridge, &mut result)?;
 
     let addresses: Vec<IpNetwork> = result.ips.iter().map(|ip| ip.address).collect();
-    let first = addresses.first().map(IpNetwork::ip);
-    let derived = port::mac_from_address(&mut host, call, conf, &bridge, first);
-    let container_mac = derived.map_or(veth.container_mac, |(mac, _)| mac);
-    let announce = derived.is_none_or(|(_, announce)| announce);
+    let ips: Vec<_> = addresses.iter().map(IpNetwork::ip).collect();
+    let announcement = Announcement::plan(&mut host, call, conf, bridge.index, &ips);
+    let container_mac = announcement.derived_mac.unwrap_or(veth.container_mac);
 
     let mut nft = LazyHandle::default();
+    if let Some(ipam) = &ipam {
+        connections::delete_previous(call, ipam, &addresses, &mut nft);
+    }
     if conf.mac_spoof_check {
         undo.push("the MAC spoof check", || {
             mac_spoof::remove(&mut rules::open()?, call)
         });
         mac_spoof::add(nft.open()?, call, container_mac)?;
     }
-    if conf.source_check {
+    if let Some(enforcement) = conf.source_check {
         undo.push("the source check", || {
             source_check::remove(&mut rules::open()?, call)
         });
-        let is_quiet = port::is_quiet(conf, &bridge);
-        source_check::add(nft.open()?, call, container_mac, &addresses, is_quiet)?;
+        let sources = Sources {
+            mac: container_mac,
+            addresses: &ips,
+            exemption: &conf.exemption,
+        };
+        let options = port::options(conf, &bridge, &result.routes);
+        source_check::add(nft.open()?, call, &sources, options, enforcement)?;
     }
 
-    // An announcement must pass the port. Otherwise the port is set up last, when it has a carrier: the bridge then updates the state of all
-    // ports once instead of three times.
-    if announce || conf.disable_container_interface {
+    let mut pod = None;
+    if conf.disable_container_interface {
         port::set_up(&mut host, &veth.host_name)?;
-    }
-    if !conf.disable_container_interface {
-        let mut pod = Handle::in_netns(&netns).map_err(kernel)?;
+    } else {
+        let pod = pod.insert(Handle::in_netns(&netns).map_err(kernel)?);
         let interface = ContainerInterface {
             netns: &netns,
             name: &call.attachment.ifname,
             duplicate_address_detection: conf.duplicate_address_detection,
             subnet_via_gateway: conf.policy_socket.is_some(),
-            ignore_router_advertisements: conf.source_check,
-            // `port::announce` does this, when the port is forwarding.
+            ignore_router_advertisements: conf.source_check.is_some(),
+            // The bridge would drop it: it does not know yet that the port has a carrier (net/core/link_watch.c).
             announce: false,
-            mac: derived.map(|(mac, _)| mac),
+            mac: announcement.derived_mac,
         };
-        interface.configure(&mut pod, &result, |pod, index| match announce {
-            true => port::announce(&mut host, &veth.host_name, pod, index, container_mac),
-            false => port::set_up(&mut host, &veth.host_name),
-        })?;
+        // The port is set up last, when it has a carrier: the bridge then updates the state of all ports once instead of three times.
+        interface.configure(pod, &result, || port::set_up(&mut host, &veth.host_name))?;
     }
     if conf.ip_masq && !addresses.is_empty() {
         undo.push("the masquerade rules", || {
@@ -161,8 +167,9 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
         });
         masquerade::add(nft.open()?, call, &addresses)?;
     }
-    if !announce && !conf.disable_container_interface {
+    if let Some(pod) = &mut pod {
         port::wait_until_forwarding(&mut host, &veth.host_name)?;
+        announcement.send(pod, &netns, &call.attachment.ifname, container_mac)?;
     }
     // The gateway addresses come last, because they are not undone: other pods may use them immediately.
     let vlan_gateway = gateways.apply(&mut host, conf, &bridge)?;

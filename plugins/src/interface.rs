@@ -48,13 +48,13 @@ pub struct ContainerInterface<'a> {
     pub subnet_via_gateway: bool,
     /// Do not let IPv6 configure itself from router advertisements.
     pub ignore_router_advertisements: bool,
-    /// Announce the IPv4 addresses when the interface comes up: they may have belonged to a pod with another MAC until now.
+    /// Announce the addresses when the interface comes up: they may have belonged to a pod with another MAC until now.
     pub announce: bool,
 }
 
 impl ContainerInterface<'_> {
     /// Adds the addresses and routes of `result`, brings the interface up, calls `connect`, and waits until the addresses are usable. `pod`
-    /// is a handle in the pod's namespace. `connect` gets it with the index of the interface, and completes the path to other hosts.
+    /// is a handle in the pod's namespace. `connect` completes the path to other hosts.
     ///
     /// # Errors
     /// The kernel's error for the first request that fails.
@@ -62,7 +62,7 @@ impl ContainerInterface<'_> {
         &self,
         pod: &mut Handle,
         result: &AddResult,
-        connect: impl FnOnce(&mut Handle, u32) -> Result<()>,
+        connect: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
         let index = links::require(pod, self.name)?.index;
         if self.ignore_router_advertisements {
@@ -106,7 +106,7 @@ impl ContainerInterface<'_> {
             ),
             false => kernel(error),
         })?;
-        connect(pod, index)?;
+        connect()?;
         let addresses: Vec<IpAddr> = result.ips.iter().map(|ip| ip.address.ip()).collect();
         if addresses.iter().all(IpAddr::is_ipv4) {
             return Ok(());
@@ -131,7 +131,8 @@ impl ContainerInterface<'_> {
         };
         // Packets to the pod's own addresses go through lo, where IPv6 may be disabled, too.
         sysctl::ensure("net/ipv6/conf/lo/disable_ipv6", "0").map_err(ipv6_sysctl)?;
-        for (key, value) in ALWAYS.iter().chain(detection) {
+        let announcement = self.announce.then_some(&("ndisc_notify", "1"));
+        for (key, value) in ALWAYS.iter().chain(detection).chain(announcement) {
             let key = format!("net/ipv6/conf/{}/{key}", self.name);
             sysctl::ensure(&key, value).map_err(kernel)?;
         }

@@ -74,6 +74,11 @@ impl Ipam {
         Self::from_conf(call)?.ok_or_else(missing)
     }
 
+    /// Whether it is the bundled `host-local`, whose leases can be read.
+    pub fn has_leases(&self) -> bool {
+        matches!(self, Self::Bundled(plugin) if plugin.about() == ::ipam::HostLocal.about())
+    }
+
     /// Allocates the attachment's addresses and assigns them to the entry `interface` of the result. They are released
     /// if the ADD fails later.
     ///

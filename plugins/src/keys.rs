@@ -4,6 +4,9 @@ use cni::{Call, Code, Dns, Error, Result};
 use netlink::Mac;
 use serde::Deserialize;
 
+/// The key in `CNI_ARGS` by which a pod requests an exemption from the source check.
+pub const ALLOWED_SOURCES: &str = "ALLOWED_SOURCES";
+
 /// Smallest MTU for IPv4, in bytes (RFC 791; `ETH_MIN_MTU` in the kernel).
 const MIN_MTU: i64 = 68;
 /// Largest MTU of an Ethernet device, in bytes (`ETH_MAX_MTU`, include/uapi/linux/if_ether.h).
@@ -93,9 +96,12 @@ pub fn mac<const N: usize>(sources: [(&str, Option<String>); N]) -> Result<Optio
 /// The value of `MAC` in `CNI_ARGS`.
 ///
 /// # Errors
-/// Code 4 for unknown arguments. `IP` and `GATEWAY` are accepted, because the IPAM plugin reads them.
+/// Code 4 for unknown arguments. Those of the IPAM plugin and of the source check are accepted.
 pub fn mac_from_cni_args(call: &Call) -> Result<Option<String>> {
-    Ok(call.args.parse(&["IP", "GATEWAY", "MAC"])?.remove("MAC"))
+    Ok(call
+        .args
+        .parse(&["IP", "GATEWAY", "MAC", ALLOWED_SOURCES])?
+        .remove("MAC"))
 }
 
 /// Checks `ipMasqBackend`. Heddle always uses nftables; `iptables` is accepted with a warning.

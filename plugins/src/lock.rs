@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use cni::{Attachment, Code, Error, Result, files, identity};
 
-/// The directory of the lock files. Only `heddle install --uninstall` deletes them; there are at most 145.
+/// The directory of the lock files. Only `heddle install --uninstall` deletes them; their number is bounded.
 const DIRECTORY: &str = "/run/heddle-cni";
 const HOST_FILE: &str = "host.lock";
 const FILE_MODE: u32 = 0o600;
@@ -33,7 +33,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Released when dropped.
 #[derive(Debug)]
 pub struct Lock {
-    _file: File,
+    file: File,
 }
 
 impl Lock {
@@ -42,7 +42,20 @@ impl Lock {
     /// # Errors
     /// Code 11 if the lock is not available within 10 seconds, code 5 if its file cannot be opened.
     pub fn host_shared() -> Result<Self> {
-        Self::acquire(HOST_FILE, File::try_lock_shared)
+        Self::shared(HOST_FILE)
+    }
+
+    /// Prevents other calls from locking this file of the directory exclusively.
+    ///
+    /// # Errors
+    /// As for [`Lock::host_shared`].
+    pub fn shared(file: &str) -> Result<Self> {
+        Self::acquire(file, File::try_lock_shared)
+    }
+
+    /// The file, which stays locked until it is closed.
+    pub fn into_file(self) -> File {
+        self.file
     }
 
     /// Prevents other calls from taking the lock of the host at all.
@@ -77,7 +90,7 @@ impl Lock {
         let mut delay = MIN_RETRY_DELAY;
         loop {
             match try_lock(&file) {
-                Ok(()) => return Ok(Self { _file: file }),
+                Ok(()) => return Ok(Self { file }),
                 Err(TryLockError::WouldBlock) if Instant::now() < *deadline => {
                     sleep(delay);
                     delay = (delay * 2).min(MAX_RETRY_DELAY);
@@ -103,10 +116,25 @@ impl Lock {
 pub fn deletion_slot(first: u32) -> Option<File> {
     (0..DELETION_SLOTS).find_map(|offset| {
         let number = first.wrapping_add(offset) % DELETION_SLOTS;
-        let path = Path::new(DIRECTORY).join(format!("deletion-{number}.lock"));
-        let file = open(&path).ok()?;
+        let file = open_file(&format!("deletion-{number}.lock")).ok()?;
         file.try_lock().ok().map(|()| file)
     })
+}
+
+/// Opens a file of the directory for reading and writing, and creates it if it is missing.
+///
+/// # Errors
+/// If it cannot be opened.
+pub fn open_file(name: &str) -> io::Result<File> {
+    open(&Path::new(DIRECTORY).join(name))
+}
+
+/// Removes a file of the directory.
+///
+/// # Errors
+/// If it cannot be removed.
+pub fn remove_file(name: &str) -> io::Result<()> {
+    files::remove(&Path::new(DIRECTORY).join(name))
 }
 
 /// Creates the directory only if it is missing, which is the case once after each boot.

@@ -17,6 +17,7 @@
 //! | [`links`], [`link_removal`] | shared operations on links; deletion by a second process |
 //! | [`rules`], [`shared_table`], [`masquerade`], [`mac_spoof`], [`source_check`] | nftables rules with an owner, and three uses of them |
 //! | [`lock`], [`stale`] | lock between concurrent calls; detect leftovers in GC |
+//! | [`reuse`], [`features`] | remove what the previous pod with an address left; probe the kernel for STATUS |
 //! | [`reference`] | remove what the plugins of containernetworking left behind |
 //! | [`new_pod`] | wait for the NetworkPolicies of a new pod |
 //! | [`dbus`] | minimal D-Bus client, for `firewalld` |
@@ -29,6 +30,7 @@ mod cnitool;
 mod dbus;
 mod dummy;
 mod error;
+mod features;
 mod firewall;
 mod forwarding;
 mod host_device;
@@ -49,6 +51,7 @@ mod pod_netns;
 mod portmap;
 mod ptp;
 mod reference;
+mod reuse;
 mod routing_table;
 mod rules;
 mod sbr;

@@ -184,7 +184,7 @@ impl<'a> PodLinkBuilder<'a> {
                 announce: true,
                 mac: None,
             };
-            interface.configure(&mut self.pod, &result, |_, _| Ok(()))?;
+            interface.configure(&mut self.pod, &result, || Ok(()))?;
         }
         let link = links::require(&mut self.pod, name)?;
         result.interfaces = vec![interface::result_entry(

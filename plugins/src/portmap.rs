@@ -13,11 +13,12 @@ mod remove;
 mod table;
 
 use cni::{AddResult, Call, Code, Plugin, Result};
+use netlink::features::{CONNTRACK, DNAT, FIB, MASQUERADE};
 
 use self::plan::Plan;
 use crate::error::Failures;
+use crate::features;
 use crate::lock::Lock;
-use crate::masquerade;
 use crate::rules;
 use crate::undo::{self, Undo};
 
@@ -69,7 +70,7 @@ impl Plugin for Portmap {
 
     fn status(&self, call: &Call) -> Result<()> {
         conf::PortmapConf::of(call)?;
-        masquerade::status()
+        features::require(&[DNAT, MASQUERADE, CONNTRACK, FIB])
     }
 }
 

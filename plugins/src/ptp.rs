@@ -6,6 +6,7 @@ mod source_check;
 
 use cni::{AddResult, Call, Interface, Plugin, Result};
 use ipnetwork::IpNetwork;
+use netlink::features::{FIB, MASQUERADE, VETH};
 use netlink::{Handle, link};
 
 use self::conf::PtpConf;
@@ -15,9 +16,10 @@ use crate::interface::check::{
 };
 use crate::interface::{self, ContainerInterface};
 use crate::ipam::{self, Ipam};
+use crate::reuse::connections;
 use crate::rules::LazyHandle;
 use crate::undo::{self, Undo};
-use crate::{forwarding, masquerade, pod_netns, rules, uplink, veth};
+use crate::{features, forwarding, masquerade, pod_netns, rules, uplink, veth};
 
 /// The plugin. Its keys are in `ptp/conf.rs`.
 #[derive(Debug)]
@@ -98,9 +100,10 @@ impl Plugin for Ptp {
 
     fn status(&self, call: &Call) -> Result<()> {
         let conf = PtpConf::from_call(call)?;
-        if conf.ip_masq || conf.source_check {
-            masquerade::status()?;
-        }
+        let mut needed = vec![VETH];
+        needed.extend(conf.ip_masq.then_some(MASQUERADE));
+        needed.extend(conf.source_check.then_some(FIB));
+        features::require(&needed)?;
         ipam::status(call)
     }
 }
@@ -138,13 +141,14 @@ fn add<'a>(call: &'a Call, conf: &PtpConf, undo: &mut Undo<'a>) -> Result<AddRes
         mac: None,
     };
     let mut nft = LazyHandle::default();
+    connections::delete_previous(call, &ipam, &addresses(&result), &mut nft);
     if conf.source_check {
         undo.push("the source check", || {
             source_check::remove(&mut rules::open()?, call)
         });
         source_check::add(nft.open()?, call)?;
     }
-    interface.configure(&mut pod, &result, |_, _| Ok(()))?;
+    interface.configure(&mut pod, &result, || Ok(()))?;
     if conf.ip_masq {
         undo.push("the masquerade rules", || {
             masquerade::remove(&mut rules::open()?, call)

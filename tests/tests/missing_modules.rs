@@ -3,11 +3,12 @@
 //! The cases change the kernel that all namespaces share, so they run only in a virtual machine, in order.
 use std::fs;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::Cluster;
-use lab::{Need, Node, Plugins, Result, cases, conf, with_prev};
+use lab::{Need, Node, Plugins, Result, cases, conf, wait, with_prev};
 use serde_json::{Value, json};
 
 fn main() -> ExitCode {
@@ -16,6 +17,7 @@ fn main() -> ExitCode {
         errors_name_the_modules_of_links,
         errors_name_the_modules_of_rules,
         required_encryption_names_its_module: [Need::Heddle],
+        doctor_and_status_name_missing_modules: [Need::Heddle],
     ])
 }
 
@@ -58,6 +60,35 @@ fn required_encryption_names_its_module() -> Result {
     let output = member.heddle("daemon").output()?;
     ensure!(output.stderr.contains("modprobe wireguard"), "{output:?}");
     sh(member.node.space(), "nft list table inet heddle_encryption").map(drop)
+}
+
+/// The daemon's tables need the first one, and `portmap` both.
+fn doctor_and_status_name_missing_modules() -> Result {
+    fs::write("/proc/sys/kernel/modprobe", "\n")?;
+    let cluster = Cluster::new("membership = \"static\"")?;
+    let member = &cluster.members[0];
+    let node = member.node.space();
+    sh(
+        node,
+        "modprobe -a veth bridge vxlan nft_ct nft_chain_nat nft_masq nft_nat nft_fib_inet; echo {} >/run/ready",
+    )?;
+    let bridge = conf::bridge(json!({"sourceCheck": true, "statusFile": "/run/ready"}));
+    for (module, conf) in [
+        ("nft_fib_inet", bridge),
+        ("nft_nat", conf::plugin("portmap", json!({}))),
+    ] {
+        // The kernel deletes the namespaces of earlier cases and probes in the background.
+        wait::until(Duration::from_secs(120), module, || {
+            sh(node, &format!("rmmod {module}"))
+        })?;
+        let (code, message) = member.plugins.status(&conf)?.failure()?;
+        ensure!(code == 50 && message.contains(module), "{message}");
+        let findings = member.heddle("doctor --json").output()?.stdout;
+        ensure!(findings.contains(module), "{findings}");
+        sh(node, &format!("modprobe {module}"))?;
+        member.plugins.status(&conf)?.done()?;
+    }
+    Ok(())
 }
 
 /// Repeats ADD, and runs the command that each error contains, until ADD succeeds.

@@ -1,13 +1,14 @@
 //! CHECK of the bridge, the port and the gateway addresses on the host.
 
 use cni::{AddResult, Call, Result, identity};
-use netlink::{Handle, Link};
+use netlink::{Handle, Link, Mac};
 
 use super::conf::BridgeConf;
 use crate::error::kernel;
 use crate::interface::check::{
-    Expected, attachment_ips, check_failed, compare, previous, require_link,
+    Expected, attachment_ips, check_failed, compare, is_container_interface, previous, require_link,
 };
+use crate::source_check::Sources;
 use crate::{mac_spoof, masquerade, source_check, veth};
 
 /// Compares the kernel's state with `prevResult` and the configuration.
@@ -24,7 +25,8 @@ pub fn check(call: &Call, conf: &BridgeConf) -> Result<()> {
         mtu: conf.mtu,
         up: !conf.disable_container_interface,
     };
-    let (_, eth) = compare(call, result, expected)?;
+    let (mac, expected_result) = accept_other_macs(call, conf, result);
+    let (_, eth) = compare(call, &expected_result, expected)?;
     if conf.is_gateway && conf.vlans.access.is_none() {
         check_gateways(&mut host, conf, &bridge, result)?;
     }
@@ -32,13 +34,32 @@ pub fn check(call: &Call, conf: &BridgeConf) -> Result<()> {
     if conf.ip_masq {
         masquerade::check(call, &addresses)?;
     }
-    if conf.source_check {
-        source_check::check(call, eth.mac.unwrap_or_default(), &addresses)?;
+    if let Some(enforcement) = conf.source_check {
+        let sources = Sources {
+            mac: mac.or(eth.mac).unwrap_or_default(),
+            addresses: &addresses.iter().map(|own| own.ip()).collect::<Vec<_>>(),
+            exemption: &conf.exemption,
+        };
+        source_check::check(call, &sources, enforcement)?;
     }
     if conf.mac_spoof_check {
         mac_spoof::check(call)?;
     }
     Ok(())
+}
+
+/// A pod with an exemption may change its MAC. Returns its MAC of ADD, and the result without it.
+fn accept_other_macs(
+    call: &Call,
+    conf: &BridgeConf,
+    result: &AddResult,
+) -> (Option<Mac>, AddResult) {
+    let mut result = result.clone();
+    let mut interfaces = result.interfaces.iter_mut();
+    let entry = interfaces.find(|entry| is_container_interface(call, entry));
+    let entry = entry.filter(|_| conf.exemption.allows_other_macs());
+    let mac = entry.and_then(|entry| entry.mac.take()?.parse().ok());
+    (mac, result)
 }
 
 fn check_bridge(host: &mut Handle, conf: &BridgeConf) -> Result<Link> {

@@ -5,9 +5,11 @@ use std::path::PathBuf;
 
 use cni::{Call, Dns, Result};
 use netlink::Mac;
+use netlink::features::{self, Feature};
 use serde::Deserialize;
 
 use crate::keys::{self, RawDns, RawMac, invalid};
+use crate::source_check::{Enforcement, Exemption};
 use crate::{ipam, new_pod, subnet};
 
 /// Default of `bridge`, as for the reference plugin.
@@ -42,7 +44,9 @@ pub struct BridgeConf {
     /// Drop frames whose source is not the pod's MAC.
     pub mac_spoof_check: bool,
     /// Drop frames whose source is not an address of the pod, and router advertisements.
-    pub source_check: bool,
+    pub source_check: Option<Enforcement>,
+    /// The other sources that the pod has requested; none without the source check.
+    pub exemption: Exemption,
     /// Derive the MAC of the container interface from its address, which then needs no announcement to the other pods.
     pub mac_from_address: bool,
     /// IGMP and MLD snooping of a new bridge; `None` for the kernel's default. With it, the kernel restarts the timers of all ports for
@@ -100,6 +104,7 @@ struct Raw {
     #[serde(rename = "macspoofchk")]
     mac_spoof_check: bool,
     source_check: bool,
+    source_check_optional: bool,
     mac_from_address: bool,
     multicast_snooping: Option<bool>,
     clsact: bool,
@@ -167,6 +172,16 @@ impl BridgeConf {
             ));
         }
         keys::check_masquerade_backend(raw.ip_masq_backend.as_deref())?;
+        let enforcement = if raw.source_check_optional {
+            Enforcement::Optional
+        } else {
+            Enforcement::Required
+        };
+        let exemption = if raw.source_check {
+            Exemption::from_call(call)?
+        } else {
+            Exemption::default()
+        };
         Ok(Self {
             bridge,
             is_gateway: raw.is_gateway || raw.is_default_gateway,
@@ -180,7 +195,8 @@ impl BridgeConf {
                 || raw.policy_socket.is_some() && new_pod::needs_isolated_port(),
             policy_socket: raw.policy_socket,
             mac_spoof_check: raw.mac_spoof_check,
-            source_check: raw.source_check,
+            source_check: raw.source_check.then_some(enforcement),
+            exemption,
             mac_from_address: raw.mac_from_address,
             multicast_snooping: raw.multicast_snooping,
             clsact: raw.clsact && call.conf.parse_key::<u64>(&EGRESS_RATE)? == 0,
@@ -203,6 +219,21 @@ impl BridgeConf {
                 ("CNI_ARGS MAC", keys::mac_from_cni_args(call)?),
             ])?,
         })
+    }
+
+    /// The kernel features without which ADD fails, or the daemon cannot connect the pod.
+    pub fn required_features(&self) -> Vec<Feature> {
+        let mut needed = vec![features::VETH, features::BRIDGE];
+        if self.mac_spoof_check || self.source_check == Some(Enforcement::Required) {
+            needed.push(features::BRIDGE_FILTER);
+        }
+        needed.extend(self.source_check.map(|_| features::COUNTER));
+        needed.extend(self.ip_masq.then_some(features::MASQUERADE));
+        if self.status_file.is_some() {
+            needed.extend(features::OVERLAY);
+        }
+        needed.extend(self.policy_socket.is_some().then_some(features::REJECT));
+        needed
     }
 
     /// The gateway for `ip`. If the IPAM plugin returned none and the bridge is the gateway, the first address of the subnet.

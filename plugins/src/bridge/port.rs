@@ -3,14 +3,15 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use cni::{Call, Code, Error, Result, identity};
+use cni::{Call, Code, Error, Result, Route};
 use netlink::netns::Netns;
-use netlink::{Handle, Mac, link, sysctl, tc};
+use netlink::{Handle, link, sysctl, tc};
 
 use super::conf::BridgeConf;
 use super::device::BridgeDevice;
 use crate::error::{ignore_missing, kernel};
 use crate::links;
+use crate::source_check::PortOptions;
 use crate::undo::Undo;
 use crate::veth::{self, VethPair};
 
@@ -71,48 +72,25 @@ pub fn set_up(host: &mut Handle, port: &str) -> Result<()> {
         .map_err(kernel)
 }
 
-/// The MAC of the container interface that is derived from its address, if this is configured. Returns it with whether the address must
-/// be announced nevertheless, because the host knows it with another MAC: a pod without a derived one had it before.
-pub fn mac_from_address(
-    host: &mut Handle,
-    call: &Call,
-    conf: &BridgeConf,
-    bridge: &BridgeDevice,
-    address: Option<IpAddr>,
-) -> Option<(Mac, bool)> {
-    let address = address.filter(|_| conf.mac_from_address && conf.mac.is_none())?;
-    let mac = Mac::from(identity::mac_of_address(&call.conf.name, address));
-    let is_known = match host.neighbour_mac(bridge.index, address) {
-        Ok(known) => known.is_none_or(|known| known == mac),
-        Err(_) => false,
+/// How the source check treats the IPv6 frames of a pod with these routes.
+pub fn options(conf: &BridgeConf, bridge: &BridgeDevice, routes: &[Route]) -> PortOptions {
+    let is_link_local = |ip| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
+    // `IN6_ADDR_GEN_MODE_STABLE_PRIVACY` and `IN6_ADDR_GEN_MODE_RANDOM`, include/uapi/linux/if_link.h.
+    let has_opaque_address = || {
+        let mode = sysctl::get(&format!("net/ipv6/conf/{}/addr_gen_mode", bridge.name));
+        mode.is_ok_and(|mode| mode == "2" || mode == "3")
     };
-    Some((mac, !is_known))
-}
-
-/// Announces the IPv4 addresses of the pod's interface `index`, which has this MAC, as soon as the port is forwarding. When the interface
-/// comes up, the bridge may not know yet that the port has a carrier (net/core/link_watch.c), and would drop the announcement.
-///
-/// # Errors
-/// As for [`wait_until_forwarding`].
-pub fn announce(
-    host: &mut Handle,
-    port: &str,
-    pod: &mut Handle,
-    index: u32,
-    mac: Mac,
-) -> Result<()> {
-    wait_until_forwarding(host, port)?;
-    // The kernel also announces an unchanged MAC (`inetdev_event`, net/ipv4/devinet.c).
-    let requests = vec![link::enable_arp_notify(index), link::set_mac(index, mac)];
-    pod.execute(requests).map_err(kernel)
-}
-
-/// Whether nothing needs the frames with which IPv6 announces the addresses of the pod: there is neither snooping nor duplicate address
-/// detection.
-pub fn is_quiet(conf: &BridgeConf, bridge: &BridgeDevice) -> bool {
-    conf.multicast_snooping == Some(false)
-        && !bridge.multicast_snooping
-        && !conf.duplicate_address_detection
+    PortOptions {
+        is_quiet: conf.multicast_snooping == Some(false)
+            && !bridge.multicast_snooping
+            && !conf.duplicate_address_detection,
+        is_strict: !conf.is_gateway
+            || routes
+                .iter()
+                .filter_map(|route| route.gw)
+                .any(is_link_local)
+            || has_opaque_address(),
+    }
 }
 
 /// Adds the port to its VLANs: untagged to the access VLAN (which is also the PVID), tagged to those of the trunk. Removes

@@ -147,7 +147,7 @@ pub fn attachment_ips<'a>(
     })
 }
 
-fn is_container_interface(call: &Call, entry: &Interface) -> bool {
+pub fn is_container_interface(call: &Call, entry: &Interface) -> bool {
     entry.name == call.attachment.ifname && is_in_sandbox(entry)
 }
 

@@ -1,4 +1,6 @@
 //! `bridge`: the effect of each configuration key on the kernel, and CHECK, GC and STATUS.
+mod exemptions;
+mod frames;
 mod networks;
 mod removal;
 mod reuse;
@@ -24,9 +26,13 @@ fn main() -> ExitCode {
         removal::link_is_gone_and_its_names_are_free_when_del_returns,
         removal::namespace_can_be_deleted_immediately_after_del,
         removal::number_of_waiting_processes_is_bounded: [Need::Program("strace")],
+        removal::del_leaves_no_zombie: [Need::Program("unshare")],
         reuse::next_pod_with_an_address_has_the_same_mac,
         reuse::ports_share_the_mac_of_the_bridge,
         reuse::address_of_a_pod_with_another_mac_is_announced,
+        reuse::neighbours_learn_the_mac_of_the_next_pod,
+        reuse::connections_of_the_previous_pod_are_deleted: [Need::Program("conntrack")],
+        reuse::clean_addresses_need_no_walk_through_the_connections: [Need::Program("conntrack"), Need::Program("strace")],
         settings::add_fails_if_the_port_is_not_forwarding,
         settings::multicast_snooping_is_on_unless_disabled,
         settings::port_settings_are_applied,
@@ -51,6 +57,13 @@ fn main() -> ExitCode {
         sources::new_pod_sends_no_frames_to_others_without_snooping,
         sources::router_advertisements_are_dropped,
         sources::check_detects_and_del_removes_the_source_check,
+        frames::protocols_work_without_opening_spoofing,
+        frames::opaque_link_local_addresses_are_dropped_if_a_router_has_one,
+        exemptions::pod_uses_the_sources_that_it_has_requested,
+        exemptions::requests_without_a_permission_are_rejected,
+        exemptions::exempt_pods_reach_other_nodes_and_commands_name_the_others: [Need::Heddle, Need::Link("vxlan")],
+        exemptions::rules_of_an_earlier_release_are_replaced,
+        exemptions::pods_start_without_the_bridge_family_unless_the_check_is_required: [Need::Program("strace")],
     ])
 }
 

@@ -77,3 +77,32 @@ pub fn number_of_waiting_processes_is_bounded() -> Result {
     drop(locks);
     Ok(())
 }
+
+/// `timeout` waits only for its own child. A shell with the name of a program stands for that program.
+pub fn del_leaves_no_zombie() -> Result {
+    // A second process leaves its lock file, and as a zombie its name.
+    const SCRIPT: &str = "/opt/cni/bin/bridge; ls /run/heddle-cni; cat /proc/[0-9]*/comm; true";
+    let conf = conf::bridge(json!({}));
+    for (ancestors, is_collected) in [
+        ("timeout 60 /run/containerd /run/del", false),
+        ("/run/containerd /run/del", false),
+        (
+            "/run/systemd -c 'timeout 60 /run/containerd /run/del; true'",
+            false,
+        ),
+        ("/run/systemd -c '/run/containerd /run/del; true'", true),
+    ] {
+        let testbed = Testbed::new()?;
+        let (pod, _) = testbed.add(&conf, "pod")?;
+        let script = format!(
+            "ln -s /bin/sh /run/systemd; ln -s /bin/sh /run/containerd; echo '{SCRIPT}' >/run/del
+             export CNI_COMMAND=DEL CNI_CONTAINERID=pod CNI_IFNAME=eth0 CNI_PATH=/opt/cni/bin
+             echo '{conf}' | unshare --pid --fork --mount-proc {ancestors}"
+        );
+        let output = sh(testbed.node.space(), &script)?;
+        ensure_removed(&testbed, &pod)?;
+        let has_second_process = output.contains("deletion-") || output.contains("exe\n");
+        ensure!(has_second_process == is_collected, "{ancestors}: {output}");
+    }
+    Ok(())
+}

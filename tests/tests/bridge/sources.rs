@@ -18,7 +18,7 @@ use crate::Testbed;
 
 const DESTINATION_PORT: u16 = 5000;
 
-fn checked() -> Value {
+pub fn checked() -> Value {
     conf::bridge(json!({
         "isDefaultGateway": true, "sourceCheck": true, "ipam": conf::dual_stack(),
     }))

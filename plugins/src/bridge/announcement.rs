@@ -1,0 +1,79 @@
+//! The MAC of the container interface, and the announcement of its addresses to neighbours that may know them with another one.
+
+use std::net::IpAddr;
+
+use cni::{Call, Result, identity};
+use netlink::netns::Netns;
+use netlink::{Handle, Mac, link, sysctl};
+
+use super::conf::BridgeConf;
+use crate::error::kernel;
+use crate::links;
+use crate::reuse::neighbours;
+
+/// What the neighbours of a new pod have to learn.
+#[derive(Debug)]
+pub struct Announcement {
+    /// The MAC that is derived from an address; `None` if the interface keeps the one with which it was created.
+    pub derived_mac: Option<Mac>,
+    /// The addresses that neighbours may know with another MAC.
+    stale: Vec<IpAddr>,
+}
+
+impl Announcement {
+    /// For a pod with these addresses on the bridge with this index.
+    pub fn plan(
+        host: &mut Handle,
+        call: &Call,
+        conf: &BridgeConf,
+        bridge: u32,
+        addresses: &[IpAddr],
+    ) -> Self {
+        // An IPv4 range is small, so that its addresses are the ones that are reused.
+        let ipv4 = addresses.iter().find(|address| address.is_ipv4());
+        let origin = ipv4.or(addresses.first()).copied();
+        let origin = origin.filter(|_| conf.mac_from_address && conf.mac.is_none());
+        let derived_mac =
+            origin.map(|address| Mac::from(identity::mac_of_address(&call.conf.name, address)));
+        let keeps_mac = !conf.exemption.allows_other_macs();
+        let had_other_mac = neighbours::record(addresses, origin.filter(|_| keeps_mac));
+        let is_stale = |address: &IpAddr| {
+            let Some(mac) = derived_mac else {
+                return true;
+            };
+            // The host also knows pods of other plugins, and those that have changed their MAC.
+            had_other_mac.contains(address)
+                || !host
+                    .neighbour_mac(bridge, *address)
+                    .is_ok_and(|known| known.is_none_or(|known| known == mac))
+        };
+        Self {
+            derived_mac,
+            stale: addresses.iter().copied().filter(is_stale).collect(),
+        }
+    }
+
+    /// Sends gratuitous ARP and unsolicited neighbour advertisements, as far as necessary, from the container interface, which has `mac`.
+    /// The port must be forwarding and the addresses usable.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn send(&self, pod: &mut Handle, netns: &Netns, name: &str, mac: Mac) -> Result<()> {
+        if self.stale.is_empty() {
+            return Ok(());
+        }
+        let index = links::require(pod, name)?.index;
+        let mut requests = Vec::new();
+        if self.stale.iter().any(IpAddr::is_ipv4) {
+            requests.push(link::enable_arp_notify(index));
+        }
+        if self.stale.iter().any(IpAddr::is_ipv6) {
+            let key = format!("net/ipv6/conf/{name}/ndisc_notify");
+            let written = netns.run(|| sysctl::set(&key, "1"));
+            written.and_then(|written| written).map_err(kernel)?;
+        }
+        // The kernel also announces an unchanged MAC (`inetdev_event`, net/ipv4/devinet.c; `ndisc_netdev_event`, net/ipv6/ndisc.c).
+        requests.push(link::set_mac(index, mac));
+        pod.execute(requests).map_err(kernel)
+    }
+}

@@ -1,0 +1,44 @@
+//! STATUS: whether the kernel has the features that a configuration needs.
+//!
+//! A runtime calls STATUS every few seconds, and a probe creates a network namespace. The features that were found are therefore noted in a
+//! file, which lasts until the next boot.
+
+use std::io::{Read, Write};
+
+use cni::{Code, Error, Result};
+use netlink::features::{self, Feature};
+
+use crate::lock;
+
+/// The names of the features that are present, one in each line.
+const FILE: &str = "features";
+
+/// Succeeds also if the features cannot be probed.
+///
+/// # Errors
+/// Code 50 for the first feature that the kernel does not have.
+pub fn require(needed: &[Feature]) -> Result<()> {
+    let mut file = lock::open_file(FILE).ok();
+    let mut present = String::new();
+    if let Some(file) = &mut file {
+        let _ = file.read_to_string(&mut present);
+    }
+    let is_unknown = |feature: &Feature| !present.lines().any(|name| name == feature.name);
+    let unknown: Vec<_> = needed.iter().copied().filter(is_unknown).collect();
+    if unknown.is_empty() {
+        return Ok(());
+    }
+    let Some(missing) = features::missing(&unknown) else {
+        return Ok(());
+    };
+    if let Some(feature) = missing.first() {
+        let message = format!("the kernel has no {}: {}", feature.name, feature.remedy());
+        return Err(Error::new(Code::NotAvailable, message));
+    }
+    if let Some(file) = &mut file {
+        let lines = unknown.iter().flat_map(|feature| [feature.name, "\n"]);
+        // Without the note, the next call probes again.
+        let _ = file.write_all(lines.collect::<String>().as_bytes());
+    }
+    Ok(())
+}

@@ -1,0 +1,60 @@
+//! A file below `/run` with one flag for each address.
+//!
+//! Its size is fixed: addresses of one family with the same last 16 bits share a flag. A flag that was never written is not set.
+
+use std::fs::File;
+use std::io;
+use std::net::IpAddr;
+use std::os::unix::fs::FileExt;
+
+/// The length of the tag at the start of the file, which identifies what the flags refer to.
+pub const TAG: usize = 16;
+const FLAGS_PER_FAMILY: usize = 1 << 16;
+
+/// The open file.
+#[derive(Debug)]
+pub struct AddressFlags(pub File);
+
+impl AddressFlags {
+    /// Changes the flag of an address and returns its previous value.
+    pub fn replace(&self, address: IpAddr, is_set: bool) -> io::Result<bool> {
+        let offset = (TAG + index(address)) as u64;
+        let mut byte = [0];
+        self.0.read_at(&mut byte, offset)?;
+        let was_set = byte != [0];
+        if was_set != is_set {
+            self.0.write_all_at(&[u8::from(is_set)], offset)?;
+        }
+        Ok(was_set)
+    }
+
+    /// Whether [`Self::set_all_except`] has written the file with this tag.
+    pub fn has_tag(&self, tag: &str) -> io::Result<bool> {
+        let mut found = [0; TAG];
+        self.0.read_at(&mut found, 0)?;
+        Ok(found == tag.as_bytes())
+    }
+
+    /// Sets all flags except those of `addresses`. The tag is written last, so that it is missing after a failure.
+    pub fn set_all_except(
+        &self,
+        addresses: impl Iterator<Item = IpAddr>,
+        tag: &str,
+    ) -> io::Result<()> {
+        let mut flags = vec![1; 2 * FLAGS_PER_FAMILY];
+        addresses.for_each(|address| flags[index(address)] = 0);
+        self.0.set_len(0)?;
+        self.0.write_all_at(&flags, TAG as u64)?;
+        self.0.write_all_at(tag.as_bytes(), 0)
+    }
+}
+
+fn index(address: IpAddr) -> usize {
+    match address {
+        IpAddr::V4(v4) => {
+            let [.., high, low] = v4.octets();
+            usize::from(u16::from_be_bytes([high, low]))
+        }
+        IpAddr::V6(v6) => FLAGS_PER_FAMILY + usize::from(v6.segments()[7]),
+    }
+}

@@ -1,0 +1,153 @@
+//! Deletes the conntrack entries of the previous pod with an address. They would translate the packets of the new pod, let packets pass its
+//! NetworkPolicies, and count against its limit.
+//!
+//! The kernel can find them only by a walk through its whole table, which takes several times as long as the rest of ADD. So each walk also
+//! notes which addresses are clean: they have neither an entry nor a lease. ADD takes such an address without a walk. `host-local` allocates
+//! round-robin, so that there is one walk in each round, and one for each address that still had entries then.
+
+use std::collections::HashSet;
+use std::io;
+use std::net::IpAddr;
+
+use cni::{Call, Result, identity};
+use ipnetwork::IpNetwork;
+use netlink::nft::{Family, Key, Table};
+use netlink::{conntrack, sysctl};
+
+use super::address_flags::{AddressFlags, TAG};
+use crate::error::kernel;
+use crate::ipam::Ipam;
+use crate::lock::{self, Lock};
+use crate::rules::LazyHandle;
+use crate::subnet;
+
+/// The table of the daemon, and its sets of the pods that have too many connections.
+const DAEMON_TABLE: Table = Table {
+    family: Family::Inet,
+    name: "heddle",
+};
+const BLOCKED_V4: &str = "blocked4";
+const BLOCKED_V6: &str = "blocked6";
+
+/// Deletes the entries with one of `addresses`, which the pod has leased but does not use yet. A failure results in a warning only: the pod
+/// works, except for connections that collide with an old entry.
+pub fn delete_previous(call: &Call, ipam: &Ipam, addresses: &[IpNetwork], nft: &mut LazyHandle) {
+    let clean = CleanAddresses::new(call, addresses);
+    if ipam.has_leases() && clean.take(addresses) {
+        return;
+    }
+    if let Err(error) = walk(call, ipam, &clean, addresses, nft) {
+        cni::warn(&format!(
+            "heddle: connections of a previous pod with the same address may remain: {error}"
+        ));
+    }
+}
+
+fn walk(
+    call: &Call,
+    ipam: &Ipam,
+    clean: &CleanAddresses,
+    addresses: &[IpNetwork],
+    nft: &mut LazyHandle,
+) -> Result<()> {
+    // The leases are read first: a pod that is deleted during the walk can still add entries.
+    let update = ipam.has_leases().then(|| clean.lock()).flatten();
+    let update = update.and_then(|flags| Some((flags, ::ipam::leased_addresses(call).ok()?)));
+    let tracked = delete_entries(addresses).map_err(kernel)?;
+    if let Some((flags, leased)) = update {
+        // Without the flags, the next call walks again.
+        let _ = flags.set_all_except(leased.union(&tracked).copied(), &clean.tag);
+    }
+    let ips = addresses.iter().map(IpNetwork::ip);
+    ips.filter(|ip| tracked.contains(ip))
+        .try_for_each(|ip| unblock(nft, ip))
+}
+
+/// Returns all addresses in the subnets of `addresses` that had entries.
+fn delete_entries(addresses: &[IpNetwork]) -> netlink::Result<HashSet<IpAddr>> {
+    let mut tracked = HashSet::new();
+    // The request would load the modules for connection tracking.
+    match sysctl::get("net/netfilter/nf_conntrack_count") {
+        Err(error) if error.is_not_found() => return Ok(tracked),
+        Ok(count) if count == "0" => return Ok(tracked),
+        _ => {}
+    }
+    let mut handle = conntrack::Handle::new()?;
+    let previous = handle.entries(|entry| {
+        let mut is_previous = false;
+        for ip in entry.all() {
+            for own in addresses.iter().filter(|own| own.contains(ip)) {
+                tracked.insert(ip);
+                is_previous |= own.ip() == ip;
+            }
+        }
+        is_previous
+    })?;
+    handle.delete_entries(previous)?;
+    Ok(tracked)
+}
+
+/// The daemon would do the same after its next count.
+fn unblock(nft: &mut LazyHandle, address: IpAddr) -> Result<()> {
+    let set = if address.is_ipv4() {
+        BLOCKED_V4
+    } else {
+        BLOCKED_V6
+    };
+    let removed = nft.open()?.commit_with_retry(DAEMON_TABLE, |nft, changes| {
+        let key = Key::from(address);
+        if nft.element(DAEMON_TABLE, set, &key)?.is_some() {
+            changes.delete_elements(set, &[key.into()]);
+        }
+        Ok(())
+    });
+    removed.map_err(kernel)
+}
+
+/// The file with the clean addresses of a network. Some networks share one, which bounds the number of files.
+struct CleanAddresses {
+    file: String,
+    /// Identifies the network and the subnets for which the flags are valid.
+    tag: String,
+}
+
+impl CleanAddresses {
+    fn new(call: &Call, addresses: &[IpNetwork]) -> Self {
+        let mut subject = call.conf.name.clone();
+        for address in addresses {
+            subject.push(' ');
+            subject.push_str(&subnet::of(*address).to_string());
+        }
+        let tag = identity::digest(&subject, TAG);
+        Self {
+            file: format!("clean-addresses-{}", &tag[..1]),
+            tag,
+        }
+    }
+
+    /// Marks the addresses as used. Returns whether all of them were clean.
+    fn take(&self, addresses: &[IpNetwork]) -> bool {
+        let take = |flags: AddressFlags| -> io::Result<bool> {
+            let mut are_clean = flags.has_tag(&self.tag)?;
+            for address in addresses {
+                are_clean &= flags.replace(address.ip(), false)?;
+            }
+            Ok(are_clean)
+        };
+        let flags = Lock::shared(&self.file).map(|lock| AddressFlags(lock.into_file()));
+        flags
+            .ok()
+            .and_then(|flags| take(flags).ok())
+            .unwrap_or_else(|| {
+                // The addresses must not stay clean.
+                let _ = lock::remove_file(&self.file);
+                false
+            })
+    }
+
+    /// `None` if another call uses the file.
+    fn lock(&self) -> Option<AddressFlags> {
+        let file = lock::open_file(&self.file).ok()?;
+        file.try_lock().ok().map(|()| AddressFlags(file))
+    }
+}

@@ -1,0 +1,26 @@
+//! Decides whether the neighbours of a pod may know one of its addresses with another MAC.
+//!
+//! They keep a stale entry without a time limit, and notice only eight seconds after their next packet that it is wrong. An announcement
+//! corrects it, but the bridge copies it to every port. It is needless if the previous pod had the same MAC, or if there was none. See
+//! docs/decisions/0028-mac-from-address.md.
+
+use std::net::IpAddr;
+
+use super::address_flags::AddressFlags;
+use crate::lock;
+
+/// The flag of an address is set if its last pod had a MAC that is not derived from this address.
+const FILE: &str = "other-macs";
+
+/// Records the MAC of a new pod, which is derived from the address `origin`, if from any. Returns those of its addresses whose previous pod
+/// had a MAC that was not derived from them, or all if that is unknown.
+pub fn record(addresses: &[IpAddr], origin: Option<IpAddr>) -> Vec<IpAddr> {
+    let Ok(flags) = lock::open_file(FILE).map(AddressFlags) else {
+        return addresses.to_vec();
+    };
+    let had_other_mac = |address: &IpAddr| {
+        let previous = flags.replace(*address, origin != Some(*address));
+        previous.unwrap_or(true)
+    };
+    addresses.iter().copied().filter(had_other_mac).collect()
+}
