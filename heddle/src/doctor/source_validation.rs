@@ -3,23 +3,22 @@
 //! Rules of the kernel are looked up in its current ruleset. The daemon itself validates claims, so they are enforced while it runs.
 
 use netlink::nft::{Family, Table};
-use overlay_daemon::config::MembershipKind;
+use overlay_daemon::config::{Config, MembershipKind};
+use overlay_daemon::model::Guard;
 use overlay_daemon::model::names::TABLE;
+use overlay_daemon::node::source_check;
 
 use super::context::Context;
 use super::problem::Problem;
-
-/// The table of the plugins for frames on the bridge.
-const BRIDGE_TABLE: Table = Table {
-    family: Family::Bridge,
-    name: "heddle_cni",
-};
+use crate::pods;
 
 /// What is validated, the chain that enforces it, and the effect without it.
 struct KernelRule {
     subject: &'static str,
     table: Table,
     chain: &'static str,
+    /// The key that switches it off, if the configuration does so.
+    disabled_by: fn(&Config) -> Option<&'static str>,
     missing: &'static str,
     remedy: &'static str,
 }
@@ -27,15 +26,17 @@ struct KernelRule {
 const KERNEL_RULES: [KernelRule; 4] = [
     KernelRule {
         subject: "frames from pods",
-        table: BRIDGE_TABLE,
+        table: source_check::TABLE,
         chain: "sources-check",
+        disabled_by: |config| (!config.source_check).then_some("source_check"),
         missing: "a pod can use the addresses of other pods on this node",
-        remedy: "set \"sourceCheck\": true for the plugin bridge in the conflist, and create the pods again",
+        remedy: "create the pods again; the check \"kernel\" shows whether the kernel supports the source check",
     },
     KernelRule {
         subject: "VXLAN packets from the underlay",
         table: TABLE,
         chain: "vxlan-peers",
+        disabled_by: |config| disabled(config, Guard::VxlanSource),
         missing: "any host can send packets to pods",
         remedy: RESTORED,
     },
@@ -43,6 +44,7 @@ const KERNEL_RULES: [KernelRule; 4] = [
         subject: "packets from pods to the overlay's ports",
         table: TABLE,
         chain: "from-pods",
+        disabled_by: |config| disabled(config, Guard::OverlayPorts),
         missing: "a pod can send VXLAN and gossip packets with the address of its node",
         remedy: RESTORED,
     },
@@ -50,6 +52,7 @@ const KERNEL_RULES: [KernelRule; 4] = [
         subject: "pod addresses on the underlay",
         table: TABLE,
         chain: "from-uplink",
+        disabled_by: |config| disabled(config, Guard::UplinkSource),
         missing: "any host can send packets with the address of a pod",
         remedy: RESTORED,
     },
@@ -62,6 +65,7 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
         .iter()
         .map(|rule| kernel_row(context, rule))
         .collect();
+    rows.extend(dropping_pods(context));
     let claims = match context.config.membership {
         MembershipKind::Static => [
             (
@@ -112,7 +116,44 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     Some(rows)
 }
 
+fn disabled(config: &Config, guard: Guard) -> Option<&'static str> {
+    config
+        .disabled_guards
+        .contains(&guard)
+        .then_some("disabled_guards")
+}
+
+/// The pods whose frames the source check has dropped in the last minute.
+fn dropping_pods(context: &mut Context) -> Vec<Problem> {
+    let ports = match source_check::dropping_ports(&mut context.nft) {
+        Ok(ports) if ports.is_empty() => return Vec::new(),
+        Ok(ports) => ports,
+        Err(error) => return vec![Problem::unknown("drops of the source check", error)],
+    };
+    let pods = match pods::pods(context.config) {
+        Ok(pods) => pods,
+        Err(error) => return vec![Problem::unknown("drops of the source check", error)],
+    };
+    let problems = pods.into_iter().filter_map(|pod| {
+        let port = pod.interface?;
+        let count = ports.get(&port)?;
+        Some(Problem::warning(
+            format!("pod {}", pod.name.unwrap_or(pod.container)),
+            format!("the source check has dropped {count} of its frames on {port}, the last one within a minute"),
+            source_check::REMEDY,
+        ))
+    });
+    problems.collect()
+}
+
 fn kernel_row(context: &mut Context, rule: &KernelRule) -> Problem {
+    if let Some(key) = (rule.disabled_by)(context.config) {
+        let state = format!(
+            "not enforced, because \"{key}\" switches it off: {}",
+            rule.missing
+        );
+        return Problem::ok(rule.subject, state);
+    }
     let family = match rule.table.family {
         Family::Bridge => "bridge",
         _ => "inet",

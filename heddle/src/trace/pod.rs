@@ -73,6 +73,12 @@ impl Tracer<'_> {
             return Step::Break(());
         };
         self.interface("node", &host_link, "host end of the pod's interface")?;
+        // The source that the kernel selects, unless the user has named another address of the pod.
+        let selected = route.src.filter(|source| pod.addresses.contains(source));
+        let mut own = pod.addresses.iter().copied();
+        if let Some(source) = selected.or_else(|| own.find(|own| own.is_ipv4() == dst.is_ipv4())) {
+            self.check_source(&eth, &host_link, source, "the packet")?;
+        }
         Step::Continue(Some(PodExit {
             host_link,
             next: route.gw.unwrap_or(dst),
@@ -108,6 +114,7 @@ impl Tracer<'_> {
         let eth = with_label_of(eth, host_link.as_ref());
         if let Some(host_link) = host_link {
             self.interface("node", &host_link, "host end of the pod's interface")?;
+            self.check_source(&eth, &host_link, dst, "the replies of the destination")?;
         }
         let netns = ("pod", LinkNetns::DestinationPod);
         self.pass_interface(netns, &eth, counters, "enters the pod")?;

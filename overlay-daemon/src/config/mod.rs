@@ -5,6 +5,7 @@ mod fast_path;
 mod new;
 mod reload;
 mod secret;
+mod source_check;
 mod validate;
 
 use std::fs;
@@ -24,8 +25,9 @@ pub use fast_path::FastPath;
 pub use new::new_configuration;
 pub use reload::block_reload_signal;
 pub use secret::{REDACTED, Secret};
+pub use source_check::SourceExemption;
 
-use crate::model::Problem;
+use crate::model::{Guard, Problem};
 
 /// The name of the Unix socket of the status API in `run_dir`.
 pub const SOCKET: &str = "heddle.sock";
@@ -72,8 +74,16 @@ pub struct Config {
     pub masquerade: bool,
     /// Destinations outside the cluster that are exempt from masquerading.
     pub masquerade_exclude: Vec<IpNetwork>,
-    /// Maximum number of connections of a pod that the kernel tracks; 0 for no limit. Requires `masquerade`.
+    /// Number of tracked connections at which new ones of a pod are dropped; 0 for no limit. Requires `masquerade`.
     pub max_connections_per_pod: u32,
+    /// Guards that drop no packets.
+    pub disabled_guards: Vec<Guard>,
+    /// Whether frames of a pod are dropped if their source is not its MAC and one of its addresses.
+    pub source_check: bool,
+    /// The other sources that pods may request.
+    pub source_exemptions: Vec<SourceExemption>,
+    /// Whether packets of pods are accepted at the end of the iptables chain FORWARD if its policy is DROP.
+    pub forward_rules: bool,
     /// Whether eBPF programs forward established connections between pods of different nodes past the bridge and netfilter.
     pub fast_path: FastPath,
     /// Membership source.
@@ -217,6 +227,10 @@ impl Default for Config {
             masquerade: true,
             masquerade_exclude: Vec::new(),
             max_connections_per_pod: 65_536,
+            disabled_guards: Vec::new(),
+            source_check: true,
+            source_exemptions: Vec::new(),
+            forward_rules: true,
             fast_path: FastPath::Auto,
             membership: MembershipKind::Gossip,
             nodes_file: "/etc/heddle/nodes.toml".into(),

@@ -194,6 +194,54 @@ fn example_contains_every_key_with_its_default() {
 }
 
 #[test]
+fn source_check_stays_on_for_what_relies_on_it() {
+    const POLICIES: &str = "membership = \"kubernetes\"\nnetwork_policy = true\n";
+    let load = |lines: &str| load(&format!("{GOOD}{lines}"));
+    assert!(!load("source_check = false").unwrap().source_check);
+    load(&format!(
+        "{POLICIES}[[source_exemptions]]\nnamespaces = [\"vpn\"]\nany = true"
+    ))
+    .unwrap();
+    for (lines, expected) in [
+        (
+            &*format!("{POLICIES}source_check = false"),
+            "\"network_policy\" relies",
+        ),
+        (
+            "encryption = \"required\"\nsource_check = false",
+            "\"encryption\" relies",
+        ),
+        (
+            "ingress_policy = \"isolated\"\nsource_check = false",
+            "\"ingress_policy\" relies",
+        ),
+        (
+            &format!("{POLICIES}source_exemptions = [{{macs = true}}]"),
+            "applies to all pods",
+        ),
+        (
+            "source_exemptions = [{namespaces = [\"vpn\"]}]",
+            "allows nothing",
+        ),
+        (
+            "source_exemptions = [{namespaces = [\"*\"], any = true}]",
+            "not the name",
+        ),
+        (
+            "source_exemptions = [{ranges = [\"10.8.0.1/24\"]}]",
+            "write 10.8.0.0/24",
+        ),
+        (
+            "source_exemptions = [{range = []}]",
+            "did you mean \"ranges\"",
+        ),
+    ] {
+        let error = load(lines).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
 fn bgp_peers_have_defaults_and_are_validated() {
     let bgp = |lines: &str| {
         load(&format!(

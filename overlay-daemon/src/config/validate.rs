@@ -43,7 +43,8 @@ impl Config {
         if let Some(bgp) = &self.bgp {
             bgp.validate(self.membership, &self.node_name)?;
         }
-        self.validate_network_policy()
+        self.validate_network_policy()?;
+        self.validate_source_check()
     }
 
     fn validate_network_policy(&self) -> Result<(), Problem> {

@@ -3,16 +3,18 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 
 use cni::files::{self, Durability};
 use cni::identity;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use netlink::{Handle, link};
+use netlink::{Handle, features, link};
 use serde_json::{Value, json};
+use tracing::warn;
 
 use super::status_file::StatusFile;
-use crate::config::{Config, FastPath, IngressPolicy, SOCKET};
+use crate::config::{Config, FastPath, IngressPolicy, SOCKET, SourceExemption};
 use crate::model::Problem;
 use crate::reconcile::netlink_problem;
 
@@ -37,6 +39,10 @@ pub struct Conflist {
     /// UDP and TCP ports of the daemon, as `portmap` expects them.
     reserved_ports: Vec<String>,
     has_fast_path: bool,
+    source_check: bool,
+    /// The key because of which no pod starts without the source check.
+    source_check_required_by: Option<&'static str>,
+    source_exemptions: Vec<SourceExemption>,
 }
 
 impl Conflist {
@@ -52,6 +58,9 @@ impl Conflist {
             policy_socket: config.network_policy.then(|| config.run_dir.join(SOCKET)),
             reserved_ports: reserved_ports(config),
             has_fast_path: config.fast_path != FastPath::Off,
+            source_check: config.source_check,
+            source_check_required_by: config.source_check_required_by(),
+            source_exemptions: config.source_exemptions.clone(),
         }
     }
 
@@ -71,6 +80,8 @@ impl Conflist {
     /// If the file cannot be written, or if there are pods with addresses from other CIDRs: a new gateway address on the
     /// bridge would interrupt their connections.
     pub fn write(&self, pod_cidrs: &[IpNetwork], mtu: u32) -> Result<bool, Problem> {
+        static PROBE: Once = Once::new();
+        PROBE.call_once(|| self.warn_without_bridge_filter());
         let content = self.render(pod_cidrs, mtu);
         let path = self.path();
         let old = fs::read_to_string(&path)
@@ -94,6 +105,20 @@ impl Conflist {
         // If this fails, the next call of `disable` replaces the file.
         let _ = fs::remove_file(self.directory.join(DISABLED_FILE));
         Ok(true)
+    }
+
+    /// Runtimes discard the warnings of plugins, so the daemon logs this one.
+    fn warn_without_bridge_filter(&self) {
+        if !self.source_check || !matches!(features::has_bridge_filter(), Ok(false)) {
+            return;
+        }
+        let feature = features::BRIDGE_FILTER.name;
+        match self.source_check_required_by {
+            Some(key) => warn!(
+                "no pod can start: \"{key}\" requires the source check, but the kernel has no {feature}"
+            ),
+            None => warn!("the source check is off, because the kernel has no {feature}"),
+        }
     }
 
     /// containerd reads its configuration again whenever a file in the directory is written, renamed or removed, and logs an error if
@@ -152,7 +177,7 @@ impl Conflist {
                 "bridge": self.bridge,
                 "isDefaultGateway": true,
                 "hairpinMode": true,
-                "sourceCheck": true,
+                "sourceCheck": self.source_check,
                 "macFromAddress": true,
                 "multicastSnooping": false,
                 // Without it, frames between pods of this node bypass netfilter.
@@ -172,7 +197,14 @@ impl Conflist {
         if self.has_fast_path {
             // Adding it to the link of a running pod would drop packets.
             plugins[0]["clsact"] = json!(true);
-            plugins[0]["capabilities"] = json!({"bandwidth": true});
+            plugins[0]["capabilities"]["bandwidth"] = json!(true);
+        }
+        if self.source_check && self.source_check_required_by.is_none() {
+            plugins[0]["sourceCheckOptional"] = json!(true);
+        }
+        if self.source_check && !self.source_exemptions.is_empty() {
+            plugins[0]["sourceExemptions"] = json!(self.source_exemptions);
+            plugins[0]["capabilities"]["io.kubernetes.cri.pod-annotations"] = json!(true);
         }
         if let Some(socket) = &self.policy_socket {
             plugins[0]["policySocket"] = json!(socket);

@@ -1,0 +1,28 @@
+//! The source check on the bridge port of a pod.
+
+use std::net::IpAddr;
+
+use netlink::{Link, nft};
+use overlay_daemon::node::source_check;
+
+use super::result::Hop;
+use super::tracer::{Step, Tracer};
+
+impl Tracer<'_> {
+    /// Frames from the pod's interface `eth` with the address `source` enter the bridge through `port`. `frames` says which ones they are.
+    pub fn check_source(&mut self, eth: &Link, port: &Link, source: IpAddr, frames: &str) -> Step {
+        let mac = eth.mac.unwrap_or_default();
+        let accepts = nft::Handle::new()
+            .and_then(|mut nft| source_check::accepts(&mut nft, &port.name, mac, source));
+        if self.require("node", "source check", accepts)? {
+            return Step::Continue(());
+        }
+        let hop = Hop::new("node", format!("source check of {}", port.name), "").lost(
+            format!(
+                "the source check drops {frames}: the pod may not use {source} with the MAC {mac}"
+            ),
+            source_check::REMEDY,
+        );
+        self.pass(hop.owned(true))
+    }
+}

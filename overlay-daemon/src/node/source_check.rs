@@ -1,0 +1,57 @@
+//! Reads the source check that the plugin `bridge` keeps in the table `bridge heddle_cni` (plugins/src/source_check/table.rs).
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+use netlink::Mac;
+use netlink::nft::{Family, Handle, Key, Table, Value};
+
+/// The table of the plugins for frames on the bridge.
+pub const TABLE: Table = Table {
+    family: Family::Bridge,
+    name: "heddle_cni",
+};
+/// How an operator allows the frames that the source check drops.
+pub const REMEDY: &str = "if the pod needs other addresses or MACs, allow them in \"source_exemptions\", list them in its annotation heddle.dev/allowed-sources and create it again, or set \"source_check\" to false";
+
+/// The number of dropped frames of each bridge port that has had one in the last minute.
+///
+/// # Errors
+/// The kernel's error.
+pub fn dropping_ports(nft: &mut Handle) -> netlink::Result<BTreeMap<String, u64>> {
+    let elements = nft.elements(TABLE, "source_drops")?.into_iter();
+    let counts = elements.filter_map(|element| match element.value {
+        Some(Value::Packets(count)) => Some((element.key.as_interface()?, count)),
+        _ => None,
+    });
+    Ok(counts.collect())
+}
+
+/// Whether ordinary packets with this source pass a bridge port.
+///
+/// # Errors
+/// The kernel's error.
+pub fn accepts(nft: &mut Handle, port: &str, mac: Mac, source: IpAddr) -> netlink::Result<bool> {
+    let set = if source.is_ipv4() {
+        "sources4"
+    } else {
+        "sources6"
+    };
+    let mut has = |set, key| nft.element(TABLE, set, &key).map(|found| found.is_some());
+    if !has("source_ports", Key::interface(port))?
+        || has(set, Key::interface_source(port, mac, source))?
+    {
+        return Ok(true);
+    }
+    if !has("source_macs", Key::interface_mac(port, mac))? {
+        return Ok(false);
+    }
+    let ranges = nft.element(TABLE, "source_ranges", &Key::interface(port))?;
+    let Some(Value::Jump(chain)) = ranges.and_then(|element| element.value) else {
+        return Ok(false);
+    };
+    let rules = nft.rule_handles(TABLE, &chain)?.into_iter();
+    let mut ranges = rules.filter_map(|rule| rule.comment?.parse::<IpNetwork>().ok());
+    Ok(ranges.any(|range| range.contains(source)))
+}
