@@ -1,7 +1,8 @@
 //! `ipMasq`: packets that a pod sends outside its own subnet get the host's address as their source.
 //!
 //! The base chain of `inet heddle_cni` looks up the source address in `masq4` or `masq6`. The element of a pod jumps to the
-//! chain of its network and subnet, which excludes the subnet itself and multicast, and masquerades all other packets.
+//! chain of its network and subnet, which excludes the subnet itself, multicast, broadcast and link-local destinations, and
+//! masquerades all other packets.
 
 mod reference;
 
@@ -122,10 +123,11 @@ fn key(address: IpNetwork) -> (&'static str, Key) {
 fn entry(network: &str, address: IpNetwork) -> Entry {
     let subnet = subnet::of(address);
     let (map, key) = key(address);
-    let multicast = if address.is_ipv4() {
-        subnet::MULTICAST_V4
+    // With `br_netfilter`, packets to these pass the chain on their way to other pods of the bridge.
+    let (multicast, on_link) = if address.is_ipv4() {
+        (subnet::MULTICAST_V4, subnet::BROADCAST_V4)
     } else {
-        subnet::MULTICAST_V6
+        (subnet::MULTICAST_V6, subnet::LINK_LOCAL_V6)
     };
     let digest = identity::digest(&format!("{network}\n{subnet}"), 16);
     Entry {
@@ -135,7 +137,7 @@ fn entry(network: &str, address: IpNetwork) -> Entry {
         rules: vec![
             Expr::destination(subnet, true).then(Expr::return_from_chain()),
             Expr::destination(multicast, true).then(Expr::return_from_chain()),
-            Expr::masquerade(),
+            Expr::destination(on_link, false).then(Expr::masquerade()),
         ],
     }
 }

@@ -12,6 +12,10 @@ pub const ANY_V6: IpNetwork = v6(Ipv6Addr::UNSPECIFIED, 0);
 pub const LOOPBACK_V4: IpNetwork = v4(Ipv4Addr::new(127, 0, 0, 0), 8);
 /// IPv4 multicast addresses (RFC 5771).
 pub const MULTICAST_V4: IpNetwork = v4(Ipv4Addr::new(224, 0, 0, 0), 4);
+/// The limited broadcast address (RFC 919, section 7).
+pub const BROADCAST_V4: IpNetwork = v4(Ipv4Addr::BROADCAST, 32);
+/// IPv6 link-local addresses (RFC 4291, section 2.4).
+pub const LINK_LOCAL_V6: IpNetwork = v6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10);
 /// IPv6 multicast addresses (RFC 4291, section 2.7).
 pub const MULTICAST_V6: IpNetwork = v6(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0), 8);
 
