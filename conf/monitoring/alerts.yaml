@@ -62,6 +62,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: more than 90 % of the pod addresses are leased"
           description: "Run `heddle-cni cnitool gc` on the node to release the addresses of deleted pods, or configure larger node CIDRs with `node_prefix_v4`."
+      - alert: HeddleGuardDrops
+        expr: rate(heddle_drops_total{reason=~"connection_limit|overlay_ports|source_check"}[5m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the guard {{ $labels.reason }} drops packets of pods"
+          description: "Run `heddle doctor` on the node to see the remedy. docs/guards.md describes the guards."
       - alert: HeddleCallsFail
         expr: sum by (instance, plugin, command) (rate(heddle_cni_call_seconds_count{result!="ok"}[10m])) > 0.1
         for: 10m

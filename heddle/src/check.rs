@@ -9,13 +9,14 @@ use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+use itertools::Itertools;
 use overlay_daemon::api::status::Status;
 use overlay_daemon::config::Config;
 use serde::Serialize;
 
 use self::echo::EchoServer;
 use self::pods::TestPod;
-use crate::trace;
+use crate::{packet_filter, trace};
 
 /// Runtimes copy the name servers in this file into pods.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -27,7 +28,7 @@ const DEFAULT_MTU: u32 = 1280;
 #[derive(Clone, Debug, Serialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Connection {
-    /// The source: `pod` or `node`.
+    /// The source: `pod` or `node`; `peer` if a packet filter of this node refuses connections from pods of other nodes.
     pub from: &'static str,
     /// The destination: `pod`, `node`, a peer, `DNS`, or an address and port.
     pub to: String,
@@ -111,6 +112,7 @@ impl Tester<'_> {
                 connections.push(self.connection(Some(one), name, address, result));
             }
         }
+        connections.extend(self.refused_connections()?);
         // Without this file, pods have no name servers.
         let resolv_conf = std::fs::read_to_string(RESOLV_CONF).unwrap_or_default();
         for server in dns::servers(&resolv_conf).into_iter().filter(has_family) {
@@ -126,6 +128,27 @@ impl Tester<'_> {
             connections.push(self.connection(Some(one), &target.to_string(), target.ip(), result));
         }
         Ok(connections)
+    }
+
+    /// This node cannot make other nodes connect to it, so the packet filters are evaluated for such connections.
+    fn refused_connections(&self) -> netlink::Result<Vec<Connection>> {
+        let (mut route, mut nft) = (netlink::Handle::new()?, netlink::nft::Handle::new()?);
+        let packets = packet_filter::packets_from_peers(&mut route, self.config, Some(self.status));
+        let refused = packets.iter().filter_map(|packet| {
+            let mut obstacles = packet_filter::obstacles(&mut nft, self.config, packet).into_iter();
+            let obstacle = obstacles.find(|obstacle| obstacle.is_certain)?;
+            Some(Connection {
+                from: "peer",
+                to: "pod".to_owned(),
+                address: packet.destination,
+                rtt_us: None,
+                reason: Some(format!("{}: {}", obstacle.chain, obstacle.cause)),
+                remedy: Some(obstacle.remedy),
+            })
+        });
+        Ok(refused
+            .dedup_by(|one, other| one.address == other.address)
+            .collect())
     }
 
     /// Describes a connection from a pod, or from the node. If there was no response, the packet is traced to find the cause.

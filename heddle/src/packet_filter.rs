@@ -1,47 +1,163 @@
-//! Packet filters of other programs that pods' packets pass.
+//! Packet filters of other programs that drop forwarded packets of pods, in the words of `doctor`, `check` and `trace`.
 
-use netlink::nft::{self, Family, FilterHook, RefusingChain};
+mod legacy;
+pub mod save;
 
-/// Our own tables have this prefix. They drop only packets that are invalid.
-const OWN_PREFIX: &str = "heddle";
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 
-/// A chain of another program, with the family of its table as `nft` names it.
-#[derive(Debug)]
-pub struct ForeignChain {
-    pub family: &'static str,
-    pub chain: RefusingChain,
+use ipnetwork::IpNetwork;
+use netlink::Handle;
+use netlink::nft::{self, Family, FilterHook, FirstPacket, Refusal, RefusingChain};
+use overlay_daemon::api::status::Status;
+use overlay_daemon::config::Config;
+use overlay_daemon::dataplane::packet_filter::{TCP, refusing_chains};
+use overlay_daemon::model::names::DEVICE;
+
+pub use self::legacy::has_table as has_legacy_table;
+
+/// The number of peers whose routes are looked up to find the interfaces that lead to pods.
+const MAX_SAMPLED_PEERS: usize = 16;
+
+/// A chain that drops or rejects a forwarded packet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Obstacle {
+    pub chain: String,
+    pub cause: String,
+    pub remedy: String,
+    /// False if a rule that cannot be evaluated may accept the packet.
+    pub is_certain: bool,
 }
 
-/// The chains of other programs that refuse packets of new connections, for IPv4 or IPv6.
-pub fn refusing_chains(nft: &mut nft::Handle, is_ipv4: bool) -> Vec<ForeignChain> {
-    let own_family = match is_ipv4 {
-        true => (Family::Ipv4, "ip"),
-        false => (Family::Ipv6, "ip6"),
+/// The chains of nftables and iptables-legacy that refuse to forward the packet.
+pub fn obstacles(nft: &mut nft::Handle, config: &Config, packet: &FirstPacket) -> Vec<Obstacle> {
+    let program = if packet.source.is_ipv4() {
+        "iptables"
+    } else {
+        "ip6tables"
     };
-    let mut found = Vec::new();
-    for (family, name) in [own_family, (Family::Inet, "inet")] {
-        let chains = nft.refusing_chains(family).unwrap_or_default().into_iter();
-        let foreign = chains.filter(|chain| !chain.table.starts_with(OWN_PREFIX));
-        found.extend(foreign.map(|chain| ForeignChain {
-            family: name,
-            chain,
-        }));
+    let chains = refusing_chains(nft, FilterHook::Forward, packet);
+    let chains = chains.iter().map(|chain| {
+        if chain.family == Family::Inet || (&*chain.table, &*chain.name) != ("filter", "FORWARD") {
+            return nftables_obstacle(chain);
+        }
+        let remedy = if config.forward_rules {
+            "heddle status: a running daemon appends rules for the pod CIDRs within a second".into()
+        } else {
+            format!("set \"forward_rules\" to true, or {program} -P FORWARD ACCEPT")
+        };
+        iptables_obstacle(program, &chain.refusal, remedy)
+    });
+    let mut found: Vec<_> = chains.collect();
+
+    let legacy = format!("{program}-legacy");
+    match legacy::refusal(program, packet) {
+        Ok(refusal) => found.extend(refusal.map(|refusal| {
+            let mut cidrs = config.cluster_cidrs.iter();
+            let cidr = cidrs.find(|cidr| cidr.is_ipv4() == packet.source.is_ipv4());
+            let cidr = cidr.map_or_else(|| "CIDR".to_owned(), ToString::to_string);
+            let rules =
+                ["s", "d"].map(|end| format!("{legacy} -A FORWARD -{end} {cidr} -j ACCEPT"));
+            iptables_obstacle(&legacy, &refusal, rules.join("; "))
+        })),
+        Err(error) => found.push(Obstacle {
+            chain: format!("{legacy} chain FORWARD"),
+            cause: error.to_string(),
+            remedy: format!("{legacy} -S FORWARD"),
+            is_certain: false,
+        }),
     }
     found
 }
 
-impl ForeignChain {
-    /// The chain as an argument of `nft list chain`.
-    pub fn name(&self) -> String {
-        format!("{} {} {}", self.family, self.chain.table, self.chain.name)
+fn iptables_obstacle(program: &str, refusal: &Refusal, policy_remedy: String) -> Obstacle {
+    let (cause, remedy) = match &refusal.rule_in {
+        Some(chain) => (
+            format!("a rule in {chain} drops or rejects packets of pods"),
+            format!(
+                "{program} -S {chain}; accept packets from and to the pod CIDRs before that rule"
+            ),
+        ),
+        None => (
+            "it drops or rejects packets that no rule accepts".to_owned(),
+            policy_remedy,
+        ),
+    };
+    Obstacle {
+        chain: format!("{program} chain FORWARD"),
+        cause,
+        remedy,
+        is_certain: !refusal.has_exceptions,
     }
+}
 
-    /// Whether it is the chain FORWARD of iptables, to which the plugin `firewall` adds accept rules.
-    pub fn is_iptables_forward(&self) -> bool {
-        self.family != "inet" && self.chain.table == "filter" && self.chain.name == "FORWARD"
+fn nftables_obstacle(chain: &RefusingChain) -> Obstacle {
+    let name = nft_name(chain);
+    Obstacle {
+        chain: format!("nftables chain {name}"),
+        cause: "it drops or rejects forwarded packets".to_owned(),
+        remedy: format!("nft list chain {name}; accept packets from and to the pod CIDRs there"),
+        is_certain: !chain.refusal.has_exceptions,
     }
+}
 
-    pub fn is_forward(&self) -> bool {
-        self.chain.hook == FilterHook::Forward
+/// The chain as an argument of `nft list chain`.
+pub fn nft_name(chain: &RefusingChain) -> String {
+    let family = match chain.family {
+        Family::Ipv4 => "ip",
+        Family::Ipv6 => "ip6",
+        Family::Inet => "inet",
+        Family::Bridge => "bridge",
+    };
+    format!("{family} {} {}", chain.table, chain.name)
+}
+
+/// TCP packets from pods of other nodes to a pod of this one: one for each address family and input interface.
+pub fn packets_from_peers(
+    route: &mut Handle,
+    config: &Config,
+    status: Option<&Status>,
+) -> Vec<FirstPacket> {
+    let own_cidrs = status.map(|status| &status.pod_cidrs);
+    let own_cidrs = own_cidrs.filter(|cidrs| !cidrs.is_empty());
+    let peers = status.iter().flat_map(|status| status.peers.values());
+    let remote: Vec<_> = peers
+        .take(MAX_SAMPLED_PEERS)
+        .flat_map(|peer| &peer.pod_cidrs)
+        .collect();
+    let mut packets = Vec::new();
+    for own in own_cidrs.unwrap_or(&config.cluster_cidrs) {
+        let packet = |source, input| FirstPacket {
+            source,
+            destination: first_pod(*own),
+            input: Some(input),
+            output: Some(config.bridge.clone()),
+            protocol: TCP,
+            port: None,
+        };
+        let sources = remote.iter().filter(|cidr| cidr.is_ipv4() == own.is_ipv4());
+        let sources = sources.map(|cidr| first_pod(**cidr));
+        let paths = sources.filter_map(|source| Some((interface_to(route, source)?, source)));
+        let mut paths: BTreeMap<_, _> = paths.collect();
+        if paths.is_empty() {
+            paths.insert(DEVICE.to_owned(), own.broadcast());
+        }
+        packets.extend(
+            paths
+                .into_iter()
+                .map(|(input, source)| packet(source, input)),
+        );
     }
+    packets
+}
+
+/// The address after that of the gateway.
+fn first_pod(cidr: IpNetwork) -> IpAddr {
+    cidr.iter().nth(2).unwrap_or(cidr.ip())
+}
+
+/// The name of the interface that the route to an address uses.
+pub fn interface_to(route: &mut Handle, address: IpAddr) -> Option<String> {
+    let index = route.route_to(address).ok()??.dev;
+    Some(route.link_by_index(index).ok()??.name)
 }

@@ -1,9 +1,10 @@
 //! `heddle trace`: the path of a packet, hop by hop, derived from the current state of the kernel.
 //!
 //! [`tracer`] keeps the hops. The steps of a packet from a pod are in `pod` (out of the pod), `bridge`, `service` (kube-proxy's
-//! rules), `node` (routing), `underlay` (VXLAN and uplink) and `peer` (the destination's node). [`result`] has the output.
+//! rules), `guards`, `node` (routing), `underlay` (VXLAN and uplink) and `peer` (the destination's node). [`result`] has the output.
 
 mod bridge;
+mod guards;
 mod live;
 mod lookup;
 mod node;
@@ -12,6 +13,7 @@ mod pod;
 mod reject_route;
 mod result;
 mod service;
+mod source_check;
 mod tracer;
 mod tunnel;
 mod underlay;
@@ -26,9 +28,8 @@ pub use self::live::live;
 use self::lookup::{NODE, Pod};
 use self::node::NextStep;
 pub use self::result::{
-    Backend, Counters, Hop, Live, Problem, Protocol, ProxyMode, Service, Trace,
+    Backend, Counters, Hop, Live, Packet, Problem, Protocol, ProxyMode, Service, Trace,
 };
-pub use self::service::Packet;
 use self::service::ProxiedService;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::service::parse_as_all;
@@ -67,14 +68,6 @@ pub fn trace(
 ) -> Result<Trace, Error> {
     let mut route = Handle::new()?;
     let links = route.links()?;
-    let mut tracer = Tracer {
-        config,
-        status,
-        route,
-        links,
-        hops: Vec::new(),
-        service: None,
-    };
     let destination = lookup::pod(&config.network, to)?;
     let source = match from {
         NODE => None,
@@ -84,9 +77,20 @@ pub fn trace(
         Some(source) => addresses(source, &destination)?,
         None => {
             let dst = destination.addresses[0];
-            let route = tracer.route.route_to(dst)?;
+            let route = route.route_to(dst)?;
             (route.and_then(|route| route.src).unwrap_or(dst), dst)
         }
+    };
+    let mut tracer = Tracer {
+        config,
+        status,
+        route,
+        links,
+        src,
+        packet,
+        input: None,
+        hops: Vec::new(),
+        service: None,
     };
     let local = destination.netns.is_some().then_some(destination);
     let step = tracer.run(source, [src, dst], packet, local);
@@ -135,6 +139,7 @@ impl Tracer<'_> {
                 .master
                 .and_then(|index| self.link(index))
                 .cloned();
+            self.input = Some(bridge.as_ref().unwrap_or(&exit.host_link).name.clone());
             if let Some(bridge) = &bridge
                 && self.cross_bridge(
                     bridge,
@@ -177,6 +182,10 @@ impl Tracer<'_> {
         let before = std::mem::take(&mut self.hops);
         let mut kept: Option<(Vec<Hop>, Step)> = None;
         for backend in service.backends.iter_mut().take(MAX_TRACED_BACKENDS) {
+            self.packet = Packet {
+                port: Some(backend.address.port()),
+                protocol: Some(service.protocol),
+            };
             let step = self.trace_backend(backend.address, bridge, src);
             let hops = std::mem::take(&mut self.hops);
             let arrives = step.is_continue() && hops.iter().all(|hop| hop.problem.is_none());

@@ -20,7 +20,7 @@ pub(crate) mod element;
 mod expr;
 mod filter;
 mod handle;
-mod message;
+pub(crate) mod message;
 pub(crate) mod rule;
 mod set;
 mod transaction;
@@ -30,7 +30,9 @@ pub use self::element::{Element, Value};
 pub use self::expr::Expr;
 pub use self::expr::frame::FrameSource;
 pub use self::expr::service::ServiceKey;
-pub use self::filter::{FilterHook, RefusingChain};
+pub use self::filter::{
+    Action, FilterHook, FilterRules, FirstPacket, Match, Refusal, RefusingChain,
+};
 pub use self::handle::Handle;
 pub use self::message::{Family, Table};
 pub use self::rule::{RuleHandle, RuleInfo};

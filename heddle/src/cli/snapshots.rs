@@ -21,6 +21,8 @@ use overlay_daemon::model::Severity;
 use super::{bgp, check, cluster, doctor, events, gc, pods, status};
 
 const TERMINAL_WIDTH: usize = 80;
+const ACCEPT_PODS: &str =
+    "iptables -S DOCKER-USER; accept packets from and to the pod CIDRs before that rule";
 
 /// Compares an output with its file in `docs/screens/`. If `HEDDLE_WRITE_SCREENS` is set, the file is updated instead.
 fn expect_documented(name: &str, text: &str) {
@@ -206,10 +208,10 @@ fn findings_of_doctor() {
     );
     let forwarding = Finding {
         severity: Severity::Error,
-        remedy: Some("iptables -P FORWARD ACCEPT, or set \"ingress_policy\" to \"open\"".into()),
+        remedy: Some(ACCEPT_PODS.into()),
         ..ok(
             "forwarding",
-            "iptables chain FORWARD: the policy is DROP, so pods reach only pods of the same node",
+            "iptables chain FORWARD: a rule in DOCKER-USER drops or rejects packets of pods, so pods of different nodes cannot connect",
         )
     };
     expect_documented(
@@ -294,8 +296,8 @@ fn connections_of_check() {
     let peer = established("n3", [10, 32, 3, 0], 412);
     let lost = Connection {
         rtt_us: None,
-        reason: Some("its policy is DROP, and it has no accept rule for pods".into()),
-        remedy: Some("iptables -P FORWARD ACCEPT, or set \"ingress_policy\" to \"open\"".into()),
+        reason: Some("a rule in DOCKER-USER drops or rejects packets of pods".into()),
+        remedy: Some(ACCEPT_PODS.into()),
         ..peer.clone()
     };
     expect_documented("check", &check::text(&[pod.clone(), peer], TERMINAL_WIDTH));

@@ -2,23 +2,15 @@
 
 use std::net::IpAddr;
 
-use netlink::nft::Element;
-use overlay_daemon::model::names::TABLE;
 use overlay_daemon::node::leases;
-use overlay_daemon::reconcile::firewall::LIMITED;
+use overlay_daemon::reconcile::firewall::limits;
 
 use super::context::Context;
 use super::problem::Problem;
 
 pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
-    let limit = Some(context.config.max_connections_per_pod).filter(|limit| *limit > 0)?;
-    let nft = &mut context.nft;
-    // Without a running daemon, the sets may be missing.
-    let sets = LIMITED.map(|(set, _)| nft.elements(TABLE, set).unwrap_or_default());
-    let addresses = sets
-        .iter()
-        .flatten()
-        .filter_map(|Element { key, .. }| key.address());
+    let limit = limits::connection_limit(context.config)?;
+    let addresses = limits::blocked_addresses(&mut context.nft).unwrap_or_default();
     let leases = leases::leases(&context.config.network).unwrap_or_default();
     let problem = |address: IpAddr| {
         let mut leases = leases.iter();
@@ -33,5 +25,5 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
             ),
         )
     };
-    Some(addresses.map(problem).collect())
+    Some(addresses.into_iter().map(problem).collect())
 }

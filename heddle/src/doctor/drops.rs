@@ -1,7 +1,11 @@
-//! Packets that the kernel dropped recently, and a connection tracking table that is almost full.
+//! Packets that the kernel or a guard dropped recently, and a connection tracking table that is almost full.
 
+use itertools::Itertools;
+use overlay_daemon::config::Config;
 use overlay_daemon::dataplane::drops::{CHECKSUM, CONNTRACK, REVERSE_PATH, VXLAN};
+use overlay_daemon::model::Guard;
 use overlay_daemon::model::names::DEVICE;
+use overlay_daemon::reconcile::firewall::overlay_ports::guarded_ports;
 
 use super::context::Context;
 use super::problem::Problem;
@@ -14,6 +18,10 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
         let uplink = context.uplink.as_deref().unwrap_or("IFACE");
         let drops = status.drops.iter();
         problems.extend(drops.filter_map(|(reason, count)| explain(reason, *count, uplink)));
+        problems.extend(Guard::ALL.into_iter().filter_map(|guard| {
+            let count = status.drops.get(guard.name())?;
+            Some(explain_guard(guard, *count, context.config))
+        }));
     }
     Some(problems)
 }
@@ -59,4 +67,40 @@ fn explain(reason: &str, count: u64, uplink: &str) -> Option<Problem> {
         ),
         _ => return None,
     })
+}
+
+fn explain_guard(guard: Guard, count: u64, config: &Config) -> Problem {
+    let (packets, remedy) = match guard {
+        Guard::ConnectionLimit => (
+            "new connections of a pod that has too many, or opens them too fast".to_owned(),
+            "conntrack -L shows them; \"max_connections_per_pod\" is the limit",
+        ),
+        Guard::OverlayPorts => (
+            format!(
+                "datagrams from pods to the UDP ports {} of nodes",
+                guarded_ports(config)
+                    .iter()
+                    .map(|(_, port)| port)
+                    .join(", ")
+            ),
+            "let the pods use other ports, or change those of the daemon on all nodes",
+        ),
+        Guard::VxlanSource => (
+            "VXLAN packets of hosts that are no peers".to_owned(),
+            "heddle peers shows the known nodes; another overlay needs another \"vni\"",
+        ),
+        Guard::UplinkSource => (
+            "uplink packets with a pod source address that fail the reverse-path check".to_owned(),
+            "set \"routing\" to the same value on all nodes; otherwise a host forges addresses",
+        ),
+        Guard::StatusRate => (
+            "connections of unprivileged processes to the status port".to_owned(),
+            "ss -tnp shows the clients of the port in \"http\"",
+        ),
+    };
+    Problem::warning(
+        format!("guard {}", guard.name()),
+        format!("{count} packets dropped in the last 10 seconds: {packets}"),
+        format!("{remedy}; \"disabled_guards\" turns the guard off"),
+    )
 }

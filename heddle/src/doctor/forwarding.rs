@@ -1,79 +1,89 @@
 //! Packet filters of other programs that drop packets of pods.
 
-use std::fs;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use netlink::nft::{FilterHook, FirstPacket, RefusingChain};
+use overlay_daemon::config::Config;
+use overlay_daemon::dataplane::packet_filter::{UDP, refusing_chains};
 
 use super::context::Context;
 use super::problem::Problem;
-use crate::packet_filter::{self, ForeignChain};
+use crate::packet_filter::{self, Obstacle};
 
 pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
+    let (config, status) = (context.config, context.status.as_ref().ok());
+    let received = packet_filter::packets_from_peers(&mut context.route, config, status);
     let mut problems = Vec::new();
-    for is_ipv4 in [true, false] {
-        for chain in packet_filter::refusing_chains(&mut context.nft, is_ipv4) {
-            // A table `inet` filters both families, and is reported once.
-            if is_ipv4 || chain.family != "inet" {
-                problems.extend(problem(context, &chain));
-            }
+    for packet in received
+        .iter()
+        .flat_map(|packet| [packet.clone(), reversed(packet)])
+    {
+        let obstacles = packet_filter::obstacles(&mut context.nft, config, &packet);
+        problems.extend(obstacles.into_iter().map(forward_problem));
+    }
+    for any in [
+        Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::from(Ipv6Addr::UNSPECIFIED),
+    ] {
+        let packet = FirstPacket {
+            source: any,
+            destination: any,
+            input: context.uplink.clone(),
+            output: None,
+            protocol: UDP,
+            port: None,
+        };
+        for hook in [FilterHook::Prerouting, FilterHook::Input] {
+            let chains = refusing_chains(&mut context.nft, hook, &packet);
+            problems.extend(chains.iter().map(|chain| input_problem(config, chain)));
         }
     }
-    if has_legacy_table("filter") {
-        problems.push(Problem::warning(
-            "iptables-legacy",
-            "the table \"filter\" exists and cannot be read by this command",
-            "iptables-legacy -S FORWARD | head -n 1",
-        ));
-    }
+    // A chain is reported once, with its most severe effect.
+    problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
+    let mut reported = BTreeSet::new();
+    problems.retain(|problem| reported.insert(problem.subject.clone()));
     Some(problems)
 }
 
-/// An accept rule in our own table cannot override another table: a packet passes only if every table accepts it.
-fn problem(context: &Context, foreign: &ForeignChain) -> Option<Problem> {
-    if foreign.is_iptables_forward() {
-        // With `ingress_policy`, the conflist contains the plugin `firewall`, which adds accept rules to this chain.
-        return context.config.ingress_policy.is_none().then(|| {
-            let program = match foreign.family {
-                "ip" => "iptables",
-                _ => "ip6tables",
-            };
-            Problem::error(
-                format!("{program} chain FORWARD"),
-                "it drops or rejects packets that no rule accepts, so pods reach only pods of the same node",
-                format!("{program} -P FORWARD ACCEPT and remove the last DROP or REJECT rule, or set \"ingress_policy\" to \"open\""),
-            )
-        });
+fn reversed(packet: &FirstPacket) -> FirstPacket {
+    FirstPacket {
+        source: packet.destination,
+        destination: packet.source,
+        input: packet.output.clone(),
+        output: packet.input.clone(),
+        ..*packet
     }
-    let subject = format!("nftables chain {}", foreign.name());
-    let remedy = format!(
-        "nft list chain {}; accept packets from and to the pod CIDRs there",
-        foreign.name()
-    );
-    Some(match (foreign.is_forward(), foreign.chain.has_exceptions) {
-        (true, false) => Problem::error(
-            subject,
-            "it drops or rejects forwarded packets, so pods reach only pods of the same node",
-            remedy,
-        ),
-        (true, true) => Problem::warning(
-            subject,
-            "it may drop or reject packets of pods: it accepts only some forwarded packets",
-            remedy,
-        ),
-        (false, _) => Problem::warning(
-            subject,
-            format!(
-                "it may drop or reject VXLAN, gossip and probes: it accepts only some received packets (UDP ports {}, {} and {})",
-                context.config.vxlan_port, context.config.gossip_port, context.config.probe_port
-            ),
-            format!(
-                "nft list chain {}; accept these ports from the other nodes there",
-                foreign.name()
-            ),
-        ),
-    })
 }
 
-/// Whether iptables-legacy has this table. nftables does not show it.
-pub fn has_legacy_table(name: &str) -> bool {
-    let tables = fs::read_to_string("/proc/net/ip_tables_names").unwrap_or_default();
-    tables.lines().any(|table| table == name)
+/// An accept rule in our own table cannot override another table: a packet passes only if every table accepts it.
+fn forward_problem(obstacle: Obstacle) -> Problem {
+    let Obstacle {
+        chain,
+        cause,
+        remedy,
+        is_certain,
+    } = obstacle;
+    if is_certain {
+        let cause = format!("{cause}, so pods of different nodes cannot connect");
+        Problem::error(chain, cause, remedy)
+    } else {
+        Problem::warning(
+            chain,
+            format!("it may drop packets of pods: {cause}"),
+            remedy,
+        )
+    }
+}
+
+fn input_problem(config: &Config, chain: &RefusingChain) -> Problem {
+    let name = packet_filter::nft_name(chain);
+    Problem::warning(
+        format!("nftables chain {name}"),
+        format!(
+            "it may drop or reject VXLAN, gossip and probes: it accepts only some received packets (UDP ports {}, {} and {})",
+            config.vxlan_port, config.gossip_port, config.probe_port
+        ),
+        format!("nft list chain {name}; accept these ports from the other nodes there"),
+    )
 }

@@ -6,8 +6,8 @@ use netlink::nft::{Family, Table};
 use overlay_daemon::config::MembershipKind;
 
 use super::context::Context;
-use super::forwarding::has_legacy_table;
 use super::problem::Problem;
+use crate::packet_filter::has_legacy_table;
 
 /// The table in kube-proxy's `iptables` mode, and in its `nftables` mode.
 const IPTABLES: Table = Table {
@@ -40,7 +40,7 @@ fn missing_rules(context: &mut Context) -> Option<Problem> {
     if uses_iptables || uses_nftables || uses_ipvs {
         return None;
     }
-    if has_legacy_table("nat") {
+    if has_legacy_table("iptables", "nat") {
         return Some(Problem::warning(
             "iptables-legacy",
             "the table \"nat\" exists and cannot be read by this command",

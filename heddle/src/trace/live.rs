@@ -18,8 +18,7 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 
 use super::lookup;
-use super::result::{LinkNetns, Live, Problem, Trace};
-use super::service::Packet;
+use super::result::{LinkNetns, Live, Packet, Problem, Trace};
 
 /// The first packets can be lost during address resolution.
 const MAX_PACKETS: u32 = 5;

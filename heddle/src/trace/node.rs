@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use netlink::nft::FirstPacket;
 use netlink::{Route, RouteFilter, nft};
 use overlay_daemon::dataplane::path_query::lookup::forwarding_key;
 use overlay_daemon::model::names::PROTOCOL;
@@ -32,6 +33,7 @@ impl Tracer<'_> {
             return Step::Break(());
         };
         if found.local {
+            self.pass_guards(dst)?;
             let object = format!("address {dst}");
             self.pass(Hop::new("node", object, "belongs to the node: arrives"))?;
             return Step::Continue(NextStep::Arrived);
@@ -114,40 +116,26 @@ impl Tracer<'_> {
         self.forward_filters(dst)
     }
 
-    /// The filters of other programs for forwarded packets. With `ingress_policy`, the plugin `firewall` adds accept rules to the
-    /// chain FORWARD of iptables.
+    /// The guards, and the filters of other programs for forwarded packets.
     pub fn forward_filters(&mut self, dst: IpAddr) -> Step {
+        self.pass_guards(dst)?;
         let nft = nft::Handle::new();
         let mut nft = self.require("node", "nftables", nft)?;
-        let chains = packet_filter::refusing_chains(&mut nft, dst.is_ipv4());
-        for foreign in chains.iter().filter(|chain| chain.is_forward()) {
-            let name = foreign.name();
-            if foreign.is_iptables_forward() {
-                if self.config.ingress_policy.is_some() {
-                    continue;
-                }
-                let program = if dst.is_ipv4() {
-                    "iptables"
-                } else {
-                    "ip6tables"
-                };
-                self.pass(Hop::new("node", format!("{program} chain FORWARD"), "").lost(
-                    "it drops or rejects packets that no rule accepts, and Heddle has no accept rule there",
-                    format!("{program} -P FORWARD ACCEPT and remove the last DROP or REJECT rule, or set \"ingress_policy\" to \"open\""),
-                ))?;
-            }
-            let hop = Hop::new("node", format!("chain {name}"), "");
-            self.pass(match foreign.chain.has_exceptions {
-                true => Hop {
-                    effect: "may drop the packet: it accepts only some forwarded packets".into(),
-                    ..hop
-                },
-                false => hop.lost(
-                    "it drops or rejects forwarded packets",
-                    format!(
-                        "nft list chain {name}; accept packets from and to the pod CIDRs there"
-                    ),
-                ),
+        let packet = FirstPacket {
+            source: self.src,
+            destination: dst,
+            input: self.input.clone(),
+            output: packet_filter::interface_to(&mut self.route, dst),
+            protocol: self.protocol(),
+            port: self.packet.port,
+        };
+        for obstacle in packet_filter::obstacles(&mut nft, self.config, &packet) {
+            let hop = Hop::new("node", obstacle.chain, "");
+            self.pass(if obstacle.is_certain {
+                hop.lost(obstacle.cause, obstacle.remedy)
+            } else {
+                let effect = format!("may drop the packet: {}", obstacle.cause);
+                Hop { effect, ..hop }
             })?;
         }
         Step::Continue(())

@@ -136,9 +136,11 @@ impl Tracer<'_> {
             ),
         })?;
         if reply.is_forward_dropped {
-            let hop = Hop::new(name, "iptables chain FORWARD", "").lost(
-                format!("its policy is DROP on {name}, and it has no accept rule for pods"),
-                format!("iptables -P FORWARD ACCEPT on {name}, or set \"ingress_policy\" to \"open\" there"),
+            let hop = Hop::new(name, "chain FORWARD", "").lost(
+                format!(
+                    "another program's packet filter on {name} drops or rejects forwarded packets"
+                ),
+                format!("heddle doctor on {name} shows the chain"),
             );
             self.pass(hop)?;
         }

@@ -6,6 +6,15 @@ use netlink::{Link, link};
 use overlay_daemon::model::names::{DEVICES, TUNNELS};
 use serde::Serialize;
 
+/// The port and protocol of the traced packet.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Packet {
+    /// The destination port. Without it, the first port of a Service is used.
+    pub port: Option<u16>,
+    /// The protocol of the port.
+    pub protocol: Option<Protocol>,
+}
+
 /// The path of a packet, up to its destination or to where it is lost.
 #[derive(Clone, Debug, Serialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

@@ -6,26 +6,23 @@ mod nftables;
 mod rules;
 
 use std::fs;
-use std::io;
 use std::net::IpAddr;
-use std::process::Command;
 
 use netlink::nft::{self, Family, Table};
 
-pub use self::rules::Packet;
 use self::rules::{CHAIN, Match, Rules};
-use super::result::{Backend, Hop, ProxyMode, Service};
+use super::result::{Backend, Hop, Packet, ProxyMode, Service};
 use super::tracer::{Step, Tracer};
+use crate::packet_filter::has_legacy_table;
+use crate::packet_filter::save::{self, output, save};
 
 /// Why kube-proxy's rules cannot be read.
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error(transparent)]
     Kernel(#[from] netlink::Error),
-    #[error("cannot read the rules: cannot run {command}: {source}")]
-    Run { command: String, source: io::Error },
-    #[error("cannot read the rules: {command} failed: {stderr}")]
-    Failed { command: String, stderr: String },
+    #[error(transparent)]
+    Program(#[from] save::Error),
 }
 
 pub struct ProxiedService {
@@ -114,8 +111,7 @@ fn read(dst: IpAddr) -> Result<Option<Rules>, Error> {
         return Ok(Some(nftables::parse(&text)));
     }
     // iptables-legacy creates its tables when it is called, so it is called only if they exist.
-    let names = fs::read_to_string(format!("/proc/net/ip{ip6}_tables_names")).unwrap_or_default();
-    if names.lines().any(|name| name == "nat") {
+    if has_legacy_table(&format!("ip{ip6}tables"), "nat") {
         let text = save(&format!("ip{ip6}tables"), "legacy")?;
         if text.contains(CHAIN) {
             return Ok(Some(iptables::parse(&text, ProxyMode::LegacyIptables)));
@@ -143,28 +139,5 @@ pub fn parse_as_all(text: &str) {
             };
             let _ = rules.find(port.address, packet, true);
         }
-    }
-}
-
-/// The output of `iptables-BACKEND-save`, or of `iptables-save` if that does not exist.
-fn save(iptables: &str, backend: &str) -> Result<String, Error> {
-    output(&format!("{iptables}-{backend}-save")).or_else(|_| output(&format!("{iptables}-save")))
-}
-
-#[allow(clippy::disallowed_methods, reason = "no pod waits for a trace")]
-fn output(command: &str) -> Result<String, Error> {
-    let mut words = command.split(' ');
-    let program = words.next().unwrap_or_default();
-    let output = Command::new(program).args(words).output();
-    let output = output.map_err(|source| Error::Run {
-        command: command.to_owned(),
-        source,
-    })?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(Error::Failed {
-            command: command.to_owned(),
-            stderr: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-        }),
     }
 }

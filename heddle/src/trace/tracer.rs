@@ -1,12 +1,14 @@
 //! The state of a trace. The other modules add the steps, each for one part of the path.
 
+use std::net::IpAddr;
 use std::ops::ControlFlow;
 
 use netlink::{Handle, Link};
 use overlay_daemon::api::status::Status;
 use overlay_daemon::config::Config;
+use overlay_daemon::dataplane::packet_filter::{TCP, UDP};
 
-use super::result::{Hop, Service};
+use super::result::{Hop, Packet, Protocol, Service};
 
 /// Whether the packet continues, with the input of the next step.
 pub type Step<T = ()> = ControlFlow<(), T>;
@@ -21,6 +23,11 @@ pub struct Tracer<'a> {
     pub route: Handle,
     /// The links of this node.
     pub links: Vec<Link>,
+    /// The source address, the port and the protocol of the packet. A Service replaces the port.
+    pub src: IpAddr,
+    pub packet: Packet,
+    /// The interface on which the node has received the packet; `None` if it is the source.
+    pub input: Option<String>,
     pub hops: Vec<Hop>,
     pub service: Option<Service>,
 }
@@ -28,6 +35,17 @@ pub struct Tracer<'a> {
 impl Tracer<'_> {
     pub fn link(&self, index: u32) -> Option<&Link> {
         self.links.iter().find(|link| link.index == index)
+    }
+
+    /// The protocol number of the packet.
+    pub fn protocol(&self) -> u8 {
+        /// `IPPROTO_SCTP`.
+        const SCTP: u8 = 132;
+        match self.packet.protocol {
+            Some(Protocol::Tcp) | None => TCP,
+            Some(Protocol::Udp) => UDP,
+            Some(Protocol::Sctp) => SCTP,
+        }
     }
 
     /// Appends a hop. The trace ends if the packet is lost there.

@@ -59,10 +59,16 @@ impl Hook {
         priority: 300,
         kind: "filter",
     };
-    /// `type nat hook input priority srcnat`.
-    pub const SNAT_INPUT: Self = Self {
+    /// `type nat hook postrouting priority -199`: sees the first packet of every connection. The kernel skips the NAT chains after the
+    /// one that translates it, and accepts no lower priority.
+    pub const FIRST_SNAT_POSTROUTING: Self = Self {
+        priority: -199,
+        ..Self::SNAT_POSTROUTING
+    };
+    /// `type nat hook input priority -199`: the same for connections to this host.
+    pub const FIRST_SNAT_INPUT: Self = Self {
         number: InetHookNumber::LocalIn,
-        priority: 100,
+        priority: -199,
         kind: "nat",
     };
     /// `type nat hook prerouting priority dstnat`.

@@ -1,7 +1,7 @@
 //! Matches and statements of a rule. The documentation of each function shows the syntax of the `nft` program.
 
 mod access;
-mod connections;
+mod datagrams;
 pub(super) mod frame;
 mod rate;
 mod rewrite;
@@ -106,6 +106,26 @@ enum Field {
     Destination,
 }
 
+impl Field {
+    /// Loads the field from a header of the address family of `family`.
+    fn load(self, family: IpAddr) -> Step {
+        let (offset, length) = match (family, self) {
+            (IpAddr::V4(_), Self::Source) => (12, 4),
+            (IpAddr::V4(_), Self::Destination) => (16, 4),
+            (IpAddr::V6(_), Self::Source) => (8, 16),
+            (IpAddr::V6(_), Self::Destination) => (24, 16),
+        };
+        payload(NETWORK_HEADER, offset, length)
+    }
+}
+
+/// `NFTA_FIB_F_SADDR` and `NFTA_FIB_F_DADDR`.
+const FIB_SOURCE: u32 = 1;
+const FIB_DESTINATION: u32 = 2;
+/// `RTN_UNICAST` and `RTN_LOCAL`.
+const UNICAST: u32 = 1;
+const LOCAL: u32 = 2;
+
 impl Expr {
     /// `self` followed by `next`.
     #[must_use]
@@ -169,14 +189,7 @@ impl Expr {
 
     /// `udp dport PORT`.
     pub fn udp_destination_port(port: u16) -> Self {
-        /// `IPPROTO_UDP`.
-        const UDP: u8 = 17;
-        Self(vec![
-            load_meta(MetaKey::L4Proto),
-            compare(vec![UDP]),
-            payload(TRANSPORT_HEADER, 2, 2),
-            compare(port.to_be_bytes().to_vec()),
-        ])
+        Self::udp().then(Self::destination_port(port))
     }
 
     /// `udp dport PORT vxlan vni VNI`.
@@ -199,27 +212,28 @@ impl Expr {
 
     /// `fib daddr type local`: matches packets to an address of this host.
     pub fn destination_is_local() -> Self {
-        /// `NFTA_FIB_F_DADDR`.
-        const DESTINATION: u32 = 2;
-        Self::is_local(DESTINATION, true)
+        Self::address_type(FIB_DESTINATION, LOCAL, true)
+    }
+
+    /// `fib daddr type unicast`, or `!= unicast`: matches packets to one other host, or those that this host may receive, including
+    /// broadcasts and multicasts.
+    pub fn destination_is_remote(equal: bool) -> Self {
+        Self::address_type(FIB_DESTINATION, UNICAST, equal)
     }
 
     /// `fib saddr type local`, or `!= local`: matches packets from an address of this host, or from others.
     pub fn source_is_local(equal: bool) -> Self {
-        /// `NFTA_FIB_F_SADDR`.
-        const SOURCE: u32 = 1;
-        Self::is_local(SOURCE, equal)
+        Self::address_type(FIB_SOURCE, LOCAL, equal)
     }
 
-    fn is_local(address: u32, equal: bool) -> Self {
-        /// `NFT_REG_1`, `NFT_FIB_RESULT_ADDRTYPE`, `RTN_LOCAL`.
+    fn address_type(address: u32, kind: u32, equal: bool) -> Self {
+        /// `NFT_REG_1`, `NFT_FIB_RESULT_ADDRTYPE`.
         const REGISTER: u32 = 1;
         const ADDRESS_TYPE: u32 = 3;
-        const LOCAL: u32 = 2;
         let fields = [(1, REGISTER), (2, ADDRESS_TYPE), (3, address)];
         Self(vec![
             untyped("fib", &fields),
-            compared(LOCAL.to_ne_bytes().to_vec(), equal),
+            compared(kind.to_ne_bytes().to_vec(), equal),
         ])
     }
 
@@ -286,19 +300,16 @@ impl Expr {
     }
 
     fn within(field: Field, network: IpNetwork, inside: bool) -> Self {
-        let address = bytes(network.network());
-        let length = u32::try_from(address.len()).unwrap_or_default();
-        let offset = match (network, field) {
-            (IpNetwork::V4(_), Field::Source) => 12,
-            (IpNetwork::V4(_), Field::Destination) => 16,
-            (IpNetwork::V6(_), Field::Source) => 8,
-            (IpNetwork::V6(_), Field::Destination) => 24,
-        };
-        Self::family(network.is_ipv6()).then(Self(vec![
-            payload(NETWORK_HEADER, offset, length),
+        Self::family(network.is_ipv6()).then(Self::masked(field, network, inside))
+    }
+
+    /// Does not check the address family.
+    fn masked(field: Field, network: IpNetwork, inside: bool) -> Self {
+        Self(vec![
+            field.load(network.ip()),
             mask(bytes(network.mask())),
-            compared(address, inside),
-        ]))
+            compared(bytes(network.network()), inside),
+        ])
     }
 
     /// `meta nfproto ipv4` or `ipv6`, required before expressions that read the header of that family.

@@ -1,25 +1,38 @@
-//! Evaluates the packet filters of other programs, as far as that is possible without a packet.
+//! Evaluates the packet filters of other programs for a packet, without sending it.
+
+mod packet;
 
 use std::collections::BTreeMap;
 
 use netlink_packet_netfilter::nftables::RuleAttribute;
 
+pub use self::packet::{FirstPacket, Match};
+use self::packet::{Loaded, evaluate};
 use super::message::{Attributes, Family, GET_CHAIN, GET_RULE, body, message};
 use super::rule::find;
 use crate::attributes::{self, text};
 use crate::error::Result;
 use crate::socket::Socket;
 
-/// A base chain that drops or rejects packets of new connections, unless one of its rules accepts them.
+/// A base chain that drops or rejects a packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RefusingChain {
+    /// Family of the table.
+    pub family: Family,
     /// Name of the table.
     pub table: String,
     /// Name of the chain.
     pub name: String,
-    /// Where packets pass the chain.
-    pub hook: FilterHook,
-    /// Whether a rule accepts some packets of new connections. Which ones is unknown.
+    /// Why it does.
+    pub refusal: Refusal,
+}
+
+/// Why a chain drops or rejects a packet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    /// The chain with the rule that does it; `None` for the policy.
+    pub rule_in: Option<String>,
+    /// Whether an earlier rule, whose conditions cannot be evaluated, may accept the packet.
     pub has_exceptions: bool,
 }
 
@@ -34,298 +47,290 @@ pub enum FilterHook {
     Forward,
 }
 
-/// What happens at the end of a list of rules with a packet that no conditional rule matches.
+/// What a rule does with the packets that it matches.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// It accepts them.
+    Accept,
+    /// It drops or rejects them.
+    Refuse,
+    /// It returns to the calling chain.
+    Return,
+    /// It calls a chain.
+    Jump(String),
+    /// It continues in a chain.
+    Goto(String),
+}
+
+/// The rules of a table with their results for one packet.
+#[derive(Debug, Default)]
+pub struct FilterRules(BTreeMap<String, Vec<(Match, Action)>>);
+
+/// What a chain does with the packet, if no rule with an unknown result matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Outcome {
+enum Outcome<'a> {
     Accepted,
-    Refused,
+    /// By a rule in this chain.
+    Refused(&'a str),
     /// The calling chain continues, or the policy applies.
     Continues,
 }
 
-#[derive(Debug, Default)]
-struct Chain {
-    table: String,
-    name: String,
-    hook: Option<FilterHook>,
-    has_policy_drop: bool,
-}
+/// By chain: its outcome, and whether it may accept the packet anyway.
+type Outcomes<'a> = BTreeMap<&'a str, (Outcome<'a>, bool)>;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Action {
-    None,
-    Accept,
-    Refuse,
-    Return,
-    Jump(String),
-}
-
-#[derive(Debug)]
-struct Rule {
-    table: String,
-    chain: String,
-    /// The expressions that restrict the rule to some packets.
-    conditions: Vec<String>,
-    is_for_loopback: bool,
-    action: Action,
-}
-
-/// By table and chain, in order.
-type Rules = BTreeMap<(String, String), Vec<Rule>>;
-/// By chain: its outcome for most packets of new connections, and whether it accepts some.
-type Results<'a> = BTreeMap<&'a str, (Outcome, bool)>;
-
-pub(super) fn refusing_chains(socket: &mut Socket, family: Family) -> Result<Vec<RefusingChain>> {
-    let none: &[RuleAttribute] = &[];
-    let query = message(family, &Attributes(none));
-    let chains = socket.dump(GET_CHAIN, &query, "chains", |_, payload| {
-        parse_chain(payload).map(Some)
-    })?;
-    let all = socket.dump(GET_RULE, &query, "rules", |_, payload| {
-        parse_rule(payload).map(Some)
-    })?;
-    let mut rules = Rules::new();
-    for rule in all {
-        let key = (rule.table.clone(), rule.chain.clone());
-        rules.entry(key).or_default().push(rule);
+impl FilterRules {
+    /// Appends a rule to a chain.
+    pub fn add(&mut self, chain: String, matches: Match, action: Action) {
+        if matches != Match::No {
+            self.0.entry(chain).or_default().push((matches, action));
+        }
     }
-    Ok(chains
-        .into_iter()
-        .filter_map(|chain| refusing(&rules, chain))
-        .collect())
-}
 
-fn refusing(rules: &Rules, chain: Chain) -> Option<RefusingChain> {
-    let hook = chain.hook?;
-    let (outcome, has_exceptions) = evaluate(rules, &chain.table, &chain.name, &mut Results::new());
-    let refuses = match outcome {
-        Outcome::Accepted => false,
-        Outcome::Refused => true,
-        Outcome::Continues => chain.has_policy_drop,
-    };
-    refuses.then_some(RefusingChain {
-        table: chain.table,
-        name: chain.name,
-        hook,
-        has_exceptions,
-    })
-}
-
-/// Evaluates each chain once, so that the effort is bounded by the number of rules.
-fn evaluate<'a>(
-    rules: &'a Rules,
-    table: &str,
-    chain: &'a str,
-    results: &mut Results<'a>,
-) -> (Outcome, bool) {
-    if let Some(result) = results.get(chain) {
-        return *result;
-    }
-    let mut has_exceptions = false;
-    results.insert(chain, (Outcome::Continues, has_exceptions));
-    let mut result = Outcome::Continues;
-    let key = (table.to_owned(), chain.to_owned());
-    for rule in rules.get(&key).into_iter().flatten() {
-        let (outcome, accepts_some) = match &rule.action {
-            Action::None => continue,
-            Action::Accept => (Outcome::Accepted, false),
-            Action::Refuse => (Outcome::Refused, false),
-            Action::Return if rule.conditions.is_empty() => break,
-            Action::Return => continue,
-            Action::Jump(target) => evaluate(rules, table, target, results),
+    /// Whether a base chain with this policy, which is [`Action::Accept`] or [`Action::Refuse`], refuses the packet.
+    pub fn refusal(&self, chain: &str, policy: &Action) -> Option<Refusal> {
+        let (outcome, has_exceptions) = self.outcome(chain, &mut Outcomes::new());
+        let rule_in = match outcome {
+            Outcome::Refused(chain) => Some(chain.to_owned()),
+            Outcome::Continues if *policy == Action::Refuse => None,
+            Outcome::Continues | Outcome::Accepted => return None,
         };
-        if rule.conditions.is_empty() {
-            has_exceptions |= accepts_some;
-            if outcome != Outcome::Continues {
+        Some(Refusal {
+            rule_in,
+            has_exceptions,
+        })
+    }
+
+    /// Evaluates each chain once, so that the effort is bounded by the number of rules.
+    fn outcome<'a>(&'a self, chain: &'a str, known: &mut Outcomes<'a>) -> (Outcome<'a>, bool) {
+        if let Some(result) = known.get(chain) {
+            return *result;
+        }
+        known.insert(chain, (Outcome::Continues, false));
+        let (mut result, mut may_accept, mut may_return) = (Outcome::Continues, false, false);
+        for (matches, action) in self.0.get(chain).into_iter().flatten() {
+            let (outcome, accepts_some) = match action {
+                Action::Accept => (Outcome::Accepted, false),
+                Action::Refuse => (Outcome::Refused(chain), false),
+                Action::Return => (Outcome::Continues, false),
+                Action::Jump(target) | Action::Goto(target) => self.outcome(target, known),
+            };
+            may_accept |= accepts_some || outcome == Outcome::Accepted;
+            let leaves = matches!(action, Action::Return | Action::Goto(_));
+            if *matches == Match::Yes && (leaves || outcome != Outcome::Continues) {
+                may_accept |= may_return && outcome != Outcome::Continues;
                 result = outcome;
                 break;
             }
-        } else if rule.can_match_new_connection() {
-            has_exceptions |= accepts_some || outcome == Outcome::Accepted;
+            may_return |= leaves;
+        }
+        known.insert(chain, (result, may_accept));
+        (result, may_accept)
+    }
+}
+
+#[derive(Debug)]
+struct BaseChain {
+    table: String,
+    name: String,
+    policy: Action,
+}
+
+pub(super) fn refusing_chains(
+    socket: &mut Socket,
+    hook: FilterHook,
+    packet: &FirstPacket,
+) -> Result<Vec<RefusingChain>> {
+    let own_family = if packet.source.is_ipv4() {
+        Family::Ipv4
+    } else {
+        Family::Ipv6
+    };
+    let mut found = Vec::new();
+    for family in [own_family, Family::Inet] {
+        let all = message(family, &Attributes::<RuleAttribute>(&[]));
+        let chains = socket.dump(GET_CHAIN, &all, "chains", |_, payload| {
+            parse_chain(payload, hook)
+        })?;
+        for chain in chains {
+            let rules = read_rules(socket, family, &chain.table, packet)?;
+            let refusal = rules.refusal(&chain.name, &chain.policy);
+            found.extend(refusal.map(|refusal| RefusingChain {
+                family,
+                table: chain.table,
+                name: chain.name,
+                refusal,
+            }));
         }
     }
-    results.insert(chain, (result, has_exceptions));
-    (result, has_exceptions)
+    Ok(found)
 }
 
-impl Rule {
-    /// Rules that match only the connection state are for established connections. None is for new ones only, which would be
-    /// pointless without a further condition.
-    fn can_match_new_connection(&self) -> bool {
-        const OF_STATE: [&str; 6] = ["ct", "bitwise", "cmp", "lookup", "conntrack", "state"];
-        let is_of_state = |name: &String| OF_STATE.contains(&name.as_str());
-        !self.is_for_loopback && !self.conditions.iter().all(is_of_state)
-    }
-}
-
-fn parse_chain(payload: &[u8]) -> Result<Chain> {
+/// `None` for a chain that is no filter at `hook`.
+fn parse_chain(payload: &[u8], hook: FilterHook) -> Result<Option<BaseChain>> {
     /// `NFTA_CHAIN_*` and `NFTA_HOOK_HOOKNUM`, include/uapi/linux/netfilter/nf_tables.h.
     const TABLE: u16 = 1;
     const NAME: u16 = 3;
     const HOOK: u16 = 4;
     const POLICY: u16 = 5;
+    const TYPE: u16 = 7;
     const HOOK_NUMBER: u16 = 1;
     /// `NF_DROP`, include/uapi/linux/netfilter.h.
     const DROP: &[u8] = &[0; 4];
-    let mut chain = Chain::default();
+    // `enum nf_inet_hooks`, include/uapi/linux/netfilter.h.
+    let number: u32 = match hook {
+        FilterHook::Prerouting => 0,
+        FilterHook::Input => 1,
+        FilterHook::Forward => 2,
+    };
+    let mut chain = BaseChain {
+        table: String::new(),
+        name: String::new(),
+        policy: Action::Accept,
+    };
+    let (mut has_hook, mut is_filter) = (false, false);
     attributes::each("a chain", body(payload), &mut |kind, value| {
         match kind {
             TABLE => chain.table = text(value),
             NAME => chain.name = text(value),
-            // `enum nf_inet_hooks`, include/uapi/linux/netfilter.h.
-            HOOK => {
-                chain.hook = match find(value, HOOK_NUMBER)[..] {
-                    [0, 0, 0, 0] => Some(FilterHook::Prerouting),
-                    [0, 0, 0, 1] => Some(FilterHook::Input),
-                    [0, 0, 0, 2] => Some(FilterHook::Forward),
-                    _ => None,
-                }
-            }
-            POLICY => chain.has_policy_drop = value == DROP,
+            HOOK => has_hook = find(value, HOOK_NUMBER) == number.to_be_bytes(),
+            TYPE => is_filter = text(value) == "filter",
+            POLICY if value == DROP => chain.policy = Action::Refuse,
             _ => {}
         }
         Ok(())
     })?;
-    Ok(chain)
+    Ok((has_hook && is_filter).then_some(chain))
 }
 
-fn parse_rule(payload: &[u8]) -> Result<Rule> {
-    /// `NFTA_RULE_*`, include/uapi/linux/netfilter/nf_tables.h.
-    const TABLE: u16 = 1;
+fn read_rules(
+    socket: &mut Socket,
+    family: Family,
+    table: &str,
+    packet: &FirstPacket,
+) -> Result<FilterRules> {
+    let query = message(family, &Attributes(&[RuleAttribute::Table(table.into())]));
+    let all = socket.dump(GET_RULE, &query, "rules", |_, payload| {
+        parse_rule(payload, packet)
+    })?;
+    let mut rules = FilterRules::default();
+    for (chain, matches, action) in all {
+        rules.add(chain, matches, action);
+    }
+    Ok(rules)
+}
+
+/// The chain, the result and the action of a rule; `None` if it has no verdict.
+fn parse_rule(payload: &[u8], packet: &FirstPacket) -> Result<Option<(String, Match, Action)>> {
+    /// `NFTA_RULE_CHAIN`, `NFTA_RULE_EXPRESSIONS`; `NFTA_EXPR_NAME`, `NFTA_EXPR_DATA`.
     const CHAIN: u16 = 2;
     const EXPRESSIONS: u16 = 4;
-    let mut rule = Rule {
-        table: String::new(),
-        chain: String::new(),
-        conditions: Vec::new(),
-        is_for_loopback: false,
-        action: Action::None,
-    };
-    attributes::each("a rule", body(payload), &mut |kind, value| {
-        match kind {
-            TABLE => rule.table = text(value),
-            CHAIN => rule.chain = text(value),
-            EXPRESSIONS => attributes::each("a rule", value, &mut |_, expression| {
-                rule.add(expression);
-                Ok(())
-            })?,
-            _ => {}
+    const NAME: u16 = 1;
+    const DATA: u16 = 2;
+    let (mut chain, mut matches, mut verdict) = (String::new(), Match::Yes, None);
+    let mut loaded = Loaded::Unknown;
+    attributes::each("a rule", body(payload), &mut |kind, value| match kind {
+        CHAIN => {
+            chain = text(value);
+            Ok(())
         }
-        Ok(())
+        EXPRESSIONS => attributes::each("a rule", value, &mut |_, expression| {
+            let (name, data) = (text(&find(expression, NAME)), find(expression, DATA));
+            matches = matches.min(evaluate(&name, &data, packet, &mut loaded));
+            verdict = action(&name, &data).or(verdict.take());
+            Ok(())
+        }),
+        _ => Ok(()),
     })?;
-    Ok(rule)
+    Ok(verdict.map(|action| (chain, matches, action)))
 }
 
-impl Rule {
-    fn add(&mut self, expression: &[u8]) {
-        /// `NFTA_EXPR_NAME`, `NFTA_EXPR_DATA`.
-        const NAME: u16 = 1;
-        const DATA: u16 = 2;
-        /// `NFTA_TARGET_NAME` and `NFTA_MATCH_NAME`: extensions of iptables.
-        const EXTENSION: u16 = 1;
-        /// `NFTA_CMP_DATA`, and in it `NFTA_DATA_VALUE`.
-        const COMPARED: u16 = 3;
-        const VALUE: u16 = 1;
-        let name = text(&find(expression, NAME));
-        let data = find(expression, DATA);
-        match name.as_str() {
-            "immediate" => self.set_verdict(&data),
-            "reject" => self.action = Action::Refuse,
-            "target" => {
-                if text(&find(&data, EXTENSION)) == "REJECT" {
-                    self.action = Action::Refuse;
-                }
-            }
-            "match" => match text(&find(&data, EXTENSION)).as_str() {
-                "comment" => {}
-                extension => self.conditions.push(extension.to_owned()),
-            },
-            "counter" | "log" | "notrack" => {}
-            _ => {
-                self.is_for_loopback |= text(&find(&find(&data, COMPARED), VALUE)) == "lo";
-                self.conditions.push(name);
-            }
-        }
+fn action(name: &str, data: &[u8]) -> Option<Action> {
+    /// `NFTA_TARGET_NAME`; `NFTA_LOOKUP_DREG` with `NFT_REG_VERDICT`.
+    const TARGET: u16 = 1;
+    const RESULT_REGISTER: u16 = 3;
+    const VERDICT_REGISTER: [u8; 4] = [0; 4];
+    match name {
+        "immediate" => verdict(data),
+        "reject" => Some(Action::Refuse),
+        "target" if text(&find(data, TARGET)) == "REJECT" => Some(Action::Refuse),
+        // The elements of a verdict map are not read.
+        "lookup" if find(data, RESULT_REGISTER) == VERDICT_REGISTER => Some(Action::Accept),
+        _ => None,
     }
+}
 
-    fn set_verdict(&mut self, immediate: &[u8]) {
-        /// `NFTA_IMMEDIATE_DATA`, in it `NFTA_DATA_VERDICT`, and in that `NFTA_VERDICT_CODE` and `NFTA_VERDICT_CHAIN`.
-        const IMMEDIATE: u16 = 2;
-        const VERDICT: u16 = 2;
-        const CODE: u16 = 1;
-        const CHAIN: u16 = 2;
-        /// `NF_DROP`, `NF_ACCEPT`, `NFT_JUMP`, `NFT_GOTO` and `NFT_RETURN`.
-        const DROP: i32 = 0;
-        const ACCEPT: i32 = 1;
-        const JUMP: i32 = -3;
-        const GOTO: i32 = -4;
-        const RETURN: i32 = -5;
-        let verdict = find(&find(immediate, IMMEDIATE), VERDICT);
-        let Ok(code) = <[u8; 4]>::try_from(find(&verdict, CODE)) else {
-            return;
-        };
-        self.action = match i32::from_be_bytes(code) {
-            DROP => Action::Refuse,
-            ACCEPT => Action::Accept,
-            RETURN => Action::Return,
-            JUMP | GOTO => Action::Jump(text(&find(&verdict, CHAIN))),
-            _ => return,
-        };
+fn verdict(immediate: &[u8]) -> Option<Action> {
+    /// `NFTA_IMMEDIATE_DATA`, in it `NFTA_DATA_VERDICT`, and in that `NFTA_VERDICT_CODE` and `NFTA_VERDICT_CHAIN`.
+    const IMMEDIATE: u16 = 2;
+    const VERDICT: u16 = 2;
+    const CODE: u16 = 1;
+    const CHAIN: u16 = 2;
+    /// `NF_DROP`, `NF_ACCEPT`, `NFT_JUMP`, `NFT_GOTO` and `NFT_RETURN`.
+    const DROP: i32 = 0;
+    const ACCEPT: i32 = 1;
+    const JUMP: i32 = -3;
+    const GOTO: i32 = -4;
+    const RETURN: i32 = -5;
+    let verdict = find(&find(immediate, IMMEDIATE), VERDICT);
+    let chain = || text(&find(&verdict, CHAIN));
+    match i32::from_be_bytes(find(&verdict, CODE).try_into().ok()?) {
+        DROP => Some(Action::Refuse),
+        ACCEPT => Some(Action::Accept),
+        RETURN => Some(Action::Return),
+        JUMP => Some(Action::Jump(chain())),
+        GOTO => Some(Action::Goto(chain())),
+        _ => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::Action::{Accept, Goto, Jump, Refuse, Return};
+    use super::Match::{Maybe, No, Yes};
     use super::*;
 
-    fn rule(chain: &str, conditions: &[&str], action: Action) -> Rule {
-        Rule {
-            table: "t".into(),
-            chain: chain.into(),
-            conditions: conditions.iter().map(|name| (*name).to_owned()).collect(),
-            is_for_loopback: false,
-            action,
+    /// The chain that refuses the packet in a table with the base chain `a`, and whether there are exceptions.
+    fn result(policy: &Action, all: &[(&str, Match, Action)]) -> Option<(String, bool)> {
+        let mut rules = FilterRules::default();
+        for (chain, matches, action) in all {
+            rules.add((*chain).to_owned(), *matches, action.clone());
         }
-    }
-
-    /// Whether the chain `forward` with these rules refuses packets, and whether it has exceptions.
-    fn result(has_policy_drop: bool, all: Vec<Rule>) -> Option<bool> {
-        let mut rules = Rules::new();
-        for rule in all {
-            let key = (rule.table.clone(), rule.chain.clone());
-            rules.entry(key).or_default().push(rule);
-        }
-        let chain = Chain {
-            table: "t".into(),
-            name: "forward".into(),
-            hook: Some(FilterHook::Forward),
-            has_policy_drop,
-        };
-        refusing(&rules, chain).map(|chain| chain.has_exceptions)
+        let refusal = rules.refusal("a", policy)?;
+        Some((refusal.rule_in.unwrap_or_default(), refusal.has_exceptions))
     }
 
     #[test]
-    fn chains_that_refuse_new_connections_are_found() {
-        let established = || rule("forward", &["ct", "bitwise", "cmp"], Action::Accept);
-        let refuse = |chain| rule(chain, &[], Action::Refuse);
-        let jump = |conditions| rule("forward", conditions, Action::Jump("other".into()));
-        assert_eq!(result(false, vec![established()]), None);
-        assert_eq!(result(true, vec![established()]), Some(false));
-        assert_eq!(
-            result(false, vec![established(), refuse("forward")]),
-            Some(false)
-        );
-        assert_eq!(result(false, vec![jump(&[]), refuse("other")]), Some(false));
-        assert_eq!(
-            result(false, vec![jump(&["payload"]), refuse("other")]),
-            None
-        );
-        let accept_some = rule("other", &["meta", "cmp"], Action::Accept);
-        assert_eq!(result(true, vec![jump(&[]), accept_some]), Some(true));
-        let accept = rule("forward", &[], Action::Accept);
-        assert_eq!(result(true, vec![accept, refuse("forward")]), None);
-        // The kernel rejects loops. The evaluation must end anyway.
-        let endless = rule("other", &[], Action::Jump("other".into()));
-        assert_eq!(result(true, vec![jump(&[]), endless]), Some(false));
+    fn chains_that_refuse_the_packet_are_found() {
+        let certain = |chain: &str| Some((chain.to_owned(), false));
+        let uncertain = |chain: &str| Some((chain.to_owned(), true));
+        let jump = |chain, matches| (chain, matches, Jump("b".into()));
+        let refuse = |chain| (chain, Yes, Refuse);
+        for (policy, rules, expected) in [
+            (Accept, vec![("a", No, Refuse)], None),
+            (Refuse, vec![("a", No, Accept)], certain("")),
+            (Accept, vec![jump("a", Yes), refuse("b")], certain("b")),
+            (Accept, vec![jump("a", Maybe), refuse("b")], None),
+            (
+                Refuse,
+                vec![jump("a", Yes), ("b", Maybe, Accept)],
+                uncertain(""),
+            ),
+            (Refuse, vec![("a", Yes, Accept), refuse("a")], None),
+            (
+                Accept,
+                vec![("a", Maybe, Return), refuse("a")],
+                uncertain("a"),
+            ),
+            (
+                Accept,
+                vec![("a", Yes, Goto("b".into())), refuse("a")],
+                None,
+            ),
+            // The kernel rejects loops. The evaluation must end anyway.
+            (Refuse, vec![jump("a", Yes), jump("b", Yes)], certain("")),
+        ] {
+            assert_eq!(result(&policy, &rules), expected, "{rules:?}");
+        }
     }
 }

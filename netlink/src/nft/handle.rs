@@ -6,7 +6,7 @@ use netlink_packet_netfilter::nftables::{GenAttribute, GenMessage};
 use super::chain::{self, ChainInfo};
 use super::deferred_close::{self, DeferredClose};
 use super::element::{self, Element};
-use super::filter::{self, RefusingChain};
+use super::filter::{self, FilterHook, FirstPacket, RefusingChain};
 use super::message::{Attributes, Family, GET_GENERATION, Table, body, message};
 use super::rule::{self, RuleHandle, RuleInfo};
 use super::set::Key;
@@ -125,13 +125,17 @@ impl Handle {
         chain::list(&mut self.0, table)
     }
 
-    /// The base chains of all tables of a family that drop or reject packets of new connections. Evaluates
-    /// `nft list ruleset`, without a packet.
+    /// The base chains at a hook that drop or reject a packet, in all tables. Evaluates `nft list ruleset`, without
+    /// sending the packet.
     ///
     /// # Errors
     /// The kernel's error.
-    pub fn refusing_chains(&mut self, family: Family) -> Result<Vec<RefusingChain>> {
-        filter::refusing_chains(&mut self.0, family)
+    pub fn refusing_chains(
+        &mut self,
+        hook: FilterHook,
+        packet: &FirstPacket,
+    ) -> Result<Vec<RefusingChain>> {
+        filter::refusing_chains(&mut self.0, hook, packet)
     }
 
     /// The rules of a table; empty if it does not exist. Equals `nft list table`.

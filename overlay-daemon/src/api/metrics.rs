@@ -163,6 +163,18 @@ fn register_node(sources: &Sources, registry: &mut Registry) {
             "Number of pods that use the fast path, if it is enabled",
             to_i64(state.links),
         );
+        gauge(
+            registry,
+            "fast_path_connections",
+            "Number of connections that use the fast path",
+            to_i64(state.connections),
+        );
+        counter(
+            registry,
+            "fast_path_packets",
+            "Packets that the fast path has forwarded",
+            state.packets,
+        );
     }
     if !status.bgp.is_empty() {
         let sessions = Family::<StateLabels, Gauge>::default();
@@ -215,7 +227,7 @@ fn register_kernel(sources: &Sources, registry: &mut Registry) {
     }
     registry.register(
         "drops",
-        "Packets dropped by the host since boot, by reason",
+        "Packets dropped by the host and by its guards, by reason",
         drops,
     );
 }

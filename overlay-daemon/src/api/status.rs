@@ -45,7 +45,7 @@ pub struct Status {
     /// Problems that do not affect this node's readiness.
     #[serde(default)]
     pub warnings: Vec<Warning>,
-    /// Packets that the host dropped in the last ten seconds, by reason.
+    /// Packets that the host or a guard dropped in the last ten seconds, by reason.
     #[serde(default)]
     pub drops: BTreeMap<String, u64>,
     /// This node's pod CIDRs.

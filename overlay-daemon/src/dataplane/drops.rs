@@ -1,4 +1,4 @@
-//! Packets that the host drops on the data path, from the counters of the kernel.
+//! Packets that the host drops on the data path, from the counters of the kernel and of the guards.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
@@ -7,7 +7,11 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::model::names::DEVICES;
+use netlink::nft;
+
+use crate::model::Guard;
+use crate::model::names::{DEVICES, TABLE};
+use crate::node::source_check;
 use crate::system::ticks;
 
 /// The counters are read at this interval, and for each request unless the last reading is younger than [`MAX_AGE`].
@@ -24,11 +28,14 @@ pub const REVERSE_PATH: &str = "reverse_path";
 pub const CONNTRACK: &str = "conntrack";
 /// Packets that the VXLAN devices could not send or receive.
 pub const VXLAN: &str = "vxlan";
+/// Frames dropped by the source check of the plugin `bridge`. The other guards have [their names](Guard::name).
+pub const SOURCE_CHECK: &str = "source_check";
+const SOURCE_CHECK_CHAIN: &str = "sources-check-drop";
 
 /// The number of dropped packets by reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Drops {
-    /// Since boot.
+    /// Since boot; for a guard, since its rules were created.
     pub total: BTreeMap<&'static str, u64>,
     /// In the last ten seconds, without zeros.
     pub recent: BTreeMap<&'static str, u64>,
@@ -38,7 +45,14 @@ type Reading = (Instant, BTreeMap<&'static str, u64>);
 
 /// The recent readings of the counters. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct DropCounters(Arc<Mutex<VecDeque<Reading>>>);
+pub struct DropCounters(Arc<Mutex<Readings>>);
+
+#[derive(Debug, Default)]
+struct Readings {
+    recent: VecDeque<Reading>,
+    /// Stays open, because closing a netfilter socket can block.
+    nft: Option<nft::Handle>,
+}
 
 impl DropCounters {
     /// Reads the counters periodically, so that a request finds an earlier reading to compare with. Does not return.
@@ -52,13 +66,20 @@ impl DropCounters {
 
     /// The dropped packets, at most a second old.
     pub fn current(&self) -> Drops {
-        let mut readings = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Readings {
+            recent: readings,
+            nft,
+        } = &mut *locked;
         readings.retain(|(time, _)| time.elapsed() <= RECENT);
         if readings
             .back()
             .is_none_or(|(time, _)| time.elapsed() > MAX_AGE)
         {
-            readings.push_back((Instant::now(), read()));
+            *nft = nft.take().or_else(|| nft::Handle::new().ok());
+            let mut counters = read();
+            counters.extend(nft.iter_mut().flat_map(read_guards));
+            readings.push_back((Instant::now(), counters));
         }
         let ends = readings.front().zip(readings.back());
         ends.map_or_else(Drops::default, |((_, first), (_, last))| Drops {
@@ -78,6 +99,18 @@ fn increases(
         (increase > 0).then_some((*reason, increase))
     });
     increases.collect()
+}
+
+/// The counter of a guard without rules is 0.
+fn read_guards(nft: &mut nft::Handle) -> Vec<(&'static str, u64)> {
+    let guards = Guard::ALL.map(|guard| (guard.name(), TABLE, guard.chain()));
+    let source_check = (SOURCE_CHECK, source_check::TABLE, SOURCE_CHECK_CHAIN);
+    let all = guards.into_iter().chain([source_check]);
+    let counters = all.filter_map(|(name, table, chain)| {
+        let rules = nft.rule_handles(table, chain).ok()?;
+        Some((name, rules.iter().map(|rule| rule.packets).sum()))
+    });
+    counters.collect()
 }
 
 /// Counters that the kernel does not have are 0.

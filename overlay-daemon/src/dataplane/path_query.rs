@@ -46,7 +46,7 @@ pub struct PathReply {
     pub route: RouteTarget,
     /// Whether forwarding is enabled.
     pub forwards: bool,
-    /// Whether the policy of the iptables chain FORWARD drops the packet.
+    /// Whether another program's chain for forwarded packets drops the packet.
     pub is_forward_dropped: bool,
     /// The bridge of the pods, if it exists.
     pub bridge: Option<InterfaceState>,

@@ -13,6 +13,7 @@ use super::leases;
 use crate::config::{Config, Encryption};
 use crate::model::Problem;
 use crate::model::names::{BRIDGE_ALIAS, POLICY_TABLE, TABLE};
+use crate::reconcile::firewall::forward;
 use crate::reconcile::observed::Observed;
 use crate::reconcile::{closure, netlink_problem, sysctls, tunnels};
 
@@ -90,6 +91,11 @@ pub fn cleanup(config: &Config) -> Result<Vec<String>, Error> {
             Ok(false) => {}
             Err(error) => problems.push(netlink_problem(&error)),
         }
+    }
+    match nft::Handle::new().and_then(|mut nft| forward::apply(&mut nft, &[])) {
+        Ok(0) => {}
+        Ok(_) => removed.push("rules in the iptables chain FORWARD".to_owned()),
+        Err(error) => problems.push(netlink_problem(&error)),
     }
     if let Some(index) = bridge {
         match handle.execute(vec![link::delete(index)]) {

@@ -134,7 +134,11 @@ fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
         rules.extend(cidrs().map(|cidr| (SENT, drop(Expr::source(cidr, true)))));
     }
 
-    rules.push((RECEIVED, drop(Expr::vxlan(config.vxlan_port, config.vni))));
+    let vxlan = Expr::vxlan(config.vxlan_port, config.vni);
+    rules.push((
+        RECEIVED,
+        drop(vxlan.then(Expr::destination_is_remote(false))),
+    ));
     rules.extend(cidrs().map(|cidr| (RECEIVED, drop(Expr::source(cidr, true)))));
     rules
 }

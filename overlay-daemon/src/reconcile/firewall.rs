@@ -1,62 +1,48 @@
-//! The nftables table `inet heddle`: masquerading of packets that leave the cluster, source validation, a limit for the connections of
-//! each pod, a rate limit for the status port, and a packet mark for connections that the fast path may forward.
+//! The nftables table `inet heddle`. Each module adds the chains and rules of one job:
 //!
-//! Source validation: pods cannot send packets to the VXLAN, WireGuard and gossip ports, because this node would masquerade them as its
-//! own. VXLAN packets are accepted from peers only, on the interface that leads to the peer. Packets with the address of a pod are
-//! accepted on the uplink only if the route to that pod uses it.
+//! - `sources`, [`overlay_ports`] and [`limits`]: the [guards](Guard)
+//! - `masquerade`: source NAT
+//!
+//! [`forward`] has the rules in the table of iptables, and [`writer`] writes both.
 
-mod fast_path;
+pub mod forward;
+pub mod limits;
+mod masquerade;
+pub mod overlay_ports;
+mod rules;
+mod sources;
+pub mod writer;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use netlink::nft::{Chain, DynamicSet, Element, Expr, Handle, Hook, Set, Transaction, Type};
+use netlink::nft::{Chain, Element, Expr, Handle, Hook, Set, Transaction, Type};
 use sha2::{Digest, Sha256};
 
-use crate::config::{Config, Encryption, FastPath, MembershipKind};
-use crate::model::Node;
-use crate::model::names::{DEVICE, DIRECT_TEST_MAGIC, TABLE, TUNNEL};
+use self::rules::Rules;
+use crate::config::{Config, Encryption};
+use crate::model::names::{DIRECT_TEST_MAGIC, TABLE};
+use crate::model::{Guard, Node};
 use crate::reconcile::underlay::Underlay;
 
 const PEERS_V4: &str = "peers4";
 const PEERS_V6: &str = "peers6";
-const SOURCE_NAT: &str = "source-nat";
-const SOURCE_CHECK: &str = "source-check";
-const FROM_PODS: &str = "from-pods";
-/// Packets of pods to the ports that the daemon uses, of any protocol.
-const POD_PORTS: &str = "pod-ports";
-const FROM_UPLINK: &str = "from-uplink";
-const VXLAN_PEERS: &str = "vxlan-peers";
-/// Packets on the uplink with the address of a pod to which the route does not use it.
-const FORGED: &str = "forged";
 /// All rules for packets of this host are in one chain, because the kernel enters it with every VXLAN packet.
 const OUTPUT: &str = "output";
-/// The kernel evaluates a NAT chain only for the first packet of a connection. This one is for connections to this host.
-const LOCAL_CONNECTIONS: &str = "local-connections";
-/// The connections of each pod, by address family.
-const CONNECTIONS: [(&str, Type); 2] = [
-    ("connections4", Type::Ipv4Address),
-    ("connections6", Type::Ipv6Address),
+/// The first packets of connections that leave this host. The kernel evaluates a NAT chain for no others.
+const NEW_CONNECTIONS: &str = "new-connections";
+const CHAINS: [(&str, Option<Hook>); 2] = [
+    (OUTPUT, Some(Hook::RAW_OUTPUT)),
+    (NEW_CONNECTIONS, Some(Hook::FIRST_SNAT_POSTROUTING)),
 ];
-/// The pods that have reached the limit in the last minutes.
-pub const LIMITED: [(&str, Type); 2] = [
-    ("limited4", Type::Ipv4Address),
-    ("limited6", Type::Ipv6Address),
-];
-const LIMITED_TIMEOUT: Duration = Duration::from_secs(300);
-/// The maximum number of elements in these sets: a node has fewer pods.
-const MAX_PODS: u32 = 65_536;
-/// Connections per second to the status port by processes on this host that do not run as root. Above it, they could keep
-/// kubelet's probes from being answered.
-const MAX_STATUS_RATE: u64 = 50;
-const MAX_STATUS_BURST: u32 = 100;
 
 /// The desired content of the table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Firewall {
+    /// The pod CIDRs of this node.
+    pod_cidrs: Vec<IpNetwork>,
     /// The pod CIDRs whose packets are masqueraded.
     sources: Vec<IpNetwork>,
     /// Destinations to which packets are not masqueraded.
@@ -68,10 +54,10 @@ pub struct Firewall {
     /// The UDP port that the VXLAN devices open. If it differs, the packets are changed.
     local_vxlan_port: u16,
     vni: u32,
-    /// `None` if the membership source is not gossip.
-    gossip_port: Option<u16>,
-    /// Empty if encryption is off.
-    wireguard_ports: Vec<u16>,
+    /// See [`overlay_ports::guarded_ports`].
+    ports: Vec<u16>,
+    /// The underlay address at which most VXLAN packets arrive.
+    endpoint: Option<IpAddr>,
     /// The bridge of the pods.
     bridge: String,
     uplink: String,
@@ -79,11 +65,13 @@ pub struct Firewall {
     probe_port: u16,
     /// The port of the status API; `None` if there is none.
     status_port: Option<u16>,
-    has_fast_path: bool,
     /// Whether some peers send encrypted packets, and others unencrypted ones.
     is_encryption_optional: bool,
     /// The maximum number of connections of a pod.
     connection_limit: Option<u32>,
+    has_rate_limits: bool,
+    has_forward_rules: bool,
+    disabled_guards: Vec<Guard>,
     /// The rules as [`ObservedFirewall`] has them.
     rules: Vec<RuleId>,
     peers: BTreeSet<IpAddr>,
@@ -114,30 +102,32 @@ impl ObservedFirewall {
 impl Firewall {
     /// The table without peers.
     pub fn new(own: &Node, underlay: &Underlay, config: &Config) -> Self {
-        let multicast = ["224.0.0.0/4", "ff00::/8"].map(str::parse::<IpNetwork>);
+        let ports = overlay_ports::guarded_ports(config).into_iter();
         let exclude = config.cluster_cidrs.iter();
         let exclude = exclude.chain(&config.masquerade_exclude).copied();
         let mut firewall = Self {
+            pod_cidrs: own.pod_cidrs.clone(),
             sources: match config.masquerade {
                 true => own.pod_cidrs.clone(),
                 false => Vec::new(),
             },
-            exclude: exclude.chain(multicast.into_iter().flatten()).collect(),
+            exclude: exclude.chain(masquerade::on_link_destinations()).collect(),
             cluster_cidrs: config.cluster_cidrs.clone(),
             vxlan_port: config.vxlan_port,
             local_vxlan_port: underlay.vxlan_port,
             vni: config.vni,
-            gossip_port: (config.membership == MembershipKind::Gossip)
-                .then_some(config.gossip_port),
-            wireguard_ports: config.wireguard_ports(),
+            ports: ports.map(|(_, port)| port).collect(),
+            endpoint: underlay.endpoints.first().copied(),
             bridge: config.bridge.clone(),
             uplink: underlay.name.clone(),
             uplink_index: underlay.index,
             probe_port: config.probe_port,
             status_port: config.http.map(|address| address.port()),
-            has_fast_path: config.fast_path != FastPath::Off,
             is_encryption_optional: config.encryption == Encryption::Preferred,
-            connection_limit: Some(config.max_connections_per_pod).filter(|limit| *limit > 0),
+            connection_limit: limits::connection_limit(config),
+            has_rate_limits: true,
+            has_forward_rules: config.forward_rules,
+            disabled_guards: config.disabled_guards.clone(),
             rules: Vec::new(),
             peers: BTreeSet::new(),
         };
@@ -145,9 +135,9 @@ impl Firewall {
         firewall
     }
 
-    /// Leaves out the limits for connections and for the status port.
-    pub fn omit_limits(&mut self) {
-        (self.status_port, self.connection_limit) = (None, None);
+    /// Leaves out the rules that limit a rate.
+    fn omit_rate_limits(&mut self) {
+        self.has_rate_limits = false;
         self.rules = self.rule_ids();
     }
 
@@ -216,34 +206,17 @@ impl Firewall {
             });
         }
         let rules = self.rules();
-        if self.connection_limit.is_some() {
-            let timeouts = [(CONNECTIONS, None), (LIMITED, Some(LIMITED_TIMEOUT))];
-            for (sets, timeout) in timeouts {
-                for (name, key) in sets {
-                    transaction.add_dynamic_set(&DynamicSet {
-                        name,
-                        key,
-                        size: MAX_PODS,
-                        timeout,
-                    });
-                }
-            }
-        }
-        let chains = [
-            (SOURCE_NAT, Some(Hook::SNAT_POSTROUTING)),
-            (LOCAL_CONNECTIONS, Some(Hook::SNAT_INPUT)),
-            (POD_PORTS, None),
-            (FROM_PODS, None),
-            (FORGED, None),
-            (FROM_UPLINK, None),
-            (VXLAN_PEERS, None),
-            (SOURCE_CHECK, Some(Hook::RAW_PREROUTING)),
-            (OUTPUT, Some(Hook::RAW_OUTPUT)),
-        ];
-        let chains = chains.into_iter().chain(fast_path::CHAINS);
-        // A NAT chain enables connection tracking for all packets, so it is created only if it has rules.
+        self.add_limit_sets(transaction);
+        let guards = Guard::ALL.into_iter().map(|guard| (guard.chain(), None));
+        let chains = guards
+            .chain(CHAINS)
+            .chain(sources::CHAINS)
+            .chain(overlay_ports::CHAINS)
+            .chain(limits::CHAINS)
+            .chain(masquerade::CHAINS);
+        // A base chain costs time even if it is empty.
         let has_rules = |name: &str| rules.iter().any(|(chain, _)| *chain == name);
-        for (name, hook) in chains.filter(|(name, _)| has_rules(name)) {
+        for (name, hook) in chains.filter(|(name, hook)| hook.is_none() || has_rules(name)) {
             transaction.add_chain(&Chain { name, hook });
         }
         let peers: Vec<IpAddr> = self.peers.iter().copied().collect();
@@ -259,93 +232,27 @@ impl Firewall {
 
     /// All rules with their chains, in order.
     fn rules(&self) -> Vec<(&'static str, Expr)> {
-        let mut rules: Vec<(&str, Expr)> = Vec::new();
-        if !self.sources.is_empty() {
-            for chain in [SOURCE_NAT, LOCAL_CONNECTIONS] {
-                rules.extend(self.connection_limits().map(|rule| (chain, rule)));
-            }
-            let excluded = self.exclude.iter();
-            let excluded = excluded
-                .map(|network| Expr::destination(*network, true).then(Expr::return_from_chain()));
-            let masqueraded = self.sources.iter();
-            let masqueraded =
-                masqueraded.map(|network| Expr::source(*network, true).then(Expr::masquerade()));
-            let test = self.direct_test().then(Expr::return_from_chain());
-            let excluded = std::iter::once(test).chain(excluded);
-            let all = self.masqueraded_hosts().chain(excluded).chain(masqueraded);
-            rules.extend(all.map(|rule| (SOURCE_NAT, rule)));
+        let mut rules = Rules::new(&self.disabled_guards);
+        self.add_source_checks(&mut rules);
+        self.add_connection_limit(&mut rules);
+        self.add_status_limit(&mut rules);
+        self.add_port_guard(&mut rules);
+        self.add_masquerading(&mut rules);
+        rules.into_list()
+    }
+
+    /// The ranges that are known to contain pods.
+    fn pod_ranges(&self) -> &[IpNetwork] {
+        if self.cluster_cidrs.is_empty() {
+            &self.pod_cidrs
+        } else {
+            &self.cluster_cidrs
         }
-        rules.extend(self.source_checks());
-        let sent = match self.local_vxlan_port == self.vxlan_port {
-            true => self.untracked_port().then(Expr::notrack()),
-            false => {
-                let port = Expr::set_udp_destination_port(self.vxlan_port);
-                self.local_vxlan().then(Expr::notrack()).then(port)
-            }
-        };
-        rules.push((OUTPUT, sent.then(Expr::accept())));
-        rules.extend(self.status_port.map(|port| {
-            let flood = Expr::new_tcp_connection(port)
-                .then(Expr::sender_is_not_root())
-                .then(Expr::over_rate(MAX_STATUS_RATE, MAX_STATUS_BURST));
-            (OUTPUT, flood.then(Expr::drop_packet()))
-        }));
-        rules.extend(self.fast_path_rules());
-        rules
-    }
-
-    /// Drops new connections of pods that have too many.
-    fn connection_limits(&self) -> impl Iterator<Item = Expr> {
-        let limits = self.connection_limit.into_iter();
-        limits.flat_map(|limit| {
-            self.sources.iter().map(move |pods| {
-                let family = usize::from(pods.is_ipv6());
-                let ((connections, _), (limited, _)) = (CONNECTIONS[family], LIMITED[family]);
-                // The node itself has addresses of the range, for example for kubelet's probes.
-                Expr::source(*pods, true)
-                    .then(Expr::source_is_local(false))
-                    .then(Expr::over_connections(connections, pods.is_ipv4(), limit))
-                    .then(Expr::record_source(limited, pods.is_ipv4()))
-                    .then(Expr::drop_packet())
-            })
-        })
-    }
-
-    /// Packets of processes on this host with the address of the uplink to pods of other nodes. A strict reverse path filter would
-    /// drop them there, because they arrive through VXLAN. WireGuard accepts only addresses of the peer's pod CIDRs.
-    fn masqueraded_hosts(&self) -> impl Iterator<Item = Expr> {
-        let devices = [DEVICE, TUNNEL].into_iter();
-        devices
-            .cartesian_product([true, false])
-            .filter_map(|(device, is_ipv4)| {
-                let outside = self.outside_of_cluster(is_ipv4, |cidr| Expr::source(cidr, false))?;
-                let hosts =
-                    Expr::output_interface_prefix(device, true).then(Expr::source_is_local(true));
-                Some(hosts.then(outside).then(Expr::masquerade()))
-            })
-    }
-
-    /// An expression for each cluster CIDR of a family. `None` if there is none.
-    fn outside_of_cluster(
-        &self,
-        is_ipv4: bool,
-        is_outside: impl Fn(IpNetwork) -> Expr,
-    ) -> Option<Expr> {
-        let cidrs = self.cluster_cidrs.iter();
-        cidrs
-            .filter(|cidr| cidr.is_ipv4() == is_ipv4)
-            .map(|cidr| is_outside(*cidr))
-            .reduce(Expr::then)
     }
 
     /// Packets of this overlay.
     fn vxlan(&self) -> Expr {
         Expr::vxlan(self.vxlan_port, self.vni)
-    }
-
-    /// Packets of any overlay, without a comparison of the VNI. Connection tracking is useless for them: the ports of both directions differ.
-    fn untracked_port(&self) -> Expr {
-        Expr::udp_destination_port(self.vxlan_port)
     }
 
     /// The same as a VXLAN device sends and receives them.
@@ -357,110 +264,14 @@ impl Firewall {
     fn direct_test(&self) -> Expr {
         Expr::udp_payload(self.probe_port, *DIRECT_TEST_MAGIC)
     }
+}
 
-    /// The rules for source validation. Their number depends on neither peers nor pods. Most packets of pods are accepted after a comparison
-    /// of the interface and the port, and VXLAN packets of peers by one rule.
-    fn source_checks(&self) -> Vec<(&'static str, Expr)> {
-        let drop = |rule: Expr| rule.then(Expr::drop_packet());
-        let accept = |rule: Expr| rule.then(Expr::accept());
-        let from = |interface: &str| Expr::input_interface(interface, true);
-        let mut rules = vec![(SOURCE_CHECK, from(&self.bridge).then(Expr::goto(FROM_PODS)))];
-        if self.local_vxlan_port == self.vxlan_port {
-            let port = self.untracked_port();
-            let peers = port.then(Expr::source_v4_in_set(PEERS_V4));
-            let uplink = Expr::input_interface_index(self.uplink_index);
-            let received = uplink.then(peers).then(Expr::notrack());
-            rules.push((SOURCE_CHECK, accept(received)));
-        }
-        rules.extend([
-            (
-                SOURCE_CHECK,
-                accept(Expr::input_interface_prefix(DEVICE, true)),
-            ),
-            (
-                SOURCE_CHECK,
-                accept(Expr::input_interface_prefix(TUNNEL, true)),
-            ),
-            (
-                SOURCE_CHECK,
-                from(&self.uplink).then(Expr::jump(FROM_UPLINK)),
-            ),
-            // From other interfaces, for example those of containers that another program has connected.
-            (
-                SOURCE_CHECK,
-                drop(self.vxlan().then(Expr::return_route_missing())),
-            ),
-            (SOURCE_CHECK, self.vxlan().then(Expr::jump(VXLAN_PEERS))),
-        ]);
-        // This node may masquerade these packets, and its peers would accept them.
-        for port in [self.vxlan_port, self.probe_port] {
-            rules.extend(
-                [
-                    Expr::destination_v4_in_set(PEERS_V4),
-                    Expr::destination_v6_in_set(PEERS_V6),
-                ]
-                .map(|peer| {
-                    (
-                        SOURCE_CHECK,
-                        drop(Expr::udp_destination_port(port).then(peer)),
-                    )
-                }),
-            );
-        }
-
-        let ports = [Some(self.vxlan_port), self.gossip_port];
-        let ports = ports.into_iter().flatten();
-        let ports = ports.chain(self.wireguard_ports.iter().copied());
-        let checked = ports.clone().chain([self.probe_port]);
-        rules.extend(checked.map(|port| {
-            let packet = Expr::destination_port(port);
-            (FROM_PODS, packet.then(Expr::jump(POD_PORTS)))
-        }));
-        rules.extend(ports.map(|port| (POD_PORTS, drop(Expr::udp_destination_port(port)))));
-        // `heddle check` sends probes from a pod to the VXLAN devices of peers, whose addresses are in the cluster CIDRs. All
-        // other destinations would see this node as the source, and respond to its path queries.
-        rules.extend([true, false].into_iter().filter_map(|is_ipv4| {
-            let outside =
-                self.outside_of_cluster(is_ipv4, |cidr| Expr::destination(cidr, false))?;
-            let probe = Expr::udp_destination_port(self.probe_port);
-            Some((POD_PORTS, drop(probe.then(outside))))
-        }));
-
-        rules.push((FROM_UPLINK, self.vxlan().then(Expr::jump(VXLAN_PEERS))));
-        rules.extend(self.cluster_cidrs.iter().map(|cidr| {
-            let forged = Expr::source(*cidr, true).then(Expr::return_route_missing());
-            (FROM_UPLINK, forged.then(Expr::jump(FORGED)))
-        }));
-        rules.push((FROM_UPLINK, Expr::accept()));
-        let test = self.direct_test().then(Expr::destination_is_local());
-        rules.push((FORGED, accept(test)));
-        if self.is_encryption_optional {
-            // A peer in the same layer 2 segment sends unencrypted packets until it has completed a handshake too.
-            rules.push((FORGED, accept(Expr::return_route_uses_prefix(TUNNEL))));
-        }
-        rules.push((FORGED, Expr::drop_packet()));
-
-        let peers = || {
-            [
-                Expr::source_v4_in_set(PEERS_V4),
-                Expr::source_v6_in_set(PEERS_V6),
-            ]
-            .map(|peer| peer.then(Expr::notrack()))
-        };
-        if self.local_vxlan_port != self.vxlan_port {
-            rules.extend(peers().map(|peer| {
-                let port = Expr::set_udp_destination_port(self.local_vxlan_port);
-                let received = peer.then(Expr::destination_is_local()).then(port);
-                (VXLAN_PEERS, accept(received))
-            }));
-            // These packets would bypass the rules for the port on the underlay.
-            let other = self.local_vxlan().then(Expr::destination_is_local());
-            rules.insert(0, (SOURCE_CHECK, drop(other)));
-        }
-        rules.extend(peers().map(|peer| (VXLAN_PEERS, accept(peer))));
-        rules.push((VXLAN_PEERS, drop(Expr::destination_is_local())));
-        rules
-    }
+/// Packets to the underlay address of a peer.
+fn to_peers() -> [Expr; 2] {
+    [
+        Expr::destination_v4_in_set(PEERS_V4),
+        Expr::destination_v6_in_set(PEERS_V6),
+    ]
 }
 
 /// Reads the table from the kernel. A missing table is empty.
@@ -476,15 +287,20 @@ pub fn read(handle: &mut Handle) -> netlink::Result<ObservedFirewall> {
                 comment: rule.comment.unwrap_or_default(),
             })
             .collect(),
-        peers: BTreeSet::new(),
+        peers: addresses_in(handle, [PEERS_V4, PEERS_V6])?,
     };
     observed.rules.sort();
-    for set in [PEERS_V4, PEERS_V6] {
-        let elements = handle.elements(TABLE, set)?;
-        let addresses = elements.iter().filter_map(|element| element.key.address());
-        observed.peers.extend(addresses);
-    }
     Ok(observed)
+}
+
+/// The elements of two sets of addresses.
+fn addresses_in(handle: &mut Handle, sets: [&str; 2]) -> netlink::Result<BTreeSet<IpAddr>> {
+    let mut addresses = BTreeSet::new();
+    for set in sets {
+        let elements = handle.elements(TABLE, set)?;
+        addresses.extend(elements.iter().filter_map(|element| element.key.address()));
+    }
+    Ok(addresses)
 }
 
 /// The comment of each of these rules. Their `Debug` output consists of the bytes that are sent to the kernel.

@@ -17,7 +17,6 @@
 //! writes since. *Resync* first reads all of our kernel objects again. Input preempts a resync at most once, so that a flood
 //! of input cannot prevent repairs.
 
-use std::borrow::Cow;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Read;
@@ -39,13 +38,14 @@ use crate::model::Problem;
 use crate::model::names::TABLE;
 use crate::model::view::View;
 use crate::reconcile::diff::{self, Change};
+use crate::reconcile::firewall::writer::FirewallWriter;
 use crate::reconcile::kernel_events::{KernelEvents, Links};
 use crate::reconcile::observed::Observed;
 use crate::reconcile::plan::{AffectedKeys, Desired, Plan, changed_peers};
 use crate::reconcile::tunnel_state::TunnelState;
 use crate::reconcile::tunnels::{self, OwnKeys, Tunnels};
 use crate::reconcile::underlay::Underlay;
-use crate::reconcile::{closure, firewall, sysctls};
+use crate::reconcile::{closure, sysctls};
 use crate::system::port_holder::{Protocol, free_udp_port, is_udp_port_free, port_holder};
 
 /// The interval of resyncs without a reason, in case an event was lost.
@@ -92,8 +92,7 @@ pub(super) struct Worker {
     vxlan_indices: [Option<u32>; 2],
     /// See [`Underlay::vxlan_port`].
     vxlan_port: u16,
-    /// Whether the kernel does not support rules that limit a rate or a number of connections.
-    lacks_limits: bool,
+    firewall: FirewallWriter,
     report: Report,
     reports: watch::Sender<Report>,
 }
@@ -153,7 +152,7 @@ impl Worker {
             deletes_stale: false,
             uplink_index: None,
             vxlan_indices: [None; 2],
-            lacks_limits: false,
+            firewall: FirewallWriter::default(),
             report: Report::default(),
             reports,
         })
@@ -467,55 +466,24 @@ impl Worker {
             // One for each element, and one for the new generation.
             let count = affected.endpoints.len() + 1;
             self.events.expect(repeat_n(Event::Ruleset, count));
-            self.count_firewall_write();
+            self.count_firewall_writes(1);
+            info!(table = TABLE.name, "nftables table updated");
         }
         Ok(())
     }
 
-    /// Without the kernel modules `nft_limit` and `nft_connlimit`, everything but the limits is written.
     fn write_firewall(&mut self, desired: &Desired) -> netlink::Result<()> {
-        let written = self.commit_firewall(desired);
-        if self.lacks_limits || !written.as_ref().is_err_and(netlink::Error::is_not_found) {
-            return written;
-        }
-        self.lacks_limits = true;
-        let written = self.commit_firewall(desired);
-        match written.is_ok() {
-            true => {
-                warn!(
-                    "the kernel lacks nft_limit or nft_connlimit: the number of connections is not limited"
-                )
-            }
-            // Another feature is missing.
-            false => self.lacks_limits = false,
-        }
-        written
-    }
-
-    fn commit_firewall(&mut self, desired: &Desired) -> netlink::Result<()> {
-        let is_complete = self.deletes_stale;
-        let lacks_limits = self.lacks_limits;
-        let has_changed = self.nft.commit_with_retry(TABLE, |nft, transaction| {
-            let observed = firewall::read(nft)?;
-            let mut firewall = Cow::Borrowed(&desired.firewall);
-            if !is_complete {
-                firewall.to_mut().accept(observed.peers());
-            }
-            if lacks_limits {
-                firewall.to_mut().omit_limits();
-            }
-            Ok(firewall.diff(&observed, transaction))
-        })?;
-        if has_changed {
-            self.count_firewall_write();
+        let (nft, is_complete) = (&mut self.nft, self.deletes_stale);
+        let count = self.firewall.write(nft, &desired.firewall, is_complete)?;
+        if count > 0 {
+            self.count_firewall_writes(count as u64);
         }
         Ok(())
     }
 
-    fn count_firewall_write(&mut self) {
-        self.report.writes += 1;
-        *self.report.changes.entry("nftables").or_default() += 1;
-        info!(table = TABLE.name, "nftables table updated");
+    fn count_firewall_writes(&mut self, count: u64) {
+        self.report.writes += count;
+        *self.report.changes.entry("nftables").or_default() += count;
     }
 
     /// Selects another port for the VXLAN devices, which the next pass uses. Any user can hold the configured port.

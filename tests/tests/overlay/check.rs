@@ -70,22 +70,23 @@ fn successful_check(cluster: &Cluster, member: &Member) -> Result {
     Ok(())
 }
 
-/// With the policy DROP in iptables's FORWARD chain, the check reports the failed connections with this cause.
+/// With a rule that drops packets in iptables's FORWARD chain, the check reports the failed connections with this cause.
 fn failed_check(member: &Member) -> Result {
-    let filter = "nft 'table ip filter { chain FORWARD { type filter hook forward priority 0; policy drop; }; }'";
+    let filter =
+        "nft 'table ip filter { chain FORWARD { type filter hook forward priority 0; drop; }; }'";
     sh(member.node.space(), filter)?;
     let (success, results) = check(member, "")?;
     let failed: Vec<_> = results
         .iter()
         .filter(|result| result["rtt_us"].is_null())
         .collect();
-    // To both peers, and to the other pod on the node, since bridge-nf-call-iptables is 1.
-    ensure!(!success && failed.len() == 3, "{results:#?}");
+    // To both peers, and to the other pod on the node, since bridge-nf-call-iptables is 1; and from peers.
+    ensure!(!success && failed.len() == 4, "{results:#?}");
     for result in failed {
         let text = |key: &str| result[key].as_str().unwrap_or_default();
         ensure!(
             text("address").starts_with("10.32.")
-                && text("reason").contains("drops or rejects packets that no rule accepts"),
+                && text("reason").contains("a rule in FORWARD drops"),
             "{result:#}"
         );
     }

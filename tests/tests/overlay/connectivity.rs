@@ -1,11 +1,10 @@
 //! Which addresses pods and nodes reach, which source address the other side sees, and how packets are encapsulated.
-use std::net::{IpAddr, UdpSocket};
-use std::time::Duration;
+use std::net::IpAddr;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
-use lab::overlay::{Cluster, Placed};
-use lab::probe::{Capture, TcpEcho, UdpEcho, exchange, ping};
+use lab::overlay::Cluster;
+use lab::probe::{Capture, TcpEcho, exchange, ping};
 use lab::{Result, Space};
 
 /// Two pods on each node, both address families, no NAT.
@@ -168,41 +167,4 @@ pub fn path_mtu_applies_to_one_peer() -> Result {
             status["peers"]["n3"]["mtu"] == 1450
         })
         .map(drop)
-}
-
-/// New connections are dropped, to other nodes as well as to the own one. Existing ones and those of other pods are not affected.
-pub fn connections_of_a_pod_are_limited() -> Result {
-    const LIMIT: usize = 20;
-    let cluster = Cluster::fixed(&format!("max_connections_per_pod = {LIMIT}"))?;
-    let pods = cluster.pods()?;
-    let first = &cluster.members[0];
-    let own_addresses = [IpAddr::from([192, 0, 1, 11]), "fd00:1::11".parse()?];
-    for index in [0, 1] {
-        for (name, to, address) in [
-            ("remote", pods[2].pod.space(), pods[2].addresses[index]),
-            ("local", first.node.space(), own_addresses[index]),
-        ] {
-            let from = first.add_pod(&format!("{name}{index}"))?;
-            let echo = UdpEcho::start(to, (address, 0).into())?;
-            let connect = |from: &Placed| -> Result<UdpSocket> {
-                let own = from.addresses[index];
-                let socket = from.pod.space().run(|| UdpSocket::bind((own, 0)))?;
-                socket.connect(echo.address())?;
-                socket.set_read_timeout(Some(Duration::from_millis(200)))?;
-                Ok(socket)
-            };
-            let is_open =
-                |socket: &UdpSocket| socket.send(b"x").is_ok() && socket.recv(&mut [0]).is_ok();
-            let sockets: Vec<_> = (0..LIMIT + 5)
-                .map(|_| connect(&from))
-                .collect::<Result<_>>()?;
-            let open = sockets.iter().filter(|socket| is_open(socket)).count();
-            ensure!(open <= LIMIT, "{open} connections to {address}");
-            ensure!(is_open(&sockets[0]), "the first connection to {address}");
-            ensure!(is_open(&connect(&pods[0])?), "another pod to {address}");
-        }
-    }
-    let doctor = first.heddle("doctor").output()?.stdout;
-    ensure!(doctor.contains("reached the limit"), "{doctor}");
-    Ok(())
 }

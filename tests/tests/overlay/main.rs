@@ -9,8 +9,9 @@ mod diagnosis;
 mod doctor;
 mod errors;
 mod events;
-mod fast_path;
+mod forward;
 mod gossip;
+mod guards;
 mod monitoring;
 mod netem;
 mod observability;
@@ -41,7 +42,16 @@ fn main() -> ExitCode {
         connectivity::nodes_and_pods_reach_each_other,
         connectivity::ipv6_underlay_carries_both_families,
         connectivity::path_mtu_applies_to_one_peer,
-        connectivity::connections_of_a_pod_are_limited,
+        guards::connections::connections_of_a_pod_are_limited: [Need::Program("conntrack")],
+        guards::connections::only_open_connections_of_the_pod_itself_count,
+        guards::ports::ports_of_pods_and_other_hosts_are_ordinary,
+        guards::ports::ports_are_protected_on_all_addresses_of_nodes: [Need::Program("curl")],
+        guards::ports::guards_can_be_disabled,
+        guards::broadcasts::daemon_does_not_masquerade_on_the_bridge: [Need::BridgeNetfilter],
+        guards::broadcasts::plugin_does_not_masquerade_on_the_bridge: [Need::BridgeNetfilter],
+        forward::pods_are_connected_with_the_policy_drop: [Need::Program("iptables-nft")],
+        forward::rules_that_drop_packets_of_pods_are_kept_and_reported: [Need::Program("iptables-nft")],
+        forward::policy_of_iptables_legacy_is_reported: [Need::Program("iptables-legacy")],
         source_validation::vxlan_packets_of_strangers_are_dropped,
         source_validation::vxlan_packets_to_a_replaced_port_are_dropped,
         source_validation::vxlan_packets_of_pods_are_dropped,
@@ -59,16 +69,6 @@ fn main() -> ExitCode {
         address_families::published_addresses_follow_a_lost_family,
         address_families::direct_paths_are_replaced_when_a_node_loses_a_family,
         address_families::nodes_with_one_family_join,
-        fast_path::connections_use_the_fast_path,
-        fast_path::other_traffic_uses_the_slow_path,
-        fast_path::forged_packets_do_not_use_the_fast_path: [Need::Qdisc("clsact")],
-        fast_path::connection_tracking_sees_the_end_of_connections,
-        fast_path::direct_paths_use_it_unless_the_uplink_has_filters,
-        fast_path::pods_of_one_node_use_it: [Need::BridgeNetfilter],
-        fast_path::links_are_prepared_unless_egress_is_limited: [Need::Qdisc("clsact"), Need::Link("ifb")],
-        fast_path::flooded_frames_are_not_recorded: [Need::Qdisc("clsact")],
-        fast_path::filters_of_others_see_each_packet: [Need::Matchall],
-        fast_path::missing_capability_disables_the_fast_path,
         repair::each_object_is_repaired,
         repair::saved_ruleset_can_be_loaded,
         repair::vxlan_device_is_repaired,

@@ -15,6 +15,8 @@ const PACKETS: usize = 10;
 const FORGED: &str = "10.99.0.1";
 /// See [`expect_dropped`].
 const NO_SOURCE_CHECK: &str = "flush chain inet heddle source-check";
+const NO_PORT_CHECK: &str =
+    "'flush chain inet heddle source-check; flush chain inet heddle new-connections'";
 
 /// A host on the same switch that is not a member sends VXLAN packets.
 pub fn vxlan_packets_of_strangers_are_dropped() -> Result {
@@ -41,10 +43,8 @@ pub fn vxlan_packets_to_a_replaced_port_are_dropped() -> Result {
     first.wait_ready(2)?;
     let sender = cluster.fabric.space().clone();
     forge_vxlan(&cluster, &sender, "192.0.1.1", 0)?;
-    // The chain has a handle, too. The other rules are required to receive any packet.
-    let first_rule = "delete rule inet heddle source-check \
-        handle $(nft -a list chain inet heddle source-check | sed -n 's/.*handle //p' | sed -n 2p)";
-    expect_dropped(&mut cluster, first_rule, &sender, FORGED, &pods[0], 0)
+    let removal = "flush chain inet heddle drop-vxlan-source";
+    expect_dropped(&mut cluster, removal, &sender, FORGED, &pods[0], 0)
 }
 
 /// A pod sends VXLAN packets to another node, which sees them with the address of the pod's node, a peer.
@@ -53,7 +53,7 @@ pub fn vxlan_packets_of_pods_are_dropped() -> Result {
     let pods = cluster.pods()?;
     let sender = pods[0].pod.space();
     forge_vxlan(&cluster, sender, &pods[0].addresses[0].to_string(), 1)?;
-    expect_dropped(&mut cluster, NO_SOURCE_CHECK, sender, FORGED, &pods[1], 0)
+    expect_dropped(&mut cluster, NO_PORT_CHECK, sender, FORGED, &pods[1], 0)
 }
 
 /// A container that another program has connected to the node sends VXLAN packets with the address of a peer.

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnetwork::IpNetwork;
 
-use crate::trace::result::{Problem, Protocol, ProxyMode};
+use crate::trace::result::{Packet, Problem, Protocol, ProxyMode};
 
 /// The chain in iptables's tables with the rules of all Services.
 pub const CHAIN: &str = "KUBE-SERVICES";
@@ -14,15 +14,6 @@ pub const CHAIN: &str = "KUBE-SERVICES";
 const SERVICE_PREFIX_V4: u8 = 16;
 const SERVICE_PREFIX_V6: u8 = 112;
 const LOG: &str = "kubectl -n kube-system logs -l k8s-app=kube-proxy";
-
-/// The port and protocol of the traced packet.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Packet {
-    /// The destination port. Without it, the first port of a Service is used.
-    pub port: Option<u16>,
-    /// The protocol of the port.
-    pub protocol: Option<Protocol>,
-}
 
 /// One port of a Service.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,8 +1,13 @@
 //! Expressions that limit the rate of new connections.
 
-use netlink_packet_netfilter::nftables::MetaKey;
+use std::net::IpAddr;
 
-use super::{Expr, Step, TRANSPORT_HEADER, attribute, compare, compared, load_meta, mask, payload};
+use netlink_packet_core::NLA_F_NESTED;
+use netlink_packet_netfilter::nftables::{MetaKey, Register};
+
+use super::{
+    Expr, Field, Step, TRANSPORT_HEADER, attribute, compare, compared, load_meta, mask, payload,
+};
 
 impl Expr {
     /// `tcp dport PORT tcp flags & (syn | ack) == syn`: matches the first packet of a connection.
@@ -33,6 +38,38 @@ impl Expr {
 
     /// `limit rate over RATE/second burst BURST packets`.
     pub fn over_rate(rate: u64, burst: u32) -> Self {
+        Self(vec![Step::new("limit", Self::limit(rate, burst))])
+    }
+
+    /// `update @SET { ip saddr limit rate over RATE/second burst RATE packets }`, with the address family of `family`.
+    pub fn source_over_rate(set: &str, family: IpAddr, rate: u32) -> Self {
+        /// `NFTA_EXPR_NAME`, `NFTA_EXPR_DATA`.
+        const NAME: u16 = 1;
+        const DATA: u16 = 2;
+        /// `NFTA_DYNSET_SET_NAME`, `NFTA_DYNSET_OP` with `NFT_DYNSET_OP_UPDATE`, `NFTA_DYNSET_SREG_KEY`, `NFTA_DYNSET_EXPR`.
+        const SET: u16 = 1;
+        const OPERATION: u16 = 3;
+        const UPDATE: u32 = 1;
+        const KEY: u16 = 4;
+        const EXPRESSION: u16 = 7;
+        let limit = [
+            attribute(NAME, b"limit\0"),
+            attribute(DATA | NLA_F_NESTED, &Self::limit(rate.into(), rate)),
+        ];
+        let fields = [
+            attribute(SET, &[set.as_bytes(), &[0]].concat()),
+            attribute(OPERATION, &UPDATE.to_be_bytes()),
+            attribute(KEY, &u32::from(Register::Reg1).to_be_bytes()),
+            attribute(EXPRESSION | NLA_F_NESTED, &limit.concat()),
+        ];
+        Self::family(family.is_ipv6()).then(Self(vec![
+            Field::Source.load(family),
+            Step::new("dynset", fields.concat()),
+        ]))
+    }
+
+    /// The attributes of the expression `limit`.
+    fn limit(rate: u64, burst: u32) -> Vec<u8> {
         /// `NFTA_LIMIT_RATE`, `NFTA_LIMIT_UNIT` (in seconds), `NFTA_LIMIT_BURST`, `NFTA_LIMIT_FLAGS` with `NFT_LIMIT_F_INV`.
         const RATE: u16 = 1;
         const UNIT: u16 = 2;
@@ -45,6 +82,6 @@ impl Expr {
             attribute(BURST, &burst.to_be_bytes()),
             attribute(FLAGS, &INVERTED.to_be_bytes()),
         ];
-        Self(vec![Step::new("limit", fields.concat())])
+        fields.concat()
     }
 }

@@ -134,6 +134,13 @@ impl Expr {
         Self::connection(STATE, ESTABLISHED, true)
     }
 
+    /// `ct state untracked`.
+    pub fn ct_state_untracked() -> Self {
+        /// `NF_CT_STATE_UNTRACKED_BIT`.
+        const UNTRACKED: u32 = 1 << 6;
+        Self::connection(STATE, UNTRACKED, true)
+    }
+
     /// `ct state related`.
     pub fn ct_state_related() -> Self {
         /// `NF_CT_STATE_BIT(IP_CT_RELATED)`.

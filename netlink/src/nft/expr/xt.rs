@@ -1,21 +1,20 @@
 //! Expressions that the `iptables` program can display, for rules in its tables.
 
-use std::net::IpAddr;
-
+use ipnetwork::IpNetwork;
 use netlink_packet_core::DefaultNla;
 
-use super::{Expr, Field, NETWORK_HEADER, Step, bytes, compare, payload};
+use super::{Expr, Field, Step, bytes, compare};
 use crate::request::emit;
 
 impl Expr {
-    /// `-s ADDRESS`, in a table of the address's family.
-    pub fn iptables_source(address: IpAddr) -> Self {
-        Self::iptables_address(Field::Source, address)
+    /// `-s NETWORK`, in a table of the network's family.
+    pub fn iptables_source(network: impl Into<IpNetwork>) -> Self {
+        Self::iptables_address(Field::Source, network.into())
     }
 
-    /// `-d ADDRESS`, in a table of the address's family.
-    pub fn iptables_destination(address: IpAddr) -> Self {
-        Self::iptables_address(Field::Destination, address)
+    /// `-d NETWORK`, in a table of the network's family.
+    pub fn iptables_destination(network: impl Into<IpNetwork>) -> Self {
+        Self::iptables_address(Field::Destination, network.into())
     }
 
     /// `-m conntrack --ctstate RELATED,ESTABLISHED`.
@@ -47,16 +46,11 @@ impl Expr {
         Self(vec![Step::new("match", data)])
     }
 
-    fn iptables_address(field: Field, address: IpAddr) -> Self {
-        let (offset, length) = match (address, field) {
-            (IpAddr::V4(_), Field::Source) => (12, 4),
-            (IpAddr::V4(_), Field::Destination) => (16, 4),
-            (IpAddr::V6(_), Field::Source) => (8, 16),
-            (IpAddr::V6(_), Field::Destination) => (24, 16),
-        };
-        Self(vec![
-            payload(NETWORK_HEADER, offset, length),
-            compare(bytes(address)),
-        ])
+    fn iptables_address(field: Field, network: IpNetwork) -> Self {
+        let address = network.ip();
+        if network != IpNetwork::from(address) {
+            return Self::masked(field, network, true);
+        }
+        Self(vec![field.load(address), compare(bytes(address))])
     }
 }

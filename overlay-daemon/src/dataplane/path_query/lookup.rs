@@ -3,12 +3,13 @@
 use std::net::IpAddr;
 
 use cni::identity;
-use netlink::nft::{self, Family, Table};
+use netlink::nft::{self, FilterHook, FirstPacket};
 use netlink::sysctl::Tree;
 use netlink::{Handle, Link, Route, RouteFilter};
 
 use super::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
 use crate::config::Config;
+use crate::dataplane::packet_filter::{TCP, refusing_chains};
 use crate::model::names::{DEVICES, PROTOCOL, TUNNELS};
 use crate::node::leases::leases;
 use crate::reconcile::Report;
@@ -29,7 +30,7 @@ pub fn lookup(config: &Config, report: &Report, query: &PathQuery) -> Option<Pat
         passes_rp_filter: passes_rp_filter(config, report, &mut handle, query),
         route,
         forwards: is_forwarding_enabled(config, query.dst),
-        is_forward_dropped: config.ingress_policy.is_none() && is_forward_dropped(query.dst),
+        is_forward_dropped: is_forward_dropped(config, &mut handle, query),
         bridge: bridge.as_ref().map(interface_state),
         pod: pod_state(&mut handle, &config.network, query.dst),
         has_return_route: has_return_route(report, &mut handle, query.src),
@@ -102,18 +103,21 @@ fn has_return_route(report: &Report, handle: &mut Handle, src: IpAddr) -> bool {
         .map_or(true, |routes| routes.iter().any(covers))
 }
 
-/// Whether the policy of the iptables chain FORWARD is DROP.
-pub fn is_forward_dropped(dst: IpAddr) -> bool {
-    let family = match dst {
-        IpAddr::V4(_) => Family::Ipv4,
-        IpAddr::V6(_) => Family::Ipv6,
+fn is_forward_dropped(config: &Config, handle: &mut Handle, query: &PathQuery) -> bool {
+    let route = handle.route_to(query.src).ok().flatten();
+    let input = route.and_then(|route| handle.link_by_index(route.dev).ok().flatten());
+    let packet = FirstPacket {
+        source: query.src,
+        destination: query.dst,
+        input: input.map(|link| link.name),
+        output: Some(config.bridge.clone()),
+        protocol: TCP,
+        port: None,
     };
-    let table = Table {
-        family,
-        name: "filter",
-    };
-    let chain = nft::Handle::new().and_then(|mut nft| nft.chain(table, "FORWARD"));
-    chain.ok().flatten().is_some_and(|chain| chain.drops)
+    nft::Handle::new().is_ok_and(|mut nft| {
+        let chains = refusing_chains(&mut nft, FilterHook::Forward, &packet);
+        chains.iter().any(|chain| !chain.refusal.has_exceptions)
+    })
 }
 
 fn pod_state(handle: &mut Handle, network: &str, dst: IpAddr) -> PodState {

@@ -66,8 +66,8 @@ pub const FAULTS: [Fault; 37] = [
         Node,
         Doctor,
         [
-            "nft add element inet heddle limited4 '{ 10.32.1.2 }'",
-            "nft delete element inet heddle limited4 '{ 10.32.1.2 }'",
+            "nft add element inet heddle blocked4 '{ 10.32.1.2 }'",
+            "nft delete element inet heddle blocked4 '{ 10.32.1.2 }'",
         ],
         [
             "it has reached the limit of 65536 connections",
@@ -140,8 +140,8 @@ pub const FAULTS: [Fault; 37] = [
         ],
     ),
     fault(
-        "FORWARD policy DROP",
-        Node,
+        "FORWARD policy DROP without a daemon",
+        StoppedNode,
         Doctor,
         [
             "nft 'table ip filter { chain FORWARD { type filter hook forward priority 0; policy drop; }; }'",
@@ -149,7 +149,7 @@ pub const FAULTS: [Fault; 37] = [
         ],
         [
             "iptables chain FORWARD: it drops or rejects packets",
-            "iptables -P FORWARD ACCEPT",
+            "a running daemon appends rules",
         ],
     ),
     fault(
@@ -161,8 +161,8 @@ pub const FAULTS: [Fault; 37] = [
             "iptables -F FORWARD",
         ],
         [
-            "iptables chain FORWARD: it drops or rejects packets",
-            "remove the last DROP or REJECT rule",
+            "iptables chain FORWARD: a rule in FORWARD drops or rejects packets",
+            "iptables -S FORWARD",
         ],
     ),
     fault(

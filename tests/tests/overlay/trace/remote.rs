@@ -20,9 +20,9 @@ struct Fault {
 
 const FAULTS: [Fault; 4] = [
     Fault {
-        inject: "nft 'table ip filter { chain FORWARD { type filter hook forward priority 0; policy drop; }; }'",
-        object: "iptables chain FORWARD",
-        reason: "its policy is DROP on n3",
+        inject: "nft 'table ip filter { chain FORWARD { type filter hook forward priority 0; drop; }; }'",
+        object: "chain FORWARD",
+        reason: "packet filter on n3 drops",
         revert: "nft delete table ip filter",
     },
     Fault {

@@ -1,0 +1,52 @@
+//! The guards: rules in the table `inet heddle` that drop packets to protect the cluster. `docs/guards.md` describes them.
+
+use serde::{Deserialize, Serialize};
+
+/// A guard. Its name is a value of `disabled_guards`, and the reason for its drops in the status and the metrics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Guard {
+    /// New connections of a pod that has `max_connections_per_pod`.
+    ConnectionLimit,
+    /// Datagrams from pods to the VXLAN, WireGuard, gossip and probe ports of nodes.
+    OverlayPorts,
+    /// VXLAN packets that do not come from a peer.
+    VxlanSource,
+    /// Uplink packets with a pod source address that fail the reverse-path check.
+    UplinkSource,
+    /// A flood of connections to the status port by unprivileged processes.
+    StatusRate,
+}
+
+impl Guard {
+    /// All guards.
+    pub const ALL: [Self; 5] = [
+        Self::ConnectionLimit,
+        Self::OverlayPorts,
+        Self::VxlanSource,
+        Self::UplinkSource,
+        Self::StatusRate,
+    ];
+
+    /// The name.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::ConnectionLimit => "connection_limit",
+            Self::OverlayPorts => "overlay_ports",
+            Self::VxlanSource => "vxlan_source",
+            Self::UplinkSource => "uplink_source",
+            Self::StatusRate => "status_rate",
+        }
+    }
+
+    /// The chain whose only rule counts and drops the packets.
+    pub fn chain(self) -> &'static str {
+        match self {
+            Self::ConnectionLimit => "drop-connection-limit",
+            Self::OverlayPorts => "drop-overlay-ports",
+            Self::VxlanSource => "drop-vxlan-source",
+            Self::UplinkSource => "drop-uplink-source",
+            Self::StatusRate => "drop-status-rate",
+        }
+    }
+}

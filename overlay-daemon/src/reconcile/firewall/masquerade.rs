@@ -1,0 +1,55 @@
+//! Source NAT for packets that leave the cluster, and for those of the host that enter the overlay.
+
+use ipnetwork::IpNetwork;
+use netlink::nft::{Expr, Hook};
+
+use super::Firewall;
+use super::rules::Rules;
+use crate::model::names::{DEVICE, TUNNEL};
+
+const SOURCE_NAT: &str = "source-nat";
+pub(super) const CHAINS: [(&str, Option<Hook>); 1] = [(SOURCE_NAT, Some(Hook::SNAT_POSTROUTING))];
+
+/// Multicast, limited broadcast and link-local destinations. With `br_netfilter`, packets to them pass the NAT chains on their way to
+/// other pods of the bridge.
+const ON_LINK: [&str; 4] = ["224.0.0.0/4", "255.255.255.255", "ff00::/8", "fe80::/10"];
+
+pub(super) fn on_link_destinations() -> impl Iterator<Item = IpNetwork> {
+    ON_LINK.into_iter().filter_map(|text| text.parse().ok())
+}
+
+impl Firewall {
+    pub(super) fn add_masquerading(&self, rules: &mut Rules) {
+        if self.sources.is_empty() {
+            return;
+        }
+        // Packets of processes on this host with the address of the uplink to pods of other nodes. A strict reverse path filter would
+        // drop them there, because they arrive through VXLAN. WireGuard accepts only addresses of the peer's pod CIDRs.
+        for device in [DEVICE, TUNNEL] {
+            for cidr in &self.cluster_cidrs {
+                let hosts = Expr::output_interface_prefix(device, true)
+                    .then(Expr::source_is_local(true))
+                    .then(Expr::source(*cidr, false));
+                rules.add(SOURCE_NAT, hosts, Expr::masquerade());
+            }
+        }
+        rules.add(SOURCE_NAT, self.direct_test(), Expr::return_from_chain());
+        self.skip_excluded(rules, SOURCE_NAT);
+        for cidr in &self.sources {
+            let pods = || Expr::source(*cidr, true);
+            // Replies to this port would be taken for VXLAN packets.
+            let vxlan_port = Expr::udp().then(Expr::source_port(self.vxlan_port, true));
+            let replaced = Expr::masquerade_randomly();
+            rules.add(SOURCE_NAT, pods().then(vxlan_port), replaced);
+            rules.add(SOURCE_NAT, pods(), Expr::masquerade());
+        }
+    }
+
+    /// Returns from the chain for destinations to which packets are not masqueraded.
+    pub(super) fn skip_excluded(&self, rules: &mut Rules, chain: &'static str) {
+        for network in &self.exclude {
+            let excluded = Expr::destination(*network, true);
+            rules.add(chain, excluded, Expr::return_from_chain());
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! A list of rules under construction.
+
+use netlink::nft::Expr;
+
+use crate::model::Guard;
+
+/// Rules with their chains, in order.
+pub(super) struct Rules<'a> {
+    disabled: &'a [Guard],
+    list: Vec<(&'static str, Expr)>,
+}
+
+impl<'a> Rules<'a> {
+    /// Starts with the rule of each guard's own chain.
+    pub fn new(disabled: &'a [Guard]) -> Self {
+        let enabled = Guard::ALL.iter().filter(|guard| !disabled.contains(guard));
+        let drop = || Expr::default().counted().then(Expr::drop_packet());
+        let list = enabled.map(|guard| (guard.chain(), drop())).collect();
+        Self { disabled, list }
+    }
+
+    pub fn has(&self, guard: Guard) -> bool {
+        !self.disabled.contains(&guard)
+    }
+
+    pub fn add(&mut self, chain: &'static str, packets: Expr, action: Expr) {
+        self.list.push((chain, packets.then(action)));
+    }
+
+    /// Counts and drops the packets, unless the guard is disabled.
+    pub fn drop(&mut self, chain: &'static str, packets: Expr, guard: Guard) {
+        if self.has(guard) {
+            self.add(chain, packets, Expr::goto(guard.chain()));
+        }
+    }
+
+    pub fn into_list(self) -> Vec<(&'static str, Expr)> {
+        self.list
+    }
+}

@@ -1,0 +1,127 @@
+//! The guards `vxlan_source` and `uplink_source`, and the exemption of VXLAN packets from connection tracking.
+//!
+//! VXLAN packets are accepted from peers only, on the interface that leads to the peer. Packets with the address of a pod are accepted on
+//! the uplink only if the route to that pod uses it. The number of rules depends on neither peers nor pods.
+
+use std::net::IpAddr;
+
+use netlink::nft::{Expr, Hook};
+
+use super::overlay_ports::{FROM_PODS, POD_SOURCE_PORTS};
+use super::rules::Rules;
+use super::{Firewall, OUTPUT, PEERS_V4, PEERS_V6, to_peers};
+use crate::model::Guard;
+use crate::model::names::{DEVICE, TUNNEL};
+
+const SOURCE_CHECK: &str = "source-check";
+const FROM_UPLINK: &str = "from-uplink";
+const VXLAN_PEERS: &str = "vxlan-peers";
+/// Uplink packets with a pod source address that fail the reverse-path check.
+const FORGED: &str = "forged";
+pub(super) const CHAINS: [(&str, Option<Hook>); 4] = [
+    (FORGED, None),
+    (FROM_UPLINK, None),
+    (VXLAN_PEERS, None),
+    (SOURCE_CHECK, Some(Hook::RAW_PREROUTING)),
+];
+
+impl Firewall {
+    pub(super) fn add_source_checks(&self, rules: &mut Rules) {
+        self.add_dispatch(rules);
+        self.add_uplink_check(rules);
+        self.add_vxlan_check(rules);
+        // Connection tracking is useless for VXLAN packets: the ports of both directions differ.
+        let mut sent = self.local_vxlan().then(Expr::notrack());
+        if self.is_port_replaced() {
+            sent = sent.then(Expr::set_udp_destination_port(self.vxlan_port));
+        }
+        rules.add(OUTPUT, sent, Expr::accept());
+    }
+
+    /// The base chain. Its first rule accepts nearly all VXLAN packets.
+    fn add_dispatch(&self, rules: &mut Rules) {
+        if self.is_port_replaced() {
+            // These packets would bypass the rules for the port on the underlay.
+            let other = self.local_vxlan().then(Expr::destination_is_remote(false));
+            rules.drop(SOURCE_CHECK, other, Guard::VxlanSource);
+        } else if let Some(own) = self.endpoint {
+            let received = Expr::input_interface_index(self.uplink_index)
+                .then(self.vxlan())
+                .then(from_peer(own))
+                .then(Expr::destination_address(own));
+            rules.add(SOURCE_CHECK, received, Expr::notrack().then(Expr::accept()));
+        }
+        let from = |interface: &str| Expr::input_interface(interface, true);
+        rules.add(SOURCE_CHECK, from(&self.bridge), Expr::goto(FROM_PODS));
+        for device in [DEVICE, TUNNEL] {
+            let decapsulated = Expr::input_interface_prefix(device, true);
+            rules.add(SOURCE_CHECK, decapsulated, Expr::accept());
+        }
+        rules.add(SOURCE_CHECK, from(&self.uplink), Expr::jump(FROM_UPLINK));
+
+        // From other interfaces, for example those of containers that another program has connected.
+        let forged = self.vxlan().then(Expr::return_route_missing());
+        rules.drop(SOURCE_CHECK, forged, Guard::VxlanSource);
+        rules.add(SOURCE_CHECK, self.vxlan(), Expr::jump(VXLAN_PEERS));
+        // This node may masquerade these packets, and its peers would accept them.
+        for port in [self.vxlan_port, self.probe_port] {
+            for peer in to_peers() {
+                let datagrams = Expr::udp_destination_port(port).then(peer);
+                rules.drop(SOURCE_CHECK, datagrams, Guard::OverlayPorts);
+            }
+        }
+    }
+
+    fn add_uplink_check(&self, rules: &mut Rules) {
+        rules.add(FROM_UPLINK, self.vxlan(), Expr::jump(VXLAN_PEERS));
+        for cidr in &self.cluster_cidrs {
+            let forged = Expr::source(*cidr, true).then(Expr::return_route_missing());
+            rules.add(FROM_UPLINK, forged, Expr::jump(FORGED));
+        }
+        rules.add(FROM_UPLINK, Expr::default(), Expr::accept());
+        let test = self.direct_test().then(Expr::destination_is_local());
+        rules.add(FORGED, test, Expr::accept());
+        if self.is_encryption_optional {
+            // A peer in the same layer 2 segment sends unencrypted packets until it has completed a handshake too.
+            let early = Expr::return_route_uses_prefix(TUNNEL);
+            rules.add(FORGED, early, Expr::accept());
+        }
+        rules.drop(FORGED, Expr::default(), Guard::UplinkSource);
+    }
+
+    fn add_vxlan_check(&self, rules: &mut Rules) {
+        // Pods can run an overlay of their own. No peer sends to the addresses that this node has in their ranges.
+        for cidr in self.pod_ranges() {
+            let to_pods = || Expr::destination(*cidr, true);
+            let to_node = to_pods().then(Expr::destination_is_remote(false));
+            rules.drop(VXLAN_PEERS, to_node, Guard::VxlanSource);
+            rules.add(VXLAN_PEERS, to_pods(), Expr::return_from_chain());
+        }
+        let forwarded = Expr::destination_is_remote(true);
+        for family in [IpAddr::from([0_u8; 4]), IpAddr::from([0_u8; 16])] {
+            let mut received = from_peer(family).then(Expr::notrack());
+            if self.is_port_replaced() {
+                // Packets that this node routes to another one keep their port.
+                let routed = received.clone().then(forwarded.clone());
+                rules.add(VXLAN_PEERS, routed, Expr::accept());
+                received = received.then(Expr::set_udp_destination_port(self.local_vxlan_port));
+            }
+            rules.add(VXLAN_PEERS, received, Expr::accept());
+        }
+        let for_node = Expr::destination_is_remote(false);
+        rules.drop(VXLAN_PEERS, for_node, Guard::VxlanSource);
+    }
+
+    fn is_port_replaced(&self) -> bool {
+        self.local_vxlan_port != self.vxlan_port
+    }
+}
+
+/// Datagrams of a peer itself, not of its pods, with the address family of `family`.
+fn from_peer(family: IpAddr) -> Expr {
+    let peers = match family {
+        IpAddr::V4(_) => Expr::source_v4_in_set(PEERS_V4),
+        IpAddr::V6(_) => Expr::source_v6_in_set(PEERS_V6),
+    };
+    Expr::source_ports(&POD_SOURCE_PORTS, false).then(peers)
+}
