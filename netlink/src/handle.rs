@@ -136,6 +136,14 @@ impl Handle {
         tc::has_ingress_qdisc(&mut self.0, index)
     }
 
+    /// Whether a link has a queueing discipline, for either direction. Equals `tc qdisc show dev NAME`.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn has_qdisc(&mut self, index: u32) -> Result<bool> {
+        tc::has_qdisc(&mut self.0, index)
+    }
+
     /// Deletes the token bucket and the ingress queueing discipline of a link, if they exist. Equals
     /// `tc qdisc delete dev NAME root` and `tc qdisc delete dev NAME ingress`.
     ///

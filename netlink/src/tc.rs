@@ -221,6 +221,16 @@ pub(crate) fn has_ingress_qdisc(socket: &mut Socket, index: u32) -> Result<bool>
     Ok(!qdiscs.is_empty())
 }
 
+/// Whether a link has a queueing discipline of any kind. A virtual link starts with the placeholder `noqueue`.
+pub(crate) fn has_qdisc(socket: &mut Socket, index: u32) -> Result<bool> {
+    let query = header(index, 0, 0, 0);
+    let qdiscs = socket.dump(RTM_GETQDISC, &query, QUEUES, |_, payload| {
+        let (found, _, name, _) = parse(payload)?;
+        Ok((found == index && name != "noqueue").then_some(()))
+    })?;
+    Ok(!qdiscs.is_empty())
+}
+
 /// Indices of the links to which ingress filters redirect packets.
 pub(crate) fn redirect_targets(socket: &mut Socket, index: u32) -> Result<Vec<u32>> {
     let query = header(index, 0, INGRESS_HANDLE, 0);

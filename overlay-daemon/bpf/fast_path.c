@@ -1,18 +1,25 @@
 // SPDX-License-Identifier: Apache-2.0
-// The fast path: packets of established connections between pods bypass the bridge, netfilter and routing.
+// The fast path: packets of busy connections between pods bypass the bridge, netfilter and routing.
 //
-// An nftables rule marks packets on the slow path if their connection is established and not translated. When such a packet
-// leaves, `learn_*` records the output link and the Ethernet header. For one second, `replay_*` sends packets of the same
-// connection and direction the same way. Then one packet takes the slow path again, so that changed routes and rules apply
-// within a second, and conntrack does not time out. Only packets from the link of the recorded one are sent that way, because
-// other pods can send packets with the same addresses. Packets that are longer than the recorded one take the slow path, which
-// handles a smaller path MTU. So do fragments, packets with IP options, TCP packets with SYN, FIN or RST, and other protocols.
+// `replay_*` sees each packet that arrives, and `learn_*` sees it again when it leaves after the slow path. `learn_*` reports busy
+// flows to the daemon. If neither connection tracking nor a rule of the host needs their packets, the daemon adds both directions to
+// `ways`. `learn_*` then records what the slow path did with a packet: output link, Ethernet header, mark and priority. For one second,
+// `replay_*` does the same with equal packets of the flow. Then one takes the slow path again, so that changed routes and rules apply,
+// and the conntrack entry does not expire.
+//
+// Packets are equal if they arrive on the same link (other pods can forge the addresses) with the same DSCP, hop limit, mark and
+// priority, and are not longer than the recorded one (the path MTU may be smaller). Fragments, packets with IP options, TCP packets with
+// SYN, FIN, RST or URG, and other protocols always take the slow path.
 //
 // The programs that are attached to links only call these, through a map that the kernel empties when the daemon ends. Then all
 // packets take the slow path. Attaching by tcx would do the same, but for each link the kernel would wait for an RCU grace period
 // and change no other link meanwhile, and it requires Linux 6.6. Only the uplink uses it.
 //
+// The daemon lacks CAP_PERFMON, so the verifier forbids comparing and subtracting pointers (`allow_ptr_leaks` in kernel/bpf/verifier.c).
+// Direct packet access needs that, hence the helpers that copy headers.
+//
 // `make fast-path` compiles this file. The object is committed, so that building Heddle does not require a BPF compiler.
+// overlay-daemon/src/dataplane/fast_path/maps.rs mirrors the structures.
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
 #include <linux/if_packet.h>
@@ -23,250 +30,474 @@
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
-// The bit that the rule sets: MARK in overlay-daemon/src/model/names.rs.
-#define MARK 0x20000000
-// How long a recorded path is valid, in nanoseconds.
-#define LIFETIME 1000000000ULL
+#define SECOND 1000000000ULL
+// How long a recorded way is valid.
+#define LIFETIME SECOND
+// Connection tracking extends the timeout of a UDP flow at the first packet after two seconds (`stream_ts` in
+// net/netfilter/nf_conntrack_proto_udp.c). Until then it sees packets at shorter intervals, so that it does not miss that one.
+#define YOUTH (2 * SECOND)
+#define YOUNG_LIFETIME (SECOND / 16)
+// The packets of one direction within a second from which the gain exceeds the daemon's work.
+#define BUSY 16
+#define RATES 8192
 // Packets up to this length fit every path: `min_pmtu` in Documentation/networking/ip-sysctl.rst.
 #define MIN_PATH_MTU 552
 // The fields that identify a fragment: IP_MF and IP_OFFSET (include/net/ip.h).
 #define FRAGMENT 0x3fff
-// FIN, SYN and RST in the fourteenth byte of a TCP header (RFC 9293, section 3.1).
-#define ENDS 0x07
+// The bits of `skb->tc_index` by which `learn` recognises the packet that `replay` saw. Unlike the mark, neither rules nor routes can
+// depend on it. The queueing discipline GRED uses the other four bits.
+#define TICKET 0xfff0
+#define TICKET_STEP 0x10
+// The fourteenth byte of a TCP header (RFC 9293, section 3.1).
+#define FIN 0x01
 #define SYN 0x02
+#define RST 0x04
+#define ACK 0x10
+#define URG 0x20
+
+// The cluster CIDRs in network byte order, for IPv6 the first half. The daemon sets them.
+const volatile struct {
+	__u64 network6, mask6;
+	__u32 network4, mask4;
+} cluster = {};
 
 struct flow {
+	// IPv4 addresses are in the last word.
 	__be32 source[4];
 	__be32 destination[4];
-	__be32 ports;
-	__u8 protocol;
-	__u8 unused;
-	__be16 ether_type;
-	// The link on which the packet arrived.
+	__be16 source_port, destination_port;
+	__u16 protocol;
+	__u16 is_ipv4;
+} __attribute__((aligned(8)));
+
+// The properties of an arriving packet that rules and routes may depend on, besides its flow.
+struct arrival {
 	__u32 link;
-};
+	__u32 mark;
+	__u32 priority;
+	__u8 dscp;
+	__u8 hop_limit;
+	__u16 is_from_pod;
+} __attribute__((aligned(8)));
 
-// The number of words in `struct flow`.
-#define WORDS (sizeof(struct flow) / sizeof(__u32))
-
+// One direction of a connection.
 struct way {
+	// Packets take this way until then.
+	__u64 expires;
 	__u64 learned;
+	__u64 first_learned;
+	__u64 fast_packets;
+	struct arrival arrival;
 	__u32 link;
+	__u32 mark;
+	__u32 priority;
 	// Length of the longest IP packet that took the slow path.
 	__u32 longest;
+	__u32 slow_packets;
+	// The sequence number of the last data on the slow path.
+	__u32 sequence;
+	// The highest sequence number that was sent, and the highest acknowledgement; 0 before the first packet.
+	__u32 sent;
+	__u32 acknowledged;
 	// Destination and source address, in the order of the Ethernet header.
 	__u8 addresses[2 * ETH_ALEN];
 	// Whether the packet was routed and not only bridged.
-	__u16 is_routed;
-	// Whether a TCP packet with FIN or RST has passed since it was recorded.
-	__u16 is_closing;
+	__u8 is_routed;
+	__u8 is_to_pod;
+	// The flags FIN, SYN and RST that have passed.
+	__u8 ends;
+	// How often that data was sent again without a packet in the other direction.
+	__u8 retransmissions;
+	// Set by the daemon: whether the way may be recorded.
+	__u8 is_permitted;
+	// Set by the daemon: whether the next packet is reported.
+	__u8 is_dormant;
+	// Whether a RST has passed that the receiver will ignore. The daemon clears it.
+	__u8 has_stray_reset;
+	__u8 unused[5];
 };
 
+// Only the daemon adds and deletes entries, so that it can correct the conntrack entry of each.
 struct {
-	__uint(type, BPF_MAP_TYPE_LRU_HASH);
-	__uint(max_entries, 65536);
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__uint(max_entries, 32768);
 	__type(key, struct flow);
 	__type(value, struct way);
 } ways SEC(".maps");
 
-// The link of each pod by its address, from its packets that passed all rules. A bridge copies a frame to all ports if the FDB entry
-// has expired, so the link by which a packet leaves need not be that of its destination.
-struct {
-	__uint(type, BPF_MAP_TYPE_LRU_HASH);
-	__uint(max_entries, 8192);
-	__type(key, __be32[4]);
-	__type(value, __u32);
-} pod_links SEC(".maps");
+struct rate {
+	__u64 since;
+	__u32 hash;
+	__u32 packets;
+};
 
-struct arrival {
+// The packets on the slow path in the current second, by a hash of the flow. A collision only delays a report.
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, RATES);
+	__type(key, __u32);
+	__type(value, struct rate);
+} rates SEC(".maps");
+
+enum reason { IS_BUSY, HAS_CHANGED };
+
+struct report {
 	struct flow flow;
-	__u8 hop_limit;
-	__u8 is_from_pod;
+	__u32 from, to;
+	__u16 is_from_pod, is_to_pod;
+	__u32 reason;
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_RINGBUF);
+	__uint(max_entries, 65536);
+} reports SEC(".maps");
+
+struct last_packet {
+	struct flow flow;
+	struct arrival arrival;
+	__u32 ticket;
 };
 
 // The last packet that took the slow path on this CPU. The kernel forwards each packet completely before the next one, so this
-// is the packet that `learn` sees, unless another program delayed it.
+// is the packet that `learn` sees, unless that was delayed.
 struct {
 	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
 	__uint(max_entries, 1);
 	__type(key, __u32);
-	__type(value, struct arrival);
-} arrived SEC(".maps");
+	__type(value, struct last_packet);
+} last_packets SEC(".maps");
 
-// Ethernet and IPv6 headers, and the first 14 bytes of TCP.
-#define LOOKED_AT (ETH_HLEN + sizeof(struct ipv6hdr) + 14)
-
-struct packet {
-	struct ethhdr *eth;
-	struct iphdr *v4;
-	struct ipv6hdr *v6;
-	// Length of the IP packet; for a GSO packet, of each segment.
-	__u32 length;
-	__u8 hop_limit;
-	// The TCP flags in ENDS.
-	__u8 ends;
+// The first eight bytes of TCP and UDP.
+struct transport {
+	__be16 source_port, destination_port;
+	__be32 sequence;
 };
 
-// Parses the headers. Returns 0 if the packet must take the slow path.
-static __always_inline int parse(struct __sk_buff *skb, struct packet *packet, struct flow *flow)
+struct headers {
+	union {
+		struct {
+			struct iphdr ip;
+			struct transport transport;
+		} v4;
+		struct {
+			struct ipv6hdr ip;
+			struct transport transport;
+		} v6;
+	};
+	// The next eight bytes of TCP.
+	struct {
+		__be32 acknowledgement;
+		__u8 length;
+		__u8 flags;
+		__u16 window;
+	} tcp;
+} __attribute__((aligned(8)));
+
+struct packet {
+	// Length of the IP packet; for a GSO packet, of each segment.
+	__u32 length;
+	__u32 sequence;
+	__u32 acknowledgement;
+	// The number of bytes after the TCP header.
+	__u32 data;
+	__u8 dscp;
+	__u8 hop_limit;
+	__u8 has_zero_window;
+	// The TCP flags FIN, SYN, RST and URG that are set, and ACK if it is missing.
+	__u8 unusual_flags;
+};
+
+// Returns 0 unless the packet is TCP or UDP within the cluster CIDRs, and can be forwarded without looking further.
+static __always_inline int parse(struct __sk_buff *skb, struct headers *headers, struct packet *packet, struct flow *flow)
 {
+	__u32 network, protocol;
 	if (skb->vlan_present)
 		return 0;
-	if (skb->data_end - skb->data < LOOKED_AT &&
-	    bpf_skb_pull_data(skb, skb->len < LOOKED_AT ? skb->len : LOOKED_AT))
-		return 0;
-	void *end = (void *)(long)skb->data_end;
-	struct ethhdr *eth = (void *)(long)skb->data;
-	if ((void *)(eth + 1) > end)
-		return 0;
-	__u8 *transport;
-	packet->eth = eth;
-	packet->v4 = 0;
-	packet->v6 = 0;
-	if (eth->h_proto == bpf_htons(ETH_P_IP)) {
-		struct iphdr *ip = (void *)(eth + 1);
-		if ((void *)(ip + 1) > end || ip->ihl != 5 || ip->frag_off & bpf_htons(FRAGMENT) || ip->ttl < 2)
+	if (skb->protocol == bpf_htons(ETH_P_IP)) {
+		struct iphdr *ip = &headers->v4.ip;
+		if (bpf_skb_load_bytes(skb, ETH_HLEN, ip, sizeof(headers->v4)))
 			return 0;
-		flow->source[3] = ip->saddr;
-		flow->destination[3] = ip->daddr;
-		flow->protocol = ip->protocol;
-		transport = (void *)(ip + 1);
-		packet->v4 = ip;
+		if (((ip->saddr ^ cluster.network4) | (ip->daddr ^ cluster.network4)) & cluster.mask4)
+			return 0;
+		if (ip->ihl != 5 || ip->frag_off & bpf_htons(FRAGMENT))
+			return 0;
+		protocol = ip->protocol;
+		*flow = (struct flow){
+			.source[3] = ip->saddr,
+			.destination[3] = ip->daddr,
+			.source_port = headers->v4.transport.source_port,
+			.destination_port = headers->v4.transport.destination_port,
+			.protocol = protocol,
+			.is_ipv4 = 1,
+		};
+		network = sizeof(*ip);
+		packet->sequence = bpf_ntohl(headers->v4.transport.sequence);
+		packet->dscp = ip->tos >> 2;
 		packet->hop_limit = ip->ttl;
-	} else if (eth->h_proto == bpf_htons(ETH_P_IPV6)) {
-		struct ipv6hdr *ip = (void *)(eth + 1);
-		if ((void *)(ip + 1) > end || ip->hop_limit < 2)
+	} else if (skb->protocol == bpf_htons(ETH_P_IPV6)) {
+		struct ipv6hdr *ip = &headers->v6.ip;
+		if (bpf_skb_load_bytes(skb, ETH_HLEN, ip, sizeof(headers->v6)))
 			return 0;
+		if (((*(__u64 *)&ip->saddr ^ cluster.network6) | (*(__u64 *)&ip->daddr ^ cluster.network6)) & cluster.mask6)
+			return 0;
+		protocol = ip->nexthdr;
 		__builtin_memcpy(flow->source, &ip->saddr, sizeof(flow->source));
 		__builtin_memcpy(flow->destination, &ip->daddr, sizeof(flow->destination));
-		flow->protocol = ip->nexthdr;
-		transport = (void *)(ip + 1);
-		packet->v6 = ip;
+		flow->source_port = headers->v6.transport.source_port;
+		flow->destination_port = headers->v6.transport.destination_port;
+		flow->protocol = protocol;
+		flow->is_ipv4 = 0;
+		network = sizeof(*ip);
+		packet->sequence = bpf_ntohl(headers->v6.transport.sequence);
+		packet->dscp = ip->priority << 2 | ip->flow_lbl[0] >> 6;
 		packet->hop_limit = ip->hop_limit;
 	} else {
 		return 0;
 	}
-	__u32 header;
-	if (flow->protocol == IPPROTO_TCP) {
-		if ((void *)(transport + 14) > end)
+	__u32 length = network + sizeof(struct transport);
+	if (protocol == IPPROTO_TCP) {
+		if (bpf_skb_load_bytes(skb, ETH_HLEN + length, &headers->tcp, sizeof(headers->tcp)))
 			return 0;
-		packet->ends = transport[13] & ENDS;
-		header = (transport[12] >> 4) * 4;
-	} else if (flow->protocol == IPPROTO_UDP) {
-		if ((void *)(transport + 8) > end)
-			return 0;
-		header = 8;
-	} else {
+		length = network + (headers->tcp.length >> 4) * 4;
+		packet->unusual_flags = (headers->tcp.flags ^ ACK) & (FIN | SYN | RST | ACK | URG);
+		packet->has_zero_window = !headers->tcp.window;
+		packet->acknowledgement = bpf_ntohl(headers->tcp.acknowledgement);
+		packet->data = skb->len - ETH_HLEN - length;
+	} else if (protocol != IPPROTO_UDP) {
 		return 0;
 	}
-	__builtin_memcpy(&flow->ports, transport, sizeof(flow->ports));
-	flow->ether_type = eth->h_proto;
-	packet->length = skb->len - ETH_HLEN;
-	if (skb->gso_size)
-		packet->length = (packet->v4 ? sizeof(struct iphdr) : sizeof(struct ipv6hdr)) + header + skb->gso_size;
+	packet->length = skb->gso_size ? length + skb->gso_size : skb->len - ETH_HLEN;
 	return 1;
 }
 
-static __always_inline struct arrival *last_arrival(void)
+static __always_inline struct last_packet *last_packet(void)
 {
 	__u32 first = 0;
-	return bpf_map_lookup_elem(&arrived, &first);
+	return bpf_map_lookup_elem(&last_packets, &first);
 }
 
-// Returns how the packet arrived, and sets its link. Returns 0 if that is unknown.
-static __always_inline struct arrival *find_arrival(struct flow *flow)
+static __always_inline int is_same_flow(struct flow *one, struct flow *other)
 {
-	struct arrival *last = last_arrival();
-	if (!last)
-		return 0;
-	flow->link = last->flow.link;
-	__u32 difference = 0;
+	__u64 difference = 0;
 #pragma unroll
-	for (int i = 0; i < WORDS; i++)
-		difference |= ((__u32 *)flow)[i] ^ ((__u32 *)&last->flow)[i];
-	return difference ? 0 : last;
+	for (int i = 0; i < sizeof(*one) / sizeof(__u64); i++)
+		difference |= ((__u64 *)one)[i] ^ ((__u64 *)other)[i];
+	return !difference;
 }
 
-static __always_inline int is_link_of(__be32 *address, __u32 link)
+static __always_inline struct way *opposite_way(struct flow *flow)
 {
-	__u32 *known = bpf_map_lookup_elem(&pod_links, address);
-	return known && *known == link;
+	struct flow opposite = {
+		.source_port = flow->destination_port,
+		.destination_port = flow->source_port,
+		.protocol = flow->protocol,
+		.is_ipv4 = flow->is_ipv4,
+	};
+	__builtin_memcpy(opposite.source, flow->destination, sizeof(opposite.source));
+	__builtin_memcpy(opposite.destination, flow->source, sizeof(opposite.destination));
+	return bpf_map_lookup_elem(&ways, &opposite);
+}
+
+// True for one packet of a busy flow in each second.
+static __always_inline int count(struct flow *flow, __u64 now)
+{
+	__u64 sum = 0;
+#pragma unroll
+	for (int i = 0; i < sizeof(*flow) / sizeof(__u64); i++) {
+		// Fibonacci hashing.
+		sum = (sum ^ ((__u64 *)flow)[i]) * 0x9e3779b97f4a7c15ULL;
+		sum ^= sum >> 32;
+	}
+	__u32 hash = sum, position = hash % RATES;
+	struct rate *rate = bpf_map_lookup_elem(&rates, &position);
+	if (!rate)
+		return 0;
+	if (rate->hash != hash || now - rate->since >= SECOND)
+		*rate = (struct rate){ .since = now, .hash = hash };
+	return ++rate->packets == BUSY;
+}
+
+// Sequence numbers wrap around (RFC 9293, section 3.4).
+static __always_inline void advance(__u32 *highest, __u32 number)
+{
+	if (!*highest || (__s32)(number - *highest) > 0)
+		*highest = number;
+}
+
+static __always_inline void note_progress(struct packet *packet, struct way *way)
+{
+	advance(&way->sent, packet->sequence + packet->data);
+	advance(&way->acknowledged, packet->acknowledgement);
+}
+
+// The receiver accepts a RST only with the sequence number that it expects next (RFC 5961, section 3.2).
+static __always_inline int is_stray(struct packet *reset, struct way *way, struct way *opposite)
+{
+	if (!way->sent || !opposite->acknowledged || way->ends || opposite->ends)
+		return 0;
+	return reset->sequence - opposite->acknowledged > way->sent - opposite->acknowledged;
+}
+
+// Notes what connection tracking cannot conclude from a packet after it has missed others. Returns whether the daemon must know at once.
+static __always_inline int observe(struct packet *packet, struct way *way, struct way *opposite)
+{
+	way->slow_packets++;
+	if (packet->unusual_flags & RST && is_stray(packet, way, opposite)) {
+		way->has_stray_reset = 1;
+		return 1;
+	}
+	if (!packet->unusual_flags)
+		note_progress(packet, way);
+	opposite->retransmissions = 0;
+	if (packet->data) {
+		if (packet->sequence != way->sequence)
+			way->retransmissions = 0;
+		else if (way->retransmissions < 255)
+			way->retransmissions++;
+		way->sequence = packet->sequence;
+	}
+	__u8 new_ends = packet->unusual_flags & (FIN | SYN | RST) & ~way->ends;
+	way->ends |= new_ends;
+	// Connection tracking must see all further packets: it would not leave the state LAST_ACK, or keep the short timeout for a zero window.
+	if (way->ends || packet->has_zero_window)
+		way->learned = way->expires = opposite->learned = opposite->expires = 0;
+	return way->is_dormant || new_ends & RST;
+}
+
+static __always_inline void record(struct __sk_buff *skb, struct packet *packet, struct last_packet *last, struct way *way,
+				   struct way *opposite, __u8 is_to_pod, __u64 now)
+{
+	if (packet->unusual_flags || packet->has_zero_window || way->ends || opposite->ends)
+		return;
+	// The packet has been changed in a way that `replay` does not repeat.
+	__u8 hops = last->arrival.hop_limit - packet->hop_limit;
+	if (hops > 1 || packet->dscp != last->arrival.dscp)
+		return;
+	way->expires = 0;
+	__u32 longest = packet->length > MIN_PATH_MTU ? packet->length : MIN_PATH_MTU;
+	way->arrival = last->arrival;
+	// A bridge copies a frame to all ports if the FDB entry has expired, so the link must be that on which the pod's packets arrive.
+	if (is_to_pod && opposite->arrival.link != skb->ifindex)
+		return;
+	if (bpf_skb_load_bytes(skb, 0, way->addresses, sizeof(way->addresses)))
+		return;
+	// A longer packet that was recorded less than a second ago keeps its length and time.
+	if (way->link != skb->ifindex || longest >= way->longest || now - way->learned >= LIFETIME) {
+		way->longest = longest;
+		way->learned = now;
+	}
+	way->link = skb->ifindex;
+	way->mark = skb->mark;
+	way->priority = skb->priority;
+	way->is_routed = hops;
+	way->is_to_pod = is_to_pod;
+	if (last->flow.protocol == IPPROTO_TCP) {
+		// Both directions change to the fast path together. The last packet that connection tracking saw is then no repetition,
+		// for which it would keep a short timeout.
+		__u64 older = way->learned < opposite->learned ? way->learned : opposite->learned;
+		way->expires = opposite->expires = older ? older + LIFETIME : 0;
+		return;
+	}
+	if (!way->first_learned)
+		way->first_learned = now;
+	way->expires = now - way->first_learned < YOUTH ? now + YOUNG_LIFETIME : way->learned + LIFETIME;
 }
 
 static __always_inline int learn(struct __sk_buff *skb, __u8 is_to_pod)
 {
-	// Other programs must not see the mark.
-	skb->mark &= ~MARK;
+	__u32 ticket = skb->tc_index & TICKET;
+	skb->tc_index ^= ticket;
+	struct headers headers = {};
 	struct packet packet = {};
-	struct flow flow = {};
-	// The second packet of a TCP connection is the first one with the mark.
-	if (!parse(skb, &packet, &flow) || packet.ends & ~SYN)
+	struct report report;
+	struct last_packet *last = last_packet();
+	if (!last || !parse(skb, &headers, &packet, &report.flow))
 		return TC_ACT_UNSPEC;
-	struct arrival *arrival = find_arrival(&flow);
-	if (!arrival)
-		return TC_ACT_UNSPEC;
-	if (arrival->is_from_pod && !is_link_of(flow.source, flow.link))
-		bpf_map_update_elem(&pod_links, flow.source, &flow.link, BPF_ANY);
-	if (is_to_pod && !is_link_of(flow.destination, skb->ifindex))
-		return TC_ACT_UNSPEC;
-	struct way way = {
-		.learned = bpf_ktime_get_coarse_ns(),
-		.link = skb->ifindex,
-		.longest = packet.length > MIN_PATH_MTU ? packet.length : MIN_PATH_MTU,
-		.is_routed = packet.hop_limit != arrival->hop_limit,
-	};
-	__builtin_memcpy(way.addresses, packet.eth, sizeof(way.addresses));
-	struct way *known = bpf_map_lookup_elem(&ways, &flow);
-	if (known && known->is_closing && way.learned - known->learned < LIFETIME)
-		return TC_ACT_UNSPEC;
-	if (known && known->link == way.link && known->longest > way.longest && way.learned - known->learned < LIFETIME) {
-		// A longer packet was recorded less than a second ago: keep its length and time.
-		way.longest = known->longest;
-		way.learned = known->learned;
+	// The flow differs after NAT.
+	int is_last = last->ticket == ticket && is_same_flow(&report.flow, &last->flow) && (is_to_pod || last->arrival.is_from_pod);
+	struct way *way = bpf_map_lookup_elem(&ways, &report.flow);
+	struct way *opposite = 0;
+	__u64 now = bpf_ktime_get_coarse_ns();
+	int has_changed = 0;
+	if (way) {
+		opposite = opposite_way(&report.flow);
+		if (!opposite)
+			return TC_ACT_UNSPEC;
+		has_changed = observe(&packet, way, opposite);
+		if (way->is_permitted && !has_changed) {
+			if (is_last)
+				record(skb, &packet, last, way, opposite, is_to_pod, now);
+			return TC_ACT_UNSPEC;
+		}
 	}
-	bpf_map_update_elem(&ways, &flow, &way, BPF_ANY);
+	if (!has_changed && !(is_last && !packet.unusual_flags && count(&report.flow, now)))
+		return TC_ACT_UNSPEC;
+	report.from = last->arrival.link;
+	report.to = skb->ifindex;
+	report.is_from_pod = last->arrival.is_from_pod;
+	report.is_to_pod = is_to_pod;
+	report.reason = has_changed ? HAS_CHANGED : IS_BUSY;
+	if (!bpf_ringbuf_output(&reports, &report, sizeof(report), 0) && way)
+		way->is_dormant = 0;
 	return TC_ACT_UNSPEC;
 }
 
-static __always_inline struct way *replay(struct __sk_buff *skb, __u8 is_from_pod)
+static __always_inline int decrease_hop_limit(struct __sk_buff *skb, struct headers *headers, struct flow *flow)
 {
+	if (flow->is_ipv4) {
+		struct iphdr *ip = &headers->v4.ip;
+		// As ip_decrease_ttl() in include/net/ip.h. The sum of the header stays the same.
+		__u32 check = ip->check + bpf_htons(0x0100);
+		ip->check = check + (check >= 0xffff);
+		ip->ttl--;
+		return bpf_skb_store_bytes(skb, ETH_HLEN + offsetof(struct iphdr, ttl), &ip->ttl, 4, 0);
+	}
+	struct ipv6hdr *ip = &headers->v6.ip;
+	ip->hop_limit--;
+	return bpf_skb_store_bytes(skb, ETH_HLEN + offsetof(struct ipv6hdr, hop_limit), &ip->hop_limit, 1, BPF_F_RECOMPUTE_CSUM);
+}
+
+static __always_inline int replay(struct __sk_buff *skb, __u8 is_from_pod)
+{
+	struct headers headers = {};
 	struct packet packet = {};
-	struct flow flow = {};
+	struct flow flow;
 	// An uplink also receives frames for other hosts. Those of pods are for the bridge or another pod.
-	if ((!is_from_pod && skb->pkt_type != PACKET_HOST) || !parse(skb, &packet, &flow))
-		return 0;
-	flow.link = skb->ifindex;
+	if ((!is_from_pod && skb->pkt_type != PACKET_HOST) || !parse(skb, &headers, &packet, &flow))
+		return TC_ACT_UNSPEC;
 	struct way *way = bpf_map_lookup_elem(&ways, &flow);
-	// Connection tracking must also see the acknowledgements of these packets. Otherwise a closed connection stays in the state
-	// LAST_ACK, and counts against the limit of its pod.
-	if (way && packet.ends) {
-		way->longest = 0;
-		way->is_closing = !(packet.ends & SYN);
+	if (way && !packet.unusual_flags && packet.length <= way->longest && skb->ifindex == way->arrival.link &&
+	    skb->mark == way->arrival.mark && skb->priority == way->arrival.priority && packet.dscp == way->arrival.dscp &&
+	    packet.hop_limit == way->arrival.hop_limit && bpf_ktime_get_coarse_ns() < way->expires) {
+		// These fail only without memory for a copy of the headers.
+		if (bpf_skb_store_bytes(skb, 0, way->addresses, sizeof(way->addresses), 0) ||
+		    (way->is_routed && decrease_hop_limit(skb, &headers, &flow)))
+			return TC_ACT_SHOT;
+		skb->mark = way->mark;
+		skb->priority = way->priority;
+		way->fast_packets++;
+		if (flow.protocol == IPPROTO_TCP)
+			note_progress(&packet, way);
+		// The queueing discipline and the programs of others on a pod's link still apply, unlike with bpf_redirect_peer().
+		return bpf_redirect(way->link, 0);
 	}
-	if (!way || packet.ends || bpf_ktime_get_coarse_ns() - way->learned >= LIFETIME || packet.length > way->longest) {
-		struct arrival *last = last_arrival();
-		if (last) {
-			last->flow = flow;
-			last->hop_limit = packet.hop_limit;
-			last->is_from_pod = is_from_pod;
-		}
-		return 0;
-	}
-	__builtin_memcpy(packet.eth, way->addresses, sizeof(way->addresses));
-	if (!way->is_routed)
-		return way;
-	if (packet.v4) {
-		// As ip_decrease_ttl() in include/net/ip.h.
-		__u32 check = packet.v4->check + bpf_htons(0x0100);
-		packet.v4->check = check + (check >= 0xffff);
-		packet.v4->ttl--;
-	} else if (packet.v6) {
-		packet.v6->hop_limit--;
-		// The IPv6 header has no checksum, so the kernel's sum of the whole packet decreases with the hop limit. -1 in one's
-		// complement is 0xfffe (RFC 1624).
-		bpf_csum_update(skb, bpf_htons(0xfffe));
-	}
-	return way;
+	struct last_packet *last = last_packet();
+	if (!last)
+		return TC_ACT_UNSPEC;
+	last->flow = flow;
+	last->arrival = (struct arrival){
+		.link = skb->ifindex,
+		.mark = skb->mark,
+		.priority = skb->priority,
+		.dscp = packet.dscp,
+		.hop_limit = packet.hop_limit,
+		.is_from_pod = is_from_pod,
+	};
+	last->ticket = last->ticket < TICKET ? last->ticket + TICKET_STEP : TICKET_STEP;
+	skb->tc_index = (skb->tc_index & ~TICKET) | last->ticket;
+	return TC_ACT_UNSPEC;
 }
 
 SEC("classifier") int learn_outbound(struct __sk_buff *skb)
@@ -281,15 +512,12 @@ SEC("classifier") int learn_inbound(struct __sk_buff *skb)
 
 SEC("classifier") int replay_outbound(struct __sk_buff *skb)
 {
-	struct way *way = replay(skb, 1);
-	return way ? bpf_redirect(way->link, 0) : TC_ACT_UNSPEC;
+	return replay(skb, 1);
 }
 
-// The queueing discipline and the programs of others on the pod's link still apply, unlike with bpf_redirect_peer().
 SEC("classifier") int replay_inbound(struct __sk_buff *skb)
 {
-	struct way *way = replay(skb, 0);
-	return way ? bpf_redirect(way->link, 0) : TC_ACT_UNSPEC;
+	return replay(skb, 0);
 }
 
 // The programs above, in the order of PROGRAMS in overlay-daemon/src/dataplane/fast_path/programs.rs.
@@ -309,8 +537,8 @@ struct {
 	}
 
 ATTACHED(heddle_from_pod, 0, 1)
-ATTACHED(heddle_to_pod, 1, skb->mark & MARK)
+ATTACHED(heddle_to_pod, 1, skb->tc_index & TICKET)
 ATTACHED(heddle_from_peer, 2, 1)
-ATTACHED(heddle_to_peer, 3, skb->mark & MARK)
+ATTACHED(heddle_to_peer, 3, skb->tc_index & TICKET)
 
 char _license[] SEC("license") = "Apache-2.0";

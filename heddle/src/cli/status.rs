@@ -104,9 +104,15 @@ pub fn status_text(status: &Status, columns: usize) -> String {
             "fast path",
             &match &fast_path.problem {
                 Some(problem) => format!("not available: {problem}"),
-                None => format!("{} pods", fast_path.links),
+                None => format!(
+                    "{} pods, {} connections, {} packets",
+                    fast_path.links, fast_path.connections, fast_path.packets
+                ),
             },
         );
+        for obstacle in &fast_path.obstacles {
+            line("slow path", obstacle);
+        }
     }
     if let Some(policy) = &status.network_policy {
         let pods = policy.isolated_pods;

@@ -1,6 +1,6 @@
 //! What the daemon reports: its own problems, and those of the membership source and of the fast path.
 
-use overlay_daemon::config::{FastPath, MembershipKind};
+use overlay_daemon::config::MembershipKind;
 use overlay_daemon::membership::About;
 
 use super::context::Context;
@@ -94,18 +94,22 @@ pub fn bgp(context: &mut Context) -> Option<Vec<Problem>> {
     warnings(context, "bgp", About::Bgp)
 }
 
-/// Established connections bypass the bridge and netfilter, if the configuration requires it.
+/// The fast path is available, and nothing keeps connections from it.
 pub fn fast_path(context: &mut Context) -> Option<Vec<Problem>> {
     let state = context.status.as_ref().ok()?.fast_path.as_ref()?;
-    if context.config.fast_path == FastPath::Auto && state.problem.is_some() {
-        return None;
-    }
-    let problem = state.problem.as_ref().map(|cause| {
+    let unavailable = state.problem.iter().map(|cause| {
         Problem::warning(
             "fast path",
             format!("not available, so all packets use the slow path: {cause}"),
-            "grant CAP_BPF to the daemon, or set \"fast_path\" to \"auto\"",
+            "pods work without it; set \"fast_path\" to false if this is intended",
         )
     });
-    Some(problem.into_iter().collect())
+    let obstacles = state.obstacles.iter().map(|obstacle| {
+        Problem::warning(
+            "fast path",
+            format!("busy connections stay on the slow path: {obstacle}"),
+            "they work, with a higher latency; to speed them up, exempt established connections between pods from it",
+        )
+    });
+    Some(unavailable.chain(obstacles).collect())
 }

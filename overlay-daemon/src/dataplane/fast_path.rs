@@ -1,50 +1,55 @@
-//! The fast path: eBPF programs that forward established connections between pods past the bridge,
-//! netfilter and routing. `bpf/fast_path.c` describes how.
+//! The fast path: eBPF programs that forward busy connections between pods past the bridge, netfilter and routing. `bpf/fast_path.c`
+//! describes how. When the daemon ends, they have no effect any more, and all packets use the slow path.
 //!
-//! This module attaches the programs to the links of pods. When the daemon ends, they have no effect any more, and all packets use
-//! the slow path.
+//! - `programs`, `maps`: loads the programs, and shares data with them
+//! - `links`: a thread that attaches them
+//! - `connections`: a thread that admits connections, unless `obstacles` finds something that must see their packets, and applies the
+//!   `correction` to their conntrack entries
 
+mod connections;
+mod correction;
+mod links;
+mod maps;
+mod obstacles;
 mod programs;
-mod recorded;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::os::fd::AsFd;
 use std::thread;
-use std::time::{Duration, Instant};
 
-use netlink::{Event, Handle, Link, Monitor};
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use self::programs::{AttachedPrograms, LinkKind, Programs, prepare};
-pub use self::recorded::RecordedPaths;
-use crate::config::{Config, FastPath, Routing};
+use self::connections::Connections;
+use self::links::Links;
+pub use self::maps::RecordedPaths;
+use self::programs::Programs;
+use crate::config::{Config, FastPath};
 use crate::model::Problem;
-use crate::model::names::DEVICES;
-
-/// The time after which all plugins have probably been executed for a new pod. Some of them, for example the reference plugin
-/// `bandwidth`, fail if a link already has filters.
-const PLUGINS_TIME: Duration = Duration::from_secs(5);
-/// The minimum time between two updates, so that a burst of events causes one update. An RCU grace period is usually shorter.
-const MIN_UPDATE_GAP: Duration = Duration::from_millis(50);
 
 /// The state of the fast path.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct FastPathState {
-    /// The number of pods that use it.
+    /// The number of pods that can use it.
     pub links: usize,
+    /// The number of connections that use it.
+    #[serde(default)]
+    pub connections: usize,
+    /// The number of packets that it has forwarded since the start of the daemon.
+    #[serde(default)]
+    pub packets: u64,
+    /// What has kept busy connections on the slow path in the last minute, the latest first.
+    #[serde(default)]
+    pub obstacles: Vec<String>,
     /// Why it is not available.
     pub problem: Option<String>,
 }
 
-/// Starts the thread that attaches the programs, in the network namespace of the caller. The programs record paths in `paths`. The state
-/// is `None` if the configuration disables the fast path. If the kernel does not allow it, it is disabled in `config`.
+/// Starts the threads in the network namespace of the caller. The programs record paths in `paths`. The state is `None` if the
+/// configuration disables the fast path. If the kernel does not allow it, it is disabled in `config`.
 ///
 /// # Errors
-/// If the sockets or the thread cannot be created.
+/// If the sockets or the threads cannot be created.
 pub fn start(
     config: &mut Config,
     paths: &RecordedPaths,
@@ -52,17 +57,17 @@ pub fn start(
     if config.fast_path == FastPath::Off {
         return Ok(watch::channel(None).1);
     }
-    let programs = match Programs::load(paths) {
-        Ok(programs) => programs,
+    let (programs, reports) = match Programs::load(&config.cluster_cidrs, paths) {
+        Ok(loaded) => loaded,
         Err(problem) => {
             match config.fast_path {
-                FastPath::Auto => info!(%problem, "the fast path is not available"),
-                _ => warn!(%problem, "the fast path is not available"),
+                FastPath::Auto => info!(problem = problem.cause, "the fast path is not available"),
+                _ => warn!(problem = problem.cause, "the fast path is not available"),
             }
             config.fast_path = FastPath::Off;
             let state = FastPathState {
-                links: 0,
-                problem: Some(problem.to_string()),
+                problem: Some(problem.cause),
+                ..FastPathState::default()
             };
             return Ok(watch::channel(Some(state)).1);
         }
@@ -72,197 +77,30 @@ pub fn start(
             .with_remedy("set \"fast_path\" to false")
     };
     let (states, state) = watch::channel(Some(FastPathState::default()));
-    let worker = Worker {
-        bridge: config.bridge.clone(),
-        has_direct_paths: config.routing != Routing::Vxlan,
-        route: Handle::new().map_err(|error| failed(&error))?,
-        events: Monitor::links_and_qdiscs().map_err(|error| failed(&error))?,
-        programs,
-        links: BTreeMap::new(),
-        states,
-    };
-    thread::Builder::new()
-        .name("fast-path".into())
-        .spawn(move || worker.run())
+    let publisher = Publisher(states);
+    let links = Links::new(config, programs, publisher.clone()).map_err(|error| failed(&error))?;
+    let connections = Connections::new(config, reports, paths.clone(), publisher)
+        .map_err(|error| failed(&error))?;
+    let named = |name: &str| thread::Builder::new().name(name.into());
+    named("fast-path")
+        .spawn(move || links.run())
+        .map_err(|error| failed(&error))?;
+    named("fast-path-conns")
+        .spawn(move || connections.run())
         .map_err(|error| failed(&error))?;
     Ok(state)
 }
 
-struct Worker {
-    bridge: String,
-    /// Whether packets of pods can use the uplink without VXLAN.
-    has_direct_paths: bool,
-    route: Handle,
-    events: Monitor,
-    programs: Programs,
-    /// By interface index.
-    links: BTreeMap<u32, KnownLink>,
-    states: watch::Sender<Option<FastPathState>>,
-}
+/// Each thread updates its own fields of the state.
+#[derive(Clone, Debug)]
+struct Publisher(watch::Sender<Option<FastPathState>>);
 
-/// A link that has the programs, or will have them.
-struct KnownLink {
-    name: String,
-    kind: LinkKind,
-    progress: Progress,
-}
-
-enum Progress {
-    /// The programs are attached at this time.
-    Waiting(Instant),
-    /// Filters are enabled.
-    Prepared,
-    Attached {
-        _programs: AttachedPrograms,
-    },
-    /// With the reason.
-    Failed(String),
-}
-
-impl Worker {
-    fn run(mut self) {
-        // `None`: all links.
-        let mut changed = None;
-        loop {
-            if let Err(error) = self.find_links(changed) {
-                warn!(%error, "cannot read the links for the fast path");
-            }
-            self.attach();
-            let state = Some(self.state());
-            self.states.send_if_modified(|current| {
-                let is_new = *current != state;
-                *current = state;
-                is_new
-            });
-            changed = self.wait();
-        }
-    }
-
-    /// Updates the list after changes of these links.
-    fn find_links(&mut self, mut changed: Option<BTreeSet<u32>>) -> netlink::Result<()> {
-        let uplink = self.uplink(changed.as_ref())?;
-        self.links
-            .retain(|index, link| link.kind != LinkKind::Uplink || Some(*index) == uplink);
-        if let Some(changed) = &mut changed {
-            changed.extend(uplink);
-        }
-        let bridge = self.route.link(&self.bridge)?.map(|bridge| bridge.index);
-        let links = match &changed {
-            None => self.route.links()?,
-            Some(indexes) => {
-                let links = indexes.iter().map(|index| self.route.link_by_index(*index));
-                links
-                    .filter_map(Result::transpose)
-                    .collect::<Result<_, _>>()?
-            }
-        };
-        let kind = |link: &Link| match link.kind.as_deref() {
-            _ if DEVICES.contains(&&*link.name) => Some(LinkKind::Vxlan),
-            // The programs expect an Ethernet header.
-            _ if Some(link.index) == uplink => link.mac.map(|_| LinkKind::Uplink),
-            Some("veth")
-                if link.peer_netns_id.is_some()
-                    && link.master.is_some()
-                    && link.master == bridge =>
-            {
-                Some(LinkKind::Pod)
-            }
-            _ => None,
-        };
-        let links: BTreeMap<u32, (Link, LinkKind)> = links
-            .into_iter()
-            .filter_map(|link| Some((link.index, (kind(&link)?, link))))
-            .map(|(index, (kind, link))| (index, (link, kind)))
-            .collect();
-        let is_unchanged = |index: &u32| changed.as_ref().is_some_and(|some| !some.contains(index));
-        self.links
-            .retain(|index, _| links.contains_key(index) || is_unchanged(index));
-        for (index, (link, kind)) in links {
-            self.links.entry(index).or_insert_with(|| KnownLink {
-                name: link.name,
-                kind,
-                progress: match kind {
-                    LinkKind::Pod => Progress::Waiting(Instant::now() + PLUGINS_TIME),
-                    LinkKind::Vxlan => Progress::Waiting(Instant::now()),
-                    LinkKind::Uplink => Progress::Prepared,
-                },
-            });
-        }
-        Ok(())
-    }
-
-    /// The index of the uplink, if it should have the programs. They would take packets past the ingress filters of others.
-    fn uplink(&mut self, changed: Option<&BTreeSet<u32>>) -> netlink::Result<Option<u32>> {
-        if !self.has_direct_paths {
-            return Ok(None);
-        }
-        let device = self.route.link(DEVICES[0])?;
-        let local = device.and_then(|device| device.vxlan?.local);
-        let mut addresses = self.route.addresses(None)?.into_iter();
-        let Some(address) = addresses.find(|address| Some(address.network.ip()) == local) else {
-            return Ok(None);
-        };
-        let index = address.index;
-        // The kernel lists the queueing disciplines of all links.
-        let is_known = self.links.contains_key(&index)
-            && changed.is_some_and(|changed| !changed.contains(&index));
-        Ok((is_known || !self.route.has_ingress_qdisc(index)?).then_some(index))
-    }
-
-    /// Takes the next step for each link that is due.
-    fn attach(&mut self) {
-        for link in self.links.values_mut() {
-            let next = match link.progress {
-                Progress::Waiting(time) if time <= Instant::now() => {
-                    prepare(&link.name).map(|()| Progress::Prepared)
-                }
-                Progress::Prepared => {
-                    let attached = self.programs.attach(&link.name, link.kind);
-                    attached.map(|_programs| Progress::Attached { _programs })
-                }
-                _ => continue,
-            };
-            link.progress = next.unwrap_or_else(|problem| Progress::Failed(problem.to_string()));
-        }
-    }
-
-    /// Only failures of VXLAN devices are problems: a pod may have been deleted, or have ingress filters of another program.
-    fn state(&self) -> FastPathState {
-        let mut state = FastPathState::default();
-        for link in self.links.values() {
-            match (link.kind, &link.progress) {
-                (LinkKind::Pod, Progress::Attached { .. }) => state.links += 1,
-                (LinkKind::Vxlan, Progress::Failed(cause)) => state.problem = Some(cause.clone()),
-                _ => {}
-            }
-        }
-        state
-    }
-
-    /// Waits for the next event or step. Returns the changed links, or `None` if events were lost.
-    fn wait(&mut self) -> Option<BTreeSet<u32>> {
-        let steps = self.links.values().filter_map(|link| match link.progress {
-            Progress::Waiting(time) => Some(time.saturating_duration_since(Instant::now())),
-            Progress::Prepared => Some(Duration::ZERO),
-            Progress::Attached { .. } | Progress::Failed(_) => None,
+impl Publisher {
+    fn update(&self, change: impl FnOnce(&mut FastPathState)) {
+        self.0.send_if_modified(|state| {
+            let before = state.clone();
+            change(state.get_or_insert_default());
+            *state != before
         });
-        let timeout = steps.min().map(PollTimeout::try_from);
-        let timeout = timeout.map_or(PollTimeout::NONE, |time| time.unwrap_or(PollTimeout::MAX));
-        let mut descriptors = [PollFd::new(self.events.as_fd(), PollFlags::POLLIN)];
-        // The only expected error is EINTR, after which there are no changes.
-        let _ = poll(&mut descriptors, timeout);
-        thread::sleep(MIN_UPDATE_GAP);
-        let mut changed = Some(BTreeSet::new());
-        let drained = self.events.drain(|event| match (event, &mut changed) {
-            (Event::Link(index), Some(changed)) => drop(changed.insert(index)),
-            _ => changed = None,
-        });
-        match drained {
-            Ok(()) => changed,
-            Err(error) => {
-                warn!(%error, "cannot read kernel events");
-                None
-            }
-        }
     }
 }

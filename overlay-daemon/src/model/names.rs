@@ -17,8 +17,6 @@ pub const TUNNELS: [&str; 2] = [TUNNEL, "wg.heddle2"];
 pub const PROTOCOL: u8 = 176;
 /// Alias of a bridge that the plugin `bridge` created.
 pub const BRIDGE_ALIAS: &str = "heddle";
-/// Packet mark bit that our nftables rule sets for the eBPF programs, which clear it; `MARK` in `bpf/fast_path.c`.
-pub const MARK: u32 = 0x2000_0000;
 /// Our nftables table.
 pub const TABLE: Table = Table {
     family: Family::Inet,

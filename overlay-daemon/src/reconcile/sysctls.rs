@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tracing::info;
 
 use super::underlay::Underlay;
-use crate::config::{Config, FastPath};
+use crate::config::Config;
 use crate::model::Problem;
 use crate::model::names::{DEVICE, DEVICES, TUNNEL, TUNNELS};
 use crate::system::files::write_durably;
@@ -37,11 +37,6 @@ pub fn configure(underlay: &Underlay, config: &Config) -> Vec<Problem> {
     let previous = config.previous_devices.iter().map(String::as_str);
     for device in DEVICES.into_iter().chain(TUNNELS).chain(previous) {
         ensure(&format!("net/ipv4/conf/{device}/rp_filter"), "2");
-    }
-    // Connection tracking sees about one packet per second of a connection on the fast path, and would classify the gaps
-    // in the sequence numbers as invalid.
-    if config.fast_path != FastPath::Off {
-        ensure("net/netfilter/nf_conntrack_tcp_be_liberal", "1");
     }
     problems
 }

@@ -1,0 +1,271 @@
+//! Reads the tables of iptables-legacy. The structures are in include/uapi/linux/netfilter_ipv4/ip_tables.h and
+//! netfilter_ipv6/ip6_tables.h; the offsets are those of 64-bit machines.
+
+mod socket;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+
+use nix::errno::Errno;
+use nix::libc::{IPPROTO_IP, IPPROTO_IPV6};
+use nix::sys::socket::{AddressFamily, SockFlag, SockType};
+
+use self::socket::get_option;
+use super::extension::{self, half, word};
+use super::passage::{BaseChain, IPV4, IPV6};
+use super::steps::{Field, Header, Rule, Step, Verdict, masked};
+use crate::attributes::text;
+use crate::error::{Error, Result};
+
+/// `IPT_SO_GET_INFO` and `IPT_SO_GET_ENTRIES`.
+const GET_INFO: i32 = 64;
+const GET_ENTRIES: i32 = 65;
+/// `XT_TABLE_MAXNAMELEN`, and the sizes of `struct ipt_getinfo`, `struct ipt_get_entries` and `struct xt_entry_match`.
+const NAME_LENGTH: usize = 32;
+const INFO_LENGTH: usize = 84;
+const ENTRIES_HEADER: usize = 40;
+const EXTENSION_HEADER: usize = 32;
+const HOOKS: [&str; 5] = ["PREROUTING", "INPUT", "FORWARD", "OUTPUT", "POSTROUTING"];
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct LegacyTable {
+    pub program: &'static str,
+    pub base_chains: Vec<BaseChain>,
+    pub chains: BTreeMap<String, Arc<[Rule]>>,
+}
+
+/// What differs between `struct ipt_entry` and `struct ip6t_entry`.
+pub(crate) struct Layout {
+    program: &'static str,
+    names_file: &'static str,
+    family: u8,
+    domain: AddressFamily,
+    level: i32,
+    address_length: usize,
+    /// The offset of the source address in the IP header.
+    source: usize,
+    /// The offsets of `flags`, `target_offset` and the first match.
+    flags: usize,
+    target: usize,
+    matches: usize,
+    /// `IPT_F_GOTO`.
+    goto: u8,
+}
+
+pub(crate) const LAYOUTS: [Layout; 2] = [
+    Layout {
+        program: "iptables-legacy",
+        names_file: "/proc/thread-self/net/ip_tables_names",
+        family: IPV4,
+        domain: AddressFamily::Inet,
+        level: IPPROTO_IP,
+        address_length: 4,
+        source: 12,
+        flags: 82,
+        target: 88,
+        matches: 112,
+        goto: 2,
+    },
+    Layout {
+        program: "ip6tables-legacy",
+        names_file: "/proc/thread-self/net/ip6_tables_names",
+        family: IPV6,
+        domain: AddressFamily::Inet6,
+        level: IPPROTO_IPV6,
+        address_length: 16,
+        source: 8,
+        flags: 131,
+        target: 140,
+        matches: 168,
+        goto: 4,
+    },
+];
+
+/// The tables that exist, except `nat`. A request for any other table would create it.
+pub(super) fn tables() -> Result<Vec<LegacyTable>> {
+    let mut tables = Vec::new();
+    for layout in &LAYOUTS {
+        let names = fs::read_to_string(layout.names_file).unwrap_or_default();
+        for name in names.lines().filter(|name| *name != "nat") {
+            let failed = |errno: Errno| {
+                Error::io(format!("read the table {name} of {}", layout.program))(errno.into())
+            };
+            let (info, entries) = layout.read(name).map_err(failed)?;
+            tables.push(
+                layout
+                    .parse(name, &info, &entries)
+                    .ok_or_else(|| failed(Errno::EBADMSG))?,
+            );
+        }
+    }
+    Ok(tables)
+}
+
+impl Layout {
+    /// `struct ipt_getinfo`, and the entries.
+    fn read(&self, table: &str) -> nix::Result<(Vec<u8>, Vec<u8>)> {
+        let socket = nix::sys::socket::socket(
+            self.domain,
+            SockType::Datagram,
+            SockFlag::SOCK_CLOEXEC,
+            None,
+        )?;
+        let mut info = table.as_bytes().to_vec();
+        info.resize(INFO_LENGTH, 0);
+        get_option(socket.as_fd(), self.level, GET_INFO, &mut info)?;
+        let size = &info[INFO_LENGTH - 4..];
+        let mut request = [&info[..NAME_LENGTH], size].concat();
+        request.resize(ENTRIES_HEADER + word(size).unwrap_or(0) as usize, 0);
+        get_option(socket.as_fd(), self.level, GET_ENTRIES, &mut request)?;
+        Ok((info, request.split_off(ENTRIES_HEADER)))
+    }
+
+    /// The entries of all chains follow each other. The last one of a chain is its policy, or returns.
+    pub(crate) fn parse(&self, table: &str, info: &[u8], bytes: &[u8]) -> Option<LegacyTable> {
+        let valid_hooks = word(info.get(NAME_LENGTH..)?)?;
+        let mut starts = BTreeMap::new();
+        let mut base_chains = Vec::new();
+        for (hook, name) in (0..)
+            .zip(HOOKS)
+            .filter(|(hook, _)| valid_hooks & (1 << hook) != 0)
+        {
+            let start = word(info.get(NAME_LENGTH + 4 + 4 * hook as usize..)?)?;
+            starts.insert(start as usize, name.to_owned());
+            base_chains.push(BaseChain {
+                family: self.family,
+                table: table.to_owned(),
+                name: name.to_owned(),
+                hook,
+                devices: Vec::new(),
+            });
+        }
+        let mut entries = Vec::new();
+        let mut offset = 0;
+        while offset < bytes.len() {
+            let length = usize::from(half(bytes, offset + self.target + 2)?);
+            let entry = bytes.get(offset..offset + length)?;
+            let (name, _, data) =
+                split_extension(entry.get(usize::from(half(entry, self.target)?)..)?)?;
+            // It precedes a chain of the user, and contains its name.
+            if name == "ERROR" {
+                starts.insert(offset + length, text(data));
+            } else {
+                entries.push((offset, entry));
+            }
+            offset += length;
+        }
+        let mut chains: BTreeMap<String, Vec<Rule>> = BTreeMap::new();
+        for (offset, entry) in entries {
+            let (_, chain) = starts.range(..=offset).next_back()?;
+            chains
+                .entry(chain.clone())
+                .or_default()
+                .push(self.rule(entry, &starts)?);
+        }
+        Some(LegacyTable {
+            program: self.program,
+            base_chains,
+            chains: chains
+                .into_iter()
+                .map(|(name, rules)| (name, rules.into()))
+                .collect(),
+        })
+    }
+
+    fn rule(&self, entry: &[u8], starts: &BTreeMap<usize, String>) -> Option<Rule> {
+        let mut rule = self.conditions(entry)?;
+        let target = usize::from(half(entry, self.target)?);
+        let mut matches = entry.get(self.matches..target)?;
+        while !matches.is_empty() {
+            let (name, revision, info) = split_extension(matches)?;
+            rule.extend(extension::condition(&name, revision.into(), info));
+            matches = matches.get(EXTENSION_HEADER + info.len()..)?;
+        }
+        rule.push(Step::Counter);
+        let (name, _, data) = split_extension(entry.get(target..)?)?;
+        if !name.is_empty() {
+            rule.push(extension::target(&name));
+            return Some(rule);
+        }
+        let is_goto = entry.get(self.flags)? & self.goto != 0;
+        // `-NF_DROP - 1`, `-NF_ACCEPT - 1`, `XT_RETURN`, or an offset. That of a rule without a target leads to the next rule.
+        rule.extend(match word(data)?.cast_signed() {
+            -2 | -1 => Some(Step::Verdict(Verdict::Final)),
+            -5 => Some(Step::Verdict(Verdict::Return)),
+            ..0 => Some(Step::Effect("QUEUE".into())),
+            offset => starts.get(&(offset as usize)).cloned().map(|chain| {
+                Step::Verdict(if is_goto {
+                    Verdict::Goto(chain)
+                } else {
+                    Verdict::Jump(chain)
+                })
+            }),
+        });
+        Some(rule)
+    }
+
+    /// `struct ipt_ip`: two addresses, their masks, two interfaces, their masks, the protocol and flags.
+    fn conditions(&self, entry: &[u8]) -> Option<Rule> {
+        /// `IPT_INV_*`: source and destination, input and output interface, fragment, protocol.
+        const INVERTED_ADDRESSES: [u8; 2] = [0x08, 0x10];
+        const INVERTED_INTERFACES: [u8; 2] = [0x01, 0x02];
+        const INVERTED_FRAGMENT: u8 = 0x20;
+        const INVERTED_PROTOCOL: u8 = 0x40;
+        /// `IPT_F_FRAG`.
+        const FRAGMENT: u8 = 1;
+        let [flags, inverted] = *entry.get(self.flags..)?.first_chunk()?;
+        let length = self.address_length;
+        let mut rule = Rule::new();
+        let mut compare = |field: Field, start: usize, length: usize, bit: u8| {
+            let part = |start: usize| entry.get(start..start + length);
+            let (value, mask) = (part(start)?, part(start + 2 * length)?);
+            if mask.iter().any(|byte| *byte != 0) || inverted & bit != 0 {
+                rule.extend(masked(field, mask, value, inverted & bit != 0));
+            }
+            Some(())
+        };
+        for (side, interface) in [Field::InputName, Field::OutputName]
+            .into_iter()
+            .enumerate()
+        {
+            let address = Field::Header(Header::Network, self.source + side * length, length);
+            compare(address, side * length, length, INVERTED_ADDRESSES[side])?;
+            compare(
+                interface,
+                4 * length + side * 16,
+                16,
+                INVERTED_INTERFACES[side],
+            )?;
+        }
+        let protocol = u8::try_from(half(entry, 4 * length + 64)?).ok()?;
+        if protocol != 0 {
+            rule.extend(masked(
+                Field::Protocol,
+                &[0xff],
+                &[protocol],
+                inverted & INVERTED_PROTOCOL != 0,
+            ));
+        }
+        if self.family == IPV4 && flags & FRAGMENT != 0 {
+            let offset = Field::Header(Header::Network, 6, 2);
+            rule.extend(masked(
+                offset,
+                &[0x1f, 0xff],
+                &[0, 0],
+                inverted & INVERTED_FRAGMENT == 0,
+            ));
+        }
+        Some(rule)
+    }
+}
+
+/// The name, the revision and the data of the match or target at the start.
+fn split_extension(bytes: &[u8]) -> Option<(String, u8, &[u8])> {
+    let (header, data) = bytes
+        .get(..usize::from(half(bytes, 0)?))?
+        .split_first_chunk::<EXTENSION_HEADER>()?;
+    let [_, _, name @ .., revision] = header;
+    Some((text(name), *revision, data))
+}

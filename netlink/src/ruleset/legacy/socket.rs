@@ -1,0 +1,32 @@
+//! The socket options by which the kernel returns a table of iptables-legacy. No crate passes an argument in the buffer of `getsockopt`.
+
+#![allow(
+    unsafe_code,
+    reason = "the kernel has no other interface for these tables"
+)]
+
+use std::os::fd::{AsRawFd, BorrowedFd};
+
+use nix::errno::Errno;
+use nix::libc;
+
+/// The kernel reads the request from the buffer, and writes the reply to it.
+pub(super) fn get_option(
+    socket: BorrowedFd<'_>,
+    level: i32,
+    option: i32,
+    buffer: &mut [u8],
+) -> nix::Result<()> {
+    let mut length = libc::socklen_t::try_from(buffer.len()).map_err(|_| Errno::EOVERFLOW)?;
+    // SAFETY: the descriptor is open, and the kernel accesses at most `length` bytes of the buffer.
+    let result = unsafe {
+        libc::getsockopt(
+            socket.as_raw_fd(),
+            level,
+            option,
+            buffer.as_mut_ptr().cast(),
+            &raw mut length,
+        )
+    };
+    Errno::result(result).map(drop)
+}

@@ -1,0 +1,335 @@
+//! Reads chains of nftables. The numbers are those of include/uapi/linux/netfilter/nf_tables.h.
+
+use netlink_packet_core::{DefaultNla, NlasIterator};
+
+use super::evaluate::REGISTERS;
+use super::extension;
+use super::passage::{BRIDGE, BaseChain, INET, IPV4, IPV6};
+use super::steps::{Field, Header, Register, Rule, Step, Verdict};
+use crate::attributes::text;
+use crate::error::Result;
+use crate::nft::message::{GET_CHAIN, GET_ELEMENT, GET_RULE, body};
+use crate::request::emit;
+use crate::socket::Socket;
+
+/// The name that `nft` gives to a set in braces. Its elements cannot change.
+const ANONYMOUS: &str = "__set";
+
+/// A key, unless the element is an interval or a default, and the verdict in a verdict map.
+type Element = (Option<Vec<u8>>, Option<Verdict>);
+
+pub(super) fn family_name(family: u8) -> &'static str {
+    match family {
+        INET => "inet",
+        IPV4 => "ip",
+        IPV6 => "ip6",
+        BRIDGE => "bridge",
+        _ => "netdev",
+    }
+}
+
+/// The base chains of all families, without NAT chains and those of tables whose name starts with `own_prefix`.
+pub(super) fn base_chains(socket: &mut Socket, own_prefix: &str) -> Result<Vec<BaseChain>> {
+    socket.dump(GET_CHAIN, &query(0, &[]), "chains", |_, payload| {
+        Ok(parse_chain(payload).filter(|chain| !chain.table.starts_with(own_prefix)))
+    })
+}
+
+pub(crate) fn parse_chain(payload: &[u8]) -> Option<BaseChain> {
+    // `NFTA_CHAIN_*`: 1 table, 3 name, 4 hook, 7 type. `NFTA_HOOK_*`: 1 number, 3 device, 4 devices.
+    let chain = Attributes(body(payload));
+    let hook = chain.get(4)?;
+    let devices = hook
+        .nested(4)
+        .all()
+        .map(|(_, name)| name)
+        .chain(hook.get(3));
+    Some(BaseChain {
+        family: *payload.first()?,
+        table: chain.text(1),
+        name: chain.text(3),
+        hook: hook.number(1)?,
+        devices: devices.map(|name| text(name.0)).collect(),
+    })
+    .filter(|_| chain.text(7) != "nat")
+}
+
+/// The rules of a chain in the table of `base`; none if it has been deleted.
+pub(super) fn rules(socket: &mut Socket, base: &BaseChain, chain: &str) -> Result<Vec<Rule>> {
+    let rules = list(socket, GET_RULE, base, chain)?;
+    let mut elements = |set: &str| {
+        let messages = list(socket, GET_ELEMENT, base, set)?;
+        Ok(messages
+            .iter()
+            .flat_map(|message| parse_elements(message))
+            .collect())
+    };
+    rules
+        .iter()
+        .map(|rule| parse_rule(rule, &mut elements))
+        .collect()
+}
+
+/// The messages about the rules of a chain, or the elements of a set.
+fn list(socket: &mut Socket, kind: u16, base: &BaseChain, name: &str) -> Result<Vec<Vec<u8>>> {
+    let query = query(base.family, &[&base.table, name]);
+    match socket.dump(kind, &query, "rules", |_, payload| {
+        Ok(Some(payload.to_vec()))
+    }) {
+        Err(error) if error.is_not_found() => Ok(Vec::new()),
+        messages => messages,
+    }
+}
+
+/// `struct nfgenmsg`, and the names as the attributes 1, 2, ….
+fn query(family: u8, names: &[&str]) -> Vec<u8> {
+    let attribute =
+        |(kind, name): (u16, &&str)| emit(&DefaultNla::new(kind, [name.as_bytes(), &[0]].concat()));
+    let attributes = (1..).zip(names).flat_map(attribute);
+    [family, 0, 0, 0].into_iter().chain(attributes).collect()
+}
+
+pub(crate) fn parse_elements(payload: &[u8]) -> Vec<Element> {
+    // `NFTA_SET_ELEM_LIST_ELEMENTS`, and in each `NFTA_SET_ELEM_*`: 1 key, 2 data, 3 flags, 10 end of the key.
+    let elements = Attributes(body(payload)).nested(3).all();
+    let element = |(_, element): (u16, Attributes<'_>)| {
+        let is_single = element.number(3).unwrap_or(0) == 0 && element.get(10).is_none();
+        (
+            Some(element.value(1)).filter(|_| is_single),
+            verdict(element.nested(2)),
+        )
+    };
+    elements.map(element).collect()
+}
+
+pub(crate) fn parse_rule(
+    payload: &[u8],
+    elements: &mut dyn FnMut(&str) -> Result<Vec<Element>>,
+) -> Result<Rule> {
+    let mut rule = Rule::new();
+    // `NFTA_RULE_EXPRESSIONS`, and in each `NFTA_EXPR_NAME` and `NFTA_EXPR_DATA`.
+    for (_, expression) in Attributes(body(payload)).nested(4).all() {
+        let (name, data) = (expression.text(1), expression.nested(2));
+        let step = match name.as_str() {
+            "match" => {
+                let revision = data.number(2).unwrap_or(0);
+                rule.extend(extension::condition(
+                    &data.text(1),
+                    revision,
+                    data.nested(3).0,
+                ));
+                continue;
+            }
+            "lookup" => lookup(data, elements)?,
+            _ => step(&name, data),
+        };
+        rule.push(step.unwrap_or(Step::Effect(name)));
+    }
+    Ok(rule)
+}
+
+/// `NFTA_LOOKUP_*`: 1 set, 2 source, 3 destination, 5 flags.
+fn lookup(
+    data: Attributes<'_>,
+    elements: &mut dyn FnMut(&str) -> Result<Vec<Element>>,
+) -> Result<Option<Step>> {
+    let (set, Some(register)) = (data.text(1), data.register(2)) else {
+        return Ok(None);
+    };
+    Ok(Some(match data.register(3) {
+        Some(0) => {
+            let elements = elements(&set)?;
+            // Only the end of an interval shows that its start is no single value.
+            let has_intervals = elements.iter().any(|(key, _)| key.is_none());
+            let element =
+                |(key, verdict): Element| Some((key.filter(|_| !has_intervals), verdict?));
+            Step::Dispatch(register, elements.into_iter().filter_map(element).collect())
+        }
+        Some(to) => Step::Derive { from: register, to },
+        None if set.starts_with(ANONYMOUS) => {
+            let ranges = elements(&set)?
+                .into_iter()
+                .map(|(key, _)| key.map(|key| key.clone()..=key));
+            ranges
+                .collect::<Option<_>>()
+                .map_or(Step::Test(register), |ranges| Step::Compare {
+                    register,
+                    ranges,
+                    is_inverted: data.number(5).is_some_and(|flags| flags & 1 != 0),
+                })
+        }
+        None => Step::Test(register),
+    }))
+}
+
+/// `None` for an expression with an effect, and for an unknown one. The attributes are numbered as in `enum nft_NAME_attributes`.
+fn step(name: &str, data: Attributes<'_>) -> Option<Step> {
+    Some(match name {
+        "immediate" => match verdict(data.nested(2)) {
+            Some(verdict) => Step::Verdict(verdict),
+            None => Step::Load(
+                data.register(1).filter(|to| *to != 0)?,
+                Field::Value(data.value(2)),
+            ),
+        },
+        "payload" => {
+            let headers = [Header::Link, Header::Network, Header::Transport];
+            let (offset, length) = (data.number(3)? as usize, data.number(4)? as usize);
+            let header = headers.get(data.number(2)? as usize);
+            let field = header.map_or(Field::Varying, |header| {
+                Field::Header(*header, offset, length.min(REGISTERS))
+            });
+            Step::Load(data.register(1)?, field)
+        }
+        "meta" => match (data.register(3), data.number(2)?) {
+            // `NFT_META_PRIORITY`, `NFT_META_MARK`.
+            (Some(from), 2 | 3) => Step::Assign(Some(from)),
+            (_, key) => Step::Load(data.register(1)?, meta_field(key)),
+        },
+        "ct" => match (data.register(4), data.number(2)?) {
+            // `NFT_CT_MARK`, `NFT_CT_LABELS`.
+            (Some(from), 3 | 13) => Step::Assign(Some(from)),
+            (_, key) => Step::Load(data.register(1)?, connection_field(key)),
+        },
+        "cmp" => {
+            let (value, operator) = (data.value(3), data.number(2)?);
+            let (lowest, highest) = (vec![0; value.len()], vec![0xff; value.len()]);
+            // `enum nft_cmp_ops`: ==, !=, <, <=, >, >=.
+            let range = match operator {
+                0 | 1 => value.clone()..=value,
+                3 | 4 => lowest..=value,
+                _ => value..=highest,
+            };
+            Step::Compare {
+                register: data.register(1)?,
+                ranges: vec![range],
+                is_inverted: [1, 2, 4].contains(&operator),
+            }
+        }
+        "range" => Step::Compare {
+            register: data.register(1)?,
+            ranges: vec![data.value(3)..=data.value(4)],
+            is_inverted: data.number(2)? != 0,
+        },
+        "bitwise" if data.get(4).is_some() => Step::Mask {
+            from: data.register(1)?,
+            to: data.register(2)?,
+            mask: data.value(4),
+            xor: data.value(5),
+        },
+        // With a second register, which may precede the first one.
+        "bitwise" if data.get(8).is_some() => return None,
+        "bitwise" | "byteorder" | "hash" => Step::Derive {
+            from: data.register(1)?,
+            to: data.register(2)?,
+        },
+        "fib" | "rt" | "xfrm" => Step::Load(data.register(1)?, Field::Constant),
+        // The packets have no extension headers of IPv6 (operation 0), but options of TCP.
+        "exthdr" if data.number(6).unwrap_or(0) == 0 => {
+            Step::Load(data.register(1)?, Field::Constant)
+        }
+        "exthdr" => Step::Load(data.register(1)?, Field::Varying),
+        "counter" => Step::Counter,
+        "reject" => Step::Verdict(Verdict::Final),
+        "target" => extension::target(&data.text(1)),
+        _ => return None,
+    })
+}
+
+/// `enum nft_meta_keys`.
+fn meta_field(key: u32) -> Field {
+    match key {
+        1 => Field::EtherType,
+        4 => Field::InputIndex,
+        5 => Field::OutputIndex,
+        6 => Field::InputName,
+        7 => Field::OutputName,
+        15 => Field::Family,
+        16 => Field::Protocol,
+        // The length, the CPU, a random number.
+        0 | 20 | 24 => Field::Varying,
+        _ => Field::Constant,
+    }
+}
+
+/// `enum nft_ct_keys`.
+fn connection_field(key: u32) -> Field {
+    match key {
+        0 => Field::State,
+        1 => Field::Direction,
+        2 => Field::Status,
+        // The timeout, and the counters.
+        5 | 14..=16 => Field::Varying,
+        _ => Field::Constant,
+    }
+}
+
+/// `NFTA_DATA_VERDICT`, with `NFTA_VERDICT_CODE` and `NFTA_VERDICT_CHAIN`. `None` for a value, and for `NF_QUEUE`.
+fn verdict(data: Attributes<'_>) -> Option<Verdict> {
+    let verdict = data.get(2)?;
+    Some(match verdict.number(1)?.cast_signed() {
+        0 | 1 => Verdict::Final,
+        -2 | -1 => Verdict::Continue,
+        -3 => Verdict::Jump(verdict.text(2)),
+        -4 => Verdict::Goto(verdict.text(2)),
+        -5 => Verdict::Return,
+        _ => return None,
+    })
+}
+
+/// The value of an attribute, read as a list of attributes.
+#[derive(Clone, Copy, Default)]
+struct Attributes<'a>(&'a [u8]);
+
+impl<'a> Attributes<'a> {
+    fn all(self) -> impl Iterator<Item = (u16, Attributes<'a>)> {
+        /// `struct nlattr`.
+        const HEADER: usize = 4;
+        let attributes = NlasIterator::new(self.0).map_while(std::result::Result::ok);
+        attributes.map(|attribute| {
+            let (kind, length) = (attribute.kind(), attribute.length().into());
+            (
+                kind,
+                Self(
+                    attribute
+                        .into_inner()
+                        .get(HEADER..length)
+                        .unwrap_or_default(),
+                ),
+            )
+        })
+    }
+
+    fn get(self, kind: u16) -> Option<Self> {
+        self.all()
+            .find(|(found, _)| *found == kind)
+            .map(|(_, value)| value)
+    }
+
+    fn nested(self, kind: u16) -> Self {
+        self.get(kind).unwrap_or_default()
+    }
+
+    fn text(self, kind: u16) -> String {
+        text(self.nested(kind).0)
+    }
+
+    fn number(self, kind: u16) -> Option<u32> {
+        self.get(kind)?.0.try_into().ok().map(u32::from_be_bytes)
+    }
+
+    /// `NFTA_DATA_VALUE`.
+    fn value(self, kind: u16) -> Vec<u8> {
+        self.nested(kind).nested(1).0.to_vec()
+    }
+
+    /// `NFT_REG_VERDICT` to `NFT_REG_4` have 16 bytes. `NFT_REG32_00` and the following ones have four, and start with `NFT_REG_1`.
+    fn register(self, kind: u16) -> Option<Register> {
+        let number = self.number(kind)? as usize;
+        Some(if number <= 4 {
+            number * 16
+        } else {
+            (number - 4).saturating_mul(4)
+        })
+    }
+}

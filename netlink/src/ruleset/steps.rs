@@ -1,0 +1,107 @@
+//! Rules as programs for the registers of nftables, without the details that do not matter for the evaluation.
+
+use std::ops::RangeInclusive;
+
+use super::bits::Truth;
+
+/// The steps of a rule. The first condition that is false ends it.
+pub(crate) type Rule = Vec<Step>;
+
+/// The offset of a register in bytes.
+pub(crate) type Register = usize;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    Load(Register, Field),
+    /// `to = (from & mask) ^ xor`.
+    Mask {
+        from: Register,
+        to: Register,
+        mask: Vec<u8>,
+        xor: Vec<u8>,
+    },
+    /// Any other function.
+    Derive {
+        from: Register,
+        to: Register,
+    },
+    /// Whether the register is in one of the ranges, or with `is_inverted` in none.
+    Compare {
+        register: Register,
+        ranges: Vec<RangeInclusive<Vec<u8>>>,
+        is_inverted: bool,
+    },
+    /// Any other condition on a register.
+    Test(Register),
+    /// A condition of iptables that is not evaluated.
+    Condition(Truth),
+    /// Sets a mark or the priority, to the value of a register or else to a constant.
+    Assign(Option<Register>),
+    Counter,
+    /// A statement that has a state or an effect for each packet, with its name.
+    Effect(String),
+    Verdict(Verdict),
+    /// A verdict map. An element without a key is an interval or a default.
+    Dispatch(Register, Vec<(Option<Vec<u8>>, Verdict)>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Field {
+    Value(Vec<u8>),
+    /// Offset and length in a header.
+    Header(Header, usize, usize),
+    EtherType,
+    Family,
+    Protocol,
+    InputIndex,
+    OutputIndex,
+    InputName,
+    OutputName,
+    State,
+    Direction,
+    Status,
+    /// Anything else that is the same for all packets of a direction.
+    Constant,
+    /// Anything that differs between them.
+    Varying,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Header {
+    Link,
+    Network,
+    Transport,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// Accept, drop or reject.
+    Final,
+    Continue,
+    Return,
+    Jump(String),
+    Goto(String),
+}
+
+/// The steps that compare a field with a value in the bits of a mask.
+pub(super) fn masked(field: Field, mask: &[u8], value: &[u8], is_inverted: bool) -> [Step; 3] {
+    let value: Vec<u8> = value
+        .iter()
+        .zip(mask)
+        .map(|(byte, mask)| byte & mask)
+        .collect();
+    [
+        Step::Load(0, field),
+        Step::Mask {
+            from: 0,
+            to: 0,
+            mask: mask.to_vec(),
+            xor: vec![0; mask.len()],
+        },
+        Step::Compare {
+            register: 0,
+            ranges: vec![value.clone()..=value],
+            is_inverted,
+        },
+    ]
+}

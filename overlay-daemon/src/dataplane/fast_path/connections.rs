@@ -1,0 +1,458 @@
+//! Admits busy connections to the fast path, and follows them until they end.
+//!
+//! ```text
+//!        busy, no obstacle           obstacle, FIN            a second without packets
+//! (none) ─────────────────▶ Fast ───────────────────▶ Slow ───────────────────────────▶ Dormant
+//!                            ▲ ◀───────────────────── ▲ ◀───────────────────────────────┘
+//!                               busy, no obstacle                 any packet
+//! ```
+//!
+//! A connection is checked each second while it has packets. One of TCP is followed until its conntrack entry is closed, because that needs
+//! corrections for good; one of UDP only while it is fast.
+
+use std::collections::{BTreeSet, HashMap};
+use std::os::fd::AsFd;
+use std::path::PathBuf;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use aya::maps::{MapData, RingBuf};
+use ipnetwork::IpNetwork;
+use netlink::conntrack::{self, BE_LIBERAL, TcpChange, TcpState, Tracked};
+use netlink::sysctl::Tree;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use tracing::debug;
+
+use super::Publisher;
+use super::correction::{Course, correction};
+use super::maps::{Ends, Flow, MAX_CONNECTIONS, Mode, RecordedPaths, Report, Way};
+use super::obstacles::{Clearance, Obstacle, Obstacles};
+use crate::config::Config;
+
+/// The time until the check that follows an admission or a report.
+const FIRST_CHECK: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// For connections without packets, whose entries may have expired or been deleted.
+const DORMANT_INTERVAL: Duration = Duration::from_secs(120);
+/// Reports and checks are handled in rounds. The pause between them lets work accumulate.
+const ROUND_PAUSE: Duration = Duration::from_millis(2);
+/// The number of busy flows that are examined in each [`CHECK_INTERVAL`]. The others are reported again after a second.
+const MAX_CANDIDATES: usize = 2000;
+/// How long the status shows an obstacle after it has kept a connection on the slow path, and how many.
+const OBSTACLE_LIFETIME: Duration = Duration::from_secs(60);
+const MAX_OBSTACLES: usize = 8;
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Netlink(#[from] netlink::Error),
+    #[error(transparent)]
+    Map(#[from] aya::maps::MapError),
+}
+
+/// A connection in the map `ways`.
+struct Followed {
+    mode: Mode,
+    clearance: Option<Clearance>,
+    next_check: Instant,
+    /// When it was admitted, or a check last found new packets.
+    last_active: Instant,
+    /// Of both directions, at the last check.
+    fast_packets: u64,
+    slow_packets: u32,
+}
+
+pub struct Connections {
+    reports: RingBuf<MapData>,
+    paths: RecordedPaths,
+    conntrack: conntrack::Handle,
+    obstacles: Obstacles,
+    sysctls: Tree<PathBuf>,
+    cluster_cidrs: Vec<IpNetwork>,
+    /// By the flow of the original direction.
+    followed: HashMap<Flow, Followed>,
+    checks: BTreeSet<(Instant, Flow)>,
+    /// With the time when they were last met, the latest one first.
+    recent_obstacles: Vec<(Obstacle, Instant)>,
+    /// The end of the current interval, and how many more busy flows may be examined in it.
+    allowance: (Instant, usize),
+    fast_connections: usize,
+    fast_packets: u64,
+    state: Publisher,
+}
+
+impl Connections {
+    pub fn new(
+        config: &Config,
+        reports: RingBuf<MapData>,
+        paths: RecordedPaths,
+        state: Publisher,
+    ) -> netlink::Result<Self> {
+        Ok(Self {
+            reports,
+            paths,
+            conntrack: conntrack::Handle::new()?,
+            obstacles: Obstacles::new(&config.bridge)?,
+            sysctls: Tree::new(config.sysctl_dir.clone()),
+            cluster_cidrs: config.cluster_cidrs.clone(),
+            followed: HashMap::new(),
+            checks: BTreeSet::new(),
+            recent_obstacles: Vec::new(),
+            allowance: (Instant::now(), 0),
+            fast_connections: 0,
+            fast_packets: 0,
+            state,
+        })
+    }
+
+    pub fn run(mut self) {
+        if let Err(error) = self.adopt() {
+            debug!(%error, "cannot find the connections that used the fast path before the start");
+        }
+        loop {
+            self.wait();
+            let candidates = self.read_reports();
+            let has_current_rules = self.obstacles.refresh();
+            for (flow, ends) in candidates.into_iter().filter(|_| has_current_rules) {
+                if let Err(error) = self.admit(&flow, ends) {
+                    debug!(%error, packets = ?flow.packets(), "cannot admit a connection to the fast path");
+                }
+            }
+            let now = Instant::now();
+            while let Some((_, flow)) = self
+                .checks
+                .first()
+                .copied()
+                .filter(|(time, _)| *time <= now)
+            {
+                if let Err(error) = self.check(&flow) {
+                    debug!(%error, packets = ?flow.packets(), "cannot check a connection of the fast path");
+                    self.forget(&flow);
+                }
+            }
+            self.publish(now);
+            thread::sleep(ROUND_PAUSE);
+        }
+    }
+
+    /// Follows the connections of the previous daemon, which have the flag that [`Self::admit`] sets.
+    fn adopt(&mut self) -> Result<(), Error> {
+        for entry in self.conntrack.tracked_with(BE_LIBERAL)? {
+            let packets = entry.connection.original;
+            let is_in_cluster =
+                |address| self.cluster_cidrs.iter().any(|cidr| cidr.contains(address));
+            if is_in_cluster(packets.source)
+                && is_in_cluster(packets.destination)
+                && !entry.is_translated
+            {
+                self.follow(&Flow::new(entry.connection.protocol, &packets))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for a report, the next check, or the end of an obstacle.
+    fn wait(&self) {
+        let check = self.checks.first().map(|(time, _)| *time);
+        let ends = self
+            .recent_obstacles
+            .iter()
+            .map(|(_, time)| *time + OBSTACLE_LIFETIME);
+        let timeout = ends.chain(check).min().map_or(PollTimeout::NONE, |time| {
+            PollTimeout::try_from(time.saturating_duration_since(Instant::now()))
+                .unwrap_or(PollTimeout::MAX)
+        });
+        // The only expected error is EINTR.
+        let _ = poll(
+            &mut [PollFd::new(self.reports.as_fd(), PollFlags::POLLIN)],
+            timeout,
+        );
+    }
+
+    /// Schedules checks for the connections that have changed, and returns the busy flows.
+    fn read_reports(&mut self) -> Vec<(Flow, Ends)> {
+        let mut candidates = Vec::new();
+        if self.allowance.0 <= Instant::now() {
+            self.allowance = (Instant::now() + CHECK_INTERVAL, MAX_CANDIDATES);
+        }
+        // The programs may write reports as fast as they are read.
+        for _ in 0..MAX_CONNECTIONS {
+            let Some(report) = self.reports.next().map(|bytes| Report::parse(&bytes)) else {
+                break;
+            };
+            match report {
+                Report::Busy(flow, ends) if candidates.len() < self.allowance.1 => {
+                    candidates.push((flow, ends))
+                }
+                Report::Busy(..) => {}
+                Report::Changed(flow) => {
+                    for flow in [flow, flow.opposite()] {
+                        self.check_soon(&flow);
+                    }
+                }
+            }
+        }
+        self.allowance.1 -= candidates.len();
+        candidates
+    }
+
+    fn admit(&mut self, flow: &Flow, ends: Ends) -> Result<(), Error> {
+        let is_fast = |flow| {
+            self.followed
+                .get(&flow)
+                .is_some_and(|followed| followed.mode == Mode::Fast)
+        };
+        if is_fast(*flow) || is_fast(flow.opposite()) {
+            return Ok(());
+        }
+        let entry = self.conntrack.tracked(flow.protocol(), &flow.packets())?;
+        let Some(entry) = entry.filter(is_established) else {
+            return Ok(());
+        };
+        let original = Flow::new(flow.protocol(), &entry.connection.original);
+        let ends = if original == *flow {
+            ends
+        } else {
+            ends.reversed()
+        };
+        let Some(clearance) = self.clear(&original, &entry, [ends, ends.reversed()], None) else {
+            return Ok(());
+        };
+        if entry.tcp_state.is_some() {
+            // Otherwise the next packet that connection tracking sees is invalid.
+            let change = TcpChange {
+                set_flags: BE_LIBERAL,
+                ..TcpChange::default()
+            };
+            self.conntrack.change_tcp(&flow.packets(), &change)?;
+        }
+        self.follow(&original)?;
+        if let Some(followed) = self.followed.get_mut(&original) {
+            followed.clearance = Some(clearance);
+            followed.last_active = Instant::now();
+        }
+        self.set_mode(&original, Mode::Fast)?;
+        self.check_soon(&original);
+        Ok(())
+    }
+
+    /// Adds a connection in the mode `Slow`, unless it is known or there is no room.
+    fn follow(&mut self, flow: &Flow) -> Result<(), Error> {
+        if self.followed.contains_key(flow) {
+            return Ok(());
+        }
+        // An entry that was created again in the middle of a connection can have the other direction.
+        self.forget(&flow.opposite());
+        if self.followed.len() >= MAX_CONNECTIONS {
+            match self.checks.last().copied() {
+                Some((time, dormant)) if time > Instant::now() + CHECK_INTERVAL => {
+                    self.forget(&dormant)
+                }
+                _ => return Ok(()),
+            }
+        }
+        let next_check = Instant::now() + FIRST_CHECK;
+        let followed = Followed {
+            mode: Mode::Slow,
+            clearance: None,
+            next_check,
+            last_active: Instant::now(),
+            fast_packets: 0,
+            slow_packets: 0,
+        };
+        self.followed.insert(*flow, followed);
+        self.checks.insert((next_check, *flow));
+        if let Some(ways) = self.paths.lock().as_mut() {
+            ways.set(flow, [Way::UNUSED; 2])?;
+        }
+        Ok(())
+    }
+
+    /// Corrects the conntrack entry, chooses the mode, and schedules the next check.
+    fn check(&mut self, flow: &Flow) -> Result<(), Error> {
+        let ways = self
+            .paths
+            .lock()
+            .as_ref()
+            .map(|ways| ways.get(flow))
+            .transpose()?;
+        let (Some(ways), Some(followed)) = (ways, self.followed.get_mut(flow)) else {
+            self.forget(flow);
+            return Ok(());
+        };
+        let fast_packets = ways[0].fast_packets() + ways[1].fast_packets();
+        let slow_packets = ways[0].slow_packets().wrapping_add(ways[1].slow_packets());
+        let has_packets =
+            (fast_packets, slow_packets) != (followed.fast_packets, followed.slow_packets);
+        self.fast_packets += fast_packets.saturating_sub(followed.fast_packets);
+        (followed.fast_packets, followed.slow_packets) = (fast_packets, slow_packets);
+        if has_packets {
+            followed.last_active = Instant::now();
+        }
+        let is_active = followed.last_active.elapsed() < CHECK_INTERVAL;
+        let (mode, earlier) = (followed.mode, followed.clearance);
+        let course = match Course::of(&ways) {
+            // Its timeout has been set, and runs.
+            Course::Stalled if !has_packets => Course::Open,
+            course => course,
+        };
+        if !is_active {
+            // Before the correction, so that each later packet causes another one.
+            self.set_mode(flow, Mode::Dormant)?;
+        }
+        let Some(entry) = self.correct(flow, course)? else {
+            self.forget(flow);
+            return Ok(());
+        };
+        let mut clearance = None;
+        if let Some(earlier) =
+            earlier.filter(|_| is_active && mode == Mode::Fast && is_established(&entry))
+        {
+            let ends =
+                [0, 1].map(|direction| ways[direction].ends().unwrap_or(earlier.ends[direction]));
+            clearance = self.clear(flow, &entry, ends, Some(earlier));
+        }
+        let is_closed = matches!(
+            entry.tcp_state,
+            None | Some(TcpState::Opening | TcpState::TimeWait | TcpState::Close)
+        );
+        if course == Course::Replaced || (clearance.is_none() && is_closed) {
+            self.forget(flow);
+            return Ok(());
+        }
+        let new_mode = if clearance.is_some() {
+            Mode::Fast
+        } else {
+            Mode::Slow
+        };
+        if is_active && (new_mode != mode || course == Course::StrayReset) {
+            self.set_mode(flow, new_mode)?;
+        }
+        if let Some(followed) = self.followed.get_mut(flow) {
+            followed.clearance = clearance;
+        }
+        self.schedule(
+            flow,
+            if is_active {
+                CHECK_INTERVAL
+            } else {
+                DORMANT_INTERVAL
+            },
+        );
+        Ok(())
+    }
+
+    /// Returns the entry after its correction.
+    fn correct(&mut self, flow: &Flow, course: Course) -> netlink::Result<Option<Tracked>> {
+        let timeout = |name: &str| {
+            let key = format!("net/netfilter/nf_conntrack_tcp_timeout_{name}");
+            self.sysctls.get(&key).ok()?.parse().ok()
+        };
+        let mut entry = self.conntrack.tracked(flow.protocol(), &flow.packets())?;
+        let mut has_wrong_timeout = false;
+        // A packet can change the state between reading and writing. The timeout is then that of the old state, and is written again.
+        // The states only advance, so this ends.
+        while let Some((state, flags)) = entry
+            .as_ref()
+            .and_then(|entry| Some((entry.tcp_state?, entry.tcp_flags)))
+        {
+            let flags = if has_wrong_timeout {
+                flags | conntrack::DATA_UNACKNOWLEDGED
+            } else {
+                flags
+            };
+            let Some(change) = correction(state, flags, course, timeout) else {
+                break;
+            };
+            self.conntrack.change_tcp(&flow.packets(), &change)?;
+            entry = self.conntrack.tracked(flow.protocol(), &flow.packets())?;
+            let new_state = entry.as_ref().and_then(|entry| entry.tcp_state);
+            has_wrong_timeout = change.state.is_none() && new_state > Some(state);
+            if !has_wrong_timeout {
+                break;
+            }
+        }
+        Ok(entry)
+    }
+
+    fn clear(
+        &mut self,
+        flow: &Flow,
+        entry: &Tracked,
+        ends: [Ends; 2],
+        earlier: Option<Clearance>,
+    ) -> Option<Clearance> {
+        let obstacle = match self.obstacles.clear(flow, entry, ends, earlier) {
+            Ok(clearance) => return Some(clearance),
+            Err(obstacle) => obstacle,
+        };
+        self.recent_obstacles
+            .retain(|(known, _)| *known != obstacle);
+        self.recent_obstacles.insert(0, (obstacle, Instant::now()));
+        self.recent_obstacles.truncate(MAX_OBSTACLES);
+        None
+    }
+
+    fn set_mode(&mut self, flow: &Flow, mode: Mode) -> Result<(), Error> {
+        let Some(followed) = self.followed.get_mut(flow) else {
+            return Ok(());
+        };
+        if let Some(ways) = self.paths.lock().as_mut() {
+            ways.set(flow, ways.get(flow)?.map(|way| way.in_mode(mode)))?;
+        }
+        self.fast_connections += usize::from(mode == Mode::Fast);
+        self.fast_connections -= usize::from(followed.mode == Mode::Fast);
+        followed.mode = mode;
+        Ok(())
+    }
+
+    fn check_soon(&mut self, flow: &Flow) {
+        let soon = Instant::now() + FIRST_CHECK;
+        if self
+            .followed
+            .get(flow)
+            .is_some_and(|followed| followed.next_check > soon)
+        {
+            self.schedule(flow, FIRST_CHECK);
+        }
+    }
+
+    fn schedule(&mut self, flow: &Flow, delay: Duration) {
+        if let Some(followed) = self.followed.get_mut(flow) {
+            self.checks.remove(&(followed.next_check, *flow));
+            followed.next_check = Instant::now() + delay;
+            self.checks.insert((followed.next_check, *flow));
+        }
+    }
+
+    fn forget(&mut self, flow: &Flow) {
+        let Some(followed) = self.followed.remove(flow) else {
+            return;
+        };
+        self.checks.remove(&(followed.next_check, *flow));
+        self.fast_connections -= usize::from(followed.mode == Mode::Fast);
+        if let Some(ways) = self.paths.lock().as_mut() {
+            ways.remove(flow);
+        }
+    }
+
+    fn publish(&mut self, now: Instant) {
+        self.recent_obstacles
+            .retain(|(_, time)| now < *time + OBSTACLE_LIFETIME);
+        self.state.update(|state| {
+            state.connections = self.fast_connections;
+            state.packets = self.fast_packets;
+            state.obstacles = self
+                .recent_obstacles
+                .iter()
+                .map(|(obstacle, _)| obstacle.to_string())
+                .collect();
+        });
+    }
+}
+
+fn is_established(entry: &Tracked) -> bool {
+    entry.has_reply
+        && !entry.is_translated
+        && matches!(entry.tcp_state, None | Some(TcpState::Established))
+}

@@ -1,0 +1,91 @@
+//! Makes the conntrack entry of a TCP connection equal to what it would be if the kernel had seen all packets.
+//!
+//! After a gap, each packet is outside of the window, and `tcp_in_window` (net/netfilter/nf_conntrack_proto_tcp.c) updates nothing any more.
+//! The flags FIN and ACK still change the state, but two flags of the entry keep their value for good:
+//!
+//! - With `DATA_UNACKNOWLEDGED`, an idle connection is forgotten after five minutes instead of five days.
+//! - With `MAXACK_SET`, a RST is compared with an old acknowledgement. It does not close the entry, and after 2 GB it is invalid.
+//!
+//! Both are therefore cleared. The programs observe what they stand for: retransmissions, and the sequence number of a RST.
+
+use netlink::conntrack::{DATA_UNACKNOWLEDGED, MAXACK_SET, TcpChange, TcpState};
+
+use super::maps::Way;
+
+/// RFC 9293, section 3.1.
+const FIN: u8 = 0x01;
+const SYN: u8 = 0x02;
+const RST: u8 = 0x04;
+/// The default of `nf_conntrack_tcp_max_retrans`.
+const MAX_RETRANSMISSIONS: u8 = 3;
+
+/// What the programs have observed of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Course {
+    Open,
+    /// One side repeats its data, and the other one is silent.
+    Stalled,
+    /// It is open, although a RST has passed.
+    StrayReset,
+    Closing,
+    Reset,
+    /// A new connection has the same addresses and ports.
+    Replaced,
+}
+
+impl Course {
+    pub fn of(ways: &[Way; 2]) -> Self {
+        let flags = ways[0].tcp_flags() | ways[1].tcp_flags();
+        if flags & SYN != 0 {
+            Self::Replaced
+        } else if flags & RST != 0 {
+            Self::Reset
+        } else if flags & FIN != 0 {
+            Self::Closing
+        } else if ways.iter().any(Way::has_stray_reset) {
+            Self::StrayReset
+        } else if ways
+            .iter()
+            .any(|way| way.retransmissions() >= MAX_RETRANSMISSIONS)
+        {
+            Self::Stalled
+        } else {
+            Self::Open
+        }
+    }
+}
+
+/// `None` if the entry is right. `timeout` returns the value of `nf_conntrack_tcp_timeout_NAME`.
+pub fn correction(
+    state: TcpState,
+    flags: u8,
+    course: Course,
+    timeout: impl Fn(&str) -> Option<u32>,
+) -> Option<TcpChange> {
+    let right_state = match (course, state) {
+        (Course::Replaced, _) => return None,
+        (Course::Reset, TcpState::Established) => TcpState::Close,
+        (Course::StrayReset, TcpState::Close) => TcpState::Established,
+        _ => state,
+    };
+    let name = match right_state {
+        TcpState::Opening => return None,
+        TcpState::Established if course == Course::Stalled => "max_retrans",
+        TcpState::Established => "established",
+        TcpState::FinWait => "fin_wait",
+        TcpState::CloseWait => "close_wait",
+        TcpState::LastAck => "last_ack",
+        TcpState::TimeWait => "time_wait",
+        TcpState::Close => "close",
+    };
+    let has_wrong_timeout = right_state != state
+        || flags & DATA_UNACKNOWLEDGED != 0
+        || matches!(course, Course::Stalled | Course::StrayReset);
+    let change = TcpChange {
+        state: Some(right_state).filter(|right| *right != state),
+        set_flags: 0,
+        cleared_flags: flags & (DATA_UNACKNOWLEDGED | MAXACK_SET),
+        timeout: has_wrong_timeout.then(|| timeout(name)).flatten(),
+    };
+    Some(change).filter(|change| *change != TcpChange::default())
+}

@@ -1,0 +1,301 @@
+//! Which packets use the fast path.
+use std::net::{IpAddr, UdpSocket};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use lab::inspect::{ip, sh, tool};
+use lab::overlay::Cluster;
+use lab::probe::{LossMeter, TcpEcho, UdpEcho, exchange, ping};
+use lab::{Node, Pod, Result, wait};
+
+use crate::traffic::{
+    Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, start_cluster, wait_for_links,
+};
+
+pub fn connections_use_the_fast_path() -> Result {
+    let (mut cluster, pods) = start_cluster()?;
+    let (from, to) = (&pods[0], &pods[2]);
+    let nodes = [&cluster.members[0].node, &cluster.members[2].node];
+    for address in &to.addresses {
+        let echo = UdpEcho::start(to.pod.space(), (*address, 0).into())?;
+        let flow = Flow::new(&from.pod, echo.address())?;
+        nodes
+            .iter()
+            .try_for_each(|node| flow.wait_until_fast(node))?;
+        // The kernel verifies checksums of short packets at once, and of longer ones by a sum that it updates.
+        for length in [1, 76, 100, 1200].repeat(10) {
+            flow.round_trip(&vec![length as u8; length])
+                .with_context(|| format!("{length} bytes to {address}"))?;
+        }
+        // A packet above the MTU is fragmented, which only the slow path can do.
+        flow.round_trip(&[9; 4000])?;
+        let streams = Streams::open(&from.pod, echo.address(), &to.pod, echo.address())?;
+        nodes
+            .iter()
+            .try_for_each(|node| streams.wait_until_fast(node))?;
+        let bytes: Vec<u8> = (0..1 << 20)
+            .map(|number: u32| (number >> 8) as u8)
+            .collect();
+        (0..2).try_for_each(|sender| streams.transfer(sender, &bytes, 64))?;
+    }
+
+    // Without the daemon all packets are bridged, and none is lost.
+    let echo = UdpEcho::start(to.pod.space(), (to.addresses[0], 0).into())?;
+    let flow = Flow::new(&from.pod, echo.address())?;
+    let meter = LossMeter::start(from.pod.space(), echo.address())?;
+    flow.wait_until_fast(&cluster.members[0].node)?;
+    cluster.members[0].stop(true)?;
+    // The kernel empties the map of the programs shortly after the end of the process.
+    wait::until(TIMEOUT, "slow path", || {
+        flow.ensure_slow(&cluster.members[0].node)
+    })?;
+    cluster.members[0].start()?;
+    flow.wait_until_fast(&cluster.members[0].node)?;
+    let loss = meter.stop()?;
+    ensure!(loss.lost.is_empty(), "{loss:?}");
+    Ok(())
+}
+
+/// Translated connections, and connections that a rule drops. Bandwidth limits apply to the fast path.
+pub fn other_traffic_uses_the_slow_path() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let (from, to) = (&pods[0], &pods[2]);
+    let node = &cluster.members[0].node;
+    let IpAddr::V4(target) = to.addresses[0] else {
+        anyhow::bail!("the first address of a pod is IPv4");
+    };
+    let echo = UdpEcho::start(to.pod.space(), (target, 7000).into())?;
+    let rules = format!(
+        "table ip services {{ chain c {{ type nat hook prerouting priority dstnat; ip daddr 10.96.0.1 udp dport 80 dnat to {target}:7000; }}; }}"
+    );
+    node.command("nft").arg(rules).ok()?;
+    let service = Flow::new(&from.pod, "10.96.0.1:80".parse()?)?;
+    let flow = Flow::new(&from.pod, echo.address())?;
+    service.ensure_slow(node)?;
+    flow.wait_until_fast(node)?;
+    service
+        .ensure_slow(node)
+        .context("a connection to a Service")?;
+
+    let port = first_port(node)?;
+    sh(
+        node.space(),
+        &format!("tc qdisc add dev {port} root handle 1: tbf rate 1gbit burst 1mb limit 10mb"),
+    )?;
+    flow.wait_until_fast(node)?;
+    let queue = tool(
+        node.space(),
+        "tc",
+        &format!("-j -s qdisc show dev {port} root"),
+    )?;
+    ensure!(
+        queue[0]["packets"].as_u64() >= Some(ROUND_TRIPS),
+        "packets of the fast path bypass the limit: {queue:#?}"
+    );
+
+    let rules = format!(
+        "table inet deny {{ chain c {{ type filter hook forward priority 0; ip daddr {target} udp dport 7000 drop; }}; }}"
+    );
+    node.command("nft").arg(rules).ok()?;
+    flow.0.set_read_timeout(Some(Duration::from_millis(500)))?;
+    wait::until(TIMEOUT, "effect of the new rule", || {
+        ensure!(
+            flow.round_trip(&[7; 64]).is_err(),
+            "packets are not dropped"
+        );
+        Ok(())
+    })?;
+    node.command("nft").arg("delete table inet deny").ok()?;
+    Flow::new(&from.pod, echo.address())?.round_trip(&[7; 64])?;
+
+    let outside = cluster.fabric.space();
+    let echo = TcpEcho::start(outside, ("192.0.1.1".parse::<IpAddr>()?, 0).into())?;
+    let seen = exchange(from.pod.space(), echo.address(), b"hello")?.seen;
+    ensure!(
+        seen.ip().to_string() == "192.0.1.11",
+        "a server outside of the cluster sees {seen} instead of the node"
+    );
+    Ok(())
+}
+
+/// A pod that sends packets with the addresses and ports of another pod's connection.
+pub fn forged_packets_do_not_use_the_fast_path() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let (from, to) = (&pods[0], &pods[2]);
+    let forger = cluster.members[0].add_pod("forger")?;
+    wait_for_links(&cluster.members[0], 2)?;
+    let open = |pod: &Pod, local: IpAddr| -> Result<UdpSocket> {
+        let socket = pod.space().run(|| UdpSocket::bind((local, 7000)))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
+        Ok(socket)
+    };
+    for (own, target) in from.addresses.iter().zip(&to.addresses) {
+        // The forger learns the MAC of its gateway now: its requests with a forged source are dropped.
+        ping(forger.pod.space(), *target)?;
+        sh(
+            forger.pod.space(),
+            &format!("ip address add {own} dev eth0 $(echo {own} | grep -q : && echo nodad)"),
+        )?;
+        let [genuine, forged] = [&from.pod, &forger.pod].map(|pod| open(pod, *own));
+        let forgery = Forgery {
+            server: open(&to.pod, *target)?,
+            genuine: genuine?,
+            forged: forged?,
+        };
+        forgery
+            .wait_until_fast(&cluster.members[0].node)
+            .context(*own)?;
+    }
+    Ok(())
+}
+
+/// A forged datagram follows each round trip.
+struct Forgery {
+    server: UdpSocket,
+    genuine: UdpSocket,
+    forged: UdpSocket,
+}
+
+impl RoundTrips for Forgery {
+    fn round_trip(&self, bytes: &[u8]) -> Result {
+        let mut buffer = vec![0; bytes.len()];
+        let server = self.server.local_addr()?;
+        self.genuine.send_to(bytes, server)?;
+        let (length, client) = self.server.recv_from(&mut buffer)?;
+        ensure!(buffer[..length] == *bytes, "a forged datagram has arrived");
+        self.server.send_to(bytes, client)?;
+        self.genuine.recv(&mut buffer)?;
+        self.forged.send_to(b"forged", server)?;
+        Ok(())
+    }
+}
+
+/// Before Linux 6.6, direct paths use the slow path.
+pub fn direct_paths_use_it_unless_the_uplink_has_filters() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let node = &cluster.members[0].node;
+    let has_tcx = std::fs::read_to_string("/proc/kallsyms")?.contains(" tcx_link_attach\n");
+    for address in &pods[1].addresses {
+        let echo = UdpEcho::start(pods[1].pod.space(), (*address, 0).into())?;
+        let flow = Flow::new(&pods[0].pod, echo.address())?;
+        if has_tcx {
+            flow.wait_until_fast(node)?;
+        }
+        for (command, is_fast) in [("add", false), ("delete", has_tcx)] {
+            sh(
+                node.space(),
+                &format!("tc qdisc {command} dev eth0 ingress"),
+            )?;
+            if is_fast {
+                flow.wait_until_fast(node)?;
+            } else {
+                wait::until(TIMEOUT, "slow path", || flow.ensure_slow(node))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Bridged packets keep their hop limit.
+pub fn pods_of_one_node_use_it() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let node = cluster.members[0].node.space();
+    let near = cluster.members[0].add_pod("near")?;
+    wait_for_links(&cluster.members[0], 2)?;
+    sh(
+        node,
+        "sysctl -qw net.bridge.bridge-nf-call-iptables=1 net.bridge.bridge-nf-call-ip6tables=1",
+    )?;
+    sh(
+        near.pod.space(),
+        "nft 'table inet t { chain c { type filter hook input priority 0; ip ttl 63 drop; ip6 hoplimit 63 drop; }; }'",
+    )?;
+    for address in &near.addresses {
+        let echo = UdpEcho::start(near.pod.space(), (*address, 7000).into())?;
+        let flow = Flow::new(&pods[0].pod, echo.address())?;
+        let packets = || {
+            Ok::<_, anyhow::Error>(cluster.members[0].status()?["fast_path"]["packets"].as_u64())
+        };
+        let enough = packets()?.map(|before| before + 2 * ROUND_TRIPS);
+        wait::until(TIMEOUT, "packets on the fast path", || {
+            (0..ROUND_TRIPS).for_each(|_| flow.round_trip(&[7; 64]).unwrap());
+            ensure!(packets()? > enough, "too few");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+/// Without an FDB entry, as after five idle minutes, the bridge copies a frame to each port. The first port gets the last copy.
+pub fn flooded_frames_are_not_recorded() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let member = &cluster.members[2];
+    let server = member.add_pod("server")?;
+    wait_for_links(member, 2)?;
+    sh(
+        member.node.space(),
+        "ip link set cbr0 type bridge ageing_time 0",
+    )?;
+    let echo = UdpEcho::start(server.pod.space(), (server.addresses[0], 0).into())?;
+    let flow = Flow::new(&pods[0].pod, echo.address())?;
+    flow.wait_until_fast(&member.node)?;
+    (0..ROUND_TRIPS).try_for_each(|_| flow.round_trip(&[7; 64]))
+}
+
+/// The kernel drops packets while it adds a queueing discipline, so ADD does this and not the daemon. The key is written as by containerd.
+pub fn links_are_prepared_unless_egress_is_limited() -> Result {
+    let mut cluster = Cluster::fixed("")?;
+    let member = &mut cluster.members[0];
+    member.stop(true)?;
+    for (key, expected) in [("IngressRate", "clsact"), ("EgressRate", "ingress")] {
+        let pod = member.node.pod(key)?;
+        member
+            .node
+            .command("/opt/cni/bin/heddle-cni")
+            .env("CNI_PATH", "/opt/cni/bin")
+            .env(
+                "CAP_ARGS",
+                format!(r#"{{"bandwidth": {{"{key}": 1000000}}}}"#),
+            )
+            .args(["cnitool", "add", "heddle", &pod.netns().to_string_lossy()])
+            .ok()?;
+        let port = first_port(&member.node)?;
+        let qdiscs = tool(
+            member.node.space(),
+            "tc",
+            &format!("-j qdisc show dev {port}"),
+        )?;
+        ensure!(
+            qdiscs.iter().any(|qdisc| qdisc["kind"] == expected),
+            "{key}: {qdiscs:#?}"
+        );
+        member.delete_pod(&pod)?;
+    }
+    Ok(())
+}
+
+pub fn filters_of_others_see_each_packet() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let node = &cluster.members[0].node;
+    let place = format!("dev {} ingress pref 1", first_port(node)?);
+    sh(
+        node.space(),
+        &format!("tc filter add {place} matchall action continue"),
+    )?;
+    let echo = UdpEcho::start(pods[2].pod.space(), (pods[2].addresses[0], 0).into())?;
+    Flow::new(&pods[0].pod, echo.address())?.wait_until_fast(node)?;
+    let filters = tool(node.space(), "tc", &format!("-j -s filter show {place}"))?;
+    let counts = filters
+        .iter()
+        .filter_map(|filter| filter["options"]["actions"][0]["stats"]["packets"].as_u64());
+    ensure!(counts.sum::<u64>() >= ROUND_TRIPS, "{filters:#?}");
+    Ok(())
+}
+
+fn first_port(node: &Node) -> Result<String> {
+    let ports = ip(node.space(), "link show master cbr0")?;
+    Ok(ports[0]["ifname"]
+        .as_str()
+        .context("no port on cbr0")?
+        .to_owned())
+}

@@ -1,0 +1,333 @@
+//! Rules and settings of the host that must have the same effect as on the slow path.
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use anyhow::{Context, ensure};
+use lab::inspect::sh;
+use lab::overlay::{Cluster, Member, Placed};
+use lab::probe::UdpEcho;
+use lab::{Result, wait};
+
+use self::Expected::{Fast, Slow};
+use crate::traffic::{Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, start_cluster};
+
+#[derive(Clone, Copy, Debug)]
+enum Expected {
+    Fast,
+    /// With a part of the reason.
+    Slow(&'static str),
+}
+
+const COUNTS: Expected = Slow("counts packets");
+const DISTINGUISHES: Expected = Slow("distinguishes the packets");
+
+/// `PORT` and `ADDRESS` are those of the server of a TCP connection.
+const NFTABLES: [(&str, Expected); 17] = [
+    ("inet forward tcp dport PORT counter", COUNTS),
+    ("inet forward tcp dport 1 counter", Fast),
+    ("inet forward tcp dport { 1, 2 } counter", Fast),
+    ("inet forward ct state new limit rate 1/second log", Fast),
+    (
+        "inet forward ct state { established, related } accept; counter",
+        Fast,
+    ),
+    (
+        "inet forward ct state vmap { established : accept, invalid : drop }; counter",
+        Fast,
+    ),
+    (
+        "inet forward tcp flags syn tcp option maxseg size set rt mtu",
+        Fast,
+    ),
+    (
+        "inet forward iifname \"docker0\" quota over 1 mbytes drop",
+        Fast,
+    ),
+    ("inet postrouting ip daddr ADDRESS counter accept", COUNTS),
+    (
+        "inet prerouting tcp sport { 1, PORT } quota over 1000 mbytes drop",
+        Slow("\"quota\""),
+    ),
+    (
+        "inet forward oifname \"cbr0\" limit rate over 100000/second drop",
+        Slow("\"limit\""),
+    ),
+    ("ip postrouting ip dscp set ef", Slow("\"payload\"")),
+    ("inet forward meta length > 9000 drop", DISTINGUISHES),
+    (
+        "inet forward tcp flags & psh == psh meta mark set 1",
+        DISTINGUISHES,
+    ),
+    ("bridge input ether type ip counter", COUNTS),
+    ("bridge input ether type arp counter", Fast),
+    (
+        "netdev ingress ip daddr ADDRESS limit rate over 100000/second drop",
+        Slow("\"limit\""),
+    ),
+];
+/// Rules for the chain FORWARD of a table; `user` is a chain that it jumps to.
+const IPTABLES: [(&str, &str, Expected); 13] = [
+    ("filter", "-A FORWARD -p tcp --dport PORT", COUNTS),
+    ("filter", "-A FORWARD -p udp --dport PORT", Fast),
+    (
+        "filter",
+        "-A user -p tcp -m multiport ! --dports 1,1000:65535 -m multiport ! --sports 1000:65535",
+        Fast,
+    ),
+    ("filter", "-A user -d ADDRESS -j RETURN", COUNTS),
+    ("filter", "-A user -d 10.32.0.0/16 -j ACCEPT", Fast),
+    ("filter", "-A user -i eth+ -j LOG", Fast),
+    (
+        "filter",
+        "-A user -m conntrack ! --ctstate NEW -j ACCEPT\n-A FORWARD -j LOG",
+        Fast,
+    ),
+    (
+        "filter",
+        "-A user -i vxlan+ -m limit --limit 1/s -j ACCEPT",
+        Slow("\"limit\""),
+    ),
+    (
+        "filter",
+        "-A user -p tcp -m multiport --dports 1,1000:65535 -m quota --quota 1000 -j ACCEPT",
+        Slow("\"quota\""),
+    ),
+    (
+        "filter",
+        "-A user -m length --length 9000:9001 -j DROP",
+        DISTINGUISHES,
+    ),
+    (
+        "mangle",
+        "-A user -p tcp --tcp-flags SYN,RST SYN -j TCPMSS --clamp-mss-to-pmtu",
+        Fast,
+    ),
+    ("mangle", "-A user -j MARK --set-mark 0x10", Fast),
+    (
+        "mangle",
+        "-A user -s ADDRESS -j DSCP --set-dscp 46",
+        Slow("\"DSCP\""),
+    ),
+];
+/// The kinds of rules with which kube-proxy, Docker and ufw examine forwarded packets.
+const USUAL_IPTABLES: &str = "*raw
+-A PREROUTING -d 172.17.0.2/32 ! -i docker0 -j DROP
+COMMIT
+*filter
+:FORWARD DROP [0:0]
+:services - [0:0]
+:proxy - [0:0]
+:user - [0:0]
+:docker - [0:0]
+:firewall - [0:0]
+-A FORWARD -m conntrack --ctstate NEW -m comment --comment portals -j services
+-A FORWARD -j user
+-A FORWARD -o docker0 -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
+-A FORWARD -o docker0 -j docker
+-A FORWARD -j firewall
+-A FORWARD -j proxy
+-A FORWARD -m limit --limit 3/min -j LOG
+-A services -d 10.96.0.1/32 -p tcp --dport 80 -j REJECT
+-A proxy -m conntrack --ctstate INVALID -j DROP
+-A proxy -m mark --mark 0x4000/0x4000 -j ACCEPT
+-A user -j RETURN
+-A firewall -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
+-A firewall -s 10.32.0.0/16 -j ACCEPT
+COMMIT";
+/// The same for firewalld, and for kube-proxy in the mode nftables.
+const USUAL_NFTABLES: &str = "table inet zones {
+    chain public { meta l4proto udp accept; }
+    chain early { type filter hook prerouting priority mangle + 10; iifname vmap { \"eth0\" : goto public }; goto public; }
+    chain reverse { type filter hook prerouting priority 10; icmpv6 type { nd-router-advert, nd-neighbor-solicit } accept
+        meta nfproto ipv6 fib saddr . mark . iif oif missing drop; }
+    chain forwarded { type filter hook forward priority 10; ct state { established, related } accept; ct status dnat accept
+        ct state invalid limit rate 1/second log drop; ip saddr 10.32.0.0/16 accept; log reject; }
+}
+table ip proxy {
+    map refused { type ipv4_addr . inet_proto . inet_service : verdict; }
+    chain check { ip daddr . meta l4proto . th dport vmap @refused; }
+    chain forwarded { type filter hook forward priority -110; ct state new jump check; }
+}";
+
+pub fn rules_of_nftables_keep_their_effect() -> Result {
+    let testbed = Testbed::new()?;
+    for (number, (rule, expected)) in NFTABLES.into_iter().enumerate() {
+        let [family, hook, rules] = rule.splitn(3, ' ').collect::<Vec<_>>()[..] else {
+            anyhow::bail!("{rule}");
+        };
+        let device = if hook == "ingress" { "device cbr0" } else { "" };
+        let table = format!("table {family} t{number}");
+        let script = format!(
+            "nft '{table} {{ chain c {{ type filter hook {hook} {device} priority 0; {rules}; }}; }}'"
+        );
+        testbed.expect(&script, expected, &format!("nft delete {table}"))?;
+    }
+    Ok(())
+}
+
+pub fn rules_of_iptables_keep_their_effect() -> Result {
+    try_rules("iptables-nft").map(drop)
+}
+
+pub fn rules_of_iptables_legacy_keep_their_effect() -> Result {
+    let mut testbed = try_rules("iptables-legacy")?;
+    testbed.expect(&restore("iptables-legacy", USUAL_IPTABLES), Fast, "")?;
+    testbed.family = 1;
+    let rule = "ip6tables-legacy -A FORWARD -p tcp -d ADDRESS -o vxlan+ -j";
+    testbed.expect(&format!("{rule} ACCEPT ! -i cbr0"), Fast, "")?;
+    testbed.expect(
+        &format!("{rule} ACCEPT -m limit"),
+        Slow("rule 2 of the chain FORWARD (ip6tables-legacy -t filter)"),
+        "",
+    )
+}
+
+fn try_rules(program: &str) -> Result<Testbed> {
+    let testbed = Testbed::new()?;
+    for (table, rules, expected) in IPTABLES {
+        let text = format!("*{table}\n:user - [0:0]\n-A FORWARD -j user\n{rules}\nCOMMIT");
+        testbed.expect(
+            &restore(program, &text),
+            expected,
+            &format!("{program} -t {table} -F"),
+        )?;
+    }
+    Ok(testbed)
+}
+
+fn restore(program: &str, rules: &str) -> String {
+    format!("{program}-restore <<'END'\n{rules}\nEND")
+}
+
+/// A rule that is added later takes a connection off the fast path, and its removal brings the connection back.
+pub fn usual_firewalls_leave_it_on() -> Result {
+    let testbed = Testbed::new()?;
+    let script = format!(
+        "nft '{USUAL_NFTABLES}'\n{}",
+        restore("iptables-nft", USUAL_IPTABLES)
+    );
+    testbed.expect(&script, Fast, "")?;
+    let (streams, member) = (testbed.open(testbed.next_address())?, testbed.member());
+    streams.wait_until_fast(&member.node)?;
+    sh(member.node.space(), "iptables-nft -I FORWARD -p tcp")?;
+    testbed.wait_for_obstacle(
+        &streams,
+        "rule 1 of the chain ip filter FORWARD counts packets",
+    )?;
+    let output = member.heddle("status").ok()? + &member.heddle("doctor --json").output()?.stdout;
+    ensure!(
+        output.matches("ip filter FORWARD counts packets").count() == 2,
+        "{output}"
+    );
+    sh(member.node.space(), "iptables-nft -D FORWARD -p tcp")?;
+    streams.wait_until_fast(&member.node)
+}
+
+/// VXLAN packets inherit both, for policy routing and for the queueing discipline of the uplink.
+pub fn marks_and_priorities_are_those_of_the_slow_path() -> Result {
+    let mut testbed = Testbed::new()?;
+    let rules = "nft 'table inet t { counter right {};
+        chain c { type filter hook forward priority 0; udp dport 5004 meta mark set 0x10 meta priority set \"1:2\"; };
+        chain outer { type filter hook output priority 0; udp dport 8472 udp length > 1000 meta mark 0x10 meta priority \"1:2\" counter name right; }; }'";
+    sh(testbed.member().node.space(), rules)?;
+    let server = &testbed.pods[2];
+    let echo = UdpEcho::start(server.pod.space(), (server.addresses[0], 5004).into())?;
+    let flow = Flow::new(&testbed.pods[0].pod, echo.address())?;
+    flow.wait_until_fast(&testbed.member().node)?;
+    let send = || (0..ROUND_TRIPS).try_for_each(|_| flow.round_trip(&[7; 1000]));
+    send()?;
+    testbed.cluster.members[0].stop(true)?;
+    send()?;
+    let counters = sh(
+        testbed.member().node.space(),
+        "nft list counters table inet t",
+    )?;
+    let right = counters.split("right").nth(1).unwrap_or_default();
+    ensure!(
+        right.contains(&format!("packets {} ", 2 * ROUND_TRIPS)),
+        "{counters}"
+    );
+    Ok(())
+}
+
+pub fn accounting_helpers_and_queues_see_each_packet() -> Result {
+    let testbed = Testbed::new()?;
+    let accounting = "sysctl -qw net.netfilter.nf_conntrack_acct";
+    testbed.expect(
+        &format!("{accounting}=1"),
+        Slow("nf_conntrack_acct"),
+        &format!("{accounting}=0"),
+    )?;
+    let helper = "nft 'table inet t { ct helper h { type \"ftp\" protocol tcp; };
+        chain c { type filter hook prerouting priority 0; ct state new tcp dport PORT ct helper set \"h\"; }; }'";
+    testbed.expect(helper, Slow("helper \"ftp\""), "nft delete table inet t")?;
+    let queue = "dev cbr0 root tbf rate 1gbit burst 1mb limit 10mb";
+    testbed.expect(
+        &format!("tc qdisc add {queue}"),
+        Slow("cbr0 has a queueing discipline"),
+        &format!("tc qdisc delete {queue}"),
+    )?;
+    testbed.expect("", Fast, "")
+}
+
+/// Connections through VXLAN from the pod of the first node, which has the rules.
+struct Testbed {
+    cluster: Cluster,
+    pods: Vec<Placed>,
+    /// The position in the addresses of the server.
+    family: usize,
+    port: AtomicU16,
+}
+
+impl Testbed {
+    fn new() -> Result<Self> {
+        let (cluster, pods) = start_cluster()?;
+        Ok(Self {
+            cluster,
+            pods,
+            family: 0,
+            port: AtomicU16::new(7000),
+        })
+    }
+
+    fn member(&self) -> &Member {
+        &self.cluster.members[0]
+    }
+
+    fn next_address(&self) -> SocketAddr {
+        let port = self.port.fetch_add(1, Ordering::Relaxed);
+        SocketAddr::new(self.pods[2].addresses[self.family], port)
+    }
+
+    fn open(&self, address: SocketAddr) -> Result<Streams> {
+        Streams::open(&self.pods[0].pod, address, &self.pods[2].pod, address)
+    }
+
+    /// Runs `script`, checks the path of a new connection, and runs `undo`.
+    fn expect(&self, script: &str, expected: Expected, undo: &str) -> Result {
+        let address = self.next_address();
+        let script = script
+            .replace("PORT", &address.port().to_string())
+            .replace("ADDRESS", &address.ip().to_string());
+        let node = &self.member().node;
+        sh(node.space(), &script)?;
+        let streams = self.open(address)?;
+        let outcome = match expected {
+            Fast => streams.wait_until_fast(node),
+            Slow(reason) => self.wait_for_obstacle(&streams, reason),
+        };
+        outcome.with_context(|| format!("{script}: {expected:?}"))?;
+        sh(node.space(), undo).map(drop)
+    }
+
+    /// Waits until the packets are bridged, and the latest obstacle is `reason`.
+    fn wait_for_obstacle(&self, streams: &Streams, reason: &str) -> Result {
+        wait::until(TIMEOUT, reason, || {
+            streams.ensure_slow(&self.member().node)?;
+            let obstacles = &self.member().status()?["fast_path"]["obstacles"];
+            let latest = obstacles[0].as_str().unwrap_or_default();
+            ensure!(latest.contains(reason), "{obstacles}");
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,172 @@
+//! Clusters with the fast path, and connections whose path can be observed.
+use std::io::{Read, Write};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use lab::inspect::{ip_one, sh};
+use lab::overlay::{Cluster, Member, Placed};
+use lab::{Node, Pod, Result, wait};
+use nix::libc::linger;
+use nix::sys::socket::{setsockopt, sockopt};
+
+pub const TIMEOUT: Duration = Duration::from_secs(20);
+/// The round trips by which a path is determined.
+pub const ROUND_TRIPS: u64 = 200;
+/// kube-proxy and many hosts have this rule.
+pub const DROP_INVALID: &str = "nft 'table inet strict { chain c { type filter hook forward priority 0; ct state invalid drop; }; }'";
+
+/// Three nodes with the default configuration and a pod each, whose links have the programs.
+pub fn start_cluster() -> Result<(Cluster, Vec<Placed>)> {
+    let cluster = Cluster::fixed("")?;
+    let pods = cluster.pods()?;
+    for member in &cluster.members {
+        sh(member.node.space(), DROP_INVALID)?;
+        wait_for_links(member, 1)?;
+    }
+    Ok((cluster, pods))
+}
+
+/// Waits until the programs are attached to `count` links of pods.
+pub fn wait_for_links(member: &Member, count: u64) -> Result {
+    let description = format!("the fast path on {count} links");
+    member
+        .wait_for(&description, |status| status["fast_path"]["links"] == count)
+        .map(drop)
+}
+
+/// A connection whose client is a pod.
+pub trait RoundTrips {
+    /// Sends the bytes and receives their echo.
+    fn round_trip(&self, bytes: &[u8]) -> Result;
+
+    /// The number of frames that the bridge of `node` receives from pods during [`ROUND_TRIPS`] round trips.
+    fn bridged_frames(&self, node: &Node) -> Result<u64> {
+        let before = bridge_rx_packets(node)?;
+        (0..ROUND_TRIPS).try_for_each(|_| self.round_trip(&[7; 64]))?;
+        Ok(bridge_rx_packets(node)? - before)
+    }
+
+    /// Uses the connection until most of its packets bypass the bridge of `node`.
+    fn wait_until_fast(&self, node: &Node) -> Result {
+        wait::until(TIMEOUT, &format!("fast path on {}", node.name()), || {
+            match self.bridged_frames(node) {
+                Ok(bridged) if bridged >= ROUND_TRIPS / 4 => {
+                    bail!("{bridged} of {ROUND_TRIPS} frames were bridged")
+                }
+                // A lost packet is not tried again.
+                outcome => Ok(outcome.map(drop)),
+            }
+        })?
+    }
+
+    fn ensure_slow(&self, node: &Node) -> Result {
+        let bridged = self.bridged_frames(node)?;
+        ensure!(
+            bridged >= ROUND_TRIPS,
+            "only {bridged} of {ROUND_TRIPS} frames were bridged"
+        );
+        Ok(())
+    }
+}
+
+/// A UDP socket in a pod, connected to an echo server.
+pub struct Flow(pub UdpSocket);
+
+impl Flow {
+    pub fn new(pod: &Pod, to: SocketAddr) -> Result<Flow> {
+        let any: IpAddr = if to.is_ipv4() {
+            [0; 4].into()
+        } else {
+            [0; 16].into()
+        };
+        let socket = pod.space().run(|| UdpSocket::bind((any, 0)))?;
+        socket.connect(to)?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
+        Ok(Flow(socket))
+    }
+}
+
+impl RoundTrips for Flow {
+    fn round_trip(&self, bytes: &[u8]) -> Result {
+        let mut echo = vec![0; bytes.len()];
+        self.0.send(bytes)?;
+        let length = self.0.recv(&mut echo).context("no echo")?;
+        ensure!(echo[..length] == *bytes, "the echo differs");
+        Ok(())
+    }
+}
+
+/// Both ends of a TCP connection: the client and the server.
+pub struct Streams(pub [TcpStream; 2]);
+
+impl Streams {
+    /// The client connects to `to`, which may be translated to `address`.
+    pub fn open(
+        client: &Pod,
+        to: SocketAddr,
+        server: &Pod,
+        address: SocketAddr,
+    ) -> Result<Streams> {
+        let listener = server.space().run(|| TcpListener::bind(address))?;
+        let client = client
+            .space()
+            .run(|| TcpStream::connect_timeout(&to, TIMEOUT))?;
+        let ends = [client, listener.accept()?.0];
+        for end in &ends {
+            end.set_nodelay(true)?;
+            end.set_read_timeout(Some(TIMEOUT))?;
+            end.set_write_timeout(Some(TIMEOUT))?;
+        }
+        Ok(Streams(ends))
+    }
+
+    /// Sends `bytes` this number of times from the end `sender`, and verifies what the other one receives.
+    pub fn transfer(&self, sender: usize, bytes: &[u8], times: usize) -> Result {
+        /// This much always fits into the buffers.
+        const BUFFERED: usize = 4096;
+        let send = || (0..times).try_for_each(|_| (&self.0[sender]).write_all(bytes));
+        let receive = || -> Result {
+            let mut received = vec![0; bytes.len()];
+            for _ in 0..times {
+                (&self.0[1 - sender]).read_exact(&mut received)?;
+                ensure!(received == bytes, "other bytes have arrived");
+            }
+            Ok(())
+        };
+        if bytes.len() * times <= BUFFERED {
+            send()?;
+            return receive();
+        }
+        thread::scope(|scope| {
+            let sending = scope.spawn(send);
+            receive()?;
+            Ok(sending.join().unwrap()?)
+        })
+    }
+
+    /// Closes the end `side` with a RST. Returns the other one.
+    pub fn reset(self, side: usize) -> Result<TcpStream> {
+        let immediately = linger {
+            l_onoff: 1,
+            l_linger: 0,
+        };
+        setsockopt(&self.0[side], sockopt::Linger, &immediately)?;
+        let [client, server] = self.0;
+        Ok(if side == 0 { server } else { client })
+    }
+}
+
+impl RoundTrips for Streams {
+    fn round_trip(&self, bytes: &[u8]) -> Result {
+        (0..2).try_for_each(|sender| self.transfer(sender, bytes, 1))
+    }
+}
+
+fn bridge_rx_packets(node: &Node) -> Result<u64> {
+    let link = ip_one(node.space(), "-s link show dev cbr0")?;
+    link["stats64"]["rx"]["packets"]
+        .as_u64()
+        .with_context(|| format!("{link:#}"))
+}
