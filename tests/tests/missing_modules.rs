@@ -65,13 +65,12 @@ fn required_encryption_names_its_module() -> Result {
 /// The daemon's tables need the first one, and `portmap` both.
 fn doctor_and_status_name_missing_modules() -> Result {
     fs::write("/proc/sys/kernel/modprobe", "\n")?;
+    let load = "modprobe -a veth bridge vxlan nft_ct nft_chain_nat nft_masq nft_nat nft_fib_inet";
+    sh(Node::new("modules")?.space(), load)?;
     let cluster = Cluster::new("membership = \"static\"")?;
     let member = &cluster.members[0];
     let node = member.node.space();
-    sh(
-        node,
-        "modprobe -a veth bridge vxlan nft_ct nft_chain_nat nft_masq nft_nat nft_fib_inet; echo {} >/run/ready",
-    )?;
+    sh(node, "echo {} >/run/ready")?;
     let bridge = conf::bridge(json!({"sourceCheck": true, "statusFile": "/run/ready"}));
     for (module, conf) in [
         ("nft_fib_inet", bridge),
