@@ -130,9 +130,9 @@ try: programs ## One test case: T=suite::case
 	$(CARGO_TEST) --quiet --test $(firstword $(subst ::, ,$(T))) -- $(filter-out $(T),$(T:$(firstword $(subst ::, ,$(T)))::%=%))
 
 # The suites whose cases depend on features that some kernels lack.
-KERNEL_SUITES := bridge encryption links missing_modules network_policy overlay portmap without_ipv6
+KERNEL_SUITES := bridge encryption fast_path links missing_modules network_policy overlay portmap without_ipv6
 # A complete run leaves out these cases. They take minutes in an emulated machine, and `make test` runs them on common kernels.
-SLOW_CASES := diagnosis:: rules_of_every_proxy_mode tap:: macvlan::add_is_undone macvlan::del_ macvlan::concurrent macvlan::check
+SLOW_CASES := gigabytes differential:: diagnosis:: rules_of_every_proxy_mode tap:: macvlan::add_is_undone macvlan::del_ macvlan::concurrent macvlan::check
 
 # The shipped programs need a third of the time in an emulated processor.
 test-kernels: RUNNER = $(AS_ROOT) $(CURDIR)/tests/kernels/boot.sh

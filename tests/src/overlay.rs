@@ -78,8 +78,9 @@ impl Member {
     }
 
     fn launch(&mut self, before: &[&str], capabilities: &[&str]) -> Result {
-        let space = self.node.space();
-        let daemon = shipped::start_daemon(space, before, "/opt/cni/heddle", capabilities)?;
+        let daemon = shipped::start_daemon("/opt/cni/heddle", capabilities, |words| {
+            Daemon::start(self.node.space(), &[before, words].concat())
+        })?;
         self.daemon = Some(daemon);
         Ok(())
     }

@@ -23,13 +23,11 @@ pub fn capabilities() -> Vec<&'static str> {
         .collect()
 }
 
-/// Starts `program daemon` as root with only these capabilities. `before` is a program that gets the command line as its arguments, and
-/// is not restricted.
+/// Calls `start` with the command line that runs `program daemon` as root with only these capabilities, in one process.
 pub fn start_daemon(
-    space: &Space,
-    before: &[&str],
     program: &str,
     capabilities: &[&str],
+    start: impl FnOnce(&[&str]) -> Result<Daemon>,
 ) -> Result<Daemon> {
     let mut kept = String::from("--bounding-set=-all");
     kept.extend(
@@ -37,8 +35,14 @@ pub fn start_daemon(
             .iter()
             .map(|name| format!(",+{}", name.to_lowercase())),
     );
-    let setpriv = ["setpriv", &kept, "--inh-caps=-all", "--no-new-privs"];
-    Daemon::start(space, &[before, &setpriv, &[program, "daemon"]].concat())
+    start(&[
+        "setpriv",
+        &kept,
+        "--inh-caps=-all",
+        "--no-new-privs",
+        program,
+        "daemon",
+    ])
 }
 
 /// Sends datagrams from one pod to the address of another, until the counter of the fast path rises in the `status` of a node.

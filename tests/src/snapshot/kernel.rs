@@ -97,8 +97,8 @@ fn ruleset(space: &Space) -> Result<Vec<String>> {
                 continue;
             };
             let elements = elements.as_array().into_iter().flatten();
-            // Packets add the elements that count connections.
-            for element in elements.filter(|element| element["elem"]["ct count"].is_null()) {
+            // Packets add the elements that limit a rate.
+            for element in elements.filter(|element| element["elem"]["limit"].is_null()) {
                 lines.push(format!("nft element of {} {element}", object[kind]["name"]));
             }
         }

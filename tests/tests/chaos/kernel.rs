@@ -109,7 +109,7 @@ fn overlay_objects(node: &Node) -> Result<String> {
          ip nexthop show protocol 176 | sed 's/ dev .*//' | sort\n\
          ip route show protocol 176 | sed 's/ dev .*//' | sort\n\
          ip -6 route show protocol 176 | sed 's/ dev .*//' | sort\n\
-         nft list table inet heddle | sed '/set connections/,/^\t}/d'",
+         nft --stateless list table inet heddle | sed '/set rates/,/^\t}/d'",
     )
 }
 

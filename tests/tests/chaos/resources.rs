@@ -212,6 +212,7 @@ pub fn idle_connections_do_not_block_the_status_api() -> Result {
     let cluster = Cluster::fixed("http = \"127.0.0.1:9946\"")?;
     let first = &cluster.members[0];
     let pid = first.pid()?;
+    let initial = open_files(pid)?;
     let start = Instant::now();
     let mut connections: Vec<(UnixStream, TcpStream)> = first.node.run(|| -> Result<_> {
         let connect = |number: usize| -> Result<_> {
@@ -234,7 +235,7 @@ pub fn idle_connections_do_not_block_the_status_api() -> Result {
     wait::until(IDLE_CONNECTION_TIMEOUT, "closed idle connections", || {
         std::thread::sleep(Duration::from_millis(500));
         let open = open_files(pid)?;
-        ensure!(open < 40, "{open} open files");
+        ensure!(open < initial + 10, "{open} open files, at first {initial}");
         Ok(())
     })?;
     let (_, last) = connections.last_mut().unwrap();

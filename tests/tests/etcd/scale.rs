@@ -40,12 +40,11 @@ impl Host {
     fn start(&mut self) -> Result {
         let program = find::heddle()?;
         let program = program.to_str().context("the path is not UTF-8")?;
-        let capabilities = shipped::capabilities();
+        let start = |words: &[&str]| Daemon::start(self.node.space(), words);
         self.daemon = Some(shipped::start_daemon(
-            self.node.space(),
-            &[],
             program,
-            &capabilities,
+            &shipped::capabilities(),
+            start,
         )?);
         Ok(())
     }

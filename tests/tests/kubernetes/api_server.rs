@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use lab::kubernetes::{Kubectl, Worker};
 use lab::probe::{TcpEcho, exchange, ping};
-use lab::{Processes, Result, inspect, wait};
+use lab::{Processes, Result, inspect, shipped, wait};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
@@ -136,7 +136,10 @@ pub fn rebooted_node_recovers_without_the_api_server() -> Result {
             let reboot = Instant::now();
             n3.boot()?;
             n3.install_heddle()?;
-            let mut daemon = n3.processes().daemon(&["/opt/heddle/heddle", "daemon"])?;
+            let mut daemon =
+                shipped::start_daemon("/opt/heddle/heddle", &shipped::capabilities(), |words| {
+                    n3.processes().daemon(words)
+                })?;
             let address = wait::until(TIMEOUT, "pod on the rebooted node", || pod_address(n3))?;
             wait::until(TIMEOUT, "packet to the rebooted node", || {
                 ping(&pods[0].space, address)
