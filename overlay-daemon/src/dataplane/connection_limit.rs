@@ -122,7 +122,15 @@ impl Limiter {
         }
 
         let (start, before) = (Instant::now(), owners(&self.network));
-        let mut counts = count(conntrack, cidrs)?;
+        // The entries of an address that has changed its owner during the count can be those of the previous pod.
+        let is_same_pod = |ip: &IpAddr| before.get(ip) == owners(&self.network).get(ip);
+        let mut blocked = limits::blocked_addresses(nft)?;
+        let mut counts = count(conntrack, cidrs, |ip, count| {
+            // A flood prolongs the count, so it is stopped at once. The call after the count reports an error.
+            if count == self.limit && is_same_pod(&ip) && blocked.insert(ip) {
+                let _ = block(nft, &blocked, false);
+            }
+        })?;
         let (most, duration) = (counts.values().copied().max(), start.elapsed());
         debug!(size, most, ?duration, "connections of pods counted");
         self.last = Some(Count {
@@ -131,9 +139,7 @@ impl Limiter {
             end: Instant::now(),
             duration,
         });
-        // The entries of an address that has changed its owner during the count can be those of the previous pod.
-        let after = owners(&self.network);
-        counts.retain(|ip, count| *count >= self.limit && before.get(ip) == after.get(ip));
+        counts.retain(|ip, count| *count >= self.limit && is_same_pod(ip));
         let renews = self.renewed.elapsed() >= RENEWAL;
         if renews {
             self.renewed = Instant::now();
@@ -147,10 +153,11 @@ fn owners(network: &str) -> BTreeMap<IpAddr, Option<Owner>> {
     leases.map(|lease| (lease.address, lease.owner)).collect()
 }
 
-/// The open connections of each pod.
+/// The open connections of each pod. `on_progress` gets each intermediate result.
 fn count(
     conntrack: &mut conntrack::Handle,
     cidrs: &[IpNetwork],
+    mut on_progress: impl FnMut(IpAddr, u64),
 ) -> netlink::Result<BTreeMap<IpAddr, u64>> {
     let own: Vec<_> = cidrs.iter().copied().flat_map(node_addresses).collect();
     let mut counts = BTreeMap::new();
@@ -159,7 +166,9 @@ fn count(
         let is_pod = cidrs.iter().any(|cidr| cidr.contains(ip)) && !own.contains(&ip);
         let has_room = counts.len() < MAX_ADDRESSES || counts.contains_key(&ip);
         if is_pod && has_room && !entry.is_closed {
-            *counts.entry(ip).or_default() += 1;
+            let count = counts.entry(ip).or_default();
+            *count += 1;
+            on_progress(ip, *count);
         }
         false
     })?;

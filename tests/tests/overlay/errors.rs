@@ -115,12 +115,12 @@ pub fn daemon_continues_without_ports_that_another_process_holds() -> Result {
         Ok::<_, std::io::Error>((tcp, UdpSocket::bind("0.0.0.0:7947")?))
     })?;
     first.start()?;
-    let own_pid = format!("(PID {})", std::process::id());
+    let holder = "a process of user 0 (see `ss -lnp";
     let warns = |status: &Value, key: &str| {
         let warnings = status["warnings"].as_array().into_iter().flatten();
         warnings
             .filter_map(|warning| warning["text"].as_str())
-            .any(|text| text.contains(key) && text.contains(&own_pid))
+            .any(|text| text.contains(key) && text.contains(holder))
     };
     first.wait_for("the warnings", |status| {
         warns(status, "\"http\"") && warns(status, "\"probe_port\"")
@@ -150,11 +150,11 @@ pub fn pods_stay_connected_while_another_program_holds_the_vxlan_port() -> Resul
     ping_all()?;
     let first = &mut cluster.members[0];
     let holder = hold_vxlan_port(first)?;
-    let expected = format!("(PID {}) holds UDP port 8472", std::process::id());
+    let expected = "sport 8472`) holds UDP port 8472";
     for attempt in ["first start", "restart"] {
         let status = first.wait_ready(2)?;
         ensure!(
-            status["warnings"].to_string().contains(&expected),
+            status["warnings"].to_string().contains(expected),
             "{attempt}: {status:#}"
         );
         ping_all().context(attempt)?;

@@ -46,6 +46,7 @@ fn main() -> ExitCode {
         guards::connections::only_open_connections_of_the_pod_itself_count,
         guards::ports::ports_of_pods_and_other_hosts_are_ordinary,
         guards::ports::ports_are_protected_on_all_addresses_of_nodes: [Need::Program("curl")],
+        guards::ports::virtual_servers_of_ipvs_reach_only_pods: [Need::Ipvs],
         guards::ports::guards_can_be_disabled,
         guards::broadcasts::daemon_does_not_masquerade_on_the_bridge: [Need::BridgeNetfilter],
         guards::broadcasts::plugin_does_not_masquerade_on_the_bridge: [Need::BridgeNetfilter],

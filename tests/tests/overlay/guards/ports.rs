@@ -189,6 +189,30 @@ pub fn ports_are_protected_on_all_addresses_of_nodes() -> Result {
     Ok(())
 }
 
+/// The addresses of Services belong to the node, and IPVS translates packets after the routing decision.
+pub fn virtual_servers_of_ipvs_reach_only_pods() -> Result {
+    let cluster = Cluster::fixed("")?;
+    let first = &cluster.members[0];
+    let pods = cluster.pods()?;
+    let backend = bind(pods[2].pod.space(), (pods[2].addresses[0], VXLAN))?;
+    let mut script =
+        "ip address add 10.96.0.9/32 dev lo; sysctl -qw net.ipv4.vs.conntrack=1".to_owned();
+    let nodes = [
+        (1, "192.0.1.11:8472".parse()?),
+        (2, "192.0.1.12:8472".parse()?),
+    ];
+    for (port, to) in nodes.into_iter().chain([(VXLAN, backend.local_addr()?)]) {
+        let service = format!("-u 10.96.0.9:{port}");
+        script += &format!("\nipvsadm -A {service} -s rr; ipvsadm -a {service} -r {to} -m");
+    }
+    sh(first.node.space(), &script)?;
+    let (pod, service) = (pods[0].pod.space(), [10, 96, 0, 9]);
+    let socket = bind(pod, (pods[0].addresses[0], 0))?;
+    exchange(&socket, (service, VXLAN).into(), &backend, NESTED)?;
+    let mut ports = nodes.into_iter().map(|(port, _)| port);
+    ports.try_for_each(|port| expect_dropped(pod, (service, port).into(), first))
+}
+
 pub fn guards_can_be_disabled() -> Result {
     let guards = [
         "connection_limit",
