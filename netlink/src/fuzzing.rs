@@ -5,7 +5,7 @@ use netlink_packet_core::NlasIterator;
 
 use crate::nft::{Family, Table};
 use crate::socket::wire::split;
-use crate::{address, conntrack, fdb, link, neighbour, nexthop, nft, route, rule, socket, tc};
+use crate::{address, conntrack, fdb, link, neighbour, nexthop, nft, route, rule, ruleset, socket, tc};
 
 const TABLE: Table = Table {
     family: Family::Inet,
@@ -41,6 +41,13 @@ fn payload(bytes: &[u8]) {
     let _ = route::read::parse(bytes);
     let _ = route::reject::parse(bytes);
     let _ = rule::parse(bytes);
+    let _ = conntrack::state::parse(bytes);
+    let _ = ruleset::nftables::parse_chain(bytes);
+    let elements = ruleset::nftables::parse_elements(bytes);
+    let _ = ruleset::nftables::parse_rule(bytes, &mut |_| Ok(elements.clone()));
+    for layout in &ruleset::legacy::LAYOUTS {
+        let _ = layout.parse("filter", bytes, bytes);
+    }
     let _ = tc::parse(bytes);
     let _ = NlasIterator::new(bytes).count();
 }

@@ -66,8 +66,8 @@ impl fmt::Display for PacketRule {
 #[derive(Debug)]
 pub struct Ruleset {
     socket: Socket,
-    /// Tables of nftables whose name starts with it are left out.
-    own_prefix: &'static str,
+    /// The names of tables of nftables that are left out.
+    own_tables: &'static [&'static str],
     base_chains: Vec<BaseChain>,
     /// By family, table and chain. A chain is read when a packet can reach it: kube-proxy has thousands that none can.
     chains: HashMap<(u8, String, String), Arc<[Rule]>>,
@@ -75,14 +75,14 @@ pub struct Ruleset {
 }
 
 impl Ruleset {
-    /// Knows no rules until it has read them. It leaves out the tables of nftables whose name starts with `own_prefix`.
+    /// Knows no rules until it has read them. It leaves out the tables of nftables with the names `own_tables`.
     ///
     /// # Errors
     /// If the kernel does not support netfilter netlink.
-    pub fn new(own_prefix: &'static str) -> Result<Self> {
+    pub fn new(own_tables: &'static [&'static str]) -> Result<Self> {
         Ok(Self {
             socket: Socket::open(netlink_sys::protocols::NETLINK_NETFILTER)?,
-            own_prefix,
+            own_tables,
             base_chains: Vec::new(),
             chains: HashMap::new(),
             legacy: Vec::new(),
@@ -94,7 +94,7 @@ impl Ruleset {
     /// # Errors
     /// The kernel's error.
     pub fn read_nftables(&mut self) -> Result<()> {
-        self.base_chains = nftables::base_chains(&mut self.socket, self.own_prefix)?;
+        self.base_chains = nftables::base_chains(&mut self.socket, self.own_tables)?;
         self.chains.clear();
         Ok(())
     }

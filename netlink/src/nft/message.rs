@@ -7,9 +7,9 @@ use crate::request::emit;
 
 /// `NFNL_SUBSYS_NFTABLES` in the upper byte of a message type.
 pub(super) const SUBSYSTEM: u16 = 10 << 8;
-pub(super) const GET_CHAIN: u16 = SUBSYSTEM | 4;
-pub(super) const GET_RULE: u16 = SUBSYSTEM | 7;
-pub(super) const GET_ELEMENT: u16 = SUBSYSTEM | 13;
+pub(crate) const GET_CHAIN: u16 = SUBSYSTEM | 4;
+pub(crate) const GET_RULE: u16 = SUBSYSTEM | 7;
+pub(crate) const GET_ELEMENT: u16 = SUBSYSTEM | 13;
 pub(super) const GET_GENERATION: u16 = SUBSYSTEM | 16;
 /// Length of `struct nfgenmsg`, the header before the attributes.
 const HEADER: usize = 4;
@@ -68,7 +68,7 @@ pub(super) fn message(family: Family, attributes: &impl Emitable) -> Vec<u8> {
 }
 
 /// The attributes of a received message.
-pub(super) fn body(payload: &[u8]) -> &[u8] {
+pub(crate) fn body(payload: &[u8]) -> &[u8] {
     payload.get(HEADER..).unwrap_or_default()
 }
 

@@ -118,7 +118,7 @@ impl RuleHandle {
 }
 
 /// The value of the first attribute of a type; empty if there is none.
-pub(super) fn find(attributes: &[u8], kind: u16) -> Vec<u8> {
+pub(crate) fn find(attributes: &[u8], kind: u16) -> Vec<u8> {
     let mut attributes = NlasIterator::new(attributes).filter_map(std::result::Result::ok);
     let found = attributes.find(|attribute| attribute.kind() == kind);
     found

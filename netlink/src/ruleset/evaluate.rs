@@ -89,7 +89,7 @@ impl Evaluation<'_> {
             for (truth, verdict) in verdicts {
                 let outcome = match verdict {
                     Verdict::Continue => continue,
-                    Verdict::Final => Outcome::Ends,
+                    Verdict::Accept | Verdict::Refuse => Outcome::Ends,
                     Verdict::Return => Outcome::Returns,
                     Verdict::Goto(target) => self.chain(target)?,
                     Verdict::Jump(target) => match self.chain(target)? {
@@ -125,7 +125,7 @@ fn verdicts<'a>(
     let mut truth = Truth::Always;
     let mut verdicts = Vec::new();
     let (mut has_statement, mut has_counter) = (false, false);
-    for step in rule {
+    for (position, step) in rule.iter().enumerate() {
         match step {
             Step::Load(to, field) => registers.write(*to, &view.load(field)),
             Step::Mask {
@@ -168,6 +168,9 @@ fn verdicts<'a>(
                 has_statement = true;
             }
             Step::Counter => has_counter = true,
+            // If this rule logs one packet, it refuses all of them.
+            Step::Log if matches!(rule[position..], [_, Step::Verdict(Verdict::Refuse)]) => {}
+            Step::Log => return Err(Need::Effect("log".into())),
             Step::Effect(name) => return Err(Need::Effect(name.clone())),
             Step::Verdict(verdict) => {
                 has_statement = true;
@@ -199,7 +202,7 @@ fn verdicts<'a>(
         return Err(Need::Condition);
     }
     // Each rule of iptables has a counter. It is taken for the rule's purpose if there is no other, or if the rule is for one address.
-    let ends_here = matches!(verdicts[..], [(_, Verdict::Final | Verdict::Return)]);
+    let ends_here = matches!(verdicts[..], [(_, Verdict::Accept | Verdict::Return)]);
     if !has_statement
         || (has_counter && ends_here && !CNI_CHAINS.contains(&chain) && selects_one_address(rule))
     {

@@ -67,7 +67,7 @@ pub(super) fn condition(name: &str, revision: u32, info: &[u8]) -> Vec<Step> {
 
 pub(super) fn target(name: &str) -> Step {
     match name {
-        "REJECT" => Step::Verdict(Verdict::Final),
+        "REJECT" => Step::Verdict(Verdict::Refuse),
         "MARK" | "CONNMARK" | "CLASSIFY" => Step::Assign(None),
         _ => Step::Effect(name.to_owned()),
     }

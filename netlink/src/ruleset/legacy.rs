@@ -192,7 +192,8 @@ impl Layout {
         let is_goto = entry.get(self.flags)? & self.goto != 0;
         // `-NF_DROP - 1`, `-NF_ACCEPT - 1`, `XT_RETURN`, or an offset. That of a rule without a target leads to the next rule.
         rule.extend(match word(data)?.cast_signed() {
-            -2 | -1 => Some(Step::Verdict(Verdict::Final)),
+            -1 => Some(Step::Verdict(Verdict::Refuse)),
+            -2 => Some(Step::Verdict(Verdict::Accept)),
             -5 => Some(Step::Verdict(Verdict::Return)),
             ..0 => Some(Step::Effect("QUEUE".into())),
             offset => starts.get(&(offset as usize)).cloned().map(|chain| {

@@ -28,10 +28,10 @@ pub(super) fn family_name(family: u8) -> &'static str {
     }
 }
 
-/// The base chains of all families, without NAT chains and those of tables whose name starts with `own_prefix`.
-pub(super) fn base_chains(socket: &mut Socket, own_prefix: &str) -> Result<Vec<BaseChain>> {
+/// The base chains of all families, without NAT chains and those of the tables `own`.
+pub(super) fn base_chains(socket: &mut Socket, own: &[&str]) -> Result<Vec<BaseChain>> {
     socket.dump(GET_CHAIN, &query(0, &[]), "chains", |_, payload| {
-        Ok(parse_chain(payload).filter(|chain| !chain.table.starts_with(own_prefix)))
+        Ok(parse_chain(payload).filter(|chain| !own.contains(&chain.table.as_str())))
     })
 }
 
@@ -230,7 +230,8 @@ fn step(name: &str, data: Attributes<'_>) -> Option<Step> {
         }
         "exthdr" => Step::Load(data.register(1)?, Field::Varying),
         "counter" => Step::Counter,
-        "reject" => Step::Verdict(Verdict::Final),
+        "log" => Step::Log,
+        "reject" => Step::Verdict(Verdict::Refuse),
         "target" => extension::target(&data.text(1)),
         _ => return None,
     })
@@ -268,7 +269,8 @@ fn connection_field(key: u32) -> Field {
 fn verdict(data: Attributes<'_>) -> Option<Verdict> {
     let verdict = data.get(2)?;
     Some(match verdict.number(1)?.cast_signed() {
-        0 | 1 => Verdict::Final,
+        0 => Verdict::Refuse,
+        1 => Verdict::Accept,
         -2 | -1 => Verdict::Continue,
         -3 => Verdict::Jump(verdict.text(2)),
         -4 => Verdict::Goto(verdict.text(2)),

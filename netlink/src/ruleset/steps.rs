@@ -38,6 +38,7 @@ pub(crate) enum Step {
     /// Sets a mark or the priority, to the value of a register or else to a constant.
     Assign(Option<Register>),
     Counter,
+    Log,
     /// A statement that has a state or an effect for each packet, with its name.
     Effect(String),
     Verdict(Verdict),
@@ -75,8 +76,9 @@ pub(crate) enum Header {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Accept, drop or reject.
-    Final,
+    Accept,
+    /// Drop or reject.
+    Refuse,
     Continue,
     Return,
     Jump(String),

@@ -7,13 +7,13 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 const AUTO: &str = "auto";
 
-/// Whether eBPF programs forward established connections between pods of different nodes past the bridge and netfilter: `"auto"`, `true`
+/// Whether eBPF programs forward busy connections between pods past the bridge and netfilter: `"auto"`, `true`
 /// or `false`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FastPath {
     /// Where the kernel and the capabilities of the daemon allow it.
     Auto,
-    /// The same, but `heddle doctor` reports a problem where they do not.
+    /// The same, but the daemon logs a warning where they do not, and encryption is refused.
     On,
     /// Never.
     Off,

@@ -84,7 +84,7 @@ pub struct Config {
     pub source_exemptions: Vec<SourceExemption>,
     /// Whether packets of pods are accepted at the end of the iptables chain FORWARD if its policy is DROP.
     pub forward_rules: bool,
-    /// Whether eBPF programs forward established connections between pods of different nodes past the bridge and netfilter.
+    /// Whether eBPF programs forward busy connections between pods past the bridge and netfilter.
     pub fast_path: FastPath,
     /// Membership source.
     pub membership: MembershipKind,

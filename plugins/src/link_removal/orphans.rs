@@ -23,7 +23,7 @@ const INIT_SYSTEMS: [&str; 11] = [
     "containerd-shim",
 ];
 /// Programs that do not make themselves a subreaper: container runtimes, and what starts them. As process 1, they may leave zombies.
-const CALLERS: [&str; 27] = [
+const CALLERS: [&str; 35] = [
     "containerd",
     "crio",
     "cri-dockerd",
@@ -32,6 +32,10 @@ const CALLERS: [&str; 27] = [
     "podman",
     "nerdctl",
     "nomad",
+    "buildkitd",
+    "ctr",
+    "cnitool",
+    "kubelite",
     "k3s",
     "k3s-server",
     "k3s-agent",
@@ -47,6 +51,10 @@ const CALLERS: [&str; 27] = [
     "sh",
     "bash",
     "dash",
+    "zsh",
+    "fish",
+    "make",
+    "su",
     "sudo",
     "login",
     "sshd",

@@ -9,11 +9,11 @@ use crate::traffic::TIMEOUT;
 
 /// [`name_timeouts`] sets the timeouts to multiples of it in this order, so that the remaining seconds show which one applies.
 const STEP: usize = 1000;
-/// The kernel uses the first two instead of any longer one.
+/// The kernel can use the second and the third one instead of any longer one.
 const TIMEOUTS: [&str; 10] = [
+    "tcp_timeout_close",
     "tcp_timeout_unacknowledged",
     "tcp_timeout_max_retrans",
-    "tcp_timeout_close",
     "tcp_timeout_close_wait",
     "tcp_timeout_fin_wait",
     "tcp_timeout_last_ack",

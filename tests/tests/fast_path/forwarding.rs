@@ -3,10 +3,11 @@ use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use lab::inspect::{ip, sh, tool};
+use lab::inspect::{conntrack, ip, ip_one, sh, tool};
 use lab::overlay::Cluster;
 use lab::probe::{LossMeter, TcpEcho, UdpEcho, exchange, ping};
 use lab::{Node, Pod, Result, wait};
+use nix::errno::Errno;
 
 use crate::traffic::{
     Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, start_cluster, wait_for_links,
@@ -115,6 +116,51 @@ pub fn other_traffic_uses_the_slow_path() -> Result {
         seen.ip().to_string() == "192.0.1.11",
         "a server outside of the cluster sees {seen} instead of the node"
     );
+    Ok(())
+}
+
+/// A flushed conntrack table, a smaller path MTU, and a route that rejects the packets.
+pub fn changes_of_the_node_reach_fast_connections() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let (node, target) = (&cluster.members[0].node, pods[2].addresses[0]);
+    let echo = UdpEcho::start(pods[2].pod.space(), (target, 7000).into())?;
+    let flow = Flow::new(&pods[0].pod, echo.address())?;
+    let streams = Streams::open(&pods[0].pod, echo.address(), &pods[2].pod, echo.address())?;
+    for _ in 0..2 {
+        flow.wait_until_fast(node)?;
+        streams.wait_until_fast(node)?;
+        sh(node.space(), "conntrack -F")?;
+        wait::until(TIMEOUT, "new conntrack entries", || {
+            flow.round_trip(&[7; 1400]).unwrap();
+            streams.round_trip(&[7; 64]).unwrap();
+            let table = conntrack(node.space())?;
+            let entries = table
+                .lines()
+                .filter(|line| line.contains("dport=7000") && !line.contains("UNREPLIED"));
+            ensure!(entries.count() == 2, "{table}");
+            Ok(())
+        })?;
+    }
+    let gateway = ip_one(node.space(), &format!("route get {target}"))?["via"]["host"].clone();
+    for (route, error) in [
+        (
+            format!("{target} via inet6 {gateway} dev vxlan.heddle mtu lock 1000"),
+            Errno::EMSGSIZE,
+        ),
+        (format!("prohibit {target}"), Errno::EHOSTUNREACH),
+    ] {
+        flow.wait_until_fast(node)?;
+        sh(node.space(), &format!("ip route replace {route}"))?;
+        wait::until(TIMEOUT, &route, || {
+            let outcome = flow.0.send(&[7; 1400]).and_then(|_| flow.0.recv(&mut [0]));
+            let errno = outcome
+                .as_ref()
+                .err()
+                .and_then(std::io::Error::raw_os_error);
+            ensure!(errno == Some(error as i32), "{outcome:?}");
+            Ok(())
+        })?;
+    }
     Ok(())
 }
 

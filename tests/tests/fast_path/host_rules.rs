@@ -22,7 +22,8 @@ const COUNTS: Expected = Slow("counts packets");
 const DISTINGUISHES: Expected = Slow("distinguishes the packets");
 
 /// `PORT` and `ADDRESS` are those of the server of a TCP connection.
-const NFTABLES: [(&str, Expected); 17] = [
+const NFTABLES: [(&str, Expected); 18] = [
+    ("inet forward log accept", Slow("\"log\"")),
     ("inet forward tcp dport PORT counter", COUNTS),
     ("inet forward tcp dport 1 counter", Fast),
     ("inet forward tcp dport { 1, 2 } counter", Fast),
@@ -139,7 +140,7 @@ const USUAL_NFTABLES: &str = "table inet zones {
     chain public { meta l4proto udp accept; }
     chain early { type filter hook prerouting priority mangle + 10; iifname vmap { \"eth0\" : goto public }; goto public; }
     chain reverse { type filter hook prerouting priority 10; icmpv6 type { nd-router-advert, nd-neighbor-solicit } accept
-        meta nfproto ipv6 fib saddr . mark . iif oif missing drop; }
+        meta nfproto ipv6 fib saddr . mark . iif oif missing log drop; }
     chain forwarded { type filter hook forward priority 10; ct state { established, related } accept; ct status dnat accept
         ct state invalid limit rate 1/second log drop; ip saddr 10.32.0.0/16 accept; log reject; }
 }
@@ -156,7 +157,7 @@ pub fn rules_of_nftables_keep_their_effect() -> Result {
             anyhow::bail!("{rule}");
         };
         let device = if hook == "ingress" { "device cbr0" } else { "" };
-        let table = format!("table {family} t{number}");
+        let table = format!("table {family} heddle{number}");
         let script = format!(
             "nft '{table} {{ chain c {{ type filter hook {hook} {device} priority 0; {rules}; }}; }}'"
         );

@@ -39,6 +39,7 @@ fn main() -> ExitCode {
         missing_capability_disables_the_fast_path,
         forwarding::connections_use_the_fast_path,
         forwarding::other_traffic_uses_the_slow_path,
+        forwarding::changes_of_the_node_reach_fast_connections: [Need::Program("conntrack")],
         forwarding::forged_packets_do_not_use_the_fast_path,
         forwarding::direct_paths_use_it_unless_the_uplink_has_filters,
         forwarding::pods_of_one_node_use_it: [Need::BridgeNetfilter],

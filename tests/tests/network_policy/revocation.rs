@@ -14,8 +14,8 @@ use serde_json::json;
 use crate::TIMEOUT;
 use crate::testbed::{Testbed, policy};
 
-/// Round trips that make a connection use the fast path.
-const ROUND_TRIPS: usize = 20;
+/// Round trips that make a connection busy enough for the fast path.
+const ROUND_TRIPS: usize = 40;
 /// The time without a datagram after which a server is considered cut off. It sends every millisecond.
 const SILENCE: Duration = Duration::from_millis(300);
 

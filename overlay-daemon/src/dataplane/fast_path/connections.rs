@@ -24,7 +24,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use tracing::debug;
 
 use super::Publisher;
-use super::correction::{Course, correction};
+use super::correction::{Course, correct};
 use super::maps::{Ends, Flow, MAX_CONNECTIONS, Mode, RecordedPaths, Report, Way};
 use super::obstacles::{Clearance, Obstacle, Obstacles};
 use crate::config::Config;
@@ -300,7 +300,7 @@ impl Connections {
             // Before the correction, so that each later packet causes another one.
             self.set_mode(flow, Mode::Dormant)?;
         }
-        let Some(entry) = self.correct(flow, course)? else {
+        let Some(entry) = correct(&mut self.conntrack, &self.sysctls, flow, course)? else {
             self.forget(flow);
             return Ok(());
         };
@@ -340,39 +340,6 @@ impl Connections {
             },
         );
         Ok(())
-    }
-
-    /// Returns the entry after its correction.
-    fn correct(&mut self, flow: &Flow, course: Course) -> netlink::Result<Option<Tracked>> {
-        let timeout = |name: &str| {
-            let key = format!("net/netfilter/nf_conntrack_tcp_timeout_{name}");
-            self.sysctls.get(&key).ok()?.parse().ok()
-        };
-        let mut entry = self.conntrack.tracked(flow.protocol(), &flow.packets())?;
-        let mut has_wrong_timeout = false;
-        // A packet can change the state between reading and writing. The timeout is then that of the old state, and is written again.
-        // The states only advance, so this ends.
-        while let Some((state, flags)) = entry
-            .as_ref()
-            .and_then(|entry| Some((entry.tcp_state?, entry.tcp_flags)))
-        {
-            let flags = if has_wrong_timeout {
-                flags | conntrack::DATA_UNACKNOWLEDGED
-            } else {
-                flags
-            };
-            let Some(change) = correction(state, flags, course, timeout) else {
-                break;
-            };
-            self.conntrack.change_tcp(&flow.packets(), &change)?;
-            entry = self.conntrack.tracked(flow.protocol(), &flow.packets())?;
-            let new_state = entry.as_ref().and_then(|entry| entry.tcp_state);
-            has_wrong_timeout = change.state.is_none() && new_state > Some(state);
-            if !has_wrong_timeout {
-                break;
-            }
-        }
-        Ok(entry)
     }
 
     fn clear(

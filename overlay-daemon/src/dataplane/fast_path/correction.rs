@@ -8,9 +8,12 @@
 //!
 //! Both are therefore cleared. The programs observe what they stand for: retransmissions, and the sequence number of a RST.
 
-use netlink::conntrack::{DATA_UNACKNOWLEDGED, MAXACK_SET, TcpChange, TcpState};
+use std::path::PathBuf;
 
-use super::maps::Way;
+use netlink::conntrack::{DATA_UNACKNOWLEDGED, Handle, MAXACK_SET, TcpChange, TcpState, Tracked};
+use netlink::sysctl::Tree;
+
+use super::maps::{Flow, Way};
 
 /// RFC 9293, section 3.1.
 const FIN: u8 = 0x01;
@@ -55,8 +58,40 @@ impl Course {
     }
 }
 
+/// Returns the entry after its correction; `None` if there is none.
+pub fn correct(
+    conntrack: &mut Handle,
+    sysctls: &Tree<PathBuf>,
+    flow: &Flow,
+    course: Course,
+) -> netlink::Result<Option<Tracked>> {
+    let timeout = |name: &str| {
+        let key = format!("net/netfilter/nf_conntrack_tcp_timeout_{name}");
+        sysctls.get(&key).ok()?.parse().ok()
+    };
+    let mut entry = conntrack.tracked(flow.protocol(), &flow.packets())?;
+    let mut assumed_flags = 0;
+    while let Some(Tracked {
+        tcp_state: Some(state),
+        tcp_flags,
+        ..
+    }) = entry
+        && let Some(change) = correction(state, tcp_flags | assumed_flags, course, timeout)
+    {
+        conntrack.change_tcp(&flow.packets(), &change)?;
+        entry = conntrack.tracked(flow.protocol(), &flow.packets())?;
+        let new_state = entry.as_ref().and_then(|entry| entry.tcp_state);
+        if change.state.is_some() || new_state <= Some(state) {
+            break;
+        }
+        // A packet has advanced the state meanwhile, so the entry may have got the timeout of the previous one.
+        assumed_flags = DATA_UNACKNOWLEDGED;
+    }
+    Ok(entry)
+}
+
 /// `None` if the entry is right. `timeout` returns the value of `nf_conntrack_tcp_timeout_NAME`.
-pub fn correction(
+fn correction(
     state: TcpState,
     flags: u8,
     course: Course,

@@ -9,8 +9,11 @@ use nix::net::if_::if_indextoname;
 use nix::time::ClockId;
 
 use super::maps::{End, Ends, Flow};
-use crate::model::names::TABLE;
+use crate::model::names::{POLICY_TABLE, TABLE};
+use crate::node::source_check;
 
+/// Their rules treat all packets of a connection alike. The plugins use the same name in each family.
+const OWN_TABLES: [&str; 3] = [TABLE.name, POLICY_TABLE.name, source_check::TABLE.name];
 /// The minimum time between two reads of what the kernel reports no changes of.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After a read, the next one waits for this multiple of its CPU time, so that large rulesets do not occupy the CPU.
@@ -67,8 +70,7 @@ impl Obstacles {
         Ok(Self {
             route: Handle::new()?,
             nft: nft::Handle::new()?,
-            // The names of all our tables start with it. Their rules treat all packets of a connection alike.
-            rules: Ruleset::new(TABLE.name)?,
+            rules: Ruleset::new(&OWN_TABLES)?,
             bridge: Interface {
                 name: bridge.to_owned(),
                 ..Interface::default()

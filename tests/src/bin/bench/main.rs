@@ -46,7 +46,7 @@ use crate::side::Side;
 type Section = fn(&[Side]) -> Result<Findings>;
 
 /// The sections, in the order of the table.
-const SECTIONS: [(&str, Section); 14] = [
+const SECTIONS: [(&str, Section); 15] = [
     ("start", start::run),
     ("pod", pod::run),
     ("leases", leases::run),
@@ -58,6 +58,7 @@ const SECTIONS: [(&str, Section); 14] = [
     ("changes", |_| changes::run()),
     ("served", |_| served::run()),
     ("packet", |_| packet::run()),
+    ("busy_pod", |_| packet::busy_pod::run()),
     ("checks", |_| packet::checks::run()),
     ("encryption", |_| packet::encrypted::run()),
     ("policy", |_| policy::run()),

@@ -113,6 +113,8 @@ impl Side {
             .env("CNI_NETNS", format!("/run/netns/{pod}"))
             .env("CNI_IFNAME", "eth0")
             .env("CNI_PATH", &self.directory)
+            // As below an init system and a container runtime, which Heddle recognises by their names.
+            .env("HEDDLE_CNI_ORPHANS_COLLECTED", "1")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());

@@ -1,4 +1,4 @@
-//! What the validation of sources costs a packet between pods of two nodes.
+//! What the validation of sources costs a packet between pods of two nodes on the slow path. The fast path bypasses it.
 use anyhow::Context;
 use lab::Result;
 use lab::inspect::sh;
@@ -15,32 +15,20 @@ const WITH: &str = "Heddle";
 const WITHOUT: &str = "without checks";
 
 pub fn run() -> Result<Findings> {
-    let mut findings = Findings::default();
-    for (id, config, what) in [
-        (
-            "checks.udp.p50",
-            "",
-            "UDP round trip with validation of sources",
-        ),
-        (
-            "checks.slow.udp.p50",
-            "fast_path = false",
-            "the same with fast_path = false",
-        ),
-    ] {
-        let [with, without] = compare(config)?;
-        let row = Row::new(id.to_owned(), what.to_owned(), "µs", with);
-        let rows = row.runs(ROUNDS).beside([(WITHOUT, without)].into_iter());
-        findings.rows.extend(rows);
-    }
-    Ok(findings)
+    let [with, without] = compare()?;
+    let what = "UDP round trip with validation of sources, without eBPF";
+    let row = Row::new("checks.slow.udp.p50", what, "µs", with);
+    Ok(Findings {
+        rows: vec![row.runs(ROUNDS).peer(WITHOUT, without)],
+        ..Findings::default()
+    })
 }
 
 /// Compares two clusters. In one of them, VXLAN packets are accepted from peers only, and there is no other rule for sources.
-fn compare(config: &str) -> Result<[f64; 2]> {
+fn compare() -> Result<[f64; 2]> {
     let mut sides = Vec::new();
     for name in [WITH, WITHOUT] {
-        let cluster = paths::heddle(&format!("routing = \"vxlan\"\n{config}"))?;
+        let cluster = paths::heddle("routing = \"vxlan\"\nfast_path = false")?;
         let path = paths::between_pods(name, &cluster)?;
         for member in &cluster.members {
             // A running daemon would restore the rules, and uses the processor.

@@ -64,7 +64,7 @@ impl Paths {
         plug(&flannel[0].0, &near, 1, 3)?;
         let clusters = vec![
             heddle("routing = \"vxlan\"\nfast_path = false")?,
-            heddle("routing = \"vxlan\"\nfast_path = true")?,
+            heddle("routing = \"vxlan\"")?,
             heddle("")?,
             heddle("fast_path = false")?,
         ];
