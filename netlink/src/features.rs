@@ -7,7 +7,9 @@ use nix::errno::Errno;
 use nix::sched::{CloneFlags, unshare};
 
 use crate::error::Result;
-use crate::nft::{self, Chain, DataMap, Expr, Family, Hook, ServiceKey, Table, Transaction, Type};
+use crate::nft::{
+    self, Chain, DataMap, Expr, Family, Hook, Key, ServiceKey, Set, Table, Transaction, Type,
+};
 use crate::{Handle, conntrack, tc};
 
 /// A kernel feature.
@@ -207,13 +209,14 @@ fn accepts_rule(hook: Hook, rule: Expr) -> Result<bool> {
     accepts(Family::Inet, hook, |_| rule)
 }
 
-/// Creates a table with one rule and deletes it in the same transaction, so that no packet passes the rule.
+/// Whether the kernel accepts a table with one rule. The last message fails on purpose, so that the kernel commits nothing and sends no event.
 fn accepts(
     family: Family,
     hook: Hook,
     rule: impl FnOnce(&mut Transaction) -> Expr,
 ) -> Result<bool> {
     const CHAIN: &str = "probe";
+    const SET: &str = "duplicates";
     let mut transaction = Transaction::new(Table {
         family,
         name: TABLE,
@@ -225,8 +228,17 @@ fn accepts(
     });
     let rule = rule(&mut transaction);
     transaction.add_rule(CHAIN, rule, None);
-    transaction.delete_table();
-    is_supported(nft::Handle::new()?.commit(&transaction))
+    transaction.add_set(&Set {
+        name: SET,
+        key: Type::InterfaceName,
+        verdicts: false,
+    });
+    let duplicates = [SET; 2].map(|name| Key::interface(name).into());
+    transaction.add_elements(SET, &duplicates);
+    match nft::Handle::new()?.commit(&transaction) {
+        Err(error) if error.is_already_exists() => Ok(true),
+        outcome => is_supported(outcome),
+    }
 }
 
 fn is_supported(outcome: Result<()>) -> Result<bool> {
