@@ -5,7 +5,9 @@ use netlink_packet_core::NlasIterator;
 
 use crate::nft::{Family, Table};
 use crate::socket::wire::split;
-use crate::{address, conntrack, fdb, link, neighbour, nexthop, nft, route, rule, ruleset, socket, tc};
+use crate::{
+    address, conntrack, fdb, link, neighbour, nexthop, nft, route, rule, ruleset, socket, tc,
+};
 
 const TABLE: Table = Table {
     family: Family::Inet,

@@ -16,7 +16,8 @@
 // and change no other link meanwhile, and it requires Linux 6.6. Only the uplink uses it.
 //
 // The daemon lacks CAP_PERFMON, so the verifier forbids comparing and subtracting pointers (`allow_ptr_leaks` in kernel/bpf/verifier.c).
-// Direct packet access needs that, hence the helpers that copy headers.
+// Direct packet access needs that, hence the helpers that copy headers. Linux 6.1 then also forbids writing a part of a stack slot that holds
+// a number, so everything on the stack is written as whole words of a little-endian machine.
 //
 // `make fast-path` compiles this file. The object is committed, so that building Heddle does not require a BPF compiler.
 // overlay-daemon/src/dataplane/fast_path/maps.rs mirrors the structures.
@@ -62,13 +63,16 @@ const volatile struct {
 } cluster = {};
 
 struct flow {
-	// IPv4 addresses are in the last word.
-	__be32 source[4];
-	__be32 destination[4];
-	__be16 source_port, destination_port;
-	__u16 protocol;
-	__u16 is_ipv4;
-} __attribute__((aligned(8)));
+	// IPv4 addresses are in the last four bytes.
+	__u64 source[2];
+	__u64 destination[2];
+	// Two bytes each: source port and destination port in network byte order, the protocol, and whether it is IPv4.
+	__u64 rest;
+};
+
+#define PROTOCOL_SHIFT 32
+#define IS_IPV4 (1ULL << 48)
+#define PROTOCOL(flow) ((__u8)((flow)->rest >> PROTOCOL_SHIFT))
 
 // The properties of an arriving packet that rules and routes may depend on, besides its flow.
 struct arrival {
@@ -144,9 +148,10 @@ enum reason { IS_BUSY, HAS_CHANGED };
 
 struct report {
 	struct flow flow;
-	__u32 from, to;
-	__u16 is_from_pod, is_to_pod;
-	__u32 reason;
+	// Four bytes each: the link on which it arrives, and that on which it leaves.
+	__u64 links;
+	// Whether these are links of pods, in two bytes each, and the reason in four.
+	__u64 rest;
 };
 
 struct {
@@ -171,7 +176,7 @@ struct {
 
 // The first eight bytes of TCP and UDP.
 struct transport {
-	__be16 source_port, destination_port;
+	__be32 ports;
 	__be32 sequence;
 };
 
@@ -212,7 +217,7 @@ struct packet {
 // Returns 0 unless the packet is TCP or UDP within the cluster CIDRs, and can be forwarded without looking further.
 static __always_inline int parse(struct __sk_buff *skb, struct headers *headers, struct packet *packet, struct flow *flow)
 {
-	__u32 network, protocol;
+	__u64 network, protocol;
 	if (skb->vlan_present)
 		return 0;
 	if (skb->protocol == bpf_htons(ETH_P_IP)) {
@@ -225,12 +230,9 @@ static __always_inline int parse(struct __sk_buff *skb, struct headers *headers,
 			return 0;
 		protocol = ip->protocol;
 		*flow = (struct flow){
-			.source[3] = ip->saddr,
-			.destination[3] = ip->daddr,
-			.source_port = headers->v4.transport.source_port,
-			.destination_port = headers->v4.transport.destination_port,
-			.protocol = protocol,
-			.is_ipv4 = 1,
+			.source[1] = (__u64)ip->saddr << 32,
+			.destination[1] = (__u64)ip->daddr << 32,
+			.rest = headers->v4.transport.ports | protocol << PROTOCOL_SHIFT | IS_IPV4,
 		};
 		network = sizeof(*ip);
 		packet->sequence = bpf_ntohl(headers->v4.transport.sequence);
@@ -240,15 +242,15 @@ static __always_inline int parse(struct __sk_buff *skb, struct headers *headers,
 		struct ipv6hdr *ip = &headers->v6.ip;
 		if (bpf_skb_load_bytes(skb, ETH_HLEN, ip, sizeof(headers->v6)))
 			return 0;
-		if (((*(__u64 *)&ip->saddr ^ cluster.network6) | (*(__u64 *)&ip->daddr ^ cluster.network6)) & cluster.mask6)
+		__u64 *source = (__u64 *)&ip->saddr, *destination = (__u64 *)&ip->daddr;
+		if (((source[0] ^ cluster.network6) | (destination[0] ^ cluster.network6)) & cluster.mask6)
 			return 0;
 		protocol = ip->nexthdr;
-		__builtin_memcpy(flow->source, &ip->saddr, sizeof(flow->source));
-		__builtin_memcpy(flow->destination, &ip->daddr, sizeof(flow->destination));
-		flow->source_port = headers->v6.transport.source_port;
-		flow->destination_port = headers->v6.transport.destination_port;
-		flow->protocol = protocol;
-		flow->is_ipv4 = 0;
+		*flow = (struct flow){
+			.source = { source[0], source[1] },
+			.destination = { destination[0], destination[1] },
+			.rest = headers->v6.transport.ports | protocol << PROTOCOL_SHIFT,
+		};
 		network = sizeof(*ip);
 		packet->sequence = bpf_ntohl(headers->v6.transport.sequence);
 		packet->dscp = ip->priority << 2 | ip->flow_lbl[0] >> 6;
@@ -274,7 +276,7 @@ static __always_inline int parse(struct __sk_buff *skb, struct headers *headers,
 
 static __always_inline struct last_packet *last_packet(void)
 {
-	__u32 first = 0;
+	__u64 first = 0;
 	return bpf_map_lookup_elem(&last_packets, &first);
 }
 
@@ -289,14 +291,12 @@ static __always_inline int is_same_flow(struct flow *one, struct flow *other)
 
 static __always_inline struct way *opposite_way(struct flow *flow)
 {
+	__u32 ports = flow->rest;
 	struct flow opposite = {
-		.source_port = flow->destination_port,
-		.destination_port = flow->source_port,
-		.protocol = flow->protocol,
-		.is_ipv4 = flow->is_ipv4,
+		.source = { flow->destination[0], flow->destination[1] },
+		.destination = { flow->source[0], flow->source[1] },
+		.rest = (flow->rest ^ ports) | ports << 16 | ports >> 16,
 	};
-	__builtin_memcpy(opposite.source, flow->destination, sizeof(opposite.source));
-	__builtin_memcpy(opposite.destination, flow->source, sizeof(opposite.destination));
 	return bpf_map_lookup_elem(&ways, &opposite);
 }
 
@@ -310,7 +310,8 @@ static __always_inline int count(struct flow *flow, __u64 now)
 		sum = (sum ^ ((__u64 *)flow)[i]) * 0x9e3779b97f4a7c15ULL;
 		sum ^= sum >> 32;
 	}
-	__u32 hash = sum, position = hash % RATES;
+	__u32 hash = sum;
+	__u64 position = hash % RATES;
 	struct rate *rate = bpf_map_lookup_elem(&rates, &position);
 	if (!rate)
 		return 0;
@@ -393,7 +394,7 @@ static __always_inline void record(struct __sk_buff *skb, struct packet *packet,
 	way->priority = skb->priority;
 	way->is_routed = hops;
 	way->is_to_pod = is_to_pod;
-	if (last->flow.protocol == IPPROTO_TCP) {
+	if (PROTOCOL(&last->flow) == IPPROTO_TCP) {
 		// Both directions change to the fast path together. The last packet that connection tracking saw is then no repetition,
 		// for which it would keep a short timeout.
 		__u64 older = way->learned < opposite->learned ? way->learned : opposite->learned;
@@ -418,45 +419,43 @@ static __always_inline int learn(struct __sk_buff *skb, __u8 is_to_pod)
 	// The flow differs after NAT.
 	int is_last = last->ticket == ticket && is_same_flow(&report.flow, &last->flow) && (is_to_pod || last->arrival.is_from_pod);
 	struct way *way = bpf_map_lookup_elem(&ways, &report.flow);
-	struct way *opposite = 0;
 	__u64 now = bpf_ktime_get_coarse_ns();
-	int has_changed = 0;
 	if (way) {
-		opposite = opposite_way(&report.flow);
+		struct way *opposite = opposite_way(&report.flow);
 		if (!opposite)
 			return TC_ACT_UNSPEC;
-		has_changed = observe(&packet, way, opposite);
-		if (way->is_permitted && !has_changed) {
+		if (observe(&packet, way, opposite)) {
+			report.links = 0;
+			report.rest = (__u64)HAS_CHANGED << 32;
+			if (!bpf_ringbuf_output(&reports, &report, sizeof(report), 0))
+				way->is_dormant = 0;
+			return TC_ACT_UNSPEC;
+		}
+		if (way->is_permitted) {
 			if (is_last)
 				record(skb, &packet, last, way, opposite, is_to_pod, now);
 			return TC_ACT_UNSPEC;
 		}
 	}
-	if (!has_changed && !(is_last && !packet.unusual_flags && count(&report.flow, now)))
-		return TC_ACT_UNSPEC;
-	report.from = last->arrival.link;
-	report.to = skb->ifindex;
-	report.is_from_pod = last->arrival.is_from_pod;
-	report.is_to_pod = is_to_pod;
-	report.reason = has_changed ? HAS_CHANGED : IS_BUSY;
-	if (!bpf_ringbuf_output(&reports, &report, sizeof(report), 0) && way)
-		way->is_dormant = 0;
+	if (is_last && !packet.unusual_flags && count(&report.flow, now)) {
+		report.links = last->arrival.link | (__u64)skb->ifindex << 32;
+		report.rest = last->arrival.is_from_pod | is_to_pod << 16 | (__u64)IS_BUSY << 32;
+		bpf_ringbuf_output(&reports, &report, sizeof(report), 0);
+	}
 	return TC_ACT_UNSPEC;
 }
 
 static __always_inline int decrease_hop_limit(struct __sk_buff *skb, struct headers *headers, struct flow *flow)
 {
-	if (flow->is_ipv4) {
+	if (flow->rest & IS_IPV4) {
 		struct iphdr *ip = &headers->v4.ip;
 		// As ip_decrease_ttl() in include/net/ip.h. The sum of the header stays the same.
 		__u32 check = ip->check + bpf_htons(0x0100);
-		ip->check = check + (check >= 0xffff);
-		ip->ttl--;
-		return bpf_skb_store_bytes(skb, ETH_HLEN + offsetof(struct iphdr, ttl), &ip->ttl, 4, 0);
+		__u64 fields = (__u8)(ip->ttl - 1) | ip->protocol << 8 | (__u64)(__u16)(check + (check >= 0xffff)) << 16;
+		return bpf_skb_store_bytes(skb, ETH_HLEN + offsetof(struct iphdr, ttl), &fields, 4, 0);
 	}
-	struct ipv6hdr *ip = &headers->v6.ip;
-	ip->hop_limit--;
-	return bpf_skb_store_bytes(skb, ETH_HLEN + offsetof(struct ipv6hdr, hop_limit), &ip->hop_limit, 1, BPF_F_RECOMPUTE_CSUM);
+	__u64 hop_limit = headers->v6.ip.hop_limit - 1;
+	return bpf_skb_store_bytes(skb, ETH_HLEN + offsetof(struct ipv6hdr, hop_limit), &hop_limit, 1, BPF_F_RECOMPUTE_CSUM);
 }
 
 static __always_inline int replay(struct __sk_buff *skb, __u8 is_from_pod)
@@ -478,7 +477,7 @@ static __always_inline int replay(struct __sk_buff *skb, __u8 is_from_pod)
 		skb->mark = way->mark;
 		skb->priority = way->priority;
 		way->fast_packets++;
-		if (flow.protocol == IPPROTO_TCP)
+		if (PROTOCOL(&flow) == IPPROTO_TCP)
 			note_progress(&packet, way);
 		// The queueing discipline and the programs of others on a pod's link still apply, unlike with bpf_redirect_peer().
 		return bpf_redirect(way->link, 0);

@@ -148,7 +148,7 @@ fn without_kernel_support(enforcement: Enforcement) -> Result<()> {
             ),
         )),
         Enforcement::Optional => {
-            cni::warn(&format!(
+            cni::warn(format!(
                 "heddle: the source check is off, because the kernel has no {feature}"
             ));
             Ok(())

@@ -37,7 +37,7 @@ pub fn delete_previous(call: &Call, ipam: &Ipam, addresses: &[IpNetwork], nft: &
         return;
     }
     if let Err(error) = walk(call, ipam, &clean, addresses, nft) {
-        cni::warn(&format!(
+        cni::warn(format!(
             "heddle: connections of a previous pod with the same address may remain: {error}"
         ));
     }

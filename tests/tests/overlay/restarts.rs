@@ -137,6 +137,12 @@ pub fn restart_without_changes_writes_nothing() -> Result {
     let mut cluster = Cluster::fixed("")?;
     cluster.pods()?;
     for member in &mut cluster.members {
+        // The end of duplicate address detection is an event too.
+        wait::until(TIMEOUT, "valid addresses", || {
+            let tentative = sh(member.node.space(), "ip address show tentative")?;
+            ensure!(tentative.is_empty(), "{tentative}");
+            Ok(())
+        })?;
         let before = Snapshot::of(member.node.space())?.without(&["/run/heddle"]);
         let conflist_stat = "stat -c '%Y %i' /etc/cni/net.d/10-heddle.conflist";
         let conflist_before = sh(member.node.space(), conflist_stat)?;
