@@ -180,25 +180,35 @@ struct transport {
 	__be32 sequence;
 };
 
-struct headers {
-	union {
-		struct {
-			struct iphdr ip;
-			struct transport transport;
-		} v4;
-		struct {
-			struct ipv6hdr ip;
-			struct transport transport;
-		} v6;
-	};
-	// The next eight bytes of TCP.
+// The next eight bytes of TCP.
+struct tcp_rest {
+	__be32 acknowledgement;
+	__u8 length;
+	__u8 flags;
+	__u16 window;
+};
+
+// The first write to each word of the stack costs a barrier against speculative execution, so these share their words.
+union buffer {
 	struct {
-		__be32 acknowledgement;
-		__u8 length;
-		__u8 flags;
-		__u16 window;
-	} tcp;
-} __attribute__((aligned(8)));
+		struct iphdr ip;
+		struct transport transport;
+	} v4;
+	struct {
+		struct ipv6hdr ip;
+		struct transport transport;
+	} v6;
+	struct {
+		struct flow flow;
+		union {
+			struct tcp_rest tcp;
+			__u64 word;
+		};
+	} after_flow;
+	struct flow flow;
+	struct report report;
+	__u64 words[7];
+};
 
 struct packet {
 	// Length of the IP packet; for a GSO packet, of each segment.
@@ -207,6 +217,7 @@ struct packet {
 	__u32 acknowledgement;
 	// The number of bytes after the TCP header.
 	__u32 data;
+	__u16 checksum;
 	__u8 dscp;
 	__u8 hop_limit;
 	__u8 has_zero_window;
@@ -214,58 +225,69 @@ struct packet {
 	__u8 unusual_flags;
 };
 
-// Returns 0 unless the packet is TCP or UDP within the cluster CIDRs, and can be forwarded without looking further.
-static __always_inline int parse(struct __sk_buff *skb, struct headers *headers, struct packet *packet, struct flow *flow)
+// The verifier requires this before a helper writes to the buffer.
+static __always_inline void clear(union buffer *buffer, int words)
+{
+#pragma unroll
+	for (int i = 0; i < words; i++)
+		buffer->words[i] = 0;
+}
+
+// Sets `buffer->flow`. Returns 0 unless the packet is TCP or UDP within the cluster CIDRs, and can be forwarded without looking further.
+static __always_inline int parse(struct __sk_buff *skb, union buffer *buffer, struct packet *packet)
 {
 	__u64 network, protocol;
 	if (skb->vlan_present)
 		return 0;
 	if (skb->protocol == bpf_htons(ETH_P_IP)) {
-		struct iphdr *ip = &headers->v4.ip;
-		if (bpf_skb_load_bytes(skb, ETH_HLEN, ip, sizeof(headers->v4)))
+		struct iphdr *ip = &buffer->v4.ip;
+		clear(buffer, 4);
+		if (bpf_skb_load_bytes(skb, ETH_HLEN, ip, sizeof(buffer->v4)))
 			return 0;
-		if (((ip->saddr ^ cluster.network4) | (ip->daddr ^ cluster.network4)) & cluster.mask4)
+		__u64 source = ip->saddr, destination = ip->daddr;
+		if (((source ^ cluster.network4) | (destination ^ cluster.network4)) & cluster.mask4)
 			return 0;
 		if (ip->ihl != 5 || ip->frag_off & bpf_htons(FRAGMENT))
 			return 0;
 		protocol = ip->protocol;
-		*flow = (struct flow){
-			.source[1] = (__u64)ip->saddr << 32,
-			.destination[1] = (__u64)ip->daddr << 32,
-			.rest = headers->v4.transport.ports | protocol << PROTOCOL_SHIFT | IS_IPV4,
-		};
 		network = sizeof(*ip);
-		packet->sequence = bpf_ntohl(headers->v4.transport.sequence);
+		packet->sequence = bpf_ntohl(buffer->v4.transport.sequence);
+		packet->checksum = ip->check;
 		packet->dscp = ip->tos >> 2;
 		packet->hop_limit = ip->ttl;
+		__u64 rest = buffer->v4.transport.ports | protocol << PROTOCOL_SHIFT | IS_IPV4;
+		buffer->flow = (struct flow){ { 0, source << 32 }, { 0, destination << 32 }, rest };
 	} else if (skb->protocol == bpf_htons(ETH_P_IPV6)) {
-		struct ipv6hdr *ip = &headers->v6.ip;
-		if (bpf_skb_load_bytes(skb, ETH_HLEN, ip, sizeof(headers->v6)))
+		struct ipv6hdr *ip = &buffer->v6.ip;
+		clear(buffer, 6);
+		if (bpf_skb_load_bytes(skb, ETH_HLEN, ip, sizeof(buffer->v6)))
 			return 0;
 		__u64 *source = (__u64 *)&ip->saddr, *destination = (__u64 *)&ip->daddr;
 		if (((source[0] ^ cluster.network6) | (destination[0] ^ cluster.network6)) & cluster.mask6)
 			return 0;
 		protocol = ip->nexthdr;
-		*flow = (struct flow){
-			.source = { source[0], source[1] },
-			.destination = { destination[0], destination[1] },
-			.rest = headers->v6.transport.ports | protocol << PROTOCOL_SHIFT,
-		};
 		network = sizeof(*ip);
-		packet->sequence = bpf_ntohl(headers->v6.transport.sequence);
+		packet->sequence = bpf_ntohl(buffer->v6.transport.sequence);
 		packet->dscp = ip->priority << 2 | ip->flow_lbl[0] >> 6;
 		packet->hop_limit = ip->hop_limit;
+		// The addresses start at the second word.
+#pragma unroll
+		for (int i = 0; i < 4; i++)
+			buffer->words[i] = buffer->words[i + 1];
+		buffer->flow.rest = buffer->v6.transport.ports | protocol << PROTOCOL_SHIFT;
 	} else {
 		return 0;
 	}
 	__u32 length = network + sizeof(struct transport);
 	if (protocol == IPPROTO_TCP) {
-		if (bpf_skb_load_bytes(skb, ETH_HLEN + length, &headers->tcp, sizeof(headers->tcp)))
+		struct tcp_rest *tcp = &buffer->after_flow.tcp;
+		buffer->after_flow.word = 0;
+		if (bpf_skb_load_bytes(skb, ETH_HLEN + length, tcp, sizeof(*tcp)))
 			return 0;
-		length = network + (headers->tcp.length >> 4) * 4;
-		packet->unusual_flags = (headers->tcp.flags ^ ACK) & (FIN | SYN | RST | ACK | URG);
-		packet->has_zero_window = !headers->tcp.window;
-		packet->acknowledgement = bpf_ntohl(headers->tcp.acknowledgement);
+		length = network + (tcp->length >> 4) * 4;
+		packet->unusual_flags = (tcp->flags ^ ACK) & (FIN | SYN | RST | ACK | URG);
+		packet->has_zero_window = !tcp->window;
+		packet->acknowledgement = bpf_ntohl(tcp->acknowledgement);
 		packet->data = skb->len - ETH_HLEN - length;
 	} else if (protocol != IPPROTO_UDP) {
 		return 0;
@@ -410,24 +432,24 @@ static __always_inline int learn(struct __sk_buff *skb, __u8 is_to_pod)
 {
 	__u32 ticket = skb->tc_index & TICKET;
 	skb->tc_index ^= ticket;
-	struct headers headers = {};
+	union buffer buffer;
 	struct packet packet = {};
-	struct report report;
+	struct report *report = &buffer.report;
 	struct last_packet *last = last_packet();
-	if (!last || !parse(skb, &headers, &packet, &report.flow))
+	if (!last || !parse(skb, &buffer, &packet))
 		return TC_ACT_UNSPEC;
 	// The flow differs after NAT.
-	int is_last = last->ticket == ticket && is_same_flow(&report.flow, &last->flow) && (is_to_pod || last->arrival.is_from_pod);
-	struct way *way = bpf_map_lookup_elem(&ways, &report.flow);
+	int is_last = last->ticket == ticket && is_same_flow(&report->flow, &last->flow) && (is_to_pod || last->arrival.is_from_pod);
+	struct way *way = bpf_map_lookup_elem(&ways, &report->flow);
 	__u64 now = bpf_ktime_get_coarse_ns();
 	if (way) {
-		struct way *opposite = opposite_way(&report.flow);
+		struct way *opposite = opposite_way(&report->flow);
 		if (!opposite)
 			return TC_ACT_UNSPEC;
 		if (observe(&packet, way, opposite)) {
-			report.links = 0;
-			report.rest = (__u64)HAS_CHANGED << 32;
-			if (!bpf_ringbuf_output(&reports, &report, sizeof(report), 0))
+			report->links = 0;
+			report->rest = (__u64)HAS_CHANGED << 32;
+			if (!bpf_ringbuf_output(&reports, report, sizeof(*report), 0))
 				way->is_dormant = 0;
 			return TC_ACT_UNSPEC;
 		}
@@ -437,47 +459,47 @@ static __always_inline int learn(struct __sk_buff *skb, __u8 is_to_pod)
 			return TC_ACT_UNSPEC;
 		}
 	}
-	if (is_last && !packet.unusual_flags && count(&report.flow, now)) {
-		report.links = last->arrival.link | (__u64)skb->ifindex << 32;
-		report.rest = last->arrival.is_from_pod | is_to_pod << 16 | (__u64)IS_BUSY << 32;
-		bpf_ringbuf_output(&reports, &report, sizeof(report), 0);
+	if (is_last && !packet.unusual_flags && count(&report->flow, now)) {
+		report->links = last->arrival.link | (__u64)skb->ifindex << 32;
+		report->rest = last->arrival.is_from_pod | is_to_pod << 16 | (__u64)IS_BUSY << 32;
+		bpf_ringbuf_output(&reports, report, sizeof(*report), 0);
 	}
 	return TC_ACT_UNSPEC;
 }
 
-static __always_inline int decrease_hop_limit(struct __sk_buff *skb, struct headers *headers, struct flow *flow)
+// Overwrites the source address of the flow.
+static __always_inline int decrease_hop_limit(struct __sk_buff *skb, union buffer *buffer, struct packet *packet)
 {
-	if (flow->rest & IS_IPV4) {
-		struct iphdr *ip = &headers->v4.ip;
+	__u8 hop_limit = packet->hop_limit - 1;
+	if (buffer->flow.rest & IS_IPV4) {
 		// As ip_decrease_ttl() in include/net/ip.h. The sum of the header stays the same.
-		__u32 check = ip->check + bpf_htons(0x0100);
-		__u64 fields = (__u8)(ip->ttl - 1) | ip->protocol << 8 | (__u64)(__u16)(check + (check >= 0xffff)) << 16;
-		return bpf_skb_store_bytes(skb, ETH_HLEN + offsetof(struct iphdr, ttl), &fields, 4, 0);
+		__u32 check = packet->checksum + bpf_htons(0x0100);
+		buffer->words[0] = hop_limit | PROTOCOL(&buffer->flow) << 8 | (__u64)(__u16)(check + (check >= 0xffff)) << 16;
+		return bpf_skb_store_bytes(skb, ETH_HLEN + offsetof(struct iphdr, ttl), buffer, 4, 0);
 	}
-	__u64 hop_limit = headers->v6.ip.hop_limit - 1;
-	return bpf_skb_store_bytes(skb, ETH_HLEN + offsetof(struct ipv6hdr, hop_limit), &hop_limit, 1, BPF_F_RECOMPUTE_CSUM);
+	buffer->words[0] = hop_limit;
+	return bpf_skb_store_bytes(skb, ETH_HLEN + offsetof(struct ipv6hdr, hop_limit), buffer, 1, BPF_F_RECOMPUTE_CSUM);
 }
 
 static __always_inline int replay(struct __sk_buff *skb, __u8 is_from_pod)
 {
-	struct headers headers = {};
+	union buffer buffer;
 	struct packet packet = {};
-	struct flow flow;
 	// An uplink also receives frames for other hosts. Those of pods are for the bridge or another pod.
-	if ((!is_from_pod && skb->pkt_type != PACKET_HOST) || !parse(skb, &headers, &packet, &flow))
+	if ((!is_from_pod && skb->pkt_type != PACKET_HOST) || !parse(skb, &buffer, &packet))
 		return TC_ACT_UNSPEC;
-	struct way *way = bpf_map_lookup_elem(&ways, &flow);
+	struct way *way = bpf_map_lookup_elem(&ways, &buffer.flow);
 	if (way && !packet.unusual_flags && packet.length <= way->longest && skb->ifindex == way->arrival.link &&
 	    skb->mark == way->arrival.mark && skb->priority == way->arrival.priority && packet.dscp == way->arrival.dscp &&
 	    packet.hop_limit == way->arrival.hop_limit && bpf_ktime_get_coarse_ns() < way->expires) {
 		// These fail only without memory for a copy of the headers.
 		if (bpf_skb_store_bytes(skb, 0, way->addresses, sizeof(way->addresses), 0) ||
-		    (way->is_routed && decrease_hop_limit(skb, &headers, &flow)))
+		    (way->is_routed && decrease_hop_limit(skb, &buffer, &packet)))
 			return TC_ACT_SHOT;
 		skb->mark = way->mark;
 		skb->priority = way->priority;
 		way->fast_packets++;
-		if (PROTOCOL(&flow) == IPPROTO_TCP)
+		if (PROTOCOL(&buffer.flow) == IPPROTO_TCP)
 			note_progress(&packet, way);
 		// The queueing discipline and the programs of others on a pod's link still apply, unlike with bpf_redirect_peer().
 		return bpf_redirect(way->link, 0);
@@ -485,7 +507,7 @@ static __always_inline int replay(struct __sk_buff *skb, __u8 is_from_pod)
 	struct last_packet *last = last_packet();
 	if (!last)
 		return TC_ACT_UNSPEC;
-	last->flow = flow;
+	last->flow = buffer.flow;
 	last->arrival = (struct arrival){
 		.link = skb->ifindex,
 		.mark = skb->mark,

@@ -71,7 +71,7 @@ impl Firewall {
         // The source check has accepted these.
         let of_peers = Expr::input_interface_index(self.uplink_index)
             .then(Expr::ct_state_untracked())
-            .then(Expr::udp_destination_port(self.local_vxlan_port));
+            .then(Expr::destination_port(self.local_vxlan_port));
         rules.add(INPUT, of_peers, Expr::accept());
         for port in self
             .ports

@@ -45,8 +45,9 @@ impl Firewall {
             let other = self.local_vxlan().then(Expr::destination_is_remote(false));
             rules.drop(SOURCE_CHECK, other, Guard::VxlanSource);
         } else if let Some(own) = self.endpoint {
+            // Without the VNI: the datagrams of a peer itself are accepted with any.
             let received = Expr::input_interface_index(self.uplink_index)
-                .then(self.vxlan())
+                .then(Expr::udp_destination_port(self.vxlan_port))
                 .then(from_peer(own))
                 .then(Expr::destination_address(own));
             rules.add(SOURCE_CHECK, received, Expr::notrack().then(Expr::accept()));
