@@ -32,6 +32,7 @@ OUTPUT   = $(or $(CARGO_TARGET_DIR),target)
 AS_ROOT := $(if $(filter 0,$(shell id -u)),,sudo -E)
 TOOLS   := $(CURDIR)/target/tools
 FAST_PATH := overlay-daemon/bpf/fast_path
+FAST_PATH_OBJECT ?= $(FAST_PATH).o
 # With `--workspace`, all commands use the same features of the dependencies, which are then compiled once.
 # The tests find the programs that cargo builds for debugging; these variables select the shipped ones.
 SHIPPED := HEDDLE_CNI="$(CURDIR)/dist/heddle-cni" HEDDLE="$(CURDIR)/dist/heddle"
@@ -189,8 +190,8 @@ bench-peers: ## The latest reference plugins and flannel, for `make bench` and t
 	GOBIN=$(PEERS) CGO_ENABLED=0 go install $(FLANNEL_PLUGIN)
 
 fast-path: ## The committed object of the fast path's eBPF programs (requires clang and llvm 14, libbpf-dev)
-	clang -O2 -g -fno-strict-aliasing -ffile-prefix-map=$(CURDIR)=. -target bpf -Wall -I/usr/include/$(shell uname -m)-linux-gnu -c $(FAST_PATH).c -o $(FAST_PATH).o
-	llvm-strip -g --remove-section=.BTF.ext $(FAST_PATH).o
+	clang -O2 -g -fno-strict-aliasing -ffile-prefix-map=$(CURDIR)=. -target bpf -Wall -I/usr/include/$(shell uname -m)-linux-gnu -c $(FAST_PATH).c -o $(FAST_PATH_OBJECT)
+	llvm-strip -g --remove-section=.BTF.ext $(FAST_PATH_OBJECT)
 
 hot-functions: ## The committed order of the functions in heddle-cni (requires valgrind)
 	$(BUILD_PLUGINS) -C strip=none
@@ -201,7 +202,8 @@ lint: ## What a change must pass besides the tests
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 	cargo metadata --locked --format-version 1 --manifest-path fuzz/Cargo.toml >/dev/null # If it fails: run it without --locked
-	@if clang --version 2>/dev/null | grep -q 'version 14'; then $(MAKE) fast-path && git diff --exit-code -- $(FAST_PATH).o; \
+	@if clang --version 2>/dev/null | grep -q 'version 14'; then \
+	 $(MAKE) fast-path FAST_PATH_OBJECT=$(OUTPUT)/fast_path.o && cmp $(OUTPUT)/fast_path.o $(FAST_PATH).o; \
 	 else echo "skipped: clang 14 is not installed: the object of the fast path is not compared with its source"; fi
 	@if command -v cargo-deny >/dev/null; then cargo deny check bans licenses sources; \
 	 else echo "skipped: cargo-deny is not installed (cargo install cargo-deny): dependencies are not checked"; fi
