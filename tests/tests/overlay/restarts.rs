@@ -140,7 +140,7 @@ pub fn restart_without_changes_writes_nothing() -> Result {
         // The end of duplicate address detection is an event too.
         wait::until(TIMEOUT, "valid addresses", || {
             let tentative = sh(member.node.space(), "ip address show tentative")?;
-            ensure!(tentative.is_empty(), "{tentative}");
+            ensure!(!tentative.contains("tentative"), "{tentative}");
             Ok(())
         })?;
         let before = Snapshot::of(member.node.space())?.without(&["/run/heddle"]);
