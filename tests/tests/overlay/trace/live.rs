@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{TIMEOUT, problem_hop, trace};
 
 /// Marked packets are seen on every link, or up to the link before the loss, and nothing remains on the node. The loss is
-/// caused by a foreign nftables rule, which a trace without packets does not evaluate.
+/// caused by a foreign nftables rule in postrouting, which a trace without packets does not evaluate.
 pub fn marked_packets_are_seen_up_to_their_loss() -> Result {
     let cluster = Cluster::fixed("")?;
     let pods = cluster.pods()?;
@@ -41,7 +41,7 @@ pub fn marked_packets_are_seen_up_to_their_loss() -> Result {
     }
     snapshot(member)?.same_as(&before)?;
 
-    let rule = "nft 'table inet foreign { chain drops { type filter hook forward priority 7; ip daddr 10.32.3.0/24 drop; }; }'";
+    let rule = "nft 'table inet foreign { chain drops { type filter hook postrouting priority 7; ip daddr 10.32.3.0/24 drop; }; }'";
     sh(member.node.space(), rule)?;
     let (from, to) = (address(0, 0), address(2, 0));
     let (success, without_packets) = trace(member, &from, &to)?;
