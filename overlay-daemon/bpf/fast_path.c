@@ -13,7 +13,7 @@
 //
 // The programs that are attached to links only call these, through a map that the kernel empties when the daemon ends. Then all
 // packets take the slow path. Attaching by tcx would do the same, but for each link the kernel would wait for an RCU grace period
-// and change no other link meanwhile, and it requires Linux 6.6. Only the uplink uses it.
+// and change no other link meanwhile, and it requires Linux 6.6. Only the uplink and the VXLAN devices use it.
 //
 // The daemon lacks CAP_PERFMON, so the verifier forbids comparing and subtracting pointers (`allow_ptr_leaks` in kernel/bpf/verifier.c).
 // Direct packet access needs that, hence the helpers that copy headers. Linux 6.1 then also forbids writing a part of a stack slot that holds

@@ -217,10 +217,6 @@ pub fn metadata_matches_equal_those_of_nft() {
             "ct state established accept",
             Expr::ct_state_established().then(Expr::accept()),
         ),
-        (
-            "ct status ! snat,dnat accept",
-            Expr::ct_status_no_nat().then(Expr::accept()),
-        ),
     ]);
 }
 

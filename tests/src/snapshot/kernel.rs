@@ -71,7 +71,7 @@ pub(super) fn lines(space: &Space) -> Result<Vec<String>> {
         }
     }
     for qdisc in inspect::tool(space, "tc", "-j qdisc show")? {
-        // The daemon adds it to the links of running pods, for the fast path.
+        // The daemon adds it to the VXLAN devices after their creation, for the fast path.
         if qdisc["kind"] != "clsact" {
             lines.push(format!("qdisc {}", without_volatile(&qdisc)));
         }

@@ -320,6 +320,55 @@ pub fn links_are_prepared_unless_egress_is_limited() -> Result {
     Ok(())
 }
 
+/// As that of a pod from before the fast path was available.
+pub fn links_of_running_pods_are_not_prepared() -> Result {
+    let mut cluster = Cluster::fixed("")?;
+    let member = &mut cluster.members[0];
+    member.stop(false)?;
+    member.add_pod("old")?;
+    let port = first_port(&member.node)?;
+    sh(
+        member.node.space(),
+        &format!("tc qdisc delete dev {port} clsact"),
+    )?;
+    member.add_pod("new")?;
+    member.start()?;
+    wait_for_links(member, 1)?;
+    let qdiscs = sh(member.node.space(), &format!("tc qdisc show dev {port}"))?;
+    ensure!(!qdiscs.contains("clsact"), "{qdiscs}");
+    Ok(())
+}
+
+/// The filter counts the packets by redirecting copies to another link.
+pub fn later_filters_of_the_vxlan_device_see_each_packet() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let node = &cluster.members[0].node;
+    let echo = UdpEcho::start(pods[2].pod.space(), (pods[2].addresses[0], 0).into())?;
+    let flow = Flow::new(&pods[0].pod, echo.address())?;
+    flow.wait_until_fast(node)?;
+    sh(
+        node.space(),
+        "ip link add copies up type veth peer name sink; ip link set sink up\n\
+         tc qdisc replace dev vxlan.heddle clsact\n\
+         tc filter add dev vxlan.heddle ingress pref 1 u32 match u32 0 0 action mirred egress mirror dev copies continue",
+    )?;
+    let copies = || {
+        Ok::<_, anyhow::Error>(
+            ip_one(node.space(), "-s link show dev copies")?["stats64"]["tx"]["packets"].as_u64(),
+        )
+    };
+    wait::until(TIMEOUT, "copies of packets on the fast path", || {
+        let before = copies()?;
+        let bridged = flow.bridged_frames(node)?;
+        let is_complete = copies()? >= before.map(|before| before + ROUND_TRIPS);
+        ensure!(
+            is_complete && bridged < ROUND_TRIPS / 4,
+            "{bridged} frames were bridged"
+        );
+        Ok(())
+    })
+}
+
 pub fn filters_of_others_see_each_packet() -> Result {
     let (cluster, pods) = start_cluster()?;
     let node = &cluster.members[0].node;

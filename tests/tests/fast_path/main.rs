@@ -44,7 +44,9 @@ fn main() -> ExitCode {
         forwarding::direct_paths_use_it_unless_the_uplink_has_filters,
         forwarding::pods_of_one_node_use_it: [Need::BridgeNetfilter],
         forwarding::links_are_prepared_unless_egress_is_limited: [Need::Link("ifb")],
+        forwarding::links_of_running_pods_are_not_prepared,
         forwarding::flooded_frames_are_not_recorded,
+        forwarding::later_filters_of_the_vxlan_device_see_each_packet,
         forwarding::filters_of_others_see_each_packet: [Need::Matchall],
     ])
 }

@@ -124,42 +124,35 @@ impl Expr {
     pub fn ct_state_established_related() -> Self {
         /// `NF_CT_STATE_BIT(IP_CT_ESTABLISHED)` and `(IP_CT_RELATED)`.
         const KNOWN: u32 = 0b110;
-        Self::connection(STATE, KNOWN, true)
+        Self::connection(STATE, KNOWN)
     }
 
     /// `ct state established`.
     pub fn ct_state_established() -> Self {
         /// `NF_CT_STATE_BIT(IP_CT_ESTABLISHED)`.
         const ESTABLISHED: u32 = 0b10;
-        Self::connection(STATE, ESTABLISHED, true)
+        Self::connection(STATE, ESTABLISHED)
     }
 
     /// `ct state untracked`.
     pub fn ct_state_untracked() -> Self {
         /// `NF_CT_STATE_UNTRACKED_BIT`.
         const UNTRACKED: u32 = 1 << 6;
-        Self::connection(STATE, UNTRACKED, true)
+        Self::connection(STATE, UNTRACKED)
     }
 
     /// `ct state related`.
     pub fn ct_state_related() -> Self {
         /// `NF_CT_STATE_BIT(IP_CT_RELATED)`.
         const RELATED: u32 = 0b100;
-        Self::connection(STATE, RELATED, true)
-    }
-
-    /// `ct status & (snat | dnat) == 0`: matches connections without NAT.
-    pub fn ct_status_no_nat() -> Self {
-        /// `IPS_NAT_MASK`.
-        const NAT: u32 = 0x30;
-        Self::connection(STATUS, NAT, false)
+        Self::connection(STATE, RELATED)
     }
 
     /// `ct status dnat`.
     pub fn ct_status_dnat() -> Self {
         /// `IPS_DST_NAT`.
         const DNAT: u32 = 0x20;
-        Self::connection(STATUS, DNAT, true)
+        Self::connection(STATUS, DNAT)
     }
 
     /// `jump CHAIN`.
@@ -172,8 +165,8 @@ impl Expr {
         Self(vec![to(Verdict::Goto, chain)])
     }
 
-    /// `ct KEY & BITS != 0`, or `== 0`.
-    fn connection(key: u32, bits: u32, any: bool) -> Self {
+    /// `ct KEY & BITS != 0`.
+    fn connection(key: u32, bits: u32) -> Self {
         /// `NFTA_CT_DREG`, `NFTA_CT_KEY`.
         const FIELDS: [u16; 2] = [1, 2];
         Self(vec![
@@ -182,7 +175,7 @@ impl Expr {
                 &[(FIELDS[0], Register::Reg1.into()), (FIELDS[1], key)],
             ),
             mask(bits.to_ne_bytes().to_vec()),
-            compared(vec![0; 4], !any),
+            compared(vec![0; 4], false),
         ])
     }
 }

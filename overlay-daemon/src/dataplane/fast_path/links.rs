@@ -9,7 +9,7 @@ use netlink::{Event, Handle, Link, Monitor};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use tracing::warn;
 
-use super::programs::{AttachedPrograms, LinkKind, Programs, prepare};
+use super::programs::{AttachedPrograms, Hook, LinkKind, Programs, prepare};
 use super::{FastPathState, Publisher};
 use crate::config::{Config, Routing};
 use crate::model::names::DEVICES;
@@ -36,13 +36,14 @@ pub struct Links {
 struct KnownLink {
     name: String,
     kind: LinkKind,
+    hook: Hook,
     progress: Progress,
 }
 
 enum Progress {
     /// The programs are attached at this time.
     Waiting(Instant),
-    /// Filters are enabled.
+    /// Filters are enabled, or not needed.
     Prepared,
     Attached {
         _programs: AttachedPrograms,
@@ -117,15 +118,32 @@ impl Links {
         self.links
             .retain(|index, _| links.contains_key(index) || is_unchanged(index));
         for (index, (link, kind)) in links {
-            self.links.entry(index).or_insert_with(|| KnownLink {
-                name: link.name,
-                kind,
-                progress: match kind {
-                    LinkKind::Pod => Progress::Waiting(Instant::now() + PLUGINS_TIME),
-                    LinkKind::Vxlan => Progress::Waiting(Instant::now()),
-                    LinkKind::Uplink => Progress::Prepared,
-                },
-            });
+            let (hook, progress) = match kind {
+                LinkKind::Pod => (
+                    Hook::Filter,
+                    Progress::Waiting(Instant::now() + PLUGINS_TIME),
+                ),
+                LinkKind::Vxlan if self.route.has_ingress_qdisc(index)? => {
+                    (Hook::Filter, Progress::Waiting(Instant::now()))
+                }
+                LinkKind::Vxlan | LinkKind::Uplink => (Hook::Tcx, Progress::Prepared),
+            };
+            if self
+                .links
+                .get(&index)
+                .is_none_or(|known| known.hook != hook)
+            {
+                let name = link.name;
+                self.links.insert(
+                    index,
+                    KnownLink {
+                        name,
+                        kind,
+                        hook,
+                        progress,
+                    },
+                );
+            }
         }
         Ok(())
     }
@@ -152,12 +170,22 @@ impl Links {
     fn attach(&mut self) {
         for link in self.links.values_mut() {
             let next = match link.progress {
-                Progress::Waiting(time) if time <= Instant::now() => {
-                    prepare(&link.name).map(|()| Progress::Prepared)
-                }
+                // The plugin `bridge` prepares the link of a pod before it is up. Later, that would drop packets.
+                Progress::Waiting(time) if time <= Instant::now() => match link.kind {
+                    LinkKind::Pod => Ok(Progress::Prepared),
+                    LinkKind::Vxlan | LinkKind::Uplink => {
+                        prepare(&link.name).map(|()| Progress::Prepared)
+                    }
+                },
                 Progress::Prepared => {
-                    let attached = self.programs.attach(&link.name, link.kind);
-                    attached.map(|_programs| Progress::Attached { _programs })
+                    match self.programs.attach(&link.name, link.kind, link.hook) {
+                        // The kernel has no tcx. The uplink is not ours, so it gets no queueing discipline.
+                        Err(_) if (link.kind, link.hook) == (LinkKind::Vxlan, Hook::Tcx) => {
+                            link.hook = Hook::Filter;
+                            prepare(&link.name).map(|()| Progress::Prepared)
+                        }
+                        attached => attached.map(|_programs| Progress::Attached { _programs }),
+                    }
                 }
                 _ => continue,
             };
@@ -165,7 +193,7 @@ impl Links {
         }
     }
 
-    /// Only failures of VXLAN devices are problems: a pod may have been deleted, or have ingress filters of another program.
+    /// Only failures of VXLAN devices are problems: a pod may have been deleted, or lack the queueing discipline `clsact`.
     fn describe(&self, state: &mut FastPathState) {
         (state.links, state.problem) = (0, None);
         for link in self.links.values() {

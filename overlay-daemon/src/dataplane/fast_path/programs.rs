@@ -47,6 +47,15 @@ pub enum LinkKind {
     Uplink,
 }
 
+/// How programs are attached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hook {
+    /// By tcx (Linux 6.6), which is faster, and of which nothing remains when the daemon ends. They run before the filters of others.
+    Tcx,
+    /// As the last `tc` filters.
+    Filter,
+}
+
 /// The loaded programs, which share one flow table.
 pub struct Programs {
     loaded: Ebpf,
@@ -97,18 +106,25 @@ impl Programs {
         Ok((programs, reports))
     }
 
-    /// Attaches the programs for this kind of link. [`prepare`] must have been called for it, except for the uplink.
+    /// Attaches the programs for this kind of link. Filters require the queueing discipline that [`prepare`] adds.
     ///
     /// # Errors
-    /// If the link does not exist, or another program has enabled ingress filters only.
-    pub fn attach(&mut self, link: &str, kind: LinkKind) -> Result<AttachedPrograms, Problem> {
-        let [from_pod, to_pod, from_peer, to_peer] = PROGRAMS.map(|(attached, _)| attached);
-        let (ingress, egress) = match kind {
+    /// If the link does not exist, or does not support the hook.
+    pub fn attach(
+        &mut self,
+        link: &str,
+        kind: LinkKind,
+        hook: Hook,
+    ) -> Result<AttachedPrograms, Problem> {
+        let [from_pod, to_pod, from_peer, to_peer] = PROGRAMS;
+        let ((caller, called), (egress, _)) = match kind {
             LinkKind::Pod => (from_pod, to_pod),
             LinkKind::Vxlan | LinkKind::Uplink => (from_peer, to_peer),
         };
-        let ingress = self.attach_one(ingress, link, kind, TcAttachType::Ingress)?;
-        let egress = self.attach_one(egress, link, kind, TcAttachType::Egress)?;
+        // At the ingress, the only purpose of the caller is to have no effect after the end of the daemon.
+        let ingress = if hook == Hook::Tcx { called } else { caller };
+        let ingress = self.attach_one(ingress, link, hook, TcAttachType::Ingress)?;
+        let egress = self.attach_one(egress, link, hook, TcAttachType::Egress)?;
         Ok(AttachedPrograms {
             _filters: [ingress, egress],
         })
@@ -118,18 +134,17 @@ impl Programs {
         &mut self,
         name: &str,
         link: &str,
-        kind: LinkKind,
+        hook: Hook,
         direction: TcAttachType,
     ) -> Result<SchedClassifierLink, Problem> {
         let program = classifier(self.loaded.program_mut(name)).map_err(|error| problem(&error))?;
-        let id = match kind {
-            // The link is not ours. Nothing remains of tcx (Linux 6.6) when the daemon ends.
-            LinkKind::Uplink => program.attach_with_options(
+        let id = match hook {
+            Hook::Tcx => program.attach_with_options(
                 link,
                 direction,
                 TcAttachOptions::TcxOrder(LinkOrder::last()),
             ),
-            LinkKind::Pod | LinkKind::Vxlan => add_filter(program, name, link, direction),
+            Hook::Filter => add_filter(program, name, link, direction),
         };
         id.and_then(|id| program.take_link(id))
             .map_err(|error| problem(&error))

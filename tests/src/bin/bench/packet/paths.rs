@@ -11,7 +11,7 @@ use lab::overlay::{Cluster, Member, gossip_config};
 use lab::{Fabric, Node, Pod, Result, wait};
 use netlink::link::{self, Veth};
 use netlink::netns::Netns;
-use netlink::{Handle, Mac, sysctl};
+use netlink::{Handle, Mac, sysctl, tc};
 use serde_json::Value;
 
 use super::TestPath;
@@ -301,6 +301,8 @@ fn fill(node: &Node, bridge: &str, pods: u16) -> Result {
                 up: true,
             };
             host.execute(vec![veth.request()])?;
+            let port = host.link(&name)?.context("no port")?.index;
+            host.execute(vec![tc::add_clsact_qdisc(port)])?;
         }
         let mut inside = Handle::in_netns(&netns)?;
         let ends = inside.links()?;
