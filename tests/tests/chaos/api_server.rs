@@ -129,7 +129,8 @@ pub fn five_thousand_updates_per_second_are_applied() -> Result {
     wait_for_destinations(&member, &expected_destinations(NODES, |_| 0))?;
     wait_for_watch(&api_server, &member)?;
     let passes = |member: &Member| -> Result<u64> {
-        Ok(member.status()?["passes"].as_u64().unwrap_or_default())
+        let status = member.wait_for("a response", |_| true)?;
+        Ok(status["passes"].as_u64().unwrap_or_default())
     };
     let (passes_before, memory) = (passes(&member)?, member.peak_memory()?);
     let start = Instant::now();

@@ -73,6 +73,7 @@ fn end_revoked_connections(config: &str) -> Result {
     testbed.objects.set("networkpolicies", policy("p", &spec));
     testbed.wait_in_force()?;
     for (address, socket) in sockets {
+        socket.set_read_timeout(Some(Duration::from_secs(1)))?;
         let echo = socket.send(b"x").and_then(|_| socket.recv(&mut [0]));
         ensure!(echo.is_err(), "UDP to {address} continues");
     }
@@ -157,7 +158,7 @@ fn open(client: &Placed, server: IpAddr) -> Result<UdpSocket> {
     };
     let socket = client.pod.run(|| UdpSocket::bind((any, 0)))?;
     client.pod.run(|| socket.connect((server, 80)))?;
-    socket.set_read_timeout(Some(Duration::from_secs(1)))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     Ok(socket)
 }
 
