@@ -1,6 +1,6 @@
 # Heddle's everyday commands. `make demo` and `make test` require root (or sudo) to create namespaces.
 .DEFAULT_GOAL := build
-.PHONY: build other-machine fast-path hot-functions sbom release packages test-package test-systemd image programs test try test-kernels fresh test-k8s conformance policy-conformance soak demo bench bench-encryption bench-peers lint deps missing required install clean
+.PHONY: build other-machine fast-path sbom release packages test-package test-systemd image programs test try test-kernels fresh test-k8s conformance policy-conformance soak demo bench bench-encryption bench-peers lint deps missing required install clean
 
 # The directory of the built programs.
 DIST    := dist
@@ -24,10 +24,7 @@ OTHER_CC := $(OTHER)-linux-gnu-gcc
 export CC_$(subst -,_,$(OTHER_TARGET)) ?= $(OTHER_CC)
 export CARGO_TARGET_$(shell echo $(OTHER_TARGET) | tr a-z- A-Z_)_LINKER ?= $(OTHER_CC)
 # Paths of the build machine do not become part of the programs: the same commit results in the same bytes.
-# With symbol names of version 0, the list of hot functions distinguishes the instances of a generic function.
-BUILD_FLAGS = $(RUSTFLAGS) $(STATIC) -C symbol-mangling-version=v0 --remap-path-prefix=$(CURDIR)=. --remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)=cargo
-BUILD_PLUGINS = RUSTFLAGS="$(BUILD_FLAGS)" cargo rustc --locked --profile dist --target $(TARGET) -p heddle-cni -- -C relocation-model=$(RELOCATION)
-HOT_FUNCTIONS := plugins/hot-functions
+BUILD_FLAGS = $(RUSTFLAGS) $(STATIC) --remap-path-prefix=$(CURDIR)=. --remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)=cargo
 OUTPUT   = $(or $(CARGO_TARGET_DIR),target)
 AS_ROOT := $(if $(filter 0,$(shell id -u)),,sudo -E)
 TOOLS   := $(CURDIR)/target/tools
@@ -69,7 +66,7 @@ RUSTUP := https://sh.rustup.rs
 
 build: required ## The static programs, in dist/
 	RUSTFLAGS="$(BUILD_FLAGS)" cargo build --locked --profile dist --target $(TARGET) -p heddle
-	$(BUILD_PLUGINS) -C link-arg=-Wl,-T,$(HOT_FUNCTIONS).ld
+	RUSTFLAGS="$(BUILD_FLAGS)" cargo rustc --locked --profile dist --target $(TARGET) -p heddle-cni -- -C relocation-model=$(RELOCATION)
 	install -D -t $(DIST) $(OUTPUT)/$(TARGET)/dist/heddle-cni $(OUTPUT)/$(TARGET)/dist/heddle
 	@stat -c '%n: %s bytes, for $(TARGET)' $(DIST)/heddle-cni $(DIST)/heddle
 
@@ -91,12 +88,10 @@ sbom: ## The dependencies of the shipped programs in CycloneDX format, in dist/ 
 	 rm */*_bin.cdx.json; fi
 
 release: build other-machine sbom ## Archives, packages and the container image for x86_64 and aarch64, the dependencies and SHA256SUMS, in dist/release
-	cargo build --locked --quiet --workspace --bin image
-	others=$$(cd dist && ls -d $(OTHER) 2>/dev/null); $(OUTPUT)/debug/image dist/heddle-image.tar $$others && \
-	IMAGE=dist/heddle-image.tar packaging/release.sh $(shell uname -m) $$others
+	cargo xtask release
 
 packages: build # The archive and the packages for this machine, in dist/release.
-	packaging/release.sh $(shell uname -m)
+	cargo xtask packages
 
 test-package: packages ## Packs the programs, then installs and removes them in a bare Debian 12, in each documented way
 	@$(AS_ROOT) tests/fresh.sh package
@@ -106,8 +101,7 @@ test-systemd: packages ## The packages on machines with systemd: a cluster from 
 	HEDDLE_SYSTEM="$(CURDIR)/target/fresh/systemd" HEDDLE_RELEASE="$(CURDIR)/dist/release" $(CARGO_TEST) --test systemd -- $(CASE)
 
 image: build ## The container image for Kubernetes, dist/heddle-image.tar (`ctr image import`, `podman load`)
-	cargo build --locked --quiet --workspace --bin image
-	$(OUTPUT)/debug/image dist/heddle-image.tar
+	cargo xtask image
 
 # Most of the time is that of the first build, so the profile has no optimisation. `make fresh` uses that of the tests, which it builds anyway.
 DEMO_PROFILE ?= demo
@@ -118,17 +112,16 @@ demo: required ## Three virtual nodes, their pods and the packets between them; 
 
 # With a test among the targets, the dependencies have the same features as for `cargo test`.
 programs: required # The programs under test, for debugging
-	cargo build --locked --workspace --bin heddle --bin heddle-cni --test lab
+	cargo build --locked --workspace --bin heddle --bin heddle-cni --bin run-tests --test structure
 
-# Lab suites to run, for example `make test SUITES="bridge portmap"`; empty means all tests of all crates.
 SUITES ?=
 
-test: programs missing ## All tests (SUITES="bridge portmap": only those); what this machine lacks is skipped with the reason
-	$(CARGO_TEST) --no-fail-fast $(SUITES:%=--test %)
+test: programs
+	cargo test --locked --workspace --no-run --message-format json-render-diagnostics $(if $(SUITES),--test suites --test structure) | \
+	PATH="$(TOOLS):$$PATH" RUST_LIB_BACKTRACE=1 $(AS_ROOT) $(OUTPUT)/debug/run-tests $(or $(SUITES),--quick)
 
 try: programs ## One test case: T=suite::case
-	@test -n "$(T)" || { echo 'usage: make try T=suite::case, for example T=lab::files_of_a_node_are_private'; exit 2; }
-	$(CARGO_TEST) --quiet --test $(firstword $(subst ::, ,$(T))) -- $(filter-out $(T),$(T:$(firstword $(subst ::, ,$(T)))::%=%))
+	$(CARGO_TEST) --test suites -- $(T)
 
 # The suites whose cases depend on features that some kernels lack.
 KERNEL_SUITES := bridge encryption fast_path links missing_modules network_policy overlay portmap without_ipv6
@@ -192,11 +185,6 @@ bench-peers: ## The latest reference plugins and flannel, for `make bench` and t
 fast-path: ## The committed object of the fast path's eBPF programs (requires clang and llvm 14, libbpf-dev)
 	clang -O2 -g -fno-strict-aliasing -ffile-prefix-map=$(CURDIR)=. -target bpf -Wall -I/usr/include/$(shell uname -m)-linux-gnu -c $(FAST_PATH).c -o $(FAST_PATH_OBJECT)
 	llvm-strip -g --remove-section=.BTF.ext $(FAST_PATH_OBJECT)
-
-hot-functions: ## The committed order of the functions in heddle-cni (requires valgrind)
-	$(BUILD_PLUGINS) -C strip=none
-	$(AS_ROOT) unshare --net --mount $(HOT_FUNCTIONS).sh $(OUTPUT)/$(TARGET)/dist/heddle-cni >$(OUTPUT)/hot-functions.ld
-	mv $(OUTPUT)/hot-functions.ld $(HOT_FUNCTIONS).ld
 
 lint: ## What a change must pass besides the tests
 	cargo fmt --all --check

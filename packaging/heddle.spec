@@ -1,4 +1,4 @@
-# The RPM package. release.sh defines `tree`, the directory with its files, and `scripts`, that of the scripts.
+# The RPM package. `cargo xtask packages` defines `tree`, the directory with its files, and `scripts`, that of the scripts.
 Name: heddle
 Version: %{heddle_version}
 Release: 1

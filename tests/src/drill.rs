@@ -1,16 +1,12 @@
 //! Diagnosis tests: what `heddle doctor` and `heddle trace` report for an injected fault, compared with the table in
 //! `docs/drill.md`.
 use std::fs;
-use std::sync::Mutex;
 
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
 use crate::overlay::Member;
 use crate::{Result, find};
-
-/// Cases run in parallel and update the same file.
-static TABLE_LOCK: Mutex<()> = Mutex::new(());
 
 /// The command that diagnoses a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,9 +90,9 @@ pub fn names(fault: &str, asked: Asked, mark: Option<Mark>, text: &str, remedy: 
         cell(&mark.remedy)
     );
     if std::env::var_os("HEDDLE_WRITE_DRILL").is_some() {
-        let _guard = TABLE_LOCK
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner());
+        // Cases run in parallel and update the same file.
+        let lock = fs::File::open(&file)?;
+        lock.lock()?;
         let table = fs::read_to_string(&file)?;
         let mut rows: Vec<&str> = table
             .lines()

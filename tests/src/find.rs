@@ -1,15 +1,12 @@
 //! Paths of the programs under test and of the programs they are compared with.
 use std::env;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 
 use crate::Result;
 
-/// The top directory of the repository.
-pub fn workspace() -> &'static Path {
-    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
-}
+pub use xtask::dist::{shipped, workspace};
 
 /// `heddle-cni`: `$HEDDLE_CNI`, or the program that cargo has built beside the running test.
 pub fn heddle_cni() -> Result<PathBuf> {
@@ -19,16 +16,6 @@ pub fn heddle_cni() -> Result<PathBuf> {
 /// `heddle`: `$HEDDLE`, or the program that cargo has built beside the running test.
 pub fn heddle() -> Result<PathBuf> {
     built("HEDDLE", "heddle")
-}
-
-/// A static program from `dist/`, as it is shipped: `heddle` or `heddle-cni`.
-pub fn shipped(name: &str) -> Result<PathBuf> {
-    let file = workspace().join("dist").join(name);
-    ensure!(
-        file.is_file(),
-        "dist/{name} does not exist: run `make build`"
-    );
-    Ok(file)
 }
 
 /// The directory of the reference plugins: `$CNI_REFERENCE_DIR`, or that of Debian's package.

@@ -17,7 +17,7 @@
 //!
 //! | modules | responsibility |
 //! |---|---|
-//! | `runner`, `need` | test cases and their requirements |
+//! | `runner`, `need`, [`time_limit`] | test cases, their requirements and their duration |
 //! | `space` | namespaces, the files and programs in them, and those of failed cases |
 //! | `node`, `netns_state`, `processes`, `cgroups` | virtual nodes, their pods, PID namespaces and cgroups |
 //! | [`systemd`] | machines that boot Debian |
@@ -62,7 +62,6 @@ mod need;
 mod netns_state;
 mod network;
 mod node;
-pub mod oci;
 pub mod overlay;
 mod plugins;
 pub mod podman;
@@ -76,6 +75,7 @@ pub mod soak;
 mod space;
 #[cfg(feature = "kubernetes")]
 pub mod systemd;
+pub mod time_limit;
 pub mod wait;
 pub mod whole_chain;
 
@@ -95,6 +95,7 @@ pub use processes::Processes;
 pub use runner::{Case, main, main_in_order};
 pub use snapshot::Snapshot;
 pub use space::{Command, Disk, Output, Space};
+pub use xtask::oci;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -6,9 +6,10 @@ use std::panic::{catch_unwind, resume_unwind};
 use std::process::ExitCode;
 use std::thread::available_parallelism;
 
-use libtest_mimic::{Arguments, Failed, Trial, run};
+use libtest_mimic::{Arguments, Completion, Failed, Trial, run};
 
 use crate::space::keep;
+use crate::time_limit::{Times, Watchdog};
 use crate::{Need, Result, launch_if_requested};
 
 /// Only the cases that need a kernel feature run if this variable is set, and the features of those that pass are appended to this
@@ -18,7 +19,7 @@ const FEATURES: &str = "HEDDLE_FEATURES";
 /// A test case: a name, its requirements and a function, which fails by an error or a panic. [`crate::cases!`] makes them.
 #[derive(Clone, Debug)]
 pub struct Case {
-    name: &'static str,
+    name: String,
     needs: Vec<Need>,
     body: fn() -> Result,
 }
@@ -27,7 +28,7 @@ impl Case {
     /// A case that requires root and nothing else.
     pub fn new(name: &'static str, body: fn() -> Result) -> Case {
         Case {
-            name,
+            name: name.to_owned(),
             needs: vec![Need::Root],
             body,
         }
@@ -81,9 +82,15 @@ macro_rules! cases {
     };
 }
 
-/// Runs the cases with the arguments of `cargo test`. Cases with a missing requirement are reported as `ignored`, and before
-/// the run with the reason: `skipped: <name>: <reason>`.
-pub fn main(cases: impl IntoIterator<Item = Case>) -> ExitCode {
+/// Runs the cases of the named suites with the arguments of `cargo test`. A case with a missing requirement is reported as `ignored`,
+/// after a line with the reason: `skipped: <name>: <reason>`.
+pub fn main(suites: impl IntoIterator<Item = (&'static str, Vec<Case>)>) -> ExitCode {
+    let cases = suites.into_iter().flat_map(|(suite, cases)| {
+        cases.into_iter().map(move |case| Case {
+            name: format!("{suite}::{}", case.name),
+            ..case
+        })
+    });
     run_cases(cases, None)
 }
 
@@ -98,27 +105,28 @@ fn run_cases(cases: impl IntoIterator<Item = Case>, threads: Option<usize>) -> E
     // Most cases wait for the kernel or for programs.
     let twice_the_processors = available_parallelism().ok().map(|count| 2 * count.get());
     arguments.test_threads = threads.or(arguments.test_threads).or(twice_the_processors);
-    let filter = arguments.filter.clone().unwrap_or_default();
-    let mut trials = Vec::new();
     let needs_feature = env::var_os(FEATURES).is_some();
-    let is_selected =
-        |case: &Case| case.name.contains(&filter) && (!needs_feature || case.depends_on_kernel());
-    for case in cases.into_iter().filter(is_selected) {
-        let missing = case.needs.iter().find_map(|need| need.missing());
-        if let (Some(reason), false) = (&missing, arguments.list) {
-            println!("skipped: {}: {reason}", case.name);
+    let times = Times::default();
+    let trials = cases
+        .into_iter()
+        .filter(|case| !needs_feature || case.depends_on_kernel())
+        .map(|case| trial(case, times.clone()));
+    let conclusion = run(&arguments, trials.collect());
+    times.print_slowest();
+    conclusion.exit_code()
+}
+
+fn trial(case: Case, times: Times) -> Trial {
+    Trial::ignorable_test(case.name.clone(), move || {
+        if let Some(reason) = case.needs.iter().find_map(|need| need.missing()) {
+            println!("\nskipped: {}: {reason}", case.name);
+            return Ok(Completion::ignored());
         }
-        let (name, ignored) = (case.name, missing.is_some());
-        let body = move || match missing {
-            Some(reason) => Err(Failed::from(reason)),
-            None => {
-                run_case(case.name, case.body)?;
-                Ok(record_features(&case)?)
-            }
-        };
-        trials.push(Trial::test(name, body).with_ignored_flag(ignored));
-    }
-    run(&arguments, trials).exit_code()
+        let _watchdog = Watchdog::start(&case.name);
+        times.measure(&case.name, || run_case(&case.name, case.body))?;
+        record_features(&case)?;
+        Ok(Completion::Completed)
+    })
 }
 
 /// Appends the kernel features that a case has tested to the file in [`FEATURES`], if it is set.
@@ -173,9 +181,12 @@ mod tests {
         let cases = cases![COMMON; traffic::first, traffic::second: [Need::Heddle]];
         let found = cases.into_iter().map(|case| (case.name, case.needs));
         let expected = [
-            ("traffic::first", vec![Need::Root, Need::HeddleCni]),
             (
-                "traffic::second",
+                "traffic::first".to_owned(),
+                vec![Need::Root, Need::HeddleCni],
+            ),
+            (
+                "traffic::second".to_owned(),
                 vec![Need::Root, Need::HeddleCni, Need::Heddle],
             ),
         ];

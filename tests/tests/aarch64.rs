@@ -1,20 +1,19 @@
 //! The programs for aarch64, which `make release` builds on other machines, run in qemu-user.
-use std::process::ExitCode;
 
 use anyhow::ensure;
-use lab::{Command, Need, Node, Result, cases, find};
+use lab::{Case, Command, Need, Node, Result, cases, find};
 use serde_json::{Value, json};
 
 const QEMU: &str = "qemu-aarch64-static";
 const PLUGINS: &str = "aarch64/heddle-cni";
 const DAEMON: &str = "aarch64/heddle";
 
-fn main() -> ExitCode {
-    lab::main(cases![
+pub fn cases() -> Vec<Case> {
+    cases![
         [Need::Program(QEMU)];
         plugins_lease_addresses: [Need::Shipped(PLUGINS)],
         configuration_is_created_and_checked: [Need::Shipped(DAEMON)],
-    ])
+    ]
 }
 
 /// VERSION, ADD and DEL of `host-local`.

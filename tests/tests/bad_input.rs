@@ -1,14 +1,13 @@
 //! Invalid input: the error has the right code and names the key and its value, and the host is
 //! unchanged.
-use std::process::ExitCode;
 
 use lab::inspect::sh;
-use lab::{Need, Node, Plugins, Result, Snapshot, cases, conf};
+use lab::{Case, Need, Node, Plugins, Result, Snapshot, cases, conf};
 use serde_json::{Value, json};
 
-fn main() -> ExitCode {
+pub fn cases() -> Vec<Case> {
     let needs = [Need::HeddleCni, Need::Program("ip"), Need::Program("nft")];
-    lab::main(cases![
+    cases![
         needs;
         invalid_configurations_are_rejected,
         invalid_environments_are_rejected,
@@ -18,7 +17,7 @@ fn main() -> ExitCode {
         calls_succeed_when_stderr_is_full,
         missing_privileges_are_reported: [Need::Program("setpriv")],
         del_succeeds_without_a_lease_on_a_read_only_disk,
-    ])
+    ]
 }
 
 /// A change to a valid configuration, the error code, and parts of the message.

@@ -1,17 +1,16 @@
 //! DEL succeeds, also when repeated, and removes everything, in whatever state the runtime has left
 //! the pod and whatever configuration it passes.
-use std::process::ExitCode;
 
 use anyhow::Context;
 use lab::inspect::sh;
 use lab::{
-    Need, NetnsState, Node, Plugins, Pod, Result, Snapshot, cases, conf, send_all, with_prev,
+    Case, Need, NetnsState, Node, Plugins, Pod, Result, Snapshot, cases, conf, send_all, with_prev,
 };
 use serde_json::{Value, json};
 
-fn main() -> ExitCode {
+pub fn cases() -> Vec<Case> {
     let needs = [Need::HeddleCni, Need::Program("ip"), Need::Program("nft")];
-    lab::main(cases![
+    cases![
         needs;
         bridge_attachment_is_deleted_in_every_state,
         layer_2_attachment_is_deleted_in_every_state,
@@ -21,7 +20,7 @@ fn main() -> ExitCode {
         netns_of_the_host_is_rejected,
         veth_pair_of_the_reference_plugin_is_deleted: ["bridge", "host-local"].map(Need::Reference),
         gc_removes_only_stale_attachments,
-    ])
+    ]
 }
 
 /// The configuration that the runtime passes to DEL.

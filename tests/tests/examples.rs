@@ -2,7 +2,6 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
-use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use lab::chain::world;
@@ -30,7 +29,7 @@ const EXAMPLES: [Example; 6] = [
     ("99-loopback.conf", loopback_addresses_answer),
 ];
 
-fn main() -> ExitCode {
+pub fn cases() -> Vec<Case> {
     let needs = [Need::HeddleCni, Need::Program("ip"), Need::Program("nft")];
     let examples = EXAMPLES.map(|(file, body)| Case::new(file, body).needs(needs));
     let completeness = Case::new("every_example_is_tested", every_example_is_tested);
@@ -38,7 +37,10 @@ fn main() -> ExitCode {
         "daemonset_has_the_capabilities_of_the_unit",
         daemonset_has_the_capabilities_of_the_unit,
     );
-    lab::main(examples.into_iter().chain([completeness, capabilities]))
+    examples
+        .into_iter()
+        .chain([completeness, capabilities])
+        .collect()
 }
 
 /// The lab starts daemons with those of the unit.

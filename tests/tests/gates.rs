@@ -3,7 +3,6 @@
 use std::env;
 use std::fs;
 use std::path::Path;
-use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use lab::whole_chain::{NEEDS, WholeChain};
@@ -31,10 +30,10 @@ const COUNTS: [(&str, &str, [usize; 3]); 10] = [
 #[cfg(target_arch = "x86_64")]
 const INSTRUCTIONS: [usize; 10] = [754, 394, 779, 326, 388, 233, 220, 854, 417, 504];
 
-fn main() -> ExitCode {
+pub fn cases() -> Vec<Case> {
     let shipped = Need::Shipped("heddle-cni");
     let traced = [Need::HeddleCni, Need::Program("strace")];
-    lab::main([
+    vec![
         Case::new("heddle_cni_is_small", size).needs([shipped]),
         Case::new("programs_are_static_and_hardened", hardened)
             .needs([shipped, Need::Shipped("heddle")]),
@@ -46,7 +45,7 @@ fn main() -> ExitCode {
         Case::new("calls_need_few_instructions", instructions)
             .needs([&NEEDS[..], &[shipped, Need::Program("valgrind")]].concat()),
         Case::new("add_does_not_depend_on_the_number_of_leases", leases).needs(traced),
-    ])
+    ]
 }
 
 fn size() -> Result {

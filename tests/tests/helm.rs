@@ -2,10 +2,9 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
-use lab::{Need, Node, Output, Result, cases, find};
+use lab::{Case, Need, Node, Output, Result, cases, find};
 use serde_json::{Value, json};
 
 /// An overlay of `conf/kubernetes` and a file of `distributions` in the chart.
@@ -14,8 +13,8 @@ const DISTRIBUTIONS: [&str; 5] = ["debian", "gke", "k3s", "microk8s", "openshift
 /// A helm that was built by `go install` assumes Kubernetes 1.20.
 const TEMPLATE: &str = "template heddle CHART --kube-version 1.30.0";
 
-fn main() -> ExitCode {
-    lab::main(cases![
+pub fn cases() -> Vec<Case> {
+    cases![
         [Need::Program("helm")];
         default_values_render_the_base,
         metrics_render_the_component: [Need::KubernetesProgram("kubectl")],
@@ -23,7 +22,7 @@ fn main() -> ExitCode {
         values_reach_the_objects: [Need::Heddle],
         directories_of_the_configuration_are_mounted,
         invalid_values_are_rejected,
-    ])
+    ]
 }
 
 fn helm(arguments: &str) -> Result<Output> {

@@ -2,23 +2,22 @@
 //!
 //! The cases change the kernel that all namespaces share, so they run only in a virtual machine, in order.
 use std::fs;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::Cluster;
-use lab::{Need, Node, Plugins, Result, cases, conf, wait, with_prev};
+use lab::{Case, Need, Node, Plugins, Result, cases, conf, wait, with_prev};
 use serde_json::{Value, json};
 
-fn main() -> ExitCode {
-    lab::main_in_order(cases![
+pub fn cases() -> Vec<Case> {
+    cases![
         [Need::HeddleCni, Need::VirtualMachine];
         errors_name_the_modules_of_links,
         errors_name_the_modules_of_rules,
         required_encryption_names_its_module: [Need::Heddle],
         doctor_and_status_name_missing_modules: [Need::Heddle],
-    ])
+    ]
 }
 
 fn errors_name_the_modules_of_links() -> Result {

@@ -3,19 +3,18 @@
 //! several networks, and removal.
 use std::env::consts::ARCH;
 use std::net::{SocketAddr, UdpSocket};
-use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::inspect::{ruleset, sh};
 use lab::podman::{IMAGE, Podman};
 use lab::probe::{TcpEcho, UdpEcho, exchange};
-use lab::{Need, Node, Plugins, Pod, Result, Snapshot, Space, cases, chain, oci};
+use lab::{Case, Need, Node, Plugins, Pod, Result, Snapshot, Space, cases, chain, oci};
 use serde_json::Value;
 
-fn main() -> ExitCode {
+pub fn cases() -> Vec<Case> {
     let programs = ["busybox", "runc", "podman", "ip", "nft", "iptables"].map(Need::Program);
-    lab::main(cases![
+    cases![
         programs.into_iter().chain([Need::HeddleCni]);
         published_ports_are_reachable_from_everywhere,
         requested_addresses_are_assigned,
@@ -23,7 +22,7 @@ fn main() -> ExitCode {
         port_stays_published_when_networks_change,
         removed_container_leaves_no_traces,
         archive_for_several_machines_is_loaded,
-    ])
+    ]
 }
 
 /// A node with a network from `podman network create` and a FORWARD policy of DROP, as Docker sets

@@ -7,12 +7,11 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 use std::time::SystemTime;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
-use lab::{Need, Node, Plugins, Result, cases};
+use lab::{Case, Need, Node, Plugins, Result, cases};
 use serde_json::{Value, json};
 
 const STORE: &str = "/var/lib/cni/networks";
@@ -22,12 +21,12 @@ const INDEX: &str = "/var/lib/cni/networks/.heddle/lab";
 /// The number of addresses for pods in the range: .2 to .6.
 const POD_ADDRESSES: usize = 5;
 
-fn main() -> ExitCode {
-    lab::main(cases![
+pub fn cases() -> Vec<Case> {
+    cases![
         [Need::HeddleCni, Need::Program("strace")];
         leases_survive_power_loss_during_add,
         leases_survive_power_loss_during_del,
-    ])
+    ]
 }
 
 fn leases_survive_power_loss_during_add() -> Result {

@@ -1,19 +1,18 @@
 //! The lab's probes succeed where packets pass, and fail where they do not.
 use std::net::IpAddr;
-use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::Duration;
 
 use lab::probe::{Capture, LossMeter, TcpEcho, UdpEcho, exchange, ping, ping_within};
-use lab::{Need, Pod, Result, cases, wait};
+use lab::{Case, Need, Pod, Result, cases, wait};
 
-fn main() -> ExitCode {
-    lab::main(cases![
+pub fn cases() -> Vec<Case> {
+    cases![
         [Need::Program("ip")];
         tcp_and_icmp_probes_report_reachability,
         loss_meter_counts_an_interruption,
         capture_decodes_vxlan: [Need::Link("vxlan")],
-    ])
+    ]
 }
 
 /// Two pods connected by a veth pair: 10.9.0.1 and fd09::1, 10.9.0.2 and fd09::2.

@@ -1,24 +1,23 @@
 //! Real container runtimes with Heddle's plugins: cnitool, containerd and podman.
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::podman::{IMAGE, Podman, busybox};
 use lab::probe::ping;
-use lab::{Daemon, Need, Node, Plugins, Processes, Result, Snapshot, cases, find, wait};
+use lab::{Case, Daemon, Need, Node, Plugins, Processes, Result, Snapshot, cases, find, wait};
 use serde_json::Value;
 
 const CONF: &str = "10-heddle.conflist";
 
-fn main() -> ExitCode {
+pub fn cases() -> Vec<Case> {
     let [busybox, runc] = ["busybox", "runc"].map(Need::Program);
-    lab::main(cases![
+    cases![
         [Need::HeddleCni];
         cnitool_runs_every_command: [Need::Program("cnitool")],
         containerd_connects_containers: [busybox, runc, Need::Program("containerd"), Need::Program("ctr")],
         podman_connects_containers: [busybox, runc, Need::Program("podman")],
-    ])
+    ]
 }
 
 /// A node with Heddle's plugins and the shipped conflist.

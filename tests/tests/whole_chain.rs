@@ -1,16 +1,15 @@
 //! bridge, portmap, firewall, bandwidth and tuning in one conflist, called through the built-in
 //! runtime with its capabilities.
-use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use lab::chain::Chain;
 use lab::inspect::{ip_one, sh};
 use lab::probe::{TcpEcho, exchange};
-use lab::{Need, Result, cases, conf};
+use lab::{Case, Need, Result, cases, conf};
 use serde_json::{Value, json};
 
-fn main() -> ExitCode {
-    lab::main(cases![
+pub fn cases() -> Vec<Case> {
+    cases![
         chain_of_five_plugins_works_and_is_removed: [
             Need::HeddleCni,
             Need::Program("ip"),
@@ -18,7 +17,7 @@ fn main() -> ExitCode {
             Need::Program("iptables"),
             Need::Link("ifb"),
         ],
-    ])
+    ]
 }
 
 fn chain_of_five_plugins_works_and_is_removed() -> Result {

@@ -1,21 +1,20 @@
 //! A kernel that was started with `ipv6.disable=1`, which tests/kernels/boot.sh does for this suite.
-use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use lab::inspect::{ip, sh};
 use lab::overlay::{Cluster, NEEDS, gossip_config};
 use lab::probe::ping;
-use lab::{Need, Node, Plugins, Result, cases, conf, with_prev};
+use lab::{Case, Need, Node, Plugins, Result, cases, conf, with_prev};
 use serde_json::json;
 
-fn main() -> ExitCode {
-    lab::main(cases![
+pub fn cases() -> Vec<Case> {
+    cases![
         NEEDS.into_iter().chain([Need::NoIpv6]);
         plugins_attach_ipv4_pods,
         ipv6_addresses_are_rejected_with_the_reason,
         overlay_connects_ipv4_pods,
         encrypted_overlay_connects_ipv4_pods: [Need::Link("wireguard")],
-    ])
+    ]
 }
 
 fn plugins_attach_ipv4_pods() -> Result {

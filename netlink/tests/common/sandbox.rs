@@ -3,7 +3,7 @@ use std::panic::resume_unwind;
 use std::process::{Command, ExitCode};
 use std::thread;
 
-use libtest_mimic::{Arguments, Failed, Trial};
+use libtest_mimic::{Arguments, Completion, Trial};
 use netlink::netns::Netns;
 use nix::sched::{CloneFlags, unshare};
 
@@ -16,21 +16,17 @@ pub fn main(cases: impl IntoIterator<Item = Case>, programs: &[&str]) -> ExitCod
     let arguments = Arguments::from_args();
     let missing = missing(programs);
     let trials = cases.into_iter().map(|(name, body)| {
-        let why = missing.clone();
-        let run = move || match why {
-            Some(why) => Err(Failed::from(why)),
-            None => {
-                in_new_netns(body);
-                Ok(())
+        let missing = missing.clone();
+        Trial::ignorable_test(name, move || {
+            if let Some(why) = missing {
+                println!("\nskipped: {name}: {why}");
+                return Ok(Completion::ignored());
             }
-        };
-        Trial::test(name, run).with_ignored_flag(missing.is_some())
+            in_new_netns(body);
+            Ok(Completion::Completed)
+        })
     });
-    let conclusion = libtest_mimic::run(&arguments, trials.collect());
-    if let (Some(why), false) = (&missing, arguments.list) {
-        println!("skipped: {why}");
-    }
-    conclusion.exit_code()
+    libtest_mimic::run(&arguments, trials.collect()).exit_code()
 }
 
 /// The missing requirement of the tests, if any.

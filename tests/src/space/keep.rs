@@ -11,9 +11,14 @@ const VARIABLE: &str = "HEDDLE_KEEP";
 /// The namespaces of this process, if [`VARIABLE`] is set. They exist as long as a clone of their [`Space`].
 static KEPT: Mutex<Vec<Space>> = Mutex::new(Vec::new());
 
+/// Whether [`VARIABLE`] is set.
+pub(crate) fn is_on() -> bool {
+    env::var_os(VARIABLE).is_some()
+}
+
 /// Keeps a new namespace until the process ends.
 pub(crate) fn register(space: &Space) {
-    if env::var_os(VARIABLE).is_some() {
+    if is_on() {
         let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
         kept.push(space.clone());
     }
@@ -21,7 +26,7 @@ pub(crate) fn register(space: &Space) {
 
 /// Prints how to enter the kept namespaces and waits until the user ends the process. Returns if [`VARIABLE`] is not set.
 pub(crate) fn wait_for_user(case: &str, error: &str) {
-    if env::var_os(VARIABLE).is_none() {
+    if !is_on() {
         return;
     }
     println!(

@@ -7,7 +7,9 @@ use lab::overlay::{Cluster, NODES, Placed};
 use lab::probe::{Capture, TcpEcho, exchange, ping};
 use lab::{Result, Space};
 
-use crate::router::{ASN, Bird, Frr, GoBgp, ROUTER_ASN, nodes, prepared_nodes, wait_for_routes};
+use crate::bgp::router::{
+    ASN, Bird, Frr, GoBgp, ROUTER_ASN, nodes, prepared_nodes, wait_for_routes,
+};
 
 pub fn pods_are_reached_natively_with_bird() -> Result {
     let options = "med = 7\ncommunities = [\"64512:100\", \"64512:1:2\"]";

@@ -8,7 +8,7 @@ use lab::overlay::{Cluster, Member};
 use lab::probe::{LossMeter, UdpEcho};
 use lab::{Daemon, Result, soak, wait};
 
-use crate::router::{Bird, Frr, ROUTER_ASN, nodes, prepared_nodes, wait_for_routes};
+use crate::bgp::router::{Bird, Frr, ROUTER_ASN, nodes, prepared_nodes, wait_for_routes};
 
 /// Restarts of the daemon, an upgrade, and restarts of BIRD neither lose a packet nor remove a route of the router.
 pub fn restarts_lose_no_packet() -> Result {

@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use lab::overlay::Member;
 use lab::{Fabric, Result, wait};
 
-use crate::router::{ASN, ROUTER_ASN};
+use crate::bgp::router::{ASN, ROUTER_ASN};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const OPEN: u8 = 1;

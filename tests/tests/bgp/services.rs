@@ -11,7 +11,7 @@ use lab::probe::{LossMeter, UdpEcho};
 use lab::{Result, soak, wait};
 use serde_json::{Value, json};
 
-use crate::router::{ASN, Bird, ROUTER_ASN, wait_for_routes};
+use crate::bgp::router::{ASN, Bird, ROUTER_ASN, wait_for_routes};
 
 /// Announced, because `services` contains it.
 const ADDRESS: &str = "203.0.113.5";

@@ -8,8 +8,8 @@ use lab::probe::{ping, ping_within};
 use lab::{Pod, Result, conf, result_address, wait};
 use serde_json::{Value, json};
 
-use crate::Testbed;
-use crate::sources::checked;
+use crate::bridge::Testbed;
+use crate::bridge::sources::checked;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SILENCE: Duration = Duration::from_millis(300);

@@ -13,7 +13,7 @@ use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, sendto, socket};
 use serde_json::{Value, json};
 
-use crate::Testbed;
+use crate::bridge::Testbed;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const BROADCAST: [u8; 6] = [0xff; 6];
@@ -141,7 +141,7 @@ pub fn protocols_work_without_opening_spoofing() -> Result {
     ];
     let testbed = Testbed::new()?;
     let quiet = conf::with(
-        crate::sources::checked(),
+        crate::bridge::sources::checked(),
         json!({"multicastSnooping": false}),
     );
     expect_delivery(&testbed, &quiet, &frames)?;
@@ -161,7 +161,7 @@ pub fn protocols_work_without_opening_spoofing() -> Result {
 
 /// The pod could take the address of the router.
 pub fn opaque_link_local_addresses_are_dropped_if_a_router_has_one() -> Result {
-    let mut conf = crate::sources::checked();
+    let mut conf = crate::bridge::sources::checked();
     conf["ipam"]["routes"] = json!([{"dst": "fd99::/64", "gw": "fe80::1"}]);
     let frames = [
         ("own address", Content::Udp6(OWN_V6, 5000, 5000), true),

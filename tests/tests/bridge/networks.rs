@@ -13,7 +13,7 @@ use lab::{Result, Snapshot, Space, conf, result_address, wait};
 use netlink::{Handle, address};
 use serde_json::{Value, json};
 
-use crate::Testbed;
+use crate::bridge::Testbed;
 
 pub fn pods_reach_each_other_and_the_gateway() -> Result {
     let testbed = Testbed::new()?;

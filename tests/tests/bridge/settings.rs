@@ -8,7 +8,7 @@ use lab::probe::{ping, ping_within};
 use lab::{Daemon, Result, Snapshot, conf, result_address};
 use serde_json::{Value, json};
 
-use crate::Testbed;
+use crate::bridge::Testbed;
 
 pub fn port_settings_are_applied() -> Result {
     let testbed = Testbed::new()?;

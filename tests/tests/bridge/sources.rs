@@ -14,7 +14,7 @@ use nix::sys::socket::{
 };
 use serde_json::{Value, json};
 
-use crate::Testbed;
+use crate::bridge::Testbed;
 
 const DESTINATION_PORT: u16 = 5000;
 

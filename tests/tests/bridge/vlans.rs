@@ -8,7 +8,7 @@ use lab::probe::{ping, ping_within};
 use lab::{Need, Pod, Result, Snapshot, conf, result_address};
 use serde_json::{Value, json};
 
-use crate::Testbed;
+use crate::bridge::Testbed;
 
 pub fn vlans_are_set_or_rejected_as_unsupported() -> Result {
     let testbed = Testbed::new()?;

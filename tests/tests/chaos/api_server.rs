@@ -124,7 +124,7 @@ fn invalid_responses(nodes: usize) -> Vec<(&'static str, ApiResponse, bool)> {
 /// The endpoints of 200 Nodes change, 5,000 times per second in total. The daemon combines the updates into few passes.
 pub fn five_thousand_updates_per_second_are_applied() -> Result {
     const NODES: usize = 200;
-    let seconds = crate::seconds(4);
+    let seconds = crate::chaos::seconds(4);
     let (_fabric, api_server, member) = start(&ApiResponse::Nodes(valid_nodes(NODES)))?;
     wait_for_destinations(&member, &expected_destinations(NODES, |_| 0))?;
     wait_for_watch(&api_server, &member)?;

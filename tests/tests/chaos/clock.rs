@@ -9,7 +9,7 @@ use lab::probe::ping;
 use lab::{Node, Plugins, Result, conf};
 use serde_json::{Value, json};
 
-use crate::one_elector;
+use crate::chaos::one_elector;
 
 const STATE_FILE: &str = "/var/lib/heddle/gossip.json";
 const DAY_SECONDS: i64 = 86_400;

@@ -75,7 +75,7 @@ pub fn flapping_uplink_recovers() -> Result {
     let third = &cluster.members[2];
     let before = overlay_objects(&third.node)?;
     let pid = third.pid()?;
-    let flaps = 8 * crate::seconds(4);
+    let flaps = 8 * crate::chaos::seconds(4);
     for round in 0..flaps {
         let fault = match round % 3 {
             0 => "ip link set eth0 down",

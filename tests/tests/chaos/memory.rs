@@ -83,7 +83,7 @@ impl Scenario {
         self.write_nodes_file(&format!("{}{new_peers}", self.initial_nodes_file))?;
         let complete = with_new_peers(&initial);
         let (start, mut deaths) = (Instant::now(), 0);
-        while start.elapsed() < Duration::from_secs(crate::seconds(4)) {
+        while start.elapsed() < Duration::from_secs(crate::chaos::seconds(4)) {
             std::thread::sleep(RESTART_INTERVAL);
             let first = &mut self.cluster.members[0];
             if first.pid().is_err() {
@@ -124,7 +124,7 @@ impl Scenario {
         })?;
         println!(
             "out of memory {deaths} times in {} s, no route lost or wrong; all {NEW_PEERS} new peers {:.1} s after the limit was removed",
-            crate::seconds(4),
+            crate::chaos::seconds(4),
             start.elapsed().as_secs_f64()
         );
         Ok(())

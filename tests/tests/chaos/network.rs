@@ -7,7 +7,7 @@ use lab::inspect::sh;
 use lab::overlay::{Cluster, Member};
 use lab::probe::ping;
 
-use crate::{node_cidrs, one_elector};
+use crate::chaos::{node_cidrs, one_elector};
 
 const PARTITION_TIME: Duration = Duration::from_secs(6);
 
@@ -23,7 +23,7 @@ pub fn packet_loss_removes_no_peer() -> Result {
         .members
         .iter()
         .try_for_each(|member| add_ingress_rule(member, rule))?;
-    let seconds = crate::seconds(8);
+    let seconds = crate::chaos::seconds(8);
     for _ in 0..seconds {
         std::thread::sleep(Duration::from_secs(1));
         for member in &cluster.members {

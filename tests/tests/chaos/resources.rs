@@ -11,7 +11,7 @@ use lab::probe::ping;
 use lab::{Result, wait};
 use nix::unistd::Pid;
 
-use crate::one_elector;
+use crate::chaos::one_elector;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const REPAIR_LIMIT: Duration = Duration::from_secs(2);

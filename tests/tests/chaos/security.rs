@@ -10,7 +10,7 @@ use lab::overlay::{Cluster, GOSSIP_KEY, Member};
 use lab::probe::{Capture, http_request, ping};
 use lab::{Daemon, Fabric, Result};
 
-use crate::one_elector;
+use crate::chaos::one_elector;
 
 /// `CAP_NET_ADMIN` of capabilities(7).
 const NET_ADMIN: u64 = 1 << 12;

@@ -8,7 +8,7 @@ use lab::overlay::{Cluster, Member};
 use lab::probe::ping;
 use lab::{Result, find};
 
-use crate::{node_cidrs, one_elector};
+use crate::chaos::{node_cidrs, one_elector};
 
 /// The environment variable with the path of an earlier `heddle`.
 pub const OLD_PROGRAM: &str = "HEDDLE_BEFORE";

@@ -10,7 +10,7 @@ use lab::overlay::{Member, Placed};
 use lab::probe::{Capture, LossMeter, UdpEcho, ping};
 use nix::sys::signal::Signal;
 
-use crate::{
+use crate::encryption::{
     KEY_FILE, ROTATED, ROTATION_STEPS, cluster, expect_encrypted, public_key, wait_for_log,
     wait_for_path,
 };

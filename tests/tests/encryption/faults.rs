@@ -10,7 +10,9 @@ use lab::probe::{Capture, LossMeter, UdpEcho, exchange_datagram, ping_within};
 use lab::{Need, Result, wait};
 use overlay_daemon::model::names::ENCRYPTION_TABLE;
 
-use crate::{KEY_FILE, clear_packets, cluster, expect_encrypted, public_key, wait_for_log};
+use crate::encryption::{
+    KEY_FILE, clear_packets, cluster, expect_encrypted, public_key, wait_for_log,
+};
 
 /// Until the connectivity is restored on a busy machine.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(30);

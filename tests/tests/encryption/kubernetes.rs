@@ -6,8 +6,8 @@ use lab::kubernetes::{FakeApiServer, FakeObjects, node};
 use lab::overlay::{Cluster, NODES};
 use lab::probe::Capture;
 
-use crate::changes::Traffic;
-use crate::{ROTATED, expect_encrypted, wait_for_log};
+use crate::encryption::changes::Traffic;
+use crate::encryption::{ROTATED, expect_encrypted, wait_for_log};
 
 /// The nodes have IPv4 pod CIDRs only. One of them replaces its key.
 pub fn annotations_publish_the_keys() -> Result {

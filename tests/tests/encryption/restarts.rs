@@ -8,8 +8,8 @@ use lab::overlay::Member;
 use lab::probe::{Capture, ping_within};
 use lab::{Result, find, wait};
 
-use crate::faults::{expect_repair, ping_others, send_to_all};
-use crate::{
+use crate::encryption::faults::{expect_repair, ping_others, send_to_all};
+use crate::encryption::{
     ROTATED, ROTATION_STEPS, clear_packets, cluster, expect_encrypted, public_key, wait_for_log,
 };
 

@@ -5,7 +5,7 @@ use lab::Result;
 use lab::inspect::sh;
 use lab::probe::{Capture, TcpEcho, exchange};
 
-use crate::{cluster, expect_encrypted};
+use crate::encryption::{cluster, expect_encrypted};
 
 /// The address of a Service and its node port.
 const SERVICES: [(&str, &str); 2] = [("ip", "10.96.0.10"), ("ip6", "fd96::10")];

@@ -5,7 +5,7 @@ use lab::overlay::{Cluster, Placed, gossip_config};
 use lab::probe::{Capture, TcpEcho, UdpEcho, exchange, exchange_datagram, ping};
 use lab::{Result, Space};
 
-use crate::{cluster, expect_encrypted, wait_for_path};
+use crate::encryption::{cluster, expect_encrypted, wait_for_path};
 
 const ETHERNET_HEADER: usize = 14;
 const UNDERLAY_MTU: usize = 1500;

@@ -4,8 +4,8 @@ use std::fs;
 use lab::overlay::{Cluster, Member};
 use lab::{Authority, Result};
 
-use crate::store::Store;
-use crate::{config, configure, ping_all};
+use crate::etcd::store::Store;
+use crate::etcd::{config, configure, ping_all};
 
 const PASSWORD: &str = "the password of this laboratory";
 

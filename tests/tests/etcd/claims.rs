@@ -6,7 +6,7 @@ use lab::Result;
 use lab::overlay::Member;
 use serde_json::Value;
 
-use crate::{cluster, config, ping_all};
+use crate::etcd::{cluster, config, ping_all};
 
 /// Each node gets its own CIDRs, and all pods reach each other. Keys of other programs remain as they are.
 pub fn nodes_claim_cidrs_and_connect() -> Result {

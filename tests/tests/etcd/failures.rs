@@ -6,9 +6,9 @@ use lab::inspect::sh;
 use lab::overlay::Member;
 use lab::{Fabric, Result, soak, wait};
 
-use crate::registrations::Registrations;
-use crate::store::Store;
-use crate::{cluster, config, ping_all};
+use crate::etcd::registrations::Registrations;
+use crate::etcd::store::Store;
+use crate::etcd::{cluster, config, ping_all};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

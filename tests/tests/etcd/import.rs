@@ -2,7 +2,7 @@
 use anyhow::ensure;
 use lab::Result;
 
-use crate::{cluster, ping_all};
+use crate::etcd::{cluster, ping_all};
 
 /// The nodes get the subnets that flannel has recorded for their addresses.
 pub fn subnets_of_flannel_are_taken_over() -> Result {

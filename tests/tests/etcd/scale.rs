@@ -10,9 +10,9 @@ use lab::overlay::CLUSTER;
 use lab::{Daemon, Fabric, Node, Result, find, shipped, soak, wait};
 use serde_json::{Value, json};
 
-use crate::config;
-use crate::registrations::Registrations;
-use crate::store::Store;
+use crate::etcd::config;
+use crate::etcd::registrations::Registrations;
+use crate::etcd::store::Store;
 
 /// A node lists and watches the keys, creates two leases, and registers. It repeats the claim if another node was faster.
 const MAX_REQUESTS_TO_JOIN: f64 = 30.0;

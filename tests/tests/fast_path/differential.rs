@@ -10,9 +10,9 @@ use lab::overlay::{Cluster, NODES, Placed};
 use lab::{Result, wait};
 use serde_json::{Value, json};
 
-use crate::entries::{entries, name_timeouts};
-use crate::history::{End, History, Outcome, Parties, Random};
-use crate::traffic::{DROP_INVALID, TIMEOUT, wait_for_links};
+use crate::fast_path::entries::{entries, name_timeouts};
+use crate::fast_path::history::{End, History, Outcome, Parties, Random};
+use crate::fast_path::traffic::{DROP_INVALID, TIMEOUT, wait_for_links};
 
 /// Each connection has its own server port, from this one.
 const FIRST_PORT: u16 = 20_000;

@@ -5,7 +5,7 @@ use anyhow::ensure;
 use lab::inspect::{conntrack, sh};
 use lab::{Node, Result, wait};
 
-use crate::traffic::TIMEOUT;
+use crate::fast_path::traffic::TIMEOUT;
 
 /// [`name_timeouts`] sets the timeouts to multiples of it in this order, so that the remaining seconds show which one applies.
 const STEP: usize = 1000;

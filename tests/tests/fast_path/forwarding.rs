@@ -9,7 +9,7 @@ use lab::probe::{LossMeter, TcpEcho, UdpEcho, exchange, ping};
 use lab::{Node, Pod, Result, wait};
 use nix::errno::Errno;
 
-use crate::traffic::{
+use crate::fast_path::traffic::{
     Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, start_cluster, wait_for_links,
 };
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use lab::{Pod, Result};
 
-use crate::traffic::{Flow, Streams, TIMEOUT};
+use crate::fast_path::traffic::{Flow, Streams, TIMEOUT};
 
 /// After this time, the kernel uses the longer timeout for a UDP flow.
 const UDP_STREAM: Duration = Duration::from_millis(2100);

@@ -9,7 +9,7 @@ use lab::probe::UdpEcho;
 use lab::{Result, wait};
 
 use self::Expected::{Fast, Slow};
-use crate::traffic::{Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, start_cluster};
+use crate::fast_path::traffic::{Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, start_cluster};
 
 #[derive(Clone, Copy, Debug)]
 enum Expected {

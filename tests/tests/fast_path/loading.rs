@@ -4,7 +4,7 @@ use lab::Result;
 use lab::overlay::Cluster;
 use lab::probe::UdpEcho;
 
-use crate::traffic::{Flow, RoundTrips, start_cluster};
+use crate::fast_path::traffic::{Flow, RoundTrips, start_cluster};
 
 pub fn programs_load_with_the_shipped_capabilities() -> Result {
     let (cluster, pods) = start_cluster()?;

@@ -12,8 +12,8 @@ use nix::sys::socket::{
     self, AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrStorage,
 };
 
-use crate::entries::{name_timeouts, wait_for_entry};
-use crate::traffic::{RoundTrips, Streams, start_cluster};
+use crate::fast_path::entries::{name_timeouts, wait_for_entry};
+use crate::fast_path::traffic::{RoundTrips, Streams, start_cluster};
 
 const PORT: u16 = 5432;
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::*;
-use crate::dbus::{Call, Reply, Service};
+use crate::firewall::dbus::{Call, Reply, Service};
 use lab::{Daemon, Node, Plugins, wait};
 
 const NAME: &str = "org.fedoraproject.FirewallD1";

@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, ensure};
 use lab::{Node, Result, wait};
 
-use crate::failures::machine_with_foreign_plugin;
-use crate::machine::*;
+use crate::install::failures::machine_with_foreign_plugin;
+use crate::install::machine::*;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Starts a plugin that reads its configuration from a named pipe, and so runs until the test writes there.

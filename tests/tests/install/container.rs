@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use anyhow::{anyhow, ensure};
 use lab::{Node, Output, Result, oci};
 
-use crate::machine::*;
+use crate::install::machine::*;
 
 const MOUNTED: &str = "/host/opt/cni/bin";
 

@@ -3,7 +3,7 @@ use anyhow::ensure;
 use lab::inspect::sh;
 use lab::{Node, Result};
 
-use crate::machine::*;
+use crate::install::machine::*;
 
 const CONFIG: &str = "/etc/heddle/heddle.toml";
 

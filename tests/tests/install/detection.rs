@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::ensure;
 use lab::{Result, find};
 
-use crate::machine::*;
+use crate::install::machine::*;
 
 pub fn directories_of_each_runtime_are_used() -> Result {
     let (bin, conf) = ("/opt/there", "/opt/conf");

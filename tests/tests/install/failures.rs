@@ -5,7 +5,7 @@ use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::{Node, Output, Result};
 
-use crate::machine::*;
+use crate::install::machine::*;
 
 /// A failed installation leaves no file. A failed upgrade keeps the old version.
 pub fn full_or_read_only_disk_leaves_the_old_state() -> Result {

@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use anyhow::ensure;
 use lab::{Result, find};
 
-use crate::machine::*;
+use crate::install::machine::*;
 
 pub fn foreign_plugins_are_kept() -> Result {
     let node = new_machine()?;

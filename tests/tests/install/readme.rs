@@ -5,8 +5,8 @@ use std::fs;
 use anyhow::{Context, ensure};
 use lab::{Fabric, Node, Processes, Result, find};
 
-use crate::daemon::{installed_files, machine_with_empty_prefix};
-use crate::machine::*;
+use crate::install::daemon::{installed_files, machine_with_empty_prefix};
+use crate::install::machine::*;
 
 /// Programs that the commands use and the machine does not have. systemd is replaced by the unit's command in the background, and
 /// the operator by one who sets this node as the only elector.

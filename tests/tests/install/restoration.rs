@@ -2,7 +2,7 @@
 use anyhow::ensure;
 use lab::{Node, Result, Snapshot, inspect};
 
-use crate::machine::*;
+use crate::install::machine::*;
 
 const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
 

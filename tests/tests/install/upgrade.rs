@@ -5,7 +5,7 @@ use anyhow::ensure;
 use lab::Result;
 use sha2::{Digest, Sha256};
 
-use crate::machine::*;
+use crate::install::machine::*;
 
 pub fn new_version_replaces_the_old_one() -> Result {
     let node = new_machine()?;

@@ -20,7 +20,6 @@ mod nodes;
 mod packet_loss;
 mod pod_churn;
 mod rbac;
-mod scale;
 mod services;
 mod shared_cluster;
 mod uninstall;
@@ -32,10 +31,6 @@ use lab::kubernetes::NEEDS;
 use lab::{Need, cases};
 
 fn main() -> ExitCode {
-    let without_cluster = cases![
-        [Need::Heddle, Need::HeddleCni, Need::Link("vxlan")];
-        scale::daemon_handles_5000_nodes_in_bounded_memory,
-    ];
     let own_cluster = cases![
         NEEDS;
         flannel::pods_stay_connected_during_the_migration_and_the_return: flannel::NEEDS,
@@ -79,7 +74,7 @@ fn main() -> ExitCode {
         nodes::node_can_return_with_another_cidr_and_address,
         api_server::changes_are_followed_after_a_new_certificate_and_a_restored_backup,
     ];
-    let exit_code = lab::main_in_order(without_cluster.into_iter().chain(own_cluster).chain(cases));
+    let exit_code = lab::main_in_order(own_cluster.into_iter().chain(cases));
     shared_cluster::stop();
     exit_code
 }

@@ -6,7 +6,7 @@ use lab::inspect::sh;
 use lab::{Result, result_address};
 use serde_json::json;
 
-use crate::contract::{Testbed, exchange_with};
+use crate::links::contract::{Testbed, exchange_with};
 
 const DHCP: &str = r#"#!/bin/sh
 echo "$CNI_COMMAND $CNI_IFNAME" >> /run/external/log

@@ -4,7 +4,7 @@ use lab::inspect::{ip_one, sh};
 use lab::{NetnsState, Pod, Result, conf, result_address, send_all};
 use serde_json::{Value, json};
 
-use crate::contract::{self, Testbed, exchange_with};
+use crate::links::contract::{self, Testbed, exchange_with};
 
 /// A node with a device `dev0`, whose peer `peer0` is on the other host.
 fn testbed_with_device() -> Result<Testbed> {

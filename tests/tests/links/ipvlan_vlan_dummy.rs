@@ -4,7 +4,7 @@ use anyhow::ensure;
 use lab::{Need, Result, conf};
 use serde_json::{Value, json};
 
-use crate::contract::{Testbed, exchange_with, shared_subnet_ipam};
+use crate::links::contract::{Testbed, exchange_with, shared_subnet_ipam};
 
 fn ipvlan(changes: Value) -> Value {
     conf_of("ipvlan", json!({"master": "up0"}), changes)

@@ -4,7 +4,7 @@ use lab::inspect::{ip_one, sh};
 use lab::{Result, conf, result_address};
 use serde_json::{Value, json};
 
-use crate::contract::{self, Testbed, exchange_with, shared_subnet_ipam};
+use crate::links::contract::{self, Testbed, exchange_with, shared_subnet_ipam};
 
 fn macvlan(changes: Value) -> Value {
     let plain = json!({"cniVersion": "1.1.0", "name": "lab", "type": "macvlan", "master": "up0", "ipam": shared_subnet_ipam()});

@@ -7,7 +7,7 @@ use lab::probe::{Capture, ping};
 use lab::{Plugins, Result, conf, result_address, with_prev};
 use serde_json::{Value, json};
 
-use crate::contract::{self, Testbed, exchange_with};
+use crate::links::contract::{self, Testbed, exchange_with};
 
 fn ptp(changes: Value) -> Value {
     let plain =

@@ -11,7 +11,7 @@ use lab::{Result, conf, result_address};
 use serde_json::{Value, json};
 use tun_rs::{DeviceBuilder, Layer};
 
-use crate::contract::{Testbed, shared_subnet_ipam};
+use crate::links::contract::{Testbed, shared_subnet_ipam};
 
 fn tap(changes: Value) -> Value {
     let plain =

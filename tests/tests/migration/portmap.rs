@@ -8,7 +8,7 @@ use lab::probe::exchange;
 use lab::{Result, conf};
 use serde_json::{Value, json};
 
-use crate::{del, reference};
+use crate::migration::{del, reference};
 
 fn portmap(port: u16, changes: Value) -> Value {
     let ports = json!([

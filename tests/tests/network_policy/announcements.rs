@@ -5,9 +5,9 @@ use anyhow::ensure;
 use lab::{Result, wait};
 use serde_json::json;
 
-use crate::TIMEOUT;
-use crate::attempt::Outcome;
-use crate::testbed::{Testbed, connect, policy};
+use crate::network_policy::TIMEOUT;
+use crate::network_policy::attempt::Outcome;
+use crate::network_policy::testbed::{Testbed, connect, policy};
 
 /// How long an announcement may take. The first ones can be lost, because the peer does not know the key of the node yet.
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(2);

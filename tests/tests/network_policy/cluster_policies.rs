@@ -5,8 +5,8 @@ use anyhow::ensure;
 use lab::{Result, wait};
 use serde_json::{Value, json};
 
-use crate::attempt::Outcome::{Connected, Refused, TimedOut};
-use crate::testbed::{Testbed, policy};
+use crate::network_policy::attempt::Outcome::{Connected, Refused, TimedOut};
+use crate::network_policy::testbed::{Testbed, policy};
 
 /// The daemon looks for the definition every 20 seconds, plus a random delay after a failed request.
 const DEFINITION_TIMEOUT: Duration = Duration::from_secs(60);

@@ -6,8 +6,8 @@ use lab::Result;
 use lab::ipvs::add_service;
 use serde_json::json;
 
-use crate::attempt::Outcome;
-use crate::testbed::{Testbed, connect, policy};
+use crate::network_policy::attempt::Outcome;
+use crate::network_policy::testbed::{Testbed, connect, policy};
 
 /// The address of a Service, and that of the first node.
 const ADDRESSES: [(&str, &str); 2] = [("10.96.0.7", "192.0.1.11"), ("fd96::7", "fd00:1::11")];

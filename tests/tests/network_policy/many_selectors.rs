@@ -3,8 +3,8 @@ use anyhow::ensure;
 use lab::Result;
 use serde_json::json;
 
-use crate::attempt::Outcome::{Connected, Refused};
-use crate::testbed::{Testbed, policy};
+use crate::network_policy::attempt::Outcome::{Connected, Refused};
+use crate::network_policy::testbed::{Testbed, policy};
 
 /// Each one would need a set for each address family.
 const SELECTORS: usize = 400;

@@ -11,9 +11,9 @@ use lab::overlay::Placed;
 use lab::{Result, Space, soak, wait};
 use serde_json::json;
 
-use crate::attempt::{self, Outcome, attempt};
-use crate::testbed::{Testbed, policy, send_all_errors};
-use crate::{INTERVAL_TIMEOUT, TIMEOUT};
+use crate::network_policy::attempt::{self, Outcome, attempt};
+use crate::network_policy::testbed::{Testbed, policy, send_all_errors};
+use crate::network_policy::{INTERVAL_TIMEOUT, TIMEOUT};
 
 /// Pods that exist at the same time in a range of 61 addresses.
 const LIVE_PODS: usize = 30;

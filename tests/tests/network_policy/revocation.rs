@@ -11,8 +11,8 @@ use lab::overlay::Placed;
 use lab::probe::{LossMeter, UdpEcho};
 use serde_json::json;
 
-use crate::TIMEOUT;
-use crate::testbed::{Testbed, policy};
+use crate::network_policy::TIMEOUT;
+use crate::network_policy::testbed::{Testbed, policy};
 
 /// Round trips that make a connection busy enough for the fast path.
 const ROUND_TRIPS: usize = 40;

@@ -11,8 +11,8 @@ use lab::probe::TcpEcho;
 use lab::{Fabric, Result, Space, wait};
 use serde_json::{Value, json};
 
-use crate::TIMEOUT;
-use crate::attempt::{Outcome, attempt};
+use crate::network_policy::TIMEOUT;
+use crate::network_policy::attempt::{Outcome, attempt};
 
 /// Name, switch, host number, and underlay addresses.
 const NODES: [(&str, u8, u8, [&str; 2]); 2] = [

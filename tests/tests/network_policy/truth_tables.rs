@@ -13,8 +13,8 @@ use lab::{Result, soak};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::attempt::{Outcome, attempt};
-use crate::testbed::Testbed;
+use crate::network_policy::attempt::{Outcome, attempt};
+use crate::network_policy::testbed::Testbed;
 
 const PORTS: [u16; 2] = [80, 81];
 

@@ -7,7 +7,7 @@ use lab::overlay::{Cluster, Member, NODES, Placed, gossip_config};
 use lab::probe::ping;
 use lab::{Result, wait};
 
-use crate::gossip::ALL_NODES;
+use crate::overlay::gossip::ALL_NODES;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// How long pods may be disconnected after a change. It is about a second; a busy machine needs more.

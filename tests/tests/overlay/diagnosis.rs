@@ -12,7 +12,7 @@ use lab::{Result, wait};
 use serde_json::Value;
 
 use self::faults::{FAULTS, Fault, Location};
-use crate::observability::on_terminal;
+use crate::overlay::observability::on_terminal;
 
 /// The upper bound until probes detect a fault, or its end, on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);

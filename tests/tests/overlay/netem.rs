@@ -7,7 +7,7 @@ use lab::Result;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, gossip_config};
 
-use crate::gossip::ALL_NODES;
+use crate::overlay::gossip::ALL_NODES;
 
 /// The nodes get their CIDRs, and no route is removed later.
 pub fn gossip_works_on_an_unreliable_underlay() -> Result {

@@ -9,7 +9,7 @@ use lab::probe::{LossMeter, UdpEcho, ping};
 use lab::{Daemon, Result, Snapshot, wait};
 use nix::sys::signal::Signal;
 
-use crate::gossip::ALL_NODES;
+use crate::overlay::gossip::ALL_NODES;
 
 const KILLS: usize = 20;
 const CONFIG: &str = "/etc/heddle/heddle.toml";

@@ -8,7 +8,7 @@ use lab::overlay::{Cluster, Placed};
 use lab::probe::{Capture, ping};
 use lab::{Pod, Result, Space};
 
-use crate::errors::hold_vxlan_port;
+use crate::overlay::errors::hold_vxlan_port;
 
 const PACKETS: usize = 10;
 /// The inner source address of forged VXLAN packets.

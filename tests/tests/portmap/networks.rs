@@ -5,7 +5,7 @@ use lab::probe::TcpEcho;
 use lab::{Result, conf, with_prev};
 use serde_json::{Value, json};
 
-use crate::{portmap, socket_address, source_seen};
+use crate::portmap::{portmap, socket_address, source_seen};
 
 /// The port is redirected to the network that was added first, and after its DEL to the other one.
 pub fn second_network_takes_over_the_port_after_del_of_the_first() -> Result {

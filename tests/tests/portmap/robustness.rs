@@ -5,7 +5,7 @@ use lab::inspect::{ruleset, sh};
 use lab::{Need, Result, conf, with_prev};
 use serde_json::{Value, json};
 
-use crate::portmap;
+use crate::portmap::portmap;
 
 pub fn add_without_ports_changes_nothing() -> Result {
     let chain = Chain::new()?;

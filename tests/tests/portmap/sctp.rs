@@ -11,7 +11,7 @@ use lab::probe::sctp_socket;
 use nix::sys::socket::{Backlog, SockaddrStorage, bind, connect, listen};
 use serde_json::json;
 
-use crate::{portmap, socket_address};
+use crate::portmap::{portmap, socket_address};
 
 const TIMEOUT: Option<Duration> = Some(Duration::from_secs(10));
 

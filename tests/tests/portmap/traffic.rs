@@ -9,7 +9,7 @@ use lab::inspect::{conntrack, sh};
 use lab::probe::{SctpServer, TcpEcho, UdpEcho, exchange_sctp};
 use serde_json::json;
 
-use crate::{portmap, serve, socket_address, source_seen};
+use crate::portmap::{portmap, serve, socket_address, source_seen};
 
 pub fn host_port_is_reachable_from_everywhere() -> Result {
     let chain = Chain::new()?;

@@ -8,7 +8,7 @@ use lab::probe::{TcpEcho, exchange};
 use lab::{Case, Result, Space, conf};
 use serde_json::{Value, json};
 
-use crate::{Testbed, any_version, defects};
+use crate::reference_defects::{Testbed, any_version, defects};
 
 pub fn cases() -> Vec<Case> {
     defects!(

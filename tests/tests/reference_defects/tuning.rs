@@ -3,7 +3,7 @@ use lab::inspect::{ip_one, sh};
 use lab::{Case, Result, conf};
 use serde_json::{Value, json};
 
-use crate::{Testbed, any_version, defects};
+use crate::reference_defects::{Testbed, any_version, defects};
 
 pub fn cases() -> Vec<Case> {
     defects!(

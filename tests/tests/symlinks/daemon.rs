@@ -5,7 +5,9 @@ use anyhow::ensure;
 use lab::overlay::Member;
 use lab::{Fabric, Result};
 
-use crate::{SHARED, TARGET_DIR, TARGET_FILE, create_link, create_targets, ensure_unchanged};
+use crate::symlinks::{
+    SHARED, TARGET_DIR, TARGET_FILE, create_link, create_targets, ensure_unchanged,
+};
 
 fn member(name: &str) -> Result<(Fabric, Member)> {
     let fabric = Fabric::new()?;

@@ -7,7 +7,9 @@ use lab::chain::Chain;
 use lab::{Node, Plugins, Reply, Result, conf, with_prev};
 use serde_json::{Value, json};
 
-use crate::{SHARED, TARGET_DIR, TARGET_FILE, create_link, create_targets, ensure_unchanged};
+use crate::symlinks::{
+    SHARED, TARGET_DIR, TARGET_FILE, create_link, create_targets, ensure_unchanged,
+};
 
 /// Fails unless the call succeeded or returned an error document without a panic.
 fn ensure_no_panic(reply: &Reply, what: &str) -> Result {

@@ -7,7 +7,7 @@ use lab::probe::{LossMeter, TcpEcho, UdpEcho, exchange, ping_within};
 use lab::systemd::Machine;
 use lab::{Fabric, Result, find, shipped, wait};
 
-use crate::host::{CONFIG, DEB, Host, Pod, TIMEOUT};
+use crate::systemd::host::{CONFIG, DEB, Host, Pod, TIMEOUT};
 
 /// Name, switch and host number. n3 is behind the router, so that its packets use VXLAN.
 const NODES: [(&str, u8, u8); 3] = [("n1", 1, 11), ("n2", 1, 12), ("n3", 2, 13)];

@@ -5,7 +5,7 @@ use std::net::{TcpStream, UdpSocket};
 use anyhow::{Context, ensure};
 use lab::{Result, wait};
 
-use crate::host::{CONFIG, DEB, Host, TIMEOUT};
+use crate::systemd::host::{CONFIG, DEB, Host, TIMEOUT};
 
 /// The first peer is the router of the fabric. The second one does not exist.
 const BGP: &str = r#"

@@ -2,7 +2,7 @@
 use anyhow::ensure;
 use lab::{Result, wait};
 
-use crate::host::{DEB, Host, RPM, TIMEOUT};
+use crate::systemd::host::{DEB, Host, RPM, TIMEOUT};
 
 /// systemd's default limit is five starts in ten seconds.
 const MORE_THAN_THE_DEFAULT_LIMIT: u32 = 7;

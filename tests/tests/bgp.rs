@@ -1,0 +1,41 @@
+//! Announcements by BGP to BIRD, FRR and GoBGP, which run on the router between the nodes, and native routing.
+#![allow(clippy::unwrap_used)]
+
+mod announcement;
+mod failures;
+mod malformed;
+mod router;
+mod services;
+
+use lab::overlay::NEEDS;
+use lab::{Case, Need};
+
+const BIRD: [Need; 1] = [Need::Program("bird")];
+const FRR: [Need; 1] = [Need::Program("/usr/lib/frr/bgpd")];
+const NFT: Need = Need::Program("nft");
+const GOBGP: [Need; 1] = [Need::Program("gobgpd")];
+
+/// The name of a case is the path of its function.
+macro_rules! cases {
+    ($($body:path : $needs:expr),* $(,)?) => {
+        [$(Case::new(stringify!($body), $body).needs(NEEDS).needs($needs)),*]
+    };
+}
+
+pub fn cases() -> Vec<Case> {
+    cases![
+        announcement::pods_are_reached_natively_with_bird: BIRD,
+        announcement::pods_are_reached_natively_with_frr: FRR,
+        announcement::gobgp_accepts_all_routes: GOBGP,
+        announcement::reflector_passes_routes_to_its_clients: BIRD,
+        announcement::routes_are_withdrawn_while_the_node_is_not_ready: BIRD,
+        services::address_is_announced_by_nodes_with_ready_endpoints: BIRD,
+        failures::restarts_lose_no_packet: BIRD,
+        failures::bird_distinguishes_restarted_daemons_from_lost_nodes: [BIRD[0], NFT],
+        failures::frr_distinguishes_restarted_daemons_from_lost_nodes: [FRR[0], NFT],
+        failures::lost_connection_ends_after_the_hold_time: [BIRD[0], NFT],
+        failures::sessions_require_the_password_and_the_ttl: [BIRD[0], NFT],
+        malformed::malformed_messages_end_only_the_session: [],
+        failures::passive_nodes_connect_while_the_port_is_in_use: BIRD,
+    ]
+}

@@ -1,0 +1,126 @@
+//! WireGuard between three nodes: no unencrypted packet with the address of a pod is on the underlay, whatever fails, and no packet is
+//! lost when encryption is enabled or a key is replaced.
+mod changes;
+mod faults;
+mod kubernetes;
+mod restarts;
+mod services;
+mod traffic;
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use ipnetwork::IpNetwork;
+use lab::overlay::{CLUSTER, Cluster, Member, NEEDS, gossip_config};
+use lab::probe::{Capture, Packet};
+use lab::{Case, Need, Result, cases, wait};
+
+const KEY_FILE: &str = "/var/lib/heddle/wireguard.key";
+/// What the daemon logs at each step of a key rotation, and at its end.
+const ROTATION_STEPS: [&str; 4] = [
+    "replacing the WireGuard key",
+    "moving the traffic to the second",
+    "replacing the key of the first",
+    "moving the traffic to the first",
+];
+const ROTATED: &str = "the WireGuard key has been replaced";
+/// A rotation takes about 20 seconds.
+const ROTATION_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub fn cases() -> Vec<Case> {
+    let needs = || {
+        NEEDS.into_iter().chain([
+            Need::Link("wireguard"),
+            Need::Program("ip"),
+            Need::Program("nft"),
+        ])
+    };
+    cases![
+        needs();
+        traffic::all_packets_between_pods_are_encrypted,
+        traffic::ipv6_underlay_carries_encrypted_packets,
+        services::services_are_encrypted,
+        faults::missing_kernel_objects_send_no_clear_packets,
+        faults::stopped_daemon_sends_no_clear_packets,
+        faults::lost_key_is_replaced,
+        faults::crossed_handshakes_are_repeated: [Need::Qdisc("netem")],
+        faults::nodes_without_a_key_are_not_reached,
+        faults::held_port_interrupts_nothing,
+        faults::pods_cannot_send_to_the_ports,
+        changes::encryption_is_enabled_without_loss,
+        changes::keys_are_replaced_without_loss,
+        changes::only_old_keys_are_replaced_automatically,
+        restarts::booting_node_sends_no_clear_packets,
+        restarts::daemon_is_killed_at_each_step_of_its_start: [Need::Program("strace")],
+        restarts::daemon_is_killed_at_each_step_of_a_rotation,
+        kubernetes::annotations_publish_the_keys,
+    ]
+}
+
+/// Three ready nodes with gossip membership and this value of `encryption`.
+fn cluster(encryption: &str) -> Result<Cluster> {
+    let config = format!("encryption = \"{encryption}\"");
+    let mut cluster = Cluster::new(&gossip_config(&["192.0.1.11"], &config))?;
+    cluster.start()?;
+    cluster.ready()?;
+    Ok(cluster)
+}
+
+fn public_key(member: &Member) -> Result<String> {
+    let status = member.status()?;
+    Ok(status["encryption"]["public_key"]
+        .as_str()
+        .context("no public key")?
+        .to_owned())
+}
+
+fn wait_for_log(member: &Member, text: &str) -> Result {
+    wait::until(ROTATION_TIMEOUT, text, || {
+        let log = member.log();
+        ensure!(log.contains(text), "{log}");
+        Ok(())
+    })
+}
+
+/// Waits until the packets to all peers are encrypted, or none.
+fn wait_for_path(member: &Member, is_encrypted: bool) -> Result {
+    member.wait_for("the expected paths", |status| {
+        let peers = status["peers"].as_object();
+        let mut peers = peers.into_iter().flat_map(|peers| peers.values());
+        status["ready"] == true
+            && peers.all(|peer| {
+                peer["state"] == "established" && (peer["path"] == "wireguard") == is_encrypted
+            })
+    })?;
+    Ok(())
+}
+
+/// The packets on the underlay that contain the address of a pod, outside of WireGuard.
+fn clear_packets(packets: &[Packet]) -> Result<Vec<String>> {
+    let cluster = CLUSTER.iter().map(|cidr| cidr.parse());
+    let cluster: Vec<IpNetwork> = cluster.collect::<std::result::Result<_, _>>()?;
+    let is_pod = |ip: IpAddr| cluster.iter().any(|cidr| cidr.contains(ip));
+    let is_clear = |packet: &&Packet| {
+        packet.vxlan.is_some()
+            || packet
+                .ips
+                .is_some_and(|(from, to)| is_pod(from) || is_pod(to))
+    };
+    let clear = packets.iter().filter(is_clear);
+    Ok(clear.map(ToString::to_string).collect())
+}
+
+/// Stops a capture on the underlay, which must contain encrypted packets only.
+fn expect_encrypted(capture: Capture, what: &str) -> Result {
+    let packets = capture.stop()?;
+    let clear = clear_packets(&packets)?;
+    ensure!(
+        clear.is_empty(),
+        "{what}: {} clear packets: {:?}",
+        clear.len(),
+        &clear[..clear.len().min(5)]
+    );
+    ensure!(!packets.is_empty(), "{what}: nothing was captured");
+    Ok(())
+}

@@ -1,0 +1,71 @@
+//! Membership by etcd: three members of etcd and three nodes, with failures of each.
+#![allow(clippy::print_stdout, clippy::unwrap_used)]
+
+mod access;
+mod claims;
+mod failures;
+mod import;
+mod registrations;
+mod scale;
+mod store;
+
+use lab::overlay::{Cluster, Member, NEEDS};
+use lab::probe::ping;
+use lab::{Case, Need, Result, cases};
+
+use store::Store;
+
+pub fn cases() -> Vec<Case> {
+    cases![
+        NEEDS.into_iter().chain([Need::Program("etcd"), Need::Program("etcdctl")]);
+        claims::nodes_claim_cidrs_and_connect,
+        claims::running_node_keeps_its_name_and_cidrs,
+        claims::claims_do_not_depend_on_clocks: [Need::TimeNamespace],
+        failures::members_fail_one_after_the_other,
+        failures::nodes_work_without_etcd,
+        access::certificates_and_passwords_are_required,
+        import::subnets_of_flannel_are_taken_over,
+        scale::simultaneous_registrations_need_few_requests: [Need::Program("curl")],
+        failures::slow_disks_only_delay_changes: [Need::Program("strace")],
+        scale::many_nodes_join_at_once: [Need::Program("curl")],
+        scale::thousands_of_peers_are_programmed: [Need::Program("curl")],
+    ]
+}
+
+/// The configuration of nodes with these endpoints, and the keys in `more`.
+fn config(store: &Store, more: &str) -> String {
+    let endpoints = store.endpoints();
+    format!(
+        "membership = \"etcd\"\netcd_endpoints = {endpoints:?}\nquarantine_seconds = 600\n{more}"
+    )
+}
+
+/// Three nodes whose daemons have not been started, and an etcd cluster with `count` members.
+fn cluster(count: u8, more: &str) -> Result<(Cluster, Store)> {
+    let cluster = Cluster::new("")?;
+    let store = Store::new(&cluster.fabric, count, None)?;
+    for member in &cluster.members {
+        configure(member, &config(&store, more))?;
+    }
+    Ok((cluster, store))
+}
+
+/// Appends to the configuration of a node.
+fn configure(member: &Member, more: &str) -> Result {
+    member.node.run(|| -> Result {
+        let file = "/etc/heddle/heddle.toml";
+        let text = std::fs::read_to_string(file)?;
+        Ok(std::fs::write(file, text + more + "\n")?)
+    })
+}
+
+/// Every pod reaches all others by both address families.
+fn ping_all(pods: &[lab::overlay::Placed]) -> Result {
+    for from in pods {
+        let others = pods.iter().filter(|to| to.addresses != from.addresses);
+        for address in others.flat_map(|to| &to.addresses) {
+            ping(from.pod.space(), *address)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,50 @@
+//! The eBPF fast path: which packets use it, and that it changes nothing but their speed.
+#![allow(clippy::unwrap_used)]
+
+mod differential;
+mod entries;
+mod forwarding;
+mod history;
+mod host_rules;
+mod loading;
+mod tracking;
+mod traffic;
+
+use lab::overlay::NEEDS;
+use lab::{Case, Need, cases};
+
+use self::loading::{
+    missing_capability_disables_the_fast_path, programs_load_with_the_shipped_capabilities,
+};
+
+const IPTABLES: [Need; 1] = [Need::Program("iptables")];
+
+pub fn cases() -> Vec<Case> {
+    let tools = ["ip", "nft", "tc"].map(Need::Program);
+    cases![
+        NEEDS.into_iter().chain(tools).chain([Need::Qdisc("clsact")]);
+        differential::histories_end_as_on_the_slow_path,
+        tracking::resets_close_entries_after_gigabytes,
+        tracking::idle_connections_keep_their_timeout_across_a_restart,
+        tracking::stray_resets_and_silent_peers_are_recognised,
+        host_rules::rules_of_nftables_keep_their_effect,
+        host_rules::rules_of_iptables_keep_their_effect: IPTABLES,
+        host_rules::rules_of_iptables_legacy_keep_their_effect: [Need::Program("iptables-legacy")],
+        host_rules::usual_firewalls_leave_it_on: IPTABLES,
+        host_rules::marks_and_priorities_are_those_of_the_slow_path,
+        host_rules::accounting_helpers_and_queues_see_each_packet,
+        programs_load_with_the_shipped_capabilities,
+        missing_capability_disables_the_fast_path,
+        forwarding::connections_use_the_fast_path,
+        forwarding::other_traffic_uses_the_slow_path,
+        forwarding::changes_of_the_node_reach_fast_connections: [Need::Program("conntrack")],
+        forwarding::forged_packets_do_not_use_the_fast_path,
+        forwarding::direct_paths_use_it_unless_the_uplink_has_filters,
+        forwarding::pods_of_one_node_use_it: [Need::BridgeNetfilter],
+        forwarding::links_are_prepared_unless_egress_is_limited: [Need::Link("ifb")],
+        forwarding::links_of_running_pods_are_not_prepared,
+        forwarding::flooded_frames_are_not_recorded,
+        forwarding::later_filters_of_the_vxlan_device_see_each_packet,
+        forwarding::filters_of_others_see_each_packet: [Need::Matchall],
+    ]
+}

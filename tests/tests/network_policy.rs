@@ -1,0 +1,423 @@
+//! NetworkPolicies between pods of one node and of different nodes, with a fake API server. `tests/kubernetes` runs Kubernetes' own
+//! suite.
+#![allow(clippy::unwrap_used)]
+
+mod announcements;
+mod attempt;
+mod cluster_policies;
+mod ipvs;
+mod many_selectors;
+mod new_pods;
+mod revocation;
+mod testbed;
+mod truth_tables;
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use lab::inspect::sh;
+use lab::overlay::{Member, NEEDS};
+use lab::probe::ping;
+use lab::{Case, Need, Result, wait};
+use serde_json::json;
+
+use self::announcements::peers_allow_new_pods_before_the_api_server_reports_them;
+use self::attempt::Outcome;
+use self::cluster_policies::cluster_policies_decide_before_and_after_network_policies;
+use self::ipvs::policies_apply_to_the_backends_of_ipvs;
+use self::many_selectors::selectors_that_share_a_set_have_their_own_results;
+use self::new_pods::{
+    first_connections_have_the_final_result,
+    released_addresses_are_unknown_until_the_next_admission, reused_addresses_have_no_old_policies,
+};
+use self::revocation::{
+    revoked_connections_end, revoked_connections_end_on_the_fast_path,
+    revoked_udp_servers_are_cut_off, revoked_udp_servers_are_cut_off_on_the_fast_path,
+};
+use self::testbed::{Testbed, policy};
+use self::truth_tables::truth_tables_hold_for_packets;
+
+/// How long a change may take. It normally takes milliseconds; a busy machine needs more.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The daemon stores changed objects, and reads settings of the host, every ten seconds.
+const INTERVAL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The name of a case is that of its function.
+macro_rules! cases {
+    ($($body:ident $(: $needs:expr)?),* $(,)?) => {
+        [$(Case::new(stringify!($body), $body).needs(NEEDS)$(.needs($needs))?),*]
+    };
+}
+
+pub fn cases() -> Vec<Case> {
+    cases![
+        only_allowed_connections_are_accepted,
+        policies_for_egress_apply_to_all_destinations,
+        blocks_contain_other_nodes_by_their_own_addresses,
+        new_pods_are_isolated_from_the_start,
+        revoked_connections_end,
+        revoked_connections_end_on_the_fast_path,
+        revoked_udp_servers_are_cut_off,
+        revoked_udp_servers_are_cut_off_on_the_fast_path,
+        rules_survive_a_restart_and_a_flush,
+        existing_pods_stay_connected_when_policies_are_enabled: [Need::BridgeNetfilter],
+        commands_explain_the_policies,
+        rebooted_nodes_use_the_stored_policies,
+        services_work_with_and_without_br_netfilter: [Need::BridgeNetfilter],
+        policies_apply_to_the_backends_of_ipvs: lab::ipvs::NEEDS,
+        addresses_belong_to_the_pod_that_got_them_last,
+        peers_allow_new_pods_before_the_api_server_reports_them,
+        truth_tables_hold_for_packets,
+        cluster_policies_decide_before_and_after_network_policies,
+        selectors_that_share_a_set_have_their_own_results,
+        first_connections_have_the_final_result,
+        reused_addresses_have_no_old_policies,
+        released_addresses_are_unknown_until_the_next_admission,
+    ]
+}
+
+/// In both address families, from the same node and from another one.
+fn only_allowed_connections_are_accepted() -> Result {
+    let testbed = Testbed::new()?;
+    let server = testbed.add(0, "server", "app=server")?;
+    let _services = testbed.serve(&server, &[80, 81])?;
+    let clients = [
+        (testbed.add(0, "near", "app=client")?, true),
+        (testbed.add(1, "far", "app=client")?, true),
+        (testbed.add(0, "near-stranger", "app=other")?, false),
+        (testbed.add(1, "far-stranger", "app=other")?, false),
+    ];
+    for (client, _) in &clients {
+        testbed.expect(client, &server, 81, Outcome::Connected)?;
+    }
+    let rule = json!([{
+        "from": [{"podSelector": {"matchLabels": {"app": "client"}}}],
+        "ports": [{"port": 80}],
+    }]);
+    let spec = json!({"podSelector": {"matchLabels": {"app": "server"}}, "ingress": rule});
+    testbed.objects.set("networkpolicies", policy("p", &spec));
+    for (client, is_allowed) in &clients {
+        let outcome = match is_allowed {
+            true => Outcome::Connected,
+            false => Outcome::Refused,
+        };
+        testbed.expect(client, &server, 81, Outcome::Refused)?;
+        testbed.expect(client, &server, 80, outcome)?;
+    }
+    // Replies and the pod's own node are not affected.
+    let client = &clients[0].0;
+    let _replies = testbed.serve(client, &[80])?;
+    testbed.expect(&server, client, 80, Outcome::Connected)?;
+    for address in &server.addresses {
+        ping(testbed.members[0].node.space(), *address)?;
+    }
+    testbed.objects.delete("networkpolicies", "default/p");
+    for (client, _) in &clients {
+        testbed.expect(client, &server, 81, Outcome::Connected)?;
+    }
+    Ok(())
+}
+
+fn policies_for_egress_apply_to_all_destinations() -> Result {
+    let testbed = Testbed::new()?;
+    let client = testbed.add(0, "client", "app=client")?;
+    let servers = [
+        testbed.add(0, "near", "app=server")?,
+        testbed.add(1, "far", "app=server")?,
+    ];
+    let services: Vec<_> = servers
+        .iter()
+        .map(|server| testbed.serve(server, &[80]))
+        .collect::<Result<_>>()?;
+    let node = testbed.node_addresses(0);
+    let _on_node = testbed.serve_in(testbed.members[0].node.space(), &node, 80)?;
+    let blocks = [
+        json!({"cidr": "10.32.2.0/24"}),
+        json!({"cidr": "fd32:0:0:2::/64"}),
+    ];
+    let to: Vec<_> = blocks
+        .iter()
+        .map(|block| json!({"ipBlock": block}))
+        .collect();
+    let spec = json!({
+        "podSelector": {"matchLabels": {"app": "client"}},
+        "policyTypes": ["Egress"], "egress": [{"to": to}],
+    });
+    testbed.objects.set("networkpolicies", policy("p", &spec));
+    testbed.expect(&client, &servers[0], 80, Outcome::Refused)?;
+    testbed.expect(&client, &servers[1], 80, Outcome::Connected)?;
+    for address in node {
+        let outcome = testbed::connect(client.pod.space(), (address, 80).into())?;
+        ensure!(outcome == Outcome::Refused, "{address}: {outcome:?}");
+    }
+    drop(services);
+    Ok(())
+}
+
+/// Packets of a node to a pod of another one have an address of the pod network as their source.
+fn blocks_contain_other_nodes_by_their_own_addresses() -> Result {
+    let testbed = Testbed::new()?;
+    let server = testbed.add(0, "server", "app=server")?;
+    let _service = testbed.serve(&server, &[80])?;
+    let client = testbed.add(1, "client", "app=client")?;
+    let pods = json!([{"cidr": "10.32.0.0/16"}, {"cidr": "fd32::/32"}]);
+    let node = json!([{"cidr": "192.0.2.12/32"}, {"cidr": "fd00:2::12/128"}]);
+    let others = json!([
+        {"cidr": "0.0.0.0/0", "except": ["192.0.2.12/32"]},
+        {"cidr": "::/0", "except": ["fd00:2::12/128"]},
+    ]);
+    let outcome = |is_allowed| match is_allowed {
+        true => Outcome::Connected,
+        false => Outcome::Refused,
+    };
+    for (blocks, allows_node, allows_pod) in [
+        (pods, false, true),
+        (node, true, false),
+        (others, false, true),
+    ] {
+        let blocks = blocks.as_array().into_iter().flatten();
+        let from: Vec<_> = blocks.map(|block| json!({"ipBlock": block})).collect();
+        let spec =
+            json!({"podSelector": {"matchLabels": {"app": "server"}}, "ingress": [{"from": from}]});
+        testbed.objects.set("networkpolicies", policy("p", &spec));
+        testbed.wait_in_force()?;
+        for address in &server.addresses {
+            let to = (*address, 80).into();
+            let from_node = testbed::connect(testbed.members[1].node.space(), to)?;
+            ensure!(
+                from_node == outcome(allows_node),
+                "{spec}: {to}: {from_node:?}"
+            );
+            let from_pod = testbed::connect(client.pod.space(), to)?;
+            ensure!(
+                from_pod == outcome(allows_pod),
+                "{spec}: {to}: {from_pod:?}"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// The plugin returns when the policies are in force, and fails if the daemon does not run.
+fn new_pods_are_isolated_from_the_start() -> Result {
+    let mut testbed = Testbed::new()?;
+    let server = testbed.add(1, "server", "app=server")?;
+    let _service = testbed.serve(&server, &[80])?;
+    let spec = json!({"podSelector": {"matchLabels": {"app": "job"}}, "policyTypes": ["Egress"]});
+    testbed.objects.set("networkpolicies", policy("p", &spec));
+    for number in 0..20 {
+        let job = testbed.add(0, &format!("job-{number}"), "app=job")?;
+        for address in &server.addresses {
+            let outcome = testbed::connect(job.pod.space(), (*address, 80).into())?;
+            ensure!(outcome == Outcome::Refused, "job {number}: {outcome:?}");
+        }
+    }
+    testbed.members[0].stop(true)?;
+    let error = testbed.add(0, "late", "app=job").unwrap_err();
+    let text = format!("{error:#}");
+    ensure!(text.contains("policySocket"), "{text}");
+    Ok(())
+}
+
+fn rules_survive_a_restart_and_a_flush() -> Result {
+    let mut testbed = Testbed::new()?;
+    let server = testbed.add(0, "server", "app=server")?;
+    let client = testbed.add(1, "client", "app=client")?;
+    let _service = testbed.serve(&server, &[80])?;
+    let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"]});
+    testbed.objects.set("networkpolicies", policy("p", &spec));
+    testbed.expect(&client, &server, 80, Outcome::Refused)?;
+    testbed.members[0].stop(true)?;
+    let mut refused = || -> Result {
+        let outcome = testbed::connect(client.pod.space(), (server.addresses[0], 80).into())?;
+        ensure!(outcome == Outcome::Refused, "{outcome:?}");
+        Ok(())
+    };
+    refused()?;
+    testbed.members[0].start()?;
+    let ready = || testbed.members[0].wait_ready(1);
+    while ready().is_err() {
+        refused()?;
+    }
+    refused()?;
+    let space = testbed.members[0].node.space();
+    sh(space, "nft flush ruleset")?;
+    wait::until(TIMEOUT, "repaired rules", &mut refused)?;
+    let list = || sh(space, "nft list table inet heddle_policy | grep -v counter");
+    let before = list()?;
+    sh(space, "nft flush chain inet heddle_policy pods")?;
+    wait::until(TIMEOUT, "a repaired chain", || {
+        let now = list()?;
+        ensure!(now == before, "{now}");
+        Ok(())
+    })
+}
+
+/// An upgrade enables policies while there are pods that reach each other through the bridge.
+fn existing_pods_stay_connected_when_policies_are_enabled() -> Result {
+    let mut testbed = Testbed::new()?;
+    let member = &mut testbed.members[0];
+    let restart = |member: &mut Member, old: &str, new: &str| -> Result {
+        member.stop(false)?;
+        let script = format!("sed -i 's/{old}/{new}/' /etc/heddle/heddle.toml");
+        sh(member.node.space(), &script)?;
+        member.start()?;
+        member.wait_ready(1).map(drop)
+    };
+    let (on, off) = ("network_policy = true", "network_policy = false");
+    // With the value 1, the bridge may forward frames between pods.
+    let sysctl = "sysctl -qw net.bridge.bridge-nf-call-iptables=0";
+    sh(member.node.space(), sysctl)?;
+    restart(member, on, off)?;
+    let (first, second) = (member.add_pod("first")?, member.add_pod("second")?);
+    restart(member, off, on)?;
+    for address in &second.addresses {
+        ping(first.pod.space(), *address)?;
+    }
+    let has_warning = |status: &serde_json::Value| {
+        status["network_policy"]["unprotected_pods"] == 2
+            && status["warnings"].to_string().contains("past the policies")
+    };
+    testbed.members[0].wait_for("a warning", has_warning)?;
+    Ok(())
+}
+
+fn commands_explain_the_policies() -> Result {
+    let testbed = Testbed::new()?;
+    let server = testbed.add(0, "server", "app=server")?;
+    let client = testbed.add(0, "client", "app=client")?;
+    let rule = json!([{"ports": [{"port": 80}]}, {"ports": [{"port": 90, "protocol": "XYZ"}]}]);
+    let spec = json!({"podSelector": {"matchLabels": {"app": "server"}}, "ingress": rule});
+    testbed.objects.set("networkpolicies", policy("p", &spec));
+    testbed.expect(&client, &server, 81, Outcome::Refused)?;
+    let member = &testbed.members[0];
+    let status = member.wait_for("the invalid rule", |status| {
+        status["warnings"]
+            .to_string()
+            .contains("default/p: spec.ingress[1]")
+    })?;
+    ensure!(status["network_policy"]["isolated_pods"] == 1, "{status:#}");
+    let listed = member.heddle("policy").ok()?;
+    ensure!(listed.contains("only as allowed by default/p"), "{listed}");
+    for (port, is_allowed, cause) in [
+        (80, true, "ingress allowed by default/p"),
+        (81, false, "refused: no ingress rule of default/p matches"),
+    ] {
+        let trace = format!("policy trace default/client default/server --port {port}");
+        let output = member.heddle(&trace).output()?;
+        let is_expected = output.status.success() == is_allowed && output.stdout.contains(cause);
+        ensure!(is_expected, "{output:?}");
+    }
+    Ok(())
+}
+
+/// Without the API server. kubelet starts its pods again, under their old UIDs.
+fn rebooted_nodes_use_the_stored_policies() -> Result {
+    let mut testbed = Testbed::new()?;
+    let server = testbed.add(0, "server", "app=server")?;
+    let client = testbed.add(0, "client", "app=client")?;
+    let other = testbed.add(1, "other", "app=other")?;
+    let spec = json!({"podSelector": {"matchLabels": {"app": "server"}}});
+    testbed.objects.set("networkpolicies", policy("p", &spec));
+    testbed.expect(&client, &server, 80, Outcome::Refused)?;
+    let member = &mut testbed.members[0];
+    wait::until(INTERVAL_TIMEOUT, "stored policies", || {
+        let stored = sh(member.node.space(), "cat /var/lib/heddle/policy.json")?;
+        ensure!(
+            stored.contains("\"p\"") && stored.contains("10.32.1."),
+            "{stored}"
+        );
+        Ok(())
+    })?;
+    for pod in [&server, &client] {
+        member.delete_pod(&pod.pod)?;
+    }
+    member.stop(true)?;
+    sh(
+        member.node.space(),
+        "nft flush ruleset; rm /run/heddle/* /var/lib/cni/networks/heddle/last_reserved_ip.*; sed -i s/:8000/:8001/ /etc/heddle/kubeconfig",
+    )?;
+    member.start()?;
+    let member = &testbed.members[0];
+    // As kubelet does, with a new network namespace for each attempt.
+    let start = |name: &str| {
+        let args = format!("IgnoreUnknown=1;K8S_POD_UID=uid-{name}");
+        let mut attempts = 0;
+        wait::until(TIMEOUT, &format!("new sandbox of {name}"), || {
+            attempts += 1;
+            member.add_pod_with_args(&format!("{name}-{attempts}"), &args)
+        })
+    };
+    // In another order, so that the client gets the addresses that the server had.
+    let old = server.addresses;
+    let client = start("client")?;
+    ensure!(client.addresses == old, "{client:?}");
+    let _more = testbed.serve(&client, &[80])?;
+    testbed.expect(&other, &client, 80, Outcome::Connected)?;
+    let server = start("server")?;
+    let _services = testbed.serve(&server, &[80])?;
+    testbed.expect(&client, &server, 80, Outcome::Refused)?;
+    testbed.expect(&server, &client, 80, Outcome::Connected)
+}
+
+/// With a backend on the node of the client.
+fn services_work_with_and_without_br_netfilter() -> Result {
+    let testbed = Testbed::new()?;
+    let server = testbed.add(0, "server", "app=server")?;
+    let _service = testbed.serve(&server, &[80])?;
+    let spec = json!({
+        "podSelector": {"matchLabels": {"app": "server"}},
+        "ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "client"}}}]}],
+    });
+    testbed.objects.set("networkpolicies", policy("p", &spec));
+    let space = testbed.members[0].node.space();
+    let backend = server.addresses[0];
+    sh(
+        space,
+        &format!(
+            "nft 'table ip services {{ chain c {{ type nat hook prerouting priority dstnat; ip daddr 10.96.0.7 dnat to {backend}; }}; }}'"
+        ),
+    )?;
+    let client = testbed.add(0, "client", "app=client")?;
+    let stranger = testbed.add(0, "stranger", "app=other")?;
+    for value in [1, 0, 1] {
+        let sysctl = format!("sysctl -qw net.bridge.bridge-nf-call-iptables={value}");
+        sh(space, &sysctl)?;
+        // A reset that the bridge sends has the address of the backend, so the client may wait instead.
+        for (pod, is_allowed) in [(&client, true), (&stranger, false)] {
+            let what = format!("result {is_allowed} with {value}");
+            wait::until(INTERVAL_TIMEOUT, &what, || {
+                let outcome = testbed::connect(pod.pod.space(), "10.96.0.7:80".parse()?)?;
+                ensure!((outcome == Outcome::Connected) == is_allowed, "{outcome:?}");
+                Ok(())
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Also if the API server still reports the pod that had them before.
+fn addresses_belong_to_the_pod_that_got_them_last() -> Result {
+    let testbed = Testbed::new()?;
+    let server = testbed.add(0, "server", "app=server")?;
+    let client = testbed.add(0, "client", "app=client")?;
+    let other = testbed.add(1, "other", "app=other")?;
+    let spec = json!({"podSelector": {"matchLabels": {"app": "server"}}});
+    testbed.objects.set("networkpolicies", policy("p", &spec));
+    testbed.expect(&other, &server, 80, Outcome::Refused)?;
+    let member = &testbed.members[0];
+    for pod in [&server, &client] {
+        member.delete_pod(&pod.pod)?;
+    }
+    let leases = "/var/lib/cni/networks/heddle";
+    sh(
+        member.node.space(),
+        &format!("rm {leases}/last_reserved_ip.*"),
+    )?;
+    let args = "IgnoreUnknown=1;K8S_POD_UID=uid-client";
+    let client = member.add_pod_with_args("client-again", args)?;
+    ensure!(client.addresses == server.addresses, "{client:?}");
+    let _service = testbed.serve(&client, &[80])?;
+    testbed.expect(&other, &client, 80, Outcome::Connected)
+}

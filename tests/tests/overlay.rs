@@ -1,0 +1,137 @@
+//! The overlay daemon on three virtual nodes: connectivity, repair, restarts, gossip, diagnosis, and the status page.
+#![allow(clippy::unwrap_used)]
+
+mod address_families;
+mod check;
+mod cluster;
+mod connectivity;
+mod diagnosis;
+mod doctor;
+mod errors;
+mod events;
+mod forward;
+mod gossip;
+mod guards;
+mod monitoring;
+mod netem;
+mod observability;
+mod repair;
+mod restarts;
+mod source_validation;
+mod status_page;
+mod trace;
+mod underlay;
+
+use lab::overlay::NEEDS;
+use lab::{Case, Need};
+
+/// The name of a case is the path of its function.
+macro_rules! cases {
+    ($($body:path $(: $needs:expr)?),* $(,)?) => {
+        [$(Case::new(stringify!($body), $body).needs(NEEDS)$(.needs($needs))?),*]
+    };
+}
+
+pub fn cases() -> Vec<Case> {
+    cases![
+        connectivity::every_pod_reaches_every_pod,
+        connectivity::only_routed_paths_use_vxlan,
+        connectivity::egress_is_masqueraded_except_for_exclusions,
+        connectivity::nodes_and_pods_reach_each_other,
+        connectivity::ipv6_underlay_carries_both_families,
+        connectivity::path_mtu_applies_to_one_peer,
+        guards::connections::connections_of_a_pod_are_limited: [Need::Program("conntrack")],
+        guards::connections::only_open_connections_of_the_pod_itself_count,
+        guards::ports::ports_of_pods_and_other_hosts_are_ordinary,
+        guards::ports::ports_are_protected_on_all_addresses_of_nodes: [Need::Program("curl")],
+        guards::ports::virtual_servers_of_ipvs_reach_only_pods: [Need::Ipvs],
+        guards::ports::guards_can_be_disabled,
+        guards::broadcasts::daemon_does_not_masquerade_on_the_bridge: [Need::BridgeNetfilter],
+        guards::broadcasts::plugin_does_not_masquerade_on_the_bridge: [Need::BridgeNetfilter],
+        forward::pods_are_connected_with_the_policy_drop: [Need::Program("iptables-nft")],
+        forward::rules_that_drop_packets_of_pods_are_kept_and_reported: [Need::Program("iptables-nft")],
+        forward::policy_of_iptables_legacy_is_reported: [Need::Program("iptables-legacy")],
+        source_validation::vxlan_packets_of_strangers_are_dropped,
+        source_validation::vxlan_packets_to_a_replaced_port_are_dropped,
+        source_validation::vxlan_packets_of_pods_are_dropped,
+        source_validation::vxlan_packets_with_the_address_of_a_peer_are_dropped,
+        source_validation::masqueraded_vxlan_packets_are_dropped,
+        source_validation::forged_pod_addresses_are_dropped,
+        underlay::uplink_and_addresses_stay_while_they_work,
+        underlay::route_to_a_larger_network_is_no_conflict,
+        underlay::ipv4_pods_need_no_ipv6,
+        underlay::vxlan_devices_of_other_programs_work,
+        underlay::hosts_reach_pods_with_the_address_of_the_uplink,
+        underlay::datagrams_of_all_sizes_arrive_with_br_netfilter: [Need::BridgeNetfilter],
+        underlay::vxlan_replaces_filtered_direct_paths,
+        address_families::pods_stay_connected_when_a_node_loses_ipv4,
+        address_families::published_addresses_follow_a_lost_family,
+        address_families::direct_paths_are_replaced_when_a_node_loses_a_family,
+        address_families::nodes_with_one_family_join,
+        repair::each_object_is_repaired,
+        repair::saved_ruleset_can_be_loaded,
+        repair::vxlan_device_is_repaired,
+        repair::overlay_follows_the_uplink,
+        repair::foreign_objects_are_not_changed,
+        repair::membership_changes_are_applied,
+        repair::own_writes_cause_no_resync,
+        repair::drift_is_repaired_during_membership_changes,
+        restarts::killed_daemons_lose_no_packet,
+        restarts::killed_daemons_with_gossip_lose_no_packet,
+        restarts::restart_without_changes_writes_nothing,
+        restarts::changed_configuration_is_reloaded,
+        restarts::cleanup_restores_the_node,
+        gossip::nodes_find_each_other,
+        gossip::node_with_another_key_is_ignored,
+        gossip::claim_survives_an_outage_of_the_elector,
+        gossip::unreachable_node_is_removed,
+        gossip::peers_that_answer_probes_are_kept_without_gossip,
+        gossip::exhausted_cluster_cidr_is_reported,
+        gossip::unresolvable_and_duplicate_names_are_reported,
+        netem::gossip_works_on_an_unreliable_underlay: [Need::Qdisc("netem")],
+        netem::probes_measure_delay_and_loss: [Need::Qdisc("netem")],
+        diagnosis::first_problem_is_the_injected_fault: [Need::BridgeNetfilter],
+        diagnosis::lines_fit_a_terminal: [Need::Program("script")],
+        diagnosis::gossip_faults_are_reported_first,
+        doctor::fix_applies_only_safe_remedies,
+        doctor::faults_outside_of_the_node_are_reported,
+        doctor::gc_removes_remains_of_deleted_pods,
+        doctor::gc_keeps_running_pods,
+        doctor::source_validation_is_shown,
+        doctor::removal_of_a_running_node_needs_force,
+        check::all_connections_are_tested_and_nothing_remains: [Need::BridgeNetfilter],
+        cluster::lost_packets_are_reported_with_direction_and_family,
+        cluster::contradictory_and_hostile_reports_are_limited,
+        trace::packets_are_traced_to_their_destination,
+        trace::lost_packets_are_traced_to_the_cause,
+        trace::remote::faults_on_the_destination_node_are_reported,
+        trace::remote::pods_get_no_response,
+        trace::remote::blocked_vxlan_and_stopped_daemon_are_distinguished,
+        trace::live::marked_packets_are_seen_up_to_their_loss,
+        trace::scale::trace_is_fast_with_1000_peers,
+        trace::services::rules_of_every_proxy_mode_are_followed:
+            [Need::Program("iptables-nft"), Need::Program("iptables-legacy"), Need::BridgeNetfilter],
+        trace::services::virtual_servers_of_ipvs_are_followed: lab::ipvs::NEEDS,
+        events::changes_are_reported_with_object_and_remedy,
+        observability::status_api_serves_socket_and_port,
+        observability::output_has_the_requested_format_and_width: [Need::Program("script")],
+        observability::pods_and_nodes_are_listed,
+        observability::flags_override_environment_and_file,
+        observability::cni_status_reports_the_state_of_the_daemon,
+        observability::completions_and_manual_pages_are_generated,
+        observability::report_is_complete_and_contains_no_secret,
+        monitoring::metrics_port_serves_only_metrics,
+        monitoring::clients_of_the_metrics_port_cause_little_work,
+        monitoring::dashboard_and_alerts_work_with_prometheus: monitoring::NEEDS,
+        status_page::page_shows_the_peers_of_a_cluster: [Need::Program("chromium")],
+        status_page::page_with_200_nodes_interprets_no_name: [Need::Program("chromium")],
+        status_page::interaction::page_can_be_used_by_keyboard: [Need::Program("chromium")],
+        status_page::interaction::texts_are_legible_in_both_colour_schemes: [Need::Program("chromium")],
+        status_page::interaction::links_lead_to_the_pages_of_peers: [Need::Program("chromium")],
+        errors::invalid_configuration_is_rejected,
+        errors::missing_privileges_and_used_ports_are_reported,
+        errors::daemon_continues_without_ports_that_another_process_holds,
+        errors::pods_stay_connected_while_another_program_holds_the_vxlan_port,
+        errors::partial_problems_are_reported_and_the_rest_works,
+    ]
+}

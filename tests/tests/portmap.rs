@@ -1,0 +1,71 @@
+//! `portmap`: from where a pod is reachable through a port of the host, and the removal of all
+//! rules.
+mod networks;
+mod robustness;
+mod sctp;
+mod traffic;
+
+use std::net::{IpAddr, SocketAddr};
+
+use lab::chain::Attached;
+use lab::probe::{TcpEcho, exchange};
+use lab::{Case, Need, Result, Space, cases, conf};
+use serde_json::{Value, json};
+
+pub fn cases() -> Vec<Case> {
+    let needs = [Need::HeddleCni, Need::Program("ip"), Need::Program("nft")];
+    cases![
+        needs;
+        traffic::host_port_is_reachable_from_everywhere,
+        traffic::host_ip_limits_the_mapping_to_that_address,
+        traffic::forwarded_connections_are_not_redirected,
+        traffic::source_address_follows_the_snat_options,
+        traffic::conditions_filter_connections,
+        traffic::port_in_use_is_rejected_with_its_owner,
+        networks::second_network_takes_over_the_port_after_del_of_the_first,
+        traffic::pods_cannot_reach_the_loopback_address_of_the_host,
+        traffic::udp_flows_follow_a_changed_mapping,
+        traffic::sctp_ports_are_mapped,
+        sctp::associations_reach_the_pod: [Need::Sctp],
+        robustness::add_without_ports_changes_nothing,
+        robustness::invalid_configurations_are_rejected,
+        robustness::check_detects_each_missing_part,
+        robustness::gc_removes_only_stale_attachments,
+        robustness::concurrent_calls_succeed,
+        robustness::portmap_and_masquerading_share_a_table,
+        robustness::del_succeeds_in_every_netns_state,
+        robustness::add_is_undone_when_a_system_call_fails: [Need::Program("strace")],
+        robustness::cost_of_add_does_not_depend_on_the_number_of_ports: [Need::Program("strace")],
+    ]
+}
+
+/// The configuration with ports `(hostPort, containerPort, protocol, hostIP)` and other keys.
+fn portmap(ports: &[(u16, u16, &str, &str)], changes: Value) -> Value {
+    let ports: Vec<_> = ports
+        .iter()
+        .map(|(host, container, protocol, ip)| {
+            json!({"hostPort": host, "containerPort": container, "protocol": protocol, "hostIP": ip})
+        })
+        .collect();
+    let plain = json!({
+        "cniVersion": "1.1.0", "name": "lab", "type": "portmap", "capabilities": {"portMappings": true},
+        "runtimeConfig": {"portMappings": ports},
+    });
+    conf::with(plain, changes)
+}
+
+fn socket_address(ip: &str, port: u16) -> Result<SocketAddr> {
+    Ok(SocketAddr::new(ip.parse()?, port))
+}
+
+/// The source address that the server behind `to` sees for a connection from `from`.
+fn source_seen(from: &Space, to: SocketAddr) -> Result<IpAddr> {
+    Ok(exchange(from, to, b"hello")?.seen.ip())
+}
+
+fn serve(pod: &Attached, port: u16) -> Result<[TcpEcho; 2]> {
+    Ok([
+        TcpEcho::start(pod.pod.space(), socket_address("0.0.0.0", port)?)?,
+        TcpEcho::start(pod.pod.space(), SocketAddr::new(pod.address(1)?, port))?,
+    ])
+}

@@ -1,0 +1,20 @@
+//! The packages on machines with systemd: `make test-systemd`.
+
+mod cluster;
+mod host;
+mod restrictions;
+mod unit;
+
+use lab::{Case, Need, cases, systemd};
+
+pub fn cases() -> Vec<Case> {
+    cases![
+        [systemd::NEED, Need::Variable(host::RELEASE), Need::Link("vxlan")];
+        cluster::three_nodes_follow_readme,
+        unit::broken_daemon_delays_no_boot_and_is_restarted_forever,
+        unit::refused_removal_of_the_rpm_leaves_the_service,
+        restrictions::ports_below_1024_and_bgp_options_work,
+        restrictions::directories_work_or_have_a_remedy,
+        restrictions::credentials_work_or_have_a_remedy,
+    ]
+}

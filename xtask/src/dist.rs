@@ -1,0 +1,39 @@
+//! The repository, and the programs that `make build` has put into its directory `dist`.
+use std::env::consts::ARCH;
+use std::path::{Path, PathBuf};
+
+use anyhow::ensure;
+
+use crate::Result;
+
+/// The top directory of the repository.
+pub fn workspace() -> &'static Path {
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
+}
+
+/// A static program, as it is shipped: `heddle` or `heddle-cni`.
+pub fn shipped(name: &str) -> Result<PathBuf> {
+    let file = workspace().join("dist").join(name);
+    ensure!(
+        file.is_file(),
+        "dist/{name} does not exist: run `make build`"
+    );
+    Ok(file)
+}
+
+/// The same for an architecture, as `uname -m` names it. `make release` builds those of another one in a subdirectory.
+pub fn shipped_for(architecture: &str, name: &str) -> Result<PathBuf> {
+    match architecture {
+        ARCH => shipped(name),
+        _ => shipped(&format!("{architecture}/{name}")),
+    }
+}
+
+/// The name of an architecture in Debian and in Go, whose names image manifests use.
+pub(crate) fn debian_name(architecture: &str) -> &str {
+    match architecture {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
