@@ -1,10 +1,10 @@
-//! Writes the results: the table, `latest.json`, the plots, and the page with method and machine.
+//! Writes the results: the table, `latest.json`, the plots, and the page with figures and machine.
 use std::fmt::Write;
 use std::fs;
 use std::path::Path;
 
 use lab::report::Table;
-use lab::{Result, find};
+use lab::{Result, find, headline};
 
 use crate::plot;
 use crate::row::{Findings, Row};
@@ -58,34 +58,30 @@ fn figure(value: f64) -> String {
     }
 }
 
-/// Writes all files in `docs/benchmarks`.
+/// Writes all files in `docs/benchmarks`, and the headline figures in README.
 pub fn keep(findings: &Findings) -> Result {
     let dir = find::workspace().join("docs/benchmarks");
     fs::create_dir_all(&dir)?;
     // Must come first: the page contains the commit, and the files below make the checkout differ from it.
     let page = page(findings)?;
-    let json = serde_json::to_string_pretty(&findings.rows)?;
-    fs::write(dir.join("latest.json"), json + "\n")?;
+    let json = serde_json::to_string_pretty(&findings.rows)? + "\n";
+    fs::write(dir.join("latest.json"), &json)?;
     for plot in &findings.plots {
         plot::draw(plot, &dir.join(format!("{}.svg", plot.file)))?;
     }
-    Ok(fs::write(dir.join("README.md"), page)?)
+    fs::write(dir.join("README.md"), page)?;
+    let readme = find::workspace().join("README.md");
+    let text = headline::insert(&fs::read_to_string(&readme)?, &json)?;
+    Ok(fs::write(readme, text)?)
 }
 
 fn page(findings: &Findings) -> Result<String> {
     let mut page = "# Benchmarks\n\nWritten by `make bench`; the figures are also in [latest.json](latest.json), and \
-        [performance.md](../performance.md)\nexplains them.\n\n## Machine and versions\n\n| | |\n|---|---|\n"
+        [performance.md](../performance.md)\ndescribes the method.\n\n## Machine and versions\n\n| | |\n|---|---|\n"
         .to_owned();
     for (what, value) in machine() {
         writeln!(page, "| {what} | {value} |")?;
     }
-    page += "\n## Method\n\n\
-        All sides repeat the same operation in turn, each on its own virtual node, so that other load on the machine affects them\n\
-        equally. Unless stated otherwise, a time is the median from before the fork until after the exit of the program. The floor is\n\
-        the minimum that the kernel needs: the same objects, created by netlink messages in a loop, without a process, JSON or\n\
-        leases. Absolute times depend on the machine; compare the ratios. \"× better\" is the time of the peer divided by that of\n\
-        Heddle, or the inverse for rates. \"÷ floor\" is the time of Heddle divided by the floor.\n\n\
-        Next to other pods, the sides run one after the other, and the floor is only the creation of the port.\n";
     if !findings.skipped.is_empty() {
         page += "\n## Not measured\n\n";
         for skipped in &findings.skipped {

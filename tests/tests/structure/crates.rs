@@ -1,0 +1,82 @@
+//! Dependencies between crates and between modules, and error types.
+use std::collections::BTreeSet;
+use std::fs;
+
+use lab::find::workspace;
+
+use crate::{expect_none, modules, tokens, tree};
+
+/// The crates of the product, with the crates of this workspace that each may use.
+const CRATES: [(&str, &[&str]); 10] = [
+    ("cni", &[]),
+    ("netlink", &[]),
+    ("gossip", &[]),
+    ("ipam", &["cni"]),
+    ("plugins", &["cni", "ipam", "netlink"]),
+    ("installer", &["netlink"]),
+    ("policy", &[]),
+    ("bgp", &[]),
+    (
+        "overlay-daemon",
+        &["bgp", "cni", "gossip", "ipam", "netlink", "policy"],
+    ),
+    (
+        "heddle",
+        &[
+            "cni",
+            "installer",
+            "ipam",
+            "netlink",
+            "overlay-daemon",
+            "policy",
+        ],
+    ),
+];
+
+/// The crates that may use the asynchronous runtime.
+const ASYNCHRONOUS: [&str; 2] = ["overlay-daemon", "heddle"];
+
+#[test]
+fn modules_have_no_cycles() {
+    let mut cycles = Vec::new();
+    for (name, _) in CRATES.iter().chain([&("tests", &[][..])]) {
+        let found = modules::cycles(&workspace().join(name).join("src"));
+        cycles.extend(found.into_iter().map(|cycle| format!("{name}: {cycle}")));
+    }
+    expect_none(cycles);
+}
+
+#[test]
+fn crates_use_allowed_crates_only() {
+    let local: BTreeSet<&str> = CRATES.iter().map(|(name, _)| *name).collect();
+    for (name, allowed) in CRATES {
+        let manifest = fs::read_to_string(workspace().join(name).join("Cargo.toml")).unwrap();
+        let manifest: toml::Table = manifest.parse().unwrap();
+        for dependency in manifest["dependencies"].as_table().unwrap().keys() {
+            assert!(
+                allowed.contains(&dependency.as_str()) || !local.contains(dependency.as_str()),
+                "{name} must not use {dependency}"
+            );
+            assert!(
+                dependency != "tokio" || ASYNCHRONOUS.contains(&name),
+                "{name} must not use tokio"
+            );
+        }
+    }
+}
+
+#[test]
+fn errors_are_types() {
+    let mut found = Vec::new();
+    for (name, _) in CRATES {
+        let files = tree::files(&format!("{name}/src"), "rs");
+        for file in files.iter().filter(|file| !file.ends_with("tests.rs")) {
+            let source = tree::read(file);
+            let count = tokens::string_errors(&tokens::read(&source));
+            if count > 0 {
+                found.push(format!("{}: {count} × Result<_, String>", file.display()));
+            }
+        }
+    }
+    expect_none(found);
+}

@@ -1,0 +1,128 @@
+//! The keys of the daemon's configuration: types and doc comments from the source, defaults from the deserializer.
+use std::collections::BTreeSet;
+use std::fmt::Write;
+
+use anyhow::{Context, ensure};
+use lab::Result;
+use overlay_daemon::config::{Bgp, BgpPeer, Config, SourceExemption};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::tree;
+
+/// A field of a struct, or a variant of an enum.
+struct Member<'a> {
+    declaration: &'a str,
+    comment: String,
+}
+
+/// A section for each table of the configuration.
+pub fn sections() -> Result<String> {
+    let source = tree::read_all("overlay-daemon/src", "rs");
+    let peer = json!({"address": "192.0.2.1", "asn": 1});
+    Ok([
+        section::<Config>(&source, "Top level", &json!({}))?,
+        section::<SourceExemption>(&source, "`[[source_exemptions]]`", &json!({}))?,
+        section::<Bgp>(&source, "`[bgp]`", &json!({"asn": 1, "peers": []}))?,
+        section::<BgpPeer>(&source, "`[[bgp.peers]]`", &peer)?,
+    ]
+    .concat())
+}
+
+/// `required` has a value for each key without a default.
+fn section<T: Serialize + DeserializeOwned>(
+    source: &str,
+    title: &str,
+    required: &Value,
+) -> Result<String> {
+    let defaults = serde_json::to_value(T::deserialize(required)?)?;
+    let defaults = defaults.as_object().context(title.to_owned())?;
+    let name = std::any::type_name::<T>().rsplit("::").next().unwrap();
+    let mut undocumented: BTreeSet<&str> = defaults.keys().map(String::as_str).collect();
+    let mut page =
+        format!("\n### {title}\n\n| key | type | default | meaning |\n|---|---|---|---|\n");
+    for field in members(source, &format!("pub struct {name} {{\n"))? {
+        let declaration = field.declaration.trim_start_matches("pub ");
+        let (key, rust_type) = declaration.split_once(": ").context(name)?;
+        if !undocumented.remove(key) {
+            continue;
+        }
+        let comment = field.comment.replace("[`Bgp`]", "`[bgp]`");
+        let (meaning, default) = match (comment.split_once(" Default: "), &defaults[key]) {
+            (Some((meaning, default)), _) => (meaning, default.trim_end_matches('.').into()),
+            _ if required.get(key).is_some() => (&*comment, "required".into()),
+            (None, Value::Null) => (&*comment, "none".into()),
+            (None, value) => (&*comment, format!("`{value}`")),
+        };
+        let kind = describe(source, rust_type)?;
+        writeln!(page, "| `{key}` | {kind} | {default} | {meaning} |")?;
+    }
+    ensure!(undocumented.is_empty(), "{name} lacks {undocumented:?}");
+    Ok(page)
+}
+
+/// A type in the words of a user.
+fn describe(source: &str, rust_type: &str) -> Result<String> {
+    let inner = |outer: &str| rust_type.strip_prefix(outer)?.strip_suffix('>');
+    if let Some(inner) = inner("Option<") {
+        return describe(source, inner);
+    }
+    if let Some(inner) = inner("Vec<") {
+        return Ok(format!("list: {}", describe(source, inner)?));
+    }
+    let words = match rust_type {
+        "bool" => "boolean",
+        "u8" | "u16" | "u32" | "u64" => "integer",
+        "String" | "Secret" => "string",
+        "PathBuf" => "path",
+        "IpAddr" => "address",
+        "Ipv4Addr" => "IPv4 address",
+        "SocketAddr" => "address and port",
+        "IpNetwork" => "CIDR",
+        "Community" => "`\"ASN:N\"`, or `\"ASN:N:N\"` for a large community",
+        "FastPath" => "`\"auto\"` or boolean",
+        "Bgp" | "BgpPeer" | "SourceExemption" => "table",
+        _ => return values(source, rust_type),
+    };
+    Ok(words.into())
+}
+
+/// The variants of an enum, as serde's `rename_all` writes them.
+fn values(source: &str, name: &str) -> Result<String> {
+    let header = |case| format!("#[serde(rename_all = \"{case}\")]\npub enum {name} {{\n");
+    let (variants, separator) = [("lowercase", ""), ("kebab-case", "-"), ("snake_case", "_")]
+        .into_iter()
+        .find_map(|(case, separator)| Some((members(source, &header(case)).ok()?, separator)))
+        .with_context(|| format!("add the type {name} to `describe` in {}", file!()))?;
+    let values = variants.iter().map(|variant| {
+        let mut value = String::new();
+        for letter in variant.declaration.chars() {
+            if letter.is_uppercase() && !value.is_empty() {
+                value += separator;
+            }
+            value.push(letter.to_ascii_lowercase());
+        }
+        format!("`\"{value}\"`")
+    });
+    Ok(values.collect::<Vec<_>>().join(", "))
+}
+
+/// The members of the type whose definition starts with `header`. rustfmt puts each on its own line.
+fn members<'a>(source: &'a str, header: &str) -> Result<Vec<Member<'a>>> {
+    let (_, body) = source.split_once(header).context(header.to_owned())?;
+    let mut members = Vec::new();
+    let mut comment = Vec::new();
+    for line in body.lines().take_while(|line| *line != "}").map(str::trim) {
+        if let Some(text) = line.strip_prefix("/// ") {
+            comment.push(text);
+        } else if let Some(declaration) = line.strip_suffix(',') {
+            members.push(Member {
+                declaration,
+                comment: comment.join(" "),
+            });
+            comment.clear();
+        }
+    }
+    Ok(members)
+}

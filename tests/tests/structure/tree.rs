@@ -1,0 +1,42 @@
+//! The files of the repository. All paths are relative to its top directory.
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use lab::find::workspace;
+
+/// Directories that are not committed.
+pub const OUTPUT: [&str; 3] = [".git", "dist", "target"];
+
+/// The files with this extension in and below a directory, sorted. Does not follow symbolic links.
+pub fn files(directory: &str, extension: &str) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    let mut pending = vec![PathBuf::from(directory)];
+    while let Some(directory) = pending.pop() {
+        for entry in fs::read_dir(workspace().join(&directory)).unwrap() {
+            let entry = entry.unwrap();
+            let path = directory.join(entry.file_name());
+            if !entry.file_type().unwrap().is_dir() {
+                found.push(path);
+            } else if !OUTPUT.iter().any(|name| path.ends_with(name)) {
+                pending.push(path);
+            }
+        }
+    }
+    found.retain(|path| path.extension().is_some_and(|found| found == extension));
+    found.sort();
+    found
+}
+
+/// The content of all [`files`].
+pub fn read_all(directory: &str, extension: &str) -> String {
+    files(directory, extension).iter().map(read).collect()
+}
+
+pub fn read(path: impl AsRef<Path>) -> String {
+    let path = workspace().join(path);
+    fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+pub fn exists(path: impl AsRef<Path>) -> bool {
+    workspace().join(path).exists()
+}
