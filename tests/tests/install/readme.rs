@@ -74,7 +74,7 @@ fn plugins_section_works(node: &Node, bin: &str) -> Result {
     let processes = Processes::new(node)?;
     let output = run_section(node, &processes, "Install the plugins on a node")?;
     ensure!(
-        output.contains(&format!("\nplugin directory: {bin} (")) && output.contains("\"ips\": ["),
+        output.starts_with(&format!("plugin directory: {bin} (")) && output.contains("\"ips\": ["),
         "{output}"
     );
     run_ok(node, "--uninstall")?;
