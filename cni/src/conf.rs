@@ -85,6 +85,13 @@ impl NetConf {
         parse_path(&self.raw, path).map(Option::unwrap_or_default)
     }
 
+    /// Removes keys of the plugin.
+    pub(crate) fn remove_keys(&mut self, keys: &[String]) {
+        if let Some(object) = self.raw.as_object_mut() {
+            object.retain(|key, _| !keys.contains(key));
+        }
+    }
+
     /// The unparsed configuration.
     pub fn raw(&self) -> &Value {
         &self.raw

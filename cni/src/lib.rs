@@ -17,6 +17,7 @@
 //! - `args`: `CNI_ARGS`
 //! - `result`: the result of ADD, in the format of each version
 //! - [`delegate`]: calls of other plugins, usually for IPAM
+//! - `gained_keys`: the keys that CHECK ignores, because ADD did not have them
 //! - [`identity`]: names and labels of an attachment's kernel objects
 //!
 //! Runtime side:
@@ -41,8 +42,9 @@ mod environment;
 mod error;
 mod exec;
 pub mod files;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod gained_keys;
 mod go_json;
 pub mod identity;
 mod names;
@@ -61,6 +63,7 @@ pub use command::Command;
 pub use conf::NetConf;
 pub use environment::Env;
 pub use error::{Code, Error, Result};
+pub use gained_keys::gained_keys;
 pub use names::check_interface_name;
 pub use result::{AddResult, Dns, Interface, IpConfig, Route};
 pub use serve::{Plugin, Reply, format_json, run, serve, warn};

@@ -14,12 +14,15 @@ pub use conflist::{Conflist, PluginConf};
 use crate::exec::Invocation;
 use crate::{AddResult, Attachment, Code, Command, Error, Result, Version, names};
 
+/// The default of libcni for [`Runtime::cache_dir`].
+pub const CACHE_DIR: &str = "/var/lib/cni";
+
 /// The directories of a container runtime.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Runtime {
     /// The directories of `CNI_PATH`, searched in this order.
     pub path: Vec<PathBuf>,
-    /// The parent directory of `results/`; the default of libcni is `/var/lib/cni`.
+    /// The parent directory of `results/`.
     pub cache_dir: PathBuf,
 }
 

@@ -11,7 +11,10 @@ use serde::Serialize;
 use serde_json::ser::{PrettyFormatter, Serializer};
 use serde_json::{Value, json};
 
-use crate::{AddResult, Call, Code, Command, Env, Error, Result, Version, conf, environment};
+use crate::runtime::CACHE_DIR;
+use crate::{
+    AddResult, Call, Code, Command, Env, Error, Result, Version, conf, environment, gained_keys,
+};
 
 /// A CNI plugin. Each method processes one command; the call is already validated.
 pub trait Plugin {
@@ -152,13 +155,21 @@ fn dispatch(plugin: &dyn Plugin, call: &Call) -> Result<Option<Value>> {
             };
         }
         Command::Del => plugin.del(call)?,
-        Command::Check => plugin.check(call)?,
+        Command::Check => plugin.check(&without_gained_keys(call))?,
         Command::Gc if call.conf.valid_attachments.is_none() => {}
         Command::Gc => plugin.gc(call)?,
         Command::Status => plugin.status(call)?,
         Command::Version => {}
     }
     Ok(None)
+}
+
+fn without_gained_keys(call: &Call) -> Call {
+    let conf = &call.conf;
+    let gained = gained_keys(CACHE_DIR.as_ref(), &conf.name, &call.attachment, conf.raw());
+    let mut call = call.clone();
+    call.conf.remove_keys(&gained);
+    call
 }
 
 /// The reply to VERSION, on one line as in the reference. `cniVersion` is that of the request (specification, section 2,

@@ -2,9 +2,8 @@
 
 use std::env;
 
-use cni::runtime::{Runtime, RuntimeConf};
+use cni::runtime::{CACHE_DIR, Runtime, RuntimeConf};
 
-const CACHE_DIR: &str = "/var/lib/cni";
 /// The plugin directories if `CNI_PATH` is not set.
 const PLUGIN_DIRS: &str = "/opt/cni/bin:/usr/lib/cni:/usr/libexec/cni";
 

@@ -12,7 +12,7 @@ use std::io::{self, Write as _};
 use std::path::{Component, Path, PathBuf};
 use std::process::ExitCode;
 
-use cni::runtime::{Conflist, Runtime, RuntimeConf};
+use cni::runtime::{CACHE_DIR, Conflist, Runtime, RuntimeConf};
 use cni::{Attachment, Code, Error, Result, identity};
 use netlink::Handle;
 use netlink::netns::Netns;
@@ -21,7 +21,6 @@ use sha2::{Digest, Sha512};
 use crate::error::kernel;
 
 const CONF_DIR: &str = "/etc/cni/net.d";
-const CACHE_DIR: &str = "/var/lib/cni";
 
 const USAGE: &str =
     "cnitool: Add, check, remove, gc or status network interfaces from a network namespace

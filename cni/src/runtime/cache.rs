@@ -103,6 +103,17 @@ pub(super) fn read(
     })
 }
 
+/// The configuration with which an attachment was added; `None` if it is not cached.
+pub(crate) fn configuration(
+    cache_dir: &Path,
+    network: &str,
+    attachment: &Attachment,
+) -> Option<Value> {
+    let bytes = files::read_own(&path(cache_dir, network, attachment)).ok()?;
+    let entry: Entry = go_json::from_value(&serde_json::from_slice(&bytes).ok()?).ok()?;
+    serde_json::from_slice(&STANDARD.decode(entry.config).ok()?).ok()
+}
+
 /// The result in a file. Before `cniCacheV1`, files contained only the result.
 pub(crate) fn parse_result(bytes: &[u8]) -> Result<AddResult> {
     let doc: Value =

@@ -27,7 +27,7 @@ pub struct Conflist {
     /// `loadOnlyInlinedPlugins`: the directory with the name of the network is not read.
     inlined_only: bool,
     /// The unparsed list.
-    pub(super) bytes: Vec<u8>,
+    pub bytes: Vec<u8>,
 }
 
 /// The configuration of one plugin of a list.

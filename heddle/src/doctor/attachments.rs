@@ -2,9 +2,11 @@
 //! removed.
 
 use cni::Code;
-use cni::runtime::{Conflist, RuntimeConf};
+use cni::runtime::{Conflist, Runtime, RuntimeConf};
+use itertools::Itertools;
 use netlink::netns::Netns;
 use overlay_daemon::node::conflist;
+use serde_json::Value;
 
 use super::context::Context;
 use super::problem::Problem;
@@ -12,18 +14,21 @@ use crate::runtime;
 
 /// The number of pods that are listed.
 const LISTED: usize = 5;
+/// Keys of the plugin `bridge` that protect other pods. CHECK accepts a pod that was created without them.
+const PROTECTIONS: [&str; 2] = ["sourceCheck", "policySocket"];
 
 pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     let list = Conflist::load(&conflist::Conflist::new(context.config).path()).ok()?;
     let runtime = runtime::local();
-    let attachments = runtime.attachments(&context.config.network).into_iter();
+    let mut attachments = runtime.attachments(&context.config.network);
+    attachments.retain(has_netns);
     let mut is_checked = false;
     let mut problems = Vec::new();
-    for attachment in attachments.filter(has_netns) {
-        match runtime.check(&list, &attachment) {
+    for attachment in &attachments {
+        match runtime.check(&list, attachment) {
             Ok(()) => is_checked = true,
             Err(error) if error.code == Code::Internal => problems.push(Problem::error(
-                format!("pod {}", name(&attachment)),
+                format!("pod {}", name(attachment)),
                 error.msg,
                 "delete the pod, so that it is created again",
             )),
@@ -34,7 +39,37 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
             break;
         }
     }
+    let unprotected = |key| created_without(key, &runtime, &list, &attachments);
+    problems.extend(PROTECTIONS.into_iter().filter_map(unprotected));
     (is_checked || !problems.is_empty()).then_some(problems)
+}
+
+/// A warning about the pods that are older than a key of the first plugin.
+fn created_without(
+    key: &str,
+    runtime: &Runtime,
+    list: &Conflist,
+    attachments: &[RuntimeConf],
+) -> Option<Problem> {
+    let conf: Value = serde_json::from_slice(&list.bytes).ok()?;
+    let bridge = &conf["plugins"][0];
+    let is_older = |pod: &&RuntimeConf| {
+        cni::gained_keys(&runtime.cache_dir, &list.name, &pod.attachment, bridge)
+            .iter()
+            .any(|gained| gained == key)
+    };
+    let pods = attachments.iter().filter(is_older).collect_vec();
+    if pods.is_empty() || bridge[key] == false {
+        return None;
+    }
+    let listed = pods.iter().take(LISTED).map(|pod| name(pod)).join(", ");
+    Some(Problem::warning(
+        format!("{} of {} pods", pods.len(), attachments.len()),
+        format!(
+            "created before the conflist had \"{key}\", which therefore does not apply: {listed}"
+        ),
+        "they keep working; create them again when it is convenient",
+    ))
 }
 
 /// False for a deleted pod, and for caches of libcni before 1.2, which do not contain the path.

@@ -1,0 +1,67 @@
+//! Keys that a network's configuration has gained since ADD of an attachment.
+//!
+//! The specification requires CHECK to have the configuration of ADD (section 3, "Checking an attachment"), but runtimes pass the current
+//! one, to which an upgrade may have added keys. CHECK ignores those: ADD has not created what they describe. The kernel cannot tell
+//! whether an object never existed or was removed, so the configuration of ADD comes from the runtime's cache. Without a cache entry, all
+//! keys apply.
+
+use std::path::Path;
+
+use serde_json::{Map, Value};
+
+use crate::runtime::cache;
+use crate::{Attachment, go_json};
+
+/// Keys that the runtime adds to a plugin's configuration.
+const RUNTIME_KEYS: [&str; 5] = ["args", "cniVersion", "name", "prevResult", "runtimeConfig"];
+
+/// The keys of `plugin`, a plugin's configuration, that it did not have when the attachment was added to `network`.
+pub fn gained_keys(
+    cache_dir: &Path,
+    network: &str,
+    attachment: &Attachment,
+    plugin: &Value,
+) -> Vec<String> {
+    let list = cache::configuration(cache_dir, network, attachment);
+    list.map(|list| missing_in(&list, plugin))
+        .unwrap_or_default()
+}
+
+/// None if `list` has no plugin of this type: the call is delegated by another plugin then, or the plugin itself is new.
+fn missing_in(list: &Value, plugin: &Value) -> Vec<String> {
+    let entries = list["plugins"].as_array().map(Vec::as_slice);
+    let entries: Vec<&Map<String, Value>> = entries
+        .unwrap_or(std::slice::from_ref(list))
+        .iter()
+        .filter(|entry| entry["type"] == plugin["type"])
+        .filter_map(Value::as_object)
+        .collect();
+    if entries.is_empty() {
+        return Vec::new();
+    }
+    let is_known = |key: &str| {
+        let mut entries = entries.iter();
+        RUNTIME_KEYS.contains(&key) || entries.any(|entry| go_json::find_key(entry, key).is_some())
+    };
+    let keys = plugin.as_object().into_iter().flat_map(Map::keys);
+    keys.filter(|key| !is_known(key)).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_keys_that_the_same_plugin_lacked_are_gained() {
+        let bridge = json!({"type": "bridge", "IPMASQ": false});
+        let list = json!({"name": "n", "plugins": [bridge, {"type": "tuning", "mtu": 1400}]});
+        let now =
+            json!({"type": "bridge", "name": "n", "prevResult": {}, "ipMasq": true, "mtu": 1400});
+        assert_eq!(missing_in(&list, &now), ["mtu"]);
+        assert_eq!(missing_in(&bridge, &now), ["mtu"]);
+        let delegating = json!({"plugins": [{"type": "flannel"}]});
+        assert!(missing_in(&delegating, &now).is_empty());
+    }
+}
