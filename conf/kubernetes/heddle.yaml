@@ -96,6 +96,8 @@ spec:
       serviceAccountName: heddle
       # Only the daemon gets a token, see the volume api-access.
       automountServiceAccountToken: false
+      # A Service named heddle-metrics would set HEDDLE_METRICS_PORT, which overrides a key.
+      enableServiceLinks: false
       securityContext:
         seccompProfile: {type: RuntimeDefault}
       priorityClassName: system-node-critical

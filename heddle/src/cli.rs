@@ -386,7 +386,7 @@ impl Command {
             Self::Version { format } => version::run(&settings.load_optional()?, format).await,
             Self::Config(ConfigCommand::Init) => create_configuration(&settings.config),
             Self::Config(ConfigCommand::Check) => {
-                print(toml::to_string(&settings.load()?)?.trim_end())?;
+                print(settings.load()?.to_toml()?.trim_end())?;
                 Ok(ExitCode::SUCCESS)
             }
         }

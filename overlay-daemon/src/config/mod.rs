@@ -2,6 +2,7 @@
 
 mod bgp;
 mod fast_path;
+mod former_names;
 mod new;
 mod reload;
 mod secret;
@@ -27,13 +28,12 @@ pub use reload::block_reload_signal;
 pub use secret::{REDACTED, Secret};
 pub use source_check::SourceExemption;
 
+use self::former_names::ALIASES;
 use crate::model::{Guard, Problem};
 
 /// The name of the Unix socket of the status API in `run_dir`.
 pub const SOCKET: &str = "heddle.sock";
 
-/// Former names of keys, still accepted, with the current ones.
-const ALIASES: [(&str, &str); 2] = [("peers", "electors"), ("direct_routing", "routing")];
 /// Of a suggested key: 1 for an equal one, 0 for one that has nothing in common.
 const MIN_SIMILARITY: f64 = 0.8;
 const SEE_EXAMPLE: &str = "see conf/heddle.toml for all keys";
@@ -306,15 +306,7 @@ impl Config {
             .collect();
         let mut table: toml::Table =
             toml::from_str(text).map_err(|error| syntax_error(&error, text, file))?;
-        for (alias, key) in ALIASES {
-            if let Some(value) = table.remove(alias)
-                && table.insert(key.into(), value).is_some()
-            {
-                let cause = format!("\"{key}\" and its former name \"{alias}\" are both set");
-                let remedy = format!("remove \"{alias}\"");
-                return Err(Problem::new(file.display(), cause).with_remedy(remedy));
-            }
-        }
+        former_names::rename(&mut table, file)?;
         let environment = Env::prefixed("HEDDLE_")
             .map(|name| {
                 let alias = ALIASES.iter().find(|(alias, _)| name == *alias);

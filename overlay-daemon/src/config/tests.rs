@@ -118,8 +118,18 @@ fn errors_name_key_value_and_remedy() {
         let error = load(&format!("{line}\n{GOOD}")).unwrap_err();
         assert!(error.contains(expected), "{line}: {error}");
     }
-    let two = GOOD.replace("[\"192.0.2.1\"]", "[\"192.0.2.1\", \"192.0.2.2\"]");
-    assert!(load(&two).unwrap_err().contains("name 1, 3 or 5 nodes"));
+    let with_electors = |count: u8| {
+        let electors: Vec<_> = (1..=count).map(|n| format!("192.0.2.{n}")).collect();
+        load(&GOOD.replace("[\"192.0.2.1\"]", &format!("{electors:?}")))
+    };
+    assert!((1..=6).all(|count| with_electors(count).is_ok()));
+    for count in [0, 7] {
+        assert!(
+            with_electors(count)
+                .unwrap_err()
+                .contains("1, 3 or 5 nodes")
+        );
+    }
     let bits = GOOD.replace("10.32.0.0/16", "10.32.0.1/16");
     assert!(load(&bits).unwrap_err().contains("write 10.32.0.0/16"));
     let weak = GOOD.replace("a secret of enough letters", "weak");
@@ -315,6 +325,26 @@ fn former_values_of_routing_are_accepted() {
     assert_eq!(routing("direct_routing = \"never\""), Routing::Vxlan);
     assert_eq!(routing("direct_routing = \"always\""), Routing::Native);
     assert_eq!(routing("routing = \"native\""), Routing::Native);
+}
+
+#[test]
+fn printed_configuration_has_the_former_names_and_is_valid() {
+    let mut config = load(&format!("routing = \"vxlan\"\n{GOOD}")).unwrap();
+    (config.membership, config.keys) = (MembershipKind::Static, Vec::new());
+    let text = config.to_toml().unwrap();
+    assert!(text.contains("peers = [\"192.0.2.1\"]"), "{text}");
+    assert!(text.contains("direct_routing = \"never\""), "{text}");
+    assert_eq!(load(&text).unwrap().routing, Routing::Vxlan);
+    let error = load(&text.replace("never", "always")).unwrap_err();
+    assert!(error.contains("remove \"direct_routing\""), "{error}");
+}
+
+#[test]
+fn wireguard_port_collides_only_with_encryption() {
+    let text = format!("{GOOD}gossip_port = 7950\n");
+    assert!(load(&text).is_ok());
+    let error = load(&format!("{text}encryption = \"preferred\"")).unwrap_err();
+    assert!(error.contains("also the value of"), "{error}");
 }
 
 #[test]

@@ -20,6 +20,8 @@ const MIN_SECRET_LENGTH: usize = 16;
 const MIN_DIFFERENT_CHARACTERS: usize = 8;
 /// The secret in conf/heddle.toml, which is public.
 pub(super) const EXAMPLE_SECRET: &str = "replace this secret by one of your own";
+/// Five, and one more while one is replaced. Each step of a change adds or removes one elector, so even numbers are valid.
+const MAX_ELECTORS: usize = 6;
 /// Minimum quarantine: failure detection needs up to 20 seconds in large clusters.
 const MIN_QUARANTINE_SECONDS: u64 = 60;
 
@@ -163,17 +165,19 @@ impl Config {
             let cause = format!("{} is not a VXLAN network identifier", self.vni);
             return Err(invalid("vni", cause, "write 1 to 16777215"));
         }
-        let ports = [
+        let mut ports = vec![
             ("vxlan_port", self.vxlan_port),
             ("gossip_port", self.gossip_port),
             ("probe_port", self.probe_port),
-            ("wireguard_port", self.wireguard_port),
         ];
-        if let [first, second] = self.wireguard_ports()[..]
-            && (second == 0 || ports.iter().any(|(_, port)| *port == second))
-        {
-            let cause = format!("the port after {first} is used as well, but it is not available");
-            return Err(invalid("wireguard_port", cause, "write another port"));
+        // A feature that is off uses no port. Otherwise its default would invalidate configurations that are older than it.
+        if let [first, second] = self.wireguard_ports()[..] {
+            if second == 0 || ports.iter().any(|(_, port)| *port == second) {
+                let cause =
+                    format!("the port after {first} is used as well, but it is not available");
+                return Err(invalid("wireguard_port", cause, "write another port"));
+            }
+            ports.push(("wireguard_port", first));
         }
         for (index, (key, port)) in ports.iter().enumerate() {
             if *port == 0 {
@@ -200,7 +204,7 @@ impl Config {
     }
 
     fn validate_gossip(&self) -> Result<(), Problem> {
-        if !matches!(self.electors.len(), 1 | 3 | 5) {
+        if !(1..=MAX_ELECTORS).contains(&self.electors.len()) {
             let cause = format!("there are {} electors", self.electors.len());
             let remedy = "name 1, 3 or 5 nodes, the same on all nodes";
             return Err(invalid("electors", cause, remedy));
