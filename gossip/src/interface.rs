@@ -27,7 +27,7 @@ pub struct Settings {
     pub pod_cidrs: Vec<IpNetwork>,
     /// The public keys of this node's WireGuard devices, if it encrypts.
     pub tunnel_keys: Option<TunnelKeys>,
-    /// The electors: 1, 3 or 5 addresses (2 or 4 during a change), identical on all nodes. A node without peers contacts
+    /// The electors: 1, 3 or 5 addresses (2, 4 or 6 during a change), identical on all nodes. A node without peers contacts
     /// them first.
     pub electors: Vec<SocketAddr>,
     /// Identifies the cluster: nodes with another value reject each other's datagrams, even if they have the same keys.
@@ -142,4 +142,6 @@ pub struct Member {
     pub address: SocketAddr,
     /// Session number: at least the start of its process in µs since the epoch, by its own clock.
     pub session: u64,
+    /// False if the node is only known from a state file of protocol version 1.
+    pub is_signed: bool,
 }

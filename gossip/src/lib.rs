@@ -10,6 +10,7 @@
 //! In reading order; each module uses only those listed after it.
 //!
 //! - [`transport`]: [`Gossip`], the entry: the state machine behind encryption, with counters
+//! - [`older_peers`]: the nodes that use version 1 of the protocol
 //! - [`machine`]: combines members, records, grants and claims
 //! - [`owner`]: this node's claim of a slot; starts with its state diagram
 //! - [`elector`]: grants of slots to owners
@@ -25,12 +26,13 @@
 
 pub mod claim;
 pub mod elector;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod interface;
 pub mod limits;
 pub mod machine;
 pub mod node;
+pub mod older_peers;
 pub mod owner;
 pub mod record;
 pub mod record_store;

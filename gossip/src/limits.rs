@@ -5,6 +5,9 @@ use std::time::Duration;
 /// Version of the protocol: the encryption and the messages. The first byte of every datagram.
 pub const VERSION: u8 = 4;
 
+/// The version without signatures. Its messages are not accepted.
+pub const UNSIGNED_VERSION: u8 = 1;
+
 /// A session number is the start of a process in µs since the epoch. One that is further ahead of the receiver's clock than this is
 /// rejected, because it would invalidate all later sessions of the same node.
 pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(24 * 3600);

@@ -18,7 +18,9 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 use sha2::{Digest, Sha256};
 
-use crate::limits::{NONCE_BYTES, SIGNATURE_BYTES, TAG_BYTES, VERSION, is_plausible_session};
+use crate::limits::{
+    NONCE_BYTES, SIGNATURE_BYTES, TAG_BYTES, UNSIGNED_VERSION, VERSION, is_plausible_session,
+};
 use crate::signature::{PrivateKey, PublicKey, Purpose, Signature};
 
 /// Words of the replay window; see [`ReplayWindow`].
@@ -67,6 +69,14 @@ pub enum Rejected {
     /// Unsupported protocol version.
     #[error("unsupported protocol version")]
     Version,
+    /// An authentic and new datagram of [`UNSIGNED_VERSION`].
+    #[error("`{sender}` uses an older protocol version")]
+    OlderVersion {
+        /// Name of the sending node.
+        sender: String,
+        /// Its session.
+        session: u64,
+    },
     /// Too short or undecodable.
     #[error("malformed datagram")]
     Malformed,
@@ -193,25 +203,14 @@ impl Seal {
         now: Duration,
     ) -> Result<Opened, Rejected> {
         let (&version, rest) = datagram.split_first().ok_or(Rejected::Malformed)?;
+        if version == UNSIGNED_VERSION {
+            return Err(self.identify_older(rest).unwrap_or(Rejected::Version));
+        }
         if version != VERSION {
             return Err(Rejected::Version);
         }
-        let (nonce, sealed) = rest
-            .split_first_chunk::<NONCE_BYTES>()
-            .ok_or(Rejected::Malformed)?;
-        if sealed.len() < TAG_BYTES {
-            return Err(Rejected::Malformed);
-        }
-        let nonce = XNonce::from(*nonce);
         let additional_data = self.additional_data(receiver);
-        let body = self.ciphers.iter().find_map(|cipher| {
-            let mut body = sealed.to_vec();
-            cipher
-                .decrypt_in_place(&nonce, &additional_data, &mut body)
-                .ok()
-                .map(|()| body)
-        });
-        let body = body.ok_or(Rejected::WrongKey)?;
+        let body = self.decrypt(rest, &additional_data)?;
         let (body, signature) = body
             .split_last_chunk::<SIGNATURE_BYTES>()
             .ok_or(Rejected::Malformed)?;
@@ -245,6 +244,33 @@ impl Seal {
             key,
             payload: payload.to_vec(),
         })
+    }
+
+    /// The additional data of version 1 are the version only, and its header has no key.
+    fn identify_older(&mut self, datagram: &[u8]) -> Option<Rejected> {
+        let body = self.decrypt(datagram, &[UNSIGNED_VERSION]).ok()?;
+        let ((sender, session, counter), _) =
+            postcard::take_from_bytes::<(String, u64, u64)>(&body).ok()?;
+        let window = self.senders.entry((PublicKey::default(), sender.clone()));
+        (window.or_default().accept(session, counter) && sender != self.name)
+            .then_some(Rejected::OlderVersion { sender, session })
+    }
+
+    /// `datagram` starts with the nonce.
+    fn decrypt(&self, datagram: &[u8], additional_data: &[u8]) -> Result<Vec<u8>, Rejected> {
+        let (nonce, sealed) = datagram
+            .split_first_chunk::<NONCE_BYTES>()
+            .filter(|(_, sealed)| sealed.len() >= TAG_BYTES)
+            .ok_or(Rejected::Malformed)?;
+        let nonce = XNonce::from(*nonce);
+        let body = self.ciphers.iter().find_map(|cipher| {
+            let mut body = sealed.to_vec();
+            cipher
+                .decrypt_in_place(&nonce, additional_data, &mut body)
+                .ok()
+                .map(|()| body)
+        });
+        body.ok_or(Rejected::WrongKey)
     }
 }
 

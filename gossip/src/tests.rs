@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod hostile_member;
+mod older_version;
 mod untrusted_input;
 
 use std::collections::BTreeMap;

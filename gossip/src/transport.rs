@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::claim::ClaimState;
 use crate::interface::{Input, Member, Output, PersistentState, Settings, Time};
 use crate::machine::Machine;
+use crate::older_peers::OlderPeers;
 use crate::seal::{Rejected, Seal};
 
 /// How long a sender with an unknown key is remembered.
@@ -56,7 +57,7 @@ impl Counters {
             Rejected::Replay | Rejected::EndedSession(_) | Rejected::FutureSession => {
                 &mut self.replay
             }
-            Rejected::Version => &mut self.version,
+            Rejected::Version | Rejected::OlderVersion { .. } => &mut self.version,
             Rejected::Malformed => &mut self.malformed,
             Rejected::DuplicateName => &mut self.duplicate_name,
             Rejected::WrongSignature => &mut self.wrong_sender,
@@ -74,6 +75,7 @@ pub struct Gossip {
     counters: Counters,
     /// Senders whose datagrams no configured key decrypts, with the time of the last one.
     unknown_key_senders: BTreeMap<IpAddr, Duration>,
+    older_peers: OlderPeers,
 }
 
 impl Gossip {
@@ -98,6 +100,7 @@ impl Gossip {
             endpoints,
             counters: Counters::default(),
             unknown_key_senders: BTreeMap::new(),
+            older_peers: OlderPeers::default(),
         };
         let outputs = gossip.encrypt(outputs);
         (gossip, outputs)
@@ -135,8 +138,12 @@ impl Gossip {
             Err(rejected) => {
                 tracing::trace!(%from, reason = %rejected, "datagram rejected");
                 self.counters.count(&rejected);
-                if rejected == Rejected::WrongKey {
-                    self.remember_unknown_key(from.ip(), now.monotonic);
+                match &rejected {
+                    Rejected::WrongKey => self.remember_unknown_key(from.ip(), now.monotonic),
+                    Rejected::OlderVersion { sender, session } => {
+                        self.older_peers.heard(sender, *session, now.monotonic);
+                    }
+                    _ => {}
                 }
                 self.machine.rejected(from, &rejected, now)
             }
@@ -170,6 +177,11 @@ impl Gossip {
             .iter()
             .filter(move |(_, last)| now.monotonic.saturating_sub(**last) < UNKNOWN_KEY_TIMEOUT)
             .map(|(address, _)| *address)
+    }
+
+    /// The sorted names of the running nodes that use version 1 of the protocol.
+    pub fn older_peers(&self, now: Time) -> Vec<&str> {
+        self.older_peers.names(self.nodes(), now.monotonic)
     }
 
     /// When [`Input::Tick`] is due, by the monotonic clock.

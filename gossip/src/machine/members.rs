@@ -6,6 +6,7 @@ use super::Machine;
 use crate::interface::{Member, Output, Time};
 use crate::node::Liveness;
 use crate::record::name_hash;
+use crate::signature::PublicKey;
 
 impl Machine {
     /// Updates the members after an input and returns the collected outputs.
@@ -43,6 +44,7 @@ impl Machine {
             slot: record.slot,
             address: record.address,
             session: record.session,
+            is_signed: record.key != PublicKey::default(),
         })
     }
 }

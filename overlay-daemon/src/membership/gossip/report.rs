@@ -8,7 +8,7 @@ use gossip::{ClaimState, Gossip, Liveness, Member, Time};
 use ipnetwork::IpNetwork;
 
 use super::state_file::StateFile;
-use super::warnings::{no_gossip, warnings};
+use super::warnings::{no_gossip, older_version, warnings};
 use crate::config::Config;
 use crate::membership::reachability::Reachability;
 use crate::membership::source::{Membership, PeerState};
@@ -69,6 +69,7 @@ fn add_peers(
         .flat_map(|member| &member.node.endpoints)
         .copied()
         .collect();
+    let older = gossip.older_peers(now);
     let (mut known, mut silent) = (0, Vec::new());
     for member in gossip
         .nodes()
@@ -81,23 +82,27 @@ fn add_peers(
             membership.rejected.insert(name.clone(), reason);
             continue;
         }
+        // Its address belongs to another node now.
+        let is_replaced = || {
+            let mut endpoints = member.node.endpoints.iter();
+            endpoints.any(|ip| live_endpoints.contains(ip))
+        };
+        // Only probes can show whether a peer of an older version works.
+        let is_older = older.binary_search(&name.as_str()).is_ok() && !is_replaced();
         let mut state = match member.state {
             Liveness::Alive => PeerState::Up,
+            // Restored from the state file of an older version, and not heard yet.
+            Liveness::Suspect if !member.is_signed => PeerState::Up,
+            _ if is_older => PeerState::Up,
             Liveness::Suspect => PeerState::Suspect,
             Liveness::Down => PeerState::Down,
         };
         if state == PeerState::Down {
             let last_answer = reachability.last_answer(name, now.monotonic);
-            // Its address belongs to another node now.
-            let is_replaced = member
-                .node
-                .endpoints
-                .iter()
-                .any(|ip| live_endpoints.contains(ip));
             let silence = now
                 .monotonic
                 .saturating_sub(member.since.max(last_answer.unwrap_or_default()));
-            if is_replaced || silence > grace {
+            if is_replaced() || silence > grace {
                 continue;
             }
             if reachability.is_answering(name) {
@@ -111,6 +116,9 @@ fn add_peers(
     membership
         .warnings
         .extend((!silent.is_empty()).then(|| no_gossip(&silent, config.gossip_port)));
+    membership
+        .warnings
+        .extend((!older.is_empty()).then(|| older_version(&older)));
     if known > 0 && membership.nodes.is_empty() {
         let cause = format!("none of the {known} known peers is reachable");
         let remedy = "check the underlay; run `heddle forget` for nodes that will never return";

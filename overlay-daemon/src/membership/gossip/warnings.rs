@@ -1,4 +1,4 @@
-//! Warnings about other nodes: different encryption keys and wrong clocks.
+//! Warnings about other nodes: different versions or encryption keys, and wrong clocks.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -10,6 +10,8 @@ use crate::model::Severity;
 
 /// Tolerated clock difference: a small fraction of the quarantine, which is measured with the clocks.
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(30);
+/// The number of nodes that a warning names.
+const LISTED: usize = 5;
 
 pub(super) fn warnings(gossip: &Gossip, now: Time, own_name: &str) -> Vec<Warning> {
     let keys = gossip
@@ -35,6 +37,24 @@ pub(super) fn no_gossip(names: &[&str], port: u16) -> Warning {
         verdict: Severity::Error,
         text: format!("no gossip from {peers}, although probes through the overlay are answered"),
         remedy: format!("open UDP port {port} between all nodes"),
+    }
+}
+
+/// Peers use version 1 of the protocol.
+pub(super) fn older_version(names: &[&str]) -> Warning {
+    let (listed, others) = names.split_at(names.len().min(LISTED));
+    let mut peers = listed.join(", ");
+    if !others.is_empty() {
+        peers = format!("{peers} and {} more", others.len());
+    }
+    Warning {
+        about: About::Gossip,
+        verdict: Severity::Error,
+        text: format!(
+            "gossip of an older version from {peers}: these nodes exchange no changes with this one, which keeps its routes to them"
+        ),
+        remedy: "upgrade them before their \"grace_seconds\" have passed: see docs/upgrade.md"
+            .to_owned(),
     }
 }
 
