@@ -1,11 +1,12 @@
 //! `kubernetes` membership: watches the Nodes of the API server, and publishes this node's data on its own Node.
 
 pub(crate) mod api;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
 mod node_set;
 mod publish;
 mod restored;
+mod token_file;
 
 use std::pin::pin;
 use std::sync::Arc;

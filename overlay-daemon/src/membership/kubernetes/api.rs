@@ -14,6 +14,7 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 use serde::{Deserialize, Deserializer};
 
+use super::token_file;
 use crate::config::Config;
 use crate::model::{Problem, error_chain};
 use crate::system::access;
@@ -186,7 +187,7 @@ pub(crate) async fn connect(config: &Config) -> Result<(Client, String), Problem
     };
     client_config.connect_timeout = Some(CONNECT_TIMEOUT);
     let server = client_config.cluster_url.to_string();
-    let client = Client::try_from(client_config)
+    let client = token_file::client(client_config)
         .map_err(|error| obstacle.unwrap_or_else(|| invalid_kubeconfig(&error)))?;
     Ok((client, server))
 }
