@@ -1,6 +1,8 @@
 # Heddle's everyday commands. `make demo` and `make test` require root (or sudo) to create namespaces.
 .DEFAULT_GOAL := build
-.PHONY: build other-machine fast-path sbom release packages test-package test-systemd image programs test try test-kernels fresh test-k8s conformance policy-conformance soak demo bench bench-encryption bench-peers lint deps missing required install clean
+.PHONY: build other-architecture sbom release packages image demo programs test test-all try fresh test-package test-systemd test-kernels \
+        kubernetes test-k8s conformance policy-conformance soak bench bench-encryption bench-peers fast-path lint \
+        compiler test-deps deps lint-deps machine-deps previous-release cargo-install install clean
 
 # The directory of the built programs.
 DIST    := dist
@@ -28,16 +30,28 @@ BUILD_FLAGS = $(RUSTFLAGS) $(STATIC) --remap-path-prefix=$(CURDIR)=. --remap-pat
 OUTPUT   = $(or $(CARGO_TARGET_DIR),target)
 AS_ROOT := $(if $(filter 0,$(shell id -u)),,sudo -E)
 TOOLS   := $(CURDIR)/target/tools
+# sudo replaces the PATH, so the script gets it from another variable.
+export HEDDLE_PATH := $(TOOLS):$(PATH):/usr/sbin:/sbin
+WITH_TOOLS := $(CURDIR)/scripts/with-tools.sh
 FAST_PATH := overlay-daemon/bpf/fast_path
 FAST_PATH_OBJECT ?= $(FAST_PATH).o
 # With `--workspace`, all commands use the same features of the dependencies, which are then compiled once.
 # The tests find the programs that cargo builds for debugging; these variables select the shipped ones.
 SHIPPED := HEDDLE_CNI="$(CURDIR)/dist/heddle-cni" HEDDLE="$(CURDIR)/dist/heddle"
-CARGO_TEST = PATH="$(TOOLS):$$PATH" RUST_LIB_BACKTRACE=1 \
-             cargo --config 'target.$(HOST).runner="$(RUNNER)"' test --locked --workspace
-RUNNER   = $(or $(AS_ROOT),env)
+CARGO_TEST = cargo --config 'target.$(HOST).runner="$(RUNNER)"' test --locked --workspace
+RUNNER   = $(AS_ROOT) $(WITH_TOOLS)
+# Arguments: what to build, and what to run.
+run_tests = cargo test --locked --workspace --no-run --message-format json-render-diagnostics $(1) | \
+            $(AS_ROOT) $(WITH_TOOLS) HEDDLE_BEFORE="$(BEFORE)" $(OUTPUT)/debug/run-tests $(2)
+# The release from which the tests upgrade a cluster.
+PREVIOUS := 322f57a
+BEFORE   = $(TOOLS)/$(PREVIOUS)/bin
+# Arguments: a commit, and the directory in which `bin` is created. Without optimisation, so that most dependencies are already built.
+cargo_install = CARGO_BUILD_BUILD_DIR=$(OUTPUT) CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false \
+                cargo install --locked --git file://$(CURDIR) --rev $(1) heddle heddle-cni --debug --root $(2) --target-dir $(TOOLS)/cargo
+# For the cases that take longer than the usual limit.
+LONG    := HEDDLE_TIME_LIMIT=86400
 CNITOOL := github.com/containernetworking/cni/cnitool@v1.3.0
-HELM    := helm.sh/helm/v3/cmd/helm@v3.22.2
 # Not in TOOLS, which is on the PATH of the tests: the reference's `bridge` would hide that of iproute2.
 PEERS   := $(TOOLS)/reference
 PLUGINS := github.com/containernetworking/plugins
@@ -51,26 +65,23 @@ FLANNEL_PLUGIN := $(PLUGINS)/plugins/meta/flannel@v0.9.1
 # This backend uses a module that is not available everywhere, and it is not measured.
 FLANNEL_LEFT_OUT := pkg/backend/tencentvpc
 
-# Programs or files, each with its Debian package. Without the first list nothing can be built; without a part of the second
-# list, the tests that use it are skipped.
-REQUIRED := cc:gcc /usr/include/stdio.h:libc6-dev
-OPTIONAL := ip:iproute2 nft:nftables iptables:iptables conntrack:conntrack sysctl:procps strace:strace \
-            busybox:busybox-static /usr/lib/cni/bridge:containernetworking-plugins containerd:containerd runc:runc \
-            podman:podman etcd:etcd-server etcdctl:etcd-client chromium:chromium curl:curl dig:bind9-dnsutils \
-            nc:netcat-openbsd prometheus:prometheus bird:bird2 /usr/lib/frr/bgpd:frr gobgpd:gobgpd \
-            rpmbuild:rpm qemu-aarch64-static:qemu-user-static ipvsadm:ipvsadm valgrind:valgrind
-# The packages of the parts in list $(1) that are not installed.
-absent = $(strip $(foreach part,$(1),$(shell part=$(firstword $(subst :, ,$(part))); \
-         command -v $$part >/dev/null || test -e $$part || echo $(lastword $(subst :, ,$(part))))))
-RUSTUP := https://sh.rustup.rs
+# Programs or files, each with its Debian package: for a build, for `make test`, and for all other tests.
+COMPILER := cc:gcc /usr/include/stdio.h:libc6-dev
+FOR_TEST := ip:iproute2 nft:nftables iptables:iptables conntrack:conntrack sysctl:procps strace:strace busybox:busybox-static \
+            /usr/lib/cni/bridge:containernetworking-plugins curl:curl dbus-daemon:dbus-daemon dig:bind9-dnsutils nc:netcat-openbsd \
+            ipvsadm:ipvsadm
+RUNTIME  := containerd:containerd runc:runc etcd:etcd-server
+FOR_ALL  := $(RUNTIME) git:git podman:podman etcdctl:etcd-client chromium:chromium prometheus:prometheus bird:bird2 \
+            /usr/lib/frr/bgpd:frr gobgpd:gobgpd rpmbuild:rpm qemu-aarch64-static:qemu-user-static valgrind:valgrind
+FOR_LINT := clang:clang llvm-strip:llvm /usr/include/bpf/bpf_helpers.h:libbpf-dev shellcheck:shellcheck
 
-build: required ## The static programs, in dist/
+build: compiler ## The static programs, in dist/
 	RUSTFLAGS="$(BUILD_FLAGS)" cargo build --locked --profile dist --target $(TARGET) -p heddle
 	RUSTFLAGS="$(BUILD_FLAGS)" cargo rustc --locked --profile dist --target $(TARGET) -p heddle-cni -- -C relocation-model=$(RELOCATION)
-	install -D -t $(DIST) $(OUTPUT)/$(TARGET)/dist/heddle-cni $(OUTPUT)/$(TARGET)/dist/heddle
+	install -C -D -t $(DIST) $(OUTPUT)/$(TARGET)/dist/heddle-cni $(OUTPUT)/$(TARGET)/dist/heddle
 	@stat -c '%n: %s bytes, for $(TARGET)' $(DIST)/heddle-cni $(DIST)/heddle
 
-other-machine: # The programs for $(OTHER), in dist/$(OTHER).
+other-architecture: # The programs for $(OTHER), in dist/$(OTHER).
 	@rm -rf dist/$(OTHER)
 	@if ! command -v $(OTHER_CC) >/dev/null; then \
 	 echo "skipped: the packages for $(OTHER): $(OTHER_CC) is not installed (apt-get install gcc-$(subst _,-,$(OTHER))-linux-gnu)"; \
@@ -87,41 +98,49 @@ sbom: ## The dependencies of the shipped programs in CycloneDX format, in dist/ 
 	 sed 's|path+file://$(CURDIR)/|path+file:///|' plugins/heddle-cni_bin.cdx.json >dist/heddle-cni.cdx.json && \
 	 rm */*_bin.cdx.json; fi
 
-release: build other-machine sbom ## Archives, packages and the container image for x86_64 and aarch64, the dependencies and SHA256SUMS, in dist/release
+release: build other-architecture sbom ## Archives, packages and the container image for x86_64 and aarch64, the dependencies and SHA256SUMS, in dist/release
 	cargo xtask release
 
 packages: build # The archive and the packages for this machine, in dist/release.
 	cargo xtask packages
 
-test-package: packages ## Packs the programs, then installs and removes them in a bare Debian 12, in each documented way
+test-package: machine-deps packages cargo-install ## Packs the programs, then installs and removes them in a bare Debian 12, in each documented way
 	@$(AS_ROOT) tests/fresh.sh package
 
-test-systemd: packages ## The packages on machines with systemd: a cluster from installation to removal, and the unit (CASE=name: one case)
+test-systemd: machine-deps packages ## The packages on machines with systemd: a cluster from installation to removal, and the unit (CASE=name: one case)
 	@$(AS_ROOT) tests/fresh.sh systemd
-	HEDDLE_SYSTEM="$(CURDIR)/target/fresh/systemd" HEDDLE_RELEASE="$(CURDIR)/dist/release" $(CARGO_TEST) --test systemd -- $(CASE)
+	HEDDLE_SYSTEM="$(CURDIR)/target/fresh/systemd" HEDDLE_RELEASE="$(CURDIR)/dist/release" $(CARGO_TEST) --test suites -- systemd::$(CASE)
 
 image: build ## The container image for Kubernetes, dist/heddle-image.tar (`ctr image import`, `podman load`)
 	cargo xtask image
 
-# Most of the time is that of the first build, so the profile has no optimisation. `make fresh` uses that of the tests, which it builds anyway.
-DEMO_PROFILE ?= demo
-
-demo: required ## Three virtual nodes, their pods and the packets between them; nothing remains
-	cargo build --locked --profile $(DEMO_PROFILE) --no-default-features -p heddle -p heddle-cni -p lab --bin heddle --bin heddle-cni --bin demo
-	@$(AS_ROOT) $(OUTPUT)/$(DEMO_PROFILE:dev=debug)/demo
+demo: programs ## Three virtual nodes, their pods and the packets between them; nothing remains
+	@$(AS_ROOT) $(OUTPUT)/debug/demo
 
 # With a test among the targets, the dependencies have the same features as for `cargo test`.
-programs: required # The programs under test, for debugging
-	cargo build --locked --workspace --bin heddle --bin heddle-cni --bin run-tests --test structure
+programs: compiler # The programs under test, for debugging
+	cargo build --locked --workspace --bin heddle --bin heddle-cni --bin demo --bin run-tests --test structure
 
+# Suites or cases of the lab, for example `make test SUITES="bridge portmap::traffic"`.
 SUITES ?=
 
-test: programs
-	cargo test --locked --workspace --no-run --message-format json-render-diagnostics $(if $(SUITES),--test suites --test structure) | \
-	PATH="$(TOOLS):$$PATH" RUST_LIB_BACKTRACE=1 $(AS_ROOT) $(OUTPUT)/debug/run-tests $(or $(SUITES),--quick)
+test: test-deps programs ## The tests of all crates except for those in tests/slow.txt (SUITES="bridge portmap": only those)
+	@$(if $(SUITES),$(call run_tests,--test suites --test structure,$(SUITES)),$(call run_tests,,--quick))
 
-try: programs ## One test case: T=suite::case
-	$(CARGO_TEST) --test suites -- $(T)
+# After `make test`, `make test-all -o test` runs the rest.
+test-all: test deps build previous-release ## The same, then the examples in the documentation and the slow tests
+	cargo test --locked --workspace --doc --quiet
+	@$(call run_tests,,--slow)
+
+try: test-deps programs ## Cases of the lab, with their output: T=suite::case
+	@test -n "$(T)" || { echo 'usage: make try T=suite::case, for example T=isolation::files_of_a_node_are_private'; exit 2; }
+	HEDDLE_BEFORE="$(BEFORE)" $(CARGO_TEST) $(if $(filter structure%,$(T)),--test structure -- $(subst ::,,$(T:structure%=%)),--test suites -- $(T))
+
+previous-release: compiler # The programs of that release.
+	@test -x $(BEFORE)/heddle -a -x $(BEFORE)/heddle-cni || $(call cargo_install,$(PREVIOUS),$(dir $(BEFORE)))
+
+cargo-install: compiler # The programs of the last commit, as `cargo install` builds them for a user.
+	$(call cargo_install,$$(git rev-parse HEAD),$(TOOLS)/user/.cargo)
 
 # The suites whose cases depend on features that some kernels lack.
 KERNEL_SUITES := bridge encryption fast_path links missing_modules network_policy overlay portmap without_ipv6
@@ -130,45 +149,58 @@ SLOW_CASES := gigabytes differential:: diagnosis:: rules_of_every_proxy_mode tap
 
 # The shipped programs need a third of the time in an emulated processor.
 test-kernels: RUNNER = $(AS_ROOT) $(CURDIR)/tests/kernels/boot.sh
-test-kernels: build missing ## Suites in virtual machines with Debian's kernels (KERNEL=6.12, SUITES="links", FOCUS=case: only those)
-	@KERNEL="$(KERNEL)" tests/kernels/run.sh $(if $(SUITES)$(FOCUS),,--features) env $(SHIPPED) $(CARGO_TEST) --no-fail-fast \
-	$(patsubst %,--test %,$(or $(SUITES),$(KERNEL_SUITES))) -- $(or $(FOCUS),$(if $(SUITES),,$(SLOW_CASES:%=--skip %)))
+test-kernels: machine-deps build test-deps ## Suites in virtual machines with Debian's kernels (KERNEL=6.12, SUITES="links", FOCUS=case: only those)
+	@KERNEL="$(KERNEL)" SUITES="$(or $(SUITES),$(KERNEL_SUITES))" FOCUS="$(FOCUS)" tests/kernels/run.sh $(if $(SUITES)$(FOCUS),,--features) \
+	$(WITH_TOOLS) $(SHIPPED) $(CARGO_TEST) --test suites -- $(if $(SUITES)$(FOCUS),,$(SLOW_CASES:%=--skip %))
 
-fresh: ## README's first commands in a bare Debian 12 without network; SUITES= runs all tests there
+fresh: machine-deps ## README's first commands in a bare Debian 12; SUITES= runs all of `make test` there
 	@$(AS_ROOT) tests/fresh.sh
 
-test-k8s: build missing ## The Kubernetes suite (CASE=name: one case); HEDDLE_K8S_BIN=dir contains the programs of Kubernetes
-	$(SHIPPED) HEDDLE_K8S_BIN="$(HEDDLE_K8S_BIN)" $(CARGO_TEST) --test kubernetes -- $(CASE)
+# The directory with the programs of Kubernetes, etcd and the container runtime.
+K8S_BIN = $(or $(HEDDLE_K8S_BIN),$(TOOLS)/kubernetes)
 
-conformance: build missing ## The network tests of Kubernetes, with reports in target/conformance (FOCUS=regex: only those; PROXY=nftables)
-	$(SHIPPED) HEDDLE_K8S_BIN="$(HEDDLE_K8S_BIN)" HEDDLE_CONFORMANCE="$(or $(FOCUS),1)" $(PROXY:%=HEDDLE_PROXY_MODE=%) \
+kubernetes: build test-deps # Unless HEDDLE_K8S_BIN is set: Kubernetes from conda-forge, the rest from Debian.
+ifndef HEDDLE_K8S_BIN
+	@scripts/require.sh $(RUNTIME)
+	@scripts/conda-forge.sh $(K8S_BIN) kubernetes-server kubernetes-node kubernetes-client
+	@for name in containerd containerd-shim-runc-v2 ctr runc etcd; do ln -sf "$$($(WITH_TOOLS) which $$name)" $(K8S_BIN); done
+endif
+	@scripts/conda-forge.sh $(TOOLS) kubernetes-helm || true
+
+test-k8s: kubernetes ## The Kubernetes suite (CASE=name: one case; HEDDLE_K8S_BIN=dir: with these programs of Kubernetes)
+	$(SHIPPED) HEDDLE_K8S_BIN="$(K8S_BIN)" $(CARGO_TEST) --test kubernetes -- $(CASE)
+
+conformance: kubernetes ## The network tests of Kubernetes, with reports in target/conformance (FOCUS=regex: only those; PROXY=nftables)
+	$(SHIPPED) $(LONG) HEDDLE_K8S_BIN="$(K8S_BIN)" HEDDLE_CONFORMANCE="$(or $(FOCUS),1)" $(PROXY:%=HEDDLE_PROXY_MODE=%) \
 	$(CARGO_TEST) --test kubernetes -- conformance::network
 
 # A command in a pod can take more than 10 s on a busy machine. The project sets no upper limit for conformance.
-policy-conformance: build missing ## The tests of network-policy-api for ClusterNetworkPolicies (requires Go; FOCUS=regex: only those)
+policy-conformance: kubernetes ## The tests of network-policy-api for ClusterNetworkPolicies (requires Go; FOCUS=regex: only those)
 	rm -rf $(POLICY_TESTS) && mkdir -p $(POLICY_TESTS)
 	module=$$(go mod download -json $(POLICY_API) | sed -n 's/.*"Dir": "\(.*\)".*/\1/p') && \
 	cp -r $$module $(POLICY_TESTS)/source && chmod -R u+w $(POLICY_TESTS)/source && cd $(POLICY_TESTS)/source && \
 	sed -i 's/\(PokeTimeout: *\)10 /\160 /' conformance/utils/config/timeout.go && \
 	go test -c -o ../conformance.test ./conformance && cp config/crd/experimental/policy.*.yaml ../definition.yaml
 	rm -rf $(POLICY_TESTS)/source
-	$(SHIPPED) HEDDLE_K8S_BIN="$(HEDDLE_K8S_BIN)" HEDDLE_CONFORMANCE="$(FOCUS)" HEDDLE_POLICY_CONFORMANCE=$(POLICY_TESTS) \
+	$(SHIPPED) $(LONG) HEDDLE_K8S_BIN="$(K8S_BIN)" HEDDLE_CONFORMANCE="$(FOCUS)" HEDDLE_POLICY_CONFORMANCE=$(POLICY_TESTS) \
 	$(CARGO_TEST) --test kubernetes -- conformance::cluster_policies
 
 # Tests that have a long version, and the minutes for each of those that have no end.
 SOAK    := crash power_loss faults churn chaos network_policy etcd
 MINUTES ?= 10
 
-soak: build missing ## The long versions of the tests in docs/reliability.md, with figures; MINUTES=10 for each endless one
-	$(SHIPPED) HEDDLE_SOAK=$(MINUTES) $(CARGO_TEST) --no-fail-fast $(SOAK:%=--test %)
+soak: build deps ## The long versions of the tests in docs/reliability.md, with figures; MINUTES=10 for each endless one
+	HEDDLE_SOAK=$(MINUTES) cargo test --locked --workspace --test simulation -- --nocapture
+	status=0; for suite in $(SOAK); do $(SHIPPED) $(LONG) HEDDLE_SOAK=$(MINUTES) $(CARGO_TEST) --test suites -- $$suite || status=1; done; \
+	exit $$status
 
-bench: build missing ## Heddle, the reference plugins and the kernel's minimum, into docs/benchmarks (BENCH=pod,chain: only those; BENCH=quick: 3 minutes)
-	cargo build --locked --quiet --release -p lab --bin bench
+bench: build test-deps ## Heddle, the reference plugins and the kernel's minimum, into docs/benchmarks (BENCH=pod,chain: only those; BENCH=quick: 3 minutes)
+	cargo build --locked --quiet --release -p lab --features bench --bin bench
 	@$(SHIPPED) $(AS_ROOT) $(OUTPUT)/release/bench
 
-bench-encryption: build missing ## WireGuard with Heddle and with flanneld, in virtual machines with Debian's kernels (KERNEL=6.12: only that)
-	cargo build --locked --quiet --release -p lab --bin bench
-	@KERNEL="$(KERNEL)" tests/kernels/run.sh env $(SHIPPED) BENCH=encryption $(AS_ROOT) tests/kernels/boot.sh $(OUTPUT)/release/bench
+bench-encryption: machine-deps build test-deps ## WireGuard with Heddle and with flanneld, in virtual machines with Debian's kernels (KERNEL=6.12: only that)
+	cargo build --locked --quiet --release -p lab --features bench --bin bench
+	@KERNEL="$(KERNEL)" SUITES= tests/kernels/run.sh env $(SHIPPED) BENCH=encryption $(AS_ROOT) tests/kernels/boot.sh $(OUTPUT)/release/bench
 
 bench-peers: ## The latest reference plugins and flannel, for `make bench` and the migration from flannel (requires Go and a C compiler)
 	GOBIN=$(PEERS) go install $(addprefix $(PLUGINS)/plugins/,$(PEER_PLUGINS:%=%@latest))
@@ -186,33 +218,37 @@ fast-path: ## The committed object of the fast path's eBPF programs (requires cl
 	clang -O2 -g -fno-strict-aliasing -ffile-prefix-map=$(CURDIR)=. -target bpf -Wall -I/usr/include/$(shell uname -m)-linux-gnu -c $(FAST_PATH).c -o $(FAST_PATH_OBJECT)
 	llvm-strip -g --remove-section=.BTF.ext $(FAST_PATH_OBJECT)
 
-lint: ## What a change must pass besides the tests
+# The fuzz targets are only checked, so libFuzzer is not compiled.
+lint: compiler ## What a change must pass besides the tests; `make lint-deps` installs the programs for all steps
 	cargo fmt --all --check
-	cargo clippy --locked --workspace --all-targets -- -D warnings
-	cargo metadata --locked --format-version 1 --manifest-path fuzz/Cargo.toml >/dev/null # If it fails: run it without --locked
+	CUSTOM_LIBFUZZER_PATH=/dev/null cargo clippy --locked --workspace --all-targets --all-features -- -D warnings
 	@if clang --version 2>/dev/null | grep -q 'version 14'; then \
 	 $(MAKE) fast-path FAST_PATH_OBJECT=$(OUTPUT)/fast_path.o && cmp $(OUTPUT)/fast_path.o $(FAST_PATH).o; \
-	 else echo "skipped: clang 14 is not installed: the object of the fast path is not compared with its source"; fi
-	@if command -v cargo-deny >/dev/null; then cargo deny check bans licenses sources; \
-	 else echo "skipped: cargo-deny is not installed (cargo install cargo-deny): dependencies are not checked"; fi
+	 else echo "skipped: the comparison of the fast path's object with its source: clang 14 is not installed"; fi
+	@if $(WITH_TOOLS) which cargo-deny >/dev/null; then $(WITH_TOOLS) cargo deny --log-level error check bans licenses sources; \
+	 else echo "skipped: the check of the dependencies: cargo-deny is not installed"; fi
+	@if command -v shellcheck >/dev/null; then git grep --untracked -lE '^#!.*/(env )?(ba)?sh' -- ':!*.rs' ':!*.md' | xargs shellcheck --severity warning; \
+	 else echo "skipped: the check of the shell scripts: shellcheck is not installed"; fi
 
-required: # Checks everything that a build requires before it starts.
-	$(eval rust := $(shell command -v cargo >/dev/null || echo Rust))
-	$(eval packages := $(call absent,$(REQUIRED) $(if $(rust),curl:curl /etc/ssl/certs/ca-certificates.crt:ca-certificates)))
-	@$(if $(packages)$(rust),echo 'not installed: $(strip $(packages) $(rust)): run `$(if $(packages),apt-get install -y $(packages))$(if \
-	  $(rust),$(if $(packages), && )curl -sSf $(RUSTUP) | sh -s -- -y && . ~/.cargo/env)`'; exit 1,:)
+compiler:
+	@command -v cargo >/dev/null || { echo 'not installed: Rust: see https://rustup.rs' >&2; exit 1; }
+	@scripts/require.sh $(COMPILER)
 
-missing: # Names the optional parts that are not installed.
-	$(eval packages := $(call absent,$(OPTIONAL)))
-	@$(if $(packages),echo 'not installed: $(packages): the tests that use them are skipped (`make deps` installs them)',:)
+test-deps:
+	@scripts/require.sh --optional $(COMPILER) $(FOR_TEST)
 
-deps: ## Everything that the tests can use: Debian's packages, cnitool and Helm
-	$(eval packages := $(call absent,$(OPTIONAL)))
-	$(if $(packages),$(AS_ROOT) apt-get update -qq && $(AS_ROOT) apt-get install -y --no-install-recommends $(packages))
-	@GOBIN=$(TOOLS) go install $(CNITOOL) || echo "cnitool is not installed, which requires Go: its tests are skipped"
-	@command -v $(TOOLS)/helm >/dev/null || \
-	 { micromamba create -qy -p $(TOOLS)/conda -c conda-forge 'kubernetes-helm<4' && ln -s conda/bin/helm $(TOOLS)/helm; } || \
-	 GOBIN=$(TOOLS) go install $(HELM) || echo "helm is not installed, which requires micromamba or Go: its tests are skipped"
+deps: ## The programs for `make test-all`: Debian's packages, cnitool, Helm and kubectl
+	@scripts/require.sh --optional $(COMPILER) $(FOR_TEST) $(FOR_ALL)
+	@test -x $(TOOLS)/cnitool || GOBIN=$(TOOLS) go install $(CNITOOL) || echo "cnitool is not installed, which requires Go: its tests are skipped"
+	@scripts/conda-forge.sh $(TOOLS) kubernetes-helm kubernetes-client || echo "helm or kubectl is not installed: their tests are skipped"
+
+machine-deps: # For the tests in a new Debian and in virtual machines.
+	@scripts/require.sh debootstrap:debootstrap ip:iproute2 nft:nftables unshare:util-linux git:git rpmbuild:rpm \
+	qemu-system-x86_64:qemu-system-x86 busybox:busybox-static depmod:kmod
+
+lint-deps: ## The programs for `make lint`
+	@scripts/require.sh $(FOR_LINT)
+	@scripts/conda-forge.sh $(TOOLS) cargo-deny
 
 install: build ## Installs the plugins for the container runtimes of this machine (see install.sh --help)
 	$(AS_ROOT) ./install.sh

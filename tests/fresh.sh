@@ -1,25 +1,18 @@
 #!/bin/sh
 # `make fresh`: runs README's first block of commands in a new, bare Debian 12, and checks that they leave the host
-# unchanged. The repository, its target directory and the Rust toolchain are the host's; everything else is what README
-# installs. Environment: SUITES, the suites that `make test` runs there (empty: all). `make demo` tests the daemon there.
+# unchanged. The repository, its target directory and the Rust toolchain are the host's; make is installed first, and the
+# commands install the rest. Environment: SUITES, the suites that `make test` runs there (empty: all). `make demo` tests the daemon there.
 # `tests/fresh.sh package`, run by `make test-package`, installs and removes the release there.
 # `tests/fresh.sh systemd`, run by `make test-systemd`, creates the system that the machines of the suite `systemd` boot.
 set -eu
 cd "$(dirname "$0")/.."
 
-: "${CARGO_HOME:=$HOME/.cargo}" "${RUSTUP_HOME:=$HOME/.rustup}" "${SUITES=lab probes bridge portmap}"
+: "${CARGO_HOME:=$HOME/.cargo}" "${RUSTUP_HOME:=$HOME/.rustup}" "${SUITES=isolation probes whole_chain}"
 cache=$PWD/target/fresh # bare: the result of debootstrap; archives: downloaded packages; root: the system under test; systemd: see below
 root=$cache/root
 
 # Creates the system in $root.
 create_root() {
-    for program in debootstrap ip nft unshare; do
-        command -v $program >/dev/null || missing="${missing:-} $program"
-    done
-    if [ -n "${missing:-}" ]; then
-        echo "make fresh requires$missing: run \`apt-get install -y debootstrap iproute2 nftables util-linux\`" >&2
-        exit 1
-    fi
     mkdir -p "$cache/archives/partial"
     if ! [ -d "$cache/bare" ]; then
         rm -rf "$cache/new"
@@ -38,22 +31,16 @@ main() {
     state >"$cache/before"
     # The first block of shell commands.
     awk '/^```sh$/ { inside = 1; next } /^```$/ && inside { exit } inside' README.md >"$cache/commands"
-    for command in apt-get "make demo" "make test"; do
-        grep -q "^$command" "$cache/commands" || { echo "README.md: the first block has no \`$command\`" >&2; exit 1; }
-    done
-    while read -r command <&3; do
-        echo "fresh: $command"
-        case $command in
-        apt-get*) run chroot "$command" >"$cache/apt.log" 2>&1 || { tail -n 20 "$cache/apt.log"; exit 1; } ;;
-        curl*rustup*) ;; # The host's toolchain is mounted.
-        "make demo"*)
-            run isolated "$command"
-            run chroot "$command"
-            ;;
-        "make test"*) run isolated "make test SUITES='$SUITES'" ;;
-        *) run isolated "$command" ;;
-        esac
-    done 3<"$cache/commands"
+    printf 'make demo\nmake test\n' | diff -u - "$cache/commands"
+    run chroot "apt-get update && apt-get install -y --no-install-recommends make" >"$cache/apt.log" 2>&1 ||
+        { tail -n 20 "$cache/apt.log"; exit 1; }
+    if run isolated "make demo INSTALL_PACKAGES=no" >"$cache/refusal" 2>&1 || ! grep 'not installed: cc ' "$cache/refusal"; then
+        echo "fresh: INSTALL_PACKAGES=no does not end with the names of the missing programs" >&2
+        exit 1
+    fi
+    run chroot "make demo && make test SUITES='$SUITES'"
+    run isolated "make demo"
+    [ ! -e "$root/usr/sbin/policy-rc.d" ] || { echo "fresh: services still cannot start" >&2; exit 1; }
     state >"$cache/after"
     diff -u "$cache/before" "$cache/after" || { echo "fresh: the host was changed" >&2; exit 1; }
     rm -rf "$root"
@@ -118,7 +105,7 @@ enter() {
         umount -l .
     fi
     exec chroot . env -i HOME=/root PATH="$CARGO_HOME/bin:/usr/sbin:/usr/bin:/sbin:/bin" CARGO_HOME="$CARGO_HOME" \
-        RUSTUP_HOME="$RUSTUP_HOME" CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-1}" CARGO_NET_OFFLINE=true DEMO_PROFILE=dev DEBIAN_FRONTEND=noninteractive \
+        RUSTUP_HOME="$RUSTUP_HOME" CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-1}" CARGO_NET_OFFLINE=true DEBIAN_FRONTEND=noninteractive \
         sh -euc "cd '$directory'; $2" </dev/null
 }
 

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs Heddle in this system, which `tests/fresh.sh package` creates, and removes it again: from the packages and the archive in
-# dist/release and from the source tree, with README's commands, and with the files of podman. Files and network must then be as before.
+# dist/release, from the source tree and from cargo, with README's commands, and with the files of podman. Files and network must then be as before.
 set -eu
 source=$PWD
 
@@ -26,13 +26,14 @@ expect_unchanged() {
     echo "package: $1: works, and its removal restores the system"
 }
 
-# Usage: follow HEADING [PATTERN]: runs the commands in a section of README, except for `make build` and those that match the pattern.
+# Usage: follow HEADING [PATTERN [FILE]]: runs the commands in a section of README or of the file, except for `make build` and those that
+# match the pattern.
 follow() {
     awk -v heading="## $1" -v except="^(make build${2:+|$2})" '
         /^## / { section = $0 == heading }
         /^```/ { block = $0 == "```sh"; next }
-        section && block && $0 !~ except' README.md >/tmp/commands
-    test "$(wc -l </tmp/commands)" -gt 2
+        section && block && $0 !~ except' "${3:-README.md}" >/tmp/commands
+    test -s /tmp/commands
     sh -eux /tmp/commands
 }
 
@@ -78,6 +79,21 @@ check_package() {
     expect_unchanged "the $1 package"
 }
 
+# `make cargo-install` has run the first command, with this directory as the user's home.
+check_cargo() {
+    grep -q '^cargo install --locked --git URL heddle heddle-cni$' docs/quick-starts.md
+    (HOME=$source/target/tools/user && follow 'Install with cargo' 'cargo install' docs/quick-starts.md)
+    follow 'Connect nodes' 'sudo ./install.sh'
+    sudo ip netns add web
+    sudo heddle cnitool add heddle /run/netns/web
+    sudo heddle cnitool del heddle /run/netns/web
+    sudo ip netns delete web
+    stop_daemon
+    sudo heddle install --uninstall
+    remove_configuration
+    expect_unchanged "the programs of cargo install"
+}
+
 # The uplink.
 ip link set lo up
 ip link add eth0 type veth peer name router
@@ -114,6 +130,7 @@ check_package Debian "dpkg --install $(ls "$release"/heddle_*_"$(dpkg --print-ar
 # Debian's rpm knows no installed packages, and expects `--force-debian`.
 check_package RPM "rpm --upgrade --replacepkgs --nodeps --force-debian $(ls "$release"/heddle-*."$(uname -m)".rpm)" "rpm --erase heddle"
 check_directory "source tree"
+check_cargo
 (cd "$archive" && check_directory archive)
 
 # The files of podman, without the packages on which it depends.

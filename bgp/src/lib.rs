@@ -17,7 +17,7 @@
 
 pub mod bfd;
 pub mod community;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod message;
 pub mod notification;

@@ -16,7 +16,7 @@ pub mod check;
 pub mod client;
 pub mod cluster;
 pub mod doctor;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod gc;
 mod inventory;

@@ -31,7 +31,7 @@ pub use self::result::{
     Backend, Counters, Hop, Live, Packet, Problem, Protocol, ProxyMode, Service, Trace,
 };
 use self::service::ProxiedService;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::service::parse_as_all;
 use self::tracer::{Step, Tracer};
 

@@ -5,7 +5,7 @@
 
 mod allocate;
 mod conf;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod index;
 mod lease;

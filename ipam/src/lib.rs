@@ -17,7 +17,7 @@ mod host_local;
 mod requests;
 mod static_addresses;
 
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub use host_local::fuzzing;
 pub use host_local::{HostLocal, Lease, Owner, leased_addresses, read_leases};
 pub use static_addresses::Static;

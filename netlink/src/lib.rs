@@ -29,7 +29,7 @@ pub mod device;
 mod error;
 mod fdb;
 pub mod features;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod handle;
 pub mod link;

@@ -21,7 +21,7 @@ pub mod api;
 pub mod config;
 pub mod daemon;
 pub mod dataplane;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod membership;
 pub mod model;

@@ -1,6 +1,7 @@
 #!/bin/sh
 # `make test-kernels`: for each of Debian's kernels, runs the given command, which starts tests through tests/kernels/boot.sh.
-# Environment: KERNEL, a version such as 6.12 (empty: the newest kernel of each series that apt offers).
+# Environment: KERNEL, a version such as 6.12 (empty: the newest kernel of each series that apt offers); SUITES, each of which gets its own
+# machine, with a pattern as the last argument of the command; FOCUS, a part of the names of the cases.
 # With the first argument `--features`, only the cases that need a kernel feature run, and the table in docs/kernels.md is updated if
 # all pass with all kernels.
 set -eu
@@ -8,7 +9,6 @@ cd "$(dirname "$0")/../.."
 kernels=$PWD/target/kernels
 
 main() {
-    check_requirements
     features=
     if [ "$1" = --features ]; then features=1 && shift; fi
     status=0
@@ -22,7 +22,7 @@ main() {
         echo "=== Linux $(cat "$directory/version") ($package)"
         if [ -n "$features" ]; then export HEDDLE_FEATURES="$directory/features"; fi
         # An emulated machine uses one processor, so the kernels run at the same time.
-        { HEDDLE_KERNEL=$directory "$@" 2>&1 && touch "$directory/passed"; } | sed -u "s/^/$(cat "$directory/version"): /" &
+        { export HEDDLE_KERNEL="$directory" && run_suites "$@" 2>&1 && touch "$directory/passed"; } | sed -u "s/^/$(cat "$directory/version"): /" &
         tested="$tested $directory"
     done
     wait
@@ -36,16 +36,15 @@ main() {
     exit $status
 }
 
-# Names all missing packages in one sentence.
-check_requirements() {
-    missing=
-    for part in qemu-system-x86_64:qemu-system-x86 busybox:busybox-static depmod:kmod; do
-        command -v "${part%:*}" >/dev/null || missing="$missing ${part#*:}"
+run_suites() {
+    [ -n "$SUITES" ] || { "$@"; return; }
+    result=0
+    for suite in $SUITES; do
+        # The cases of the first need the whole processor, those of the second change the kernel.
+        case $suite in encryption | missing_modules) threads=1 ;; *) threads=2 ;; esac
+        "$@" --test-threads $threads "$suite::$FOCUS" || result=1
     done
-    if [ -n "$missing" ]; then
-        echo "make test-kernels requires$missing: run \`apt-get install -y --no-install-recommends$missing\`" >&2
-        exit 1
-    fi
+    return $result
 }
 
 # The newest package of each series, such as 6.1 and 6.12. Names with fewer than two dots are those of metapackages.

@@ -33,10 +33,7 @@ pub fn latest_reference_dir() -> PathBuf {
 /// The directory with the programs of Kubernetes: `$HEDDLE_K8S_BIN`.
 pub fn kubernetes() -> Result<PathBuf> {
     let dir = env::var_os("HEDDLE_K8S_BIN").filter(|dir| !dir.is_empty());
-    let dir = PathBuf::from(dir.context(
-        "HEDDLE_K8S_BIN is not set: set it to the directory that contains kube-apiserver, kubelet and the other programs of \
-         Kubernetes, as in `make test-k8s HEDDLE_K8S_BIN=dir`",
-    )?);
+    let dir = PathBuf::from(dir.context("HEDDLE_K8S_BIN is not set: run `make test-k8s`")?);
     for name in [
         "containerd",
         "containerd-shim-runc-v2",

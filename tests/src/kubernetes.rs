@@ -1,7 +1,7 @@
 //! A Kubernetes cluster on the fabric: a control plane, and nodes that run containerd, kubelet and kube-proxy. Nodes,
 //! pods and Services have addresses of both families.
 //!
-//! The programs come from the directory `HEDDLE_K8S_BIN`, also etcd, containerd and runc. Kubernetes 1.30 and containerd 2.0 are the
+//! The programs come from the directory `HEDDLE_K8S_BIN`, also etcd, containerd and runc. Kubernetes 1.30 and containerd 1.6 are the
 //! earliest versions that accept the configurations.
 //! The nodes have no CNI plugin and no network configuration, like new nodes before `kubectl apply`.
 mod certificates;

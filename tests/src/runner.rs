@@ -82,36 +82,56 @@ macro_rules! cases {
     };
 }
 
-/// Runs the cases of the named suites with the arguments of `cargo test`. A case with a missing requirement is reported as `ignored`,
-/// after a line with the reason: `skipped: <name>: <reason>`.
+/// Runs the cases of the named suites with the arguments of `cargo test`; the filter is a pattern of [`matches()`]. A case with a missing
+/// requirement is reported as `ignored`, after a line with the reason: `skipped: <name>: <reason>`.
 pub fn main(suites: impl IntoIterator<Item = (&'static str, Vec<Case>)>) -> ExitCode {
+    launch_if_requested();
+    let mut arguments = Arguments::from_args();
     let cases = suites.into_iter().flat_map(|(suite, cases)| {
         cases.into_iter().map(move |case| Case {
             name: format!("{suite}::{}", case.name),
             ..case
         })
     });
-    run_cases(cases, None)
+    let mut cases: Vec<Case> = cases.collect();
+    if let Some(pattern) = arguments.filter.take_if(|_| !arguments.exact) {
+        cases.retain(|case| matches(&pattern, &case.name));
+        if cases.is_empty() {
+            eprintln!("no case matches `{pattern}`: name a suite, or use suite::text");
+            return ExitCode::FAILURE;
+        }
+    }
+    // Most cases wait for the kernel or for programs.
+    let twice_the_processors = available_parallelism().ok().map(|count| 2 * count.get());
+    arguments.test_threads = arguments.test_threads.or(twice_the_processors);
+    run_cases(cases, &arguments)
+}
+
+/// `suite` matches all cases of a suite or a crate, and `suite::text` those whose name contains the text.
+pub fn matches(pattern: &str, name: &str) -> bool {
+    let (suite, text) = pattern.split_once("::").unwrap_or((pattern, ""));
+    name.split_once("::")
+        .is_some_and(|(first, rest)| first == suite && rest.contains(text))
 }
 
 /// As [`main`], but one case after the other in the given order, for cases that share a cluster.
 pub fn main_in_order(cases: impl IntoIterator<Item = Case>) -> ExitCode {
-    run_cases(cases, Some(1))
+    launch_if_requested();
+    let arguments = Arguments {
+        test_threads: Some(1),
+        ..Arguments::from_args()
+    };
+    run_cases(cases, &arguments)
 }
 
-fn run_cases(cases: impl IntoIterator<Item = Case>, threads: Option<usize>) -> ExitCode {
-    launch_if_requested();
-    let mut arguments = Arguments::from_args();
-    // Most cases wait for the kernel or for programs.
-    let twice_the_processors = available_parallelism().ok().map(|count| 2 * count.get());
-    arguments.test_threads = threads.or(arguments.test_threads).or(twice_the_processors);
+fn run_cases(cases: impl IntoIterator<Item = Case>, arguments: &Arguments) -> ExitCode {
     let needs_feature = env::var_os(FEATURES).is_some();
     let times = Times::default();
     let trials = cases
         .into_iter()
         .filter(|case| !needs_feature || case.depends_on_kernel())
         .map(|case| trial(case, times.clone()));
-    let conclusion = run(&arguments, trials.collect());
+    let conclusion = run(arguments, trials.collect());
     times.print_slowest();
     conclusion.exit_code()
 }
@@ -173,6 +193,14 @@ mod tests {
             Ok(())
         }
         pub use first as second;
+    }
+
+    #[test]
+    fn a_pattern_names_a_whole_suite_and_a_part_of_a_case() {
+        let name = "faults::chain::add_is_undone";
+        assert!(matches("faults", name) && matches("faults::undone", name));
+        assert!(!matches("fault", name) && !matches("chain", name));
+        assert!(!matches("faults::del", name));
     }
 
     #[test]

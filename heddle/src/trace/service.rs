@@ -122,7 +122,7 @@ fn read(dst: IpAddr) -> Result<Option<Rules>, Error> {
 }
 
 /// Parses a text in every format. For tests and for `fuzz/`.
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub fn parse_as_all(text: &str) {
     let parsed = [
         Some(iptables::parse(text, ProxyMode::Iptables)),

@@ -95,7 +95,7 @@ fn root_routes(state: DaemonState) -> Router {
 }
 
 /// Serves one connection with the routes of the Unix socket.
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub(crate) async fn serve_connection(stream: tokio::net::UnixStream, state: DaemonState) {
     connections::serve_connection(stream, root_routes(state)).await;
 }

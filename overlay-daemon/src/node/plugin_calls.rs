@@ -133,7 +133,7 @@ impl CallCounter {
     }
 
     /// The number of plugins with a counted call.
-    #[cfg(any(test, fuzzing))]
+    #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn plugins(&self) -> usize {
         self.plugins.len()
     }

@@ -26,6 +26,20 @@ disabled_plugins = ["io.containerd.snapshotter.v1.blockfile", "io.containerd.sna
     conf_dir = "/etc/cni/net.d"
 "#;
 
+/// The same for containerd 1, which Debian has.
+const CONTAINERD_1_CONFIG: &str = r#"
+version = 2
+disabled_plugins = ["io.containerd.snapshotter.v1.aufs", "io.containerd.snapshotter.v1.btrfs",
+    "io.containerd.snapshotter.v1.devmapper", "io.containerd.snapshotter.v1.zfs"]
+[plugins."io.containerd.grpc.v1.cri"]
+  sandbox_image = "localhost/busybox:lab"
+  restrict_oom_score_adj = true
+  disable_apparmor = true
+  [plugins."io.containerd.grpc.v1.cri".cni]
+    bin_dir = "/opt/cni/bin"
+    conf_dir = "/etc/cni/net.d"
+"#;
+
 const KUBELET_CONFIG: &str = r#"
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
@@ -103,7 +117,9 @@ impl Worker {
         ca_certificate: &str,
     ) -> Result<Worker> {
         let disk = Disk::new()?;
-        Node::on_disk(name, &disk)?.run(|| -> Result {
+        let node = Node::on_disk(name, &disk)?;
+        let containerd = containerd_config(programs, &node)?;
+        node.run(|| -> Result {
             fs::create_dir_all(format!("{CONFIG_DIR}/manifests"))?;
             let kubelet = kubeconfig(&format!("system:node:{name}"));
             let heddle = kubeconfig("system:serviceaccount:heddle:heddle");
@@ -112,7 +128,7 @@ impl Worker {
                 ("kubelet.kubeconfig", &kubelet),
                 ("proxy.kubeconfig", &kubeconfig("system:kube-proxy")),
                 ("heddle.kubeconfig", &heddle),
-                ("containerd.toml", CONTAINERD_CONFIG),
+                ("containerd.toml", containerd),
                 ("kubelet.yaml", KUBELET_CONFIG),
                 ("proxy.yaml", KUBE_PROXY_CONFIG),
             ] {
@@ -353,6 +369,17 @@ fn kill(daemon: &mut Daemon) -> Result {
     Processes::signal(daemon, Signal::SIGKILL)?;
     daemon.wait();
     Ok(())
+}
+
+fn containerd_config(programs: &Programs, node: &Node) -> Result<&'static str> {
+    let mut command = node.command(programs.path("containerd"));
+    let output = command.arg("--version").ok()?;
+    let version = output.split_whitespace().nth(2).unwrap_or_default();
+    Ok(if version.trim_start_matches('v').starts_with("1.") {
+        CONTAINERD_1_CONFIG
+    } else {
+        CONTAINERD_CONFIG
+    })
 }
 
 /// Starts containerd, waits until it responds, and imports the image of the sandboxes.

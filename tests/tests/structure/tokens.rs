@@ -109,7 +109,7 @@ fn character_or_lifetime(text: &str) -> usize {
     }
 }
 
-/// Removes each item behind `#[cfg(test)]` or `#[cfg(any(test, fuzzing))]`.
+/// Removes each item behind `#[cfg(test)]` or `#[cfg(any(test, feature = "fuzzing"))]`.
 fn without_tests(tokens: Vec<&str>) -> Vec<&str> {
     let mut kept = Vec::new();
     let mut rest = &tokens[..];

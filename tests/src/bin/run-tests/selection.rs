@@ -2,7 +2,7 @@
 use std::fs;
 
 use anyhow::{Context, bail};
-use lab::{Result, find};
+use lab::{Result, find, matches};
 
 use crate::executable::Case;
 
@@ -60,24 +60,4 @@ fn require_cases(patterns: &[impl AsRef<str>], cases: &[Case]) -> Result {
         }
     }
     Ok(())
-}
-
-/// `suite` matches all cases of a suite or a crate, and `suite::text` those whose name contains the text.
-fn matches(pattern: &str, name: &str) -> bool {
-    let (suite, text) = pattern.split_once("::").unwrap_or((pattern, ""));
-    name.split_once("::")
-        .is_some_and(|(first, rest)| first == suite && rest.contains(text))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_pattern_names_a_whole_suite_and_a_part_of_a_case() {
-        let name = "faults::chain::add_is_undone";
-        assert!(matches("faults", name) && matches("faults::undone", name));
-        assert!(!matches("fault", name) && !matches("chain", name));
-        assert!(!matches("faults::del", name));
-    }
 }

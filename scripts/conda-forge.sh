@@ -1,0 +1,39 @@
+#!/bin/sh
+# Usage: scripts/conda-forge.sh DIRECTORY PACKAGE...
+# Puts the programs of packages from conda-forge into a directory: those that Debian does not have. They need no conda and no library but
+# glibc. CONDA_FORGE selects a mirror.
+set -eu
+: "${CONDA_FORGE:=https://conda.anaconda.org/conda-forge}"
+
+# The version, the build and the SHA-256 of a package.
+pin() {
+    case $1 in
+    cargo-deny) echo 0.19.0-hb17b654_0 2fde7b941f0dbffabd1bbf73bd28bc7f68b122b3aa096fb8da26feca76000ce8 ;;
+    kubernetes-client) echo 1.34.3-h6950dcc_0 1d64241b9bc5bd6513094543b98e19ce80918b9df392cee6e001aebaafadcc8e ;;
+    kubernetes-helm) echo 3.19.0-h519d9b9_0 fe3c66055645592d83f85603ad03392cb1df5fa205786f6b3dd5e8548009a899 ;;
+    kubernetes-node) echo 1.34.3-h6950dcc_0 d1f62e267993e810823d9feecd9937b0295115d285a703e345630a9df4131c16 ;;
+    kubernetes-server) echo 1.34.3-h6950dcc_0 631a0431adb3dde7c9599b4dc0f8b8b2c53d2c7bb3b1dc558f66adef0024c907 ;;
+    *) echo "$0 has no version of $1: add one" >&2 && exit 1 ;;
+    esac
+}
+
+directory=$1
+shift
+for package; do
+    pinned=$(pin "$package")
+    name=$package-${pinned% *}
+    [ ! -e "$directory/.$name" ] || continue
+    if [ "$(uname -m)" != x86_64 ]; then
+        echo "$package is only downloaded for x86_64: put its programs into $directory, and create the file .$name there" >&2
+        exit 1
+    fi
+    "$(dirname "$0")/require.sh" curl:curl /etc/ssl/certs/ca-certificates.crt:ca-certificates unzip:unzip zstd:zstd
+    echo "downloading $name from conda-forge"
+    mkdir -p "$directory"
+    file=$directory/$name.conda
+    curl --fail --silent --show-error --location --retry 3 --output "$file" "$CONDA_FORGE/linux-64/$name.conda"
+    echo "${pinned#* }  $file" | sha256sum --check --quiet
+    unzip -p "$file" "pkg-$name.tar.zst" | tar --extract --zstd --no-same-owner --directory "$directory" --strip-components 1 bin
+    rm "$file"
+    touch "$directory/.$name"
+done

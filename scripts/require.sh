@@ -1,0 +1,61 @@
+#!/bin/sh
+# Usage: scripts/require.sh [--optional] PART:PACKAGE...
+# Installs the Debian packages of the missing parts, which are programs or files. It names them first, and starts and enables no service.
+# With INSTALL_PACKAGES=no, and on other distributions, it only names the parts, and fails unless they are optional.
+set -eu
+policy=/usr/sbin/policy-rc.d
+preset=/run/systemd/system-preset/00-heddle-tests.preset
+
+main() {
+    optional=
+    if [ "$1" = --optional ]; then optional=1 && shift; fi
+    parts='' packages=''
+    for entry; do
+        part=${entry%%:*}
+        if PATH=$PATH:/usr/sbin:/sbin command -v "$part" >/dev/null || [ -e "$part" ]; then continue; fi
+        parts="$parts $part"
+        case "$packages " in *" ${entry#*:} "*) ;; *) packages="$packages ${entry#*:}" ;; esac
+    done
+    [ -n "$parts" ] || return 0
+    if ! [ -e /etc/debian_version ]; then
+        give_up "install them with your package manager"
+    elif [ "${INSTALL_PACKAGES:-yes}" != yes ]; then
+        give_up "run \`apt-get install$packages\`"
+    elif [ "$(id -u)" != 0 ] && ! command -v sudo >/dev/null; then
+        give_up "run \`apt-get install$packages\` as root"
+    fi
+    echo "installing the packages$packages (INSTALL_PACKAGES=no switches this off)"
+    as_root=
+    [ "$(id -u)" = 0 ] || as_root="sudo -E"
+    # shellcheck disable=SC2086 # One word for each package.
+    $as_root "$0" --as-root $packages || give_up "apt-get has failed: correct that, or run \`apt-get install$packages\`"
+}
+
+give_up() {
+    echo "not installed:$parts: $1${optional:+; the tests that use them are skipped}" >&2
+    [ -n "$optional" ]
+    exit
+}
+
+# Packages ask policy-rc.d before they start a service (invoke-rc.d(8)), and the presets before they enable one (systemd.preset(5)).
+install() {
+    trap restore EXIT
+    trap 'exit 1' HUP INT TERM
+    if [ -e $policy ] && ! grep -qs heddle $policy; then mv $policy $policy.heddle; fi
+    printf '#!/bin/sh\n# Only while heddle/scripts/require.sh installs packages.\nexit 101\n' >$policy
+    chmod 755 $policy
+    mkdir -p "${preset%/*}"
+    echo 'disable *' >$preset
+    export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
+    # Another source may be unreachable while Debian's is not.
+    apt-get -qq update || true
+    apt-get -qq -o DPkg::Lock::Timeout=600 install --no-install-recommends --no-remove "$@" >/dev/null
+}
+
+restore() {
+    rm -f $policy $preset
+    if [ -e $policy.heddle ]; then mv $policy.heddle $policy; fi
+    rmdir "${preset%/*}" 2>/dev/null || true
+}
+
+if [ "${1:-}" = --as-root ]; then shift && install "$@"; else main "$@"; fi
