@@ -4,7 +4,8 @@ use std::env;
 use std::fs;
 use std::path::Path;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
+use lab::inspect::wait_for_final_addresses;
 use lab::whole_chain::{NEEDS, WholeChain};
 use lab::{Call, Case, Need, Node, Plugins, Reply, Result, Trace, conf, find};
 use object::elf;
@@ -144,31 +145,22 @@ fn instructions() -> Result {
 /// Makes a call, and counts its work.
 type Measure<const N: usize> = fn(Call) -> Result<(Reply, [usize; N])>;
 
-/// Each value may grow by 5 %. Reduce it after an improvement. A call sometimes repeats a query that a concurrent change has
-/// interrupted, so it has to be within its limits in one of three runs.
+/// Each value may grow by 5 %. Reduce it after an improvement.
 fn expect_within<const N: usize>(
     limits: &[[usize; N]],
     program: &Path,
     measure: Measure<N>,
 ) -> Result {
-    let mut exceeded: Vec<usize> = (0..limits.len()).collect();
-    let mut found = Vec::new();
-    for _ in 0..3 {
-        found = measure_chain(program, measure)?;
-        let is_exceeded = |(count, limit): (&usize, usize)| count * 100 > limit * 105;
-        exceeded.retain(|call| found[*call].iter().zip(limits[*call]).any(is_exceeded));
-        if exceeded.is_empty() {
-            return Ok(());
+    let found = measure_chain(program, measure)?;
+    let mut lines = Vec::new();
+    for ((found, limits), (verb, kind, _)) in found.iter().zip(limits).zip(COUNTS) {
+        let mut pairs = found.iter().zip(limits);
+        if pairs.any(|(count, limit)| count * 100 > limit * 105) {
+            lines.push(format!("{verb} of {kind}: {found:?} instead of {limits:?}"));
         }
     }
-    let lines = exceeded.into_iter().map(|call| {
-        let (verb, kind, _) = COUNTS[call];
-        format!(
-            "{verb} of {kind}: {:?} instead of {:?}",
-            found[call], limits[call]
-        )
-    });
-    bail!("{:#?}", lines.collect::<Vec<_>>())
+    ensure!(lines.is_empty(), "{lines:#?}");
+    Ok(())
 }
 
 /// Makes the calls in [`COUNTS`].
@@ -185,6 +177,9 @@ fn measure_chain<const N: usize>(program: &Path, measure: Measure<N>) -> Result<
     let mut previous = None;
     for (verb, kind, _) in COUNTS {
         let plugin = chain.confs.iter().position(|conf| conf["type"] == kind);
+        // A plugin repeats a query that a change of the kernel has interrupted.
+        wait_for_final_addresses(chain.node.space())?;
+        wait_for_final_addresses(pod.space())?;
         let (reply, counts) =
             measure(chain.call(verb, plugin.context(kind)?, &pod, previous.as_ref()))?;
         match verb {

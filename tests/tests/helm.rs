@@ -17,8 +17,8 @@ pub fn cases() -> Vec<Case> {
     cases![
         [Need::Program("helm")];
         default_values_render_the_base,
-        metrics_render_the_component: [Need::KubernetesProgram("kubectl")],
-        distributions_render_the_overlays: [Need::KubernetesProgram("kubectl")],
+        metrics_render_the_component: [Need::Program("kubectl")],
+        distributions_render_the_overlays: [Need::Program("kubectl")],
         values_reach_the_objects: [Need::Heddle],
         directories_of_the_configuration_are_mounted,
         invalid_values_are_rejected,
@@ -121,7 +121,7 @@ fn metrics_render_the_component() -> Result {
 /// The objects of a kustomization. kubectl warns about deprecated fields.
 fn kustomized(directory: &Path) -> Result<Vec<Value>> {
     let node = Node::new("kustomize")?;
-    let mut kustomize = node.command(find::kubernetes()?.join("kubectl"));
+    let mut kustomize = node.command("kubectl");
     let output = kustomize.arg("kustomize").arg(directory).output()?;
     ensure!(
         output.status.success() && output.stderr.is_empty(),

@@ -54,3 +54,54 @@ impl FirstHandshakes {
         changes
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use netlink::wireguard::Peer;
+
+    use super::*;
+
+    #[test]
+    fn the_lower_key_repeats_a_crossed_handshake_once() {
+        let endpoint = "192.0.2.1:7950".parse().unwrap();
+        let crossed = Peer {
+            endpoint: Some(endpoint),
+            received: 148,
+            ..Peer::default()
+        };
+        let repetitions = |own: u8, peer: &Peer| {
+            let (key, start) = ([2; 32], Instant::now());
+            let device = Device {
+                public_key: Some([own; 32]),
+                peers: [(key, peer.clone())].into(),
+                ..Device::default()
+            };
+            let mut handshakes = FirstHandshakes::default();
+            let added = Change::SetPeer {
+                key,
+                endpoint,
+                allowed_ips: [].into(),
+            };
+            handshakes.record(&[added], start);
+            [0, 1, 2].map(|n| {
+                handshakes
+                    .repetitions(&device, start + n * HANDSHAKE_TIME)
+                    .len()
+            })
+        };
+        assert_eq!(repetitions(1, &crossed), [0, 2, 0]);
+        assert_eq!(repetitions(3, &crossed), [0; 3]);
+        let silent = Peer {
+            received: 0,
+            ..crossed.clone()
+        };
+        let complete = Peer {
+            last_handshake: Some(Duration::ZERO),
+            ..crossed
+        };
+        assert_eq!(
+            [&silent, &complete].map(|peer| repetitions(1, peer)),
+            [[0; 3]; 2]
+        );
+    }
+}

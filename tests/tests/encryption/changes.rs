@@ -1,6 +1,5 @@
 //! Changes of a running cluster, under continuous traffic.
 use std::fs;
-use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -37,7 +36,9 @@ pub fn encryption_is_enabled_without_loss() -> Result {
         wait_for_path(member, true)?;
     }
     let capture = Capture::start(cluster.fabric.space(), None)?;
-    sleep(Duration::from_secs(2));
+    for (_, _, meter) in &traffic.0 {
+        meter.wait_for_datagrams(5)?;
+    }
     expect_encrypted(capture, "required")?;
     traffic.expect_no_loss("off, preferred, required")?;
 

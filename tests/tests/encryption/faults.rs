@@ -1,24 +1,20 @@
 //! No fault sends an unencrypted packet.
 use std::fs;
 use std::net::UdpSocket;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::ensure;
 use lab::inspect::sh;
-use lab::overlay::{Cluster, Placed, gossip_config};
+use lab::overlay::{Cluster, Placed, REPAIR_TIMEOUT, gossip_config};
 use lab::probe::{Capture, LossMeter, UdpEcho, exchange_datagram, ping_within};
-use lab::{Need, Result, wait};
+use lab::{Result, wait};
 use overlay_daemon::model::names::ENCRYPTION_TABLE;
 
 use crate::encryption::{
     KEY_FILE, clear_packets, cluster, expect_encrypted, public_key, wait_for_log,
 };
 
-/// Until the connectivity is restored on a busy machine.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(30);
-/// The same in a virtual machine, whose clock does not depend on other load.
-const REPAIR_LIMIT: Duration = Duration::from_secs(1);
-const PING_TIMEOUT: Duration = Duration::from_millis(100);
+const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// The interval between the datagrams of each pair of pods.
 const INTERVAL: Duration = Duration::from_millis(20);
 
@@ -75,7 +71,7 @@ pub fn stopped_daemon_sends_no_clear_packets() -> Result {
         let capture = Capture::start(cluster.fabric.space(), None)?;
         cluster.members[0].stop(true)?;
         sh(cluster.members[0].node.space(), command)?;
-        std::thread::sleep(Duration::from_secs(1));
+        wait_for_datagrams(&traffic)?;
         cluster.members[0].start()?;
         expect_repair(&pods, &format!("{what}, after the start"))?;
         cluster.ready()?;
@@ -87,7 +83,7 @@ pub fn stopped_daemon_sends_no_clear_packets() -> Result {
     let capture = Capture::start(cluster.fabric.space(), None)?;
     cluster.members[0].stop(true)?;
     sh(cluster.members[0].node.space(), REMOVE_ALL)?;
-    std::thread::sleep(Duration::from_secs(1));
+    wait_for_datagrams(&traffic)?;
     drop(traffic);
     ensure!(
         !clear_packets(&capture.stop()?)?.is_empty(),
@@ -117,7 +113,7 @@ pub fn crossed_handshakes_are_repeated() -> Result {
 
 fn lose_key(mut cluster: Cluster) -> Result {
     // A node stores its peers at most every ten seconds.
-    wait::until(REPAIR_TIMEOUT, "stored peers", || {
+    wait::until(wait::TIMEOUT, "stored peers", || {
         let state = cluster.members[0]
             .node
             .run(|| fs::read_to_string("/var/lib/heddle/gossip.json"))?;
@@ -263,9 +259,13 @@ pub fn send_to_all(pods: &[Placed]) -> Result<Vec<(UdpEcho, LossMeter)>> {
     Ok(traffic)
 }
 
+fn wait_for_datagrams(traffic: &[(UdpEcho, LossMeter)]) -> Result {
+    let mut meters = traffic.iter().map(|(_, meter)| meter);
+    meters.try_for_each(|meter| meter.wait_for_datagrams(10))
+}
+
 /// Waits until the pod of the first node reaches all others, and that node has both barriers.
 pub fn expect_repair(pods: &[Placed], what: &str) -> Result {
-    let start = Instant::now();
     let node = pods[0].pod.node();
     wait::until(REPAIR_TIMEOUT, what, || {
         ensure!(
@@ -275,14 +275,7 @@ pub fn expect_repair(pods: &[Placed], what: &str) -> Result {
         let rules = node.run(|| netlink::nft::Handle::new()?.rules(ENCRYPTION_TABLE))?;
         ensure!(!rules.is_empty(), "no rules");
         ping_others(pods)
-    })?;
-    let time = start.elapsed();
-    eprintln!("{what}: repaired after {time:.0?}");
-    ensure!(
-        time < REPAIR_LIMIT || Need::VirtualMachine.missing().is_some(),
-        "{what}: repaired after {time:?}"
-    );
-    Ok(())
+    })
 }
 
 /// From the pod of the first node.

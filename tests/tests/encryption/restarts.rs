@@ -78,6 +78,7 @@ pub fn daemon_is_killed_at_each_step_of_its_start() -> Result {
     member.stop(true)?;
     let node = member.node.space().clone();
     for step in 1.. {
+        ensure!(step < 1000, "the start does not end");
         let _traffic = send_to_all(&pods)?;
         sh(
             &node,
@@ -85,7 +86,7 @@ pub fn daemon_is_killed_at_each_step_of_its_start() -> Result {
         )?;
         let fault = format!("--inject=sendto:signal=KILL:when={step}");
         member.start_by(&["strace", "-Df", "-o/dev/null", "--trace=sendto", &fault])?;
-        let is_complete = wait::until(Duration::from_secs(30), "end of the start", || {
+        let is_complete = wait::until(wait::TIMEOUT, "end of the start", || {
             let is_running = member.running()?.is_running();
             let is_complete =
                 ping_others(&pods).is_ok() && member.log().contains("nftables table updated");

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use lab::kubernetes::{Kubectl, Worker};
 use lab::probe::{TcpEcho, exchange, ping};
-use lab::{Processes, Result, inspect, shipped, wait};
+use lab::{Processes, Result, inspect, shipped, soak, wait};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
@@ -16,7 +16,9 @@ use crate::shared_cluster::{self, SharedCluster, TIMEOUT, pod_spec};
 const IDLE_WINDOW: Duration = Duration::from_secs(10);
 /// The time until a change is in force if the daemon follows the API server.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
-const MIN_OUTAGE: Duration = Duration::from_secs(120);
+/// Longer than the grace period of the Nodes and than any back-off of the daemon.
+const MIN_OUTAGE: Duration = Duration::from_secs(40);
+const LONG_OUTAGE: Duration = Duration::from_secs(120);
 /// The manifest of a static pod, which kubelet starts without the API server.
 const STATIC_POD: &str = "/etc/kubernetes/manifests/static.json";
 
@@ -157,7 +159,12 @@ pub fn rebooted_node_recovers_without_the_api_server() -> Result {
                 connection.seen,
                 pods[1].ip
             );
-            std::thread::sleep(MIN_OUTAGE.saturating_sub(outage.elapsed()));
+            let duration = if soak::is_on() {
+                LONG_OUTAGE
+            } else {
+                MIN_OUTAGE
+            };
+            std::thread::sleep(duration.saturating_sub(outage.elapsed()));
             cluster.kubernetes.control_plane.start_api_server()?;
             Processes::signal(&daemon, Signal::SIGTERM)?;
             daemon.wait();

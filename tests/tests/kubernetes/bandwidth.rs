@@ -1,14 +1,13 @@
 //! Pods with the bandwidth annotations of Kubernetes.
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use lab::inspect::sh;
-use lab::probe::throughput;
+use lab::inspect::{sh, tool};
+use lab::probe::transfer;
 use lab::{Result, wait};
 
 use crate::shared_cluster::{self, TIMEOUT, single_pod};
-
-const TOLERANCE: f64 = 0.1;
 
 /// The rates of both directions are the annotated ones, and deleting the pod removes its ifb device.
 pub fn annotations_limit_the_bandwidth() -> Result {
@@ -17,7 +16,7 @@ pub fn annotations_limit_the_bandwidth() -> Result {
         let other = web.iter().find(|pod| pod.node == "n1");
         let other = other.context("no pod on n1")?;
         let node = cluster.kubernetes.worker("n1").node().space();
-        for megabits in [10, 100, 1000] {
+        for megabits in [10_u64, 1000] {
             let mut pod = single_pod("limited", "n1", serde_json::json!({}));
             pod["metadata"]["annotations"] = serde_json::json!({
                 "kubernetes.io/ingress-bandwidth": format!("{megabits}M"),
@@ -25,22 +24,20 @@ pub fn annotations_limit_the_bandwidth() -> Result {
             });
             cluster.with_objects(&[pod], || {
                 let limited = &cluster.pods("app=limited", 1)?[0];
-                for (direction, from, to) in
-                    [("ingress", other, limited), ("egress", limited, other)]
-                {
-                    let description = format!("{direction} rate of {megabits} Mbit/s");
-                    // On a machine with other load a single measurement can be too high or too low.
-                    wait::until(TIMEOUT, &description, || {
-                        let address = SocketAddr::new(to.ip, 0);
-                        let rate = throughput(&from.space, &to.space, address)?;
-                        println!("{direction}-bandwidth {megabits}M: measured {rate:.1} Mbit/s");
-                        let limit = f64::from(megabits);
-                        ensure!(
-                            (rate - limit).abs() < limit * TOLERANCE,
-                            "measured {rate:.1} Mbit/s"
-                        );
-                        Ok(())
-                    })?;
+                let rate = megabits * 1_000_000 / 8;
+                let queues = tool(node, "tc", "-j qdisc show")?;
+                let buckets = queues.iter().filter(|queue| queue["kind"] == "tbf");
+                let rates: Vec<_> = buckets.map(|queue| &queue["options"]["rate"]).collect();
+                ensure!(rates == [rate, rate], "{rates:?} instead of twice {rate}");
+                for (from, to) in [(other, limited), (limited, other)] {
+                    // The data of 500 ms, of which the first burst passes at once. Load can only prolong it.
+                    let address = SocketAddr::new(to.ip, 0);
+                    let time = transfer(&from.space, &to.space, address, rate / 2)?;
+                    ensure!(
+                        time > Duration::from_millis(400),
+                        "{megabits} Mbit/s to {}: the data of 500 ms has arrived in {time:?}",
+                        to.name
+                    );
                 }
                 Ok(())
             })?;

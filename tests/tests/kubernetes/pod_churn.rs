@@ -1,6 +1,6 @@
 //! Many pods at once, and pods that are deleted while kubelet or containerd does not run.
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::ensure;
 use lab::kubernetes::Kubectl;
@@ -68,7 +68,10 @@ pub fn pods_deleted_during_a_runtime_outage_leave_nothing() -> Result {
             if stop_kubelet {
                 n2.stop_kubelet()?;
                 delete()?;
-                std::thread::sleep(Duration::from_secs(3));
+                kubectl.wait_for(TIMEOUT, "pods -l app=deleted", |pods| {
+                    let mut pods = pods["items"].as_array().into_iter().flatten();
+                    pods.all(|pod| pod["metadata"]["deletionTimestamp"].is_string())
+                })?;
                 n2.start_kubelet()?;
             } else {
                 delete()?;
