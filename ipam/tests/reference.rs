@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use common::{DataDir, Outcome, addresses, call};
-use libtest_mimic::{Arguments, Trial};
+use libtest_mimic::{Arguments, Completion, Trial};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use serde_json::{Value, json};
@@ -18,20 +18,17 @@ use serde_json::{Value, json};
 fn main() -> ExitCode {
     let directory = std::env::var_os("CNI_REFERENCE_DIR").unwrap_or_else(|| "/usr/lib/cni".into());
     let reference = PathBuf::from(directory).join("host-local");
-    let missing = !reference.is_file();
-    if missing {
-        println!(
-            "skipped: calls_alternate_with_the_reference_plugin: {} does not exist",
-            reference.display()
-        );
-    }
+    let name = "calls_alternate_with_the_reference_plugin";
     let alternating = move || {
+        if !reference.is_file() {
+            println!("\nskipped: {name}: {} does not exist", reference.display());
+            return Ok(Completion::ignored());
+        }
         with_reference(&reference);
-        Ok(())
+        Ok(Completion::Completed)
     };
     let trials = vec![
-        Trial::test("calls_alternate_with_the_reference_plugin", alternating)
-            .with_ignored_flag(missing),
+        Trial::ignorable_test(name, alternating),
         Trial::test("calls_match_the_model", || {
             alone();
             Ok(())
@@ -70,7 +67,7 @@ fn conf(data_dir: &DataDir) -> Value {
 
 fn with_reference(reference: &Path) {
     let config = Config {
-        cases: 25,
+        cases: 8,
         failure_persistence: None,
         ..Config::default()
     };

@@ -13,8 +13,14 @@ mod world;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Default number of seeds. `HEDDLE_SEEDS` overrides it; `HEDDLE_SEED` runs a single seed.
-const SEEDS: u64 = 1000;
+/// The number of seeds, and that of the long version. `HEDDLE_SEEDS` overrides it; `HEDDLE_SEED` runs a single seed.
+const SEEDS: u64 = 100;
+const SOAK_SEEDS: u64 = 1000;
+
+/// Whether `make soak` has selected the long versions.
+fn is_soak() -> bool {
+    std::env::var_os("HEDDLE_SOAK").is_some()
+}
 
 fn variable(name: &str) -> Option<u64> {
     std::env::var(name)
@@ -28,7 +34,7 @@ fn slot_never_has_two_owners() {
         println!("{:?}", faults::run(seed));
         return;
     }
-    let seeds = variable("HEDDLE_SEEDS").unwrap_or(SEEDS);
+    let seeds = variable("HEDDLE_SEEDS").unwrap_or(if is_soak() { SOAK_SEEDS } else { SEEDS });
     let next = AtomicU64::new(0);
     let run = || {
         let mut all = faults::Summary::default();
@@ -75,19 +81,20 @@ fn slot_never_has_two_owners() {
     assert!(fenced > seeds / 4 && lost > seeds / 4);
 }
 
+/// The times are simulated, so the results do not depend on the machine.
 #[test]
 fn measurements() {
     println!(
         "nodes  all start  change known  join complete  death known  B/s per node  most  datagrams/s"
     );
-    for (nodes, cold) in [(3, true), (100, true), (1000, false)] {
-        let began = std::time::Instant::now();
+    let largest = if is_soak() { 1000 } else { 200 };
+    for (nodes, cold) in [(3, true), (100, true), (largest, false)] {
         let row = measurements::measure(nodes, cold);
         let start = row
             .start
             .map_or("-".into(), |start| format!("{} ms", start / 1000));
         println!(
-            "{:5}  {start:>9}  {:>9} ms  {:>10} ms  {:>8} ms  {:>12}  {:>4}  {:>11}   ({} ms of real time)",
+            "{:5}  {start:>9}  {:>9} ms  {:>10} ms  {:>8} ms  {:>12}  {:>4}  {:>11}",
             row.nodes,
             row.change / 1000,
             row.join / 1000,
@@ -95,7 +102,6 @@ fn measurements() {
             row.bytes,
             row.most_bytes,
             row.datagrams,
-            began.elapsed().as_millis()
         );
         assert!(row.change < 5 * world::SECOND && row.join < 5 * world::SECOND);
         assert!(row.bytes < 5_000);

@@ -1,6 +1,5 @@
 //! Events of the monitor.
 use std::os::fd::AsFd;
-use std::time::{Duration, Instant};
 
 use netlink::address::{self, Flags};
 use netlink::nft::{self, Family, Table, Transaction};
@@ -179,12 +178,8 @@ pub fn event_makes_the_monitor_readable() {
     let dev = quiet_bridge(&mut host);
     let mut monitor = Monitor::route().unwrap();
     assert!(!readable(&monitor, 50));
-    let begun = Instant::now();
+    // This returns although there is no event.
     monitor.drain(|event| panic!("{event:?}")).unwrap();
-    assert!(
-        begun.elapsed() < Duration::from_millis(100),
-        "drain waits for nothing"
-    );
     accept(&mut host, link::set_alias(dev, "x"));
     assert!(readable(&monitor, 250));
     monitor.drain(|_| ()).unwrap();

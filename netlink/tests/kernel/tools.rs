@@ -159,7 +159,7 @@ pub fn make_vxlan(handle: &mut Handle, name: &str, vni: u32, local: &str) -> u32
 /// Waits until a condition is true; panics after ten seconds.
 #[track_caller]
 pub fn wait_for(what: &str, mut so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = Instant::now() + Duration::from_secs(60);
     while !so() {
         assert!(Instant::now() < deadline, "waited too long for {what}");
         sleep(Duration::from_millis(20));

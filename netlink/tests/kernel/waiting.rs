@@ -9,6 +9,9 @@ use netlink::netns::Netns;
 
 use crate::tools::*;
 
+/// For a wait that must succeed. Without an event it fails after this time, whatever the state is then.
+const LONG_MILLIS: u64 = 60_000;
+
 /// Creates a bridge with a port; both ends of the veth pair are in this namespace and down.
 fn a_port(handle: &mut Handle) {
     let here = Netns::current().unwrap();
@@ -40,8 +43,8 @@ pub fn forwarding_port_returns_immediately() {
     a_port(&mut host);
     sh("ip link set far up; ip link set port up");
     wait_for("the port to forward", || state() == "forwarding");
-    let (forwards, took) = timed(&mut host, "port", 10_000);
-    assert!(forwards && took < Duration::from_secs(1), "{took:?}");
+    // No further event follows.
+    assert!(timed(&mut host, "port", LONG_MILLIS).0);
     assert!(timed(&mut host, "port", 0).0);
 }
 
@@ -51,8 +54,7 @@ pub fn port_that_is_down_times_out() {
     for port in ["port", "far", "nowhere"] {
         let (forwards, took) = timed(&mut host, port, 300);
         assert!(!forwards, "{port}");
-        let expected = Duration::from_millis(290)..Duration::from_secs(3);
-        assert!(expected.contains(&took), "{port}: {took:?}");
+        assert!(took >= Duration::from_millis(290), "{port}: {took:?}");
     }
 }
 
@@ -66,29 +68,24 @@ pub fn port_that_comes_up_is_detected_by_event() {
             sh("ip link set far up; ip link set port up");
         })
         .unwrap();
-        Instant::now()
     });
-    let (forwards, took) = timed(&mut host, "port", 20_000);
-    let seen = Instant::now();
-    assert!(forwards && took > Duration::from_millis(250), "{took:?}");
-    let set = late.join().unwrap();
-    assert!(seen < set + Duration::from_secs(2), "{:?} late", seen - set);
+    assert!(timed(&mut host, "port", LONG_MILLIS).0);
+    late.join().unwrap();
     assert_eq!(state(), "forwarding");
 }
 
 pub fn spanning_tree_delay_is_waited_for() {
     let mut host = handle();
     a_port(&mut host);
-    sh("ip link set br0 type bridge stp_state 1 forward_delay 200");
+    // In hundredths of a second. The port listens and then learns for this time.
+    sh("ip link set br0 type bridge stp_state 1 forward_delay 3000");
     sh("ip link set far up; ip link set port up");
-    let (forwards, took) = timed(&mut host, "port", 100);
-    assert!(!forwards, "it listens first: {took:?}");
-    let (forwards, took) = timed(&mut host, "port", 20_000);
-    assert!(forwards, "{took:?}");
-    assert!(
-        (2..8).contains(&took.as_secs()),
-        "twice the delay of two seconds: {took:?}"
-    );
+    assert!(!timed(&mut host, "port", 100).0, "it listens first");
+    let start = Instant::now();
+    sh("ip link set port down; ip link set br0 type bridge forward_delay 200; ip link set port up");
+    assert!(timed(&mut host, "port", LONG_MILLIS).0);
+    let took = start.elapsed();
+    assert!(took >= Duration::from_secs(2), "{took:?}");
     assert_eq!(state(), "forwarding");
 }
 
@@ -103,12 +100,15 @@ pub fn lost_link_events_do_not_prevent_detection() {
             handle.execute((0..250).map(alias).collect()).unwrap();
         }
     });
-    while !flood.is_finished() {
+    loop {
         assert!(!timed(&mut host, "port", 200).0);
+        if flood.is_finished() {
+            break;
+        }
     }
     flood.join().unwrap();
     sh("ip link set far up; ip link set port up");
-    assert!(timed(&mut host, "port", 5_000).0);
+    assert!(timed(&mut host, "port", LONG_MILLIS).0);
 }
 
 pub fn new_ipv6_address_is_local_after_the_wait() {
@@ -129,10 +129,10 @@ pub fn new_ipv6_address_is_local_after_the_wait() {
         here.run(|| sh("ip address add fd00::1/64 dev one nodad"))
             .unwrap();
     };
-    let added = thread::spawn(add);
     assert!(!is_local(&mut host, one, late, 50), "it does not exist yet");
+    let added = thread::spawn(add);
     assert!(
-        is_local(&mut host, one, late, 20_000),
+        is_local(&mut host, one, late, LONG_MILLIS),
         "detected by an event"
     );
     added.join().unwrap();

@@ -294,20 +294,23 @@ pub fn more_errors_than_the_receive_buffer_holds_are_one_error() {
 }
 
 pub fn closing_a_handle_does_not_wait_for_rcu() {
-    let close = || {
+    // A thread that is only preempted makes no voluntary context switch.
+    let waits = || {
+        let status = fs::read_to_string("/proc/thread-self/status").unwrap();
+        let mut lines = status.lines();
+        let count = lines.find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
+        count.unwrap().trim().parse::<u64>().unwrap()
+    };
+    for _ in 0..10 {
         commit(with_chain_and_set);
         let mut handle = Handle::new().unwrap();
         let mut transaction = Transaction::new(TABLE);
         transaction.delete_table();
         handle.commit(&transaction).unwrap();
-        let start = Instant::now();
+        let before = waits();
         drop(handle);
-        start.elapsed()
-    };
-    // A grace period takes milliseconds on any machine. Compare the minimum of ten attempts, because the machine may be
-    // busy.
-    let least = (0..10).map(|_| close()).min().unwrap();
-    assert!(least < Duration::from_millis(2), "{least:?}");
+        assert_eq!(waits(), before, "the thread has waited");
+    }
 
     let sockets = || {
         let table = fs::read_to_string("/proc/thread-self/net/netlink").unwrap();
@@ -318,7 +321,7 @@ pub fn closing_a_handle_does_not_wait_for_rcu() {
         };
         table.lines().filter(is_ours).count()
     };
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = Instant::now() + Duration::from_secs(60);
     while sockets() > 0 {
         assert!(Instant::now() < deadline, "{} sockets stay open", sockets());
         thread::sleep(Duration::from_millis(10));

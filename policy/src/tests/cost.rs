@@ -46,7 +46,7 @@ const CASES: [Case; 4] = [
 ];
 
 #[test]
-#[ignore = "measures"]
+#[ignore = "a measurement without an assertion, for a release build"]
 fn durations() {
     for case in CASES {
         let namespaces = (0..case.namespaces).map(namespace);
@@ -95,7 +95,7 @@ fn durations() {
 }
 
 #[test]
-#[ignore = "measures"]
+#[ignore = "a measurement without an assertion, for a release build"]
 fn memory() {
     let [case, ..] = CASES;
     let before = resident_kilobytes();
