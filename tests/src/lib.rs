@@ -19,13 +19,13 @@
 //! |---|---|
 //! | `runner`, `need`, [`time_limit`] | test cases, their requirements and their duration |
 //! | `space` | namespaces, the files and programs in them, and those of failed cases |
-//! | `node`, `netns_state`, `processes`, `cgroups` | virtual nodes, their pods, PID namespaces and cgroups |
+//! | `node`, `netns_state`, `processes`, `cgroups`, `memory_cgroup` | virtual nodes, their pods, PID namespaces and cgroups |
 //! | [`systemd`] | machines that boot Debian |
 //! | `network`, `fabric` | links and routes, the underlay |
-//! | `daemon`, `launcher` | programs in the background |
+//! | `daemon`, `launcher`, `background` | programs and threads in the background |
 //! | `authority` | certificates |
 //! | [`find`], [`conf`], `plugins` | programs under test, configurations, calls of plugins |
-//! | [`guide`] | the commands in the documentation |
+//! | [`guide`], [`headline`] | the commands in the documentation, and the figures in README |
 //! | [`chain`], [`whole_chain`], [`leases`] | a chained plugin, the chain of a cluster, many leases |
 //! | [`overlay`], [`shipped`], [`drill`] | nodes with a daemon, its capabilities, diagnosis of injected faults |
 //! | [`probe`] | packets between namespaces |
@@ -41,9 +41,8 @@
     clippy::unwrap_used
 )]
 
-#[cfg(feature = "kubernetes")]
 mod authority;
-#[cfg(feature = "kubernetes")]
+mod background;
 mod cgroups;
 pub mod chain;
 pub mod conf;
@@ -52,12 +51,13 @@ pub mod drill;
 mod fabric;
 pub mod find;
 pub mod guide;
+pub mod headline;
 pub mod inspect;
 pub mod ipvs;
-#[cfg(feature = "kubernetes")]
 pub mod kubernetes;
 mod launcher;
 pub mod leases;
+mod memory_cgroup;
 mod need;
 mod netns_state;
 mod network;
@@ -73,17 +73,17 @@ pub mod shipped;
 pub mod snapshot;
 pub mod soak;
 mod space;
-#[cfg(feature = "kubernetes")]
 pub mod systemd;
 pub mod time_limit;
 pub mod wait;
 pub mod whole_chain;
 
-#[cfg(feature = "kubernetes")]
 pub use authority::Authority;
+pub use background::repeat_during;
 pub use daemon::{Daemon, Work};
 pub use fabric::Fabric;
 pub use launcher::launch_if_requested;
+pub use memory_cgroup::MemoryCgroup;
 pub use need::Need;
 pub use netns_state::NetnsState;
 pub use node::{Node, Pod};
@@ -92,7 +92,7 @@ pub use plugins::{
     with_prev,
 };
 pub use processes::Processes;
-pub use runner::{Case, main, main_in_order};
+pub use runner::{Case, main, main_in_order, matches};
 pub use snapshot::Snapshot;
 pub use space::{Command, Disk, Output, Space};
 pub use xtask::oci;

@@ -1,8 +1,8 @@
 //! The requirements of a test case that a machine may lack. Kernel features are probed in a network namespace, never derived
 //! from the version.
 use std::collections::HashMap;
-use std::env;
 use std::sync::Mutex;
+use std::{env, fs};
 
 use anyhow::ensure;
 use netlink::link::Bridge;
@@ -13,7 +13,7 @@ use crate::inspect::sh;
 use crate::network::has_ipv6;
 use crate::probe::sctp_socket;
 use crate::space::LOOPBACK;
-use crate::{Result, Space, find};
+use crate::{MemoryCgroup, Result, Space, find};
 
 /// One requirement of a case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -27,10 +27,8 @@ pub enum Need {
     /// A program in `dist/`, by name: see [`find::shipped`].
     Shipped(&'static str),
     /// The Kubernetes programs in `$HEDDLE_K8S_BIN`.
-    #[cfg(feature = "kubernetes")]
     Kubernetes,
     /// A further program in `$HEDDLE_K8S_BIN`, by name.
-    #[cfg(feature = "kubernetes")]
     KubernetesProgram(&'static str),
     /// flannel: see [`find::flannel`].
     Flannel,
@@ -40,6 +38,10 @@ pub enum Need {
     Variable(&'static str),
     /// A reference plugin, by type.
     Reference(&'static str),
+    /// The backend `nftables` of the reference plugin `portmap`, which older releases lack.
+    ReferenceNftables,
+    /// A cgroup with a memory limit.
+    MemoryCgroup,
     /// A kind of link, as `ip link add type` names it, or `tap`.
     Link(&'static str),
     /// Bridges with VLAN filtering.
@@ -99,9 +101,7 @@ impl Need {
             Need::HeddleCni => find::heddle_cni().err().map(|error| error.to_string()),
             Need::Heddle => find::heddle().err().map(|error| error.to_string()),
             Need::Shipped(name) => find::shipped(name).err().map(|error| error.to_string()),
-            #[cfg(feature = "kubernetes")]
             Need::Kubernetes => find::kubernetes().err().map(|error| error.to_string()),
-            #[cfg(feature = "kubernetes")]
             Need::KubernetesProgram(name) => match find::kubernetes() {
                 Ok(dir) if dir.join(name).is_file() => None,
                 Ok(dir) => Some(format!("{} does not exist", dir.join(name).display())),
@@ -119,6 +119,14 @@ impl Need {
                 let file = find::reference_dir().join(name);
                 (!file.is_file()).then(|| format!("no reference plugin {}", file.display()))
             }
+            Need::ReferenceNftables => Need::Reference("portmap").check().or_else(|| {
+                let file = find::reference_dir().join("portmap");
+                let program = fs::read(&file).unwrap_or_default();
+                // The name of its table.
+                let has_backend = String::from_utf8_lossy(&program).contains("cni_hostport");
+                (!has_backend).then(|| format!("{} has no backend nftables", file.display()))
+            }),
+            Need::MemoryCgroup => MemoryCgroup::new().err().map(|error| error.to_string()),
             Need::Link(kind) => self.probe(|space| link(space, kind)),
             Need::VlanFiltering => self.probe(|space| {
                 let bridge = Bridge {

@@ -2,8 +2,12 @@
 mod pod;
 
 use std::ffi::OsStr;
+use std::path::Path;
 use std::thread::JoinHandle;
 
+use anyhow::Context;
+
+use crate::space::mounts;
 use crate::{Command, Disk, Result, Space};
 
 pub use pod::Pod;
@@ -57,6 +61,20 @@ impl Node {
     /// A program to run on the node.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         self.space.command(program)
+    }
+
+    /// Provides a program of the host at `path`, without a copy. Only [`Node::remove_program`] can remove or replace it.
+    pub fn add_program(&self, program: &Path, path: &str) -> Result {
+        self.run(|| mounts::share_program(program, Path::new(path)))
+            .with_context(|| format!("cannot provide {} at {path}", program.display()))
+    }
+
+    /// Removes a program, also one of [`Node::add_program`].
+    pub fn remove_program(&self, path: &str) -> Result {
+        self.run(|| {
+            mounts::unshare_program(Path::new(path))?;
+            Ok(std::fs::remove_file(path)?)
+        })
     }
 
     /// A new pod sandbox, as a runtime creates it: a network namespace at `/run/netns/<name>` in which `lo` is down.

@@ -16,8 +16,10 @@ use crate::{Command, Daemon, Fabric, Need, Node, Plugins, Pod, Result, find, shi
 pub const NEEDS: [Need; 3] = [Need::HeddleCni, Need::Heddle, Need::Link("vxlan")];
 /// The cluster CIDRs of the lab.
 pub const CLUSTER: [&str; 2] = ["10.32.0.0/16", "fd32::/48"];
-/// How long a node may take to reach a state. The daemon needs about a second; a busy machine needs more.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(20);
+/// The path of `heddle` on a node.
+const PROGRAM: &str = "/opt/cni/heddle";
+/// The time for a repair that an event of the kernel causes. The periodic resync, 30 s after the previous one, is too late for it.
+pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause between two commands in a virtual machine, which leaves its only processor to the daemons.
 const EMULATED_STATUS_PAUSE: Duration = Duration::from_millis(300);
 
@@ -52,13 +54,12 @@ impl Member {
             fs::create_dir_all("/etc/heddle")?;
             Ok(fs::write("/etc/heddle/heddle.toml", text)?)
         })?;
-        let member = Member {
+        node.add_program(&find::heddle()?, PROGRAM)?;
+        Ok(Member {
             node,
             plugins,
             daemon: None,
-        };
-        member.replace_program(&fs::read(find::heddle()?)?)?;
-        Ok(member)
+        })
     }
 
     /// Starts the daemon with the shipped capabilities.
@@ -78,7 +79,7 @@ impl Member {
     }
 
     fn launch(&mut self, before: &[&str], capabilities: &[&str]) -> Result {
-        let daemon = shipped::start_daemon("/opt/cni/heddle", capabilities, |words| {
+        let daemon = shipped::start_daemon(PROGRAM, capabilities, |words| {
             Daemon::start(self.node.space(), &[before, words].concat())
         })?;
         self.daemon = Some(daemon);
@@ -107,11 +108,11 @@ impl Member {
 
     /// Replaces the daemon's program, as an upgrade does.
     pub fn replace_program(&self, program: &[u8]) -> Result {
+        self.node.remove_program(PROGRAM)?;
         self.node.run(|| -> Result {
-            fs::write("/opt/cni/heddle.new", program)?;
+            fs::write(PROGRAM, program)?;
             let executable = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-            fs::set_permissions("/opt/cni/heddle.new", executable)?;
-            Ok(fs::rename("/opt/cni/heddle.new", "/opt/cni/heddle")?)
+            Ok(fs::set_permissions(PROGRAM, executable)?)
         })
     }
 
@@ -150,7 +151,7 @@ impl Member {
 
     /// `heddle` with these arguments, to run on the node.
     pub fn heddle(&self, words: &str) -> Command {
-        let mut command = self.node.command("/opt/cni/heddle");
+        let mut command = self.node.command(PROGRAM);
         command.args(words.split_whitespace());
         command
     }
@@ -172,7 +173,7 @@ impl Member {
             ensure!(good(&status), "{status:#}");
             Ok(status)
         };
-        let waited = wait::until(STATUS_TIMEOUT, what, || {
+        let waited = wait::until(wait::TIMEOUT, what, || {
             attempt().inspect_err(|_| std::thread::sleep(pause))
         });
         waited.with_context(|| format!("{}: {}", self.node.name(), tail(&self.log())))

@@ -16,5 +16,5 @@ pub use loss::{Loss, LossMeter};
 pub use packet::{Packet, Vxlan};
 pub use sctp::{SctpServer, exchange_sctp, sctp_socket};
 pub use tcp::{Exchange, TcpEcho, exchange};
-pub use throughput::throughput;
+pub use throughput::transfer;
 pub use udp::{UdpEcho, exchange_datagram};

@@ -2,7 +2,7 @@
 mod command;
 mod disk;
 pub(crate) mod keep;
-mod mounts;
+pub(crate) mod mounts;
 
 use std::fs::File;
 use std::panic::resume_unwind;

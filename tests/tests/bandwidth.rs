@@ -1,12 +1,13 @@
-//! `bandwidth`: measured throughput in both directions, and the removal of all queues.
+//! `bandwidth`: limits in both directions, and the removal of all queues.
 mod robustness;
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use lab::chain::{Attached, Chain};
-use lab::inspect::{ip_one, sh};
-use lab::probe::throughput;
+use lab::inspect::{ip_one, sh, tool};
+use lab::probe::transfer;
 use lab::{Case, Need, Result, cases, conf, with_prev};
 use serde_json::{Value, json};
 
@@ -21,7 +22,7 @@ pub fn cases() -> Vec<Case> {
     ];
     cases![
         needs;
-        throughput_matches_the_configured_rate,
+        traffic_is_limited_to_the_configured_rate,
         limit_in_one_direction_does_not_affect_the_other,
         runtime_config_adds_limits_missing_in_the_configuration,
         repeated_add_updates_the_limits,
@@ -44,16 +45,21 @@ fn bandwidth(changes: Value) -> Value {
 /// Bits per second.
 const MBIT: u64 = 1_000_000;
 
-fn ingress_rate(chain: &Chain, pod: &Attached, index: usize) -> Result<f64> {
+fn send_to_pod(chain: &Chain, pod: &Attached, index: usize, bytes: u64) -> Result<Duration> {
     let address = SocketAddr::new(pod.address(index)?, 0);
-    throughput(chain.node.space(), pod.pod.space(), address)
+    transfer(chain.node.space(), pod.pod.space(), address, bytes)
 }
 
-fn egress_rate(chain: &Chain, pod: &Attached) -> Result<f64> {
-    throughput(pod.pod.space(), chain.node.space(), "10.88.0.1:0".parse()?)
+fn send_from_pod(chain: &Chain, pod: &Attached, bytes: u64) -> Result<Duration> {
+    transfer(
+        pod.pod.space(),
+        chain.node.space(),
+        "10.88.0.1:0".parse()?,
+        bytes,
+    )
 }
 
-fn throughput_matches_the_configured_rate() -> Result {
+fn traffic_is_limited_to_the_configured_rate() -> Result {
     let chain = Chain::new()?;
     let pod = chain.attach("pod")?;
     for megabits in [10, 100, 1000] {
@@ -66,34 +72,55 @@ fn throughput_matches_the_configured_rate() -> Result {
         );
         let result = chain.add(&conf, &pod)?;
         let ifb = &result["interfaces"][3];
-        let shown = ip_one(
-            chain.node.space(),
-            &format!("link show dev {}", ifb["name"].as_str().context("an ifb")?),
-        )?;
+        let name = ifb["name"].as_str().context("an ifb")?;
+        let shown = ip_one(chain.node.space(), &format!("link show dev {name}"))?;
         assert_eq!(
             (&shown["address"], &shown["ifalias"]),
             (&ifb["mac"], &json!("heddle/lab/pod/eth0"))
         );
         chain.check(&conf, &pod)?;
-        ensure_rate(megabits, || ingress_rate(&chain, &pod, 0))?;
-        ensure_rate(megabits, || ingress_rate(&chain, &pod, 1))?;
-        ensure_rate(megabits, || egress_rate(&chain, &pod))?;
+        for index in [0, 1] {
+            expect_limit(&chain, pod.host_link()?, megabits, |bytes| {
+                send_to_pod(&chain, &pod, index, bytes)
+            })?;
+        }
+        expect_limit(&chain, name, megabits, |bytes| {
+            send_from_pod(&chain, &pod, bytes)
+        })?;
         chain.del(&conf, &pod)?;
     }
     Ok(())
 }
 
-/// Measures up to three times: other load on the machine can lower a single measurement.
-fn ensure_rate(megabits: u64, measure: impl Fn() -> Result<f64>) -> Result {
-    let wanted = megabits as f64;
-    let mut rate = 0.0;
-    for _ in 0..3 {
-        rate = measure()?;
-        if (rate - wanted).abs() < wanted / 10.0 {
-            return Ok(());
-        }
-    }
-    bail!("measured {rate:.1} Mbit/s, expected {wanted}")
+/// Fails unless the bucket of a link has this rate, counts the bytes that `send` transfers, and delays them accordingly. How close
+/// the throughput comes to the rate depends on the load of the machine.
+fn expect_limit(
+    chain: &Chain,
+    link: &str,
+    megabits: u64,
+    send: impl Fn(u64) -> Result<Duration>,
+) -> Result {
+    let (rate, burst) = bucket(chain, link)?.context("no token bucket")?;
+    ensure!(rate * 8 == megabits * MBIT, "{rate} bytes per second");
+    let minimum = Duration::from_millis(250);
+    let bytes = burst + rate / 4;
+    let before = limited_bytes(chain)?;
+    let duration = send(bytes)?;
+    let limited = limited_bytes(chain)? - before;
+    ensure!(
+        limited >= bytes && duration >= minimum,
+        "{bytes} bytes in {duration:?}, {limited} of them limited to {megabits} Mbit/s"
+    );
+    Ok(())
+}
+
+/// The bytes that have passed the token bucket filters of the node.
+fn limited_bytes(chain: &Chain) -> Result<u64> {
+    let queues = tool(chain.node.space(), "tc", "-j -s qdisc show")?;
+    let buckets = queues.iter().filter(|queue| queue["kind"] == "tbf");
+    buckets
+        .map(|queue| queue["bytes"].as_u64().context("no counter"))
+        .sum()
 }
 
 fn limit_in_one_direction_does_not_affect_the_other() -> Result {
@@ -109,17 +136,24 @@ fn limit_in_one_direction_does_not_affect_the_other() -> Result {
         let conf = bandwidth(changes);
         let before = chain.snapshot()?;
         let result = chain.add(&conf, &pod)?;
-        if limits_ingress {
+        let ingress = |bytes| send_to_pod(&chain, &pod, 0, bytes);
+        let egress = |bytes| send_from_pod(&chain, &pod, bytes);
+        let unlimited: &dyn Fn(u64) -> Result<Duration> = if limits_ingress {
             assert_eq!(result, pod.result, "the result is passed through");
-        }
-        let (ingress, egress) = (ingress_rate(&chain, &pod, 0)?, egress_rate(&chain, &pod)?);
+            expect_limit(&chain, pod.host_link()?, 20, ingress)?;
+            &egress
+        } else {
+            let ifb = result["interfaces"][3]["name"].as_str().context("an ifb")?;
+            expect_limit(&chain, ifb, 20, egress)?;
+            &ingress
+        };
+        let (bytes, counted) = (10_000_000, limited_bytes(&chain)?);
+        unlimited(bytes)?;
+        // Only the acknowledgements pass the bucket.
+        let limited = limited_bytes(&chain)? - counted;
         ensure!(
-            (ingress < 22.0) == limits_ingress,
-            "ingress: {ingress:.0} Mbit/s"
-        );
-        ensure!(
-            (egress < 22.0) != limits_ingress,
-            "egress: {egress:.0} Mbit/s"
+            limited < bytes / 10,
+            "{limited} of {bytes} bytes were limited"
         );
         chain.check(&conf, &pod)?;
         chain.del(&conf, &pod)?;

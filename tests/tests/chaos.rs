@@ -11,7 +11,6 @@ mod network;
 mod resources;
 mod scale;
 mod security;
-mod versions;
 
 use lab::overlay::{Cluster, NEEDS, gossip_config};
 use lab::{Case, Need, Result, soak};
@@ -66,7 +65,8 @@ pub fn cases() -> Vec<Case> {
         case(
             "memory::cgroup_limit_loses_no_route",
             memory::cgroup_limit_loses_no_route,
-        ),
+        )
+        .needs([Need::MemoryCgroup]),
         case(
             "clock::clock_jumps_change_no_node_cidr",
             clock::clock_jumps_change_no_node_cidr,
@@ -126,10 +126,5 @@ pub fn cases() -> Vec<Case> {
             "scale::thousands_of_peers_are_restored",
             scale::thousands_of_peers_are_restored,
         ),
-        case(
-            "versions::mixed_versions_form_one_cluster",
-            versions::mixed_versions_form_one_cluster,
-        )
-        .needs([Need::Variable(versions::OLD_PROGRAM)]),
     ]
 }

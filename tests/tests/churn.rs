@@ -20,7 +20,7 @@ use crate::churn::stats::Stats;
 const WORKERS: usize = 8;
 /// The maximum number of ADDs of a soak test, each followed by a DEL.
 const SOAK_ADDS: usize = 50_000;
-/// The maximum number of ADDs of the short version.
+/// The number of ADDs of the short version.
 const SHORT_ADDS: usize = 300;
 
 pub fn cases() -> Vec<Case> {
@@ -41,7 +41,7 @@ fn node_is_unchanged_after_pod_churn() -> Result {
     let chain = WholeChain::on(&member.plugins, conf::dual_stack())?;
     let (count, max_adds, time) = match soak::budget() {
         Some(time) => (200, SOAK_ADDS, time),
-        None => (40, SHORT_ADDS, Duration::from_secs(20)),
+        None => (40, SHORT_ADDS, Duration::MAX),
     };
     let pods = (0..count).map(|number| ChurnedPod::new(&chain, number));
     let mut pods: Vec<ChurnedPod> = pods.collect::<Result<_>>()?;
@@ -88,11 +88,7 @@ fn node_is_unchanged_after_pod_churn() -> Result {
     member.wait_ready(0)?;
 
     stats.report(start.elapsed());
-    ensure!(
-        stats.adds() >= SHORT_ADDS / 2,
-        "only {} ADDs in {time:?}",
-        stats.adds()
-    );
+    ensure!(stats.adds() >= SHORT_ADDS / 2, "only {} ADDs", stats.adds());
     snapshot(&chain)?.same_as(&before)?;
     let system_calls_after = system_calls(&chain, &pods[0])?;
     soak::print(&format!(

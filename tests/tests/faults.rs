@@ -3,8 +3,6 @@
 mod chain;
 mod stale_generation;
 
-use std::time::Duration;
-
 use anyhow::ensure;
 use lab::inspect::sh;
 use lab::whole_chain::NEEDS;
@@ -81,18 +79,14 @@ fn node(conf: &Value, first_pod: bool) -> Result<(Node, Plugins)> {
             .flatten();
         for gateway in gateways.filter_map(|ip| ip["gateway"].as_str()) {
             // The kernel adds the local route of an IPv6 address asynchronously.
-            wait::until(
-                Duration::from_secs(5),
-                "local route of the gateway address",
-                || {
-                    let routes = sh(
-                        node.space(),
-                        "ip route show table local; ip -6 route show table local",
-                    )?;
-                    ensure!(routes.contains(&format!("local {gateway} ")), "{routes}");
-                    Ok(())
-                },
-            )?;
+            wait::until(wait::TIMEOUT, "local route of the gateway address", || {
+                let routes = sh(
+                    node.space(),
+                    "ip route show table local; ip -6 route show table local",
+                )?;
+                ensure!(routes.contains(&format!("local {gateway} ")), "{routes}");
+                Ok(())
+            })?;
         }
     }
     Ok((node, plugins))

@@ -23,7 +23,7 @@ use machine::*;
 /// The name of a case is the path of its function.
 macro_rules! cases {
     ($($body:path $(: $needs:expr)?),* $(,)?) => {
-        [$(Case::new(stringify!($body), $body).needs([Need::Heddle, Need::HeddleCni])$(.needs($needs))?),*]
+        vec![$(Case::new(stringify!($body), $body).needs([Need::Heddle, Need::HeddleCni])$(.needs($needs))?),*]
     };
 }
 
@@ -194,6 +194,7 @@ fn script_runs_in_every_shell() -> Result {
 
 fn missing_programs_are_reported() -> Result {
     let node = new_machine()?;
+    node.remove_program(&format!("{ARCHIVE_DIR}/dist/heddle"))?;
     node.run(|| fs::remove_dir_all(format!("{ARCHIVE_DIR}/dist")))?;
     let output = run(&node, "--with-conf")?;
     let message = "install.sh: /opt/archive/dist/heddle does not exist: run `make build` first\n";

@@ -126,7 +126,7 @@ fn tap_cases() -> Vec<Case> {
 fn ipvlan_vlan_dummy_cases() -> Vec<Case> {
     cases![
         NEEDS;
-        ipvlan_vlan_dummy::missing_kernel_support_is_reported,
+        ipvlan_vlan_dummy::kernel_support_is_used_or_reported_as_missing,
         ipvlan_vlan_dummy::invalid_configurations_are_rejected,
         ipvlan_vlan_dummy::del_succeeds_without_an_attachment,
         ipvlan_vlan_dummy::ipvlan_connects_pods: IPVLAN,
@@ -166,7 +166,7 @@ fn sbr_cases() -> Vec<Case> {
 fn vrf_cases() -> Vec<Case> {
     cases![
         NEEDS;
-        vrf::missing_kernel_support_is_reported,
+        vrf::kernel_support_is_used_or_reported_as_missing,
         vrf::invalid_configurations_are_rejected,
         vrf::interface_of_a_bridge_is_rejected,
         vrf::del_succeeds_without_an_attachment,

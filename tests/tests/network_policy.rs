@@ -12,13 +12,15 @@ mod revocation;
 mod testbed;
 mod truth_tables;
 
+use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::ensure;
 use lab::inspect::sh;
-use lab::overlay::{Member, NEEDS};
+use lab::overlay::{Member, NEEDS, REPAIR_TIMEOUT};
 use lab::probe::ping;
-use lab::{Case, Need, Result, wait};
+use lab::wait::TIMEOUT;
+use lab::{Case, Need, Result, repeat_during, wait};
 use serde_json::json;
 
 use self::announcements::peers_allow_new_pods_before_the_api_server_reports_them;
@@ -37,16 +39,10 @@ use self::revocation::{
 use self::testbed::{Testbed, policy};
 use self::truth_tables::truth_tables_hold_for_packets;
 
-/// How long a change may take. It normally takes milliseconds; a busy machine needs more.
-const TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The daemon stores changed objects, and reads settings of the host, every ten seconds.
-const INTERVAL_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// The name of a case is that of its function.
 macro_rules! cases {
     ($($body:ident $(: $needs:expr)?),* $(,)?) => {
-        [$(Case::new(stringify!($body), $body).needs(NEEDS)$(.needs($needs))?),*]
+        vec![$(Case::new(stringify!($body), $body).needs(NEEDS)$(.needs($needs))?),*]
     };
 }
 
@@ -206,6 +202,7 @@ fn new_pods_are_isolated_from_the_start() -> Result {
     let _service = testbed.serve(&server, &[80])?;
     let spec = json!({"podSelector": {"matchLabels": {"app": "job"}}, "policyTypes": ["Egress"]});
     testbed.objects.set("networkpolicies", policy("p", &spec));
+    testbed.wait_in_force()?;
     for number in 0..20 {
         let job = testbed.add(0, &format!("job-{number}"), "app=job")?;
         for address in &server.addresses {
@@ -229,25 +226,28 @@ fn rules_survive_a_restart_and_a_flush() -> Result {
     testbed.objects.set("networkpolicies", policy("p", &spec));
     testbed.expect(&client, &server, 80, Outcome::Refused)?;
     testbed.members[0].stop(true)?;
-    let mut refused = || -> Result {
+    let refused = || -> Result {
         let outcome = testbed::connect(client.pod.space(), (server.addresses[0], 80).into())?;
         ensure!(outcome == Outcome::Refused, "{outcome:?}");
         Ok(())
     };
-    refused()?;
-    testbed.members[0].start()?;
-    let ready = || testbed.members[0].wait_ready(1);
-    while ready().is_err() {
-        refused()?;
-    }
+    let probe = || {
+        sleep(Duration::from_millis(1));
+        refused()
+    };
+    repeat_during(probe, || {
+        testbed.members[0].start()?;
+        testbed.members[0].wait_ready(1)?;
+        testbed.wait_in_force()
+    })?;
     refused()?;
     let space = testbed.members[0].node.space();
     sh(space, "nft flush ruleset")?;
-    wait::until(TIMEOUT, "repaired rules", &mut refused)?;
+    wait::until(REPAIR_TIMEOUT, "repaired rules", refused)?;
     let list = || sh(space, "nft list table inet heddle_policy | grep -v counter");
     let before = list()?;
     sh(space, "nft flush chain inet heddle_policy pods")?;
-    wait::until(TIMEOUT, "a repaired chain", || {
+    wait::until(REPAIR_TIMEOUT, "a repaired chain", || {
         let now = list()?;
         ensure!(now == before, "{now}");
         Ok(())
@@ -322,7 +322,7 @@ fn rebooted_nodes_use_the_stored_policies() -> Result {
     testbed.objects.set("networkpolicies", policy("p", &spec));
     testbed.expect(&client, &server, 80, Outcome::Refused)?;
     let member = &mut testbed.members[0];
-    wait::until(INTERVAL_TIMEOUT, "stored policies", || {
+    wait::until(TIMEOUT, "stored policies", || {
         let stored = sh(member.node.space(), "cat /var/lib/heddle/policy.json")?;
         ensure!(
             stored.contains("\"p\"") && stored.contains("10.32.1."),
@@ -387,7 +387,7 @@ fn services_work_with_and_without_br_netfilter() -> Result {
         // A reset that the bridge sends has the address of the backend, so the client may wait instead.
         for (pod, is_allowed) in [(&client, true), (&stranger, false)] {
             let what = format!("result {is_allowed} with {value}");
-            wait::until(INTERVAL_TIMEOUT, &what, || {
+            wait::until(TIMEOUT, &what, || {
                 let outcome = testbed::connect(pod.pod.space(), "10.96.0.7:80".parse()?)?;
                 ensure!((outcome == Outcome::Connected) == is_allowed, "{outcome:?}");
                 Ok(())

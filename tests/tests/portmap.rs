@@ -27,7 +27,7 @@ pub fn cases() -> Vec<Case> {
         traffic::udp_flows_follow_a_changed_mapping,
         traffic::sctp_ports_are_mapped,
         sctp::associations_reach_the_pod: [Need::Sctp],
-        robustness::add_without_ports_changes_nothing,
+        robustness::add_without_ports_changes_nothing: [Need::Program("strace")],
         robustness::invalid_configurations_are_rejected,
         robustness::check_detects_each_missing_part,
         robustness::gc_removes_only_stale_attachments,

@@ -30,7 +30,7 @@ fn connected_pods() -> Result<(Pod, Pod)> {
         pod.command("sh").args(["-ec", &script]).ok()?;
     }
     // The kernel can take a second to activate a link that is up (net/core/link_watch.c).
-    wait::until(Duration::from_secs(10), "connected pods", || {
+    wait::until(wait::TIMEOUT, "connected pods", || {
         ping(one.space(), "10.9.0.2".parse()?)
     })?;
     Ok((one, two))
@@ -69,19 +69,21 @@ fn loss_meter_counts_an_interruption() -> Result {
     let (one, two) = connected_pods()?;
     let server = UdpEcho::start(two.space(), "10.9.0.2:0".parse()?)?;
     let measure = |interrupted: bool| {
-        let meter = LossMeter::start(one.space(), server.address())?;
-        sleep(Duration::from_millis(200));
+        let mut meter = LossMeter::start(one.space(), server.address())?;
+        meter.wait_for_datagrams(200)?;
         if interrupted {
             one.command("ip").args(["link", "set", "v1", "down"]).ok()?;
+            meter.wait_for_datagrams(100)?;
             sleep(Duration::from_millis(100));
             one.command("ip").args(["link", "set", "v1", "up"]).ok()?;
-            sleep(Duration::from_millis(200));
+            meter.wait_for_echo()?;
+            meter.wait_for_datagrams(200)?;
         }
         meter.stop()
     };
     let uninterrupted = measure(false)?;
     assert!(
-        uninterrupted.lost.is_empty() && uninterrupted.sent > 150,
+        uninterrupted.lost.is_empty() && uninterrupted.sent >= 200,
         "{uninterrupted:?}"
     );
     let interrupted = measure(true)?;

@@ -1,6 +1,5 @@
-//! Known defects of the reference plugins. Each case makes the same calls to the reference plugin,
-//! which must show the defect, and to Heddle's, which must not. Without reference plugins, or with
-//! a release that lacks the feature, only Heddle's plugin is called.
+//! Known defects of the reference plugins. Each defect has two cases with the same calls: Heddle's plugin must not show
+//! it, and the reference plugin must.
 mod bandwidth;
 mod firewall;
 mod portmap;
@@ -30,26 +29,25 @@ pub fn cases() -> Vec<Case> {
 /// Calls the plugins of a testbed, and returns whether they behave correctly.
 type Test = fn(&Testbed) -> Result<bool>;
 
-/// One case for each test function. `$is_supported` returns whether the reference plugin has the
-/// feature.
+/// The two cases for each test function. `$need` is the requirement for the reference plugin.
 macro_rules! defects {
-    ($kind:literal, $is_supported:expr, [$($test:ident),* $(,)?]) => {
-        vec![$(lab::Case::new(
-            concat!($kind, "_", stringify!($test)),
-            || crate::reference_defects::run_on_both($kind, $is_supported, $test),
-        )),*]
+    ($kind:literal, $need:expr, [$($test:ident),* $(,)?]) => {
+        vec![$(
+            lab::Case::new(
+                concat!($kind, "_", stringify!($test)),
+                || crate::reference_defects::expect_correct($test),
+            ),
+            lab::Case::new(
+                concat!("reference_lacks::", $kind, "_", stringify!($test)),
+                || crate::reference_defects::expect_defect($test),
+            )
+            .needs([$need]),
+        )*]
     };
 }
 pub(crate) use defects;
 
-fn run_on_both(kind: &'static str, is_supported: Test, test: Test) -> Result {
-    if Need::Reference(kind).missing().is_none() && is_supported(&Testbed::reference()?)? {
-        let correct = test(&Testbed::reference()?).context("the reference plugin")?;
-        ensure!(
-            !correct,
-            "the reference plugin no longer has this defect: remove the case"
-        );
-    }
+fn expect_correct(test: Test) -> Result {
     ensure!(
         test(&Testbed::heddle()?)?,
         "Heddle's plugin has this defect"
@@ -57,8 +55,12 @@ fn run_on_both(kind: &'static str, is_supported: Test, test: Test) -> Result {
     Ok(())
 }
 
-fn any_version(_: &Testbed) -> Result<bool> {
-    Ok(true)
+fn expect_defect(test: Test) -> Result {
+    ensure!(
+        !test(&Testbed::reference()?)?,
+        "the reference plugin no longer has this defect: remove the case"
+    );
+    Ok(())
 }
 
 /// A node whose pods are attached by Heddle's `bridge`, and the chained plugins under test: the

@@ -10,9 +10,9 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use lab::inspect::sh;
-use lab::{Call, Case, Need, Node, Plugins, Pod, Result, Snapshot, cases, find, send_all};
+use lab::{Call, Case, Need, Node, Plugins, Pod, Result, Snapshot, cases, send_all};
 use recording::{Recorded, check_reply, load, normalize};
 use serde_json::{Value, json};
 
@@ -36,9 +36,10 @@ pub fn cases() -> Vec<Case> {
 
 fn every_recording_is_replayed() -> Result {
     let files = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures"))?;
-    let names: BTreeSet<String> = files
+    let mut names: BTreeSet<String> = files
         .map(|file| Ok(file?.file_name().to_string_lossy().into_owned()))
         .collect::<Result<_>>()?;
+    names.retain(|name| name.ends_with(".json"));
     assert_eq!(
         names,
         BTreeSet::from([CONTAINERD, CONTAINERD_2, PODMAN].map(str::to_owned))
@@ -76,7 +77,6 @@ fn host_local_answers_the_reference_bridge() -> Result {
 struct Replay {
     node: Node,
     plugins: Plugins,
-    heddle_plugins: BTreeSet<String>,
     pod: Pod,
     container_id: String,
     netns_exists: bool,
@@ -88,7 +88,6 @@ impl Replay {
     fn new(calls: &[Recorded]) -> Result<Replay> {
         let node = Node::new("node")?;
         let plugins = Plugins::heddle(&node)?;
-        let list = node.command("/opt/cni/bin/heddle-cni").arg("--list").ok()?;
         let mut adds = calls.iter().filter(|call| call.command() == "ADD");
         let first = adds.find(|call| call.plugin == "bridge");
         let first = first.context("no ADD")?;
@@ -114,7 +113,6 @@ impl Replay {
         // `tuning` had created its directory.
         sh(node.space(), "mkdir -p /run/cni/tuning")?;
         Ok(Replay {
-            heddle_plugins: list.lines().map(str::to_owned).collect(),
             container_id: first.env["CNI_CONTAINERID"].clone(),
             netns_exists: true,
             pod,
@@ -123,32 +121,14 @@ impl Replay {
         })
     }
 
-    /// The recorded call, to Heddle's plugin or, if Heddle has none, to the reference plugin.
-    /// `CNI_PATH` keeps its recorded value (`dummy` for VERSION), so the program is named by its
-    /// path.
-    fn call(&self, recorded: &Recorded, stdin: &Value) -> Result<Call> {
-        let program = if self.heddle_plugins.contains(&recorded.plugin) {
-            Path::new("/opt/cni/bin").join(&recorded.plugin)
-        } else {
-            let iptables = ["portmap", "firewall"].contains(&recorded.plugin.as_str());
-            let missing = iptables
-                .then(|| Need::Program("iptables").missing())
-                .flatten();
-            let file = find::reference_dir().join(&recorded.plugin);
-            match missing {
-                None if file.is_file() => file,
-                None => {
-                    bail!("Heddle has no such plugin, and the reference plugin is not installed")
-                }
-                Some(missing) => bail!(missing),
-            }
-        };
+    /// The recorded call. `CNI_PATH` keeps its recorded value (`dummy` for VERSION), so the program is named by its path.
+    fn call(&self, recorded: &Recorded, stdin: &Value) -> Call {
         let call = self.plugins.call(recorded.command(), stdin);
         let call = recorded
             .env
             .iter()
             .fold(call, |call, (key, value)| call.env(key, value));
-        Ok(call.program(&program.to_string_lossy()))
+        call.program(&format!("/opt/cni/bin/{}", recorded.plugin))
     }
 
     /// Removes the pod's namespace when the runtime no longer passes it.
@@ -188,7 +168,7 @@ fn reserve_previous_addresses(node: &Node, calls: &[Recorded]) -> Result {
 }
 
 /// Replays the whole recording. `prevResult` is the result of Heddle's own ADD, as a runtime would
-/// pass it. Plugins that Heddle lacks are the reference plugins.
+/// pass it.
 fn replay_all(file: &str) -> Result {
     let calls = load(file)?;
     let mut replay = Replay::new(&calls)?;
@@ -197,7 +177,6 @@ fn replay_all(file: &str) -> Result {
     let calls: Vec<_> = calls.iter().filter(|call| !call.delegated).collect();
     let before = replay.snapshot()?;
     let mut last = Value::Null;
-    let mut reference_plugins = BTreeSet::new();
     for concurrent in calls.chunk_by(|_, next| next.at_once) {
         let mut ready = Vec::new();
         for recorded in concurrent {
@@ -206,22 +185,9 @@ fn replay_all(file: &str) -> Result {
             if stdin.get("prevResult").is_some() {
                 stdin["prevResult"] = last.clone();
             }
-            match replay.call(recorded, &stdin) {
-                Ok(call) => ready.push((*recorded, call)),
-                Err(missing) => print(&format!("skipped: {file}: {recorded}: {missing}")),
-            }
+            ready.push(replay.call(recorded, &stdin));
         }
-        let (recorded, calls): (Vec<_>, Vec<_>) = ready.into_iter().unzip();
-        for (recorded, reply) in recorded.into_iter().zip(send_all(&calls)?) {
-            if !replay.heddle_plugins.contains(&recorded.plugin) {
-                reference_plugins.insert(recorded.plugin.as_str());
-                if let Err(error) = reply.done() {
-                    print(&format!(
-                        "skipped: {file}: {recorded}: the reference plugin fails on this machine: {error}"
-                    ));
-                    continue;
-                }
-            }
+        for (recorded, reply) in concurrent.iter().zip(send_all(&ready)?) {
             let Some(result) =
                 check_reply(recorded, &reply).with_context(|| recorded.to_string())?
             else {
@@ -244,19 +210,8 @@ fn replay_all(file: &str) -> Result {
             last = result;
         }
     }
-    let mut ignored = Vec::new();
-    if !reference_plugins.is_empty() {
-        print(&format!(
-            "{file}: reference plugins, because Heddle has none: {reference_plugins:?}"
-        ));
-        // Objects that the reference plugins leave permanently: empty chains and a sysctl of
-        // `portmap` and `firewall`, and the directory of `tuning`.
-        ignored.extend(["nft ", "route_localnet", "/run/cni/"]);
-    }
     let now = replay.snapshot()?;
-    now.clone()
-        .without(&ignored)
-        .same_as(&before.without(&ignored))?;
+    now.same_as(&before)?;
     let left: Vec<_> = now
         .lines()
         .filter(|line| line.contains(&replay.container_id))
@@ -265,15 +220,7 @@ fn replay_all(file: &str) -> Result {
     Ok(())
 }
 
-#[allow(
-    clippy::print_stdout,
-    reason = "skipped parts must be visible, as the skipped cases of the test runner are"
-)]
-fn print(line: &str) {
-    println!("{line}");
-}
-
-/// Replays the calls of Heddle's plugins with the recorded `prevResult`, as after a reboot: a link
+/// Replays the calls with the recorded `prevResult`, as after a reboot: a link
 /// with the recorded name exists, but belongs to something else.
 fn replay_after_reboot(file: &str) -> Result {
     let calls = load(file)?;
@@ -287,11 +234,9 @@ fn replay_after_reboot(file: &str) -> Result {
     )?;
     let before = replay.snapshot()?;
     for recorded in calls.iter().filter(|call| !call.delegated) {
-        if replay.heddle_plugins.contains(&recorded.plugin) {
-            replay.remove_netns_if_unset(recorded)?;
-            let reply = replay.call(recorded, &recorded.stdin)?.send()?;
-            check_reply(recorded, &reply).with_context(|| recorded.to_string())?;
-        }
+        replay.remove_netns_if_unset(recorded)?;
+        let reply = replay.call(recorded, &recorded.stdin).send()?;
+        check_reply(recorded, &reply).with_context(|| recorded.to_string())?;
     }
     replay.snapshot()?.same_as(&before)
 }
@@ -304,7 +249,7 @@ fn replay_delegated(file: &str) -> Result {
     let recorded_result = calls.iter().find_map(|call| call.stdin.get("prevResult"));
     let recorded_result = recorded_result.context("no result was recorded")?;
     for recorded in calls.iter().filter(|call| call.delegated) {
-        let call = replay.call(recorded, &recorded.stdin)?;
+        let call = replay.call(recorded, &recorded.stdin);
         let reply = call.send()?;
         reply.done().with_context(|| recorded.to_string())?;
         if recorded.command() == "DEL" {

@@ -1,6 +1,5 @@
 //! Real container runtimes with Heddle's plugins: cnitool, containerd and podman.
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::podman::{IMAGE, Podman, busybox};
@@ -130,7 +129,7 @@ fn containerd_connects_containers() -> Result {
         let output = command.args(words).ok();
         output.with_context(|| format!("log of containerd: {}", tail(&daemon)))
     };
-    wait::until(Duration::from_secs(20), "containerd", || ctr(&["version"]))?;
+    wait::until(wait::TIMEOUT, "containerd", || ctr(&["version"]))?;
     ctr(&["image", "import", "--snapshotter", "native", image])?;
     let run = |words: &[&str]| {
         let common = ["run", "--snapshotter", "native", "--cni"];

@@ -4,7 +4,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, ensure};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrStorage, recvfrom, sendto,
@@ -28,17 +28,17 @@ pub fn ping(space: &Space, to: IpAddr) -> Result<Echo> {
     ping_within(space, to, Duration::from_secs(3))
 }
 
-/// The same for up to `timeout`, with a request every 200 ms.
+/// The same for up to `timeout`, with a request every 200 ms, and at least one.
 pub fn ping_within(space: &Space, to: IpAddr, timeout: Duration) -> Result<Echo> {
     let attempt = || -> Result<Echo> {
-        let end = Instant::now() + timeout;
         let pinger = Pinger::new(to)?;
-        while Instant::now() < end {
+        let end = Instant::now() + timeout;
+        loop {
             if let Some(echo) = pinger.once(end.min(Instant::now() + Duration::from_millis(200)))? {
                 return Ok(echo);
             }
+            ensure!(Instant::now() < end, "no reply within {timeout:?}");
         }
-        bail!("no reply within {timeout:?}")
     };
     space
         .run(attempt)

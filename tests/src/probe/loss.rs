@@ -1,31 +1,37 @@
 //! Measures packet loss: sends a numbered datagram to a UDP echo server every millisecond and records which ones return.
+use std::collections::HashSet;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 
-use super::udp::enlarge_buffer;
-use crate::{Result, Space};
+use super::udp::{ECHO_TIMEOUT, STOP_INTERVAL, enlarge_buffer};
+use crate::{Result, Space, wait};
 
 /// The interval between datagrams.
 const INTERVAL: Duration = Duration::from_millis(1);
-/// How long the meter waits for echoes after the last datagram.
-const ECHO_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A running measurement; [`LossMeter::stop`] returns the result. It also ends when dropped.
 #[derive(Debug)]
 pub struct LossMeter {
-    stop: StopFlag,
-    sender: JoinHandle<usize>,
-    receiver: JoinHandle<Vec<(usize, Duration)>>,
+    sending: StopFlag,
+    receiving: StopFlag,
+    sender: JoinHandle<()>,
+    /// The number of datagrams so far, including those that the kernel rejected.
+    sent: Arc<AtomicUsize>,
+    /// The number of each echo and its time since `start`.
+    echoes: Receiver<(usize, Duration)>,
+    /// Those that were taken from `echoes`.
+    echoed: Vec<(usize, Duration)>,
     start: Instant,
 }
 
 /// Is set when dropped.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct StopFlag(Arc<AtomicBool>);
 
 impl Drop for StopFlag {
@@ -61,33 +67,70 @@ impl LossMeter {
         let socket = space
             .run(|| UdpSocket::bind(any).and_then(|socket| socket.connect(to).map(|()| socket)))
             .with_context(|| format!("UDP from {} to {to}", space.name()))?;
-        socket.set_read_timeout(Some(ECHO_TIMEOUT))?;
+        socket.set_read_timeout(Some(STOP_INTERVAL))?;
         enlarge_buffer(&socket)?;
-        let (echoes, start) = (socket.try_clone()?, Instant::now());
-        let stop = Arc::new(AtomicBool::new(false));
-        let (stop_sending, stop_receiving) = (Arc::clone(&stop), Arc::clone(&stop));
-        let sender = thread::spawn(move || send(&socket, interval, start, &stop_sending));
-        let receiver = thread::spawn(move || receive(&echoes, start, &stop_receiving));
-        Ok(LossMeter {
-            stop: StopFlag(stop),
+        let (receiver, start) = (socket.try_clone()?, Instant::now());
+        let (sending, receiving) = (StopFlag::default(), StopFlag::default());
+        let (stop_sending, stop_receiving) = (Arc::clone(&sending.0), Arc::clone(&receiving.0));
+        let sent = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&sent);
+        let sender = thread::spawn(move || send(&socket, interval, start, &count, &stop_sending));
+        let (echoed, echoes) = channel();
+        thread::spawn(move || receive(&receiver, start, &echoed, &stop_receiving));
+        let meter = LossMeter {
+            sending,
+            receiving,
             sender,
-            receiver,
+            sent,
+            echoes,
+            echoed: Vec::new(),
             start,
+        };
+        meter.wait_for_total(1)?;
+        Ok(meter)
+    }
+
+    /// Waits until `count` further datagrams are sent.
+    pub fn wait_for_datagrams(&self, count: usize) -> Result {
+        self.wait_for_total(self.sent.load(Ordering::Relaxed) + count)
+    }
+
+    fn wait_for_total(&self, expected: usize) -> Result {
+        wait::until(wait::TIMEOUT, "datagrams of the loss meter", || {
+            let sent = self.sent.load(Ordering::Relaxed);
+            ensure!(sent >= expected, "{sent} of {expected}");
+            Ok(())
         })
     }
 
-    /// Stops sending, waits for the last echoes and returns the result.
+    /// Waits until the path works: a datagram that is sent after this call returns.
+    pub fn wait_for_echo(&mut self) -> Result {
+        let first = self.sent.load(Ordering::Relaxed);
+        wait::until(wait::TIMEOUT, "echo for the loss meter", || {
+            self.echoed.extend(self.echoes.try_iter());
+            let last = self.echoed.last().map(|(number, _)| *number);
+            ensure!(last >= Some(first), "the last one is number {last:?}");
+            Ok(())
+        })
+    }
+
+    /// Stops sending, waits until all echoes have arrived or none arrives any more, and returns the result.
     pub fn stop(self) -> Result<Loss> {
-        drop(self.stop);
+        drop(self.sending);
         let end = self.start.elapsed();
-        let sent = self
-            .sender
+        self.sender
             .join()
             .map_err(|_| anyhow!("the sender of the loss meter panicked"))?;
-        let echoed = self
-            .receiver
-            .join()
-            .map_err(|_| anyhow!("the receiver of the loss meter panicked"))?;
+        let sent = self.sent.load(Ordering::Relaxed);
+        let mut echoed = self.echoed;
+        let mut numbers: HashSet<_> = echoed.iter().map(|(number, _)| *number).collect();
+        while numbers.len() < sent
+            && let Ok((number, time)) = self.echoes.recv_timeout(ECHO_TIMEOUT)
+        {
+            numbers.insert(number);
+            echoed.push((number, time));
+        }
+        drop(self.receiving);
         Ok(Loss::of(sent, &echoed, end))
     }
 }
@@ -114,32 +157,36 @@ impl Loss {
     }
 }
 
-/// Sends until `stop` is set; returns the number of datagrams, including those that the kernel rejected.
-fn send(socket: &UdpSocket, interval: Duration, start: Instant, stop: &AtomicBool) -> usize {
+/// Sends until `stop` is set.
+fn send(
+    socket: &UdpSocket,
+    interval: Duration,
+    start: Instant,
+    count: &AtomicUsize,
+    stop: &AtomicBool,
+) {
     let mut sent = 0;
     while !stop.load(Ordering::Relaxed) {
         let _ = socket.send(&(sent as u64).to_be_bytes());
         sent += 1;
+        count.store(sent, Ordering::Relaxed);
         let due = start + interval * u32::try_from(sent).unwrap_or(u32::MAX);
         thread::sleep(due.saturating_duration_since(Instant::now()));
     }
-    sent
 }
 
-/// Collects echoes until `stop` is set and no echo arrives for [`ECHO_TIMEOUT`].
-fn receive(socket: &UdpSocket, start: Instant, stop: &AtomicBool) -> Vec<(usize, Duration)> {
-    let (mut echoed, mut buffer) = (Vec::new(), [0; 8]);
-    let mut last_echo = Instant::now();
-    loop {
-        match socket.recv(&mut buffer) {
-            Ok(8) => {
-                echoed.push((u64::from_be_bytes(buffer) as usize, start.elapsed()));
-                last_echo = Instant::now();
-            }
-            _ if stop.load(Ordering::Relaxed) && last_echo.elapsed() >= ECHO_TIMEOUT => {
-                return echoed;
-            }
-            _ => {}
+/// Passes echoes on until `stop` is set.
+fn receive(
+    socket: &UdpSocket,
+    start: Instant,
+    echoed: &Sender<(usize, Duration)>,
+    stop: &AtomicBool,
+) {
+    let mut buffer = [0; 8];
+    while !stop.load(Ordering::Relaxed) {
+        if let Ok(8) = socket.recv(&mut buffer) {
+            let number = u64::from_be_bytes(buffer) as usize;
+            echoed.send((number, start.elapsed())).ok();
         }
     }
 }

@@ -10,8 +10,10 @@ use nix::sys::socket;
 
 use crate::{Result, Space};
 
-/// The time limit of each step of an exchange.
-const STEP_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time limit of the handshake, which the kernel makes also on a busy machine.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time limit of each read and write, which wait for the thread of the server.
+const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A TCP server in a namespace. It writes the client's address and a newline to each connection, then echoes. It stops when
 /// dropped.
@@ -84,7 +86,8 @@ pub struct Exchange {
 pub fn exchange(space: &Space, to: SocketAddr, bytes: &[u8]) -> Result<Exchange> {
     let attempt = || -> Result<Exchange> {
         let start = Instant::now();
-        let mut stream = TcpStream::connect_timeout(&to, STEP_TIMEOUT).context("cannot connect")?;
+        let mut stream =
+            TcpStream::connect_timeout(&to, CONNECT_TIMEOUT).context("cannot connect")?;
         let connected = start.elapsed();
         stream.set_read_timeout(Some(STEP_TIMEOUT))?;
         stream.set_write_timeout(Some(STEP_TIMEOUT))?;

@@ -10,11 +10,12 @@ use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::{Result, Space};
 
-/// How often an idle server checks whether it must stop.
-const STOP_INTERVAL: Duration = Duration::from_millis(50);
+/// How often an idle receiver checks whether it must stop.
+pub(super) const STOP_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The receive buffer in bytes. It holds the datagrams of more than a second at 1 kHz, for a busy machine.
-const RECEIVE_BUFFER: usize = 4 << 20;
+/// The limit of the receive buffer in bytes; the kernel allocates only what is queued. On a busy machine a server can be slower than
+/// its loss meters for a whole case, so the limit suffices for minutes at 1 kHz.
+const RECEIVE_BUFFER: usize = 256 << 20;
 
 /// Sets a receive buffer from which no datagram is dropped: only losses on the path must be counted.
 pub(super) fn enlarge_buffer(socket: &UdpSocket) -> Result {
@@ -23,7 +24,7 @@ pub(super) fn enlarge_buffer(socket: &UdpSocket) -> Result {
 }
 
 /// The time limit for the echo of a datagram.
-const ECHO_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const ECHO_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Sends a datagram from a namespace to a [`UdpEcho`] and verifies the echo.
 pub fn exchange_datagram(space: &Space, to: SocketAddr, bytes: &[u8]) -> Result {

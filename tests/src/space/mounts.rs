@@ -2,9 +2,9 @@
 //!
 //! A [`crate::Disk`] is a mount namespace with a tmpfs on `/run`. Each node gets a copy of it, in which overlays and bind
 //! mounts keep their data on that tmpfs, so that the next node on the same disk finds what was written.
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use anyhow::Context;
@@ -107,6 +107,31 @@ fn sysfs() -> Result {
             .context("cannot move the cgroups to the new /sys")?;
     }
     Ok(())
+}
+
+/// Provides a program of the host at another path, by a read-only mount: a debug build is too large to be copied for each node.
+/// It is copied if its mode would keep a process without capabilities from executing it.
+pub(crate) fn share_program(program: &Path, at: &Path) -> Result {
+    const OTHERS_EXECUTE: u32 = 0o005;
+    if fs::metadata(program)?.mode() & OTHERS_EXECUTE != OTHERS_EXECUTE {
+        fs::copy(program, at)?;
+        return Ok(fs::set_permissions(at, Permissions::from_mode(0o755))?);
+    }
+    File::create(at)?;
+    bind(program, at)?;
+    let (flags, none) = (
+        MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY,
+        None::<&str>,
+    );
+    mount(none, at, none, flags, none).context("cannot make the mount read-only")
+}
+
+/// Ends the mount of [`share_program`], if there is one. Running processes keep the program.
+pub(crate) fn unshare_program(at: &Path) -> Result {
+    match umount2(at, MntFlags::MNT_DETACH) {
+        Ok(()) | Err(Errno::EINVAL) => Ok(()),
+        Err(errno) => Err(errno).with_context(|| format!("cannot unmount {}", at.display())),
+    }
 }
 
 fn tmpfs(at: &str) -> Result {

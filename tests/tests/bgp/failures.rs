@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member};
-use lab::probe::{LossMeter, UdpEcho};
+use lab::probe::{LossMeter, UdpEcho, ping};
 use lab::{Daemon, Result, soak, wait};
 
 use crate::bgp::router::{Bird, Frr, ROUTER_ASN, nodes, prepared_nodes, wait_for_routes};
@@ -20,6 +20,8 @@ pub fn restarts_lose_no_packet() -> Result {
     let changes = Daemon::start(cluster.fabric.space(), &["ip", "monitor", "route"])?;
     let mut meters = Vec::new();
     for address in &pods[2].addresses {
+        // A new IPv6 address is reachable only after the kernel has joined its solicited-node multicast group.
+        ping(pods[0].pod.space(), *address)?;
         let echo = UdpEcho::start(pods[2].pod.space(), (*address, 0).into())?;
         meters.push((LossMeter::start(pods[0].pod.space(), echo.address())?, echo));
     }
@@ -40,7 +42,7 @@ pub fn restarts_lose_no_packet() -> Result {
     bird.restart()?;
     cluster.members.iter().try_for_each(wait_established)?;
     let done = "Graceful restart done";
-    wait::until(Duration::from_secs(20), done, || {
+    wait::until(wait::TIMEOUT, done, || {
         ensure!(bird.log().contains(done), "{}", bird.log());
         Ok(())
     })?;
@@ -143,15 +145,12 @@ fn wait_established(member: &Member) -> Result {
 pub fn lost_connection_ends_after_the_hold_time() -> Result {
     const HOLD_TIME: u64 = 6;
     let cluster = nodes(|_| format!("hold_seconds = {HOLD_TIME}"))?;
-    let _bird = Bird::start(&cluster, ROUTER_ASN, "")?;
+    let bird = Bird::start(&cluster, ROUTER_ASN, "")?;
     wait_for_routes(&cluster, &[1, 2, 3])?;
     set_connected(&cluster, false)?;
-    let start = Instant::now();
+    // This does not wait as long as the default hold time.
     wait_for_routes(&cluster, &[1, 2])?;
-    let duration = start.elapsed().as_secs();
-    // The last message can be older than the lost connection by a third of the hold time.
-    let expected = HOLD_TIME * 2 / 3 - 1..HOLD_TIME + 10;
-    ensure!(expected.contains(&duration), "{duration} s");
+    ensure!(bird.log().contains("Hold timer expired"), "{}", bird.log());
     cluster.members[2].wait_for("end of the session", |status| {
         let warnings = status["warnings"].to_string();
         warnings.contains("no BGP session with 192.0.2.1")
@@ -190,7 +189,7 @@ pub fn sessions_require_the_password_and_the_ttl() -> Result {
         warnings.contains("no BGP session with 192.0.1.1: cannot connect: no reply")
             && warnings.contains("compare \\\"password\\\" with that of 192.0.1.1")
     })?;
-    wait::until(Duration::from_secs(20), "event", || {
+    wait::until(wait::TIMEOUT, "event", || {
         let events = node.heddle("events").ok()?;
         ensure!(events.contains("192.0.1.1: no BGP session"), "{events}");
         Ok(())

@@ -2,15 +2,14 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpListener;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::overlay::Member;
+use lab::wait::TIMEOUT;
 use lab::{Fabric, Result, wait};
 
 use crate::bgp::router::{ASN, ROUTER_ASN};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
 const OPEN: u8 = 1;
 const UPDATE: u8 = 2;
 const NOTIFICATION: u8 = 3;

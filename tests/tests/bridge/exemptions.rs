@@ -5,13 +5,13 @@ use anyhow::{Context, ensure};
 use lab::inspect::{ruleset, sh};
 use lab::overlay::Cluster;
 use lab::probe::{ping, ping_within};
+use lab::wait::TIMEOUT;
 use lab::{Pod, Result, conf, result_address, wait};
 use serde_json::{Value, json};
 
 use crate::bridge::Testbed;
 use crate::bridge::sources::checked;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const SILENCE: Duration = Duration::from_millis(300);
 const VM_MAC: &str = "02:00:00:00:00:42";
 

@@ -1,12 +1,12 @@
 //! `sourceCheck`: frames of protocols that use other sources than the pod's addresses.
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsRawFd;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use etherparse::{IpNumber, PacketBuilder};
 use lab::inspect::sh;
 use lab::probe::{Capture, ping};
+use lab::wait::TIMEOUT;
 use lab::{Pod, Result, conf, wait};
 use netlink::Mac;
 use nix::ifaddrs::getifaddrs;
@@ -15,7 +15,6 @@ use serde_json::{Value, json};
 
 use crate::bridge::Testbed;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const BROADCAST: [u8; 6] = [0xff; 6];
 const OWN_V4: &str = "10.88.0.2";
 const OWN_V6: &str = "fd88::2";

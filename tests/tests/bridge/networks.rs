@@ -1,15 +1,12 @@
 //! Connectivity of a bridge network: addresses, gateways, routes, masquerading.
 use std::net::{IpAddr, Ipv6Addr, UdpSocket};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use ipnetwork::IpNetwork;
 use lab::chain::world;
 use lab::inspect::{addresses, ip, ip_one, sh};
 use lab::probe::{TcpEcho, exchange, ping};
-use lab::{Result, Snapshot, Space, conf, result_address, wait};
+use lab::{Result, Snapshot, Space, conf, repeat_during, result_address, wait};
 use netlink::{Handle, address};
 use serde_json::{Value, json};
 
@@ -98,7 +95,7 @@ pub fn existing_bridge_is_used_unchanged() -> Result {
     let before = ip_one(testbed.node.space(), "link show dev cbr0")?;
     let (_, result) = testbed.add(&conf::bridge(json!({"isGateway": true})), "one")?;
     // `operstate` can remain UNKNOWN: the kernel changes it only with the carrier, which a new bridge has from the start.
-    let after = wait::until(Duration::from_secs(5), "bridge with carrier", || {
+    let after = wait::until(wait::TIMEOUT, "bridge with carrier", || {
         let link = ip_one(testbed.node.space(), "link show dev cbr0")?;
         let flags = link["flags"].as_array().context("no flags")?;
         ensure!(flags.contains(&json!("LOWER_UP")), "{link}");
@@ -316,36 +313,31 @@ pub fn ipv6_is_usable_while_other_addresses_change() -> Result {
     const PODS: u32 = 30;
     let testbed = Testbed::new()?;
     let conf = conf::bridge(json!({"isDefaultGateway": true, "ipam": conf::dual_stack()}));
-    let (busy, is_done) = (Space::bare("busy")?, AtomicBool::new(false));
-    thread::scope(|scope| {
-        scope.spawn(|| busy.run(|| change_addresses(&is_done)));
-        let unusable = (0..PODS).map(|number| {
-            let (pod, result) = testbed.add(&conf, &format!("pod{number}"))?;
-            let own = result_address(&result, 1)?;
-            let route = pod.run(|| Handle::new()?.route_to(own))?;
-            Ok((!route.is_some_and(|route| route.local)).then_some(own))
-        });
-        let unusable = unusable.collect::<Result<Vec<_>>>();
-        is_done.store(true, Ordering::Relaxed);
-        let unusable: Vec<_> = unusable?.into_iter().flatten().collect();
-        ensure!(unusable.is_empty(), "packets are dropped: {unusable:?}");
-        Ok(())
-    })
+    let mut busy = Space::bare("busy")?.run(Handle::new)?;
+    let unusable = |number| {
+        let (pod, result) = testbed.add(&conf, &format!("pod{number}"))?;
+        let own = result_address(&result, 1)?;
+        let route = pod.run(|| Handle::new()?.route_to(own))?;
+        Ok((!route.is_some_and(|route| route.local)).then_some(own))
+    };
+    let unusable: Vec<_> = repeat_during(
+        || change_addresses(&mut busy),
+        || (0..PODS).map(unusable).collect(),
+    )?;
+    let unusable: Vec<_> = unusable.into_iter().flatten().collect();
+    ensure!(unusable.is_empty(), "packets are dropped: {unusable:?}");
+    Ok(())
 }
 
-/// Adds and deletes many addresses until `is_done`.
-fn change_addresses(is_done: &AtomicBool) -> Result {
+/// Adds and deletes many addresses.
+fn change_addresses(handle: &mut Handle) -> Result {
     const LOOPBACK: u32 = 1;
-    let mut handle = Handle::new()?;
     let addresses = (1..250).map(|number| Ipv6Addr::new(0xfd99, 0, 0, 0, 0, 0, 0, number));
     let addresses: Vec<IpNetwork> = addresses.map(|one| IpAddr::from(one).into()).collect();
-    while !is_done.load(Ordering::Relaxed) {
-        let add = |one: &IpNetwork| address::add(LOOPBACK, *one, address::Flags::default());
-        handle.execute(addresses.iter().map(add).collect())?;
-        let delete = |one: &IpNetwork| address::delete(LOOPBACK, *one);
-        handle.execute(addresses.iter().map(delete).collect())?;
-    }
-    Ok(())
+    let add = |one: &IpNetwork| address::add(LOOPBACK, *one, address::Flags::default());
+    handle.execute(addresses.iter().map(add).collect())?;
+    let delete = |one: &IpNetwork| address::delete(LOOPBACK, *one);
+    Ok(handle.execute(addresses.iter().map(delete).collect())?)
 }
 
 /// If all processes that wait for the kernel are busy, GC itself deletes the remaining links.

@@ -1,17 +1,16 @@
 //! An address that gets a new pod: the other pods of the node reach it immediately, and it has no connections.
 use std::net::IpAddr;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::inspect::{conntrack, ip_one, sh};
 use lab::probe::ping;
+use lab::wait::TIMEOUT;
 use lab::{Pod, Result, conf, wait};
 use serde_json::{Value, json};
 
 use super::Testbed;
 
 const ADDRESSES: [&str; 2] = ["10.88.0.9", "fd88::9"];
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn network(mac_from_address: bool) -> Value {
     conf::bridge(json!({

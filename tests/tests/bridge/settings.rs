@@ -1,11 +1,12 @@
 //! The settings of a pod's bridge port and interface, and rejected configurations.
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::fs;
+use std::time::Duration;
 
 use anyhow::Context;
+use anyhow::ensure;
 use lab::inspect::{ip_one, sh};
 use lab::probe::{ping, ping_within};
-use lab::{Daemon, Result, Snapshot, conf, result_address};
+use lab::{Daemon, Result, Snapshot, conf, result_address, wait};
 use serde_json::{Value, json};
 
 use crate::bridge::Testbed;
@@ -220,18 +221,25 @@ pub fn other_users_cannot_block_calls() -> Result {
         .lines()
         .chain(["/proc/self/ns/net"])
         .map(|path| {
-            let words = format!("{command} flock -x {path} sleep 60");
+            let words = format!("{command} flock -x --no-fork {path} sleep infinity");
             let words: Vec<&str> = words.split(' ').collect();
             Daemon::start(testbed.node.space(), &words)
         })
         .collect();
-    let _holders = holders?;
-    sleep(Duration::from_millis(300));
-    let start = Instant::now();
-    testbed.add(&conf::bridge(json!({})), "second")?;
-    let duration = start.elapsed();
-    assert!(duration < Duration::from_secs(5), "{duration:?}");
-    Ok(())
+    let holders = holders?;
+    for holder in &holders {
+        wait::until(wait::TIMEOUT, "lock or its refusal", || {
+            let program = fs::read_to_string(format!("/proc/{}/comm", holder.pid()));
+            ensure!(
+                !holder.is_running() || program? == "sleep\n",
+                "{}",
+                holder.name()
+            );
+            Ok(())
+        })?;
+    }
+    // The locks are never released, so a call that needs one of them fails.
+    testbed.add(&conf::bridge(json!({})), "second").map(drop)
 }
 
 /// The kernel sets the MAC of a bridge to zero when its last port is deleted. Pods cannot reach a gateway with this MAC.

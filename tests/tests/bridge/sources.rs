@@ -81,7 +81,7 @@ pub fn new_pod_sends_no_frames_to_others_without_snooping() -> Result {
         let (receiver, other) = testbed.add(first, "receiver")?;
         let capture = Capture::start(receiver.space(), Some("eth0"))?;
         let (sender, own) = testbed.add(second, "sender")?;
-        wait::until(Duration::from_secs(60), "the link-local address", || {
+        wait::until(wait::TIMEOUT, "the link-local address", || {
             sh(
                 sender.space(),
                 "ip -6 address show dev eth0 scope link -tentative | grep fe80",

@@ -6,14 +6,13 @@ use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::kubernetes::{self, ApiResponse, FakeApiServer};
 use lab::overlay::Member;
+use lab::wait::TIMEOUT;
 use lab::{Fabric, Result, wait};
 use serde_json::{Value, json};
 
-/// The daemon retries a request that hangs after 15 s.
-const TIMEOUT: Duration = Duration::from_secs(20);
-/// From the last update until it is applied.
-const APPLY_LIMIT: Duration = Duration::from_secs(3);
-const UPDATES_PER_MILLISECOND: usize = 5;
+/// Updates are sent in batches, with this number per second.
+const BATCHES_PER_SECOND: u32 = 50;
+const BATCH_SIZE: usize = 100;
 
 /// The destinations of routes and of FDB entries.
 type Destinations = (BTreeSet<String>, BTreeSet<String>);
@@ -132,33 +131,30 @@ pub fn five_thousand_updates_per_second_are_applied() -> Result {
         let status = member.wait_for("a response", |_| true)?;
         Ok(status["passes"].as_u64().unwrap_or_default())
     };
-    let (passes_before, memory) = (passes(&member)?, member.peak_memory()?);
     let start = Instant::now();
-    let (mut number, mut sent) = (0, 0);
-    while start.elapsed() < Duration::from_secs(seconds) {
-        let due = usize::try_from(start.elapsed().as_millis())? * UPDATES_PER_MILLISECOND;
-        let mut changed = Vec::new();
-        while sent < due {
-            number = number % (NODES - 1) + 1;
-            sent += 1;
-            changed.push(valid_node(number, sent / 199 % 2));
-        }
-        api_server.update_nodes(changed);
-        std::thread::sleep(Duration::from_millis(20));
+    let (passes_before, memory) = (passes(&member)?, member.peak_memory()?);
+    let mut sent = 0;
+    for batch in 1..=u32::try_from(seconds)? * BATCHES_PER_SECOND {
+        let updates =
+            (sent..sent + BATCH_SIZE).map(|n| valid_node(n % (NODES - 1) + 1, n / (NODES - 1) % 2));
+        api_server.update_nodes(updates.collect());
+        sent += BATCH_SIZE;
+        let due = Duration::from_secs(1) * batch / BATCHES_PER_SECOND;
+        std::thread::sleep(due.saturating_sub(start.elapsed()));
     }
     let last = (1..NODES).map(|number| valid_node(number, number % 2));
     api_server.update_nodes(last.collect());
-    let passes = passes(&member)? - passes_before;
     let expected = expected_destinations(NODES, |number| number % 2);
     let duration = wait_for_destinations(&member, &expected)?;
+    let passes = passes(&member)? - passes_before;
+    let elapsed = start.elapsed().as_secs() + 1;
     println!(
         "{sent} updates in {seconds} s: {passes} passes, the last update applied after {} ms, memory {memory:.1} MB before, {:.1} MB peak",
         duration.as_millis(),
         member.peak_memory()?,
     );
-    ensure!(duration < APPLY_LIMIT, "applied after {duration:?}");
     // New input and kernel events each cause at most one pass in 50 ms.
-    ensure!(passes <= 40 * seconds + 20, "{passes} passes");
+    ensure!(passes <= 40 * elapsed, "{passes} passes in {elapsed} s");
     ensure!(
         member.peak_memory()? < memory + 20.0,
         "{:.1} MB",

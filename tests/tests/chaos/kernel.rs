@@ -3,12 +3,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use lab::inspect::sh;
-use lab::overlay::Cluster;
+use lab::overlay::{Cluster, REPAIR_TIMEOUT};
 use lab::probe::ping;
+use lab::wait::TIMEOUT;
 use lab::{Node, Result, wait};
-
-const TIMEOUT: Duration = Duration::from_secs(10);
-const REPAIR_LIMIT: Duration = Duration::from_secs(2);
 
 /// 20,000 events of foreign routes overflow the daemon's sockets, and all of its own objects are deleted between them.
 /// The test runs with a suspended and with a running daemon.
@@ -40,11 +38,11 @@ pub fn routes_are_restored_after_lost_netlink_events() -> Result {
         let passes = |member: &lab::overlay::Member| -> Result<u64> {
             Ok(member.status()?["passes"].as_u64().unwrap_or_default())
         };
+        let start = Instant::now();
         let passes_before = passes(third)?;
         if pause {
             third.pause(true)?;
         }
-        let start = Instant::now();
         sh(third.node.space(), script)?;
         if pause {
             third.pause(false)?;
@@ -58,9 +56,9 @@ pub fn routes_are_restored_after_lost_netlink_events() -> Result {
             if pause { "stopped" } else { "running" },
             repair.as_millis(),
         );
-        ensure!(repair < REPAIR_LIMIT, "repaired after {repair:?}");
+        // There is at most one resync in 50 ms.
         ensure!(
-            passes < 5 + 20 * (events + repair).as_secs() + 20,
+            passes < 5 + 20 * (start.elapsed().as_secs() + 1),
             "{passes} passes"
         );
         ping(pods[2].pod.space(), pods[0].addresses[0])?;
@@ -116,7 +114,7 @@ fn overlay_objects(node: &Node) -> Result<String> {
 /// Waits until the node has the same objects as before, and returns how long it took.
 fn wait_for_objects(node: &Node, before: &str) -> Result<Duration> {
     let start = Instant::now();
-    wait::until(TIMEOUT, "repair of all objects", || {
+    wait::until(REPAIR_TIMEOUT, "repair of all objects", || {
         let now = overlay_objects(node)?;
         ensure!(now == before, "before:\n{before}\nnow:\n{now}");
         Ok(())

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use lab::kubernetes::{self, ApiResponse, FakeApiServer};
-use lab::{Fabric, Result, inspect, wait};
+use lab::{Fabric, Result, inspect, soak, wait};
 use serde_json::{Value, json};
 
 const NODES: usize = 5_000;
@@ -19,11 +19,11 @@ pub fn daemon_handles_5000_nodes_in_bounded_memory() -> Result {
     fabric.switch(1)?;
     let nodes = ApiResponse::Nodes((0..NODES).map(large_node).collect());
     let (api_server, mut member) = FakeApiServer::with_member(&fabric, &node_name(0), 11, nodes)?;
-    for starts in 1..=3 {
+    let restarts = if soak::is_on() { 2 } else { 1 };
+    for starts in 1..=1 + restarts {
         let start = Instant::now();
         member.start()?;
         wait::until(STARTUP_TIMEOUT, "routes to all nodes and a watch", || {
-            std::thread::sleep(Duration::from_millis(200));
             let watches = api_server.request_counts().watches;
             ensure!(
                 watches == starts,

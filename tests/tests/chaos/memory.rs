@@ -2,14 +2,14 @@
 //! peers is lost or wrong.
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, Placed};
 use lab::probe::ping;
-use lab::{Result, wait};
+use lab::wait::TIMEOUT;
+use lab::{MemoryCgroup, Result, wait};
 
 /// The number of peers that are added after the limit is set.
 const NEW_PEERS: usize = 5_000;
@@ -17,7 +17,6 @@ const NEW_PEERS: usize = 5_000;
 const HEADROOM_KB: usize = 2_000;
 /// `RestartSec` of the systemd unit.
 const RESTART_INTERVAL: Duration = Duration::from_secs(1);
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// With a limit on the address space (`RLIMIT_AS` of getrlimit(2)), allocations and the start of threads fail.
 pub fn address_space_limit_loses_no_route() -> Result {
@@ -35,14 +34,11 @@ pub fn address_space_limit_loses_no_route() -> Result {
 
 /// With a limit on its cgroup, of version 1 or 2, the kernel kills the daemon.
 pub fn cgroup_limit_loses_no_route() -> Result {
-    let Some(cgroup) = MemoryCgroup::new() else {
-        println!("skipped: cannot create a cgroup with a memory limit");
-        return Ok(());
-    };
+    let cgroup = MemoryCgroup::new()?;
     let mut scenario = Scenario::new()?;
     let anonymous = scenario.memory_kb("RssAnon:")?;
     cgroup.set_limit((anonymous + HEADROOM_KB) * 1024)?;
-    scenario.run(&[], |member| cgroup.add(member))
+    scenario.run(&[], |member| cgroup.add(member.pid()?))
 }
 
 /// A cluster in which n1 gets many new peers while its memory is limited.
@@ -82,8 +78,12 @@ impl Scenario {
         let new_peers: String = (0..NEW_PEERS).map(nodes_file_entry).collect();
         self.write_nodes_file(&format!("{}{new_peers}", self.initial_nodes_file))?;
         let complete = with_new_peers(&initial);
-        let (start, mut deaths) = (Instant::now(), 0);
-        while start.elapsed() < Duration::from_secs(crate::chaos::seconds(4)) {
+        wait::until(TIMEOUT, "end of the daemon by the limit", || {
+            ensure!(self.cluster.members[0].pid().is_err(), "it is running");
+            Ok(())
+        })?;
+        let mut deaths = 0;
+        for _ in 0..crate::chaos::seconds(4) {
             std::thread::sleep(RESTART_INTERVAL);
             let first = &mut self.cluster.members[0];
             if first.pid().is_err() {
@@ -102,7 +102,6 @@ impl Scenario {
             );
             ping(self.pods[0].pod.space(), self.pods[2].addresses[0])?;
         }
-        ensure!(deaths > 0, "the limit did not stop the daemon");
         self.remove_limit(deaths, &complete)
     }
 
@@ -175,41 +174,4 @@ fn with_new_peers(initial: &BTreeSet<String>) -> BTreeSet<String> {
     let new = (0..NEW_PEERS).map(new_peer);
     let new = new.flat_map(|(cidr, endpoint)| [cidr, format!("to {endpoint}")]);
     initial.iter().cloned().chain(new).collect()
-}
-
-/// A cgroup with a memory limit. Dropping this removes it.
-struct MemoryCgroup(PathBuf);
-
-impl MemoryCgroup {
-    /// `None` if no hierarchy has a memory controller.
-    fn new() -> Option<MemoryCgroup> {
-        let name = format!("heddle-lab-{}-memory", std::process::id());
-        ["/sys/fs/cgroup/memory", "/sys/fs/cgroup"]
-            .iter()
-            .map(|hierarchy| MemoryCgroup(Path::new(hierarchy).join(&name)))
-            .find(|cgroup| fs::create_dir(&cgroup.0).is_ok() && cgroup.limit_file().is_some())
-    }
-
-    fn limit_file(&self) -> Option<PathBuf> {
-        let files = ["memory.max", "memory.limit_in_bytes"].iter();
-        files
-            .map(|file| self.0.join(file))
-            .find(|file| file.exists())
-    }
-
-    fn set_limit(&self, bytes: usize) -> Result {
-        let file = self.limit_file().context("no memory controller")?;
-        fs::write(&file, bytes.to_string()).with_context(|| file.display().to_string())
-    }
-
-    fn add(&self, member: &Member) -> Result {
-        let processes = self.0.join("cgroup.procs");
-        Ok(fs::write(processes, member.pid()?.to_string())?)
-    }
-}
-
-impl Drop for MemoryCgroup {
-    fn drop(&mut self) {
-        fs::remove_dir(&self.0).ok();
-    }
 }

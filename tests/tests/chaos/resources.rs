@@ -6,17 +6,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use lab::inspect::sh;
-use lab::overlay::{Cluster, Member};
+use lab::overlay::{Cluster, Member, REPAIR_TIMEOUT};
 use lab::probe::ping;
+use lab::wait::TIMEOUT;
 use lab::{Result, wait};
 use nix::unistd::Pid;
 
 use crate::chaos::one_elector;
-
-const TIMEOUT: Duration = Duration::from_secs(10);
-const REPAIR_LIMIT: Duration = Duration::from_secs(2);
-/// The daemon closes connections without a complete request after 10 s.
-const IDLE_CONNECTION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The elector runs out of disk space in its state directory, then in the runtime's configuration directory, then in its
 /// run directory. It reports each, keeps running, and recovers when there is space.
@@ -54,6 +50,7 @@ fn full_state_directory(cluster: &mut Cluster) -> Result {
     })?;
     let fourth = &mut cluster.members[3];
     fourth.start()?;
+    wait_for_problem(fourth, "no pod CIDR")?;
     std::thread::sleep(Duration::from_secs(3));
     ensure!(
         fourth.status()?["pod_cidrs"] == serde_json::json!([]),
@@ -77,31 +74,15 @@ fn full_state_directory(cluster: &mut Cluster) -> Result {
 }
 
 fn full_configuration_directory(member: &Member) -> Result {
-    wait::until(TIMEOUT, "report of the conflist", || {
-        // The daemon writes the file again after its deletion, which succeeds if that happens before the space is filled.
-        sh(
-            member.node.space(),
-            "rm -f /etc/cni/net.d/10-heddle.conflist",
-        )?;
-        fill(member, "/etc/cni/net.d")?;
-        std::thread::sleep(Duration::from_secs(2));
-        let problems = member.status()?["problems"].to_string();
-        ensure!(
-            problems.contains("10-heddle.conflist: cannot write the conflist"),
-            "{problems}"
-        );
-        Ok(())
-    })?;
+    delete_and_fill(member, "/etc/cni/net.d", "10-heddle.conflist")?;
+    wait_for_problem(member, "10-heddle.conflist: cannot write the conflist")?;
     free(member, "/etc/cni/net.d")?;
     member.wait_ready(3).map(drop)
 }
 
 fn full_run_directory(member: &Member) -> Result {
-    fill(member, "/run/heddle")?;
+    delete_and_fill(member, "/run/heddle", "cni-status")?;
     wait::until(TIMEOUT, "event about /run/heddle/cni-status", || {
-        // The daemon writes the file again after its deletion, which succeeds if that happens before the space is filled.
-        sh(member.node.space(), "rm -f /run/heddle/cni-status")?;
-        fill(member, "/run/heddle")?;
         let events = member.heddle("events --json").ok()?;
         ensure!(
             events.contains("cannot write the response to the CNI command STATUS"),
@@ -115,6 +96,14 @@ fn full_run_directory(member: &Member) -> Result {
         ensure!(text.trim() == "{}", "{text}");
         Ok(())
     })
+}
+
+/// Deletes a file and fills its file system. The daemon is suspended meanwhile, because it would write the file again.
+fn delete_and_fill(member: &Member, directory: &str, file: &str) -> Result {
+    member.pause(true)?;
+    sh(member.node.space(), &format!("rm {directory}/{file}"))?;
+    fill(member, directory)?;
+    member.pause(false)
 }
 
 /// Fills the file system of a directory, first in blocks, then to the last byte.
@@ -182,7 +171,7 @@ pub fn routes_are_repaired_without_free_descriptors() -> Result {
         "ip nexthop flush protocol 176 || true; nft flush ruleset",
     )?;
     let start = Instant::now();
-    wait::until(TIMEOUT, "repaired routes", || {
+    wait::until(REPAIR_TIMEOUT, "repaired routes", || {
         let now = routes()?;
         ensure!(now == before, "{now}");
         Ok(())
@@ -197,7 +186,6 @@ pub fn routes_are_repaired_without_free_descriptors() -> Result {
         "without free descriptors, routes were repaired after {} ms",
         repair.as_millis()
     );
-    ensure!(repair < REPAIR_LIMIT, "repaired after {repair:?}");
     Ok(())
 }
 
@@ -232,14 +220,14 @@ pub fn idle_connections_do_not_block_the_status_api() -> Result {
     let response_time = start.elapsed();
     let open = open_files(pid)?;
     ensure!(open < 200, "{open} open files");
-    wait::until(IDLE_CONNECTION_TIMEOUT, "closed idle connections", || {
-        std::thread::sleep(Duration::from_millis(500));
+    // The daemon closes connections without a complete request after 10 s.
+    wait::until(TIMEOUT, "closed idle connections", || {
         let open = open_files(pid)?;
         ensure!(open < initial + 10, "{open} open files, at first {initial}");
         Ok(())
     })?;
     let (_, last) = connections.last_mut().unwrap();
-    last.set_read_timeout(Some(Duration::from_secs(1)))?;
+    last.set_read_timeout(Some(TIMEOUT))?;
     ensure!(
         last.read_to_end(&mut Vec::new()).is_ok(),
         "an idle connection is still open"

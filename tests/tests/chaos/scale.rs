@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use lab::inspect::sh;
 use lab::overlay::Member;
+use lab::wait::TIMEOUT;
 use lab::{Fabric, Result, soak, wait};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// 2,000 peers, 10,000 in the long version. The daemon restores them after the deletion of all nexthops, which also
 /// deletes the routes, and after the deletion of the VXLAN device and the ruleset.

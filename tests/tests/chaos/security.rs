@@ -2,13 +2,13 @@
 use std::net::{IpAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
-use lab::overlay::{Cluster, GOSSIP_KEY, Member};
+use lab::overlay::{Cluster, GOSSIP_KEY, Member, REPAIR_TIMEOUT};
 use lab::probe::{Capture, http_request, ping};
-use lab::{Daemon, Fabric, Result};
+use lab::wait::TIMEOUT;
+use lab::{Daemon, Fabric, Result, wait};
 
 use crate::chaos::one_elector;
 
@@ -44,8 +44,11 @@ pub fn daemon_needs_only_cap_net_admin() -> Result {
         third.node.space(),
         "ip link delete vxlan.heddle; nft flush ruleset",
     )?;
-    third.wait_ready(2)?;
-    ping(pods[2].pod.space(), pods[0].addresses[0]).map(drop)
+    wait::until(REPAIR_TIMEOUT, "repaired overlay", || {
+        sh(third.node.space(), "nft list table inet heddle")?;
+        ping(pods[2].pod.space(), pods[0].addresses[0])
+    })?;
+    third.wait_ready(2).map(drop)
 }
 
 /// Other users can neither use the socket nor write the daemon's files, and no output contains the gossip key.
@@ -195,12 +198,18 @@ pub fn probes_are_answered_during_a_flood_of_connections() -> Result {
     let words: Vec<&str> = as_nobody.split(' ').chain([FLOOD]).collect();
     let floods = [(); 2].map(|()| Daemon::start(member.node.space(), &words));
     let floods = floods.into_iter().collect::<Result<Vec<_>>>()?;
-    std::thread::sleep(Duration::from_millis(500));
+    for flood in &floods {
+        wait::until(TIMEOUT, "flood", || {
+            let open = std::fs::read_dir(format!("/proc/{}/fd", flood.pid()))?.count();
+            ensure!(open > 400, "{open} open files");
+            Ok(())
+        })?;
+    }
     member.node.run(|| -> Result {
         for number in 0..20 {
-            let tcp = TcpStream::connect_timeout(&HTTP_ADDRESS.parse()?, Duration::from_secs(1))
+            let tcp = TcpStream::connect_timeout(&HTTP_ADDRESS.parse()?, TIMEOUT)
                 .with_context(|| format!("connection {number}"))?;
-            tcp.set_read_timeout(Some(Duration::from_secs(5)))?;
+            tcp.set_read_timeout(Some(TIMEOUT))?;
             let response = http_request(tcp, "GET /healthz HTTP/1.1\r\nHost: localhost")?;
             ensure!(response.contains("200"), "request {number}: {response}");
         }

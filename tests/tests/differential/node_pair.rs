@@ -1,7 +1,5 @@
 //! Two nodes in the same state, one with the reference plugins and one with Heddle's, and calls
 //! made on both.
-use std::time::Duration;
-
 use anyhow::{Context, bail, ensure};
 use lab::{Call, Node, Plugins, Pod, Reply, Result, Space, inspect, wait, with_prev};
 use serde_json::{Value, json};
@@ -117,15 +115,11 @@ impl NodePair {
     /// the reference plugin is tentative for a second, and the kernel updates carrier states
     /// asynchronously.
     pub fn same_bridge(&self, name: &str) -> Result {
-        wait::until(
-            Duration::from_secs(4),
-            "equal state of both bridges",
-            || {
-                self.compare("the bridge", |node| {
-                    normalize::bridge(node.space("")?, name)
-                })
-            },
-        )
+        wait::until(wait::TIMEOUT, "equal state of both bridges", || {
+            self.compare("the bridge", |node| {
+                normalize::bridge(node.space("")?, name)
+            })
+        })
     }
 
     /// Fails unless the files of `host-local` are the same on both nodes.

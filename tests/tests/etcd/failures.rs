@@ -4,13 +4,12 @@ use std::time::Duration;
 use anyhow::ensure;
 use lab::inspect::sh;
 use lab::overlay::Member;
+use lab::wait::TIMEOUT;
 use lab::{Fabric, Result, soak, wait};
 
 use crate::etcd::registrations::Registrations;
 use crate::etcd::store::Store;
 use crate::etcd::{cluster, config, ping_all};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The leader is killed, then another member is separated from the others. A new node still joins, and all nodes learn about it.
 pub fn members_fail_one_after_the_other() -> Result {

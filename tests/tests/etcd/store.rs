@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
+use lab::wait::TIMEOUT;
 use nix::sys::signal::Signal;
 
 use lab::{Authority, Daemon, Fabric, Node, Result, wait};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
 const DIRECTORY: &str = "/etc/etcd";
 
 /// How long a write to a slow disk takes.

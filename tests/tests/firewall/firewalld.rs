@@ -37,7 +37,7 @@ fn start_dbus(node: &Node) -> Result<Daemon> {
         "--nopidfile",
     ];
     let daemon = Daemon::start(node.space(), &arguments)?;
-    wait::until(Duration::from_secs(10), "D-Bus daemon", || {
+    wait::until(wait::TIMEOUT, "D-Bus daemon", || {
         node.run(|| std::os::unix::net::UnixStream::connect(SOCKET).map(drop))
             .with_context(|| daemon.log().unwrap_or_default())
     })?;

@@ -1,15 +1,14 @@
 //! Installations into directories that are in use: by a running plugin, by another installation, or read-only.
 use std::fs;
 use std::io::{ErrorKind, Write};
-use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
+use lab::wait::TIMEOUT;
 use lab::{Node, Result, wait};
 
 use crate::install::failures::machine_with_foreign_plugin;
 use crate::install::machine::*;
 
-const TIMEOUT: Duration = Duration::from_secs(10);
 /// Starts a plugin that reads its configuration from a named pipe, and so runs until the test writes there.
 const BLOCKED_PLUGIN: &str = "mkfifo /run/conf; exec /opt/cni/bin/bridge </run/conf";
 

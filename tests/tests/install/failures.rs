@@ -1,11 +1,16 @@
 //! Installations that fail or are killed at any point.
 use std::fs;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use lab::inspect::sh;
-use lab::{Node, Output, Result};
+use lab::{Node, Output, Result, soak};
 
 use crate::install::machine::*;
+
+/// More than an installation has.
+const MAX_RENAMES: usize = 200;
+/// The renames between this number of first and of last ones create links, all in the same way.
+const DISTINCT_RENAMES: usize = 5;
 
 /// A failed installation leaves no file. A failed upgrade keeps the old version.
 pub fn full_or_read_only_disk_leaves_the_old_state() -> Result {
@@ -87,24 +92,37 @@ pub fn killed_installation_can_be_continued_or_removed() -> Result {
 }
 
 /// Repeats the installation on a new machine, with a fault injected into its first rename, its second, and so on, until one
-/// succeeds because it has fewer renames. Calls `check` after each failed one with the files from before and the number of
-/// the rename.
+/// succeeds because it has fewer renames. The short version omits most of the links. Calls `check` after each failed one with the
+/// files from before and the number of the rename.
 fn at_each_rename(
     fault: &str,
     mut check: impl FnMut(&Node, &[String], &Output, usize) -> Result,
 ) -> Result {
-    for rename in 1.. {
+    let mut fails_at = |rename: usize| -> Result<bool> {
         let (node, before) = machine_with_foreign_plugin()?;
         let inject = format!("inject=rename,renameat,renameat2:{fault}:when={rename}");
         let output = run_traced(&node, &inject, "--with-conf --replace")?;
-        if output.status.success() {
-            ensure!(rename > 8, "only {} renames", rename - 1);
-            return Ok(());
+        if !output.status.success() {
+            check(&node, &before, &output, rename).with_context(|| {
+                format!("rename {rename}: {output:?}, {:#?}", files(&node, false))
+            })?;
         }
-        check(&node, &before, &output, rename)
-            .with_context(|| format!("rename {rename}: {output:?}, {:#?}", files(&node, false)))?;
+        Ok(!output.status.success())
+    };
+    let step = if soak::is_on() { 1 } else { 7 };
+    let later = (DISTINCT_RENAMES..MAX_RENAMES).step_by(step);
+    for rename in (1..DISTINCT_RENAMES).chain(later) {
+        if !fails_at(rename)? {
+            let mut last = rename - 1;
+            while last > 0 && !fails_at(last)? {
+                last -= 1;
+            }
+            ensure!(last >= 8, "only {last} renames");
+            return (last + 1 - DISTINCT_RENAMES..last)
+                .try_for_each(|rename| fails_at(rename).map(drop));
+        }
     }
-    Ok(())
+    bail!("the installation has more than {MAX_RENAMES} renames")
 }
 
 /// A machine with a foreign `bridge` plugin, which `--replace` replaces, and its files.

@@ -28,7 +28,6 @@ pub fn new_machine() -> Result<Node> {
     }
     let shipped = [
         ("install.sh", find::workspace().join("install.sh")),
-        ("dist/heddle", find::heddle()?),
         ("dist/heddle-cni", find::heddle_cni()?),
     ];
     mount_tmpfs(&node, "/opt", "mode=755")?;
@@ -42,6 +41,7 @@ pub fn new_machine() -> Result<Node> {
     for (name, file) in shipped {
         write(&node, &format!("{ARCHIVE_DIR}/{name}"), fs::read(file)?)?;
     }
+    node.add_program(&find::heddle()?, &format!("{ARCHIVE_DIR}/dist/heddle"))?;
     Ok(node)
 }
 

@@ -26,7 +26,7 @@ fn conf_of(kind: &str, own: Value, changes: Value) -> Value {
 
 /// With kernel support ADD and CHECK succeed. Without it, ADD and STATUS name the missing kind of
 /// link, and nothing is left, also no lease.
-pub fn missing_kernel_support_is_reported() -> Result {
+pub fn kernel_support_is_used_or_reported_as_missing() -> Result {
     for conf in [ipvlan(json!({})), vlan(json!({})), dummy(json!({}))] {
         let testbed = Testbed::new()?;
         let kind = conf["type"].as_str().unwrap_or_default();

@@ -103,7 +103,7 @@ pub fn program_exchanges_packets_with_the_pod() -> Result {
             }
         };
         let replied = pod.run(|| -> Result<bool> {
-            let deadline = Instant::now() + Duration::from_secs(5);
+            let deadline = Instant::now() + lab::wait::TIMEOUT;
             let mut buffer = vec![0; 2048];
             while Instant::now() < deadline {
                 program.send(&frame)?;

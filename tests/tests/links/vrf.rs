@@ -12,7 +12,7 @@ fn vrf(changes: Value) -> Value {
     conf::with(plain, changes)
 }
 
-pub fn missing_kernel_support_is_reported() -> Result {
+pub fn kernel_support_is_used_or_reported_as_missing() -> Result {
     let chain = Chain::new()?;
     let pod = chain.attach("pod")?;
     if Need::Link("vrf").missing().is_none() {

@@ -1,16 +1,12 @@
 //! A whole chain of plugins, switched from the reference plugins to Heddle and back. One pod of
 //! each stays on the node and must not be affected.
-use std::time::Duration;
-
 use anyhow::{Context, ensure};
 use lab::chain::drop_forwarded_packets;
-use lab::inspect::{ruleset, sh};
+use lab::inspect::{ruleset, sh, wait_for_final_addresses};
 use lab::whole_chain::WholeChain;
-use lab::{Node, Plugins, Pod, Result, Snapshot, conf, wait};
+use lab::{Node, Plugins, Pod, Result, Snapshot, conf};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha512};
-
-const DAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One node with both sets of plugins and the same configurations for both.
 struct Testbed {
@@ -103,11 +99,7 @@ impl Testbed {
     /// The reference plugin does not skip duplicate address detection, so the local route of the
     /// bridge's IPv6 address appears later.
     fn snapshot(&self) -> Result<Snapshot> {
-        wait::until(DAD_TIMEOUT, "end of duplicate address detection", || {
-            let tentative = sh(self.node.space(), "ip -6 address show tentative")?;
-            ensure!(tentative.is_empty(), "{tentative}");
-            Ok(())
-        })?;
+        wait_for_final_addresses(self.node.space())?;
         Ok(self.heddle.snapshot()?.without(&["/run/xtables.lock"]))
     }
 }

@@ -3,7 +3,6 @@ use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::thread;
-use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use lab::inspect::sh;
@@ -11,9 +10,9 @@ use lab::overlay::Placed;
 use lab::{Result, Space, soak, wait};
 use serde_json::json;
 
+use crate::network_policy::TIMEOUT;
 use crate::network_policy::attempt::{self, Outcome, attempt};
 use crate::network_policy::testbed::{Testbed, policy, send_all_errors};
-use crate::network_policy::{INTERVAL_TIMEOUT, TIMEOUT};
 
 /// Pods that exist at the same time in a range of 61 addresses.
 const LIVE_PODS: usize = 30;
@@ -164,9 +163,7 @@ pub fn released_addresses_are_unknown_until_the_next_admission() -> Result {
     let (first, second) = (member.add_pod("first")?, member.add_pod("second")?);
     expect(&second, true)?;
     member.delete_pod(&second.pod)?;
-    wait::until(INTERVAL_TIMEOUT, "unknown address", || {
-        expect(&second, false)
-    })?;
+    wait::until(TIMEOUT, "unknown address", || expect(&second, false))?;
     expect(&first, true)?;
     // The next pod gets the address before the daemon has noticed the end of the previous one.
     member.delete_pod(&first.pod)?;
@@ -180,8 +177,11 @@ pub fn released_addresses_are_unknown_until_the_next_admission() -> Result {
         wait::until(TIMEOUT, "lease of the next pod", || {
             sh(member.node.space(), &lease)
         })?;
-        let admission = Duration::from_secs(3);
-        wait::until(admission, "unknown address", || expect(&first, false))?;
+        wait::until(TIMEOUT, "unknown address", || expect(&first, false))?;
+        ensure!(
+            !late.is_finished(),
+            "the address was known during the admission"
+        );
         ensure!(late.join().unwrap().is_err(), "admitted without a pod");
         Ok(())
     })

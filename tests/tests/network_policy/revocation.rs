@@ -1,14 +1,13 @@
 //! Existing connections that a change of the policies forbids, with and without the fast path.
 use std::io::{Read, Write};
-use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::net::{IpAddr, TcpStream, UdpSocket};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use lab::Result;
 use lab::overlay::Placed;
-use lab::probe::{LossMeter, UdpEcho};
+use lab::probe::{LossMeter, UdpEcho, ping};
+use lab::{Result, repeat_during};
 use serde_json::json;
 
 use crate::network_policy::TIMEOUT;
@@ -37,6 +36,12 @@ fn end_revoked_connections(config: &str) -> Result {
     ];
     let friend = testbed.add(1, "friend", "app=friend")?;
     wait_for_fast_path(&testbed, config, [2, 2])?;
+    // Pods and policies have separate watches, so the policy could overtake the addresses of the friend.
+    testbed.wait_in_force()?;
+    // A new IPv6 address is reachable only after the kernel has joined its solicited-node multicast group.
+    for address in &server.addresses {
+        ping(friend.pod.space(), *address)?;
+    }
     let _services = testbed.serve(&server, &[80])?;
     let addresses = server.addresses.iter();
     let echoes = addresses.map(|address| UdpEcho::start(server.pod.space(), (*address, 80).into()));
@@ -73,7 +78,7 @@ fn end_revoked_connections(config: &str) -> Result {
     testbed.objects.set("networkpolicies", policy("p", &spec));
     testbed.wait_in_force()?;
     for (address, socket) in sockets {
-        socket.set_read_timeout(Some(Duration::from_secs(1)))?;
+        socket.set_read_timeout(Some(SILENCE))?;
         let echo = socket.send(b"x").and_then(|_| socket.recv(&mut [0]));
         ensure!(echo.is_err(), "UDP to {address} continues");
     }
@@ -108,47 +113,44 @@ fn cut_off_udp_servers(config: &str) -> Result {
     let server = testbed.add(0, "server", "app=server")?;
     let client = testbed.add(1, "client", "app=client")?;
     wait_for_fast_path(&testbed, config, [1, 1])?;
-    let stop = AtomicBool::new(false);
-    thread::scope(|scope| {
-        let attempt = || -> Result {
-            let mut sockets = Vec::new();
-            for address in &server.addresses {
-                let sender = server.pod.run(|| UdpSocket::bind((*address, 80)))?;
-                let socket = open(&client, *address)?;
-                for _ in 0..ROUND_TRIPS {
-                    socket.send(b"x")?;
-                    let (_, from) = sender.recv_from(&mut [0])?;
-                    sender.send_to(b"x", from)?;
-                    socket.recv(&mut [0])?;
-                }
-                let to = socket.local_addr()?;
-                let stop = &stop;
-                scope.spawn(move || send_until(stop, &sender, to));
-                sockets.push(socket);
-            }
-            let all = json!({"podSelector": {}, "policyTypes": ["Ingress", "Egress"]});
-            testbed.objects.set("networkpolicies", policy("p", &all));
-            for socket in sockets {
-                socket.set_read_timeout(Some(SILENCE))?;
-                let start = Instant::now();
-                while socket.recv(&mut [0]).is_ok() {
-                    ensure!(start.elapsed() < TIMEOUT, "the server is not cut off");
-                }
-            }
-            Ok(())
-        };
-        let result = attempt();
-        stop.store(true, Ordering::Relaxed);
-        result
-    })
-}
-
-fn send_until(stop: &AtomicBool, socket: &UdpSocket, to: SocketAddr) {
-    while !stop.load(Ordering::Relaxed) {
-        // A refused datagram causes an error of the next call.
-        let _ = socket.send_to(b"x", to);
-        thread::sleep(Duration::from_millis(1));
+    let (mut senders, mut sockets) = (Vec::new(), Vec::new());
+    for address in &server.addresses {
+        let sender = server.pod.run(|| UdpSocket::bind((*address, 80)))?;
+        sender.set_read_timeout(Some(TIMEOUT))?;
+        let socket = open(&client, *address)?;
+        for _ in 0..ROUND_TRIPS {
+            socket.send(b"x")?;
+            let (_, from) = sender.recv_from(&mut [0])?;
+            sender.send_to(b"x", from)?;
+            socket.recv(&mut [0])?;
+        }
+        senders.push((sender, socket.local_addr()?));
+        sockets.push(socket);
     }
+    let send = || {
+        for (sender, to) in &senders {
+            // A refused datagram causes an error of the next call.
+            let _ = sender.send_to(b"x", to);
+        }
+        thread::sleep(Duration::from_millis(1));
+        Ok(())
+    };
+    repeat_during(send, || {
+        for socket in &sockets {
+            socket.recv(&mut [0]).context("without a policy")?;
+        }
+        let all = json!({"podSelector": {}, "policyTypes": ["Ingress", "Egress"]});
+        testbed.objects.set("networkpolicies", policy("p", &all));
+        testbed.wait_in_force()?;
+        for socket in &sockets {
+            socket.set_read_timeout(Some(SILENCE))?;
+            let start = Instant::now();
+            while socket.recv(&mut [0]).is_ok() {
+                ensure!(start.elapsed() < TIMEOUT, "the server is not cut off");
+            }
+        }
+        Ok(())
+    })
 }
 
 fn open(client: &Placed, server: IpAddr) -> Result<UdpSocket> {

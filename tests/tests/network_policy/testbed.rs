@@ -20,6 +20,8 @@ const NODES: [(&str, u8, u8, [&str; 2]); 2] = [
     ("n2", 2, 12, ["192.0.2.12", "fd00:2::12"]),
 ];
 
+pub const API_SERVER: &str = "192.0.1.1:8000";
+
 pub struct Testbed {
     pub objects: FakeObjects,
     pub members: Vec<Member>,
@@ -71,7 +73,7 @@ impl Testbed {
             (name, node)
         });
         let nodes: BTreeMap<String, Value> = nodes.collect();
-        let address = SocketAddr::new([192, 0, 1, 1].into(), 8000);
+        let address = API_SERVER.parse()?;
         let server = FakeApiServer::start_with(fabric.space(), address, nodes, &objects)?;
         let mut members = Vec::new();
         for (name, switch, host, _) in NODES {

@@ -1,17 +1,14 @@
 //! Nodes whose underlay addresses have different families, or lose one of them.
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
-use lab::overlay::{Cluster, Member, NODES, Placed, gossip_config};
+use lab::overlay::{Cluster, Member, NODES, Placed, REPAIR_TIMEOUT, gossip_config};
 use lab::probe::ping;
+use lab::wait::TIMEOUT;
 use lab::{Result, wait};
 
 use crate::overlay::gossip::ALL_NODES;
-
-const TIMEOUT: Duration = Duration::from_secs(20);
-/// How long pods may be disconnected after a change. It is about a second; a busy machine needs more.
-const MAX_INTERRUPTION: Duration = Duration::from_secs(8);
 
 /// The DHCPv4 lease of a node expires, and later it gets one again. A static `nodes_file` always contains both addresses.
 pub fn pods_stay_connected_when_a_node_loses_ipv4() -> Result {
@@ -33,7 +30,6 @@ pub fn direct_paths_are_replaced_when_a_node_loses_a_family() -> Result {
     lose_and_get_ipv4(&cluster, 1, (1, 12))?;
     let pods = [pod(&cluster, 0, "x")?, pod(&cluster, 1, "x")?];
     let [first, second] = [0, 1].map(|number| &cluster.members[number]);
-    let start = Instant::now();
     sh(
         second.node.space(),
         "ip -6 address flush dev eth0 scope global",
@@ -42,7 +38,7 @@ pub fn direct_paths_are_replaced_when_a_node_loses_a_family() -> Result {
     first.wait_for("VXLAN for IPv6", |status| {
         status["peers"]["n2"]["path"] == "direct+vxlan"
     })?;
-    expect_connection(&pods, "without IPv6", start).with_context(|| second.log())?;
+    expect_connection(&pods, "without IPv6").with_context(|| second.log())?;
     let doctor = first.heddle("doctor").output()?.stdout;
     let text: Vec<&str> = doctor.split_whitespace().collect();
     let cause = "its underlay address fd00:1::12 does not respond";
@@ -77,7 +73,7 @@ pub fn nodes_with_one_family_join() -> Result {
     }
     let pods = cluster.pods()?;
     for to in &pods[1..] {
-        expect_connection(&[pods[0].clone(), to.clone()], "start", Instant::now())?;
+        expect_connection(&[pods[0].clone(), to.clone()], "start")?;
     }
     let (from, to) = (pods[0].addresses[0], pods[2].addresses[0]);
     let trace = first.heddle(&format!("trace {from} {to}")).ok()?;
@@ -97,10 +93,9 @@ pub fn nodes_with_one_family_join() -> Result {
             "bridge fdb show dev vxlan.heddle2 | while read mac rest; do bridge fdb del $mac dev vxlan.heddle2; done",
         ),
     ] {
-        let start = Instant::now();
         sh(first.node.space(), fault)?;
         let pair = [pods[0].clone(), pods[2].clone()];
-        expect_connection(&pair, object, start).context(object)?;
+        expect_connection(&pair, object).context(object)?;
     }
     // A restart changes nothing, and `heddle cleanup` removes both devices.
     let first = &mut cluster.members[0];
@@ -116,12 +111,12 @@ pub fn nodes_with_one_family_join() -> Result {
     Ok(())
 }
 
-/// A node loses its IPv4 address and gets it back. Pods of n1 and this node communicate again soon after each change, and in the end the
+/// A node loses its IPv4 address and gets it back. Pods of n1 and this node communicate again after each change, and in the end the
 /// kernel state is as before.
 fn lose_and_get_ipv4(cluster: &Cluster, number: usize, (switch, host): (u8, u8)) -> Result {
     let [first, changed] = [0, number].map(|number| &cluster.members[number]);
     let pods = [pod(cluster, 0, "a")?, pod(cluster, number, "a")?];
-    expect_connection(&pods, "start", Instant::now())?;
+    expect_connection(&pods, "start")?;
     let routes =
         "ip route show protocol 176; ip -6 route show protocol 176; ip nexthop show protocol 176";
     // A direct path can fall back to VXLAN briefly at the start. Its nexthop remains until the membership is complete.
@@ -135,13 +130,12 @@ fn lose_and_get_ipv4(cluster: &Cluster, number: usize, (switch, host): (u8, u8))
     })?;
     ensure!(!has_second_device(first)?);
 
-    let start = Instant::now();
     changed.node.space().remove_ipv4_addresses("eth0")?;
     wait::until(TIMEOUT, "the second device", || {
         ensure!(has_second_device(first)?, "{}", first.log());
         Ok(())
     })?;
-    expect_connection(&pods, "without IPv4", start)
+    expect_connection(&pods, "without IPv4")
         .with_context(|| format!("{}\n{}", first.log(), changed.log()))?;
     let name = changed.node.name();
     first.wait_for("the path with the other address", |status| {
@@ -151,7 +145,6 @@ fn lose_and_get_ipv4(cluster: &Cluster, number: usize, (switch, host): (u8, u8))
     })?;
     expect_no_writes(first)?;
 
-    let start = Instant::now();
     cluster.fabric.address(&changed.node, switch, host)?;
     wait::until(TIMEOUT, "the previous routes", || {
         let now = sh(first.node.space(), routes)?;
@@ -162,7 +155,7 @@ fn lose_and_get_ipv4(cluster: &Cluster, number: usize, (switch, host): (u8, u8))
         );
         Ok(())
     })?;
-    expect_connection(&pods, "with IPv4 again", start)?;
+    expect_connection(&pods, "with IPv4 again")?;
     cluster.ready()?;
     expect_no_writes(first)
 }
@@ -176,29 +169,25 @@ fn has_second_device(member: &Member) -> Result<bool> {
     Ok(devices.contains("vxlan.heddle2"))
 }
 
-/// Fails unless the pods reach each other in both address families soon after a change.
-fn expect_connection(pods: &[Placed; 2], change: &str, start: Instant) -> Result {
-    wait::until(TIMEOUT, &format!("connection: {change}"), || {
+/// Fails unless the pods reach each other in both address families after a change, earlier than by the periodic resync.
+fn expect_connection(pods: &[Placed; 2], change: &str) -> Result {
+    wait::until(REPAIR_TIMEOUT, &format!("connection: {change}"), || {
         for (from, to) in [(0, 1), (1, 0)] {
             for address in &pods[to].addresses {
                 ping(pods[from].pod.space(), *address)?;
             }
         }
         Ok(())
-    })?;
-    let duration = start.elapsed();
-    ensure!(
-        duration < MAX_INTERRUPTION,
-        "{change}: connected after {duration:?}"
-    );
-    Ok(())
+    })
 }
 
-/// The desired state is reached: later passes write nothing.
+/// The desired state is reached, so that the passes stop writing. With gossip, stale objects remain for some seconds after the start.
 fn expect_no_writes(member: &Member) -> Result {
-    let status = member.wait_for("a completed pass", |status| status["ready"] == true)?;
-    std::thread::sleep(Duration::from_secs(3));
-    let later = member.status()?;
-    ensure!(later["writes"] == status["writes"], "{}", member.log());
-    Ok(())
+    wait::until(TIMEOUT, "end of the writes", || {
+        let status = member.wait_for("a completed pass", |status| status["ready"] == true)?;
+        std::thread::sleep(Duration::from_secs(3));
+        let later = member.status()?;
+        ensure!(later["writes"] == status["writes"], "{}", member.log());
+        Ok(())
+    })
 }

@@ -7,13 +7,11 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, NODES};
+use lab::wait::TIMEOUT;
 use lab::{Result, wait};
 use serde_json::{Value, json};
 
 use super::observability::unpack;
-
-/// Losses are noticed within 15 seconds; a busy machine needs more.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// From n1 to n3 by both address families, from n2 to n3 by IPv6, and all packets of a node whose daemon is stopped.
 pub fn lost_packets_are_reported_with_direction_and_family() -> Result {

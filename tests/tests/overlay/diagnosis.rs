@@ -2,20 +2,18 @@
 mod faults;
 
 use std::fs;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::drill::{Asked, names};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, GOSSIP_KEY, Member, gossip_config};
+use lab::wait::TIMEOUT;
 use lab::{Result, wait};
 use serde_json::Value;
 
 use self::faults::{FAULTS, Fault, Location};
 use crate::overlay::observability::on_terminal;
 
-/// The upper bound until probes detect a fault, or its end, on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
 const TERMINAL_WIDTH: usize = 80;
 
 pub fn first_problem_is_the_injected_fault() -> Result {
@@ -47,34 +45,24 @@ pub fn first_problem_is_the_injected_fault() -> Result {
 fn expect_diagnosis(cluster: &Cluster, fault: &Fault) -> Result {
     let member = &cluster.members[0];
     let space = match fault.location {
-        Location::Node | Location::StoppedNode => member.node.space(),
+        Location::Node | Location::RepairingNode | Location::StoppedNode => member.node.space(),
         Location::Underlay => cluster.fabric.space(),
     };
     member.pause(fault.location == Location::StoppedNode)?;
-    // A running daemon can repair the fault before the command sees it. Then the fault is injected again.
-    let diagnosed = wait::until(TIMEOUT, "diagnosis", || {
-        sh(space, fault.inject)?;
-        let problem = wait::until(fault.detection_timeout(), "problem", || {
-            let problem = fault.command.mark(member)?;
-            let text = problem.as_ref().map(|problem| problem.text.as_str());
-            ensure!(
-                text.is_some_and(|text| text.contains(fault.text)),
-                "{problem:#?}"
-            );
-            Ok(problem)
-        });
-        let reverted = sh(space, fault.revert);
-        names(
-            fault.name,
-            fault.command,
-            problem?,
-            fault.text,
-            fault.remedy,
-        )?;
-        reverted.map(drop)
-    });
+    sh(space, fault.inject)?;
+    let problem = wait::until(TIMEOUT, "problem", || {
+        let problem = fault.command.mark(member)?;
+        let text = problem.as_ref().map(|problem| problem.text.as_str());
+        let is_reported = text.is_some_and(|text| text.contains(fault.text));
+        if !is_reported && fault.location == Location::RepairingNode {
+            sh(space, fault.inject)?;
+        }
+        ensure!(is_reported, "{problem:#?}");
+        Ok(problem)
+    })?;
+    names(fault.name, fault.command, problem, fault.text, fault.remedy)?;
+    sh(space, fault.revert)?;
     member.pause(false)?;
-    diagnosed?;
     wait::until(TIMEOUT, "healthy node", || {
         expect_no_problem(member, Asked::Doctor)?;
         expect_no_problem(member, fault.command)

@@ -1,14 +1,12 @@
 //! `heddle doctor --fix`, faults of other nodes, and `heddle gc`.
 use std::fs;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, gossip_config};
+use lab::wait::TIMEOUT;
 use lab::{Result, wait};
 use serde_json::Value;
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `--fix` repairs a sysctl, but does not remove a foreign network configuration.
 pub fn fix_applies_only_safe_remedies() -> Result {

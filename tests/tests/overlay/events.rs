@@ -4,10 +4,10 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, NODES};
+use lab::wait::TIMEOUT;
 use lab::{Result, wait};
 use serde_json::Value;
 
-const TIMEOUT: Duration = Duration::from_secs(20);
 const QUIET_TIME: Duration = Duration::from_secs(3);
 
 pub fn changes_are_reported_with_object_and_remedy() -> Result {

@@ -37,14 +37,10 @@ pub fn nodes_find_each_other() -> Result {
     let third = &cluster.members[2];
     sh(third.node.space(), "ip address flush dev eth0 scope global")?;
     cluster.fabric.address(&third.node, 2, 77)?;
-    wait::until(
-        Duration::from_secs(15),
-        "connection to the new address",
-        || {
-            ping(pods[0].pod.space(), pods[2].addresses[0])?;
-            ping(pods[1].pod.space(), pods[2].addresses[1])
-        },
-    )
+    wait::until(wait::TIMEOUT, "connection to the new address", || {
+        ping(pods[0].pod.space(), pods[2].addresses[0])?;
+        ping(pods[1].pod.space(), pods[2].addresses[1])
+    })
     .map(drop)
 }
 
@@ -92,7 +88,7 @@ pub fn claim_survives_an_outage_of_the_elector() -> Result {
     })?;
     ensure!(status["pod_cidrs"] == cidrs, "{status:#}");
     cluster.members[2].add_pod("accepted")?;
-    let status = wait::until(Duration::from_secs(50), "unconfirmed claim", || {
+    let status = wait::until(2 * wait::TIMEOUT, "unconfirmed claim", || {
         let status = cluster.members[2].status()?;
         let problems = status["problems"].to_string();
         ensure!(
@@ -122,7 +118,7 @@ pub fn unreachable_node_is_removed() -> Result {
     cluster.fabric.plugged(&cluster.members[2].node, false)?;
     cluster.members[2].stop(true)?;
     let first = &cluster.members[0];
-    wait::until(Duration::from_secs(40), "removal of n3", || {
+    wait::until(wait::TIMEOUT, "removal of n3", || {
         let status = first.status()?;
         ensure!(status["peers"]["n3"].is_null(), "{status:#}");
         let objects = sh(
@@ -171,7 +167,7 @@ pub fn exhausted_cluster_cidr_is_reported() -> Result {
     let two_cidrs = "node_prefix_v4 = 17\nnode_prefix_v6 = 49";
     let mut cluster = Cluster::new(&gossip_config(&FIRST_NODE, two_cidrs))?;
     cluster.start()?;
-    let rejected = wait::until(Duration::from_secs(20), "node without a CIDR", || {
+    let rejected = wait::until(wait::TIMEOUT, "node without a CIDR", || {
         let all: Vec<Value> = cluster
             .members
             .iter()

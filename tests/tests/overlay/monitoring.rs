@@ -1,4 +1,5 @@
 //! `metrics_port`, and the dashboard and alert rules in `conf/monitoring` with a Prometheus that scrapes the nodes.
+use std::collections::HashSet;
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
@@ -7,6 +8,7 @@ use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, GOSSIP_KEY, Member, gossip_config};
 use lab::probe::http_request;
+use lab::wait::TIMEOUT;
 use lab::{Daemon, Need, Result, find, wait};
 use serde_json::Value;
 
@@ -14,7 +16,6 @@ pub const NEEDS: [Need; 2] = [Need::Program("prometheus"), Need::Program("promto
 const METRICS_PORT: &str = "metrics_port = 7949\nhttp = \"127.0.0.1:7948\"";
 const ADDRESSES: [&str; 3] = ["192.0.1.11:7949", "192.0.1.12:7949", "192.0.2.13:7949"];
 const PROMETHEUS: &str = "http://127.0.0.1:9090";
-const TIMEOUT: Duration = Duration::from_secs(30);
 /// The minimum time between two connections.
 const CONNECTION_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -58,8 +59,8 @@ pub fn metrics_port_serves_only_metrics() -> Result {
 fn request_from(member: &Member, to: &str, request: &str) -> Result<String> {
     let to: SocketAddr = to.parse()?;
     member.node.run(|| {
-        let stream = TcpStream::connect_timeout(&to, Duration::from_secs(1))?;
-        stream.set_read_timeout(Some(Duration::from_secs(10)))?;
+        let stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         http_request(stream, &format!("{request} HTTP/1.1\r\nHost: {to}"))
     })
 }
@@ -74,7 +75,7 @@ pub fn clients_of_the_metrics_port_cause_little_work() -> Result {
     let start = Instant::now();
     (0..100).try_for_each(|_| get().map(drop))?;
     let duration = start.elapsed();
-    ensure!(duration >= 100 * CONNECTION_INTERVAL, "{duration:?}");
+    ensure!(duration >= 99 * CONNECTION_INTERVAL, "{duration:?}");
 
     let requests = "GET /metrics HTTP/1.1\r\nHost: n1\r\n\r\nGET /metrics HTTP/1.1\r\nHost: n1";
     let responses = second
@@ -84,19 +85,24 @@ pub fn clients_of_the_metrics_port_cause_little_work() -> Result {
     ensure!(count == 1, "{count} responses on a connection");
 
     // Each lease changes the metrics, but they are computed once per second.
-    let mut host = 100;
-    wait::until(TIMEOUT, "equal responses", || {
-        let before = get()?;
-        host += 1;
+    let start = Instant::now();
+    let mut responses = HashSet::new();
+    for host in 100..150 {
         let lease = format!("/var/lib/cni/networks/heddle/10.32.1.{host}");
         first.node.run(|| -> Result {
             fs::create_dir_all("/var/lib/cni/networks/heddle")?;
             Ok(fs::write(lease, "c1\r\neth0")?)
         })?;
-        let after = get()?;
-        ensure!(before == after, "{before}\n{after}");
-        Ok(())
-    })
+        let response = get()?;
+        let (_, body) = response.split_once("\r\n\r\n").context("no body")?;
+        responses.insert(body.to_owned());
+    }
+    let (count, seconds) = (responses.len() as u64, start.elapsed().as_secs());
+    ensure!(
+        count <= seconds + 2,
+        "{count} different responses in {seconds} s"
+    );
+    Ok(())
 }
 
 /// Prometheus on n1 scrapes all nodes. Each query of the dashboard has a result, and an alert is raised for an interrupted node.

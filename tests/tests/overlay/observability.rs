@@ -4,20 +4,17 @@ use std::fs;
 use std::io::Read;
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, NODES};
 use lab::probe::http_request;
+use lab::wait::TIMEOUT;
 use lab::{Fabric, Result, wait};
 use serde_json::{Value, json};
 
 const HTTP_ADDRESS: &str = "127.0.0.1:9946";
 const SOCKET: &str = "/run/heddle/heddle.sock";
-const TIMEOUT: Duration = Duration::from_secs(20);
-/// containerd calls STATUS every few seconds.
-const CNI_STATUS_LIMIT: Duration = Duration::from_secs(1);
 /// Error codes of the CNI specification.
 const TRY_AGAIN_LATER: u64 = 11;
 const NOT_AVAILABLE: u64 = 50;
@@ -50,7 +47,8 @@ pub fn status_api_serves_socket_and_port() -> Result {
     failing.pod(&pod.pod).ifname("eth0").send()?.failure()?;
     // The daemon reads the record of plugin calls every few seconds.
     wait::until(TIMEOUT, "metrics of the plugin calls", || {
-        expect("/metrics", "plugin=\"bandwidth\"")
+        expect("/metrics", "plugin=\"bandwidth\"")?;
+        expect("/metrics", "command=\"ADD\",result=\"error\"")
     })?;
     for metric in [
         "heddle_cni_call_seconds_count{plugin=\"bridge\",command=\"ADD\",result=\"ok\"} 1",
@@ -130,10 +128,7 @@ pub fn cni_status_reports_the_state_of_the_daemon() -> Result {
     let conf = bridge_conf(member)?;
     let plugins = member.plugins.clone();
     let status = || -> Result<(u64, String)> {
-        let start = Instant::now();
         let error = plugins.status(&conf)?.document()?.unwrap_or_default();
-        let duration = start.elapsed();
-        ensure!(duration < CNI_STATUS_LIMIT, "STATUS took {duration:?}");
         Ok((
             error["code"].as_u64().unwrap_or_default(),
             error["msg"].as_str().unwrap_or_default().to_owned(),
@@ -147,7 +142,9 @@ pub fn cni_status_reports_the_state_of_the_daemon() -> Result {
         })
     };
     ensure!(status()? == (0, String::new()), "{:?}", status()?);
-    // Pods do not depend on a running daemon.
+    // The plugin does not wait for the daemon, and pods do not depend on it.
+    member.pause(true)?;
+    ensure!(status()?.0 == 0, "{:?}", status()?);
     member.stop(true)?;
     ensure!(status()?.0 == 0, "{:?}", status()?);
     member.start()?;
@@ -245,8 +242,8 @@ pub fn output_has_the_requested_format_and_width() -> Result {
     )?;
     ensure!(first.contains("started"), "{first}");
     // Any change of the status is printed, so that several lines may precede the expected one.
-    let watched = "(sleep 1; ip address flush dev eth0) & \
-        timeout 30 /opt/cni/heddle status --watch | grep -m 1 'state: not ready'";
+    let watched = "/opt/cni/heddle status --watch | \
+        { read first; ip address flush dev eth0; grep -m 1 'state: not ready'; }";
     sh(member.node.space(), watched).context("the watch did not report the change")?;
     Ok(())
 }

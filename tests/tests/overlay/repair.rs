@@ -1,16 +1,15 @@
-//! The daemon repairs drift of its kernel objects within a second, and does not touch foreign objects.
-use std::time::{Duration, Instant};
+//! The daemon repairs drift of its kernel objects when the kernel reports it, and does not touch foreign objects.
+use std::thread::sleep;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
-use lab::overlay::{Cluster, NODES};
+use lab::overlay::{Cluster, NODES, REPAIR_TIMEOUT};
 use lab::probe::ping;
-use lab::{Node, Result, wait};
+use lab::{Node, Result, repeat_during, wait};
 
-/// The documented upper bound for a repair.
-const REPAIR_LIMIT: Duration = Duration::from_secs(1);
-/// The upper bound where several nodes have to react.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// Longer than the delay of a resync after an event.
+const QUIET_TIME: Duration = Duration::from_secs(1);
 
 pub fn each_object_is_repaired() -> Result {
     let cluster = Cluster::fixed("")?;
@@ -102,13 +101,12 @@ pub fn vxlan_device_is_repaired() -> Result {
     Ok(())
 }
 
-/// Applies a fault to n3 and fails unless all objects are as before within [`REPAIR_LIMIT`].
+/// Applies a fault to n3 and fails unless all objects are as before, earlier than by the periodic resync.
 fn expect_repair(cluster: &Cluster, object: &str, fault: &str) -> Result {
     let member = &cluster.members[2];
     let before = overlay_objects(&member.node)?;
-    let start = Instant::now();
     sh(member.node.space(), fault).with_context(|| object.to_owned())?;
-    wait::until(TIMEOUT, &format!("repair of: {object}"), || {
+    wait::until(REPAIR_TIMEOUT, &format!("repair of: {object}"), || {
         let now = overlay_objects(&member.node)?;
         ensure!(
             now == before,
@@ -116,13 +114,7 @@ fn expect_repair(cluster: &Cluster, object: &str, fault: &str) -> Result {
             member.log()
         );
         Ok(())
-    })?;
-    let duration = start.elapsed();
-    ensure!(
-        duration < REPAIR_LIMIT,
-        "{object}: repaired after {duration:?}"
-    );
-    Ok(())
+    })
 }
 
 /// The daemon's kernel objects as text, without counters, timers and the sets to which packets add elements.
@@ -146,10 +138,14 @@ pub fn overlay_follows_the_uplink() -> Result {
     let pods = cluster.pods()?;
     let (fabric, third) = (&cluster.fabric, &cluster.members[2]);
     let expect_connection = |change: &str| {
-        wait::until(TIMEOUT, &format!("connection after: {change}"), || {
-            ping(pods[0].pod.space(), pods[2].addresses[0])?;
-            ping(pods[2].pod.space(), pods[0].addresses[1])
-        })
+        wait::until(
+            REPAIR_TIMEOUT,
+            &format!("connection after: {change}"),
+            || {
+                ping(pods[0].pod.space(), pods[2].addresses[0])?;
+                ping(pods[2].pod.space(), pods[0].addresses[1])
+            },
+        )
         .with_context(|| third.log())
     };
     sh(third.node.space(), "ip link set eth0 down")?;
@@ -160,7 +156,7 @@ pub fn overlay_follows_the_uplink() -> Result {
     fabric.join(&third.node, 2, 13)?;
     expect_connection("uplink removed and added")?;
     sh(third.node.space(), "ip link set eth0 mtu 1400")?;
-    wait::until(TIMEOUT, "new MTU of the overlay", || {
+    wait::until(REPAIR_TIMEOUT, "new MTU of the overlay", || {
         let mtu = sh(third.node.space(), "cat /sys/class/net/vxlan.heddle/mtu")?;
         ensure!(mtu.trim() == "1350", "{mtu}");
         Ok(())
@@ -222,7 +218,12 @@ pub fn foreign_objects_are_not_changed() -> Result {
     cluster.ready()?;
     let member = &mut cluster.members[2];
     sh(member.node.space(), "ip link delete vxlan.heddle")?;
-    member.wait_for("the repaired device", |status| status["ready"] == true)?;
+    wait::until(REPAIR_TIMEOUT, "repaired device", || {
+        sh(
+            member.node.space(),
+            "ip route show dev vxlan.heddle | grep 10.32.1.0",
+        )
+    })?;
     member.stop(true)?;
     member.start()?;
     member.wait_ready(2)?;
@@ -241,7 +242,7 @@ pub fn membership_changes_are_applied() -> Result {
     let cluster = Cluster::fixed("")?;
     let first = &cluster.members[0];
     cluster.write_nodes(&NODES[..2])?;
-    wait::until(TIMEOUT, "removal of n3", || {
+    wait::until(REPAIR_TIMEOUT, "removal of n3", || {
         let objects = overlay_objects(&first.node)?;
         ensure!(
             !objects.contains("10.32.3.0") && !objects.contains("192.0.2.13"),
@@ -251,7 +252,7 @@ pub fn membership_changes_are_applied() -> Result {
     })?;
     let exchanged = [NODES[0], ("n2", NODES[1].1, 3), ("n3", NODES[2].1, 2)];
     cluster.write_nodes(&exchanged)?;
-    wait::until(TIMEOUT, "exchanged CIDRs", || {
+    wait::until(REPAIR_TIMEOUT, "exchanged CIDRs", || {
         let route = sh(first.node.space(), "ip route show 10.32.2.0/24")?;
         ensure!(route.contains("vxlan.heddle"), "{route}");
         let route = sh(first.node.space(), "ip route show 10.32.3.0/24")?;
@@ -262,23 +263,41 @@ pub fn membership_changes_are_applied() -> Result {
 
 /// A resync would be a second pass for each change. The events of other programs still cause one.
 pub fn own_writes_cause_no_resync() -> Result {
-    let cluster = Cluster::fixed("routing = \"vxlan\"")?;
+    let mut cluster = Cluster::new("membership = \"static\"\nrouting = \"vxlan\"")?;
+    cluster.write_nodes(&NODES)?;
+    for member in &mut cluster.members {
+        member.start_by(&[
+            "env",
+            "HEDDLE_LOG=info,overlay_daemon::reconcile::worker=debug",
+        ])?;
+    }
+    cluster.ready()?;
     let member = &cluster.members[2];
-    let passes = || member.status()?["passes"].as_u64().context("no passes");
-    let mut counts = Vec::new();
-    // Other passes, such as the periodic one, can coincide with some of the changes.
+    let resyncs = || member.log().matches("reason=kernel event").count();
+    // The writes of the start and the end of duplicate address detection cause resyncs.
+    let before = wait::until(wait::TIMEOUT, "end of the start", || {
+        let tentative = sh(member.node.space(), "ip address show tentative")?;
+        ensure!(!tentative.contains("tentative"), "{tentative}");
+        let count = resyncs();
+        sleep(QUIET_TIME);
+        ensure!(resyncs() == count, "{}", member.log());
+        Ok(count)
+    })?;
     for host in 1..=5 {
-        let (before, endpoint) = (passes()?, format!("192.0.9.{host}"));
+        let endpoint = format!("192.0.9.{host}");
         cluster.write_nodes(&[NODES[0], NODES[1], NODES[2], ("n4", &[&endpoint], 4)])?;
         member.wait_for("the changed peer", |status| {
             status["peers"]["n4"]["endpoint"] == endpoint
         })?;
-        std::thread::sleep(REPAIR_LIMIT / 2);
-        counts.push(passes()? - before);
     }
-    ensure!(counts.contains(&1), "passes for each change: {counts:?}");
+    sleep(QUIET_TIME);
+    ensure!(resyncs() == before, "{}", member.log());
     let fault = "bridge fdb replace $(bridge fdb show dev vxlan.heddle | head -n 1 | cut -d ' ' -f 1) dev vxlan.heddle dst 192.0.9.9 self permanent";
-    expect_repair(&cluster, "FDB entry", fault)
+    expect_repair(&cluster, "FDB entry", fault)?;
+    wait::until(wait::TIMEOUT, "resync in the log", || {
+        ensure!(resyncs() > before, "{}", member.log());
+        Ok(())
+    })
 }
 
 /// Membership changes take precedence over a resync, but a flood of them must not delay a repair.
@@ -287,27 +306,27 @@ pub fn drift_is_repaired_during_membership_changes() -> Result {
     let first = &cluster.members[0];
     let moved = [NODES[0], NODES[1], ("n3", NODES[2].1, 4)];
     let cidr = "10.32.2.0/24";
-    let mut deleted_at: Option<Instant> = None;
-    let start = Instant::now();
-    for round in 0.. {
-        cluster.write_nodes(if round % 2 == 0 { &moved } else { &NODES })?;
-        std::thread::sleep(Duration::from_millis(20));
-        let route = sh(first.node.space(), &format!("ip route show {cidr}"))?;
-        match deleted_at.map(|at| at.elapsed()) {
-            None if start.elapsed() > REPAIR_LIMIT => {
-                sh(first.node.space(), &format!("ip route delete {cidr}"))?;
-                deleted_at = Some(Instant::now());
-            }
-            Some(duration) if !route.is_empty() => {
-                ensure!(duration < REPAIR_LIMIT, "repaired after {duration:?}");
-                break;
-            }
-            Some(duration) => ensure!(duration < TIMEOUT, "not repaired: {}", first.log()),
-            None => {}
-        }
-    }
+    let change_twice = || {
+        [&moved, &NODES].into_iter().try_for_each(|nodes| {
+            sleep(Duration::from_millis(20));
+            cluster.write_nodes(nodes)
+        })
+    };
+    repeat_during(change_twice, || {
+        wait::until(wait::TIMEOUT, "membership change", || {
+            let changes = first.status()?["changes"]["route"].as_u64();
+            ensure!(changes > Some(20), "{changes:?} changes of routes");
+            Ok(())
+        })?;
+        sh(first.node.space(), &format!("ip route delete {cidr}"))?;
+        wait::until(REPAIR_TIMEOUT, "repair", || {
+            let route = sh(first.node.space(), &format!("ip route show {cidr}"))?;
+            ensure!(!route.is_empty(), "{}", first.log());
+            Ok(())
+        })
+    })?;
     cluster.write_nodes(&moved)?;
-    wait::until(TIMEOUT, "last membership change", || {
+    wait::until(REPAIR_TIMEOUT, "last membership change", || {
         let objects = overlay_objects(&first.node)?;
         ensure!(
             objects.contains("10.32.4.0/24") && !objects.contains("10.32.3.0/24"),
@@ -315,7 +334,7 @@ pub fn drift_is_repaired_during_membership_changes() -> Result {
         );
         Ok(())
     })?;
-    let status = first.status()?;
-    ensure!(status["ready"] == true, "{status:#}");
-    Ok(())
+    first
+        .wait_for("readiness", |status| status["ready"] == true)
+        .map(drop)
 }

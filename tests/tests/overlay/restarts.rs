@@ -1,19 +1,17 @@
 //! Restarts of the daemon lose no packet and change nothing in the kernel. `heddle cleanup` removes everything.
 use std::fs;
-use std::time::Duration;
 
 use anyhow::ensure;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, NODES, gossip_config};
 use lab::probe::{LossMeter, UdpEcho, ping};
-use lab::{Daemon, Result, Snapshot, wait};
+use lab::wait::TIMEOUT;
+use lab::{Daemon, Result, Snapshot, soak, wait};
 use nix::sys::signal::Signal;
 
 use crate::overlay::gossip::ALL_NODES;
 
-const KILLS: usize = 20;
 const CONFIG: &str = "/etc/heddle/heddle.toml";
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The daemons are killed one after the other, and the nodes change while one is down.
 pub fn killed_daemons_lose_no_packet() -> Result {
@@ -33,7 +31,9 @@ pub fn killed_daemons_lose_no_packet() -> Result {
         }
     }
     let with_n9 = [&NODES[..], &[("n9", &["192.0.1.99"][..], 9)]].concat();
-    for round in 0..KILLS {
+    // Six rounds kill each node with both changes.
+    let kills = if soak::is_on() { 20 } else { 6 };
+    for round in 0..kills {
         let member = &mut cluster.members[round % 3];
         member.stop(true)?;
         cluster.write_nodes(if round % 2 == 0 { &with_n9 } else { &NODES })?;
@@ -41,9 +41,7 @@ pub fn killed_daemons_lose_no_packet() -> Result {
         member.start()?;
         member.wait_for("the restarted daemon", |status| status["ready"] == true)?;
     }
-    meters
-        .into_iter()
-        .try_for_each(|meter| expect_no_loss(meter, 10 * KILLS))
+    meters.into_iter().try_for_each(expect_no_loss)
 }
 
 /// The same with gossip, where the daemon does not know its peers right after the start. The peers change nothing either.
@@ -67,9 +65,7 @@ pub fn killed_daemons_with_gossip_lose_no_packet() -> Result {
         let status = peer.status()?;
         ensure!(status["writes"] == before, "{status:#}\n{}", peer.log());
     }
-    meters
-        .into_iter()
-        .try_for_each(|meter| expect_no_loss(meter, 1))
+    meters.into_iter().try_for_each(expect_no_loss)
 }
 
 /// SIGHUP applies a usable configuration without losing a packet. The log contains why another one is rejected.
@@ -109,18 +105,13 @@ pub fn changed_configuration_is_reloaded() -> Result {
     })?;
     member.wait_ready(2)?;
     ensure!(member.pid()? == pid, "the process id changed");
-    // A reload takes less than a tenth of a second.
-    std::thread::sleep(Duration::from_millis(200));
-    expect_no_loss(meter, 100)
+    expect_no_loss(meter)
 }
 
-fn expect_no_loss(meter: LossMeter, min_sent: usize) -> Result {
+/// Also of the datagrams that follow the last change.
+fn expect_no_loss(meter: LossMeter) -> Result {
+    meter.wait_for_datagrams(200)?;
     let loss = meter.stop()?;
-    ensure!(
-        loss.sent >= min_sent,
-        "only {} packets were sent",
-        loss.sent
-    );
     ensure!(
         loss.lost.is_empty(),
         "{} of {} packets lost, the first is number {}; longest gap {:?}",

@@ -5,18 +5,12 @@ pub mod remote;
 pub mod scale;
 pub mod services;
 
-use std::time::Duration;
-
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
-use lab::overlay::{Cluster, Member, Placed};
+use lab::overlay::{Cluster, Member, Placed, REPAIR_TIMEOUT};
+use lab::wait::TIMEOUT;
 use lab::{Result, wait};
 use serde_json::Value;
-
-/// The upper bound for the response of a peer's daemon, which a trace can miss on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(5);
-/// The upper bound until the daemon has repaired the kernel state after a fault.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Traces to pods on the same node, on a node of the same switch and on a node behind the router, to nodes, and to the
 /// outside. The ends can be given as addresses, network namespaces, pod names, and `node`.

@@ -2,7 +2,7 @@
 use anyhow::{Context, ensure};
 use lab::chain::Chain;
 use lab::inspect::{ruleset, sh};
-use lab::{Need, Result, conf, with_prev};
+use lab::{Result, conf, with_prev};
 use serde_json::{Value, json};
 
 use crate::portmap::portmap;
@@ -19,12 +19,7 @@ pub fn add_without_ports_changes_nothing() -> Result {
             .plugins
             .call("ADD", &with_prev(&conf, &pod.result))
             .pod(&pod.pod);
-        let reply = if Need::Program("strace").missing().is_none() {
-            call.traced()
-        } else {
-            call
-        }
-        .send()?;
+        let reply = call.traced().send()?;
         assert_eq!(reply.result()?, pod.result);
         assert_eq!(
             (reply.trace.count(&["socket"]), reply.trace.programs()),

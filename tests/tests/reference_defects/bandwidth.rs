@@ -4,14 +4,14 @@ use lab::inspect::sh;
 use lab::{Case, Need, Result, conf};
 use serde_json::{Value, json};
 
-use crate::reference_defects::{Testbed, any_version, defects};
+use crate::reference_defects::{Testbed, defects};
 
 const RATE: u64 = 80_000_000;
 
 pub fn cases() -> Vec<Case> {
     let cases = defects!(
         "bandwidth",
-        any_version,
+        Need::Reference("bandwidth"),
         [
             missing_prev_result_causes_no_panic,
             runtime_config_adds_limits_missing_in_the_configuration,

@@ -4,15 +4,15 @@ use std::net::SocketAddr;
 use lab::chain::{Attached, drop_forwarded_packets};
 use lab::inspect::sh;
 use lab::probe::{TcpEcho, exchange};
-use lab::{Case, Result, Snapshot, conf};
+use lab::{Case, Need, Result, Snapshot, conf};
 use serde_json::{Value, json};
 
-use crate::reference_defects::{Testbed, any_version, defects};
+use crate::reference_defects::{Testbed, defects};
 
 pub fn cases() -> Vec<Case> {
     defects!(
         "firewall",
-        any_version,
+        Need::Reference("firewall"),
         [
             del_of_the_last_pod_removes_the_policy,
             late_del_keeps_the_rules_of_a_reused_address,

@@ -5,15 +5,15 @@ use std::time::Duration;
 use anyhow::Context;
 use lab::inspect::{conntrack, ruleset, sh};
 use lab::probe::{TcpEcho, exchange};
-use lab::{Case, Result, Space, conf};
+use lab::{Case, Need, Result, Space, conf};
 use serde_json::{Value, json};
 
-use crate::reference_defects::{Testbed, any_version, defects};
+use crate::reference_defects::{Testbed, defects};
 
 pub fn cases() -> Vec<Case> {
     defects!(
         "portmap",
-        any_version,
+        Need::Reference("portmap"),
         [
             invalid_port_is_named_in_the_error,
             unknown_protocol_is_rejected_with_the_valid_ones,
@@ -30,7 +30,7 @@ pub fn cases() -> Vec<Case> {
 pub fn cases_of_nftables() -> Vec<Case> {
     defects!(
         "portmap",
-        supports_nftables,
+        Need::ReferenceNftables,
         [
             del_with_another_backend_removes_all_rules,
             del_keeps_the_rules_of_another_network,
@@ -39,13 +39,6 @@ pub fn cases_of_nftables() -> Vec<Case> {
             add_without_ports_starts_no_process,
         ]
     )
-}
-
-/// Older releases ignore the key and use iptables.
-fn supports_nftables(testbed: &Testbed) -> Result<bool> {
-    let pod = testbed.chain.attach("probe")?;
-    testbed.done("ADD", &tcp(1, json!({"backend": "nftables"})), &pod)?;
-    testbed.has_rule("cni_hostport")
 }
 
 fn portmap(ports: Value, changes: Value) -> Value {

@@ -1,14 +1,14 @@
 //! Defects of the reference `tuning`.
 use lab::inspect::{ip_one, sh};
-use lab::{Case, Result, conf};
+use lab::{Case, Need, Result, conf};
 use serde_json::{Value, json};
 
-use crate::reference_defects::{Testbed, any_version, defects};
+use crate::reference_defects::{Testbed, defects};
 
 pub fn cases() -> Vec<Case> {
     defects!(
         "tuning",
-        any_version,
+        Need::Reference("tuning"),
         [
             del_restores_sysctls,
             mtu_is_set_on_both_ends_of_the_veth_pair,

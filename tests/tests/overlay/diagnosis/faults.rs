@@ -1,15 +1,15 @@
 //! Faults that the tests inject on n1 or on the underlay, with shell commands.
-use std::time::Duration;
-
 use lab::drill::Asked::{self, Doctor, Trace};
 
-use Location::{Node, StoppedNode, Underlay};
+use Location::{Node, RepairingNode, StoppedNode, Underlay};
 
 /// Where a fault is injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Location {
     /// On the node.
     Node,
+    /// On the node, whose daemon reverts it at some time, possibly before the command sees it.
+    RepairingNode,
     /// On the node, while its daemon is suspended, which would repair it at once.
     StoppedNode,
     /// On the router. Only probes can detect the fault.
@@ -28,18 +28,6 @@ pub struct Fault {
     pub text: &'static str,
     /// Part of its remedy.
     pub remedy: &'static str,
-}
-
-impl Fault {
-    /// The upper bound until the command reports the fault.
-    pub fn detection_timeout(&self) -> Duration {
-        match self.location {
-            Location::Underlay => Duration::from_secs(40),
-            Location::StoppedNode => Duration::ZERO,
-            // For counters and duplicate address detection in the kernel.
-            Location::Node => Duration::from_secs(3),
-        }
-    }
 }
 
 const fn fault(
@@ -63,11 +51,11 @@ const fn fault(
 pub const FAULTS: [Fault; 37] = [
     fault(
         "a pod with too many connections",
-        Node,
+        RepairingNode,
         Doctor,
         [
             "nft add element inet heddle blocked4 '{ 10.32.1.2 }'",
-            "nft delete element inet heddle blocked4 '{ 10.32.1.2 }'",
+            "nft flush set inet heddle blocked4",
         ],
         [
             "it has reached the limit of 65536 connections",
@@ -76,7 +64,7 @@ pub const FAULTS: [Fault; 37] = [
     ),
     fault(
         "forwarding is off",
-        Node,
+        RepairingNode,
         Doctor,
         [
             "sysctl -qw net.ipv4.ip_forward=0",
@@ -89,7 +77,7 @@ pub const FAULTS: [Fault; 37] = [
     ),
     fault(
         "strict reverse path filter",
-        Node,
+        RepairingNode,
         Doctor,
         [
             "sysctl -qw net/ipv4/conf/vxlan.heddle/rp_filter=1",
@@ -102,7 +90,7 @@ pub const FAULTS: [Fault; 37] = [
     ),
     fault(
         "router advertisements are ignored",
-        Node,
+        RepairingNode,
         Doctor,
         [
             "sysctl -qw net.ipv6.conf.eth0.accept_ra=1",

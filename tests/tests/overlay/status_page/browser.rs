@@ -3,16 +3,15 @@
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use lab::wait::TIMEOUT;
 use lab::{Daemon, Node, Result, wait};
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use serde_json::{Value, json};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// Chromium reads requests from descriptor 3 and writes responses to descriptor 4.
 const COMMAND: &str = "HOME=/run/chromium exec chromium --headless --no-sandbox --disable-gpu --disable-dev-shm-usage --no-first-run \
     --user-data-dir=/run/chromium --remote-debugging-pipe 3</run/requests 4>/run/responses";

@@ -1,17 +1,17 @@
-//! The duration of a trace on a node with 1,000 peers.
+//! The CPU time of a trace on a node with 1,000 peers.
 use std::fmt::Write;
 use std::fs;
-use std::time::{Duration, Instant};
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
+use lab::inspect::sh;
 use lab::overlay::Cluster;
 use lab::{Result, wait};
 
 use super::{TIMEOUT, trace};
 
 const PEERS: usize = 1_000;
-/// For a debug build on a busy machine. A release build needs a fraction of this.
-const DURATION_LIMIT: Duration = Duration::from_millis(1_500);
+/// In seconds, for a debug build. A release build needs a fraction of this.
+const CPU_LIMIT: f64 = 1.5;
 
 pub fn trace_is_fast_with_1000_peers() -> Result {
     let mut cluster = Cluster::new("membership = \"static\"")?;
@@ -44,14 +44,20 @@ pub fn trace_is_fast_with_1000_peers() -> Result {
     }
     let from = cluster.members[0].add_pod("pod")?.addresses[0].to_string();
     let to = cluster.members[1].add_pod("pod")?.addresses[0].to_string();
-    wait::until(TIMEOUT, "trace within the limit", || {
-        let start = Instant::now();
-        let (success, trace) = trace(&cluster.members[0], &from, &to)?;
-        let duration = start.elapsed();
-        ensure!(
-            success && duration < DURATION_LIMIT,
-            "{duration:?}: {trace:#}"
-        );
+    let first = &cluster.members[0];
+    wait::until(TIMEOUT, "trace that arrives", || {
+        let (success, trace) = trace(first, &from, &to)?;
+        ensure!(success, "{trace:#}");
         Ok(())
-    })
+    })?;
+    // The last line is the user and system time of the shell's children: `0m0.120000s 0m0.030000s`.
+    let script = format!("/opt/cni/heddle trace {from} {to} >/dev/null || true; times");
+    let times = sh(first.node.space(), &script)?;
+    let mut seconds = 0.0;
+    for time in times.split_whitespace().skip(2) {
+        let (minutes, rest) = time.split_once('m').context(times.clone())?;
+        seconds += 60.0 * minutes.parse::<f64>()? + rest.trim_end_matches('s').parse::<f64>()?;
+    }
+    ensure!(seconds < CPU_LIMIT, "{times}");
+    Ok(())
 }
