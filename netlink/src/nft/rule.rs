@@ -8,6 +8,11 @@ use crate::attributes;
 use crate::error::{Error, Result};
 use crate::socket::Socket;
 
+/// The offset of `state_mask` in `struct xt_conntrack_mtinfo3` (include/uapi/linux/netfilter/xt_conntrack.h), and its bits.
+pub(super) const STATE_MASK: usize = 150;
+pub(super) const RELATED_ESTABLISHED: u16 = (1 << 1) | (1 << 2);
+pub(super) const DNAT: u16 = 1 << 7;
+
 /// The chain and the comment of a rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuleInfo {
@@ -30,6 +35,8 @@ pub struct RuleHandle {
     pub values: Vec<Vec<u8>>,
     /// The number of packets that its `counter` has counted; 0 if it has none.
     pub packets: u64,
+    /// Whether it has `-m conntrack --ctstate RELATED,ESTABLISHED,DNAT`.
+    pub matches_replies_and_dnat: bool,
 }
 
 /// The rules of one chain, in order.
@@ -76,7 +83,7 @@ pub(crate) fn parse_handle(payload: &[u8]) -> Result<RuleHandle> {
 }
 
 impl RuleHandle {
-    /// Reads one expression: `immediate` (a verdict or a constant), `cmp`, `counter`, or the match `comment` of `iptables`.
+    /// Reads one expression: `immediate` (a verdict or a constant), `cmp`, `counter`, or the match `comment` or `conntrack` of `iptables`.
     fn note(&mut self, expression: &[u8]) {
         /// `NFTA_EXPR_NAME`, `NFTA_EXPR_DATA`.
         const NAME: u16 = 1;
@@ -111,6 +118,11 @@ impl RuleHandle {
             }
             "match" if text(&find(&data, MATCH)) == "comment" => {
                 self.comment = Some(text(&find(&data, INFO)));
+            }
+            "match" if text(&find(&data, MATCH)) == "conntrack" => {
+                let states = (RELATED_ESTABLISHED | DNAT).to_ne_bytes();
+                self.matches_replies_and_dnat =
+                    find(&data, INFO).get(STATE_MASK..STATE_MASK + 2) == Some(&states[..]);
             }
             _ => {}
         }

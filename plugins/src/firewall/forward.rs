@@ -101,6 +101,10 @@ fn add_chains(
     Ok(())
 }
 
+fn is_jump(rule: &RuleHandle) -> bool {
+    CHAINS.iter().any(|chain| jumps_to(rule, chain))
+}
+
 fn jumps_to(rule: &RuleHandle, chain: &str) -> bool {
     rule.comment.as_deref() == Some(JUMP_COMMENT) && rule.jump.as_deref() == Some(chain)
 }
@@ -226,7 +230,6 @@ fn delete_empty_forward(
     transaction: &mut Transaction,
     remaining: &[ChainInfo],
 ) -> netlink::Result<()> {
-    let is_jump = |rule: &RuleHandle| CHAINS.iter().any(|chain| jumps_to(rule, chain));
     let forward = nft.rule_handles(table, FORWARD)?;
     if forward.iter().all(is_jump) {
         match remaining {
@@ -255,7 +258,7 @@ fn remove_one_by_one(
     Ok(())
 }
 
-/// Checks that each existing FORWARD chain jumps to the pod's rules.
+/// Checks that each FORWARD chain that can drop packets jumps to the pod's rules.
 ///
 /// # Errors
 /// Code 999 if rules are missing.
@@ -267,22 +270,31 @@ pub fn check(
 ) -> Result<()> {
     let owner = rules::owner_comment(call);
     for (table, ips) in by_table(addresses) {
-        if ips.is_empty() || nft.chain(table, FORWARD).map_err(kernel)?.is_none() {
+        let Some(base_chain) = nft.chain(table, FORWARD).map_err(kernel)? else {
+            continue;
+        };
+        let forward = nft.rule_handles(table, FORWARD).map_err(kernel)?;
+        // Like a missing chain. Release 41f0dad added no rules without FORWARD, which a later pod may have created.
+        let accepts_all = !base_chain.drops && forward.iter().all(is_jump);
+        if ips.is_empty() || accepts_all {
             continue;
         }
-        let forward = nft.rule_handles(table, FORWARD).map_err(kernel)?;
+        let mut expected: Vec<_> = ips
+            .iter()
+            .flat_map(|ip| pod_rules(*ip, conf.admin_chain.as_deref()))
+            .map(|(chain, _)| chain)
+            .collect();
         for chain in CHAINS {
-            let rules = nft.rule_handles(table, chain).map_err(kernel)?;
-            let count = rules
-                .iter()
-                .filter(|rule| rule.comment.as_ref() == Some(&owner))
-                .count();
-            let expected: usize = ips
-                .iter()
-                .flat_map(|ip| pod_rules(*ip, conf.admin_chain.as_deref()))
-                .filter(|(of, _)| *of == chain)
-                .count();
-            if count < expected || !forward.iter().any(|rule| jumps_to(rule, chain)) {
+            let mut rules = nft.rule_handles(table, chain).map_err(kernel)?;
+            rules.retain(|rule| rule.comment.as_ref() == Some(&owner));
+            // That release had two rules for each address, of which one also accepts connections to host ports.
+            if rules.iter().any(|rule| rule.matches_replies_and_dnat) {
+                expected = vec![POD_CHAIN; 2 * ips.len()];
+            }
+            let count = rules.len();
+            let expected = expected.iter().filter(|of| **of == chain).count();
+            let is_reached = forward.iter().any(|rule| jumps_to(rule, chain));
+            if count < expected || (expected > 0 && !is_reached) {
                 return Err(check_failed(format!(
                     "the host's FORWARD chain does not accept the pod's packets: chain {chain} has {count} of {expected} rules, or FORWARD does not jump to it"
                 )));

@@ -91,7 +91,7 @@ fn remove_owned(is_owned: impl Fn(&str) -> bool) -> Result<()> {
     failures.into_result()
 }
 
-/// Checks that the rules for the pod's addresses exist.
+/// Checks that the rules for the pod's addresses exist, if they are necessary.
 ///
 /// # Errors
 /// Code 999 if rules are missing.
@@ -106,7 +106,8 @@ pub fn check(call: &Call, addresses: &[IpAddr]) -> Result<()> {
             continue;
         };
         let found = rules.iter().filter(|rule| owner(rule) == Some(&label));
-        if found.count() < expected {
+        // Release 41f0dad added no rules.
+        if found.count() < expected && family.can_drop(&rules)? {
             return Err(check_failed(format!(
                 "{}-legacy does not accept the pod's packets in FORWARD: create the pod again",
                 family.program
@@ -138,6 +139,13 @@ impl Legacy {
             let rules = saved.lines().filter(|line| line.starts_with("-A FORWARD "));
             rules.map(str::to_owned).collect()
         }))
+    }
+
+    /// Whether FORWARD, which has these rules, does anything but accept packets.
+    fn can_drop(&self, rules: &[String]) -> Result<bool> {
+        let saved = self.run("save", &["-t", "filter"], "")?;
+        Ok(saved.is_some_and(|saved| saved.contains(":FORWARD DROP"))
+            || rules.iter().any(|rule| !rule.ends_with("-j ACCEPT")))
     }
 
     /// Applies changes to the table `filter`, all or none.

@@ -4,6 +4,7 @@ use ipnetwork::IpNetwork;
 use netlink_packet_core::DefaultNla;
 
 use super::{Expr, Field, Step, bytes, compare};
+use crate::nft::rule::{DNAT, RELATED_ESTABLISHED, STATE_MASK};
 use crate::request::emit;
 
 impl Expr {
@@ -19,12 +20,12 @@ impl Expr {
 
     /// `-m conntrack --ctstate RELATED,ESTABLISHED`.
     pub fn iptables_ctstate_related_established() -> Self {
-        Self::iptables_ctstate((1 << 1) | (1 << 2))
+        Self::iptables_ctstate(RELATED_ESTABLISHED)
     }
 
     /// `-m conntrack --ctstate DNAT`.
     pub fn iptables_ctstate_dnat() -> Self {
-        Self::iptables_ctstate(1 << 7)
+        Self::iptables_ctstate(DNAT)
     }
 
     /// `struct xt_conntrack_mtinfo3` in include/uapi/linux/netfilter/xt_conntrack.h, through `nft_compat`.
@@ -32,7 +33,6 @@ impl Expr {
         /// Length of the structure, a multiple of eight bytes, and offsets of its fields.
         const LENGTH: usize = 168;
         const MATCH_FLAGS: usize = 146;
-        const STATE_MASK: usize = 150;
         /// `XT_CONNTRACK_STATE`.
         const BY_STATE: u16 = 1;
         const REVISION: u32 = 3;
