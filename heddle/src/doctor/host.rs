@@ -1,6 +1,7 @@
 //! Addresses, routes and bridge ports of the node that other programs may have changed.
 
 use netlink::{Link, RouteFilter};
+use overlay_daemon::config::IngressPolicy;
 use overlay_daemon::model::names::PROTOCOL;
 
 use super::context::Context;
@@ -72,11 +73,13 @@ fn foreign_routes(context: &mut Context) -> Vec<Problem> {
     problems
 }
 
-/// The bridge and its ports are up, and ports are not isolated.
+/// The bridge and its ports are up, and ports are isolated only for a policy.
 fn bridge(context: &mut Context, links: &[Link]) -> Vec<Problem> {
     let Some(bridge) = links.iter().find(|link| link.name == context.config.bridge) else {
         return Vec::new();
     };
+    let config = context.config;
+    let isolates = config.network_policy || config.ingress_policy == Some(IngressPolicy::Isolated);
     let up = |link: &Link| format!("ip link set dev {} up", link.name);
     let mut problems = Vec::new();
     if !bridge.up {
@@ -87,7 +90,7 @@ fn bridge(context: &mut Context, links: &[Link]) -> Vec<Problem> {
         .iter()
         .filter(|link| link.master == Some(bridge.index))
     {
-        if port.port.as_ref().is_some_and(|port| port.isolated) {
+        if !isolates && port.port.as_ref().is_some_and(|port| port.isolated) {
             let cause = format!(
                 "this port of {} is isolated, so its pod cannot reach other pods of this node",
                 bridge.name
