@@ -7,7 +7,7 @@ mod failures;
 mod import;
 mod registrations;
 mod scale;
-mod store;
+pub mod store;
 
 use lab::overlay::{Cluster, Member, NEEDS};
 use lab::probe::ping;

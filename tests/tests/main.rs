@@ -8,6 +8,7 @@ mod bgp;
 mod bridge;
 mod chaos;
 mod churn;
+mod compatibility;
 mod crash;
 mod delete_matrix;
 mod differential;
@@ -48,6 +49,7 @@ fn main() -> ExitCode {
         ("bridge", bridge::cases()),
         ("chaos", chaos::cases()),
         ("churn", churn::cases()),
+        ("compatibility", compatibility::cases()),
         ("crash", crash::cases()),
         ("delete_matrix", delete_matrix::cases()),
         ("differential", differential::cases()),

@@ -1,0 +1,59 @@
+//! What a version offers, as one line for each item. Today's lines must include those of every release.
+
+pub mod fields;
+pub mod offers;
+
+use anyhow::ensure;
+use lab::{Result, find, wait};
+
+use self::offers::Lines;
+use super::programs::Programs;
+use super::release::Release;
+use super::testbed::{TIMEOUT, Testbed};
+
+pub fn commands_keys_and_schemas_remain() -> Result {
+    let read = |path: &str| std::fs::read_to_string(find::workspace().join(path)).ok();
+    let today = offers::of_programs(&Programs::current()?, read)?;
+    Release::each_with("offers.txt", |release| {
+        require_all(release, "offers.txt", &today)
+    })
+}
+
+pub fn gossip_node_offers_everything() -> Result {
+    node_offers_everything("gossip")
+}
+
+pub fn kubernetes_node_offers_everything() -> Result {
+    node_offers_everything("kubernetes")
+}
+
+pub fn policy_node_offers_everything() -> Result {
+    node_offers_everything("policy")
+}
+
+pub fn etcd_node_offers_everything() -> Result {
+    node_offers_everything("etcd")
+}
+
+fn node_offers_everything(setup: &'static str) -> Result {
+    let mut testbed = Testbed::new(setup, &Programs::current()?)?;
+    let _pod = testbed.start()?;
+    let file = format!("{setup}/offers.txt");
+    // Some metrics appear with their first measurement.
+    wait::until(TIMEOUT, "complete interface", || {
+        let today = offers::of_node(&testbed.first)?;
+        Release::each_with(&file, |release| require_all(release, &file, &today))
+    })
+}
+
+/// `corrected.txt` lists the lines of a release that were wrong.
+fn require_all(release: &Release, file: &str, today: &Lines) -> Result {
+    let recorded = release.text(file)?;
+    let corrected = release.text("corrected.txt").unwrap_or_default();
+    let missing: Vec<&str> = recorded
+        .lines()
+        .filter(|line| !today.contains(*line) && !corrected.lines().any(|wrong| wrong == *line))
+        .collect();
+    ensure!(missing.is_empty(), "no longer offered: {missing:#?}");
+    Ok(())
+}

@@ -1,0 +1,124 @@
+//! Records a release in `tests/fixtures/releases`. `RELEASING.md` has the commands.
+use std::env;
+use std::fs;
+use std::net::UdpSocket;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use lab::overlay::Member;
+use lab::{Fabric, Node, Result, find, wait};
+use serde_json::json;
+
+use super::configurations::{self, MINIMAL};
+use super::interface::offers::{self, Lines};
+use super::programs::Programs;
+use super::release::{Release, read_files, write_files};
+use super::testbed::{GOSSIP, SETUPS, TIMEOUT, Testbed, json_of, knowledge, read_text};
+
+/// The environment variable with the commit of [`Programs::before`].
+pub const COMMIT: &str = "HEDDLE_RECORD";
+const DIRECTORIES: [&str; 4] = [
+    "etc/heddle",
+    "etc/cni/net.d",
+    "var/lib/heddle",
+    "var/lib/cni",
+];
+
+pub fn interface_and_state() -> Result {
+    let (programs, release) = programs_and_release()?;
+    let read = |path: &str| {
+        let mut git = Command::new("git");
+        git.current_dir(find::workspace());
+        let output = git.args(["show", &format!("{}:{path}", release.commit)]);
+        let output = output.output().ok().filter(|git| git.status.success())?;
+        String::from_utf8(output.stdout).ok()
+    };
+    let example = read("conf/heddle.toml").context("git does not know the commit")?;
+    release.write("example.toml", example)?;
+    release.write("offers.txt", text(&offers::of_programs(&programs, read)?))?;
+    let mut defaults = configurations::effective(&Node::new("n1")?, &programs, MINIMAL)?;
+    defaults.insert("node_name".into(), "n1".into());
+    release.write("defaults.toml", defaults.to_string())?;
+    for setup in SETUPS {
+        let testbed = Testbed::new(setup, &programs)?;
+        let is_supported = testbed.first.heddle("config check").ok().is_ok();
+        if is_supported {
+            record_node(&release, setup, testbed).context(setup)?;
+        }
+    }
+    Ok(())
+}
+
+pub fn wireguard_key() -> Result {
+    let (programs, release) = programs_and_release()?;
+    let fabric = Fabric::new()?;
+    fabric.switch(1)?;
+    let config = format!("{MINIMAL}\nencryption = \"required\"");
+    let mut member = Member::new(&fabric, "n1", 1, 11, &config)?;
+    programs.install(&member)?;
+    member.start()?;
+    let key = wait::until(TIMEOUT, "key", || {
+        read_text(&member, "/var/lib/heddle/wireguard.key")
+    })?;
+    release.write("wireguard.key", key)
+}
+
+fn programs_and_release() -> Result<(Programs, Release)> {
+    let commit = env::var(COMMIT)?;
+    Ok((Programs::before()?, Release { commit }))
+}
+
+fn record_node(release: &Release, setup: &str, mut testbed: Testbed) -> Result {
+    let write = |name: &str, content: String| release.write(&format!("{setup}/{name}"), content);
+    let pod = testbed.start()?;
+    let member = &testbed.first;
+    let known = knowledge(&member.status()?);
+    let peer_cidr = known["n2"][1][0].as_str().context("no CIDR of n2")?;
+    let address = pod.addresses[0].to_string();
+    let complete_files = match setup {
+        "gossip" => vec![("gossip.json", peer_cidr)],
+        "kubernetes" => vec![("kubernetes.json", peer_cidr)],
+        "policy" => vec![("kubernetes.json", peer_cidr), ("policy.json", &address)],
+        _ => vec![("etcd-nodes.json", peer_cidr)],
+    };
+    for (file, content) in complete_files {
+        wait::until(TIMEOUT, file, || {
+            ensure!(read_text(member, &format!("/var/lib/heddle/{file}"))?.contains(content));
+            Ok(())
+        })?;
+    }
+    let root = Path::new("/");
+    let files = member.node.run(|| read_files(root, &DIRECTORIES))?;
+    if release.path(setup).exists() {
+        fs::remove_dir_all(release.path(setup))?;
+    }
+    write_files(&release.path(setup), &files)?;
+    write("knowledge.json", format!("{known:#}\n"))?;
+    write("addresses.json", format!("{}\n", json!(pod.addresses)))?;
+    if setup == "policy" {
+        write("policy.json", format!("{:#}\n", json_of(member, "policy")?))?;
+    }
+    if let Some(etcd) = &testbed.etcd {
+        write("keys.txt", etcd.ctl(0, "get --prefix /heddle/")?)?;
+    }
+    write("offers.txt", text(&offers::of_node(member)?))?;
+    if setup == "gossip" {
+        release.write("gossip/datagram", next_datagram(&mut testbed.first)?)?;
+    }
+    Ok(())
+}
+
+/// Takes the place of the daemon, and receives a datagram from its peer.
+fn next_datagram(member: &mut Member) -> Result<Vec<u8>> {
+    member.stop(true)?;
+    let socket = member.node.run(|| UdpSocket::bind(GOSSIP))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    let mut buffer = [0; 1500];
+    let length = socket.recv(&mut buffer)?;
+    Ok(buffer[..length].to_vec())
+}
+
+fn text(lines: &Lines) -> String {
+    lines.iter().map(|line| format!("{line}\n")).collect()
+}

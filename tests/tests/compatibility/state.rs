@@ -1,0 +1,207 @@
+//! Today's programs open what the releases stored. The membership source is unreachable, so that the files are the only source.
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::IpAddr;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use lab::inspect::sh;
+use lab::{Result, wait};
+use overlay_daemon::config::{Config, Encryption};
+use overlay_daemon::model::tunnel_keys::encode_key;
+use overlay_daemon::node::encryption::load_keys;
+use serde_json::Value;
+
+use super::programs::cnitool;
+use super::release::{Release, read_files};
+use super::testbed::{TIMEOUT, Testbed, json_of, knowledge, read_text};
+
+/// The file that the daemon writes at its start has everything that the release stored.
+pub fn gossip_state_opens() -> Result {
+    Release::each_with("gossip", |release| {
+        let testbed = start_from_files("gossip", release)?;
+        let old = release.json("gossip/var/lib/heddle/gossip.json")?;
+        let new: Value = read_text(&testbed.first, "/var/lib/heddle/gossip.json")?.parse()?;
+        ensure!(new["session"].as_u64() > old["session"].as_u64(), "{new}");
+        for key in ["instance", "private_key", "electors", "known"] {
+            ensure!(contains(&new[key], &old[key]), "{key}: {new}");
+        }
+        // The claim of a restarted node has a new session and attempt.
+        let owners = |state: &Value| -> Vec<_> {
+            let grants = state["grants"].as_array().into_iter().flatten();
+            let owner = |grant: &Value| ["slot", "owner", "instance"].map(|key| grant[key].clone());
+            grants.map(owner).collect()
+        };
+        ensure!(
+            owners(&new).len() == 2 && owners(&new) == owners(&old),
+            "{new}"
+        );
+        ensure!(new["claim"]["slot"] == old["claim"]["slot"], "{new}");
+        Ok(())
+    })
+}
+
+pub fn kubernetes_cache_opens() -> Result {
+    Release::each_with("kubernetes", |release| {
+        start_from_files("kubernetes", release).map(drop)
+    })
+}
+
+pub fn policies_and_their_key_open() -> Result {
+    Release::each_with("policy", |release| {
+        let testbed = start_from_files("policy", release)?;
+        let recorded = release.json("policy/policy.json")?;
+        // The rules exist only for running pods.
+        let pod = testbed.first.node.pod("web")?;
+        let args = "IgnoreUnknown=1;K8S_POD_UID=web";
+        cnitool("del", "heddle", &pod).ok()?;
+        let addresses = recorded["pods"]["default/web"]
+            .as_array()
+            .into_iter()
+            .flatten();
+        let addresses: Vec<_> = addresses.filter_map(Value::as_str).collect();
+        let args = format!("{args};IP={}", addresses.join(","));
+        wait::until(TIMEOUT, "pod", || testbed.first.attach(&pod, &args))?;
+        wait::until(TIMEOUT, "recorded rules", || {
+            let today = json_of(&testbed.first, "policy")?;
+            let is_kept = |key: &str| contains(&today[key], &recorded[key]);
+            ensure!(is_kept("pods") && is_kept("rules"), "{today:#}");
+            Ok(())
+        })?;
+        // The daemon replaces a key that it cannot read.
+        require_unchanged(&testbed, release, "policy", "pod-announcements.key")
+    })
+}
+
+/// With the keys in etcd but without its cache, the node gets its CIDRs again and finds its peer.
+pub fn etcd_cache_and_keys_open() -> Result {
+    Release::each_with("etcd", |release| {
+        let mut testbed = start_from_files("etcd", release)?;
+        testbed.first.stop(false)?;
+        let remove_cache = || fs::remove_file("/var/lib/heddle/etcd-nodes.json");
+        testbed.first.node.run(remove_cache)?;
+        testbed.start_source()?;
+        let etcd = testbed.etcd.as_ref().context("no etcd")?;
+        let keys = release.text("etcd/keys.txt")?;
+        let keys: Vec<&str> = keys.lines().collect();
+        // The registration of a stopped node expires.
+        for pair in keys
+            .chunks_exact(2)
+            .filter(|pair| pair[0] != "/heddle/nodes/n1")
+        {
+            etcd.ctl(0, &format!("put '{}' '{}'", pair[0], pair[1]))?;
+        }
+        let claims = etcd.claims(0)?;
+        testbed.first.start()?;
+        wait::until(TIMEOUT, "registration", || {
+            ensure!(!etcd.ctl(0, "get /heddle/nodes/n1")?.is_empty());
+            Ok(())
+        })?;
+        wait_for_knowledge(&testbed, release, "etcd")?;
+        ensure!(etcd.claims(0)? == claims, "{:?}", etcd.claims(0));
+        let old = release.json("etcd/var/lib/heddle/etcd.json")?;
+        let new: Value = read_text(&testbed.first, "/var/lib/heddle/etcd.json")?.parse()?;
+        ensure!(
+            old["instance"].is_string() && new["instance"] == old["instance"],
+            "{new}"
+        );
+        Ok(())
+    })
+}
+
+/// Without a daemon, which would need a kernel with WireGuard.
+pub fn wireguard_key_opens() -> Result {
+    Release::each_with("wireguard.key", |release| {
+        let directory = tempfile::tempdir()?;
+        let text = release.text("wireguard.key")?;
+        fs::write(directory.path().join("wireguard.key"), &text)?;
+        let config = Config {
+            encryption: Encryption::Required,
+            state_dir: directory.path().into(),
+            ..Config::default()
+        };
+        let keys = load_keys(&config)?.context("no keys")?;
+        let first = encode_key(&keys.private[0].0);
+        ensure!(text.lines().next() == Some(&first), "the key was replaced");
+        Ok(())
+    })
+}
+
+/// The addresses of the recorded pod stay reserved until GC finds that its namespace is gone.
+pub fn leases_and_cached_results_open() -> Result {
+    Release::each_with("gossip", |release| {
+        let testbed = start_from_files("gossip", release)?;
+        let member = &testbed.first;
+        member.wait_for("readiness", |status| status["ready"] == true)?;
+        let addresses: Vec<IpAddr> =
+            serde_json::from_value(release.json("gossip/addresses.json")?)?;
+        let pod = member.node.pod("new")?;
+        for address in &addresses {
+            let taken = member.attach(&pod, &format!("IP={address}"));
+            let error = format!("{:#}", taken.err().context("the lease is ignored")?);
+            ensure!(error.contains(&address.to_string()), "{error}");
+        }
+        cnitool("gc", "heddle", &pod).ok()?;
+        let cached = || read_files(Path::new("/var/lib/cni"), &["results"]);
+        let cached = member.node.run(cached)?;
+        ensure!(cached.is_empty(), "{:?}", cached.keys());
+        let args = format!("IP={},{}", addresses[0], addresses[1]);
+        ensure!(member.attach(&pod, &args)? == addresses);
+        Ok(())
+    })
+}
+
+pub fn saved_sysctls_are_restored() -> Result {
+    Release::each_with("gossip", |release| {
+        let testbed = Testbed::restored("gossip", release)?;
+        let space = testbed.first.node.space();
+        let saved: BTreeMap<String, BTreeMap<String, String>> =
+            serde_json::from_value(release.json("gossip/var/lib/heddle/sysctls.json")?)?;
+        ensure!(!saved.is_empty(), "no sysctl is recorded");
+        for (key, values) in &saved {
+            sh(space, &format!("echo {} >/proc/sys/{key}", values["now"]))?;
+        }
+        testbed.first.heddle("cleanup --force").ok()?;
+        for (key, values) in &saved {
+            let value = sh(space, &format!("cat /proc/sys/{key}"))?;
+            ensure!(value.trim() == values["before"], "{key} = {value}");
+        }
+        Ok(())
+    })
+}
+
+/// Starts only the first node, and waits until it knows what the release knew.
+pub fn start_from_files(setup: &'static str, release: &Release) -> Result<Testbed> {
+    let mut testbed = Testbed::restored(setup, release)?;
+    testbed.first.start()?;
+    wait_for_knowledge(&testbed, release, setup)?;
+    Ok(testbed)
+}
+
+fn wait_for_knowledge(testbed: &Testbed, release: &Release, setup: &str) -> Result {
+    let recorded = release.json(&format!("{setup}/knowledge.json"))?;
+    let is_known = |status: &Value| knowledge(status) == recorded;
+    testbed.first.wait_for("recorded CIDRs", is_known).map(drop)
+}
+
+fn require_unchanged(testbed: &Testbed, release: &Release, setup: &str, name: &str) -> Result {
+    let file = format!("/var/lib/heddle/{name}");
+    let text = read_text(&testbed.first, &file)?;
+    ensure!(
+        text == release.text(&format!("{setup}{file}"))?,
+        "{name} has changed"
+    );
+    Ok(())
+}
+
+/// Whether `new` is `old`, except for added fields.
+fn contains(new: &Value, old: &Value) -> bool {
+    match (new, old) {
+        (_, Value::Null) => true,
+        (_, Value::Object(old)) => old.iter().all(|(key, old)| contains(&new[key], old)),
+        (Value::Array(new), Value::Array(old)) => {
+            new.len() == old.len() && new.iter().zip(old).all(|(new, old)| contains(new, old))
+        }
+        _ => new == old,
+    }
+}

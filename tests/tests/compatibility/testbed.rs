@@ -1,0 +1,165 @@
+//! Two nodes with one of the membership sources. Recordings are those of the first node.
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use lab::kubernetes::{FakeApiServer, FakeObjects, node};
+use lab::overlay::{GOSSIP_KEY, Member, Placed};
+use lab::{Fabric, Result};
+use netlink::Mac;
+use overlay_daemon::model::names::vtep_mac;
+use serde_json::{Value, json};
+
+use super::programs::Programs;
+use super::release::Release;
+use crate::etcd::store::Store;
+
+/// For all states that the cases wait for.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub const SETUPS: [&str; 4] = ["gossip", "kubernetes", "policy", "etcd"];
+/// The value of `http`.
+pub const HTTP: &str = "127.0.0.1:9946";
+/// The gossip address of the first node.
+pub const GOSSIP: &str = "192.0.1.11:7946";
+const API_SERVER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 1, 1)), 8000);
+
+pub struct Testbed {
+    pub first: Member,
+    pub second: Member,
+    pub etcd: Option<Store>,
+    setup: &'static str,
+    objects: FakeObjects,
+    api_server: Option<FakeApiServer>,
+    fabric: Fabric,
+}
+
+impl Testbed {
+    /// Nothing runs yet. `setup` is one of [`SETUPS`].
+    pub fn new(setup: &'static str, programs: &Programs) -> Result<Self> {
+        let kubernetes = "membership = \"kubernetes\"\nkubeconfig = \"/etc/heddle/kubeconfig\"";
+        // With the oldest names of the keys.
+        let keys = match setup {
+            "gossip" => format!("peers = [\"192.0.1.11\"]\nkeys = [\"{GOSSIP_KEY}\"]"),
+            "kubernetes" => format!("{kubernetes}\ningress_policy = \"same-bridge\""),
+            "policy" => format!("{kubernetes}\nnetwork_policy = true"),
+            _ => "membership = \"etcd\"\netcd_endpoints = [\"http://192.0.1.31:2379\"]".to_owned(),
+        };
+        let config = format!("{keys}\ndirect_routing = \"never\"\nhttp = \"{HTTP}\"");
+        let fabric = Fabric::new()?;
+        fabric.switch(1)?;
+        let member = |name, host| -> Result<Member> {
+            let member = Member::new(&fabric, name, 1, host, &config)?;
+            programs.install(&member)?;
+            if keys.contains("kubeconfig") {
+                let kubeconfig = FakeApiServer::kubeconfig(API_SERVER);
+                let write = || fs::write("/etc/heddle/kubeconfig", kubeconfig);
+                member.node.run(write)?;
+            }
+            Ok(member)
+        };
+        Ok(Self {
+            first: member("n1", 11)?,
+            second: member("n2", 12)?,
+            etcd: None,
+            setup,
+            objects: FakeObjects::default(),
+            api_server: None,
+            fabric,
+        })
+    }
+
+    /// Today's programs, and the files of a release on the first node. Nothing runs yet.
+    pub fn restored(setup: &'static str, release: &Release) -> Result<Self> {
+        let testbed = Self::new(setup, &Programs::current()?)?;
+        release.restore(setup, &testbed.first.node)?;
+        Ok(testbed)
+    }
+
+    /// Starts the membership source and both daemons, and adds a pod to the first node.
+    pub fn start(&mut self) -> Result<Placed> {
+        self.start_source()?;
+        self.first.start()?;
+        self.second.start()?;
+        self.first.wait_ready(1)?;
+        self.second.wait_ready(1)?;
+        let mut pod = json!({
+            "metadata": {
+                "name": "web", "namespace": "default", "uid": "web", "labels": {"app": "web"},
+                "creationTimestamp": "2026-01-01T00:00:00Z",
+            },
+            "spec": {"nodeName": "n1", "containers": [{"ports": [{"name": "http", "containerPort": 80}]}]},
+            "status": {"phase": "Pending"},
+        });
+        self.objects.set("pods", pod.clone());
+        let args = "IgnoreUnknown=1;K8S_POD_UID=web";
+        let placed = self.first.add_pod_with_args("web", args)?;
+        let ips: Vec<_> = placed
+            .addresses
+            .iter()
+            .map(|ip| json!({"ip": ip}))
+            .collect();
+        pod["status"] = json!({"phase": "Running", "podIPs": ips});
+        self.objects.set("pods", pod);
+        Ok(placed)
+    }
+
+    pub fn start_source(&mut self) -> Result {
+        match self.setup {
+            "gossip" => {}
+            "etcd" => self.etcd = Some(Store::new(&self.fabric, 1, None)?),
+            _ => self.api_server = Some(self.start_api_server()?),
+        }
+        Ok(())
+    }
+
+    fn start_api_server(&self) -> Result<FakeApiServer> {
+        let namespace = json!({"metadata": {"name": "default", "labels": {"team": "a"}}});
+        self.objects.set("namespaces", namespace);
+        let peers = json!([
+            {"podSelector": {"matchLabels": {"app": "web"}}, "namespaceSelector": {"matchLabels": {"team": "a"}}},
+            {"ipBlock": {"cidr": "192.0.2.0/24", "except": ["192.0.2.128/25"]}},
+        ]);
+        let policy = json!({
+            "metadata": {"name": "web", "namespace": "default"},
+            "spec": {
+                "podSelector": {"matchExpressions": [{"key": "app", "operator": "In", "values": ["web"]}]},
+                "policyTypes": ["Ingress", "Egress"],
+                "ingress": [{"from": peers, "ports": [{"port": "http"}]}],
+                "egress": [{"to": peers, "ports": [{"protocol": "UDP", "port": 50, "endPort": 60}]}],
+            },
+        });
+        self.objects.set("networkpolicies", policy);
+        let nodes = [1, 2].map(|number| {
+            let cidrs = [
+                format!("10.32.{number}.0/24"),
+                format!("fd32:0:0:{number}::/64"),
+            ];
+            let endpoints = format!("192.0.1.1{number},fd00:1::1{number}");
+            let (name, mut node) = node(&format!("n{number}"), &endpoints, &cidrs[0]);
+            // 41f0dad would add it by server-side apply, which this server does not support.
+            let mac = Mac::from(vtep_mac(&name)).to_string();
+            node["metadata"]["annotations"]["heddle.dev/vtep-mac"] = mac.into();
+            node["spec"]["podCIDRs"] = json!(cidrs);
+            (name, node)
+        });
+        let nodes = BTreeMap::from(nodes);
+        FakeApiServer::start_with(self.fabric.space(), API_SERVER, nodes, &self.objects)
+    }
+}
+
+/// The output of a command with `--json`, whatever its exit code.
+pub fn json_of(member: &Member, command: &str) -> Result<Value> {
+    let output = member.heddle(&format!("{command} --json")).output()?;
+    Ok(serde_json::from_str(&output.stdout)?)
+}
+
+/// What a node knows from its state: its CIDRs, and those of its peer.
+pub fn knowledge(status: &Value) -> Value {
+    let peer = &status["peers"]["n2"];
+    json!({"pod_cidrs": status["pod_cidrs"], "n2": [peer["endpoint"], peer["pod_cidrs"]]})
+}
+
+pub fn read_text(member: &Member, file: &str) -> Result<String> {
+    Ok(member.node.run(|| fs::read_to_string(file))?)
+}
