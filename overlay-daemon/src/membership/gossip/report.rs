@@ -15,7 +15,7 @@ use crate::membership::source::{Membership, PeerState};
 use crate::model::Problem;
 use crate::model::view::InvalidNode;
 
-/// After this time a node knows all others: 1,000 nodes that start simultaneously need half of it (docs/gossip.md).
+/// After this time a node knows all others: 1,000 nodes that start simultaneously need half of it in the simulation.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 
 /// Everything that is known at `now`.
