@@ -68,11 +68,11 @@ FLANNEL_LEFT_OUT := pkg/backend/tencentvpc
 # Programs or files, each with its Debian package: for a build, for `make test`, and for all other tests.
 COMPILER := cc:gcc /usr/include/stdio.h:libc6-dev
 FOR_TEST := ip:iproute2 nft:nftables iptables:iptables conntrack:conntrack sysctl:procps strace:strace busybox:busybox-static \
-            /usr/lib/cni/bridge:containernetworking-plugins curl:curl dbus-daemon:dbus-daemon dig:bind9-dnsutils nc:netcat-openbsd \
-            ipvsadm:ipvsadm
+            /usr/lib/cni/bridge:containernetworking-plugins dbus-daemon:dbus-daemon
 RUNTIME  := containerd:containerd runc:runc etcd:etcd-server
 FOR_ALL  := $(RUNTIME) git:git podman:podman etcdctl:etcd-client chromium:chromium prometheus:prometheus bird:bird2 \
-            /usr/lib/frr/bgpd:frr gobgpd:gobgpd rpmbuild:rpm qemu-aarch64-static:qemu-user-static valgrind:valgrind
+            /usr/lib/frr/bgpd:frr gobgpd:gobgpd rpmbuild:rpm qemu-aarch64-static:qemu-user-static valgrind:valgrind \
+            curl:curl dig:bind9-dnsutils nc:netcat-openbsd ipvsadm:ipvsadm
 FOR_LINT := clang:clang llvm-strip:llvm /usr/include/bpf/bpf_helpers.h:libbpf-dev shellcheck:shellcheck
 
 build: compiler ## The static programs, in dist/
