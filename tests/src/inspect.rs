@@ -1,8 +1,8 @@
 //! The state of a namespace as `ip` and `nft` show it, independently of the code under test.
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
-use crate::{Result, Space};
+use crate::{Daemon, Result, Space, wait};
 
 /// The objects that `ip -j -d <words>` prints, for example for `link show dev cbr0`.
 pub fn ip(space: &Space, words: &str) -> Result<Vec<Value>> {
@@ -47,6 +47,24 @@ pub fn conntrack(space: &Space) -> Result<String> {
     space.run(|| std::fs::read_to_string(table)).context(table)
 }
 
+/// Starts `ip monitor` or `nft monitor` with these words, and waits until it has subscribed to the kernel's events. Otherwise an empty
+/// log would prove nothing.
+pub fn monitor(space: &Space, words: &str) -> Result<Daemon> {
+    let monitor = Daemon::start(space, &words.split(' ').collect::<Vec<_>>())?;
+    let pid = monitor.pid().to_string();
+    wait::until(wait::TIMEOUT, &format!("subscription of {words}"), || {
+        let sockets = std::fs::read_to_string(format!("/proc/{pid}/net/netlink"))?;
+        // The third column is the port id, which is the process id for the first socket, and the fourth the mask of the groups.
+        let is_subscribed = |line: &str| {
+            let mut columns = line.split_whitespace().skip(2);
+            columns.next() == Some(&pid) && columns.next() != Some("00000000")
+        };
+        ensure!(sockets.lines().any(is_subscribed), "{sockets}");
+        Ok(())
+    })?;
+    Ok(monitor)
+}
+
 /// Runs a shell script that stops at the first failing command; returns its output.
 pub fn sh(space: &Space, script: &str) -> Result<String> {
     space.command("sh").args(["-ec", script]).ok()
@@ -59,4 +77,13 @@ pub fn tool(space: &Space, program: &str, words: &str) -> Result<Vec<Value>> {
         return Ok(Vec::new());
     }
     serde_json::from_str(&text).with_context(|| format!("{program} {words}"))
+}
+
+/// Waits until duplicate address detection has ended, which changes addresses and routes.
+pub fn wait_for_final_addresses(space: &Space) -> Result {
+    wait::until(wait::TIMEOUT, "end of duplicate address detection", || {
+        let tentative = sh(space, "ip -6 address show tentative")?;
+        ensure!(tentative.is_empty(), "{tentative}");
+        Ok(())
+    })
 }

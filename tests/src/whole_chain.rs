@@ -141,6 +141,18 @@ impl WholeChain {
         self.plugins.call("GC", &conf)
     }
 
+    /// ADD of the whole chain, and GC of the plugins before `plugin`. Returns the call of GC for `plugin`. `bandwidth` is called
+    /// first, because GC of `bridge` also deletes its link and would leave it nothing to do.
+    pub fn gc_after_add(&self, plugin: usize, pod: &Pod, valid: &[&str]) -> Result<Call> {
+        self.add(pod)?;
+        if self.confs[plugin]["type"] != "bandwidth" {
+            for earlier in 0..plugin {
+                self.gc_call(earlier, valid).send()?.done()?;
+            }
+        }
+        Ok(self.gc_call(plugin, valid))
+    }
+
     /// A snapshot of the node without the names of pods, files of the lab and the last reserved address.
     pub fn snapshot(&self) -> Result<Snapshot> {
         Ok(Snapshot::of(self.node.space())?.without(&[

@@ -111,7 +111,7 @@ fn kill_at_each_call(
     ));
     // The number of system calls varies slightly with timing, so a few kills may not be reached.
     anyhow::ensure!(
-        reached * 10 >= kills.len() * 9,
+        reached > 0 && reached * 10 >= kills.len() * 9,
         "{what}: only {reached} of {} kills were made",
         kills.len()
     );
@@ -156,13 +156,7 @@ fn node_is_clean_after_a_killed_gc() -> Result {
         } = &testbed;
         let valid: Vec<&str> = other_pod.iter().map(|(pod, _)| pod.name()).collect();
         for plugin in 0..chain.confs.len() {
-            let prepare = || {
-                chain.add(pod)?;
-                for earlier in 0..plugin {
-                    chain.gc_call(earlier, &valid).send()?.done()?;
-                }
-                Ok(chain.gc_call(plugin, &valid))
-            };
+            let prepare = || chain.gc_after_add(plugin, pod, &valid);
             let what = format!("GC of {}", chain.confs[plugin]["type"]);
             // GC is not given the pod's namespace, so the sysctl there stays changed.
             let recover = || {

@@ -91,7 +91,7 @@ impl fmt::Display for Fault {
 }
 
 impl Trace {
-    /// One fault for each recorded call of these names, with the error of its name.
+    /// One fault for each recorded call of these names, with the error of its name. Panics if there is none: no fault would be tested.
     pub fn faults(&self, kinds: &[(&str, &'static str)]) -> Vec<Fault> {
         let mut faults = Vec::new();
         for (syscall, errno) in kinds {
@@ -103,6 +103,7 @@ impl Trace {
                 nth,
             }));
         }
+        assert!(!faults.is_empty(), "the trace has none of {kinds:?}");
         faults
     }
 

@@ -3,10 +3,10 @@ use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use lab::inspect::sh;
+use lab::inspect::{monitor, sh};
 use lab::overlay::{Cluster, Member};
 use lab::probe::{LossMeter, UdpEcho, ping};
-use lab::{Daemon, Result, soak, wait};
+use lab::{Result, soak, wait};
 
 use crate::bgp::router::{Bird, Frr, ROUTER_ASN, nodes, prepared_nodes, wait_for_routes};
 
@@ -17,7 +17,7 @@ pub fn restarts_lose_no_packet() -> Result {
     wait_for_routes(&cluster, &[1, 2, 3])?;
     cluster.ready()?;
     let pods = cluster.pods()?;
-    let changes = Daemon::start(cluster.fabric.space(), &["ip", "monitor", "route"])?;
+    let changes = monitor(cluster.fabric.space(), "ip monitor route")?;
     let mut meters = Vec::new();
     for address in &pods[2].addresses {
         // A new IPv6 address is reachable only after the kernel has joined its solicited-node multicast group.
@@ -87,7 +87,7 @@ fn expect_only_lost_routes_to_be_removed(mut cluster: Cluster) -> Result {
     for index in [0, 2] {
         wait_for_bfd(&cluster.members[index])?;
     }
-    let changes = Daemon::start(cluster.fabric.space(), &["ip", "monitor", "route"])?;
+    let changes = monitor(cluster.fabric.space(), "ip monitor route")?;
     // A daemon that is killed cannot end its BFD session.
     for (index, kill) in [(0, false), (1, true)] {
         let member = &mut cluster.members[index];

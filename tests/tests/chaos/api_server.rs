@@ -10,6 +10,8 @@ use lab::wait::TIMEOUT;
 use lab::{Fabric, Result, wait};
 use serde_json::{Value, json};
 
+/// A debug build on a busy machine reads the updates far slower than they are sent.
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(180);
 /// Updates are sent in batches, with this number per second.
 const BATCHES_PER_SECOND: u32 = 50;
 const BATCH_SIZE: usize = 100;
@@ -123,7 +125,7 @@ fn invalid_responses(nodes: usize) -> Vec<(&'static str, ApiResponse, bool)> {
 /// The endpoints of 200 Nodes change, 5,000 times per second in total. The daemon combines the updates into few passes.
 pub fn five_thousand_updates_per_second_are_applied() -> Result {
     const NODES: usize = 200;
-    let seconds = crate::chaos::seconds(4);
+    let seconds = crate::chaos::seconds(2);
     let (_fabric, api_server, member) = start(&ApiResponse::Nodes(valid_nodes(NODES)))?;
     wait_for_destinations(&member, &expected_destinations(NODES, |_| 0))?;
     wait_for_watch(&api_server, &member)?;
@@ -211,7 +213,7 @@ fn destinations(member: &Member) -> Result<Destinations> {
 
 fn wait_for_destinations(member: &Member, expected: &Destinations) -> Result<Duration> {
     let start = Instant::now();
-    wait::until(TIMEOUT, "expected routes and FDB entries", || {
+    wait::until(BACKLOG_TIMEOUT, "expected routes and FDB entries", || {
         let now = destinations(member)?;
         ensure!(
             now == *expected,

@@ -41,6 +41,7 @@ impl Testbed {
         verify(&traced)?;
         let long = soak::is_on();
         let faults = traced.trace.failures(&ERRORS, long, !long);
+        ensure!(!faults.is_empty(), "{what} changes nothing");
         let mut failed = 0;
         for fault in &faults {
             let one = || -> Result<bool> {
@@ -121,23 +122,14 @@ pub fn gc_is_completed_by_a_retry() -> Result {
     let testbed = Testbed::new()?;
     let Testbed { chain, pod, .. } = &testbed;
     for plugin in 0..chain.confs.len() {
-        let prepare = || {
-            chain.add(pod)?;
-            for earlier in 0..plugin {
-                chain.gc_call(earlier, &[]).send()?.done()?;
-            }
-            Ok(chain.gc_call(plugin, &[]))
-        };
+        let prepare = || chain.gc_after_add(plugin, pod, &[]);
         let verify = |reply: &Reply| {
-            let first = match reply.is_success() {
-                true => plugin + 1,
-                false => {
-                    reply.failure()?;
-                    0
-                }
-            };
-            for rest in first..chain.confs.len() {
-                chain.gc_call(rest, &[]).send()?.done()?;
+            if !reply.is_success() {
+                reply.failure()?;
+            }
+            let is_done = |other: &usize| *other == plugin && reply.is_success();
+            for other in (0..chain.confs.len()).filter(|other| !is_done(other)) {
+                chain.gc_call(other, &[]).send()?.done()?;
             }
             lab::whole_chain::reset(pod)?;
             testbed.ensure_clean()

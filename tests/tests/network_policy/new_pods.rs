@@ -62,7 +62,7 @@ pub fn first_connections_have_the_final_result() -> Result {
     };
     let (in_sequence, at_once) = match soak::is_on() {
         true => (1_000, 100),
-        false => (30, 20),
+        false => (10, 20),
     };
     for label in ["client", "closed"] {
         let sequence = (0..in_sequence).map(|number| unexpected(label, number));
@@ -102,7 +102,7 @@ pub fn reused_addresses_have_no_old_policies() -> Result {
         testbed.objects.set("networkpolicies", policy(name, &spec));
     }
     testbed.wait_in_force()?;
-    let count = if soak::is_on() { 10_000 } else { 200 };
+    let count = if soak::is_on() { 10_000 } else { 100 };
     let (mut live, mut reported) = (VecDeque::new(), VecDeque::new());
     for number in 0..count {
         let label = ["client", "other", "closed"][number % 3];

@@ -3,7 +3,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use lab::inspect::sh;
+use lab::inspect::{sh, wait_for_final_addresses};
 use lab::overlay::{Cluster, NODES, REPAIR_TIMEOUT};
 use lab::probe::ping;
 use lab::{Node, Result, repeat_during, wait};
@@ -275,9 +275,8 @@ pub fn own_writes_cause_no_resync() -> Result {
     let member = &cluster.members[2];
     let resyncs = || member.log().matches("reason=kernel event").count();
     // The writes of the start and the end of duplicate address detection cause resyncs.
+    wait_for_final_addresses(member.node.space())?;
     let before = wait::until(wait::TIMEOUT, "end of the start", || {
-        let tentative = sh(member.node.space(), "ip address show tentative")?;
-        ensure!(!tentative.contains("tentative"), "{tentative}");
         let count = resyncs();
         sleep(QUIET_TIME);
         ensure!(resyncs() == count, "{}", member.log());

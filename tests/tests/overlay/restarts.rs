@@ -1,12 +1,13 @@
 //! Restarts of the daemon lose no packet and change nothing in the kernel. `heddle cleanup` removes everything.
 use std::fs;
+use std::time::Duration;
 
 use anyhow::ensure;
-use lab::inspect::sh;
+use lab::inspect::{monitor, sh, wait_for_final_addresses};
 use lab::overlay::{Cluster, NODES, gossip_config};
 use lab::probe::{LossMeter, UdpEcho, ping};
 use lab::wait::TIMEOUT;
-use lab::{Daemon, Result, Snapshot, soak, wait};
+use lab::{Result, Snapshot, soak, wait};
 use nix::sys::signal::Signal;
 
 use crate::overlay::gossip::ALL_NODES;
@@ -22,17 +23,22 @@ pub fn killed_daemons_lose_no_packet() -> Result {
         UdpEcho::start(pods[2].pod.space(), (address, 7).into())
     };
     let echoes = [echo(0)?, echo(1)?];
+    // Six rounds kill each node with both changes.
+    let (kills, millis) = if soak::is_on() { (20, 1) } else { (6, 3) };
+    let interval = Duration::from_millis(millis);
     let mut meters = Vec::new();
     for echo in &echoes {
         for pod in &pods[..2] {
             // A new IPv6 address is reachable only after the kernel has joined its solicited-node multicast group.
             ping(pod.pod.space(), echo.address().ip())?;
-            meters.push(LossMeter::start(pod.pod.space(), echo.address())?);
+            meters.push(LossMeter::start_at(
+                interval,
+                pod.pod.space(),
+                echo.address(),
+            )?);
         }
     }
     let with_n9 = [&NODES[..], &[("n9", &["192.0.1.99"][..], 9)]].concat();
-    // Six rounds kill each node with both changes.
-    let kills = if soak::is_on() { 20 } else { 6 };
     for round in 0..kills {
         let member = &mut cluster.members[round % 3];
         member.stop(true)?;
@@ -129,11 +135,7 @@ pub fn restart_without_changes_writes_nothing() -> Result {
     cluster.pods()?;
     for member in &mut cluster.members {
         // The end of duplicate address detection is an event too.
-        wait::until(TIMEOUT, "valid addresses", || {
-            let tentative = sh(member.node.space(), "ip address show tentative")?;
-            ensure!(!tentative.contains("tentative"), "{tentative}");
-            Ok(())
-        })?;
+        wait_for_final_addresses(member.node.space())?;
         let before = Snapshot::of(member.node.space())?.without(&["/run/heddle"]);
         let conflist_stat = "stat -c '%Y %i' /etc/cni/net.d/10-heddle.conflist";
         let conflist_before = sh(member.node.space(), conflist_stat)?;
@@ -141,13 +143,11 @@ pub fn restart_without_changes_writes_nothing() -> Result {
         Snapshot::of(member.node.space())?
             .without(&["/run/heddle"])
             .same_as(&before)?;
-        let events = Daemon::start(
+        let events = monitor(
             member.node.space(),
-            &[
-                "ip", "monitor", "link", "address", "route", "neigh", "nexthop",
-            ],
+            "ip monitor link address route neigh nexthop",
         )?;
-        let nft_events = Daemon::start(member.node.space(), &["nft", "monitor"])?;
+        let nft_events = monitor(member.node.space(), "nft monitor")?;
         member.start()?;
         let status = member.wait_ready(2)?;
         ensure!(status["writes"] == 0, "{status:#}\n{}", member.log());
