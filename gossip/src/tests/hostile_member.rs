@@ -29,13 +29,14 @@ fn published(net: &Net, node: u8) -> Record {
 
 #[test]
 fn records_of_third_nodes_do_not_change() {
-    const NODES: u8 = 52;
     const VICTIM: u8 = 7;
+    // Each node verifies the signatures of all others.
+    let nodes = std::env::var_os("HEDDLE_SOAK").map_or(12, |_| 52);
     let mut net = Net::new();
-    (0..NODES).for_each(|node| net.start(node, &["k"]));
+    (0..nodes).for_each(|node| net.start(node, &["k"]));
     // Until the records are on disk, with the slots.
     net.run(30);
-    let before: Vec<_> = (0..NODES).map(|node| known(&net, node)).collect();
+    let before: Vec<_> = (0..nodes).map(|node| known(&net, node)).collect();
     let now = net.time().wall.as_micros() as u64;
     let victim = published(&net, VICTIM);
     let name = victim.node.name.clone();
@@ -57,7 +58,7 @@ fn records_of_third_nodes_do_not_change() {
         victim.tombstone(),
         with_own_key.tombstone(),
     ];
-    for to in 0..NODES {
+    for to in 0..nodes {
         for record in &hostile {
             let updates = Message::Updates(vec![record.clone()]);
             send_as(&mut net, HOSTILE, to, &updates);
@@ -65,7 +66,7 @@ fn records_of_third_nodes_do_not_change() {
         }
     }
     net.run(30);
-    for (node, before) in (0..NODES).zip(before) {
+    for (node, before) in (0..nodes).zip(before) {
         assert_eq!(known(&net, node), before, "node {node}");
     }
 }
