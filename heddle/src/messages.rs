@@ -56,7 +56,7 @@ fn read_source(directory: &Path, text: &mut String) {
         let path = entry.unwrap().path();
         if path.is_dir() {
             read_source(&path, text);
-        } else {
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
             let source = fs::read_to_string(path).unwrap().replace("\\\"", "\"");
             let mut parts = source.split("\\\n");
             *text += parts.next().unwrap_or_default();
