@@ -18,7 +18,7 @@ const GOBGP: [Need; 1] = [Need::Program("gobgpd")];
 /// The name of a case is the path of its function.
 macro_rules! cases {
     ($($body:path : $needs:expr),* $(,)?) => {
-        [$(Case::new(stringify!($body), $body).needs(NEEDS).needs($needs)),*]
+        vec![$(Case::new(stringify!($body), $body).needs(NEEDS).needs($needs)),*]
     };
 }
 

@@ -28,7 +28,7 @@ use lab::{Case, Need};
 /// The name of a case is the path of its function.
 macro_rules! cases {
     ($($body:path $(: $needs:expr)?),* $(,)?) => {
-        [$(Case::new(stringify!($body), $body).needs(NEEDS)$(.needs($needs))?),*]
+        vec![$(Case::new(stringify!($body), $body).needs(NEEDS)$(.needs($needs))?),*]
     };
 }
 
