@@ -28,6 +28,7 @@ const DIRECTORIES: [&str; 4] = [
 pub fn interface_and_state() -> Result {
     let (programs, release) = programs_and_release()?;
     let read = |path: &str| {
+        #[allow(clippy::disallowed_methods, reason = "no part of the product")]
         let mut git = Command::new("git");
         git.current_dir(find::workspace());
         let output = git.args(["show", &format!("{}:{path}", release.commit)]);

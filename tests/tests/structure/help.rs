@@ -9,6 +9,7 @@ const GLOBAL_OPTIONS: &str = "Configuration options:";
 
 /// The help for these arguments, or the error in them. clap parses all that precede `--help`, and the command does not run.
 pub fn help(arguments: &[&str]) -> Result<String> {
+    #[allow(clippy::disallowed_methods, reason = "it runs the program under test")]
     let mut command = Command::new(find::heddle()?);
     let output = command.env_clear().args(arguments).arg("--help").output()?;
     let error = String::from_utf8(output.stderr)?;
