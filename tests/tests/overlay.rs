@@ -11,7 +11,7 @@ mod errors;
 mod events;
 mod forward;
 mod gossip;
-mod guards;
+pub mod guards;
 mod monitoring;
 mod netem;
 mod observability;

@@ -13,6 +13,7 @@ use overlay_daemon::model::names::ENCRYPTION_TABLE;
 use crate::encryption::{
     KEY_FILE, clear_packets, cluster, expect_encrypted, public_key, wait_for_log,
 };
+use crate::overlay::guards::ports::expect_dropped;
 
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// The interval between the datagrams of each pair of pods.
@@ -234,14 +235,15 @@ pub fn held_port_interrupts_nothing() -> Result {
     cluster.ready()
 }
 
-/// The packets would have the address of the node.
+/// The packets would have the address of the node. On a host that is no node, the ports are ordinary.
 pub fn pods_cannot_send_to_the_ports() -> Result {
     let cluster = cluster("required")?;
     let pod = cluster.members[0].add_pod("pod")?;
-    for (port, is_open) in [(7952, true), (7950, false), (7951, false)] {
+    let (space, node) = (pod.pod.space(), &cluster.members[0]);
+    for port in [7950, 7951] {
+        expect_dropped(space, ([192, 0, 1, 12], port).into(), node)?;
         let server = UdpEcho::start(cluster.fabric.space(), ([192, 0, 1, 1], port).into())?;
-        let echo = exchange_datagram(pod.pod.space(), server.address(), b"hello");
-        ensure!(echo.is_ok() == is_open, "port {port}: {echo:?}");
+        exchange_datagram(space, server.address(), b"hello")?;
     }
     Ok(())
 }

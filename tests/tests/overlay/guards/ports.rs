@@ -117,7 +117,7 @@ fn dropped(member: &Member) -> Result<u64> {
 }
 
 /// Sends one datagram, and waits until the guard of `guarding` has dropped it.
-fn expect_dropped(sender: &Space, to: SocketAddr, guarding: &Member) -> Result {
+pub fn expect_dropped(sender: &Space, to: SocketAddr, guarding: &Member) -> Result {
     let before = dropped(guarding)?;
     let socket = bind(sender, (unspecified(to.ip()), 0))?;
     socket.set_broadcast(true)?;
