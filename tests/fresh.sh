@@ -62,6 +62,9 @@ systemd() {
     create_root
     run chroot "apt-get update && apt-get install -y --no-install-recommends systemd rpm sudo iproute2 nftables ca-certificates" \
         >"$cache/apt.log" 2>&1 || { tail -n 20 "$cache/apt.log"; exit 1; }
+    # The packages for the tests start no service, also not at the next boot.
+    run chroot "scripts/require.sh cron:cron && test \$(systemctl is-enabled cron) = disabled && ! test -e /run/crond.pid &&
+        dpkg --purge cron" >"$cache/apt.log" 2>&1 || { cat "$cache/apt.log"; echo "fresh: cron was started or enabled" >&2; exit 1; }
     # Each machine gets its own at its first boot.
     : >"$root/etc/machine-id"
     mv "$root" "$cache/systemd"
