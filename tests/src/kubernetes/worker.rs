@@ -238,10 +238,11 @@ impl Worker {
 
     /// Restarts kube-proxy in this mode, `iptables` or `nftables`. It removes the rules of the other mode.
     pub fn set_proxy_mode(&mut self, mode: &str) -> Result {
+        // First, because it ends by itself when its file changes.
+        kill(&mut self.running_mut()?.kube_proxy)?;
         let config = KUBE_PROXY_CONFIG.replace("mode: iptables", &format!("mode: {mode}"));
         self.node()
             .run(|| fs::write(format!("{CONFIG_DIR}/proxy.yaml"), config))?;
-        kill(&mut self.running_mut()?.kube_proxy)?;
         let kube_proxy = self.launch_kube_proxy(self.processes())?;
         self.running_mut()?.kube_proxy = kube_proxy;
         Ok(())
