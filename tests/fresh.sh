@@ -38,7 +38,11 @@ main() {
         echo "fresh: INSTALL_PACKAGES=no does not end with the names of the missing programs" >&2
         exit 1
     fi
-    run chroot "make demo && make test SUITES='$SUITES'"
+    for command in "make demo" "make test SUITES='$SUITES'"; do
+        start=$(date +%s)
+        run chroot "$command"
+        echo "fresh: $command took $(($(date +%s) - start)) s"
+    done
     run isolated "make demo"
     [ ! -e "$root/usr/sbin/policy-rc.d" ] || { echo "fresh: services still cannot start" >&2; exit 1; }
     state >"$cache/after"
