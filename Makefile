@@ -128,7 +128,7 @@ test: test-deps programs ## The tests of all crates except for those in tests/sl
 	@$(if $(SUITES),$(call run_tests,--test suites --test structure,$(SUITES)),$(call run_tests,,--quick))
 
 # After `make test`, `make test-all -o test` runs the rest.
-test-all: test deps build previous-release ## The same, then the examples in the documentation and the slow tests
+test-all: test programs deps build previous-release ## The same, then the examples in the documentation and the slow tests
 	cargo test --locked --workspace --doc --quiet
 	@$(call run_tests,,--slow)
 
