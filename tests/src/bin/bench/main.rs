@@ -1,7 +1,7 @@
 //! `make bench`: compares Heddle with the reference plugins, with flanneld, and with the minimum that the kernel needs.
 //!
-//! `BENCH=pod,chain` selects sections, `BENCH=quick` the most important ones with fewer rounds. Only a complete run is written to
-//! `docs/benchmarks`.
+//! `BENCH=pod,chain` selects sections, `BENCH=quick` the most important ones with fewer rounds. A complete run is written to
+//! `docs/benchmarks`, sections only with `KEEP=1`.
 //!
 //! # Layout
 //!
@@ -110,6 +110,8 @@ fn bench() -> Result {
     }
     if picked.is_empty() {
         output::keep(&findings)?;
+    } else if std::env::var_os("KEEP").is_some() {
+        output::keep_sections(&picked, &findings)?;
     }
     Ok(())
 }

@@ -3,13 +3,17 @@ use std::fmt::Write;
 use std::fs;
 use std::path::Path;
 
+use anyhow::Context;
 use lab::report::Table;
 use lab::{Result, find, headline};
 
 use crate::plot;
-use crate::row::{Findings, Row};
+use crate::row::{Findings, Plot, Row};
 use crate::side::command_output;
 
+const DIRECTORY: &str = "docs/benchmarks";
+const FIGURES: &str = "\n## Figures\n";
+const PLOTS: &str = "\n## Plots\n";
 const HEADER: [&str; 9] = [
     "what",
     "unit",
@@ -36,7 +40,7 @@ fn cells(row: &Row) -> [String; 9] {
     let ratio = |value: Option<f64>| value.map(|value| format!("{value:.2}")).unwrap_or_default();
     [
         row.what.clone(),
-        row.unit.to_owned(),
+        row.unit.clone(),
         figure(row.ours),
         maybe(row.peer),
         row.peer_name.clone().unwrap_or_default(),
@@ -60,19 +64,54 @@ fn figure(value: f64) -> String {
 
 /// Writes all files in `docs/benchmarks`, and the headline figures in README.
 pub fn keep(findings: &Findings) -> Result {
-    let dir = find::workspace().join("docs/benchmarks");
+    write(&findings.rows, &findings.plots, page(findings)?)
+}
+
+/// The same for some sections. The other figures stay, and the page names the commit of each part.
+pub fn keep_sections(sections: &[&str], findings: &Findings) -> Result {
+    let read = |name: &str| fs::read_to_string(find::workspace().join(DIRECTORY).join(name));
+    let mut rows: Vec<Row> = serde_json::from_str(&read("latest.json")?)?;
+    let mut next = rows.len();
+    for row in &findings.rows {
+        if let Some(index) = rows.iter().position(|old| old.id == row.id) {
+            rows.remove(index);
+            next = index;
+        }
+        rows.insert(next, row.clone());
+        next += 1;
+    }
+    let page = read("README.md")?;
+    let (head, rest) = page.split_once(FIGURES).context("no figures")?;
+    let (_, plots) = rest.split_once(PLOTS).context("no plots")?;
+    let is_named = |(what, _): &(&str, String)| ["date", "processor", "heddle"].contains(what);
+    let versions = machine().into_iter().filter(is_named);
+    let versions: Vec<String> = versions.map(|(_, value)| value).collect();
+    let sections = sections.join(", ");
+    let line = format!("| sections {sections} | {} |\n", versions.join("; "));
+    let (table, notes) = head.rsplit_once("|\n").context("no machine")?;
+    let page = format!("{table}|\n{line}{notes}{}{PLOTS}{plots}", figures(&rows));
+    write(&rows, &findings.plots, page)
+}
+
+fn write(rows: &[Row], plots: &[Plot], page: String) -> Result {
+    let dir = find::workspace().join(DIRECTORY);
     fs::create_dir_all(&dir)?;
-    // Must come first: the page contains the commit, and the files below make the checkout differ from it.
-    let page = page(findings)?;
-    let json = serde_json::to_string_pretty(&findings.rows)? + "\n";
+    let json = serde_json::to_string_pretty(rows)? + "\n";
     fs::write(dir.join("latest.json"), &json)?;
-    for plot in &findings.plots {
+    for plot in plots {
         plot::draw(plot, &dir.join(format!("{}.svg", plot.file)))?;
     }
     fs::write(dir.join("README.md"), page)?;
     let readme = find::workspace().join("README.md");
     let text = headline::insert(&fs::read_to_string(&readme)?, &json)?;
     Ok(fs::write(readme, text)?)
+}
+
+fn figures(rows: &[Row]) -> String {
+    let (header, rule) = (HEADER.join(" | "), "---|".repeat(HEADER.len()));
+    let line = |row| format!("| {} |\n", cells(row).join(" | "));
+    let lines: String = rows.iter().map(line).collect();
+    format!("{FIGURES}\n| {header} |\n|{rule}\n{lines}")
 }
 
 fn page(findings: &Findings) -> Result<String> {
@@ -88,16 +127,8 @@ fn page(findings: &Findings) -> Result<String> {
             writeln!(page, "- {skipped}")?;
         }
     }
-    writeln!(
-        page,
-        "\n## Figures\n\n| {} |\n|{}",
-        HEADER.join(" | "),
-        "---|".repeat(HEADER.len())
-    )?;
-    for row in &findings.rows {
-        writeln!(page, "| {} |", cells(row).join(" | "))?;
-    }
-    page += "\n## Plots\n";
+    page += &figures(&findings.rows);
+    page += PLOTS;
     for plot in &findings.plots {
         writeln!(page, "\n![{}]({}.svg)", plot.title, plot.file)?;
     }

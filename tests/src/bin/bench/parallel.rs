@@ -98,7 +98,7 @@ fn rows(comparison: &Comparison, id: &str, network: &str, concurrent: usize) -> 
 pub fn rate(row: Row, pods: usize) -> Row {
     let rate = |micros: f64| pods as f64 / (micros / 1e6);
     Row {
-        unit: "pods/s",
+        unit: "pods/s".to_owned(),
         ours: rate(row.ours),
         peer: row.peer.map(rate),
         floor: row.floor.map(rate),

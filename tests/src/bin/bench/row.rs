@@ -1,17 +1,17 @@
 //! The figures that sections return. They are printed as a table and stored in `docs/benchmarks/latest.json`.
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::times::Times;
 
 /// A figure of Heddle, compared with a peer and with the kernel's minimum, if these were measured.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Row {
     /// Section and figure, such as `pod.add.p50`. For a second peer, `/` and its name are appended.
     pub id: String,
     /// The description in the table.
     pub what: String,
     /// The unit of all figures. If it ends in `/s`, higher values are better.
-    pub unit: &'static str,
+    pub unit: String,
     pub ours: f64,
     pub peer: Option<f64>,
     pub peer_name: Option<String>,
@@ -27,16 +27,11 @@ pub struct Row {
 
 impl Row {
     /// A figure without a comparison.
-    pub fn new(
-        id: impl Into<String>,
-        what: impl Into<String>,
-        unit: &'static str,
-        ours: f64,
-    ) -> Row {
+    pub fn new(id: impl Into<String>, what: impl Into<String>, unit: &str, ours: f64) -> Row {
         Row {
             id: id.into(),
             what: what.into(),
-            unit,
+            unit: unit.to_owned(),
             ours,
             peer: None,
             peer_name: None,
