@@ -31,7 +31,7 @@ OUTPUT   = $(or $(CARGO_TARGET_DIR),target)
 AS_ROOT := $(if $(filter 0,$(shell id -u)),,sudo -E)
 TOOLS   := $(CURDIR)/target/tools
 # sudo replaces the PATH, so the script gets it from another variable.
-export HEDDLE_PATH := $(TOOLS):$(PATH):/usr/sbin:/sbin
+export HEDDLE_PATH := $(TOOLS):$(PATH):/usr/local/bin:/usr/sbin:/sbin
 WITH_TOOLS := $(CURDIR)/scripts/with-tools.sh
 FAST_PATH := overlay-daemon/bpf/fast_path
 FAST_PATH_OBJECT ?= $(FAST_PATH).o
@@ -68,7 +68,8 @@ FLANNEL_LEFT_OUT := pkg/backend/tencentvpc
 # Programs or files, each with its Debian package: for a build, for `make test`, and for all other tests.
 COMPILER := cc:gcc /usr/include/stdio.h:libc6-dev
 FOR_TEST := ip:iproute2 nft:nftables iptables:iptables conntrack:conntrack sysctl:procps strace:strace busybox:busybox-static \
-            /usr/lib/cni/bridge:containernetworking-plugins dbus-daemon:dbus-daemon
+            /usr/lib/cni/bridge:containernetworking-plugins dbus-daemon:dbus-daemon \
+            /etc/ssl/certs/ca-certificates.crt:ca-certificates
 RUNTIME  := containerd:containerd runc:runc etcd:etcd-server
 FOR_ALL  := $(RUNTIME) git:git podman:podman etcdctl:etcd-client chromium:chromium prometheus:prometheus bird:bird2 \
             /usr/lib/frr/bgpd:frr gobgpd:gobgpd rpmbuild:rpm qemu-aarch64-static:qemu-user-static valgrind:valgrind \
