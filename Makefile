@@ -2,7 +2,7 @@
 .DEFAULT_GOAL := build
 .PHONY: build other-architecture sbom release packages image demo programs test test-all try fresh test-package test-systemd test-kernels \
         kubernetes test-k8s conformance policy-conformance soak bench bench-encryption bench-peers fast-path lint \
-        compiler test-deps deps lint-deps machine-deps previous-release cargo-install install clean
+        compiler test-deps deps lint-deps machine-deps previous-release previous-dist cargo-install install clean
 
 # The directory of the built programs.
 DIST    := dist
@@ -195,9 +195,15 @@ soak: build deps ## The long versions of the tests in docs/reliability.md, with 
 	status=0; for suite in $(SOAK); do $(SHIPPED) $(LONG) HEDDLE_SOAK=$(MINUTES) $(CARGO_TEST) --test suites -- $$suite || status=1; done; \
 	exit $$status
 
-bench: build test-deps ## Heddle, the reference plugins and the kernel's minimum, into docs/benchmarks (BENCH=pod,chain: only those; BENCH=quick: 3 minutes)
+# The optimised programs of the previous release, built as it was shipped.
+BEFORE_DIST = $(TOOLS)/$(PREVIOUS)/dist
+previous-dist: compiler
+	@test -x $(BEFORE_DIST)/heddle || { source=$$(mktemp -d) && git archive $(PREVIOUS) | tar -x -C $$source && \
+	 env -u CARGO_TARGET_DIR $(MAKE) -C $$source build && install -D -t $(BEFORE_DIST) $$source/dist/heddle && rm -rf $$source; }
+
+bench: kubernetes previous-dist ## Heddle, the reference plugins and the kernel's minimum, into docs/benchmarks (BENCH=pod,chain: only those; BENCH=quick: 3 minutes)
 	cargo build --locked --quiet --release -p lab --features bench --bin bench
-	@$(SHIPPED) $(AS_ROOT) $(OUTPUT)/release/bench
+	@$(SHIPPED) HEDDLE_BEFORE="$(BEFORE_DIST)" HEDDLE_K8S_BIN="$(K8S_BIN)" $(AS_ROOT) $(OUTPUT)/release/bench
 
 bench-encryption: machine-deps build test-deps ## WireGuard with Heddle and with flanneld, in virtual machines with Debian's kernels (KERNEL=6.12: only that)
 	cargo build --locked --quiet --release -p lab --features bench --bin bench

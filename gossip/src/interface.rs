@@ -90,6 +90,8 @@ pub enum Input {
         /// Content.
         bytes: Vec<u8>,
     },
+    /// The process is about to exit: store the records that are not on disk yet.
+    Flush,
     /// The time returned by [`crate::Gossip::next_tick`] has been reached.
     Tick,
     /// The addresses of the electors changed, because their names resolve to other addresses. Not for a change of the electors

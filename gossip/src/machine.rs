@@ -208,6 +208,11 @@ impl Machine {
         match input {
             Input::Datagram { .. } => self.malformed += 1,
             Input::Tick => {}
+            Input::Flush => {
+                if self.records_store_due.is_some() {
+                    self.store(now);
+                }
+            }
             Input::SetElectors(electors) => {
                 self.owner.set_electors(electors.clone());
                 self.settings.electors = electors;

@@ -7,6 +7,8 @@ use crate::interface::PersistentState;
 #[derive(Debug, Default)]
 pub struct StateWriter {
     pending: Option<Box<PersistentState>>,
+    /// The state of the write that has not ended.
+    writing: Option<Box<PersistentState>>,
     /// Claim in the newest state.
     current_claim: Option<Claim>,
     /// Claim on disk.
@@ -19,6 +21,7 @@ impl StateWriter {
         let claim = state.and_then(|state| state.claim);
         Self {
             pending: None,
+            writing: None,
             current_claim: claim,
             stored_claim: claim,
         }
@@ -31,35 +34,46 @@ impl StateWriter {
     }
 
     /// Whether the newest state is on disk.
-    pub fn is_written(&self) -> bool {
-        self.pending.is_none()
+    fn is_written(&self) -> bool {
+        !self.is_pending() && self.writing.is_none()
     }
 
-    /// Writes the pending state, if there is one. After an error the next call tries again.
-    ///
-    /// # Errors
-    /// Returns the error of `write`.
-    pub fn write<E>(
-        &mut self,
-        write: impl FnOnce(&PersistentState) -> Result<(), E>,
-    ) -> Result<(), E> {
-        let Some(state) = &self.pending else {
-            return Ok(());
-        };
-        write(state)?;
-        self.stored_claim = state.claim;
-        self.pending = None;
-        Ok(())
+    /// Whether the write of the newest state has not begun.
+    pub fn is_pending(&self) -> bool {
+        self.pending.is_some()
     }
 
-    /// Whether a datagram may be sent. One that requires stored state is dropped until the disk accepts it, like any lost
-    /// datagram.
+    /// Starts a write: returns the newest state, unless it is on disk or another write has not ended.
+    pub fn begin(&mut self) -> Option<&PersistentState> {
+        if self.writing.is_some() {
+            return None;
+        }
+        self.writing = self.pending.take();
+        self.writing.as_deref()
+    }
+
+    /// Ends the write with its result. After an error, the next write repeats the state or a newer one.
+    pub fn finish<E>(&mut self, result: &Result<(), E>) {
+        match (self.writing.take(), result) {
+            (Some(state), Ok(())) => self.stored_claim = state.claim,
+            (Some(state), Err(_)) => drop(self.pending.get_or_insert(state)),
+            (None, _) => {}
+        }
+    }
+
+    /// Whether the claim on disk is not the current one.
+    pub fn has_claim_changed(&self) -> bool {
+        self.current_claim != self.stored_claim
+    }
+
+    /// Whether a datagram may be sent. One that requires stored state must wait for the write, and is dropped if that fails, like
+    /// any lost datagram.
     pub fn may_send(&self, requires_store: bool) -> bool {
         !requires_store || self.is_written()
     }
 
     /// Whether the current claim would survive a restart.
     pub fn is_claim_stored(&self) -> bool {
-        self.current_claim.is_some() && self.current_claim == self.stored_claim
+        self.current_claim.is_some() && !self.has_claim_changed()
     }
 }

@@ -10,8 +10,8 @@ use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use itertools::Itertools;
-use overlay_daemon::api::status::Status;
 use overlay_daemon::config::Config;
+use overlay_daemon::status::Status;
 use serde::Serialize;
 
 use self::echo::EchoServer;

@@ -7,9 +7,9 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use overlay_daemon::api::status::Status;
-use overlay_daemon::api::summaries::summary;
-use overlay_daemon::dataplane::summary::{MAX_LENGTH, Summary, query};
+use overlay_daemon::diagnostics::summaries::summary;
+use overlay_daemon::diagnostics::summary::{MAX_LENGTH, Summary, query};
+use overlay_daemon::status::Status;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use serde::Serialize;

@@ -23,9 +23,9 @@ mod source_validation;
 mod sysctls;
 
 use netlink::sysctl::Tree;
-use overlay_daemon::api::status::Status;
 use overlay_daemon::config::Config;
 use overlay_daemon::model::Severity;
+use overlay_daemon::status::Status;
 use serde::Serialize;
 
 use self::context::Context;

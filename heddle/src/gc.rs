@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use cni::runtime::Conflist;
 use netlink::Handle;
+use overlay_daemon::cni::conflist;
 use overlay_daemon::config::Config;
-use overlay_daemon::node::conflist;
 use serde::Serialize;
 
 use crate::inventory::{self, Inventory};

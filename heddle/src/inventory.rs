@@ -10,7 +10,7 @@ use cni::{Attachment, identity};
 use ipam::Lease;
 use netlink::{Handle, Link};
 use overlay_daemon::config::Config;
-use overlay_daemon::node::leases::{directory, leases};
+use overlay_daemon::system::leases::{directory, leases};
 
 /// ADD writes the lease of a pod before it creates the link. A younger lease without a link counts as used.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(60);

@@ -9,10 +9,10 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 use netlink::Handle;
 use netlink::nft::{self, Family, FilterHook, FirstPacket, Refusal, RefusingChain};
-use overlay_daemon::api::status::Status;
 use overlay_daemon::config::Config;
-use overlay_daemon::dataplane::packet_filter::{TCP, refusing_chains};
+use overlay_daemon::diagnostics::packet_filter::{TCP, refusing_chains};
 use overlay_daemon::model::names::DEVICE;
+use overlay_daemon::status::Status;
 
 pub use self::legacy::has_table as has_legacy_table;
 

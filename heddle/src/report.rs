@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use overlay_daemon::api::events::Event;
-use overlay_daemon::api::status::Status;
+use overlay_daemon::cni::conflist::Conflist;
 use overlay_daemon::config::{Config, REDACTED};
+use overlay_daemon::core::events::Event;
 use overlay_daemon::model::escape;
-use overlay_daemon::node::conflist::Conflist;
+use overlay_daemon::status::Status;
 use serde::Serialize;
 use tar::{Builder, Header};
 

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use overlay_daemon::api::{events, status};
+use overlay_daemon::{core::events, status};
 use schemars::{JsonSchema, schema_for};
 
 use crate::{check, cluster, doctor, gc, pods, trace};

@@ -21,8 +21,8 @@ mod underlay;
 use std::net::{IpAddr, SocketAddr};
 
 use netlink::{Handle, Link};
-use overlay_daemon::api::status::Status;
 use overlay_daemon::config::Config;
+use overlay_daemon::status::Status;
 
 pub use self::live::live;
 use self::lookup::{NODE, Pod};

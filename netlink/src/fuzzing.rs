@@ -38,6 +38,12 @@ fn payload(bytes: &[u8]) {
     let _ = nexthop::parse(bytes);
     let _ = nft::chain::parse(TABLE, bytes);
     let _ = nft::element::parse(bytes);
+    let mut fingerprint = nft::Fingerprint::default();
+    // The messages that create a table, a chain, a rule, a set and elements.
+    for kind in (0x0a00..=0x0a0c).step_by(3) {
+        fingerprint.record(kind, bytes);
+        let _ = nft::notifications::parse(kind, bytes);
+    }
     let _ = nft::rule::parse(bytes);
     let _ = nft::rule::parse_handle(bytes);
     let _ = route::read::parse(bytes);

@@ -3,12 +3,13 @@
 
 use std::os::fd::{AsFd, BorrowedFd};
 
-use nix::errno::Errno;
+use netlink_packet_core::NLM_F_REPLACE;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::error::{Error, Result};
 use crate::link::message::{RTM_DELLINK, RTM_NEWLINK, RTM_SETLINK};
-use crate::socket::Socket;
+use crate::route::read::output_link;
+use crate::socket::{Incoming, Socket};
 
 /// Multicast groups of include/uapi/linux/rtnetlink.h: links, neighbours, addresses and routes of both families, nexthops.
 const GROUPS: [u32; 7] = [1, 3, 5, 7, 9, 11, 32];
@@ -16,12 +17,6 @@ const GROUPS: [u32; 7] = [1, 3, 5, 7, 9, 11, 32];
 const LINKS: [u32; 1] = [1];
 /// `RTNLGRP_LINK`, `RTNLGRP_TC`.
 const LINKS_AND_QDISCS: [u32; 2] = [1, 4];
-/// `NFNLGRP_NFTABLES`, include/uapi/linux/netfilter/nfnetlink.h.
-const NFTABLES: u32 = 7;
-
-/// Maximum number of datagrams that one call of [`Monitor::drain`] reads, so that a flood of events cannot block the
-/// caller.
-const AT_ONCE: usize = 256;
 
 /// The changed object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,22 +27,27 @@ pub enum Event {
     Address(u32),
     /// A neighbour or FDB entry of the link with this index.
     Neighbour(u32),
-    /// A route with this protocol number.
-    Route(u8),
+    /// A route.
+    Route {
+        /// Its protocol number.
+        protocol: u8,
+        /// Its link, if the change affects no other one. `None` for a replacement, a default route, and a route without a single link.
+        only_link: Option<u32>,
+    },
     /// A nexthop with this protocol number.
     Nexthop(u8),
-    /// The nftables ruleset.
-    Ruleset,
     /// The receive buffer was full and events were lost: read everything again.
     Overrun,
 }
 
-/// A subscription to events. Poll it for reading, then call [`Monitor::drain`]. Equals `ip monitor` and `nft monitor`.
+/// A subscription to events. Poll it for reading, then call [`Monitor::drain`]. Equals `ip monitor`.
 #[derive(Debug)]
 pub struct Monitor {
     socket: Socket,
-    parse: fn(u16, &[u8]) -> Option<Event>,
+    parse: Parser,
 }
+
+type Parser = fn(&Incoming) -> Option<Event>;
 
 impl Monitor {
     /// Subscribes to links, addresses, neighbours, routes and nexthops in the network namespace of the calling thread.
@@ -55,7 +55,7 @@ impl Monitor {
     /// # Errors
     /// If no socket can be opened.
     pub fn route() -> Result<Self> {
-        Self::route_groups(&GROUPS)
+        Self::route_groups(&GROUPS, any_event)
     }
 
     /// Subscribes to links in the network namespace of the calling thread.
@@ -63,7 +63,7 @@ impl Monitor {
     /// # Errors
     /// If no socket can be opened.
     pub fn links() -> Result<Self> {
-        Self::route_groups(&LINKS)
+        Self::route_groups(&LINKS, link_event)
     }
 
     /// As [`Monitor::links`]. A change of a queueing discipline is reported as one of its link.
@@ -71,33 +71,16 @@ impl Monitor {
     /// # Errors
     /// If no socket can be opened.
     pub fn links_and_qdiscs() -> Result<Self> {
-        Self::route_groups(&LINKS_AND_QDISCS)
+        Self::route_groups(&LINKS_AND_QDISCS, link_event)
     }
 
-    fn route_groups(groups: &[u32]) -> Result<Self> {
+    fn route_groups(groups: &[u32], parse: Parser) -> Result<Self> {
         let mut socket = Socket::open(netlink_sys::protocols::NETLINK_ROUTE)?;
         groups
             .iter()
             .try_for_each(|&group| socket.subscribe(group))?;
         socket.set_non_blocking()?;
-        Ok(Self {
-            socket,
-            parse: route_event,
-        })
-    }
-
-    /// Subscribes to changes of the nftables ruleset.
-    ///
-    /// # Errors
-    /// If the kernel does not support netfilter netlink.
-    pub fn nftables() -> Result<Self> {
-        let mut socket = Socket::open(netlink_sys::protocols::NETLINK_NETFILTER)?;
-        socket.subscribe(NFTABLES)?;
-        socket.set_non_blocking()?;
-        Ok(Self {
-            socket,
-            parse: |_, _| Some(Event::Ruleset),
-        })
+        Ok(Self { socket, parse })
     }
 
     /// Waits until a link has been deleted, or until `other` is readable or closed.
@@ -115,8 +98,8 @@ impl Monitor {
                 return Ok(());
             }
             self.socket.receive(|message| {
-                is_deleted |= message.kind == RTM_DELLINK
-                    && route_event(message.kind, message.payload) == Some(Event::Link(link));
+                is_deleted |=
+                    message.kind == RTM_DELLINK && link_event(&message) == Some(Event::Link(link));
                 Ok(())
             })?;
         }
@@ -130,21 +113,10 @@ impl Monitor {
     /// If reading from the socket fails.
     pub fn drain(&mut self, mut each: impl FnMut(Event)) -> Result<()> {
         let parse = self.parse;
-        for _ in 0..AT_ONCE {
-            let received = self.socket.receive(|message| {
-                parse(message.kind, message.payload)
-                    .into_iter()
-                    .for_each(&mut each);
-                Ok(())
-            });
-            match received.as_ref().map_err(Error::errno) {
-                Ok(()) => {}
-                Err(Some(Errno::EAGAIN)) => return Ok(()),
-                Err(Some(Errno::ENOBUFS)) => each(Event::Overrun),
-                Err(_) => return received,
-            }
-        }
-        Ok(())
+        self.socket.drain(&mut |message| {
+            let event = message.map_or(Some(Event::Overrun), parse);
+            event.into_iter().for_each(&mut each);
+        })
     }
 }
 
@@ -154,21 +126,37 @@ impl AsFd for Monitor {
     }
 }
 
-/// The event of a message, from its type and fixed header.
-fn route_event(kind: u16, payload: &[u8]) -> Option<Event> {
-    let index = || Some(u32::from_ne_bytes(payload.get(4..8)?.try_into().ok()?));
-    match kind {
-        RTM_NEWLINK..=RTM_SETLINK => index().map(Event::Link),
-        // struct ifaddrmsg
-        20..=22 => index().map(Event::Address),
-        // struct rtmsg: the sixth byte is the protocol
-        24..=26 => payload.get(5).copied().map(Event::Route),
-        // struct ndmsg
-        28..=30 => index().map(Event::Neighbour),
-        // struct tcmsg
-        36..=37 => index().map(Event::Link),
-        // struct nhmsg: the third byte is the protocol
-        104..=106 => payload.get(2).copied().map(Event::Nexthop),
+fn link_event(message: &Incoming) -> Option<Event> {
+    match message.kind {
+        // struct ifinfomsg, struct tcmsg
+        RTM_NEWLINK..=RTM_SETLINK | 36..=37 => link_index(message).map(Event::Link),
         _ => None,
     }
+}
+
+fn any_event(message: &Incoming) -> Option<Event> {
+    let payload = message.payload;
+    match message.kind {
+        // struct ifaddrmsg
+        20..=22 => link_index(message).map(Event::Address),
+        // struct rtmsg: the second byte is the prefix length, the sixth the protocol
+        24..=26 => {
+            let is_confined = *payload.get(1)? > 0 && message.flags & NLM_F_REPLACE == 0;
+            Some(Event::Route {
+                protocol: *payload.get(5)?,
+                only_link: output_link(payload).filter(|_| is_confined),
+            })
+        }
+        // struct ndmsg
+        28..=30 => link_index(message).map(Event::Neighbour),
+        // struct nhmsg: the third byte is the protocol
+        104..=106 => payload.get(2).copied().map(Event::Nexthop),
+        _ => link_event(message),
+    }
+}
+
+fn link_index(message: &Incoming) -> Option<u32> {
+    Some(u32::from_ne_bytes(
+        message.payload.get(4..8)?.try_into().ok()?,
+    ))
 }

@@ -19,8 +19,10 @@ mod deferred_close;
 pub(crate) mod element;
 mod expr;
 mod filter;
+mod fingerprint;
 mod handle;
 pub(crate) mod message;
+pub(crate) mod notifications;
 pub(crate) mod rule;
 mod set;
 mod transaction;
@@ -33,8 +35,10 @@ pub use self::expr::service::ServiceKey;
 pub use self::filter::{
     Action, FilterHook, FilterRules, FirstPacket, Match, Refusal, RefusingChain,
 };
+pub use self::fingerprint::Fingerprint;
 pub use self::handle::Handle;
 pub use self::message::{Family, Table};
+pub use self::notifications::{Notification, Notifications, TablePart};
 pub use self::rule::{RuleHandle, RuleInfo};
 pub use self::set::{DataMap, DynamicSet, Key, NetworkSet, Set, Type};
-pub use self::transaction::Transaction;
+pub use self::transaction::{SetChange, Transaction};

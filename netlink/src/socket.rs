@@ -24,6 +24,8 @@ const RECEIVE_BUFFER: usize = 64 * 1024;
 const FIRST_BUFFER: usize = 8 * 1024;
 /// Maximum number of attempts to list objects that change at the same time.
 const DUMP_ATTEMPTS: usize = 32;
+/// Maximum number of datagrams that one call of [`Socket::drain`] reads, so that a flood of events cannot block the caller.
+const MAX_DRAINED: usize = 256;
 
 /// A netlink socket in the network namespace in which it was opened.
 #[derive(Debug)]
@@ -172,50 +174,107 @@ impl Socket {
         mut parse: impl FnMut(u16, &[u8]) -> Result<Option<T>>,
     ) -> Result<Vec<T>> {
         for _ in 0..DUMP_ATTEMPTS {
-            let read_size = self.read_size;
-            let sequence = self.ask(kind, NLM_F_DUMP, payload)?;
-            let (mut rows, mut interrupted, mut done) = (Vec::new(), false, false);
-            // Return a parse error only after the whole dump has been read. Otherwise the rest would be taken for the
-            // reply to the next request.
-            let mut failure = None;
-            while !done {
-                let received = self.receive(|message| {
-                    if message.sequence != sequence {
-                        return Ok(());
-                    }
-                    interrupted |= message.flags & NLM_F_DUMP_INTR != 0;
-                    match message.kind {
-                        NLMSG_DONE | NLMSG_ERROR => {
-                            done = true;
-                            if let Some((errno, text)) = refusal(&message) {
-                                failure = Some(Error::Kernel {
-                                    verb: "list",
-                                    object: what.to_owned(),
-                                    errno,
-                                    text,
-                                });
-                            }
-                        }
-                        kind => match parse(kind, message.payload) {
-                            Ok(row) => rows.extend(row),
-                            Err(error) => failure = failure.take().or(Some(error)),
-                        },
-                    }
-                    Ok(())
-                });
-                match received {
-                    // The reply was truncated: repeat the request with the larger buffer.
-                    Err(Error::Decode { .. }) if self.read_size > read_size => interrupted = true,
-                    outcome => outcome?,
-                }
-            }
-            match failure {
-                Some(error) => return Err(error),
-                None if interrupted => {}
-                None => return Ok(rows),
+            let mut rows = Vec::new();
+            let interrupted = self.dump_once(kind, payload, what, &mut |kind, payload| {
+                rows.extend(parse(kind, payload)?);
+                Ok(())
+            })?;
+            if !interrupted {
+                return Ok(rows);
             }
         }
         Err(Error::DumpInterrupted(what))
+    }
+
+    /// Calls `each` with all objects, without storing them and regardless of `NLM_F_DUMP_INTR`.
+    pub(crate) fn scan(
+        &mut self,
+        kind: u16,
+        payload: &[u8],
+        what: &'static str,
+        mut each: impl FnMut(u16, &[u8]),
+    ) -> Result<()> {
+        // No datagram is truncated at this size.
+        self.read_size = self.read_size.max(RECEIVE_BUFFER);
+        let dumped = self.dump_once(kind, payload, what, &mut |kind, payload| {
+            each(kind, payload);
+            Ok(())
+        });
+        dumped.map(drop)
+    }
+
+    /// Returns whether the dump was interrupted or truncated.
+    fn dump_once(
+        &mut self,
+        kind: u16,
+        payload: &[u8],
+        what: &'static str,
+        each: &mut dyn FnMut(u16, &[u8]) -> Result<()>,
+    ) -> Result<bool> {
+        let read_size = self.read_size;
+        let sequence = self.ask(kind, NLM_F_DUMP, payload)?;
+        let (mut interrupted, mut done) = (false, false);
+        // Return a parse error only after the whole dump has been read. Otherwise the rest would be taken for the
+        // reply to the next request.
+        let mut failure = None;
+        while !done {
+            let received = self.receive(|message| {
+                if message.sequence != sequence {
+                    return Ok(());
+                }
+                interrupted |= message.flags & NLM_F_DUMP_INTR != 0;
+                match message.kind {
+                    NLMSG_DONE | NLMSG_ERROR => {
+                        done = true;
+                        if let Some((errno, text)) = refusal(&message) {
+                            failure = Some(Error::Kernel {
+                                verb: "list",
+                                object: what.to_owned(),
+                                errno,
+                                text,
+                            });
+                        }
+                    }
+                    kind => {
+                        if let Err(error) = each(kind, message.payload) {
+                            failure.get_or_insert(error);
+                        }
+                    }
+                }
+                Ok(())
+            });
+            match received {
+                // The reply was truncated: repeat the request with the larger buffer.
+                Err(Error::Decode { .. }) if self.read_size > read_size => interrupted = true,
+                outcome => outcome?,
+            }
+        }
+        failure.map_or(Ok(interrupted), Err)
+    }
+
+    /// The address of the socket.
+    pub(crate) fn port_id(&self) -> Result<u32> {
+        let mut address = netlink_sys::SocketAddr::new(0, 0);
+        let read = self.socket.get_address(&mut address);
+        read.map_err(Error::io("read the address of a netlink socket"))?;
+        Ok(address.port_number())
+    }
+
+    /// Calls `each` with the pending events of a non-blocking socket, and with `None` if some were lost.
+    pub(crate) fn drain(&mut self, each: &mut dyn FnMut(Option<&Incoming>)) -> Result<()> {
+        for _ in 0..MAX_DRAINED {
+            let received = self.receive(|message| {
+                each(Some(&message));
+                Ok(())
+            });
+            match received.as_ref().map_err(Error::errno) {
+                Ok(()) => {}
+                Err(Some(Errno::EAGAIN)) => return Ok(()),
+                Err(Some(Errno::ENOBUFS)) => each(None),
+                Err(_) => return received,
+            }
+        }
+        Ok(())
     }
 
     /// Joins a multicast group; [`Socket::receive`] returns its events.

@@ -20,7 +20,7 @@
 // a number, so everything on the stack is written as whole words of a little-endian machine.
 //
 // `make fast-path` compiles this file. The object is committed, so that building Heddle does not require a BPF compiler.
-// overlay-daemon/src/dataplane/fast_path/maps.rs mirrors the structures.
+// overlay-daemon/src/fast_path/maps.rs mirrors the structures.
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
 #include <linux/if_packet.h>
@@ -541,7 +541,7 @@ SEC("classifier") int replay_inbound(struct __sk_buff *skb)
 	return replay(skb, 0);
 }
 
-// The programs above, in the order of PROGRAMS in overlay-daemon/src/dataplane/fast_path/programs.rs.
+// The programs above, in the order of PROGRAMS in overlay-daemon/src/fast_path/programs.rs.
 struct {
 	__uint(type, BPF_MAP_TYPE_PROG_ARRAY);
 	__uint(max_entries, 4);

@@ -1,31 +1,31 @@
-//! The overlay daemon: it programs the kernel so that every pod reaches the pods of all other nodes.
+//! The node daemon: it programs the kernel so that every pod reaches the pods of all other nodes.
 //!
 //! # Layout
-//! In reading order:
+//! A module uses only those of its own and of later lines. `docs/architecture.md` describes each.
 //!
-//! - [`daemon`]: starts the tasks and connects them.
-//! - [`config`]: the configuration file, environment variables and flags.
-//! - [`system`]: files, timers and ports of this host.
-//! - [`model`]: types that all modules share: nodes, names of kernel objects, severity, problems.
-//! - [`membership`]: the sources of the set of nodes: a file, gossip, or the Kubernetes API.
-//! - [`reconcile`]: computes the desired kernel state from the set of nodes and writes the differences.
-//! - [`node`]: the interface to the CNI plugins: conflist, status file, leases, and `heddle cleanup`.
-//! - [`policy`]: watches NetworkPolicies and enforces them.
-//! - [`dataplane`]: probes through the overlay, path queries for `heddle trace`, drop counters, and the eBPF fast path.
-//! - [`api`]: status, events, metrics and the web page over HTTP.
+//! - [`daemon`]: starts the features, and waits for a signal.
+//! - The features, each with one [`core::Feature`]: [`api`], [`diagnostics`], [`bgp`], [`policy`], [`cni`], [`fast_path`], [`overlay`],
+//!   [`membership`].
+//! - The shared parts: [`kube`] (the API server), [`nft`] (managed tables), [`core`] (context, conditions, events, ports, state files).
+//! - Types and helpers: [`status`], [`config`], [`system`], [`model`].
 //!
-//! `fuzzing` contains the entry points of the fuzz targets. Modules may use those above them in this list, except `daemon`, which
-//! uses all of them.
+//! `fuzzing` contains the entry points of the fuzz targets.
 
 pub mod api;
+pub mod bgp;
+pub mod cni;
 pub mod config;
+pub mod core;
 pub mod daemon;
-pub mod dataplane;
+pub mod diagnostics;
+pub mod fast_path;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+pub mod kube;
 pub mod membership;
 pub mod model;
-pub mod node;
+pub mod nft;
+pub mod overlay;
 pub mod policy;
-pub mod reconcile;
+pub mod status;
 pub mod system;

@@ -12,10 +12,10 @@ use overlay_daemon::config::Config;
 use overlay_daemon::model::Node;
 use overlay_daemon::model::names::vtep_mac;
 use overlay_daemon::model::view::View;
-use overlay_daemon::reconcile::diff::{self, Change};
-use overlay_daemon::reconcile::observed::{Observed, ObservedDevice};
-use overlay_daemon::reconcile::plan::{AffectedKeys, Desired, Plan, plan};
-use overlay_daemon::reconcile::underlay::{Underlay, UplinkRoute};
+use overlay_daemon::overlay::diff::{self, Change};
+use overlay_daemon::overlay::observed::{Observed, ObservedDevice};
+use overlay_daemon::overlay::plan::{AffectedKeys, Desired, Plan, plan};
+use overlay_daemon::overlay::underlay::{Underlay, UplinkRoute};
 use proptest::prelude::*;
 
 /// The interface indices of the VXLAN devices.

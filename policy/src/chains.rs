@@ -11,7 +11,7 @@ use crate::object::NamedPort;
 use crate::output::Output;
 use crate::policy::{Policy, Tier};
 use crate::ports::{self, PortName, PortRange};
-use crate::rule::Action;
+use crate::rule::{Action, PolicyRule};
 use crate::rules::{Chain, Peer, Ports, Rule, Verdict};
 use crate::sets::Sets;
 
@@ -21,7 +21,7 @@ struct Class {
     direction: Direction,
     /// Numbers of the policies that isolate the pods.
     policies: Vec<u64>,
-    /// The port names in ingress rules that the pods have, with their numbers.
+    /// Named ports of ingress rules, resolved for these pods.
     ports: Vec<(PortName, u16)>,
     /// The chain of the next tier, if there is one.
     next: Option<ChainName>,
@@ -41,6 +41,10 @@ pub struct Selecting<'a> {
 pub struct Chains {
     names: HashMap<Arc<Class>, ChainName>,
     chains: HashMap<ChainName, UsedChain>,
+    /// The address range of pods that are missing.
+    unlisted: Option<Arc<Definition>>,
+    /// Whether `unlisted` has changed since the chains were built.
+    is_outdated: bool,
 }
 
 #[derive(Debug)]
@@ -84,7 +88,7 @@ impl Chains {
             sets: Vec::new(),
             uses: 1,
         };
-        let rules = chain.build(sets, cluster, output);
+        let rules = chain.build(self.unlisted.as_ref(), sets, cluster, output);
         output.set_chain(&name, Some(rules));
         self.chains.insert(name.clone(), chain);
         self.names.insert(class, name.clone());
@@ -112,6 +116,14 @@ impl Chains {
         }
     }
 
+    /// Takes effect with the next [`update_policies`](Self::update_policies).
+    pub fn set_unlisted(&mut self, unlisted: Option<Definition>) {
+        if self.unlisted.as_deref() != unlisted.as_ref() {
+            self.unlisted = unlisted.map(Arc::new);
+            self.is_outdated = true;
+        }
+    }
+
     /// Replaces previous versions of policies in all chains.
     pub fn update_policies(
         &mut self,
@@ -120,8 +132,9 @@ impl Chains {
         cluster: &Cluster,
         output: &mut Output,
     ) {
+        let is_outdated = std::mem::take(&mut self.is_outdated);
         for (name, chain) in &mut self.chains {
-            let mut is_changed = false;
+            let mut is_changed = is_outdated;
             for policy in policies.values() {
                 let by_key = |other: &Arc<Policy>| other.key.cmp(&policy.key);
                 if let Ok(position) = chain.policies.binary_search_by(by_key) {
@@ -132,7 +145,7 @@ impl Chains {
             if is_changed {
                 // Sets that both versions use stay as they are.
                 let previous_sets = std::mem::take(&mut chain.sets);
-                let rules = chain.build(sets, cluster, output);
+                let rules = chain.build(self.unlisted.as_ref(), sets, cluster, output);
                 output.set_chain(name, Some(rules));
                 for definition in &previous_sets {
                     sets.release(definition, output);
@@ -196,6 +209,20 @@ impl Class {
         hash.finish()
     }
 
+    /// The numeric ports of a rule; `None` if it has only names that these pods lack.
+    fn ports_of(&self, rule: &PolicyRule) -> Option<Ports> {
+        let Some(ports) = &rule.ports else {
+            return Some(Ports::All);
+        };
+        let ranges: Vec<_> = ports
+            .names
+            .iter()
+            .filter_map(|name| self.resolve(name))
+            .chain(ports.ranges.iter().copied())
+            .collect();
+        (!ranges.is_empty()).then(|| Ports::Ranges(ports::merge(ranges)))
+    }
+
     fn resolve(&self, name: &PortName) -> Option<PortRange> {
         let (_, number) = self.ports.iter().find(|(port, _)| port == name)?;
         Some(PortRange {
@@ -207,9 +234,15 @@ impl Class {
 }
 
 impl UsedChain {
-    /// The rules of all policies. Adds their sets to `self.sets`.
-    fn build(&mut self, sets: &mut Sets, cluster: &Cluster, output: &mut Output) -> Chain {
-        let mut rules = Vec::new();
+    /// The rules of all policies. Adds their sets to `self.sets`. `unlisted` is the address range of missing pods.
+    fn build(
+        &mut self,
+        unlisted: Option<&Arc<Definition>>,
+        sets: &mut Sets,
+        cluster: &Cluster,
+        output: &mut Output,
+    ) -> Chain {
+        let (mut rules, mut pending) = (Vec::new(), Vec::new());
         let mut used = Vec::new();
         let mut acquire = |definition: &Arc<Definition>| {
             used.push(definition.clone());
@@ -217,56 +250,71 @@ impl UsedChain {
         };
         let next = self.class.next.clone();
         let next = next.map_or(Verdict::Allow, Verdict::Continue);
+        // A pod that NetworkPolicies select accepts only what they allow. The other tiers leave the rest to the next one.
+        let is_isolating = self
+            .policies
+            .iter()
+            .any(|policy| policy.tier == Tier::Namespace);
         for policy in &self.policies {
+            let new_rule = |peer, ports, verdict| Rule {
+                peer,
+                ports,
+                verdict,
+                policy: policy.name.clone(),
+            };
             for rule in policy.rules(self.class.direction).unwrap_or_default() {
-                let mut add = |peer, ports| {
-                    rules.push(Rule {
-                        peer,
-                        ports,
-                        verdict: match rule.action {
-                            Action::Accept => Verdict::Allow,
-                            Action::Deny => Verdict::Deny,
-                            Action::Pass => next.clone(),
-                        },
-                        policy: policy.name.clone(),
-                    });
+                let verdict = match rule.action {
+                    Action::Accept => Verdict::Allow,
+                    Action::Deny => Verdict::Deny,
+                    Action::Pass => next.clone(),
                 };
-                let ports = match &rule.ports {
-                    None => Ports::All,
-                    Some(ports) => {
-                        let names = ports.names.iter();
-                        let mut ranges: Vec<_> =
-                            names.filter_map(|name| self.class.resolve(name)).collect();
-                        ranges.extend(&ports.ranges);
-                        Ports::Ranges(ports::merge(ranges))
-                    }
-                };
-                // Without this check, a rule whose port names are unknown would allow all ports.
-                if ports != Ports::Ranges(Vec::new()) {
+                let ports = self.class.ports_of(rule);
+                if let Some(ports) = &ports {
                     for peer in &rule.peers {
                         let peer = peer.as_ref().map(|peer| peer_of(peer, &mut acquire));
-                        add(peer.unwrap_or(Peer::Any), ports.clone());
+                        rules.push(new_rule(
+                            peer.unwrap_or(Peer::Any),
+                            ports.clone(),
+                            verdict.clone(),
+                        ));
                     }
                 }
-                for services in rule.ports.iter().flat_map(|ports| &ports.services) {
-                    add(Peer::Any, Ports::Services(acquire(services)));
+                for services in rule.services() {
+                    let ports = Ports::Services(acquire(services));
+                    rules.push(new_rule(Peer::Any, ports, verdict.clone()));
+                }
+                if let Some(unlisted) = unlisted
+                    && let Some(ports) = pending_ports(rule, ports)
+                {
+                    pending.push(new_rule(
+                        peer_of(unlisted, &mut acquire),
+                        ports,
+                        Verdict::Pending,
+                    ));
+                }
+                // The rules of NetworkPolicies only allow, so any later match is final. In the other tiers, the order matters.
+                if !is_isolating {
+                    rules.append(&mut pending);
                 }
             }
         }
+        rules.append(&mut pending);
         self.sets = used;
         let policies = self.policies.iter();
         Chain {
             policies: policies.map(|policy| policy.name.clone()).collect(),
             rules,
-            // A pod that NetworkPolicies select accepts only what they allow. The other tiers leave the rest to the next one.
-            otherwise: match self
-                .policies
-                .iter()
-                .any(|policy| policy.tier == Tier::Namespace)
-            {
-                true => Verdict::Refuse,
-                false => next,
-            },
+            otherwise: if is_isolating { Verdict::Refuse } else { next },
         }
+    }
+}
+
+/// The ports on which the rule may match an unlisted pod. `ports` are its numeric ones.
+fn pending_ports(rule: &PolicyRule, ports: Option<Ports>) -> Option<Ports> {
+    if rule.services().is_empty() {
+        ports.filter(|_| rule.selects_pods())
+    } else {
+        // The pod can give the name to any port.
+        Some(Ports::All)
     }
 }

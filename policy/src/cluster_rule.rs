@@ -121,8 +121,9 @@ fn ports_of(protocol: &ClusterProtocol) -> Result<Vec<PolicyPort>, Reason> {
             Some(_) => Err(Reason::EmptyProtocol),
         })
         .collect::<Result<_, _>>()?;
-    match ports.is_empty() {
-        true => Err(Reason::EmptyProtocol),
-        false => Ok(ports),
+    if ports.is_empty() {
+        Err(Reason::EmptyProtocol)
+    } else {
+        Ok(ports)
     }
 }

@@ -19,6 +19,7 @@ use crate::problem::Problem;
 use crate::rules::RuleSet;
 use crate::sets::Sets;
 use crate::spec::NetworkPolicy;
+use crate::unlisted::UnlistedPods;
 
 /// Stands for the namespace of ClusterNetworkPolicies.
 const CLUSTER: &str = "";
@@ -33,6 +34,8 @@ pub struct Compiler {
     cluster: Cluster,
     /// By namespace and [`Policy::key`].
     policies: BTreeMap<String, BTreeMap<Arc<str>, Arc<Policy>>>,
+    /// The number of policies for which [`Policy::needs_remote_pods`] is true.
+    policies_with_pod_peers: usize,
     sets: Sets,
     chains: Chains,
     /// [`Policy::number`] of the next new policy.
@@ -85,6 +88,18 @@ impl Compiler {
     pub fn problems(&self) -> impl Iterator<Item = &Problem> {
         let policies = self.policies.values().flat_map(BTreeMap::values);
         policies.flat_map(|policy| &policy.problems)
+    }
+
+    /// Whether any policy has a pod or namespace selector as a peer, or a named egress port. If not, the rule set does not depend
+    /// on the pods of other nodes.
+    pub fn needs_remote_pods(&self) -> bool {
+        self.policies_with_pod_peers > 0
+    }
+
+    /// Declares that pods of other nodes are missing, or with `None` that all have been added, which is the default.
+    pub fn set_unlisted_pods(&mut self, unlisted: Option<UnlistedPods<'_>>) {
+        self.chains
+            .set_unlisted(unlisted.map(UnlistedPods::definition));
     }
 
     /// Adds a namespace or changes its labels. Until then, only an empty `namespaceSelector` selects its pods.
@@ -152,9 +167,11 @@ impl Compiler {
         }
         self.next_number = self.next_number.max(number + 1);
         policies.insert(new.key.clone(), new.clone());
-        previous
-            .iter()
-            .for_each(|policy| self.policy_changed(policy));
+        if let Some(previous) = previous {
+            self.policies_with_pod_peers -= usize::from(previous.needs_remote_pods());
+            self.policy_changed(&previous);
+        }
+        self.policies_with_pod_peers += usize::from(new.needs_remote_pods());
         self.policy_changed(&new);
         self.changed_policies.insert(new.key.clone(), new);
     }
@@ -188,6 +205,7 @@ impl Compiler {
             self.policies.remove(namespace);
         }
         if let Some(policy) = removed {
+            self.policies_with_pod_peers -= usize::from(policy.needs_remote_pods());
             self.policy_changed(&policy);
             self.changed_policies.remove(&policy.key);
             self.removed_policies

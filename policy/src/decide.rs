@@ -28,12 +28,24 @@ pub enum Decision {
         /// Otherwise the policies that isolate the pod, as `namespace/name`.
         policies: Vec<Arc<str>>,
     },
+    /// The result depends on a pod of another node that has not been listed yet: see [`Verdict::Pending`].
+    Pending {
+        /// `Egress` if the source is the local pod, `Ingress` if the destination is.
+        direction: Direction,
+        /// The policy that may select the peer.
+        policy: Arc<str>,
+    },
 }
 
 impl Decision {
     /// Whether the connection is allowed.
     pub fn is_allowed(&self) -> bool {
         matches!(self, Self::Allowed { .. })
+    }
+
+    /// Whether the connection is refused. A pending one is neither allowed nor refused.
+    pub fn is_refused(&self) -> bool {
+        matches!(self, Self::Refused { .. })
     }
 }
 
@@ -69,6 +81,10 @@ impl RuleSet {
                             *allowed_by = rule.cloned();
                             None
                         }
+                        Verdict::Pending => {
+                            let policy = rule.map(|rule| rule.policy.clone()).unwrap_or_default();
+                            return Decision::Pending { direction, policy };
+                        }
                         Verdict::Refuse | Verdict::Deny => {
                             return Decision::Refused {
                                 direction,
@@ -92,10 +108,10 @@ impl RuleSet {
                 networks,
                 nodes,
                 all_nodes,
-            } => match self.contains(all_nodes, address) {
-                true => self.contains(nodes, address),
-                false => self.contains(networks, address),
-            },
+            } => {
+                let is_node = self.contains(all_nodes, address);
+                self.contains(if is_node { nodes } else { networks }, address)
+            }
         }
     }
 

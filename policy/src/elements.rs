@@ -89,9 +89,10 @@ impl Elements {
     /// Adds or removes an element, with the number of its selector in a shared set. Returns whether this changed the set.
     pub(crate) fn set(&mut self, number: Option<u32>, element: Element, is_present: bool) -> bool {
         fn set<T: Ord>(elements: &mut BTreeSet<T>, element: T, is_present: bool) -> bool {
-            match is_present {
-                true => elements.insert(element),
-                false => elements.remove(&element),
+            if is_present {
+                elements.insert(element)
+            } else {
+                elements.remove(&element)
             }
         }
         match (self, element, number) {

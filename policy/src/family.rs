@@ -12,7 +12,8 @@ pub enum Family {
 }
 
 impl Family {
-    pub(crate) fn of(address: IpAddr) -> Self {
+    /// The family of an address.
+    pub fn of(address: IpAddr) -> Self {
         match address {
             IpAddr::V4(_) => Self::Ipv4,
             IpAddr::V6(_) => Self::Ipv6,

@@ -12,6 +12,8 @@
 //!   which continues with that of the next tier.
 //! - When a pod changes, an index by label finds the selectors that may select it, so the cost depends on the sets that the
 //!   pod belongs to. A policy affects only the classes that it isolates, a namespace only the sets that select it.
+//! - While pods of other nodes are missing ([`UnlistedPods`]), each rule that selects pods has a second one with the verdict
+//!   [`Verdict::Pending`] for their address range. All other verdicts are the same as with the complete list.
 //!
 //! # Layout
 //! In reading order; each module uses only those listed after it.
@@ -21,6 +23,7 @@
 //! - `sets`: sets in use and their members; `index` finds the sets for a pod
 //! - `cluster`: namespaces, pods and the owners of addresses
 //! - `output`: the rule set and what has changed in it; `changes`: [`Changes`]
+//! - `unlisted`: [`UnlistedPods`]
 //! - `policy`, `cluster_rule`, `rule`: validation of policies; `definition`: what a set contains
 //! - `selector`, `network`: selectors of pods and of addresses
 //! - `problem`: [`Problem`], the result of a failed validation
@@ -53,6 +56,7 @@ mod rules;
 mod selector;
 mod sets;
 mod spec;
+mod unlisted;
 
 pub use changes::{Changes, ElementChanges, EntryChanges};
 pub use cluster_spec::{
@@ -73,6 +77,7 @@ pub use spec::{
     EgressRule, IngressRule, IpBlock, LabelRequirement, LabelSelector, NetworkPolicy, PolicyPeer,
     PolicyPort, PolicySpec, PortValue,
 };
+pub use unlisted::UnlistedPods;
 
 #[cfg(test)]
 mod tests;

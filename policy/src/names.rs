@@ -59,9 +59,13 @@ impl SetName {
         Self(format!("{prefix}-shared-{family}").into())
     }
 
-    /// Whether the set contains IPv4 addresses; otherwise it contains IPv6 addresses.
-    pub fn is_ipv4(&self) -> bool {
-        self.0.ends_with('4')
+    /// The family of the set's addresses.
+    pub fn family(&self) -> Family {
+        if self.0.ends_with('4') {
+            Family::Ipv4
+        } else {
+            Family::Ipv6
+        }
     }
 
     /// The name as text.
@@ -77,9 +81,10 @@ impl ChainName {
 
     /// Whether the chain decides about connections to pods or from pods.
     pub fn direction(&self) -> Direction {
-        match self.0.starts_with(Direction::Ingress.chain_prefix()) {
-            true => Direction::Ingress,
-            false => Direction::Egress,
+        if self.0.starts_with(Direction::Ingress.chain_prefix()) {
+            Direction::Ingress
+        } else {
+            Direction::Egress
         }
     }
 

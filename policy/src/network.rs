@@ -17,18 +17,18 @@ struct Range {
 /// Reads a CIDR like the API server: bits after the prefix are ignored, and leading zeros do not make a number octal.
 pub fn parse(cidr: &str) -> Option<IpNetwork> {
     let (address, prefix) = cidr.split_once('/')?;
-    let address: IpAddr = match address.contains(':') {
-        true => address.parse().ok()?,
-        false => {
-            let numbers = address.split('.').map(|number| {
-                let significant = number.trim_start_matches('0');
-                match significant.is_empty() && !number.is_empty() {
-                    true => "0",
-                    false => significant,
-                }
-            });
-            numbers.collect::<Vec<_>>().join(".").parse().ok()?
-        }
+    let address: IpAddr = if address.contains(':') {
+        address.parse().ok()?
+    } else {
+        let numbers = address.split('.').map(|number| {
+            let significant = number.trim_start_matches('0');
+            if significant.is_empty() && !number.is_empty() {
+                "0"
+            } else {
+                significant
+            }
+        });
+        numbers.collect::<Vec<_>>().join(".").parse().ok()?
     };
     if !prefix.bytes().all(|digit| digit.is_ascii_digit()) {
         return None;

@@ -101,9 +101,10 @@ impl Output {
     }
 
     pub fn set_known(&mut self, address: IpAddr, is_known: bool) {
-        let is_changed = match is_known {
-            true => self.rules.known.insert(address),
-            false => self.rules.known.remove(&address),
+        let is_changed = if is_known {
+            self.rules.known.insert(address)
+        } else {
+            self.rules.known.remove(&address)
         };
         if is_changed && !self.known.remove(&address) {
             self.known.insert(address);

@@ -122,6 +122,12 @@ impl Policy {
         selector.is_some_and(|selector| selector.matches(namespace, namespace_labels, labels))
     }
 
+    /// Whether a rule depends on the labels or named ports of its peers, which can be pods of any node.
+    pub fn needs_remote_pods(&self) -> bool {
+        let mut rules = self.ingress.iter().chain(&self.egress).flatten();
+        rules.any(|rule| rule.selects_pods() || !rule.services().is_empty())
+    }
+
     /// The rules for a direction; `None` if the policy does not affect pods in it.
     pub fn rules(&self, direction: Direction) -> Option<&[PolicyRule]> {
         match direction {

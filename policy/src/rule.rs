@@ -68,19 +68,32 @@ impl PolicyRule {
         peers: &[PolicyPeer],
         ports: &[PolicyPort],
     ) -> Result<Self, Invalid> {
-        let peers = match peers.is_empty() {
-            true => vec![None],
-            false => definitions(direction, namespace, peers)?,
+        let peers = if peers.is_empty() {
+            vec![None]
+        } else {
+            definitions(direction, namespace, peers)?
         };
-        let ports = match ports.is_empty() {
-            true => None,
-            false => Some(PolicyPorts::new(direction, &peers, ports)?),
+        let ports = if ports.is_empty() {
+            None
+        } else {
+            Some(PolicyPorts::new(direction, &peers, ports)?)
         };
         Ok(Self {
             action: Action::Accept,
             peers,
             ports,
         })
+    }
+
+    /// Whether a peer is a selector of pods or namespaces.
+    pub fn selects_pods(&self) -> bool {
+        let mut peers = self.peers.iter().flatten();
+        peers.any(|peer| peer.pods().is_some())
+    }
+
+    /// The named ports of the peers of an egress rule.
+    pub fn services(&self) -> &[Arc<Definition>] {
+        self.ports.as_ref().map_or(&[], |ports| &ports.services)
     }
 
     pub fn deny_all() -> Self {

@@ -47,6 +47,9 @@ pub enum Verdict {
     Refuse,
     /// It is dropped without a response, as the API of ClusterNetworkPolicies defines.
     Deny,
+    /// The peer may be a pod that has not been listed yet. An existing connection continues; a new one is dropped without a
+    /// response, so that the client retransmits.
+    Pending,
     /// Another chain decides.
     Continue(ChainName),
 }

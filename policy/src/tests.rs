@@ -12,4 +12,5 @@ mod properties;
 mod semantics;
 mod sharing;
 mod truth_tables;
+mod unlisted;
 mod world;

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 pub use control_plane::ControlPlane;
 pub use fake_api_server::{ApiResponse, FakeApiServer, RequestCounts, node};
-pub use fake_objects::FakeObjects;
+pub use fake_objects::{FakeObjects, ObjectRequest};
 pub use image::BUSYBOX;
 pub use kubectl::Kubectl;
 pub use worker::Worker;
@@ -97,7 +97,7 @@ impl Cluster {
 
     /// `kubectl` with the credentials of the cluster's administrator.
     pub fn kubectl(&self) -> Kubectl {
-        Kubectl::new(self.control_plane.node(), self.control_plane.programs())
+        self.control_plane.kubectl()
     }
 
     /// The node with this name. Panics if there is none.

@@ -31,7 +31,7 @@
 //! | [`probe`] | packets between namespaces |
 //! | [`inspect`], [`snapshot`] | the state of a namespace, read by `ip`, `tc` and `nft` |
 //! | [`podman`], [`kubernetes`], [`ipvs`], [`oci`] | container runtimes, a Kubernetes cluster, its Services, images |
-//! | [`wait`], [`soak`], [`report`] | conditions, long versions of tests, tables and diagrams |
+//! | [`wait`], [`soak`], `random`, [`report`] | conditions, long versions of tests, random numbers, tables and diagrams |
 
 // The lab runs in tests and in the demo, where an unexpected state must end the run.
 #![allow(
@@ -67,6 +67,7 @@ mod plugins;
 pub mod podman;
 pub mod probe;
 mod processes;
+mod random;
 pub mod report;
 mod runner;
 pub mod shipped;
@@ -92,6 +93,7 @@ pub use plugins::{
     with_prev,
 };
 pub use processes::Processes;
+pub use random::Random;
 pub use runner::{Case, main, main_in_order, matches};
 pub use snapshot::Snapshot;
 pub use space::{Command, Disk, Output, Space};

@@ -2,14 +2,16 @@
 //! suite.
 #![allow(clippy::unwrap_used)]
 
-mod announcements;
 mod attempt;
 mod cluster_policies;
 mod ipvs;
+mod lifecycle;
 mod many_selectors;
 mod new_pods;
+mod notifications;
+mod pod_scope;
 mod revocation;
-mod testbed;
+pub mod testbed;
 mod truth_tables;
 
 use std::thread::sleep;
@@ -23,14 +25,23 @@ use lab::wait::TIMEOUT;
 use lab::{Case, Need, Result, repeat_during, wait};
 use serde_json::json;
 
-use self::announcements::peers_allow_new_pods_before_the_api_server_reports_them;
 use self::attempt::Outcome;
 use self::cluster_policies::cluster_policies_decide_before_and_after_network_policies;
 use self::ipvs::policies_apply_to_the_backends_of_ipvs;
+use self::lifecycle::{
+    policies_that_are_not_in_force_keep_only_new_pods_away,
+    stored_policies_are_current_after_sigterm,
+};
 use self::many_selectors::selectors_that_share_a_set_have_their_own_results;
 use self::new_pods::{
     first_connections_have_the_final_result,
     released_addresses_are_unknown_until_the_next_admission, reused_addresses_have_no_old_policies,
+};
+use self::notifications::peers_allow_new_pods_before_the_api_server_reports_them;
+use self::pod_scope::{
+    first_cluster_policy_denies_before_all_pods_are_listed,
+    first_selector_policy_is_closed_until_all_pods_are_listed,
+    only_own_pods_are_requested_without_selector_peers,
 };
 use self::revocation::{
     revoked_connections_end, revoked_connections_end_on_the_fast_path,
@@ -70,6 +81,11 @@ pub fn cases() -> Vec<Case> {
         first_connections_have_the_final_result,
         reused_addresses_have_no_old_policies,
         released_addresses_are_unknown_until_the_next_admission,
+        only_own_pods_are_requested_without_selector_peers,
+        first_selector_policy_is_closed_until_all_pods_are_listed,
+        first_cluster_policy_denies_before_all_pods_are_listed,
+        policies_that_are_not_in_force_keep_only_new_pods_away,
+        stored_policies_are_current_after_sigterm,
     ]
 }
 
@@ -94,9 +110,10 @@ fn only_allowed_connections_are_accepted() -> Result {
     let spec = json!({"podSelector": {"matchLabels": {"app": "server"}}, "ingress": rule});
     testbed.objects.set("networkpolicies", policy("p", &spec));
     for (client, is_allowed) in &clients {
-        let outcome = match is_allowed {
-            true => Outcome::Connected,
-            false => Outcome::Refused,
+        let outcome = if is_allowed {
+            Outcome::Connected
+        } else {
+            Outcome::Refused
         };
         testbed.expect(client, &server, 81, Outcome::Refused)?;
         testbed.expect(client, &server, 80, outcome)?;
@@ -163,9 +180,12 @@ fn blocks_contain_other_nodes_by_their_own_addresses() -> Result {
         {"cidr": "0.0.0.0/0", "except": ["192.0.2.12/32"]},
         {"cidr": "::/0", "except": ["fd00:2::12/128"]},
     ]);
-    let outcome = |is_allowed| match is_allowed {
-        true => Outcome::Connected,
-        false => Outcome::Refused,
+    let outcome = |is_allowed| {
+        if is_allowed {
+            Outcome::Connected
+        } else {
+            Outcome::Refused
+        }
     };
     for (blocks, allows_node, allows_pod) in [
         (pods, false, true),
@@ -277,7 +297,9 @@ fn existing_pods_stay_connected_when_policies_are_enabled() -> Result {
     }
     let has_warning = |status: &serde_json::Value| {
         status["network_policy"]["unprotected_pods"] == 2
-            && status["warnings"].to_string().contains("past the policies")
+            && status["warnings"]
+                .to_string()
+                .contains("bypass the policies")
     };
     testbed.members[0].wait_for("a warning", has_warning)?;
     Ok(())

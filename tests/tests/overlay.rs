@@ -7,6 +7,7 @@ mod cluster;
 mod connectivity;
 mod diagnosis;
 mod doctor;
+mod drift;
 mod errors;
 mod events;
 mod forward;
@@ -14,7 +15,7 @@ mod gossip;
 pub mod guards;
 mod monitoring;
 mod netem;
-mod observability;
+pub mod observability;
 mod repair;
 mod restarts;
 mod source_validation;
@@ -76,9 +77,17 @@ pub fn cases() -> Vec<Case> {
         repair::membership_changes_are_applied,
         repair::own_writes_cause_no_resync,
         repair::drift_is_repaired_during_membership_changes,
+        drift::overlay_table_is_repaired,
+        drift::policy_table_is_repaired,
+        drift::encryption_table_is_repaired,
+        drift::changes_without_a_daemon_are_repaired_at_its_start,
+        drift::other_tables_cause_no_pass,
+        drift::change_with_a_lost_notification_is_repaired,
+        drift::repairs_have_a_bounded_rate,
         restarts::killed_daemons_lose_no_packet,
         restarts::killed_daemons_with_gossip_lose_no_packet,
         restarts::restart_without_changes_writes_nothing,
+        restarts::young_cluster_keeps_its_routes_over_a_restart,
         restarts::changed_configuration_is_reloaded,
         restarts::cleanup_restores_the_node,
         gossip::nodes_find_each_other,

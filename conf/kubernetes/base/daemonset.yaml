@@ -83,7 +83,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # All known peers are programmed and the conflist exists.
+          # New pods can start and running ones are connected. A fault of another node does not count.
           readinessProbe:
             httpGet: {host: 127.0.0.1, port: 7948, path: /readyz}
             periodSeconds: 2

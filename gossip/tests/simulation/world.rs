@@ -88,15 +88,13 @@ struct Queued {
 impl Host {
     /// Writes pending state unless the disk is full.
     pub fn write(&mut self) {
-        let (disk, full) = (&mut self.disk, self.disk_full);
-        let written = self.writer.write(|stored| {
-            if full {
-                return Err(());
+        if let Some(state) = self.writer.begin() {
+            if !self.disk_full {
+                self.disk = Some(state.clone());
             }
-            *disk = Some(stored.clone());
-            Ok(())
-        });
-        let _ = written;
+            self.writer
+                .finish(&if self.disk_full { Err(()) } else { Ok(()) });
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use overlay_daemon::dataplane::probe::{REPLY_MAGIC, REQUEST_MAGIC, payload};
+use overlay_daemon::diagnostics::probe::{REPLY_MAGIC, REQUEST_MAGIC, payload};
 
 /// Longer than the second after which ARP and neighbour discovery repeat a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_100);

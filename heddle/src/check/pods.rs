@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use cni::Attachment;
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
 use netlink::netns::Netns;
+use overlay_daemon::cni::conflist;
 use overlay_daemon::config::Config;
-use overlay_daemon::node::conflist;
 
 use crate::runtime;
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use itertools::Itertools;
 use overlay_daemon::config::Config;
-use overlay_daemon::dataplane::bgp::BgpSession;
+use overlay_daemon::status::BgpSession;
 
 use super::output::{Format, Result, exit_code, table, wrapped};
 use super::status::request;

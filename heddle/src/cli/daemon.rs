@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use overlay_daemon::config::{Config, LogFormat, block_reload_signal};
-use overlay_daemon::daemon::{self, Error};
-use overlay_daemon::node::paths;
-use overlay_daemon::system::{access, service_manager};
+use overlay_daemon::core::{Error, Exit};
+use overlay_daemon::daemon::{self, paths, service_manager};
+use overlay_daemon::system::access;
 use tracing_subscriber::EnvFilter;
 
 use super::Settings;
@@ -23,16 +23,11 @@ pub async fn run(settings: &Settings) -> Result {
     let config = load().map_err(Failure::configuration)?;
     start_log(config.log_format);
     let reload = || load().and_then(|new| paths::check_credentials(&new).map(|()| new));
-    tokio::select! {
-        result = daemon::run(config.clone()) => match result {
-            Ok(()) => Ok(ExitCode::SUCCESS),
-            Err(Error::Configuration(error)) => Err(Failure::configuration(error)),
-            Err(Error::Host(error)) => Err(Failure::unavailable(error)),
-        },
-        result = config.wait_for_reload(reload) => {
-            result?;
-            Err(execute_again())
-        }
+    match daemon::run(config.clone(), config.wait_for_reload(reload)).await {
+        Ok(Exit::Stop) => Ok(ExitCode::SUCCESS),
+        Ok(Exit::Reload) => Err(execute_again()),
+        Err(Error::Configuration(error)) => Err(Failure::configuration(error)),
+        Err(Error::Host(error)) => Err(Failure::unavailable(error)),
     }
 }
 

@@ -5,7 +5,8 @@ use std::process::ExitCode;
 use heddle::client;
 use hyper::{Method, StatusCode};
 use overlay_daemon::config::{Config, Encryption};
-use overlay_daemon::reconcile::{closure, netlink_problem};
+use overlay_daemon::model::netlink_problem;
+use overlay_daemon::overlay::wireguard::fail_closed;
 
 use super::output::{Failure, Result, print};
 
@@ -30,7 +31,7 @@ pub async fn rotate_key(config: &Config) -> Result {
 /// Only the daemon and `heddle cleanup` remove the barriers.
 pub fn block_unencrypted(config: &Config) -> Result {
     if config.encryption == Encryption::Required {
-        closure::apply_at_start(config)
+        fail_closed::apply_at_start(config)
             .map_err(|error| Failure::unavailable(netlink_problem(&error)))?;
         print("unencrypted packets of pods are dropped")?;
     } else {

@@ -175,19 +175,23 @@ pub fn wrapped(columns: usize, head: &str, text: &str) -> String {
 
 /// Rows with aligned columns. The last column is wrapped, or on the next line if there is little space.
 pub fn table<const N: usize>(columns: usize, rows: &[[String; N]]) -> String {
+    let widths: [usize; N] = std::array::from_fn(|column| {
+        let widths = rows.iter().map(|row| row[column].chars().count());
+        widths.max().unwrap_or(0)
+    });
     let mut text = String::new();
     for cells in rows {
         let mut line = String::new();
         let Some((last, others)) = cells.split_last() else {
             continue;
         };
-        for (column, cell) in others.iter().enumerate() {
-            let widths = rows.iter().map(|row| row[column].chars().count());
-            line += &format!("{cell:<0$}  ", widths.max().unwrap_or(0));
+        for (cell, width) in others.iter().zip(widths) {
+            line += &format!("{cell:<width$}  ");
         }
-        text += &match line.chars().count() + MIN_LAST_COLUMN < columns {
-            true => wrapped(columns, &line, last),
-            false => format!("{}\n{}", line.trim_end(), wrapped(columns, "    ", last)),
+        text += &if line.chars().count() + MIN_LAST_COLUMN < columns {
+            wrapped(columns, &line, last)
+        } else {
+            format!("{}\n{}", line.trim_end(), wrapped(columns, "    ", last))
         };
         text.push('\n');
     }

@@ -89,10 +89,7 @@ fn explain(decision: &Decision) -> String {
             rule,
             policies,
         } => {
-            let direction = match direction {
-                Direction::Ingress => "ingress",
-                Direction::Egress => "egress",
-            };
+            let direction = name(*direction);
             match rule {
                 Some(rule) => format!("refused: {direction} denied by {}", rule.policy),
                 None => format!(
@@ -101,6 +98,17 @@ fn explain(decision: &Decision) -> String {
                 ),
             }
         }
+        Decision::Pending { direction, policy } => format!(
+            "pending: an {} rule of {policy} needs the pods of other nodes, which the API server has not listed yet; new connections are dropped until then",
+            name(*direction)
+        ),
+    }
+}
+
+fn name(direction: Direction) -> &'static str {
+    match direction {
+        Direction::Ingress => "ingress",
+        Direction::Egress => "egress",
     }
 }
 
@@ -111,7 +119,9 @@ fn policies(rules: &RuleSet, chain: Option<&ChainName>) -> String {
     };
     let names = chain.policies.iter().join(", ");
     let next = match &chain.otherwise {
-        Verdict::Refuse | Verdict::Deny => return format!("only as allowed by {names}"),
+        Verdict::Refuse | Verdict::Deny | Verdict::Pending => {
+            return format!("only as allowed by {names}");
+        }
         Verdict::Allow => None,
         Verdict::Continue(next) => Some(next),
     };

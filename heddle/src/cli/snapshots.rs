@@ -9,14 +9,14 @@ use heddle::cluster::{Node, check as check_cluster};
 use heddle::doctor::Finding;
 use heddle::gc::Leftover;
 use heddle::pods::Pod;
-use overlay_daemon::api::events::{Event, EventDetails, EventKind};
-use overlay_daemon::api::status::{Peer, PeerPath, PeerState, Status};
-use overlay_daemon::api::summaries::summary;
 use overlay_daemon::config::BgpPeer;
-use overlay_daemon::dataplane::bgp::BgpSession;
-use overlay_daemon::dataplane::probe::Received;
-use overlay_daemon::membership::{About, Warning};
+use overlay_daemon::core::events::{Event, EventDetails, EventKind};
+use overlay_daemon::diagnostics::summaries::summary;
 use overlay_daemon::model::Severity;
+use overlay_daemon::status::BgpSession;
+use overlay_daemon::status::Received;
+use overlay_daemon::status::{About, Warning};
+use overlay_daemon::status::{Peer, PeerPath, PeerState, Status};
 
 use super::{bgp, check, cluster, doctor, events, gc, pods, status};
 

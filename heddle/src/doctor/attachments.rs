@@ -5,7 +5,7 @@ use cni::Code;
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
 use itertools::Itertools;
 use netlink::netns::Netns;
-use overlay_daemon::node::conflist;
+use overlay_daemon::cni::conflist;
 use serde_json::Value;
 
 use super::context::Context;

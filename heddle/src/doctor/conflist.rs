@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use overlay_daemon::node::conflist::Conflist;
+use overlay_daemon::cni::conflist::Conflist;
 use serde_json::Value;
 
 use super::context::Context;

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use overlay_daemon::node::leases;
-use overlay_daemon::reconcile::firewall::limits;
+use overlay_daemon::overlay::firewall::limits;
+use overlay_daemon::system::leases;
 
 use super::context::Context;
 use super::problem::Problem;

@@ -2,9 +2,9 @@
 
 use netlink::sysctl::Tree;
 use netlink::{Handle, nft};
-use overlay_daemon::api::status::Status;
 use overlay_daemon::config::Config;
-use overlay_daemon::reconcile::underlay::Underlay;
+use overlay_daemon::overlay::underlay::Underlay;
+use overlay_daemon::status::Status;
 
 use crate::client;
 

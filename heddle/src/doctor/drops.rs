@@ -2,10 +2,10 @@
 
 use itertools::Itertools;
 use overlay_daemon::config::Config;
-use overlay_daemon::dataplane::drops::{CHECKSUM, CONNTRACK, REVERSE_PATH, VXLAN};
+use overlay_daemon::diagnostics::drops::{CHECKSUM, CONNTRACK, REVERSE_PATH, VXLAN};
 use overlay_daemon::model::Guard;
 use overlay_daemon::model::names::DEVICE;
-use overlay_daemon::reconcile::firewall::overlay_ports::guarded_ports;
+use overlay_daemon::overlay::firewall::overlay_ports::guarded_ports;
 
 use super::context::Context;
 use super::problem::Problem;

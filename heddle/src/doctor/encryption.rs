@@ -1,11 +1,11 @@
 //! Encryption: unencrypted packets are dropped if it is required, and the peers to which packets are not encrypted.
 
 use itertools::Itertools;
-use overlay_daemon::api::status::PeerPath;
 use overlay_daemon::config::{Encryption, MembershipKind};
 use overlay_daemon::model::names::{ENCRYPTION_TABLE, PROTOCOL};
-use overlay_daemon::node::encryption::key_age_days;
-use overlay_daemon::reconcile::closure;
+use overlay_daemon::overlay::wireguard::fail_closed;
+use overlay_daemon::overlay::wireguard::keys::key_age_days;
+use overlay_daemon::status::PeerPath;
 
 use super::context::Context;
 use super::problem::Problem;
@@ -70,7 +70,7 @@ fn barriers(context: &mut Context) -> Vec<Problem> {
 }
 
 fn dropped_packets(context: &mut Context) -> Option<Problem> {
-    match closure::dropped_packets(&mut context.nft) {
+    match fail_closed::dropped_packets(&mut context.nft) {
         Ok((0, 0)) => None,
         Ok((sent, received)) => Some(Problem::warning(
             SUBJECT,

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use netlink::nft::{FilterHook, FirstPacket, RefusingChain};
 use overlay_daemon::config::Config;
-use overlay_daemon::dataplane::packet_filter::{UDP, refusing_chains};
+use overlay_daemon::diagnostics::packet_filter::{UDP, refusing_chains};
 
 use super::context::Context;
 use super::problem::Problem;

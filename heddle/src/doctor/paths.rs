@@ -7,8 +7,8 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use overlay_daemon::api::status::{Peer, PeerState, Status};
-use overlay_daemon::dataplane::probe::{REQUEST_MAGIC, payload};
+use overlay_daemon::diagnostics::probe::{REQUEST_MAGIC, payload};
+use overlay_daemon::status::{Peer, PeerState, Status};
 
 use super::context::Context;
 use super::problem::Problem;

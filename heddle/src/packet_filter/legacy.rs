@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 use netlink::nft::{Action, FilterRules, FirstPacket, Match, Refusal};
-use overlay_daemon::dataplane::packet_filter::{TCP, UDP};
+use overlay_daemon::diagnostics::packet_filter::{TCP, UDP};
 
 use super::save::{Error, save};
 

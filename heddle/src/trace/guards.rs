@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 
 use netlink::nft;
-use overlay_daemon::dataplane::packet_filter::UDP;
+use overlay_daemon::diagnostics::packet_filter::UDP;
 use overlay_daemon::model::names::TABLE;
 use overlay_daemon::model::{Guard, node_addresses};
-use overlay_daemon::reconcile::firewall::{self, limits, overlay_ports};
+use overlay_daemon::overlay::firewall::{self, limits, overlay_ports};
 
 use super::result::Hop;
 use super::tracer::{Step, Tracer};
@@ -61,6 +61,6 @@ impl Tracer<'_> {
         let mut cidrs = peers.flat_map(|peer| &peer.pod_cidrs);
         route.is_some_and(|route| route.local)
             || cidrs.any(|cidr| node_addresses(*cidr).contains(&address))
-            || firewall::read(nft).is_ok_and(|table| table.peers().any(|peer| *peer == address))
+            || firewall::accepted_peers(nft).is_ok_and(|peers| peers.contains(&address))
     }
 }

@@ -7,7 +7,7 @@ use cni::Attachment;
 use cni::runtime::RuntimeConf;
 use netlink::Handle;
 use netlink::netns::Netns;
-use overlay_daemon::node::leases::leases;
+use overlay_daemon::system::leases::leases;
 
 use crate::{namespaces, runtime};
 

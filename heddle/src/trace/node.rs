@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use netlink::nft::FirstPacket;
 use netlink::{Route, RouteFilter, nft};
-use overlay_daemon::dataplane::path_query::lookup::forwarding_key;
+use overlay_daemon::diagnostics::path_query::lookup::forwarding_key;
 use overlay_daemon::model::names::PROTOCOL;
 
 use super::reject_route;

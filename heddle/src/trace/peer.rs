@@ -3,13 +3,13 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use overlay_daemon::api::status::{Peer, PeerState};
-use overlay_daemon::dataplane::path_query::client::{self, AddressPair, QueryResult};
-use overlay_daemon::dataplane::path_query::lookup::forwarding_key;
-use overlay_daemon::dataplane::path_query::{
+use overlay_daemon::diagnostics::path_query::client::{self, AddressPair, QueryResult};
+use overlay_daemon::diagnostics::path_query::lookup::forwarding_key;
+use overlay_daemon::diagnostics::path_query::{
     InterfaceState, PathQuery, PathReply, PodState, RouteTarget,
 };
 use overlay_daemon::model::names::{DEVICES, TUNNELS};
+use overlay_daemon::status::{Peer, PeerState};
 
 use super::result::Hop;
 use super::tracer::{Step, Tracer};

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use netlink::{Handle, Link, link};
-use overlay_daemon::node::leases::leases;
+use overlay_daemon::system::leases::leases;
 
 use super::lookup::Pod;
 use super::reject_route;

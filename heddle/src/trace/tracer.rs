@@ -4,9 +4,9 @@ use std::net::IpAddr;
 use std::ops::ControlFlow;
 
 use netlink::{Handle, Link};
-use overlay_daemon::api::status::Status;
 use overlay_daemon::config::Config;
-use overlay_daemon::dataplane::packet_filter::{TCP, UDP};
+use overlay_daemon::diagnostics::packet_filter::{TCP, UDP};
+use overlay_daemon::status::Status;
 
 use super::result::{Hop, Packet, Protocol, Service};
 

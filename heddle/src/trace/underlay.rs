@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use netlink::Link;
-use overlay_daemon::api::status::Peer;
 use overlay_daemon::model::names::{DEVICES, PROTOCOL, TUNNELS};
+use overlay_daemon::status::Peer;
 
 use super::reject_route;
 use super::result::Hop;

@@ -7,6 +7,7 @@ use super::chain::{self, ChainInfo};
 use super::deferred_close::{self, DeferredClose};
 use super::element::{self, Element};
 use super::filter::{self, FilterHook, FirstPacket, RefusingChain};
+use super::fingerprint::{self, Fingerprint};
 use super::message::{Attributes, Family, GET_GENERATION, Table, body, message};
 use super::rule::{self, RuleHandle, RuleInfo};
 use super::set::Key;
@@ -107,6 +108,33 @@ impl Handle {
             },
         )?;
         Ok(found.flatten().unwrap_or_default())
+    }
+
+    /// The port id of the socket, which the notifications about its transactions carry as `nlmsg_pid`.
+    ///
+    /// # Errors
+    /// If the socket has no address.
+    pub fn port_id(&self) -> Result<u32> {
+        self.0.port_id()
+    }
+
+    /// Whether a table exists. Equals `nft list tables`.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn has_table(&mut self, table: Table) -> Result<bool> {
+        Ok(fingerprint::read_table(&mut self.0, table)?.is_some())
+    }
+
+    /// The fingerprint of a table as it is. Equals `nft list table`.
+    ///
+    /// The result is arbitrary if this table changes meanwhile, and for a moment after a set has grown or shrunk a lot: the kernel skips
+    /// or repeats elements while it resizes the hash table (`nft_rhash_walk`, net/netfilter/nft_set_hash.c).
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn fingerprint(&mut self, table: Table) -> Result<Fingerprint> {
+        fingerprint::read(&mut self.0, table)
     }
 
     /// A chain; `None` if the chain or its table does not exist. Equals `nft list chain`.

@@ -13,8 +13,11 @@ use nix::errno::Errno;
 use super::chain::Chain;
 use super::element::Element;
 use super::expr::Expr;
-use super::message::{Attributes, SUBSYSTEM, Table, comment, message};
-use super::set::{DataMap, DynamicSet, NetworkSet, Set};
+use super::message::{
+    Attributes, DELETE_CHAIN, DELETE_ELEMENT, DELETE_RULE, DELETE_SET, DELETE_TABLE, NEW_CHAIN,
+    NEW_ELEMENT, NEW_RULE, NEW_SET, NEW_TABLE, SUBSYSTEM, Table, comment, message, names,
+};
+use super::set::{DataMap, DynamicSet, Key, NetworkSet, Set};
 use super::{chain, element};
 use crate::error::{Error, Result};
 use crate::request::emit;
@@ -24,17 +27,6 @@ const BATCH_BEGIN: u16 = 16;
 const BATCH_END: u16 = 17;
 /// `NFNL_BATCH_GENID`, include/uapi/linux/netfilter/nfnetlink.h.
 const BATCH_GENERATION: u16 = 1;
-
-const NEW_TABLE: u16 = SUBSYSTEM;
-const DELETE_TABLE: u16 = SUBSYSTEM | 2;
-const NEW_CHAIN: u16 = SUBSYSTEM | 3;
-const DELETE_CHAIN: u16 = SUBSYSTEM | 5;
-const NEW_RULE: u16 = SUBSYSTEM | 6;
-const DELETE_RULE: u16 = SUBSYSTEM | 8;
-const NEW_SET: u16 = SUBSYSTEM | 9;
-const DELETE_SET: u16 = SUBSYSTEM | 11;
-const NEW_ELEMENT: u16 = SUBSYSTEM | 12;
-const DELETE_ELEMENT: u16 = SUBSYSTEM | 14;
 
 /// `NFTA_RULE_EXPRESSIONS`.
 const EXPRESSIONS: u16 = 4;
@@ -49,6 +41,17 @@ pub struct Transaction {
     generation: Option<u32>,
     messages: Vec<Message>,
     sets: u32,
+}
+
+/// What a transaction does to the elements of a set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SetChange {
+    /// Adds elements with these keys.
+    Add(Vec<Key>),
+    /// Deletes the elements with these keys.
+    Delete(Vec<Key>),
+    /// Deletes the whole set.
+    DeleteSet,
 }
 
 #[derive(Debug)]
@@ -236,6 +239,34 @@ impl Transaction {
         self.push_elements(set, &encoded, DELETE_ELEMENT, "delete");
     }
 
+    /// Whether there is nothing to commit.
+    pub fn is_empty(&self) -> bool {
+        self.messages.is_empty()
+    }
+
+    /// The changes of elements with the names of their sets, in order, for a model of the kernel.
+    pub fn set_changes(&self) -> impl Iterator<Item = (&str, SetChange)> {
+        self.messages().filter_map(|(kind, payload)| {
+            let keys = || {
+                let elements = element::parse(payload).unwrap_or_default();
+                elements.into_iter().map(|element| element.key).collect()
+            };
+            let change = match kind {
+                NEW_ELEMENT => SetChange::Add(keys()),
+                DELETE_ELEMENT => SetChange::Delete(keys()),
+                DELETE_SET => SetChange::DeleteSet,
+                _ => return None,
+            };
+            Some((names(kind, payload).1, change))
+        })
+    }
+
+    /// Type and payload of each message.
+    pub(super) fn messages(&self) -> impl Iterator<Item = (u16, &[u8])> {
+        let messages = self.messages.iter();
+        messages.map(|message| (message.kind, message.payload.as_slice()))
+    }
+
     /// Adds messages for encoded elements.
     fn push_elements(&mut self, set: &str, elements: &[Vec<u8>], kind: u16, verb: &'static str) {
         let flags = match kind {
@@ -282,7 +313,7 @@ impl Transaction {
     }
 
     pub(super) fn commit(&self, socket: &mut Socket) -> Result<()> {
-        if self.messages.is_empty() {
+        if self.is_empty() {
             return Ok(());
         }
         let count = u32::try_from(self.messages.len()).unwrap_or(u32::MAX);

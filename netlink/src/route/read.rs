@@ -138,6 +138,18 @@ pub(super) fn any(family: u8) -> Option<IpAddr> {
     }
 }
 
+/// The link of a route of any type; `None` if it has none or several.
+pub(crate) fn output_link(payload: &[u8]) -> Option<u32> {
+    let mut link = None;
+    let parsed = each(ABOUT, payload.get(HEADER..)?, &mut |kind, value| {
+        if kind == RTA_OIF {
+            link = Some(number(value));
+        }
+        Ok(())
+    });
+    parsed.ok().and(link)
+}
+
 /// Parses an IPv4 or IPv6 unicast route, once for each equal-cost path; returns nothing for other routes.
 pub(crate) fn parse(payload: &[u8]) -> Result<Vec<Route>> {
     let (header, attributes) = split::<HEADER>(ABOUT, payload)?;

@@ -24,7 +24,7 @@ fn received(monitor: &mut Monitor) -> Vec<Event> {
     events
 }
 
-fn readable(monitor: &Monitor, millis: u8) -> bool {
+fn readable(monitor: &impl AsFd, millis: u8) -> bool {
     let mut descriptors = [PollFd::new(monitor.as_fd(), PollFlags::POLLIN)];
     poll(&mut descriptors, millis).unwrap() > 0
 }
@@ -76,6 +76,10 @@ pub fn each_kind_of_change_sends_an_event() {
         protocol: Some(99),
         ..via("10.2.0.0/24", "10.0.0.2")
     };
+    let any_link = Event::Route {
+        protocol: 99,
+        only_link: None,
+    };
     let changes = [
         (link::set_alias(dev, "x"), Event::Link(dev)),
         (neighbour.replace(), Event::Neighbour(dev)),
@@ -84,9 +88,25 @@ pub fn each_kind_of_change_sends_an_event() {
         (row.delete(), Event::Neighbour(vxlan)),
         (nexthop.create(), Event::Nexthop(176)),
         (nexthop.delete(), Event::Nexthop(176)),
-        (route.create(), Event::Route(176)),
-        (route.delete(), Event::Route(176)),
-        (foreign.create(), Event::Route(99)),
+        (route.create(), route_event(176, dev)),
+        (route.delete(), route_event(176, dev)),
+        (foreign.create(), route_event(99, dev)),
+        (
+            netlink::Route {
+                mtu: Some(1400),
+                ..foreign.clone()
+            }
+            .replace(),
+            any_link,
+        ),
+        (
+            netlink::Route {
+                dst: net("0.0.0.0/0"),
+                ..foreign.clone()
+            }
+            .create(),
+            any_link,
+        ),
     ];
     for (request, event) in changes {
         let what = format!("{request:?}");
@@ -107,7 +127,7 @@ pub fn each_kind_of_change_sends_an_event() {
         assert!(
             events
                 .iter()
-                .all(|e| [Event::Address(dev), Event::Route(2)].contains(e)),
+                .all(|e| [Event::Address(dev), route_event(2, dev)].contains(e)),
             "{events:?}"
         );
     }
@@ -128,7 +148,7 @@ pub fn ipv6_is_told_as_well() {
         protocol: None,
     };
     let changes = [
-        (via("fd01::/64", "fd00::2").create(), Event::Route(176)),
+        (via("fd01::/64", "fd00::2").create(), route_event(176, dev)),
         (
             address::add(dev, net("fd07::1/64"), Flags::default()),
             Event::Address(dev),
@@ -143,9 +163,12 @@ pub fn ipv6_is_told_as_well() {
 
 pub fn changes_in_other_namespaces_send_no_event() {
     let mut host = handle();
-    quiet_bridge(&mut host);
+    let dev = quiet_bridge(&mut host);
     let pod = another_netns();
-    let (mut routes, mut rules) = (Monitor::route().unwrap(), Monitor::nftables().unwrap());
+    let (mut routes, mut rules) = (
+        Monitor::route().unwrap(),
+        nft::Notifications::subscribe().unwrap(),
+    );
     host.links().unwrap();
     host.routes(Default::default()).unwrap();
     ip("address show");
@@ -153,24 +176,20 @@ pub fn changes_in_other_namespaces_send_no_event() {
         .unwrap();
     refuse(&mut host, link::set_mtu(4242, 1400));
     assert_eq!(
-        (received(&mut routes), received(&mut rules)),
+        (received(&mut routes), changed_tables(&mut rules)),
         (vec![], vec![])
     );
 
     accept(&mut host, via("10.1.0.0/24", "10.0.0.2").create());
     assert_eq!(
-        (received(&mut routes), received(&mut rules)),
-        (vec![Event::Route(176)], vec![])
+        (received(&mut routes), changed_tables(&mut rules)),
+        (vec![route_event(176, dev)], vec![])
     );
     let mut transaction = Transaction::new(TABLE);
     transaction.add_table();
     nft::Handle::new().unwrap().commit(&transaction).unwrap();
     assert_eq!(received(&mut routes), []);
-    let events = received(&mut rules);
-    assert!(
-        !events.is_empty() && events.iter().all(|event| *event == Event::Ruleset),
-        "{events:?}"
-    );
+    assert_eq!(changed_tables(&mut rules), [Some(TABLE.name.to_owned())]);
 }
 
 pub fn event_makes_the_monitor_readable() {
@@ -212,26 +231,47 @@ pub fn lost_events_are_reported_as_overrun() {
 }
 
 pub fn lost_ruleset_events_are_reported_as_overrun() {
-    let mut monitor = Monitor::nftables().unwrap();
+    let mut monitor = nft::Notifications::subscribe().unwrap();
     let mut handle = nft::Handle::new().unwrap();
     let mut transaction = Transaction::new(TABLE);
     transaction.add_table();
-    for number in 0..3000 {
-        let name = format!("a_chain_with_a_name_of_some_length_{number}");
-        transaction.add_chain(&nft::Chain {
-            name: &name,
-            hook: None,
-        });
-    }
+    let set = nft::Set {
+        name: "many",
+        key: nft::Type::Ipv4Address,
+        verdicts: false,
+    };
+    transaction.add_set(&set);
+    let keys =
+        (0..100_000_u32).map(|number| nft::Key::from(std::net::IpAddr::from(number.to_be_bytes())));
+    transaction.add_elements(set.name, &keys.map(Into::into).collect::<Vec<_>>());
     handle.commit(&transaction).unwrap();
-    let events = received(&mut monitor);
-    assert!(events.contains(&Event::Overrun), "{} events", events.len());
+    assert!(changed_tables(&mut monitor).contains(&None));
     let mut end = Transaction::new(TABLE);
-    end.add_table();
+    end.add_chain(&nft::Chain {
+        name: "end",
+        hook: None,
+    });
     handle.commit(&end).unwrap();
-    assert!(
-        received(&mut monitor)
-            .iter()
-            .all(|event| *event == Event::Ruleset)
-    );
+    assert_eq!(changed_tables(&mut monitor), [Some(TABLE.name.to_owned())]);
+}
+
+fn route_event(protocol: u8, link: u32) -> Event {
+    let only_link = Some(link);
+    Event::Route {
+        protocol,
+        only_link,
+    }
+}
+
+/// The table of each pending notification; `None` for an overrun.
+fn changed_tables(notifications: &mut nft::Notifications) -> Vec<Option<String>> {
+    let mut tables = Vec::new();
+    while readable(notifications, 50) {
+        let drained = notifications.drain(|notification| match notification {
+            nft::Notification::Changed { table, .. } => tables.push(Some(table.to_owned())),
+            nft::Notification::Overrun => tables.push(None),
+        });
+        drained.unwrap();
+    }
+    tables
 }

@@ -3,6 +3,7 @@
 
 mod atomic;
 mod elements;
+mod fingerprints;
 mod lists;
 mod rules;
 #[path = "../common/sandbox.rs"]
@@ -58,6 +59,12 @@ fn main() -> ExitCode {
             elements_are_listed_with_comments_and_values,
             keys_are_parsed_by_type,
             thousands_of_elements_fit_one_transaction
+        ),
+        cases!(
+            fingerprints,
+            dump_equals_the_transactions,
+            large_set_is_read_while_other_tables_change,
+            only_counters_and_dynamic_elements_may_differ
         ),
         cases!(
             lists,

@@ -1,10 +1,17 @@
-//! The status API: the state of the daemon as JSON, events, metrics, and a web page.
+//! The status API: the state of the daemon as JSON, events, metrics, a web page, and the routes of the other features.
 
-pub mod events;
-pub mod http;
-pub mod metrics;
+pub(crate) mod http;
 mod page;
-pub mod state;
-pub mod status;
-pub mod status_diff;
-pub mod summaries;
+
+use crate::core::{Context, Error, Feature};
+
+/// The entry point.
+#[derive(Debug)]
+pub struct Api;
+
+impl Feature for Api {
+    fn start(&self, context: &mut Context) -> Result<(), Error> {
+        context.spawn(http::serve(context.config.clone(), context.state.clone()));
+        Ok(())
+    }
+}

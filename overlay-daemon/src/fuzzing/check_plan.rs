@@ -9,8 +9,8 @@ use crate::config::Config;
 use crate::model::Node;
 use crate::model::names::vtep_mac;
 use crate::model::view::View;
-use crate::reconcile::plan::plan;
-use crate::reconcile::underlay::{Underlay, UplinkRoute};
+use crate::overlay::plan::plan;
+use crate::overlay::underlay::{Underlay, UplinkRoute};
 
 /// Configuration of the node `own` in a dual-stack cluster.
 pub(super) fn test_config() -> Config {

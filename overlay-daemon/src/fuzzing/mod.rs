@@ -11,24 +11,17 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use serde_json::json;
-use tokio::sync::{mpsc, watch};
 
 pub use self::check_plan::check_plan;
 use self::check_plan::test_config;
-use crate::api::events::{Event, EventLog};
 use crate::api::http;
-use crate::api::state::DaemonState;
-use crate::config::{Config, Encryption};
-use crate::dataplane::drops::DropCounters;
-use crate::dataplane::path_query::{PathQuery, PathReply};
-use crate::dataplane::probe::ProbeTable;
-use crate::dataplane::tunnel_counters::TunnelCounters;
-use crate::membership::{Membership, RequestCounts, kubernetes, static_file};
-use crate::model::Problem;
-use crate::node::plugin_calls::{self, CallCounter};
-use crate::node::ports::UnavailablePorts;
-use crate::policy::Enforcer;
-use crate::reconcile::Report;
+use crate::cni::plugin_calls::{CallCounter, CallDurations};
+use crate::config::Config;
+use crate::core::State;
+use crate::core::events::Event;
+use crate::daemon::FEATURES;
+use crate::diagnostics::path_query::{PathQuery, PathReply};
+use crate::membership::{kubernetes, static_file};
 
 /// Secret in the corpus of the configuration.
 const SECRET: &str = "a secret of the lab's, of enough letters";
@@ -74,7 +67,7 @@ pub fn node_list(bytes: &[u8]) {
 
 /// Lines that the plugins report, which must result in a bounded number of names, and events as the CLI reads them.
 pub fn lines(bytes: &[u8]) {
-    let mut counter = CallCounter::new(plugin_calls::new_durations());
+    let mut counter = CallCounter::new(CallDurations::default());
     let text = String::from_utf8_lossy(bytes);
     text.lines().for_each(|line| counter.count(line));
     assert!(counter.plugins() <= 64);
@@ -131,35 +124,9 @@ fn exchange(bytes: &[u8]) -> std::io::Result<Vec<u8>> {
         .build()?;
     runtime.block_on(async {
         let server = tokio::net::UnixStream::from_std(server)?;
-        http::serve_connection(server, state()).await;
+        http::serve_connection(server, State::new(&test_config(), FEATURES)).await;
         Ok::<(), std::io::Error>(())
     })?;
     drop(sending.join());
     Ok(response.join().unwrap_or_default())
-}
-
-/// State of a daemon that has just started.
-fn state() -> DaemonState {
-    DaemonState {
-        node: "own".into(),
-        network: "heddle".into(),
-        membership: watch::channel(Membership::default()).1,
-        report: watch::channel(Report::default()).1,
-        probes: watch::channel(ProbeTable::default()).1,
-        gossip_counters: watch::channel(gossip::Counters::default()).1,
-        etcd_requests: RequestCounts::default(),
-        conflist: watch::channel(Err(Problem::new("conflist", ""))).1,
-        fast_path: watch::channel(None).1,
-        plugin_calls: plugin_calls::new_durations(),
-        unavailable_ports: UnavailablePorts::default(),
-        drops: DropCounters::default(),
-        enforcer: Enforcer::disabled(),
-        bgp: watch::channel(Default::default()).1,
-        events: EventLog::default(),
-        commands: mpsc::channel(1).0,
-        encryption: Encryption::Off,
-        wireguard_port: 7950,
-        rotations: mpsc::channel(1).0,
-        tunnel_counters: watch::channel(TunnelCounters::default()).1,
-    }
 }

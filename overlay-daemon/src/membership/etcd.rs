@@ -76,6 +76,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     let Inputs {
         config,
+        state,
         mut endpoints,
         reachable,
         commands,
@@ -89,9 +90,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         instance: String::new(),
     };
     let ownership = wait_for_ownership(&config, &out).await;
-    let cache_file = config.state_dir.join("etcd-nodes.json");
-    let cached = cache::load(&cache_file);
-    let caching = cache::update(cache_file, cached.clone(), out.subscribe());
+    let (cached, caching) = cache::open(&state, config.state_dir.join("etcd-nodes.json"));
     let mut driver = Driver {
         record: NodeRecord {
             instance: ownership.instance().to_owned(),
@@ -135,7 +134,7 @@ async fn wait_for_ownership(config: &Config, out: &channel::Sender<Membership>) 
     let path = config.state_dir.join("etcd.json");
     let quarantine = Duration::from_secs(config.quarantine_seconds);
     loop {
-        match Ownership::load(path.clone(), quarantine) {
+        match Ownership::load(path.clone(), quarantine).await {
             Ok(ownership) => return ownership,
             Err(problem) => publish_problem(out, problem),
         }
@@ -323,7 +322,7 @@ impl Driver {
             self.obstacle = next.err();
             if !matches!(self.obstacle, Some(Obstacle::DuplicateName(_))) {
                 let cidrs = own_cidrs(&self.records, &own, &self.config);
-                self.ownership.confirm(cidrs, ownership.renewed);
+                self.ownership.confirm(cidrs, ownership.renewed).await;
             }
             break;
         }
@@ -433,13 +432,7 @@ impl Driver {
 
     fn publish(&mut self) {
         let membership = self.membership();
-        self.out.send_if_modified(|published| {
-            let is_new = *published != membership;
-            if is_new {
-                *published = membership;
-            }
-            is_new
-        });
+        crate::core::publish(&self.out, membership);
     }
 }
 

@@ -15,10 +15,11 @@ use rand::rngs::SysRng;
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 
-use self::state_file::{RETRY_INTERVAL, StateFile};
+use self::state_file::{Datagram, RETRY_INTERVAL, StateFile};
 use super::reachability::Reachability;
 use super::source::{Command, Inputs, Membership, publish_problem, wait_for_endpoint};
 use crate::config::Config;
+use crate::core::{ExitGuard, publish};
 use crate::model::names::vtep_mac;
 use crate::model::{Problem, TunnelKeys};
 use crate::system::clocks::{boot_time, wall_time};
@@ -36,6 +37,7 @@ const REJECTED_LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     let Inputs {
         config,
+        state: daemon,
         mut endpoints,
         tunnel_keys,
         reachable,
@@ -86,8 +88,11 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         electors,
         reachable,
         commands,
+        exit: daemon.exit_guard(),
     };
     driver.carry_out(outputs).await;
+    // The first state contains the number of this session.
+    driver.finish_writes().await;
     driver.publish();
     tokio::select! {
         () = driver.serve(events, published_cidrs) => {}
@@ -235,6 +240,7 @@ struct Events {
     electors: watch::Receiver<Vec<SocketAddr>>,
     reachable: watch::Receiver<BTreeSet<String>>,
     commands: mpsc::Receiver<Command>,
+    exit: ExitGuard,
 }
 
 impl Driver {
@@ -268,6 +274,11 @@ impl Driver {
                     Input::Tick
                 }
                 Some(Command::Forget(name)) = events.commands.recv() => Input::Forget(name),
+                datagrams = self.state_file.written() => {
+                    self.send(datagrams).await;
+                    Input::Tick
+                }
+                () = events.exit.requested() => break,
             };
             let mut outputs = self.gossip.handle(input, self.now());
             // Process the datagrams that are already queued, so that a single write to disk covers all of them.
@@ -288,9 +299,12 @@ impl Driver {
             self.publish();
             self.publish_counters();
         }
+        let outputs = self.gossip.handle(Input::Flush, self.now());
+        self.carry_out(outputs).await;
+        self.finish_writes().await;
     }
 
-    /// Writes the last state, then sends the datagrams. Drops those that require state which cannot be written.
+    /// Starts to write the last state, and sends the datagrams that do not have to wait for it.
     async fn carry_out(&mut self, outputs: Vec<Output>) {
         let mut datagrams = Vec::new();
         for output in outputs {
@@ -300,16 +314,35 @@ impl Driver {
                     to,
                     bytes,
                     requires_store,
-                } => datagrams.push((to, bytes, requires_store)),
+                } => {
+                    datagrams.extend(self.state_file.admit((to, bytes), requires_store));
+                }
                 Output::Changed => {}
             }
         }
-        self.state_file.write();
-        for (to, bytes, requires_store) in datagrams {
-            if self.state_file.may_send(requires_store) {
-                // The protocol tolerates lost datagrams.
-                let _ = self.socket.send_to(&bytes, self.socket_address(to)).await;
+        self.state_file.begin_write();
+        // Neither peers nor the other features learn of a new claim before it is on disk.
+        if self.state_file.has_claim_changed() {
+            self.finish_writes().await;
+        }
+        self.send(datagrams).await;
+    }
+
+    /// Waits until the state is on disk, or cannot be written.
+    async fn finish_writes(&mut self) {
+        while self.state_file.is_writing() {
+            let datagrams = self.state_file.written().await;
+            self.send(datagrams).await;
+            if self.state_file.problem().is_none() {
+                self.state_file.begin_write();
             }
+        }
+    }
+
+    async fn send(&self, datagrams: Vec<Datagram>) {
+        for (to, bytes) in datagrams {
+            // The protocol tolerates lost datagrams.
+            let _ = self.socket.send_to(&bytes, self.socket_address(to)).await;
         }
     }
 
@@ -336,13 +369,7 @@ impl Driver {
             &self.reachability,
             self.now(),
         );
-        self.out.send_if_modified(|published| {
-            let is_new = *published != membership;
-            if is_new {
-                *published = membership;
-            }
-            is_new
-        });
+        publish(&self.out, membership);
     }
 
     fn publish_counters(&mut self) {

@@ -1,95 +1,76 @@
 //! `kubernetes` membership: watches the Nodes of the API server, and publishes this node's data on its own Node.
 
-pub(crate) mod api;
+mod api;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
 mod node_set;
 mod publish;
-mod restored;
-mod token_file;
 
-use std::pin::pin;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use ipnetwork::IpNetwork;
 use jiff::Timestamp;
-use kube::runtime::watcher::Event;
-use kube::runtime::{WatchStreamExt, watcher};
-use kube::{Api, ResourceExt};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
-use self::api::{ApiError, KubeNode};
+use self::api::KubeNode;
 use self::node_set::{Evaluation, NodeSet};
-use self::publish::Published;
-use self::restored::Received;
+use self::publish::{Published, PublisherInputs};
 use super::cache::{self, Cached};
-use super::source::{About, Inputs, Membership, Warning};
+use super::source::{Inputs, Membership};
 use crate::config::Config;
+use crate::core;
+use crate::kube::{ApiError, Client, Event, Failure, Subscription};
 use crate::model::view::validate_pod_cidr;
-use crate::model::{Problem, Severity, error_chain, node_lists};
+use crate::model::{Problem, Severity, node_lists};
+use crate::status::{About, Warning};
+use crate::system::ticks;
 
-/// Nodes per page of a list. A page is held in memory completely, with at least 16 KB per Node.
-const PAGE_SIZE: u32 = 100;
 /// The first change is published at once; further changes within this time are published together.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(50);
-/// A list without progress is requested again after this time. The client's own timeout is five minutes, as for a watch.
-const LIST_TIMEOUT: Duration = Duration::from_secs(15);
-/// If the API server has not answered after this time, the cached nodes are used.
-const CACHE_FALLBACK_DELAY: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     let Inputs {
+        state,
         config,
         key,
         tunnel_keys,
         endpoints,
-        health,
         out,
         ..
     } = inputs;
-    let (client, server) = api::connect(&config).await?;
-    let nodes: Api<KubeNode> = Api::all(client);
+    let client = Client::shared(&state, &config).await?;
     let (published_sender, published) = watch::channel(None);
     let (error_sender, publish_error) = watch::channel(None);
-    let sources = publish::Sources {
+    let inputs = PublisherInputs {
         key,
         tunnel_keys,
         endpoints,
-        health,
         published,
     };
-    let publishing = publish::run(nodes.clone(), &config, sources, error_sender);
-    let (received_sender, received) = watch::channel(Received::default());
-    let (restored_sender, restored_backups) = watch::channel(0);
-    let comparing = restored::run(nodes.clone(), received, restored_sender);
-    let cache_file = config.state_dir.join("kubernetes.json");
-    let cached = cache::load(&cache_file);
-    let caching = cache::update(cache_file, cached.clone(), out.subscribe());
+    let publishing = publish::run(&client, &state, &config, inputs, error_sender);
+    let (cached, caching) = cache::open(&state, config.state_dir.join("kubernetes.json"));
     let mut watcher = NodeWatcher {
         config: &config,
         has_key: key.is_some(),
-        server,
+        server: client.server(),
         nodes: NodeSet::default(),
         evaluation: None,
         changed: Vec::new(),
-        listed: None,
+        is_listing: false,
         is_settled: false,
         cached,
         uses_cache: false,
-        watch_error: None,
-        received: received_sender,
-        restored_backups,
+        failure: None,
         published: published_sender,
         out,
     };
     tokio::select! {
-        () = comparing => Ok(()),
-        () = publishing => Ok(()),
+        never = publishing => match never {},
         () = caching => Ok(()),
-        result = watcher.run(nodes, publish_error) => result,
+        never = watcher.run(client.subscribe(), publish_error) => match never {},
     }
 }
 
@@ -99,23 +80,20 @@ struct NodeWatcher<'a> {
     /// Whether this node can sign the addresses of its new pods.
     has_key: bool,
     /// URL of the API server.
-    server: String,
+    server: &'a str,
     nodes: NodeSet,
     /// The last evaluation of `nodes`, and the names of the Nodes that changed since.
     evaluation: Option<Evaluation>,
     changed: Vec<String>,
-    /// Nodes of an incomplete list.
-    listed: Option<NodeSet>,
+    /// Whether a list is in progress. Its Nodes are evaluated together, because old and new ones can conflict.
+    is_listing: bool,
     /// Whether a complete list has been received.
     is_settled: bool,
     /// Nodes that an earlier process has received.
     cached: Option<Cached>,
     /// Whether `cached` is published until a complete list is received.
     uses_cache: bool,
-    /// Why the watch fails, and since when.
-    watch_error: Option<(ApiError, Timestamp)>,
-    received: watch::Sender<Received>,
-    restored_backups: watch::Receiver<u64>,
+    failure: Option<Failure>,
     published: watch::Sender<Option<Published>>,
     out: watch::Sender<Membership>,
 }
@@ -123,56 +101,21 @@ struct NodeWatcher<'a> {
 impl NodeWatcher<'_> {
     async fn run(
         &mut self,
-        nodes: Api<KubeNode>,
+        mut nodes: Subscription<KubeNode>,
         mut publish_error: watch::Receiver<Option<ApiError>>,
-    ) -> Result<(), Problem> {
-        let settings = watcher::Config::default().page_size(PAGE_SIZE);
-        let watch =
-            || watcher(nodes.clone(), settings.clone()).backoff(api::RetryBackoff::default());
-        let mut events = pin!(watch());
-        let mut list_deadline = Some(Instant::now() + LIST_TIMEOUT);
-        let mut cache_fallback = Some(Instant::now() + CACHE_FALLBACK_DELAY);
+    ) -> Infallible {
         let (mut publish_at, mut last_publish) = (None, Instant::now());
         loop {
             tokio::select! {
-                event = events.next() => {
-                    let Some(event) = event else {
-                        return Err(Problem::new("API server", "the watch of the Nodes has ended"));
-                    };
-                    self.received.send_modify(|received| received.add(&event));
-                    list_deadline = match is_listing(&event) {
-                        Some(true) => Some(Instant::now() + LIST_TIMEOUT),
-                        Some(false) => None,
-                        None => list_deadline,
-                    };
+                event = nodes.next() => {
                     if self.process(event) {
                         publish_at.get_or_insert(last_publish + PUBLISH_INTERVAL);
                     }
                 }
-                () = sleep_until_some(list_deadline) => {
-                    list_deadline = Some(Instant::now() + LIST_TIMEOUT);
-                    events.set(watch());
-                    self.set_watch_error(ApiError::unreachable(format!(
-                        "cannot list nodes: no answer for {} seconds",
-                        LIST_TIMEOUT.as_secs()
-                    )));
-                    publish_at.get_or_insert(Instant::now());
-                }
-                Ok(()) = self.restored_backups.changed() => {
-                    events.set(watch());
-                    publish_at.get_or_insert(Instant::now());
-                }
                 Ok(()) = publish_error.changed() => {
                     publish_at.get_or_insert(Instant::now());
                 }
-                () = sleep_until_some(cache_fallback) => {
-                    cache_fallback = None;
-                    if !self.is_settled {
-                        self.uses_cache = true;
-                        publish_at.get_or_insert(Instant::now());
-                    }
-                }
-                () = sleep_until_some(publish_at) => {}
+                () = ticks::until(publish_at) => {}
             }
             if publish_at.take_if(|time| *time <= Instant::now()).is_some() {
                 last_publish = Instant::now();
@@ -182,79 +125,48 @@ impl NodeWatcher<'_> {
     }
 
     /// Processes an event; returns whether the membership must be published.
-    fn process(&mut self, event: Result<Event<KubeNode>, watcher::Error>) -> bool {
-        let event = match event {
-            Ok(event) => event,
-            Err(error) => return self.watch_failed(&error),
-        };
-        let had_error = self.watch_error.take().is_some();
-        let has_changed = match event {
-            Event::Init => {
-                self.listed = Some(NodeSet::default());
-                false
+    fn process(&mut self, event: Event<KubeNode>) -> bool {
+        match event {
+            Event::Set { key, object, .. } => {
+                self.update_published(&key, Some(&object));
+                return self.nodes.insert(&object) && self.record_change(&key);
             }
-            Event::InitApply(node) => {
-                self.update_published(&node, true);
-                self.listed.get_or_insert_default().insert(&node);
-                false
+            Event::Remove { key, .. } => {
+                self.update_published(&key, None);
+                return self.nodes.remove(&key) && self.record_change(&key);
             }
-            Event::InitDone => {
-                let listed = self.listed.take().unwrap_or_default();
-                let is_first = !std::mem::replace(&mut self.is_settled, true);
+            Event::Listing { .. } | Event::Restored => {
+                self.is_listing = true;
+                return false;
+            }
+            Event::Synced { .. } => {
+                self.is_listing = false;
+                self.is_settled = true;
                 self.evaluation = None;
                 if let Some(cached) = &mut self.cached {
                     cached.nodes = Vec::new();
                 }
-                std::mem::replace(&mut self.nodes, listed) != self.nodes || is_first
             }
-            Event::Apply(node) => {
-                self.update_published(&node, true);
-                let has_changed = self.nodes.insert(&node);
-                self.changed.extend(has_changed.then(|| node.name_any()));
-                has_changed
-            }
-            Event::Delete(node) => {
-                self.update_published(&node, false);
-                let existed = self.nodes.remove(&node);
-                self.changed.extend(existed.then(|| node.name_any()));
-                existed
-            }
-        };
-        has_changed || had_error
+            Event::Failed(failure) => self.failure = Some(failure),
+            Event::Recovered => self.failure = None,
+            Event::Overdue => self.uses_cache = true,
+        }
+        true
+    }
+
+    /// Returns whether the change takes effect now, and not at the end of a list.
+    fn record_change(&mut self, name: &str) -> bool {
+        if !self.is_listing {
+            self.changed.push(name.to_owned());
+        }
+        !self.is_listing
     }
 
     /// Forwards this node's own Node to the publisher.
-    fn update_published(&self, node: &KubeNode, exists: bool) {
-        if node.name_any() == self.config.node_name {
-            let current = exists.then(|| Published::of(node));
-            self.published
-                .send_if_modified(|known| std::mem::replace(known, current.clone()) != current);
+    fn update_published(&self, name: &str, node: Option<&KubeNode>) {
+        if name == self.config.node_name {
+            core::publish(&self.published, node.map(Published::of));
         }
-    }
-
-    fn watch_failed(&mut self, error: &watcher::Error) -> bool {
-        let error = match error {
-            watcher::Error::InitialListFailed(error) => ApiError::new(error, "list", "nodes"),
-            watcher::Error::WatchStartFailed(error) | watcher::Error::WatchFailed(error) => {
-                ApiError::new(error, "watch", "nodes")
-            }
-            // 410 Gone: the resource version is too old. The watcher lists the Nodes again.
-            watcher::Error::WatchError(status) if status.code == 410 => return false,
-            other => ApiError::unreachable(format!("cannot watch nodes: {}", error_chain(other))),
-        };
-        self.set_watch_error(error)
-    }
-
-    /// Returns whether the error is new.
-    fn set_watch_error(&mut self, error: ApiError) -> bool {
-        let known = self.watch_error.as_ref();
-        let is_new = known.map(|(known, _)| known) != Some(&error);
-        if is_new {
-            tracing::warn!("{error}");
-        }
-        let since = known.map_or_else(Timestamp::now, |(_, since)| *since);
-        self.watch_error = Some((error, since));
-        is_new
     }
 
     fn publish(&mut self, publish_error: Option<&ApiError>) {
@@ -277,16 +189,11 @@ impl NodeWatcher<'_> {
 
     /// The membership without its nodes.
     fn membership(&mut self, publish_error: Option<&ApiError>) -> Membership {
-        let mut membership = Membership {
-            restored_backups: *self.restored_backups.borrow(),
-            ..Membership::default()
-        };
+        let mut membership = Membership::default();
         let cached = self.cached.as_ref().filter(|_| self.uses_cache);
         match (self.is_settled, cached) {
             (true, _) => {
-                let changed = std::mem::take(&mut self.changed);
-                let previous = self.evaluation.take();
-                let evaluation = self.nodes.apply_changes(previous, &changed, self.config);
+                let evaluation = self.evaluate();
                 self.set_own_cidrs(evaluation.own_cidrs.as_deref(), &mut membership);
                 membership.is_cordoned = evaluation.is_cordoned;
                 membership.rejected.clone_from(&evaluation.rejected);
@@ -320,21 +227,32 @@ impl NodeWatcher<'_> {
                 ),
             });
         }
-        let watch_error = self.watch_error.as_ref();
-        let watch_error = watch_error.map(|(error, since)| (error, Some(*since)));
+        let watch_error = self
+            .failure
+            .as_ref()
+            .map(|failure| (&failure.error, Some(failure.since)));
         let publish_error = publish_error.map(|error| (error, None));
         for (error, since) in [watch_error, publish_error].into_iter().flatten() {
-            match error.is_rejection {
-                true => membership.problems.push(error.problem.clone()),
-                false => membership.warnings.push(self.unreachable(error, since)),
+            if error.is_rejection() {
+                membership.problems.push(error.problem.clone());
+            } else {
+                membership.warnings.push(self.unreachable(error, since));
             }
         }
         membership
     }
 
+    fn evaluate(&mut self) -> Evaluation {
+        let changed = std::mem::take(&mut self.changed);
+        match self.evaluation.take() {
+            Some(previous) if self.is_listing => previous,
+            previous => self.nodes.apply_changes(previous, &changed, self.config),
+        }
+    }
+
     /// An unreachable API server does not affect known nodes, only changes.
     fn unreachable(&self, error: &ApiError, since: Option<Timestamp>) -> Warning {
-        let server = &self.server;
+        let server = self.server;
         let cause = &error.problem.cause;
         let text = match since {
             Some(since) => {
@@ -391,25 +309,5 @@ impl NodeWatcher<'_> {
             (Some(cached), true) => cached.own_cidrs.clone(),
             _ => published,
         }
-    }
-}
-
-/// Whether a list is in progress after this event; `None` if the event does not change that.
-fn is_listing(event: &Result<Event<KubeNode>, watcher::Error>) -> Option<bool> {
-    match event {
-        Ok(Event::Init | Event::InitApply(_)) | Err(watcher::Error::InitialListFailed(_)) => {
-            Some(true)
-        }
-        Err(watcher::Error::WatchError(status)) if status.code == 410 => Some(true),
-        Ok(Event::InitDone) => Some(false),
-        _ => None,
-    }
-}
-
-/// Never completes without a time.
-async fn sleep_until_some(time: Option<Instant>) {
-    match time {
-        Some(time) => sleep_until(time).await,
-        None => std::future::pending().await,
     }
 }

@@ -12,16 +12,62 @@ mod cache;
 pub mod etcd;
 pub mod gossip;
 pub mod kubernetes;
+mod metrics;
 mod reachability;
 mod request_counts;
 pub mod source;
 pub mod static_file;
 
-pub use request_counts::RequestCounts;
-pub use source::{About, Command, Inputs, Membership, PeerState, Warning};
+use axum::http::StatusCode;
+use axum::routing::post;
+use axum::{Router, extract};
 
+pub use self::request_counts::RequestCounts;
+pub use self::source::{Command, Inputs, Membership, OwnNode, PeerLiveness};
 use crate::config::MembershipKind;
+use crate::core::conditions::{Conditions, Impact};
+use crate::core::{Context, Error, Feature, Metrics, State};
 use crate::model::Problem;
+use crate::status::Status;
+
+/// The entry point. Its input is the [`OwnNode`], its output the [`Membership`].
+#[derive(Debug)]
+pub struct MembershipFeature;
+
+impl Feature for MembershipFeature {
+    fn start(&self, context: &mut Context) -> Result<(), Error> {
+        let (config, state) = (context.config.clone(), context.state.clone());
+        context.track::<Membership>();
+        // In the task, because the other features fill in the `OwnNode` when they start.
+        context.spawn(async move { run(Inputs::new(config, state)).await });
+        Ok(())
+    }
+
+    fn conditions(&self, state: &State, conditions: &mut Conditions) {
+        let membership = state.watch::<Membership>();
+        let membership = membership.borrow();
+        if !membership.is_known {
+            conditions.wait(Impact::NoTraffic);
+        }
+        conditions.fail(Impact::NoNewPods, membership.problems.iter().cloned());
+        conditions.warn(membership.warnings.iter().cloned());
+    }
+
+    fn status(&self, state: &State, status: &mut Status) {
+        let membership = state.watch::<Membership>();
+        let membership = membership.borrow();
+        status.notes.clone_from(&membership.notes);
+        status.pod_cidrs.clone_from(&membership.own_cidrs);
+    }
+
+    fn metrics(&self, state: &State, _: &Status, metrics: &mut Metrics) {
+        metrics::add(state, metrics);
+    }
+
+    fn routes(&self) -> Router<State> {
+        Router::new().route("/forget/{node}", post(forget))
+    }
+}
 
 /// Runs the configured source until it fails.
 ///
@@ -33,5 +79,15 @@ pub async fn run(inputs: Inputs) -> Result<(), Problem> {
         MembershipKind::Gossip => gossip::run(inputs).await,
         MembershipKind::Etcd => etcd::run(inputs).await,
         MembershipKind::Kubernetes => kubernetes::run(inputs).await,
+    }
+}
+
+async fn forget(
+    extract::State(state): extract::State<State>,
+    extract::Path(node): extract::Path<String>,
+) -> StatusCode {
+    match state.queue().send(Command::Forget(node)).await {
+        Ok(()) => StatusCode::ACCEPTED,
+        Err(_) => StatusCode::NOT_IMPLEMENTED,
     }
 }

@@ -6,13 +6,16 @@ use std::sync::Arc;
 
 use gossip::PublicKey;
 use ipnetwork::IpNetwork;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 
 use super::request_counts::RequestCounts;
 use crate::config::Config;
+use crate::core::State;
 use crate::model::view::InvalidNode;
-use crate::model::{Health, Node, Problem, Severity, TunnelKeys};
+use crate::model::{Node, Problem, TunnelKeys};
+use crate::status::Warning;
+
+const MAX_QUEUED_COMMANDS: usize = 8;
 
 /// Everything that a source knows at one moment.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -30,7 +33,7 @@ pub struct Membership {
     /// The keys with which the other nodes sign the addresses of their new pods, by node name.
     pub keys: Arc<BTreeMap<String, PublicKey>>,
     /// Liveness by node name, if the source knows it.
-    pub states: BTreeMap<String, PeerState>,
+    pub states: BTreeMap<String, PeerLiveness>,
     /// Whether new pods may get addresses of this node's CIDRs.
     pub may_assign_addresses: bool,
     /// Whether no new pods are scheduled to this node (`kubectl cordon`).
@@ -41,51 +44,11 @@ pub struct Membership {
     pub notes: Vec<String>,
     /// Problems that do not affect this node's readiness.
     pub warnings: Vec<Warning>,
-    /// How often the objects of the API server were restored from a backup. Other watches have to list their objects again.
-    pub restored_backups: u64,
-}
-
-/// A problem that does not affect this node's readiness.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct Warning {
-    /// Subject of the warning.
-    pub about: About,
-    /// Severity.
-    pub verdict: Severity,
-    /// A sentence that names the affected object.
-    pub text: String,
-    /// How to correct it.
-    pub remedy: String,
-}
-
-/// Subject of a [`Warning`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-#[serde(rename_all = "lowercase")]
-pub enum About {
-    /// The encryption keys of gossip.
-    Keys,
-    /// The exchange of gossip datagrams.
-    Gossip,
-    /// The clocks of the nodes.
-    Clock,
-    /// The etcd cluster.
-    Etcd,
-    /// The Kubernetes API server.
-    Api,
-    /// The ports of the daemon.
-    Ports,
-    /// NetworkPolicies.
-    Policy,
-    /// Sessions with BGP peers.
-    Bgp,
 }
 
 /// Liveness of a peer according to the source.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum PeerState {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PeerLiveness {
     /// Reachable.
     #[default]
     Up,
@@ -102,19 +65,32 @@ pub enum Command {
     Forget(String),
 }
 
+/// What other features know about this node. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct OwnNode {
+    /// Its underlay addresses.
+    pub endpoints: watch::Sender<Vec<IpAddr>>,
+    /// The keys of its WireGuard devices; `None` if encryption is off.
+    pub tunnel_keys: watch::Sender<Option<TunnelKeys>>,
+    /// The key with which it signs the addresses of its new pods. It does not change after the start.
+    pub announcement_key: watch::Sender<Option<PublicKey>>,
+    /// Names of the peers that answer its probes through the overlay.
+    pub reachable: watch::Sender<BTreeSet<String>>,
+}
+
 /// Inputs of a source.
 #[derive(Debug)]
 pub struct Inputs {
     /// The configuration.
     pub config: Config,
+    /// The state of the daemon.
+    pub state: State,
     /// The key with which this node signs the addresses of its new pods.
     pub key: Option<PublicKey>,
     /// The keys of this node's WireGuard devices; `None` if encryption is off.
     pub tunnel_keys: watch::Receiver<Option<TunnelKeys>>,
     /// This node's underlay addresses.
     pub endpoints: watch::Receiver<Vec<IpAddr>>,
-    /// Whether this node carries pod traffic.
-    pub health: watch::Receiver<Health>,
     /// Names of the peers that answer probes through the overlay.
     pub reachable: watch::Receiver<BTreeSet<String>>,
     /// Commands of the operator.
@@ -125,6 +101,26 @@ pub struct Inputs {
     pub etcd_requests: RequestCounts,
     /// Where the source publishes the membership.
     pub out: watch::Sender<Membership>,
+}
+
+impl Inputs {
+    /// Connects a source to the other features.
+    pub fn new(config: Config, state: State) -> Self {
+        let own = state.shared::<OwnNode>();
+        let key = *own.announcement_key.borrow();
+        Self {
+            config,
+            key,
+            tunnel_keys: own.tunnel_keys.subscribe(),
+            endpoints: own.endpoints.subscribe(),
+            reachable: own.reachable.subscribe(),
+            commands: state.open_queue(MAX_QUEUED_COMMANDS),
+            gossip_counters: state.output(),
+            etcd_requests: state.shared(),
+            out: state.output(),
+            state,
+        }
+    }
 }
 
 /// Publishes a problem without changing what is known about the nodes.

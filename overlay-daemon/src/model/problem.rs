@@ -1,5 +1,7 @@
 //! A problem that the operator can act on.
 
+use nix::errno::Errno;
+
 /// What is wrong with which object, and how to correct it.
 ///
 /// This is the error type of operations whose failure is shown to the operator: in `heddle status`, in an event, or when the
@@ -32,6 +34,28 @@ impl Problem {
             remedy: Some(remedy.into()),
             ..self
         }
+    }
+}
+
+/// An error of the kernel with its remedy.
+pub fn netlink_problem(error: &netlink::Error) -> Problem {
+    let problem = Problem::new("kernel", error);
+    match error.errno() {
+        Some(Errno::EPERM | Errno::EACCES) => {
+            problem.with_remedy("run as root, or with CAP_NET_ADMIN")
+        }
+        Some(Errno::EOPNOTSUPP) => {
+            problem.with_remedy("the kernel lacks this feature; try `modprobe vxlan`")
+        }
+        Some(Errno::EEXIST) => problem
+            .with_remedy("another program created this object: remove it, or change its metric"),
+        _ => problem,
+    }
+}
+
+impl From<netlink::Error> for Problem {
+    fn from(error: netlink::Error) -> Self {
+        netlink_problem(&error)
     }
 }
 

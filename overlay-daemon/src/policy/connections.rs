@@ -6,7 +6,9 @@
 //! - replies: a UDP server can send without ever receiving a packet. The conntrack entry is deleted, so that the next packet is the first
 //!   one of a new connection. TCP does not need this, because its acknowledgements are refused.
 //!
-//! The kernel needs several milliseconds to list the UDP connections, hence a thread does it.
+//! A connection with a pending verdict continues. The complete list of the pods replaces its chain, which evaluates it again.
+//!
+//! A conntrack dump takes several milliseconds, hence a thread does it.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,7 +20,7 @@ use netlink::conntrack::{Connection, Handle, Tuple};
 use policy::{Changes, Protocol, RuleSet};
 use tracing::warn;
 
-use crate::dataplane::fast_path::RecordedPaths;
+use crate::fast_path::RecordedPaths;
 
 /// The minimum time between two lists, so that many changes do not occupy the CPU.
 const LIST_INTERVAL: Duration = Duration::from_millis(500);
@@ -33,13 +35,13 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    /// Starts the thread. It calls `report` with the UDP connections until `report` returns false.
+    /// Starts the thread. It calls `report` with each dump of the UDP connections.
     ///
     /// # Errors
     /// If the socket or the thread cannot be created.
     pub fn start(
         paths: RecordedPaths,
-        report: impl Fn(Vec<Connection>) -> bool + Send + 'static,
+        report: impl Fn(Vec<Connection>) + Send + 'static,
     ) -> std::io::Result<Self> {
         let (requests, receiver) = sync_channel(1);
         let conntrack = Handle::new().map_err(std::io::Error::other)?;
@@ -71,14 +73,19 @@ impl Connections {
     pub fn end_refused_udp(&mut self, connections: &[Connection], rules: &RuleSet) {
         let ended = std::mem::take(&mut self.ended);
         let has_ended = |address| ended.contains(&address) && !rules.known.contains(&address);
-        let refused = connections.iter().filter(|connection| {
-            let (source, destination) = (connection.original.source, connection.reply.source);
-            let port = connection.reply.source_port;
-            has_ended(source)
-                || has_ended(destination)
-                || !allows(rules, Protocol::Udp, source, destination, port)
-        });
-        let refused: Vec<Connection> = refused.copied().collect();
+        let refused: Vec<Connection> = connections
+            .iter()
+            .filter(|connection| {
+                let (source, destination) = (connection.original.source, connection.reply.source);
+                let port = Some(connection.reply.source_port);
+                has_ended(source)
+                    || has_ended(destination)
+                    || rules
+                        .decide(source, destination, Some(Protocol::Udp), port)
+                        .is_refused()
+            })
+            .copied()
+            .collect();
         if refused.is_empty() {
             return;
         }
@@ -102,46 +109,29 @@ impl Connections {
 
 /// Whether a packet belongs to a connection that is refused. Only conntrack knows whether the packet is a reply.
 fn is_refused(conntrack: &mut Handle, rules: &RuleSet, protocol: Protocol, packet: &Tuple) -> bool {
-    let (source, destination) = (packet.source, packet.destination);
-    let as_original = allows(
-        rules,
-        protocol,
-        source,
-        destination,
-        packet.destination_port,
-    );
-    let as_reply = allows(rules, protocol, destination, source, packet.source_port);
+    let refuses = |source, destination, port| {
+        rules
+            .decide(source, destination, Some(protocol), Some(port))
+            .is_refused()
+    };
+    let as_original = refuses(packet.source, packet.destination, packet.destination_port);
+    let as_reply = refuses(packet.destination, packet.source, packet.source_port);
     if as_original == as_reply {
-        return !as_original;
+        return as_original;
     }
     match conntrack.connection(protocol.number(), packet) {
-        Ok(Some(connection)) if connection.original == *packet => !as_original,
-        Ok(Some(_)) => !as_reply,
+        Ok(Some(connection)) if connection.original == *packet => as_original,
+        Ok(Some(_)) => as_reply,
         // The connection has been deleted: netfilter evaluates the next packet.
         Ok(None) | Err(_) => true,
     }
 }
 
-fn allows(
-    rules: &RuleSet,
-    protocol: Protocol,
-    source: IpAddr,
-    destination: IpAddr,
-    port: u16,
-) -> bool {
-    let decision = rules.decide(source, destination, Some(protocol), Some(port));
-    decision.is_allowed()
-}
-
 /// Reports the UDP connections after each request.
-fn list(requests: &Receiver<()>, report: &dyn Fn(Vec<Connection>) -> bool) {
+fn list(requests: &Receiver<()>, report: &dyn Fn(Vec<Connection>)) {
     while requests.recv().is_ok() {
         match udp_connections() {
-            Ok(connections) => {
-                if !report(connections) {
-                    return;
-                }
-            }
+            Ok(connections) => report(connections),
             Err(error) => {
                 warn!(%error, "cannot list UDP connections: those that are no longer allowed continue if only the server sends")
             }
@@ -157,8 +147,11 @@ fn udp_connections() -> netlink::Result<Vec<Connection>> {
     for is_ipv6 in [false, true] {
         connections.extend(conntrack.connections(is_ipv6, Protocol::Udp.number(), None)?);
     }
-    let own = netlink::Handle::new()?.addresses(None)?;
-    let own: BTreeSet<IpAddr> = own.iter().map(|address| address.network.ip()).collect();
+    let own: BTreeSet<IpAddr> = netlink::Handle::new()?
+        .addresses(None)?
+        .iter()
+        .map(|address| address.network.ip())
+        .collect();
     connections.retain(|connection| !own.contains(&connection.original.source));
     Ok(connections)
 }

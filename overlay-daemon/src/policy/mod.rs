@@ -2,160 +2,188 @@
 //! pods of this node.
 //!
 //! ```text
-//! watch ──changed objects──▶ enforcer (own thread): compiler ──▶ table ──▶ inet heddle_policy
-//! heddle-cni ──new pod──▶ POST /pods ──▶    ▲
-//! peers ──new pods──▶ announcer ────────▶    ▲
+//! kube/ ◀──▶ watch ◀── scope ◀──────┐
+//!              │                    │ needed pods
+//!              ▼                    │
+//! routes ─▶ enforcer ─▶ event_loop (own thread) ─▶ inventory ─▶ writer ─▶ inet heddle_policy
+//!              ▲
+//!   topology, notifier ◀──▶ peers
 //! ```
 //!
-//! The crate `policy` compiles the objects to rules. This module writes them to the kernel, in one transaction for each change.
+//! The crate `policy` compiles the objects to rules. This module writes them to the kernel, in one transaction for each batch of changes.
 
-mod announced;
-mod announcement;
-mod announcer;
+mod admission;
+mod admitted;
 mod connections;
+mod description;
 mod enforcer;
+mod event_loop;
+mod host;
+mod input;
+mod inventory;
+mod key;
 mod new_pod;
+mod notification;
+mod notifier;
 mod objects;
 mod ports;
+mod progress;
 mod remote_pods;
+mod report;
+mod routes;
+mod scope;
 mod shared;
+mod static_pods;
 mod store;
-mod store_file;
 mod table;
+mod topology;
 mod watch;
-mod watch_errors;
+mod writer;
 
-use std::time::Duration;
+use std::fmt::Display;
 
-use serde::{Deserialize, Serialize};
-use tokio::sync::watch as channel;
-use tokio::time::{Instant, sleep, sleep_until};
+use axum::Router;
+use tokio::sync::mpsc;
+use tracing::warn;
 
-pub use self::announcer::Announcements;
-use self::enforcer::Input;
-pub use self::enforcer::{Description, Enforcer};
+use self::connections::Connections;
+pub use self::description::{Description, PodScope, Versions};
+use self::enforcer::Enforcer;
+use self::event_loop::{EventLoop, MAINTENANCE_INTERVAL};
+use self::host::KernelHost;
+use self::input::Input;
 pub use self::new_pod::NewPod;
-pub use self::store::Versions;
+use self::ports::BridgePorts;
+use self::scope::ScopeSelector;
 use crate::config::Config;
-use crate::membership::Membership;
-use crate::model::{Node, Problem};
-use crate::reconcile::Report;
+use crate::core::conditions::Conditions;
+use crate::core::events::EventDetails;
+use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
+use crate::kube::Client;
+use crate::membership::OwnNode;
+use crate::model::Problem;
+use crate::model::names::POLICY_TABLE;
+use crate::nft::{self, KernelTable};
+use crate::status::{PolicyState, Status};
 use crate::system::ticks;
 
-/// The delay before another attempt to write the table.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The length of the notifier's queues in both directions. If one is full, peers learn the addresses from the API server.
+const MAX_QUEUED_NOTIFICATIONS: usize = 256;
 
-/// If the API server has not answered after this time, the stored objects are used.
-const FALLBACK_DELAY: Duration = Duration::from_secs(3);
-/// The interval at which changed objects are stored.
-const STORE_INTERVAL: Duration = Duration::from_secs(10);
+/// The entry point.
+#[derive(Debug)]
+pub struct Policy;
 
-/// Whether the policies are in force.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct PolicyState {
-    /// The number of pods of this node that a policy isolates.
-    pub isolated_pods: usize,
-    /// The number of sets in the nftables table.
-    pub sets: usize,
-    /// The number of pods that reach others of this node past the policies, because they are older than `network_policy = true`.
-    #[serde(default)]
-    pub unprotected_pods: usize,
-    /// Parts of policies that cannot be enforced.
-    pub invalid: Vec<String>,
-    /// Why changes of policies, namespaces or pods do not arrive. The last known ones are in force.
-    #[serde(default)]
-    pub outdated: Option<String>,
-    /// Why the policies are not in force.
-    pub problem: Option<String>,
-}
-
-/// Enforces the policies. Does not return unless there is an error.
-///
-/// # Errors
-/// If the kubeconfig is invalid.
-pub async fn run(
-    config: &Config,
-    enforcer: &Enforcer,
-    membership: channel::Receiver<Membership>,
-    mut report: channel::Receiver<Report>,
-    announcements: Announcements,
-) -> Result<(), Problem> {
-    if !config.network_policy {
-        drop(announcements);
-        return std::future::pending().await;
-    }
-    let announcing = announcer::run(
-        announcements,
-        config.probe_port,
-        enforcer,
-        membership.clone(),
-        report.clone(),
-    );
-    let mut announcing = std::pin::pin!(announcing);
-    let mut nodes = membership.clone();
-    nodes.mark_changed();
-    let mut watching = std::pin::pin!(watch::run(config, enforcer, membership));
-    let mut state = enforcer.state();
-    let mut check_at = None;
-    let mut store_interval = ticks::every(STORE_INTERVAL);
-    let mut fallback = std::pin::pin!(sleep(FALLBACK_DELAY));
-    let mut has_fallen_back = false;
-    loop {
-        let check = async {
-            match check_at {
-                Some(time) => sleep_until(time).await,
-                None => std::future::pending().await,
-            }
+impl Feature for Policy {
+    fn start(&self, context: &mut Context) -> Result<(), Error> {
+        if !context.config.network_policy {
+            nft::delete_table(POLICY_TABLE).map_err(cannot_start)?;
+            return Ok(());
+        }
+        let (config, state) = (context.config.clone(), context.state.clone());
+        let (inputs, receiver) = mpsc::unbounded_channel();
+        let (new_pods, admitted_pods) = mpsc::channel(MAX_QUEUED_NOTIFICATIONS);
+        let enforcer = Enforcer {
+            inputs,
+            state: state.watch(),
+            new_pods,
         };
-        tokio::select! {
-            result = &mut watching => return result,
-            never = &mut announcing => match never {},
-            () = &mut fallback, if !has_fallen_back => {
-                has_fallen_back = true;
-                enforcer.send(Input::UseStored);
-            }
-            _ = store_interval.tick() => enforcer.send(Input::Interval),
-            () = check => {
-                enforcer.send(Input::Check);
-                check_at = retry(&state);
-            }
-            Ok(()) = state.changed() => {
-                check_at = check_at.or(retry(&state));
-                state.mark_unchanged();
-            }
-            Ok(()) = nodes.changed() => send_nodes(enforcer, &mut nodes),
-            Ok(()) = report.changed() => {
-                // The CIDRs are the last input that the first transaction waits for.
-                if nodes.has_changed().unwrap_or_default() {
-                    send_nodes(enforcer, &mut nodes);
-                }
-                let cidrs = report.borrow_and_update().programmed_cidrs.clone();
-                enforcer.send(Input::PodCidrs(cidrs.unwrap_or_default()));
-            }
+        state.output().send_replace(Some(enforcer.clone()));
+        context.track::<Option<PolicyState>>();
+
+        let event_loop = kernel_loop(&config, &state, &enforcer)?;
+        let scopes = ScopeSelector::new(event_loop.needed_scope());
+        context.spawn_thread("policy", async move {
+            event_loop
+                .run(receiver, ticks::every(MAINTENANCE_INTERVAL))
+                .await
+        })?;
+        start_notifier(context, &enforcer, admitted_pods);
+        context.spawn_endless(topology::run(
+            enforcer.clone(),
+            state.watch(),
+            state.watch(),
+        ));
+        let at_exit = enforcer.clone();
+        context.at_exit(async move { at_exit.store().await });
+        context.spawn(async move {
+            let client = Client::shared(&state, &config).await?;
+            match watch::run(&client, &config.node_name, &enforcer, scopes).await {}
+        });
+        Ok(())
+    }
+
+    fn conditions(&self, state: &State, conditions: &mut Conditions) {
+        report::conditions(state, conditions);
+    }
+
+    fn status(&self, state: &State, status: &mut Status) {
+        status.network_policy = state.watch::<Option<PolicyState>>().borrow().clone();
+    }
+
+    fn events(&self, old: &Status, new: &Status) -> Vec<EventDetails> {
+        report::events(old, new)
+    }
+
+    fn metrics(&self, _: &State, status: &Status, metrics: &mut Metrics) {
+        if let Some(state) = &status.network_policy {
+            let help = "Number of pods that a NetworkPolicy isolates";
+            metrics.gauge("policy_isolated_pods", help, state.isolated_pods);
         }
     }
-}
 
-fn send_nodes(enforcer: &Enforcer, membership: &mut channel::Receiver<Membership>) {
-    let membership = membership.borrow_and_update();
-    let nodes = membership.nodes.iter();
-    enforcer.send(Input::Nodes(nodes.map(|node| node_of(node)).collect()));
-}
+    fn routes(&self) -> Router<State> {
+        routes::router()
+    }
 
-/// A packet to a pod of another node has the address of the VXLAN device as its source, or that of the bridge: the first two of the node's
-/// pod CIDR.
-fn node_of(node: &Node) -> policy::Node {
-    let cidrs = node.pod_cidrs.iter();
-    policy::Node {
-        addresses: node.endpoints.clone(),
-        overlay_addresses: cidrs.flat_map(|cidr| cidr.iter().take(2)).collect(),
+    fn cleanup(&self, _: &Config, cleanup: &mut Cleanup) {
+        let table = format!("nftables table inet {}", POLICY_TABLE.name);
+        cleanup.record(table, nft::delete_table(POLICY_TABLE));
     }
 }
 
-/// When to try again to write the table; `None` if the policies are in force.
-fn retry(state: &channel::Receiver<Option<PolicyState>>) -> Option<Instant> {
-    let state = state.borrow();
-    let problem = state.as_ref().and_then(|state| state.problem.as_ref());
-    problem.map(|_| Instant::now() + RETRY_DELAY)
+/// The loop with its sockets in the network namespace of the caller.
+fn kernel_loop(
+    config: &Config,
+    state: &State,
+    enforcer: &Enforcer,
+) -> Result<EventLoop<KernelTable, KernelHost>, Problem> {
+    let (on_drift, on_dump) = (enforcer.clone(), enforcer.clone());
+    let table = state
+        .shared::<nft::Monitor>()
+        .manage(POLICY_TABLE, move || on_drift.send(Input::Drift))
+        .map_err(cannot_start)?;
+    let report = move |connections| on_dump.send(Input::UdpConnections(connections));
+    let host = KernelHost {
+        connections: Connections::start(state.shared(), report).map_err(cannot_start)?,
+        ports: BridgePorts::new(config),
+    };
+    Ok(EventLoop::new(config, state, table, host))
+}
+
+/// Without a key, this node only receives notifications.
+fn start_notifier(context: &mut Context, enforcer: &Enforcer, new_pods: mpsc::Receiver<NewPod>) {
+    let state = context.state.clone();
+    let datagrams = state.open_queue(MAX_QUEUED_NOTIFICATIONS);
+    context.spawn_endless(notifier::receive(
+        datagrams,
+        enforcer.clone(),
+        state.watch(),
+        state.watch(),
+    ));
+    match key::load(&context.config) {
+        Ok(key) => {
+            state
+                .shared::<OwnNode>()
+                .announcement_key
+                .send_replace(Some(key.public()));
+            let port = context.config.probe_port;
+            context.spawn_endless(notifier::send(key, new_pods, port, state.watch()));
+        }
+        Err(problem) => warn!("{problem}"),
+    }
+}
+
+fn cannot_start(error: impl Display) -> Problem {
+    Problem::new("NetworkPolicy", format!("cannot start: {error}"))
 }

@@ -8,8 +8,14 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NewPod {
-    /// The UID in Kubernetes; empty for pods that Kubernetes does not know.
+    /// The UID in Kubernetes; empty for pods outside Kubernetes.
     pub uid: String,
-    /// Its addresses.
+    /// The addresses that IPAM has assigned.
     pub addresses: Vec<IpAddr>,
+}
+
+impl NewPod {
+    pub(super) fn is_in_kubernetes(&self) -> bool {
+        !self.uid.is_empty()
+    }
 }

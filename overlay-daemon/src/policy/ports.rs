@@ -1,4 +1,4 @@
-//! Keeps the pods of this node from sending frames to each other, past netfilter.
+//! Keeps the pods of this node from sending frames to each other that bypass netfilter.
 //!
 //! Their routes lead through the gateway, but a pod with the capability NET_ADMIN can change them. Either the bridge does not forward
 //! frames between their ports, or it passes them to netfilter (`br_netfilter`, which kube-proxy requires on some nodes). It must not be
@@ -18,18 +18,18 @@ use crate::config::Config;
 const BRIDGE_NETFILTER: &str = "net/bridge/bridge-nf-call-iptables";
 
 /// The ports of the pods. The plugin isolates new ones if necessary.
-pub(super) struct Ports {
+pub(super) struct BridgePorts {
     bridge: String,
     sysctls: Tree<PathBuf>,
     /// Whether the ports of new pods are isolated. True at the start, so that the first update isolates none: pods from before
     /// `network_policy` was enabled reach each other only through the bridge.
     are_isolated: bool,
-    /// The number of pods whose frames to other pods pass no rule; `None` before they are counted. There are never more later, because the
-    /// ports of new pods are isolated.
+    /// The number of pods with a port that is not isolated; `None` before they are counted. It never grows, because the plugin
+    /// isolates new ports.
     unprotected: Option<usize>,
 }
 
-impl Ports {
+impl BridgePorts {
     pub fn new(config: &Config) -> Self {
         Self {
             bridge: config.bridge.clone(),
@@ -39,7 +39,7 @@ impl Ports {
         }
     }
 
-    /// The number of pods from before `network_policy` was enabled that reach each other past the policies.
+    /// The number of pods from before `network_policy` was enabled whose traffic within the node bypasses the policies.
     pub fn unprotected(&self) -> usize {
         self.unprotected.unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! New pods of other nodes: their addresses as announced by these nodes, until the API server reports them.
+//! New pods of other nodes: their addresses from the notifications of these nodes, until the API server reports them.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,25 +7,25 @@ use policy::Pod;
 
 use super::new_pod::NewPod;
 
-/// The pods that the API server has assigned to another node, but without addresses yet. So its objects limit their number.
+/// Remote pods with `spec.nodeName` but without an IP yet. Notifications add no entries, so they cannot exhaust the memory.
 #[derive(Debug, Default)]
 pub(super) struct RemotePods(BTreeMap<String, RemotePod>);
 
 #[derive(Debug)]
 struct RemotePod {
     node: String,
-    /// Empty until they are announced.
+    /// Empty until the notification arrives.
     addresses: Vec<IpAddr>,
 }
 
 impl RemotePods {
-    /// The announced addresses of a pod; empty if there are none.
+    /// The notified addresses of a pod; empty if there are none.
     pub fn addresses(&self, uid: &str) -> &[IpAddr] {
         self.0.get(uid).map_or(&[], |pod| &pod.addresses)
     }
 
-    /// Updates a pod from the API server, which is authoritative. `node` is the other node on which it gets its first addresses, if any.
-    /// Returns the UIDs of pods that have lost their announced addresses.
+    /// Updates a pod from the API server, which is authoritative. `node` is `spec.nodeName` of a remote pod without an IP yet.
+    /// Returns the UIDs of pods that have lost their notified addresses.
     pub fn set(&mut self, pod: &Pod, node: Option<String>) -> Vec<String> {
         let known = self.0.get(&*pod.uid).map(|known| &known.node);
         if known != node.as_ref() {
@@ -37,9 +37,10 @@ impl RemotePods {
                 addresses: Vec::new(),
             });
         }
-        match pod.has_ended {
-            true => Vec::new(),
-            false => self.release(&pod.uid, &pod.addresses),
+        if pod.has_ended {
+            Vec::new()
+        } else {
+            self.release(&pod.uid, &pod.addresses)
         }
     }
 
@@ -47,9 +48,9 @@ impl RemotePods {
         self.0.remove(uid);
     }
 
-    /// Adds the addresses that `node` has announced for one of its pods. Returns the UIDs of the pods that have changed: none if the API
+    /// Adds the addresses that `node` has reported for one of its pods. Returns the UIDs of the pods that have changed: none if the API
     /// server has not assigned the pod to this node, or knows its addresses.
-    pub fn announce(&mut self, node: &str, new: NewPod) -> Vec<String> {
+    pub fn set_addresses(&mut self, node: &str, new: NewPod) -> Vec<String> {
         if self.0.get(&new.uid).is_none_or(|pod| pod.node != node) {
             return Vec::new();
         }
@@ -61,17 +62,19 @@ impl RemotePods {
         changed
     }
 
-    /// Removes all announced addresses of other pods than `owner` that have one of these.
+    /// Clears the notified addresses of the pods that conflict with these addresses of `owner`.
     fn release(&mut self, owner: &str, addresses: &[IpAddr]) -> Vec<String> {
         let is_affected = |uid: &str, pod: &RemotePod| {
             uid != owner && pod.addresses.iter().any(|one| addresses.contains(one))
         };
-        let pods = self.0.iter_mut().filter(|(uid, pod)| is_affected(uid, pod));
-        let released = pods.map(|(uid, pod)| {
-            pod.addresses.clear();
-            uid.clone()
-        });
-        released.collect()
+        self.0
+            .iter_mut()
+            .filter(|(uid, pod)| is_affected(uid, pod))
+            .map(|(uid, pod)| {
+                pod.addresses.clear();
+                uid.clone()
+            })
+            .collect()
     }
 }
 
@@ -105,33 +108,36 @@ mod tests {
     }
 
     #[test]
-    fn only_pods_of_the_announcing_node_are_accepted() {
+    fn only_pods_of_the_notifying_node_are_accepted() {
         let mut pods = RemotePods::default();
         pods.set(&pod("a", &[]), Some("n1".into()));
-        assert!(pods.announce("n2", new("a", "10.0.2.1")).is_empty());
-        assert!(pods.announce("n1", new("unknown", "10.0.1.1")).is_empty());
-        assert_eq!(pods.announce("n1", new("a", "10.0.1.1")), ["a"]);
+        assert!(pods.set_addresses("n2", new("a", "10.0.2.1")).is_empty());
+        assert!(
+            pods.set_addresses("n1", new("unknown", "10.0.1.1"))
+                .is_empty()
+        );
+        assert_eq!(pods.set_addresses("n1", new("a", "10.0.1.1")), ["a"]);
         assert_eq!(pods.addresses("a").len(), 1);
         pods.remove("a");
         assert!(pods.addresses("a").is_empty());
     }
 
     #[test]
-    fn api_server_overrides_announcements() {
+    fn api_server_overrides_notifications() {
         let mut pods = RemotePods::default();
         pods.set(&pod("a", &[]), Some("n1".into()));
         pods.set(&pod("b", &[]), Some("n1".into()));
-        pods.announce("n1", new("a", "10.0.1.1"));
+        pods.set_addresses("n1", new("a", "10.0.1.1"));
         // The API server reports the pod again, still without an address.
         pods.set(&pod("a", &[]), Some("n1".into()));
         assert_eq!(pods.addresses("a").len(), 1);
-        // The address belongs to another pod: as announced, and as reported.
-        assert_eq!(pods.announce("n1", new("b", "10.0.1.1")), ["a", "b"]);
+        // The address belongs to another pod: by a notification, and by the API server.
+        assert_eq!(pods.set_addresses("n1", new("b", "10.0.1.1")), ["a", "b"]);
         assert!(pods.addresses("a").is_empty());
         assert_eq!(pods.set(&pod("c", &["10.0.1.1"]), None), ["b"]);
-        pods.announce("n1", new("a", "10.0.1.2"));
+        pods.set_addresses("n1", new("a", "10.0.1.2"));
         pods.set(&pod("a", &["10.0.1.3"]), None);
         assert!(pods.addresses("a").is_empty());
-        assert!(pods.announce("n1", new("a", "10.0.1.2")).is_empty());
+        assert!(pods.set_addresses("n1", new("a", "10.0.1.2")).is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! Parts that many pods have in common, stored once. This saves more than half of the memory for a pod.
+//! Interns the namespaces, labels and ports that many pods have in common. This saves more than half of the memory for a pod.
 
 use std::collections::HashSet;
 use std::hash::Hash;
@@ -40,7 +40,7 @@ impl<T: Eq + Hash + ?Sized> Shared<T> {
         }
         if self.0.len() == self.0.capacity() {
             self.0.retain(|stored| Arc::strong_count(stored) > 1);
-            // So that the next search for unused values is after as many new ones.
+            // Doubling the capacity amortises the search for unused values.
             self.0.reserve(self.0.len() + 1);
         }
         self.0.insert(value.clone());

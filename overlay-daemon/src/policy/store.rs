@@ -1,12 +1,14 @@
-//! The watched objects. They are also on disk: a rebooted node enforces the last known policies even if the API server is unreachable.
+//! The watched objects, in the format of `policy.json`. With that file, a rebooted node enforces the last known policies while the API
+//! server is unreachable.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 
-use policy::{ClusterNetworkPolicy, Namespace, NetworkPolicy, Pod};
+use policy::{ClusterNetworkPolicy, Compiler, Namespace, NetworkPolicy, Pod};
 use serde::{Deserialize, Serialize};
 
-/// A kind of objects that is watched.
+/// A watched kind of objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Source {
     Namespaces,
@@ -24,59 +26,33 @@ impl Source {
     ];
 }
 
-/// The newest `metadata.resourceVersion` by kind of object. Since Kubernetes 1.35, the API guarantees that they are numbers and
-/// increase. 0 before the first change.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Versions {
-    /// Namespaces.
-    pub namespaces: u64,
-    /// NetworkPolicies.
-    pub network_policies: u64,
-    /// ClusterNetworkPolicies; 0 without their CustomResourceDefinition.
-    pub cluster_network_policies: u64,
-    /// Pods.
-    pub pods: u64,
-}
-
-impl Versions {
-    pub(super) fn raise(&mut self, source: Source, version: u64) {
-        let current = match source {
-            Source::Namespaces => &mut self.namespaces,
-            Source::Policies => &mut self.network_policies,
-            Source::ClusterPolicies => &mut self.cluster_network_policies,
-            Source::Pods => &mut self.pods,
-        };
-        *current = version.max(*current);
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Namespaces => "namespaces",
+            Self::Policies => "NetworkPolicies",
+            Self::ClusterPolicies => "ClusterNetworkPolicies",
+            Self::Pods => "pods",
+        })
     }
 }
 
-/// A watched object.
 #[derive(Clone, Debug)]
 pub(super) enum Object {
     Namespace(Arc<Namespace>),
     Policy(Arc<NetworkPolicy>),
     ClusterPolicy(Arc<ClusterNetworkPolicy>),
-    /// With the other node on which the pod gets its first addresses, if it has none yet.
-    Pod(Arc<Pod>, Option<String>),
-}
-
-impl Object {
-    /// Identifies the object among those of its kind.
-    pub fn id(&self) -> Arc<str> {
-        match self {
-            Self::Namespace(namespace) => namespace.name.as_str().into(),
-            Self::Policy(policy) => format!("{}/{}", policy.namespace, policy.name).into(),
-            Self::ClusterPolicy(policy) => policy.name.as_str().into(),
-            Self::Pod(pod, _) => pod.uid.clone(),
-        }
-    }
+    Pod {
+        pod: Arc<Pod>,
+        /// `spec.nodeName` of a remote pod without an IP yet.
+        starting_on: Option<String>,
+    },
 }
 
 /// By id: the name of a namespace or ClusterNetworkPolicy, `namespace/name` of a NetworkPolicy, and the UID of a pod.
 type Objects<T> = BTreeMap<Arc<str>, Arc<T>>;
 
-/// All objects. Clones share them.
+/// Clones share the objects.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Store {
     pub namespaces: Objects<Namespace>,
@@ -87,30 +63,41 @@ pub(super) struct Store {
 }
 
 impl Store {
-    /// The ids of the stored objects that are not in `listed`.
-    pub fn missing(&self, source: Source, listed: &BTreeSet<Arc<str>>) -> Vec<Arc<str>> {
-        fn missing<T>(objects: &Objects<T>, listed: &BTreeSet<Arc<str>>) -> Vec<Arc<str>> {
-            let ids = objects.keys().filter(|id| !listed.contains(*id));
-            ids.cloned().collect()
-        }
+    pub fn contains(&self, source: Source, id: &str) -> bool {
         match source {
-            Source::Namespaces => missing(&self.namespaces, listed),
-            Source::Policies => missing(&self.policies, listed),
-            Source::ClusterPolicies => missing(&self.cluster_policies, listed),
-            Source::Pods => missing(&self.pods, listed),
+            Source::Namespaces => self.namespaces.contains_key(id),
+            Source::Policies => self.policies.contains_key(id),
+            Source::ClusterPolicies => self.cluster_policies.contains_key(id),
+            Source::Pods => self.pods.contains_key(id),
         }
     }
 
-    /// All objects, in the order in which the compiler processes them fastest.
-    pub fn into_objects(self) -> impl Iterator<Item = Object> {
-        let namespaces = self.namespaces.into_values().map(Object::Namespace);
-        let policies = self.policies.into_values().map(Object::Policy);
-        let cluster_policies = self.cluster_policies.into_values();
-        let cluster_policies = cluster_policies.map(Object::ClusterPolicy);
-        let pods = self.pods.into_values().map(|pod| Object::Pod(pod, None));
-        namespaces
-            .chain(policies)
-            .chain(cluster_policies)
-            .chain(pods)
+    /// Whether the stored policies need the pods of other nodes. Only then does the file have all of them.
+    pub fn needs_remote_pods(&self) -> bool {
+        let mut compiler = Compiler::default();
+        for policy in self.policies.values() {
+            compiler.set_policy(policy);
+        }
+        for policy in self.cluster_policies.values() {
+            compiler.set_cluster_policy(policy);
+        }
+        compiler.needs_remote_pods()
+    }
+
+    /// The objects of one kind with their ids.
+    pub fn into_objects(self, source: Source) -> Vec<(Arc<str>, Object)> {
+        fn wrap<T>(objects: Objects<T>, variant: fn(Arc<T>) -> Object) -> Vec<(Arc<str>, Object)> {
+            let objects = objects.into_iter();
+            objects.map(|(id, object)| (id, variant(object))).collect()
+        }
+        match source {
+            Source::Namespaces => wrap(self.namespaces, Object::Namespace),
+            Source::Policies => wrap(self.policies, Object::Policy),
+            Source::ClusterPolicies => wrap(self.cluster_policies, Object::ClusterPolicy),
+            Source::Pods => wrap(self.pods, |pod| Object::Pod {
+                pod,
+                starting_on: None,
+            }),
+        }
     }
 }

@@ -10,8 +10,8 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 use netlink::nft::{Chain, Element, Expr, Hook, Key, NetworkSet, Set, Transaction, Type, Value};
 use policy::{
-    ChainName, Changes, Direction, Elements, Peer, Ports, Rule, RuleSet, Service, SetBase, SetName,
-    Verdict,
+    ChainName, Changes, Direction, Elements, Family, Peer, Ports, Rule, RuleSet, Service, SetBase,
+    SetName, Verdict,
 };
 
 const FORWARD: &str = "forward";
@@ -21,32 +21,35 @@ const OUTPUT: &str = "output";
 const PODS: &str = "pods";
 /// Rejects what no NetworkPolicy allows.
 const REFUSE: &str = "refuse";
-/// Drops what a ClusterNetworkPolicy denies.
+/// Drops what a ClusterNetworkPolicy denies, and new connections with a pending verdict.
 const DENY: &str = "deny";
 
-/// The names of the fixed sets and maps for an address family.
-struct Names {
-    is_ipv4: bool,
-    /// Addresses of pods of this node.
+/// The maximum length of a comment in bytes.
+const MAX_COMMENT: usize = 127;
+
+/// The fixed sets and maps of an address family.
+struct FixedSets {
+    family: Family,
+    /// Addresses of local pods.
     known: &'static str,
-    /// Pairs of an address of a pod and itself.
+    /// Pairs of a local pod's address and itself, for hairpin traffic.
     own: &'static str,
-    /// Chains for connections from a pod.
+    /// Verdict map by source address.
     egress: &'static str,
-    /// Chains for connections to a pod.
+    /// Verdict map by destination address.
     ingress: &'static str,
 }
 
-const FAMILIES: [Names; 2] = [
-    Names {
-        is_ipv4: true,
+const FIXED_SETS: [FixedSets; 2] = [
+    FixedSets {
+        family: Family::Ipv4,
         known: "known4",
         own: "own4",
         egress: "egress4",
         ingress: "ingress4",
     },
-    Names {
-        is_ipv4: false,
+    FixedSets {
+        family: Family::Ipv6,
         known: "known6",
         own: "own6",
         egress: "egress6",
@@ -54,36 +57,38 @@ const FAMILIES: [Names; 2] = [
     },
 ];
 
-/// Everything that the table depends on, except for the compiled rules.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Settings {
-    /// The bridge of the pods.
+/// What the fixed rules depend on.
+#[derive(Debug)]
+pub(super) struct LocalNetwork {
     pub bridge: String,
-    /// The pod CIDRs of this node. Addresses in them that are not known are dropped.
+    /// Packets with an address in these CIDRs that no known pod has are dropped.
     pub pod_cidrs: Vec<IpNetwork>,
 }
 
-/// Fills the transaction that replaces the whole table. `known` contains the addresses of all pods of this node.
-pub(super) fn replace(
+/// What a transaction does with elements.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Operation {
+    Add,
+    Delete,
+}
+
+/// Adds the whole content to an empty table. `known` contains the addresses of all local pods.
+pub(super) fn fill(
     transaction: &mut Transaction,
-    settings: &Settings,
+    network: &LocalNetwork,
     known: &BTreeSet<IpAddr>,
     rules: &RuleSet,
 ) {
-    // nftables cannot delete a table that may be missing, hence the first `add`.
-    transaction.add_table();
-    transaction.delete_table();
-    transaction.add_table();
-    for names in &FAMILIES {
-        let (address, pair) = match names.is_ipv4 {
-            true => (Type::Ipv4Address, Type::Ipv4Pair),
-            false => (Type::Ipv6Address, Type::Ipv6Pair),
+    for sets in &FIXED_SETS {
+        let (address, pair) = match sets.family {
+            Family::Ipv4 => (Type::Ipv4Address, Type::Ipv4Pair),
+            Family::Ipv6 => (Type::Ipv6Address, Type::Ipv6Pair),
         };
         for (name, key, verdicts) in [
-            (names.known, address, false),
-            (names.own, pair, false),
-            (names.egress, address, true),
-            (names.ingress, address, true),
+            (sets.known, address, false),
+            (sets.own, pair, false),
+            (sets.egress, address, true),
+            (sets.ingress, address, true),
         ] {
             transaction.add_set(&Set {
                 name,
@@ -105,13 +110,23 @@ pub(super) fn replace(
     ] {
         transaction.add_chain(&Chain { name, hook });
     }
-    for (chain, rule) in fixed_rules(settings) {
+    for (chain, rule) in fixed_rules(network) {
         transaction.add_rule(chain, rule, None);
     }
     add_chains(transaction, rules, rules.chains.keys());
-    change_known(transaction, known.iter().copied(), true);
-    change_entries(transaction, Direction::Egress, &rules.egress, true);
-    change_entries(transaction, Direction::Ingress, &rules.ingress, true);
+    change_known(transaction, Operation::Add, known.iter());
+    change_entries(
+        transaction,
+        Operation::Add,
+        Direction::Egress,
+        &rules.egress,
+    );
+    change_entries(
+        transaction,
+        Operation::Add,
+        Direction::Ingress,
+        &rules.ingress,
+    );
 }
 
 /// Fills the transaction for changes of the rules. `rules` is the new rule set.
@@ -134,8 +149,8 @@ pub(super) fn update(transaction: &mut Transaction, changes: &Changes, rules: &R
         (Direction::Egress, &changes.egress),
         (Direction::Ingress, &changes.ingress),
     ] {
-        change_entries(transaction, direction, &entries.removed, false);
-        change_entries(transaction, direction, &entries.added, true);
+        change_entries(transaction, Operation::Delete, direction, &entries.removed);
+        change_entries(transaction, Operation::Add, direction, &entries.added);
     }
     // A chain can only be deleted after all rules that refer to it.
     for name in &changes.removed_chains {
@@ -149,68 +164,70 @@ pub(super) fn update(transaction: &mut Transaction, changes: &Changes, rules: &R
     }
 }
 
-/// Adds addresses to the sets of pods of this node, or removes them.
-pub(super) fn change_known(
+/// Adds addresses to the sets of local pods, or deletes them.
+pub(super) fn change_known<'a>(
     transaction: &mut Transaction,
-    addresses: impl Iterator<Item = IpAddr> + Clone,
-    is_present: bool,
+    operation: Operation,
+    addresses: impl Iterator<Item = &'a IpAddr> + Clone,
 ) {
-    for names in &FAMILIES {
-        let addresses = addresses
+    for sets in &FIXED_SETS {
+        let (known, own): (Vec<Element>, Vec<Element>) = addresses
             .clone()
-            .filter(|address| address.is_ipv4() == names.is_ipv4);
-        let own = addresses.clone().map(|address| Key::pair(address).into());
-        let addresses = addresses.map(|address| Key::from(address).into());
-        change(transaction, names.known, addresses.collect(), is_present);
-        change(transaction, names.own, own.collect(), is_present);
-    }
-}
-
-fn change(transaction: &mut Transaction, set: &str, elements: Vec<Element>, is_present: bool) {
-    match is_present {
-        true => transaction.add_elements(set, &elements),
-        false => transaction.delete_elements(set, &elements),
+            .filter(|address| Family::of(**address) == sets.family)
+            .map(|address| (Key::from(*address).into(), Key::pair(*address).into()))
+            .unzip();
+        change(transaction, operation, sets.known, &known);
+        change(transaction, operation, sets.own, &own);
     }
 }
 
 fn change_entries(
     transaction: &mut Transaction,
+    operation: Operation,
     direction: Direction,
     entries: &BTreeMap<IpAddr, ChainName>,
-    is_present: bool,
 ) {
-    for names in &FAMILIES {
+    for sets in &FIXED_SETS {
         let map = match direction {
-            Direction::Egress => names.egress,
-            Direction::Ingress => names.ingress,
+            Direction::Egress => sets.egress,
+            Direction::Ingress => sets.ingress,
         };
-        let entries = entries
+        let elements: Vec<_> = entries
             .iter()
-            .filter(|(address, _)| address.is_ipv4() == names.is_ipv4);
-        let elements = entries.map(|(address, chain)| Element {
-            key: (*address).into(),
-            value: is_present.then(|| Value::Jump(chain.as_str().to_owned())),
-            comment: None,
-        });
-        change(transaction, map, elements.collect(), is_present);
+            .filter(|(address, _)| Family::of(**address) == sets.family)
+            .map(|(address, chain)| Element {
+                key: (*address).into(),
+                value: (operation == Operation::Add)
+                    .then(|| Value::Jump(chain.as_str().to_owned())),
+                comment: None,
+            })
+            .collect();
+        change(transaction, operation, map, &elements);
+    }
+}
+
+fn change(transaction: &mut Transaction, operation: Operation, set: &str, elements: &[Element]) {
+    match operation {
+        Operation::Add => transaction.add_elements(set, elements),
+        Operation::Delete => transaction.delete_elements(set, elements),
     }
 }
 
 fn add_set(transaction: &mut Transaction, name: &SetName, elements: &Elements) {
-    let is_ipv4 = name.is_ipv4();
-    let name = name.as_str();
-    let key = match (elements, is_ipv4) {
+    let (family, name) = (name.family(), name.as_str());
+    let key = match (elements, family) {
         (Elements::Networks(networks), _) => {
+            let is_ipv4 = family == Family::Ipv4;
             transaction.add_network_set(&NetworkSet { name, is_ipv4 });
             let networks: Vec<_> = networks.iter().copied().collect();
             return transaction.add_networks(name, &networks);
         }
-        (Elements::Addresses(_), true) => Type::Ipv4Address,
-        (Elements::Addresses(_), false) => Type::Ipv6Address,
-        (Elements::SharedAddresses(_), _) => numbered_address(is_ipv4),
-        (Elements::Services(_), true) => Type::Ipv4Service,
-        (Elements::Services(_), false) => Type::Ipv6Service,
-        (Elements::SharedServices(_), _) => numbered_service(is_ipv4),
+        (Elements::Addresses(_), Family::Ipv4) => Type::Ipv4Address,
+        (Elements::Addresses(_), Family::Ipv6) => Type::Ipv6Address,
+        (Elements::SharedAddresses(_), _) => numbered_address(family),
+        (Elements::Services(_), Family::Ipv4) => Type::Ipv4Service,
+        (Elements::Services(_), Family::Ipv6) => Type::Ipv6Service,
+        (Elements::SharedServices(_), _) => numbered_service(family),
     };
     transaction.add_set(&Set {
         name,
@@ -220,17 +237,17 @@ fn add_set(transaction: &mut Transaction, name: &SetName, elements: &Elements) {
     transaction.add_elements(name, &keys(elements));
 }
 
-fn numbered_address(is_ipv4: bool) -> Type {
-    match is_ipv4 {
-        true => Type::Ipv4Numbered,
-        false => Type::Ipv6Numbered,
+fn numbered_address(family: Family) -> Type {
+    match family {
+        Family::Ipv4 => Type::Ipv4Numbered,
+        Family::Ipv6 => Type::Ipv6Numbered,
     }
 }
 
-fn numbered_service(is_ipv4: bool) -> Type {
-    match is_ipv4 {
-        true => Type::Ipv4ServiceNumbered,
-        false => Type::Ipv6ServiceNumbered,
+fn numbered_service(family: Family) -> Type {
+    match family {
+        Family::Ipv4 => Type::Ipv4ServiceNumbered,
+        Family::Ipv6 => Type::Ipv6ServiceNumbered,
     }
 }
 
@@ -275,148 +292,134 @@ fn add_rules(transaction: &mut Transaction, rules: &RuleSet, name: &ChainName) {
     };
     for rule in &chain.rules {
         let comment: String = rule.policy.chars().take(MAX_COMMENT).collect();
-        for expression in decide(rule, name.direction()) {
-            transaction.add_rule(name.as_str(), expression, Some(&comment));
+        for matches in matches(rule, name.direction()) {
+            for verdict in verdicts(&rule.verdict) {
+                transaction.add_rule(name.as_str(), matches.clone().then(verdict), Some(&comment));
+            }
         }
     }
-    transaction.add_rule(name.as_str(), end_with(&chain.otherwise), None);
-}
-
-/// `return` leads to the next direction. The chains do not use `accept`, which would skip it.
-fn end_with(verdict: &Verdict) -> Expr {
-    match verdict {
-        Verdict::Allow => Expr::return_from_chain(),
-        Verdict::Refuse => Expr::jump(REFUSE),
-        Verdict::Deny => Expr::jump(DENY),
-        Verdict::Continue(next) => Expr::goto(next.as_str()),
+    for verdict in verdicts(&chain.otherwise) {
+        transaction.add_rule(name.as_str(), verdict, None);
     }
 }
 
-/// The chain to which a rule with the verdict refers.
-fn target(verdict: &Verdict) -> Option<&str> {
+/// The ends of the nftables rules for a verdict. `return` leads to the next direction, which `accept` would skip.
+fn verdicts(verdict: &Verdict) -> Vec<Expr> {
     match verdict {
-        Verdict::Allow => None,
-        Verdict::Refuse => Some(REFUSE),
-        Verdict::Deny => Some(DENY),
-        Verdict::Continue(next) => Some(next.as_str()),
+        Verdict::Allow => vec![Expr::return_from_chain()],
+        Verdict::Refuse => vec![Expr::jump(REFUSE)],
+        Verdict::Deny => vec![Expr::jump(DENY)],
+        // Unlike `ct state established`, this includes UDP flows without replies. A dropped packet never confirms its entry.
+        Verdict::Pending => vec![
+            Expr::ct_status_confirmed().then(Expr::return_from_chain()),
+            Expr::jump(DENY),
+        ],
+        Verdict::Continue(next) => vec![Expr::goto(next.as_str())],
     }
 }
 
-/// The maximum length of a comment in bytes.
-const MAX_COMMENT: usize = 127;
+/// The matches for a rule of a policy: one for each address family and port range.
+fn matches(rule: &Rule, direction: Direction) -> Vec<Expr> {
+    let ports = port_matches(&rule.ports);
+    peer_matches(&rule.peer, direction)
+        .iter()
+        .flat_map(|peer| ports.iter().map(|port| peer.clone().then(port.clone())))
+        .collect()
+}
 
-/// The nftables rules for a rule of a policy: one for each address family and range of ports.
-fn decide(rule: &Rule, direction: Direction) -> Vec<Expr> {
-    let peers = match &rule.peer {
+fn peer_matches(peer: &Peer, direction: Direction) -> Vec<Expr> {
+    let in_set = |set: &SetName| match (direction, set.family()) {
+        (Direction::Ingress, Family::Ipv4) => Expr::source_v4_in_set(set.as_str()),
+        (Direction::Ingress, Family::Ipv6) => Expr::source_v6_in_set(set.as_str()),
+        (Direction::Egress, Family::Ipv4) => Expr::destination_v4_in_set(set.as_str()),
+        (Direction::Egress, Family::Ipv6) => Expr::destination_v6_in_set(set.as_str()),
+    };
+    match peer {
         Peer::Any => vec![Expr::default()],
         Peer::Set(sets) => names(sets)
-            .map(|(is_ipv4, set)| {
-                let peer = peer_in_set(direction, is_ipv4, set);
-                match sets.number {
-                    Some(number) => peer.numbered(numbered_address(is_ipv4), number),
-                    None => peer,
-                }
+            .map(|set| match sets.number {
+                Some(number) => in_set(set).numbered(numbered_address(set.family()), number),
+                None => in_set(set),
             })
             .collect(),
         Peer::Blocks {
             networks,
             nodes,
             all_nodes,
-        } => {
-            let networks = names(networks).filter_map(|(is_ipv4, set)| {
-                let mut all_nodes = names(all_nodes);
-                let (_, all_nodes) = all_nodes.find(|(other, _)| *other == is_ipv4)?;
-                Some(peer_in_set(direction, is_ipv4, set).but_not_in_set(all_nodes))
-            });
-            let nodes = names(nodes).map(|(is_ipv4, set)| peer_in_set(direction, is_ipv4, set));
-            networks.chain(nodes).collect()
-        }
-    };
-    let ports = match &rule.ports {
+        } => names(networks)
+            .filter_map(|set| {
+                let all_nodes = names(all_nodes).find(|other| other.family() == set.family())?;
+                Some(in_set(set).but_not_in_set(all_nodes.as_str()))
+            })
+            .chain(names(nodes).map(in_set))
+            .collect(),
+    }
+}
+
+fn port_matches(ports: &Ports) -> Vec<Expr> {
+    match ports {
         Ports::All => vec![Expr::default()],
         Ports::Ranges(ranges) => ranges
             .iter()
             .map(|range| Expr::destination_ports(range.protocol.number(), range.first, range.last))
             .collect(),
         Ports::Services(sets) => names(sets)
-            .map(|(is_ipv4, set)| {
-                let service = Expr::service_in_set(is_ipv4, set);
+            .map(|set| {
+                let service = Expr::service_in_set(set.family() == Family::Ipv4, set.as_str());
                 match sets.number {
-                    Some(number) => service.numbered(numbered_service(is_ipv4), number),
+                    Some(number) => service.numbered(numbered_service(set.family()), number),
                     None => service,
                 }
             })
             .collect(),
-    };
-    let pairs = peers.iter().flat_map(|peer| {
-        ports.iter().map(|port| {
-            peer.clone()
-                .then(port.clone())
-                .then(end_with(&rule.verdict))
-        })
-    });
-    pairs.collect()
-}
-
-fn peer_in_set(direction: Direction, is_ipv4: bool, set: &str) -> Expr {
-    match (direction, is_ipv4) {
-        (Direction::Ingress, true) => Expr::source_v4_in_set(set),
-        (Direction::Ingress, false) => Expr::source_v6_in_set(set),
-        (Direction::Egress, true) => Expr::destination_v4_in_set(set),
-        (Direction::Egress, false) => Expr::destination_v6_in_set(set),
     }
 }
 
-/// The existing sets of both families, with whether they contain IPv4 addresses.
-fn names(sets: &SetBase) -> impl Iterator<Item = (bool, &str)> {
-    let families = [(true, &sets.ipv4), (false, &sets.ipv6)];
-    families
-        .into_iter()
-        .filter_map(|(is_ipv4, set)| Some((is_ipv4, set.as_ref()?.as_str())))
+/// The existing sets of both families.
+fn names(sets: &SetBase) -> impl Iterator<Item = &SetName> {
+    sets.ipv4.iter().chain(&sets.ipv6)
 }
 
-fn fixed_rules(settings: &Settings) -> Vec<(&'static str, Expr)> {
-    let to_pods = || Expr::output_interface(&settings.bridge, true);
-    // Pods of one node reach each other through the gateway. A redirect would make them try without it.
-    let redirects = FAMILIES.iter().map(|names| {
-        let redirect = to_pods().then(Expr::redirect(names.is_ipv4));
-        (OUTPUT, redirect.then(Expr::drop_packet()))
-    });
-    let mut rules: Vec<_> = redirects.collect();
+fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
+    let to_pods = || Expr::output_interface(&network.bridge, true);
+    // Pods of one node reach each other through the gateway. An ICMP redirect would make them bypass it.
+    let mut rules: Vec<_> = FIXED_SETS
+        .iter()
+        .map(|sets| Expr::redirect(sets.family == Family::Ipv4))
+        .map(|redirect| (OUTPUT, to_pods().then(redirect).then(Expr::drop_packet())))
+        .collect();
     for chain in [FORWARD, INPUT, OUTPUT] {
-        // Packets of the original direction are compared each time, so that a change ends existing connections, too.
+        // Each packet of the original direction is evaluated, so that a change ends existing connections, too.
         rules.extend([
             (chain, Expr::ct_direction_reply().then(Expr::accept())),
             (chain, Expr::ct_state_related().then(Expr::accept())),
         ]);
     }
     rules.push((FORWARD, Expr::jump(PODS)));
-    for names in &FAMILIES {
-        let (from, to) = match names.is_ipv4 {
-            true => (
-                Expr::source_v4_vmap(names.egress),
-                Expr::destination_v4_vmap(names.ingress),
+    for sets in &FIXED_SETS {
+        let (from, to, from_known) = match sets.family {
+            Family::Ipv4 => (
+                Expr::source_v4_vmap(sets.egress),
+                Expr::destination_v4_vmap(sets.ingress),
+                Expr::source_v4_in_set(sets.known),
             ),
-            false => (
-                Expr::source_v6_vmap(names.egress),
-                Expr::destination_v6_vmap(names.ingress),
+            Family::Ipv6 => (
+                Expr::source_v6_vmap(sets.egress),
+                Expr::destination_v6_vmap(sets.ingress),
+                Expr::source_v6_in_set(sets.known),
             ),
         };
-        let from_known = match names.is_ipv4 {
-            true => Expr::source_v4_in_set(names.known),
-            false => Expr::source_v6_in_set(names.known),
-        };
-        let cidrs = settings.pod_cidrs.iter();
-        for cidr in cidrs.filter(|cidr| cidr.is_ipv4() == names.is_ipv4) {
-            // Pods that the daemon does not know yet.
+        let cidrs = network.pod_cidrs.iter();
+        for cidr in cidrs.filter(|cidr| Family::of(cidr.ip()) == sets.family) {
+            // Pods that have not been admitted.
             let unknown = [
-                Expr::source_missing_in_set(*cidr, names.known),
-                Expr::destination_missing_in_set(*cidr, names.known),
+                Expr::source_missing_in_set(*cidr, sets.known),
+                Expr::destination_missing_in_set(*cidr, sets.known),
             ];
             rules.extend(unknown.map(|rule| (PODS, rule.counted().then(Expr::drop_packet()))));
         }
         // Connections from a pod to its own node.
-        let from_pods = Expr::input_interface(&settings.bridge, true);
+        let from_pods = Expr::input_interface(&network.bridge, true);
         rules.push((INPUT, from_pods.then(from.clone())));
         rules.extend([(PODS, from), (PODS, to)]);
         // With IPVS, packets from a pod to a Service pass this hook instead of `forward`.
@@ -426,10 +429,10 @@ fn fixed_rules(settings: &Settings) -> Vec<(&'static str, Expr)> {
     let from_outside = to_pods().then(Expr::source_is_local(false));
     rules.push((OUTPUT, from_outside.then(Expr::jump(PODS))));
     for chain in [REFUSE, DENY] {
-        let own = FAMILIES
+        let exceptions = FIXED_SETS
             .iter()
-            .map(|names| Expr::addresses_in_set(names.is_ipv4, names.own));
-        let exceptions = own.chain(Expr::neighbour_discovery());
+            .map(|sets| Expr::addresses_in_set(sets.family == Family::Ipv4, sets.own))
+            .chain(Expr::neighbour_discovery());
         rules.extend(exceptions.map(|packets| (chain, packets.then(Expr::accept()))));
         rules.push((chain, Expr::default().counted()));
     }
@@ -437,33 +440,4 @@ fn fixed_rules(settings: &Settings) -> Vec<(&'static str, Expr)> {
     rules.push((REFUSE, Expr::reject_prohibited()));
     rules.push((DENY, Expr::drop_packet()));
     rules
-}
-
-/// The use counts that the chains must have: a chain is used by its own rules, and by the elements and rules that jump to it.
-/// Other counts mean that another program has changed the table.
-pub(super) fn expected_uses(settings: &Settings, rules: &RuleSet) -> BTreeMap<String, u32> {
-    let mut uses: BTreeMap<String, u32> = BTreeMap::new();
-    let mut count = |chain: &str, number: usize| {
-        let number = u32::try_from(number).unwrap_or(u32::MAX);
-        *uses.entry(chain.to_owned()).or_default() += number;
-    };
-    for (chain, _) in fixed_rules(settings) {
-        count(chain, 1);
-    }
-    // The jumps from `forward` and `output`, which has another one for each family.
-    count(PODS, 2 + FAMILIES.len());
-    for (name, chain) in &rules.chains {
-        let rules = chain.rules.iter();
-        let rules = rules.map(|rule| (decide(rule, name.direction()).len(), &rule.verdict));
-        for (number, verdict) in rules.chain([(1, &chain.otherwise)]) {
-            count(name.as_str(), number);
-            if let Some(target) = target(verdict) {
-                count(target, number);
-            }
-        }
-    }
-    for name in rules.egress.values().chain(rules.ingress.values()) {
-        count(name.as_str(), 1);
-    }
-    uses
 }

@@ -1,132 +1,124 @@
-//! Watches policies, namespaces and pods, and passes each change to the enforcer.
+//! Subscribes to policies, namespaces and pods, and passes their events to the policy thread.
 
-use std::collections::BTreeSet;
-use std::pin::pin;
-use std::time::Duration;
+use std::convert::Infallible;
 
-use futures_util::StreamExt;
-use kube::runtime::watcher::Event;
-use kube::runtime::{WatchStreamExt, watcher};
-use kube::{Api, Client, ResourceExt};
-use tokio::sync::watch::Receiver;
-use tokio::time::sleep;
+use super::description::PodScope;
+use super::enforcer::Enforcer;
+use super::input::{FailureKind, Input, WatchEvent};
+use super::objects::{ApiClusterPolicy, ApiNamespace, ApiPod, ApiPolicy, Watched};
+use super::scope::ScopeSelector;
+use super::static_pods::StaticPods;
+use super::store::Object;
+use crate::kube::{Client, ErrorKind, Event, Scope, Subscription};
 
-use super::enforcer::{Enforcer, Input};
-use super::objects::{ApiObject, ClusterNetworkPolicies, Kind, Namespaces, NetworkPolicies, Pods};
-use crate::config::Config;
-use crate::membership::Membership;
-use crate::membership::kubernetes::api::{ApiError, RetryBackoff, connect};
-use crate::model::{Problem, error_chain};
-
-/// Objects per page of a list. A page is held in memory completely.
-const PAGE_SIZE: u32 = 200;
-
-/// The time until the API server is asked again for a kind of objects that it did not have.
-const ABSENT_INTERVAL: Duration = Duration::from_secs(20);
-
-/// Returns only if there is an error.
+/// `node` is the name of this node.
 pub(super) async fn run(
-    config: &Config,
+    client: &Client,
+    node: &str,
     enforcer: &Enforcer,
-    mut membership: Receiver<Membership>,
-) -> Result<(), Problem> {
-    let (client, _) = connect(config).await?;
-    let node = config.node_name.as_str();
-    loop {
-        let restored_backups = membership.borrow().restored_backups;
-        let is_restored = async {
-            let has_changed = |now: &Membership| now.restored_backups != restored_backups;
-            membership.wait_for(has_changed).await.is_ok()
-        };
-        let problem = tokio::select! {
-            problem = watch::<Namespaces>(client.clone(), enforcer, node) => problem,
-            problem = watch::<NetworkPolicies>(client.clone(), enforcer, node) => problem,
-            problem = watch::<ClusterNetworkPolicies>(client.clone(), enforcer, node) => problem,
-            problem = watch::<Pods>(client.clone(), enforcer, node) => problem,
-            true = is_restored => {
-                enforcer.send(Input::Restored);
-                continue;
-            }
-        };
-        return Err(problem);
+    scopes: ScopeSelector,
+) -> Infallible {
+    let forwarder = || Forwarder {
+        node,
+        enforcer,
+        static_pods: StaticPods::default(),
+    };
+    tokio::select! {
+        never = forwarder().follow(client.subscribe::<ApiNamespace>()) => never,
+        never = forwarder().follow(client.subscribe::<ApiPolicy>()) => never,
+        never = forwarder().follow(client.subscribe::<ApiClusterPolicy>()) => never,
+        never = forwarder().follow_pods(client.subscribe_unscoped(), scopes) => never,
     }
 }
 
-/// Returns only if the watch ends, which it never should.
-async fn watch<K: Kind>(client: Client, enforcer: &Enforcer, node: &str) -> Problem {
-    let plural = K::API[3];
-    let settings = watcher::Config::default().page_size(PAGE_SIZE);
-    let events =
-        watcher(Api::<ApiObject<K>>::all(client), settings).backoff(RetryBackoff::default());
-    let mut events = pin!(events);
-    let mut listed = BTreeSet::new();
-    let mut newest = 0;
-    while let Some(event) = events.next().await {
-        match event {
-            Ok(Event::Init) => listed.clear(),
-            Ok(Event::InitApply(object)) => {
-                newest = version(&object).max(newest);
-                let object = K::convert(object, node);
-                listed.insert(object.id());
-                enforcer.send(Input::Set(object));
-            }
-            Ok(Event::InitDone) => {
-                enforcer.send(Input::Listed(K::SOURCE, std::mem::take(&mut listed)));
-                enforcer.send(Input::Version(K::SOURCE, newest));
-            }
-            Ok(Event::Apply(object)) => {
-                let version = version(&object);
-                enforcer.send(Input::Set(K::convert(object, node)));
-                enforcer.send(Input::Version(K::SOURCE, version));
-            }
-            Ok(Event::Delete(object)) => {
-                let version = version(&object);
-                enforcer.send(Input::Remove(K::SOURCE, K::convert(object, node).id()));
-                enforcer.send(Input::Version(K::SOURCE, version));
-            }
-            Err(error) => {
-                match status_code(&error).filter(|_| K::IS_OPTIONAL) {
-                    // Without a CustomResourceDefinition, there are no objects.
-                    Some(404) => {
-                        enforcer.send(Input::Listed(K::SOURCE, BTreeSet::new()));
-                        sleep(ABSENT_INTERVAL).await;
-                        continue;
-                    }
-                    Some(403) => enforcer.send(Input::Refused(K::SOURCE)),
-                    _ => {}
-                }
-                let error = match &error {
-                    watcher::Error::InitialListFailed(error) => {
-                        ApiError::new(error, "list", plural)
-                    }
-                    watcher::Error::WatchStartFailed(error)
-                    | watcher::Error::WatchFailed(error) => ApiError::new(error, "watch", plural),
-                    // 410 Gone: the resource version is too old. The watcher lists the objects again.
-                    watcher::Error::WatchError(status) if status.code == 410 => continue,
-                    other => ApiError::unreachable(format!(
-                        "cannot watch {plural}: {}",
-                        error_chain(other)
-                    )),
-                };
-                enforcer.send(Input::WatchFailed(K::SOURCE, error.problem.to_string()));
+struct Forwarder<'a> {
+    node: &'a str,
+    enforcer: &'a Enforcer,
+    static_pods: StaticPods,
+}
+
+impl Forwarder<'_> {
+    async fn follow<T: Watched>(mut self, mut objects: Subscription<T>) -> Infallible {
+        loop {
+            let event = objects.next().await;
+            self.forward(event, &mut objects).await;
+        }
+    }
+
+    /// The first list waits until the policies have determined its scope.
+    async fn follow_pods(
+        mut self,
+        mut pods: Subscription<ApiPod>,
+        mut scopes: ScopeSelector,
+    ) -> Infallible {
+        loop {
+            tokio::select! {
+                event = pods.next() => self.forward(event, &mut pods).await,
+                scope = scopes.next() => pods.set_scope(match scope {
+                    PodScope::Node => Scope::node(self.node),
+                    PodScope::Cluster => Scope::All,
+                }),
             }
         }
     }
-    Problem::new("API server", format!("the watch of the {plural} has ended"))
-}
 
-/// The HTTP status of a refused request.
-fn status_code(error: &watcher::Error) -> Option<u16> {
-    match error {
-        watcher::Error::InitialListFailed(kube::Error::Api(status))
-        | watcher::Error::WatchStartFailed(kube::Error::Api(status)) => Some(status.code),
-        _ => None,
+    async fn forward<T: Watched>(&mut self, event: Event<T>, subscription: &mut Subscription<T>) {
+        let input = |event| Input::Watch {
+            source: T::SOURCE,
+            event,
+        };
+        let event = match event {
+            Event::Listing { scope } => WatchEvent::Listing(pod_scope(&scope)),
+            Event::Set {
+                key,
+                object,
+                version,
+            } => {
+                let object = object.convert(&key, self.node);
+                let id = match &object {
+                    Object::Pod { pod, .. } => {
+                        self.static_pods.insert(&key, &pod.uid);
+                        pod.uid.clone()
+                    }
+                    _ => key,
+                };
+                WatchEvent::Set {
+                    id,
+                    object,
+                    version,
+                }
+            }
+            Event::Remove { key, version } => match self.static_pods.remove(key) {
+                Some(id) => WatchEvent::Remove { id, version },
+                None => return,
+            },
+            Event::Synced { scope, version } => WatchEvent::Synced {
+                scope: pod_scope(&scope),
+                version,
+            },
+            Event::Failed(failure) => WatchEvent::Failed {
+                kind: match failure.error.kind {
+                    ErrorKind::Unauthorized => FailureKind::Unauthorized,
+                    ErrorKind::Forbidden => FailureKind::Forbidden,
+                    _ => FailureKind::Unavailable,
+                },
+                message: failure.error.to_string(),
+            },
+            Event::Recovered => WatchEvent::Recovered,
+            Event::Restored => WatchEvent::Restored,
+            Event::Overdue => {
+                let cached = self.enforcer.request(|ids| input(WatchEvent::Overdue(ids)));
+                let ids = cached.await.unwrap_or_default();
+                return subscription.assume_known(ids);
+            }
+        };
+        self.enforcer.send(input(event));
     }
 }
 
-fn version<K: Kind>(object: &ApiObject<K>) -> u64 {
-    let version = object.resource_version();
-    version
-        .and_then(|version| version.parse().ok())
-        .unwrap_or_default()
+fn pod_scope(scope: &Scope) -> PodScope {
+    match scope {
+        Scope::Fields(_) => PodScope::Node,
+        Scope::All => PodScope::Cluster,
+    }
 }

@@ -21,6 +21,13 @@ const POD_ADDRESSES: [&str; 8] = [
 const OTHER_ADDRESSES: [&str; 2] = ["192.0.2.1", "2001:db8::1"];
 /// Overlay addresses of two nodes, the first of them in the blocks of the pods.
 const OVERLAY_ADDRESSES: [[&str; 2]; 2] = [["10.0.0.0", "fd00::"], ["10.9.0.0", "fd09::"]];
+pub const PORTS: [Option<(Protocol, u16)>; 5] = [
+    None,
+    Some((Protocol::Tcp, 80)),
+    Some((Protocol::Tcp, 81)),
+    Some((Protocol::Udp, 80)),
+    Some((Protocol::Sctp, 8080)),
+];
 
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
@@ -50,19 +57,10 @@ proptest! {
             prop_assert!(compiler.take_changes().is_empty());
         }
 
-        let addresses = POD_ADDRESSES.into_iter().chain(OTHER_ADDRESSES);
-        let addresses = addresses.chain(OVERLAY_ADDRESSES.into_iter().flatten());
-        let addresses: Vec<IpAddr> = addresses.map(|address| address.parse().unwrap()).collect();
-        let ports = [
-            None,
-            Some((Protocol::Tcp, 80)),
-            Some((Protocol::Tcp, 81)),
-            Some((Protocol::Udp, 80)),
-            Some((Protocol::Sctp, 8080)),
-        ];
+        let addresses = addresses();
         for source in &addresses {
             for destination in addresses.iter().filter(|other| other.is_ipv4() == source.is_ipv4()) {
-                for port in ports {
+                for port in PORTS {
                     let (protocol, number) = port.unzip();
                     prop_assert_eq!(
                         world.allows(*source, *destination, protocol, number),
@@ -75,7 +73,17 @@ proptest! {
     }
 }
 
-fn change() -> impl Strategy<Value = Change> {
+/// The addresses of pods, nodes and other hosts.
+pub fn addresses() -> Vec<IpAddr> {
+    POD_ADDRESSES
+        .into_iter()
+        .chain(OTHER_ADDRESSES)
+        .chain(OVERLAY_ADDRESSES.into_iter().flatten())
+        .map(|address| address.parse().unwrap())
+        .collect()
+}
+
+pub fn change() -> impl Strategy<Value = Change> {
     let name = || select(&["a", "b", "c", "d"][..]).prop_map(String::from);
     prop_oneof![
         2 => (namespace(), labels())

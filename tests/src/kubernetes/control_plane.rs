@@ -3,9 +3,9 @@ use std::fs;
 use std::time::Duration;
 
 use super::certificates::{Certificates, kubeconfig, token_file};
-use super::{API_SERVER_IP, CONFIG_DIR, Programs};
+use super::{API_SERVER_IP, CONFIG_DIR, Kubectl, Programs};
 use crate::inspect::sh;
-use crate::{Daemon, Disk, Fabric, Node, Result, wait};
+use crate::{Daemon, Disk, Fabric, Node, Result, find, wait};
 
 const API_SERVER_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -60,26 +60,46 @@ impl ControlPlane {
         programs: &Programs,
         workers: &[&str],
     ) -> Result<ControlPlane> {
+        let mut control_plane = Self::configure(fabric, programs, workers)?;
+        control_plane.start_all()?;
+        Ok(control_plane)
+    }
+
+    /// Starts only etcd and the API server, so that objects stay as they are created.
+    pub fn without_controllers(fabric: &Fabric) -> Result<ControlPlane> {
+        let programs = Programs {
+            dir: find::kubernetes()?,
+        };
+        let mut control_plane = Self::configure(fabric, &programs, &[])?;
+        control_plane.start_etcd()?;
+        control_plane.start_api_server()?;
+        Ok(control_plane)
+    }
+
+    fn configure(fabric: &Fabric, programs: &Programs, workers: &[&str]) -> Result<ControlPlane> {
         let node = Node::on_disk("control", &Disk::new()?)?;
         fabric.join(&node, 1, 10)?;
         let certificates = Certificates::generate()?;
         let users = users(workers);
         node.run(|| write_config(&certificates, &users))?;
-        let mut control_plane = ControlPlane {
+        Ok(ControlPlane {
             node,
             programs: programs.clone(),
             certificates,
             etcd: None,
             api_server: None,
             controllers: Vec::new(),
-        };
-        control_plane.start_all()?;
-        Ok(control_plane)
+        })
+    }
+
+    fn start_etcd(&mut self) -> Result {
+        let flags = ["--data-dir=/var/lib/etcd", "--unsafe-no-fsync"];
+        self.etcd = Some(self.start_program("etcd", flags)?);
+        Ok(())
     }
 
     fn start_all(&mut self) -> Result {
-        let flags = ["--data-dir=/var/lib/etcd", "--unsafe-no-fsync"];
-        self.etcd = Some(self.start_program("etcd", flags)?);
+        self.start_etcd()?;
         self.start_api_server()?;
         for (program, user, flags) in [
             (
@@ -121,8 +141,9 @@ impl ControlPlane {
         &self.node
     }
 
-    pub(super) fn programs(&self) -> &Programs {
-        &self.programs
+    /// `kubectl` with the credentials of the cluster's administrator.
+    pub fn kubectl(&self) -> Kubectl {
+        Kubectl::new(&self.node, &self.programs)
     }
 
     /// The certificate of the authority that signed the API server's certificate, as PEM.
@@ -136,7 +157,7 @@ impl ControlPlane {
         let advertised = format!("--advertise-address={API_SERVER_IP}");
         let flags = API_SERVER_FLAGS.into_iter().chain([advertised.as_str()]);
         self.api_server = Some(self.start_program("kube-apiserver", flags)?);
-        let kubectl = super::Kubectl::new(&self.node, &self.programs);
+        let kubectl = self.kubectl();
         wait::until(API_SERVER_TIMEOUT, "ready API server", || {
             kubectl.run("get --raw /readyz")
         })

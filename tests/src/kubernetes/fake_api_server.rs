@@ -50,9 +50,13 @@ pub struct RequestCounts {
 struct Inner {
     response: ApiResponse,
     resource_version: u64,
+    /// A watch from an older version ends with `410 Gone`.
+    oldest_version: u64,
     counts: RequestCounts,
     watches: Vec<UnboundedSender<Bytes>>,
     applies_patches: bool,
+    /// The condition of the last status patch, by Node.
+    patched_conditions: BTreeMap<String, Value>,
 }
 
 /// The server. It runs until the test process ends.
@@ -116,9 +120,11 @@ impl FakeApiServer {
         Self(Arc::new(Mutex::new(Inner {
             response,
             resource_version: 1000,
+            oldest_version: 0,
             counts: RequestCounts::default(),
             watches: Vec::new(),
             applies_patches: false,
+            patched_conditions: BTreeMap::new(),
         })))
     }
 
@@ -159,6 +165,7 @@ impl FakeApiServer {
         self.locked(|inner| {
             inner.response = response;
             inner.resource_version += 1;
+            inner.oldest_version = inner.resource_version;
             inner.counts = RequestCounts::default();
             for watch in inner.watches.drain(..) {
                 drop(watch.send(Bytes::from(format!("{GONE}\n"))));
@@ -196,6 +203,12 @@ impl FakeApiServer {
             inner.watches.retain(|watch| !watch.is_closed());
             inner.watches.len()
         })
+    }
+
+    /// The condition in the last patch of a Node's status; `null` before the first one.
+    pub fn patched_condition(&self, node: &str) -> Value {
+        self.locked(|inner| inner.patched_conditions.get(node).cloned())
+            .unwrap_or_default()
     }
 
     fn locked<T>(&self, f: impl FnOnce(&mut Inner) -> T) -> T {
@@ -242,6 +255,10 @@ async fn patch_node(
 ) -> Json<Value> {
     let node = server.locked(|inner| {
         inner.counts.patches += 1;
+        if let Some(condition) = patch["status"]["conditions"].get(0) {
+            let conditions = &mut inner.patched_conditions;
+            conditions.insert(name.clone(), condition.clone());
+        }
         match &inner.response {
             ApiResponse::Nodes(nodes) if inner.applies_patches => nodes.get(&name).cloned(),
             _ => None,
@@ -260,9 +277,12 @@ async fn list_or_watch(
     State(server): State<FakeApiServer>,
     Query(query): Query<HashMap<String, String>>,
 ) -> Response {
-    let response = server.locked(|inner| match query.contains_key("watch") {
-        true => inner.watch(&query),
-        false => inner.list(&query),
+    let response = server.locked(|inner| {
+        if query.contains_key("watch") {
+            inner.watch(&query)
+        } else {
+            inner.list(&query)
+        }
     });
     match response {
         Some(response) => response,
@@ -287,15 +307,20 @@ impl Inner {
             return self.fixed_response();
         };
         let (sender, receiver) = unbounded_channel();
-        // Other clients can have patched their Nodes since this one has listed them.
+        // Nodes can have changed since the list, or since the previous watch.
         let listed = query
             .get("resourceVersion")
             .and_then(|text| text.parse::<u64>().ok());
+        if listed.is_some_and(|listed| listed < self.oldest_version) {
+            return Some(format!("{GONE}\n").into_response());
+        }
         let version = |node: &Value| node["metadata"]["resourceVersion"].as_str()?.parse().ok();
-        for node in nodes
+        let mut changed: Vec<_> = nodes
             .values()
-            .filter(|node| self.applies_patches && version(node) > listed)
-        {
+            .filter(|node| listed.is_some() && version(node) > listed)
+            .collect();
+        changed.sort_by_key(|node| version(node));
+        for node in changed {
             drop(sender.send(modified(node).into()));
         }
         self.watches.push(sender);

@@ -2,7 +2,7 @@
 use std::net::IpAddr;
 
 use anyhow::ensure;
-use lab::inspect::sh;
+use lab::inspect::{monitor, sh};
 use lab::overlay::{Cluster, NODES, Placed};
 use lab::probe::{Capture, TcpEcho, exchange, ping};
 use lab::{Result, Space};
@@ -114,7 +114,7 @@ pub fn reflector_passes_routes_to_its_clients() -> Result {
     Ok(())
 }
 
-pub fn routes_are_withdrawn_while_the_node_is_not_ready() -> Result {
+pub fn routes_are_withdrawn_only_without_pod_traffic() -> Result {
     let cluster = nodes(|_| String::new())?;
     let _bird = Bird::start(&cluster, ROUTER_ASN, "")?;
     wait_for_routes(&cluster, &[1, 2, 3])?;
@@ -125,16 +125,21 @@ pub fn routes_are_withdrawn_while_the_node_is_not_ready() -> Result {
     cluster.write_nodes(&NODES)?;
     wait_for_routes(&cluster, &[1, 2, 3])?;
 
-    // Without a conflist, the node gets no pods.
-    let node = cluster.members[1].node.space();
+    // Without a conflist, the node gets no new pods, but the running ones stay reachable.
+    let changes = monitor(cluster.fabric.space(), "ip monitor route")?;
+    let member = &cluster.members[1];
+    let node = member.node.space();
     sh(
         node,
         "mv /etc/cni/net.d /etc/cni/moved && touch /etc/cni/net.d",
     )?;
-    wait_for_routes(&cluster, &[1, 3])?;
+    member.wait_for("the missing conflist", |status| status["ready"] == false)?;
     sh(
         node,
         "rm /etc/cni/net.d && mv /etc/cni/moved /etc/cni/net.d",
     )?;
-    wait_for_routes(&cluster, &[1, 2, 3])
+    member.wait_ready(2)?;
+    let changes = changes.log()?;
+    ensure!(!changes.contains("Deleted"), "{changes}");
+    Ok(())
 }

@@ -6,9 +6,11 @@ use anyhow::ensure;
 use lab::inspect::{monitor, sh};
 use lab::overlay::{Cluster, Member};
 use lab::probe::{LossMeter, UdpEcho, ping};
-use lab::{Result, soak, wait};
+use lab::{Daemon, Result, soak, wait};
 
 use crate::bgp::router::{Bird, Frr, ROUTER_ASN, nodes, prepared_nodes, wait_for_routes};
+
+const CONFLIST: &str = "/etc/cni/net.d/10-heddle.conflist";
 
 /// Restarts of the daemon, an upgrade, and restarts of BIRD neither lose a packet nor remove a route of the router.
 pub fn restarts_lose_no_packet() -> Result {
@@ -73,6 +75,40 @@ pub fn frr_distinguishes_restarted_daemons_from_lost_nodes() -> Result {
     let cluster = nodes(bfd_except_on_n2)?;
     let _frr = Frr::start(&cluster)?;
     expect_only_lost_routes_to_be_removed(cluster)
+}
+
+/// Each fsync(2) of a daemon takes several times the detection time of BFD, while it writes its conflist again.
+pub fn slow_disk_does_not_stop_bfd() -> Result {
+    let mut cluster = prepared_nodes(ROUTER_ASN, bfd_except_on_n2)?;
+    let _bird = Bird::documented(&cluster)?;
+    cluster.members[0].start()?;
+    let member = &cluster.members[0];
+    wait_for_routes(&cluster, &[1])?;
+    wait_for_bfd(member)?;
+    let strace = format!(
+        "strace -f -e trace=fsync -e inject=fsync:delay_enter=2000000 -p {}",
+        member.pid()?
+    );
+    let strace = Daemon::start(member.node.space(), &strace.split(' ').collect::<Vec<_>>())?;
+    let expect_line = |text: &str| {
+        wait::until(wait::TIMEOUT, text, || {
+            ensure!(strace.log()?.contains(text), "{}", strace.log()?);
+            Ok(())
+        })
+    };
+    expect_line("attached")?;
+    let changes = monitor(cluster.fabric.space(), "ip monitor route")?;
+    sh(member.node.space(), &format!("rm {CONFLIST}"))?;
+    expect_line("(DELAYED)")?;
+    wait::until(wait::TIMEOUT, "the conflist", || {
+        sh(member.node.space(), &format!("test -f {CONFLIST}"))
+    })?;
+    let (status, changes) = (member.status()?, changes.log()?);
+    ensure!(
+        status["bgp"][0]["last_error"].is_null() && !changes.contains("Deleted"),
+        "{status:#}\n{changes}"
+    );
+    Ok(())
 }
 
 fn bfd_except_on_n2(name: &str) -> String {

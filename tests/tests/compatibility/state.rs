@@ -9,7 +9,7 @@ use lab::inspect::sh;
 use lab::{Result, wait};
 use overlay_daemon::config::{Config, Encryption};
 use overlay_daemon::model::tunnel_keys::encode_key;
-use overlay_daemon::node::encryption::load_keys;
+use overlay_daemon::overlay::wireguard::keys::load_keys;
 use serde_json::Value;
 
 use super::programs::cnitool;

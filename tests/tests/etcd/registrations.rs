@@ -8,9 +8,10 @@ use ipnetwork::IpNetwork;
 use lab::overlay::CLUSTER;
 use lab::{Fabric, Node, Result, wait};
 use overlay_daemon::config::{Config, MembershipKind};
-use overlay_daemon::membership::{self, Inputs, Membership, RequestCounts};
+use overlay_daemon::core::State;
+use overlay_daemon::membership::{self, Inputs, Membership, OwnNode};
 use tokio::runtime::Builder;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
 
 /// The node CIDRs, and the nodes that have assigned addresses of them.
@@ -66,9 +67,9 @@ impl Registrations {
                 ..self.config()
             };
             let (network, host) = (u8::try_from(index / 250)?, u8::try_from(index % 250)?);
-            let (out, membership) = watch::channel(Membership::default());
-            self.memberships.push(membership);
-            nodes.push((config, [198, 18, network, host], out));
+            let state = State::new(&config, &[]);
+            self.memberships.push(state.watch());
+            nodes.push((config, [198, 18, network, host], state));
         }
         let owners = Arc::clone(&self.owners);
         let (thread, stopped) = oneshot::channel();
@@ -76,10 +77,10 @@ impl Registrations {
         self.host.spawn(move || -> Result {
             let runtime = Builder::new_current_thread().enable_all().build()?;
             LocalSet::new().block_on(&runtime, async {
-                for (config, address, out) in nodes {
-                    let owner = (config.node_name.clone(), out.subscribe());
+                for (config, address, state) in nodes {
+                    let owner = (config.node_name.clone(), state.watch());
                     spawn_local(record_owner(owner, Arc::clone(&owners)));
-                    spawn_local(run(config, address, out));
+                    spawn_local(run(config, address, state));
                 }
                 stopped.await.ok();
             });
@@ -120,23 +121,13 @@ impl Registrations {
     }
 }
 
-async fn run(config: Config, address: [u8; 4], out: watch::Sender<Membership>) {
-    let (_commands, commands) = mpsc::channel(1);
-    let (_endpoints, endpoints) = watch::channel(vec![address.into()]);
-    let inputs = Inputs {
-        config,
-        key: None,
-        tunnel_keys: watch::channel(None).1,
-        endpoints,
-        health: watch::channel(Default::default()).1,
-        reachable: watch::channel(BTreeSet::new()).1,
-        commands,
-        gossip_counters: watch::channel(Default::default()).0,
-        etcd_requests: RequestCounts::default(),
-        out,
-    };
+async fn run(config: Config, address: [u8; 4], state: State) {
+    state
+        .shared::<OwnNode>()
+        .endpoints
+        .send_replace(vec![address.into()]);
     // A node that ends is missing in `wait_until_complete`.
-    membership::run(inputs).await.ok();
+    membership::run(Inputs::new(config, state)).await.ok();
 }
 
 async fn record_owner((name, mut membership): (String, watch::Receiver<Membership>), all: Owners) {

@@ -7,11 +7,11 @@ use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::kubernetes::{FakeApiServer, FakeObjects, node};
 use lab::overlay::{Cluster, NODES, Placed};
-use lab::{Result, wait};
+use lab::{Random, Result, wait};
 use serde_json::{Value, json};
 
 use crate::fast_path::entries::{entries, name_timeouts};
-use crate::fast_path::history::{End, History, Outcome, Parties, Random};
+use crate::fast_path::history::{End, History, Outcome, Parties};
 use crate::fast_path::traffic::{DROP_INVALID, TIMEOUT, wait_for_links};
 
 /// Each connection has its own server port, from this one.
@@ -47,8 +47,7 @@ struct Side {
 }
 
 pub fn histories_end_as_on_the_slow_path() -> Result {
-    let seed = std::env::var("HEDDLE_SEED").map_or(Ok(1), |seed| seed.parse())?;
-    compare(&connections(&mut Random(seed))).with_context(|| format!("HEDDLE_SEED={seed}"))
+    compare(&connections(&mut Random::from_environment()?))
 }
 
 /// Each end on each path, in both families and with both clients. A third of them goes through NAT.

@@ -6,31 +6,12 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::ensure;
-use lab::{Pod, Result};
+use lab::{Pod, Random, Result};
 
 use crate::fast_path::traffic::{Flow, Streams, TIMEOUT};
 
 /// After this time, the kernel uses the longer timeout for a UDP flow.
 const UDP_STREAM: Duration = Duration::from_millis(2100);
-
-/// SplitMix64.
-pub struct Random(pub u64);
-
-impl Random {
-    /// A number from 0 to `limit - 1`.
-    pub fn below(&mut self, limit: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((mixed ^ (mixed >> 31)) % limit as u64) as usize
-    }
-
-    /// Each power of two up to `2^bits` is equally likely.
-    fn size(&mut self, bits: usize) -> usize {
-        let limit = 1 << self.below(bits + 1);
-        1 + self.below(limit)
-    }
-}
 
 /// Sides are 0 for the client and 1 for the server.
 #[derive(Clone, Copy, Debug)]

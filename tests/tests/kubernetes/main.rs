@@ -60,6 +60,7 @@ fn main() -> ExitCode {
             conformance::NEEDS.into_iter().chain(conformance::cluster_policies::NEEDS),
         upgrade::rolling_update_loses_no_packet,
         nodes::condition_reports_an_unavailable_network,
+        nodes::node_without_a_daemon_stays_ready_but_gets_no_new_pods,
         api_server::idle_cluster_writes_no_node,
         rbac::missing_permissions_are_logged,
         rbac::stolen_token_changes_no_other_node,

@@ -44,6 +44,31 @@ pub fn condition_reports_an_unavailable_network() -> Result {
     })
 }
 
+/// With NetworkPolicies, no pod starts without the daemon. The scheduler has to know that, but a Node that is not `Ready` would lose its
+/// running pods from their Services.
+pub fn node_without_a_daemon_stays_ready_but_gets_no_new_pods() -> Result {
+    shared_cluster::with(|cluster| {
+        let kubectl = cluster.kubectl();
+        let pods = cluster.web_pods()?;
+        kubectl.run("-n heddle delete daemonset heddle --cascade=orphan")?;
+        let observed = (|| -> Result {
+            kubectl.run("-n heddle delete pods --field-selector spec.nodeName=n3")?;
+            let node = kubectl.wait_for(TIMEOUT, "node n3", |node| {
+                let mut taints = node["spec"]["taints"].as_array().into_iter().flatten();
+                taints.any(|taint| taint["key"] == "node.kubernetes.io/network-unavailable")
+            })?;
+            ensure!(
+                condition(&node, "NetworkUnavailable") == "True"
+                    && condition(&node, "Ready") == "True",
+                "{}",
+                node["status"]["conditions"]
+            );
+            ping(&pods[0].space, pods[2].ip).map(drop)
+        })();
+        observed.and(cluster.install_heddle())
+    })
+}
+
 /// The pods of a drained node are deleted, and the state of the other nodes does not change.
 pub fn draining_a_node_changes_no_other_node() -> Result {
     shared_cluster::with(|cluster| {

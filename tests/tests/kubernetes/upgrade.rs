@@ -24,6 +24,8 @@ fn update(proxy_mode: &str, image: &str) -> Result {
                 "-n heddle set image daemonset heddle heddle={image} install={image}"
             ))?;
             cluster.wait_for_rollout()?;
+            // Each old daemon has set NetworkUnavailable, which its successor has to reset.
+            cluster.wait_until_ready()?;
             println!(
                 "updated to {image} in {:.1} s, with kube-proxy in {proxy_mode} mode",
                 start.elapsed().as_secs_f64()

@@ -41,9 +41,10 @@ pub fn attempt(protocol: &str, to: SocketAddr) -> Outcome {
 }
 
 pub fn exchange_datagram(to: SocketAddr) -> io::Result<()> {
-    let any: IpAddr = match to.is_ipv4() {
-        true => [0; 4].into(),
-        false => [0; 16].into(),
+    let any: IpAddr = if to.is_ipv4() {
+        [0; 4].into()
+    } else {
+        [0; 16].into()
     };
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect(to)?;

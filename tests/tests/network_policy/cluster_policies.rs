@@ -2,6 +2,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
+use lab::kubernetes::FakeObjects;
 use lab::{Result, wait};
 use serde_json::{Value, json};
 
@@ -11,8 +12,16 @@ use crate::network_policy::testbed::{Testbed, policy};
 /// The daemon looks for the definition every 20 seconds, plus a random delay after a failed request.
 const DEFINITION_TIMEOUT: Duration = Duration::from_secs(60);
 
+pub const KIND: &str = "clusternetworkpolicies";
+
+/// Adds the CustomResourceDefinition.
+pub fn define_kind(objects: &FakeObjects) {
+    let definition = json!({"metadata": {"name": KIND}, "spec": {"names": {"plural": KIND}}});
+    objects.set("customresourcedefinitions", definition);
+}
+
 /// A policy for the pods of the namespace `default`, and its ingress rules: action, label of the source, and TCP port.
-fn cluster_policy(tier: &str, priority: u16, rules: &[(&str, &str, Option<u16>)]) -> Value {
+pub fn cluster_policy(tier: &str, priority: u16, rules: &[(&str, &str, Option<u16>)]) -> Value {
     let namespaces = json!({"matchLabels": {"kubernetes.io/metadata.name": "default"}});
     let rules = rules.iter().map(|(action, app, port)| {
         let pods = json!({"namespaceSelector": {}, "podSelector": {"matchLabels": {"app": app}}});
@@ -34,7 +43,6 @@ fn cluster_policy(tier: &str, priority: u16, rules: &[(&str, &str, Option<u16>)]
 }
 
 pub fn cluster_policies_decide_before_and_after_network_policies() -> Result {
-    const KIND: &str = "clusternetworkpolicies";
     let testbed = Testbed::new()?;
     let server = testbed.add(0, "server", "app=server")?;
     let _services = testbed.serve(&server, &[80, 81])?;
@@ -46,8 +54,7 @@ pub fn cluster_policies_decide_before_and_after_network_policies() -> Result {
     ensure!(status["warnings"] == json!([]), "{status:#}");
 
     // The daemons notice the new kind of objects.
-    let definition = json!({"metadata": {"name": KIND}, "spec": {"names": {"plural": KIND}}});
-    testbed.objects.set("customresourcedefinitions", definition);
+    define_kind(&testbed.objects);
     let admin = |rules: &[_]| {
         testbed
             .objects

@@ -60,9 +60,10 @@ pub fn first_connections_have_the_final_result() -> Result {
         let is_expected = outcomes.iter().all(|outcome| *outcome == expected);
         Ok((!is_expected).then(|| format!("{}: {outcomes:?}", pod.pod.name())))
     };
-    let (in_sequence, at_once) = match soak::is_on() {
-        true => (1_000, 100),
-        false => (10, 20),
+    let (in_sequence, at_once) = if soak::is_on() {
+        (1_000, 100)
+    } else {
+        (10, 20)
     };
     for label in ["client", "closed"] {
         let sequence = (0..in_sequence).map(|number| unexpected(label, number));

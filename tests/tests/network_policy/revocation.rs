@@ -154,9 +154,10 @@ fn cut_off_udp_servers(config: &str) -> Result {
 }
 
 fn open(client: &Placed, server: IpAddr) -> Result<UdpSocket> {
-    let any: IpAddr = match server.is_ipv4() {
-        true => [0; 4].into(),
-        false => [0; 16].into(),
+    let any: IpAddr = if server.is_ipv4() {
+        [0; 4].into()
+    } else {
+        [0; 16].into()
     };
     let socket = client.pod.run(|| UdpSocket::bind((any, 0)))?;
     client.pod.run(|| socket.connect((server, 80)))?;

@@ -27,7 +27,7 @@ pub struct Testbed {
     pub members: Vec<Member>,
     /// The number of created pods.
     created: AtomicU32,
-    _server: FakeApiServer,
+    pub server: FakeApiServer,
     pub fabric: Fabric,
 }
 
@@ -56,10 +56,14 @@ impl Testbed {
 
     /// With IPv4 pod CIDRs of this prefix length, and further keys for the daemons.
     pub fn with(prefix: u8, config: &str) -> Result<Self> {
+        Self::with_objects(FakeObjects::default(), prefix, config)
+    }
+
+    /// The same with objects that exist before the daemons start.
+    pub fn with_objects(objects: FakeObjects, prefix: u8, config: &str) -> Result<Self> {
         let fabric = Fabric::new()?;
         fabric.switch(1)?;
         fabric.switch(2)?;
-        let objects = FakeObjects::default();
         let labels = json!({"kubernetes.io/metadata.name": "default"});
         let namespace = json!({"metadata": {"name": "default", "labels": labels}});
         objects.set("namespaces", namespace);
@@ -96,7 +100,7 @@ impl Testbed {
             objects,
             members,
             created: AtomicU32::new(0),
-            _server: server,
+            server,
             fabric,
         })
     }
@@ -179,7 +183,11 @@ impl Testbed {
                     ("cluster_network_policies", "clusternetworkpolicies"),
                     ("pods", "pods"),
                 ] {
-                    let version = self.objects.version(plural);
+                    let version = if kind == "pods" && description["pod_scope"] == "node" {
+                        self.objects.version_on(plural, member.node.name())
+                    } else {
+                        self.objects.version(plural)
+                    };
                     ensure!(versions[kind].as_u64() >= Some(version), "{versions}");
                 }
                 Ok(())

@@ -198,9 +198,10 @@ pub fn partial_problems_are_reported_and_the_rest_works() -> Result {
             && problems.contains("n9: its pod CIDR 10.32.1.0/24 overlaps this node's own")
     })?;
     ensure!(
-        status["peers"]["n2"]["state"] == "established",
+        status["peers"]["n2"]["state"] == "established" && status["ready"] == true,
         "{status:#}"
     );
+    first.heddle("status").ok()?;
     ping(pods[0].pod.space(), pods[1].addresses[0])?;
     ping(pods[0].pod.space(), pods[2].addresses[0])?;
 

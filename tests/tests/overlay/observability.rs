@@ -185,7 +185,7 @@ pub fn cni_status_reports_the_state_of_the_daemon() -> Result {
 }
 
 /// The configuration of the `bridge` plugin in the conflist that the daemon writes, for CNI 1.1.0.
-fn bridge_conf(member: &Member) -> Result<Value> {
+pub fn bridge_conf(member: &Member) -> Result<Value> {
     let read = || fs::read_to_string("/etc/cni/net.d/10-heddle.conflist");
     let conflist: Value = serde_json::from_str(&member.node.run(read)?)?;
     let plugins = conflist["plugins"].as_array().into_iter().flatten();

@@ -268,7 +268,7 @@ pub fn own_writes_cause_no_resync() -> Result {
     for member in &mut cluster.members {
         member.start_by(&[
             "env",
-            "HEDDLE_LOG=info,overlay_daemon::reconcile::worker=debug",
+            "HEDDLE_LOG=info,overlay_daemon::overlay::worker=debug",
         ])?;
     }
     cluster.ready()?;

@@ -74,6 +74,27 @@ pub fn killed_daemons_with_gossip_lose_no_packet() -> Result {
     meters.into_iter().try_for_each(expect_no_loss)
 }
 
+/// Changed records of peers are written after ten seconds, or at exit. The daemon that returns alone keeps its routes, and is ready.
+pub fn young_cluster_keeps_its_routes_over_a_restart() -> Result {
+    let mut cluster = Cluster::new(&gossip_config(&ALL_NODES, ""))?;
+    cluster.start()?;
+    cluster.ready()?;
+    let cidrs = |status: &serde_json::Value| {
+        ["n2", "n3"].map(|name| status["peers"][name]["pod_cidrs"].clone())
+    };
+    let before = cidrs(&cluster.members[0].status()?);
+    for member in cluster.members.iter_mut().rev() {
+        member.stop(false)?;
+    }
+    let member = &mut cluster.members[0];
+    member.start()?;
+    member
+        .wait_for("the stored peers", |status| {
+            status["ready"] == true && cidrs(status) == before
+        })
+        .map(drop)
+}
+
 /// SIGHUP applies a usable configuration without losing a packet. The log contains why another one is rejected.
 pub fn changed_configuration_is_reloaded() -> Result {
     let cluster = Cluster::fixed("")?;

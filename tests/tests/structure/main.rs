@@ -5,6 +5,7 @@
 
 mod commands;
 mod crates;
+mod daemon;
 mod generated;
 mod help;
 mod keys;
@@ -16,7 +17,7 @@ mod tokens;
 mod tree;
 
 /// Names that the guides in `docs/howto` let the reader create.
-const EXAMPLES: [&str; 2] = ["allmulti", "my_source"];
+const EXAMPLES: [&str; 3] = ["allmulti", "blocklist", "my_source"];
 
 fn is_example(text: &str) -> bool {
     EXAMPLES.iter().any(|name| text.contains(name))

@@ -24,21 +24,28 @@ struct Module {
 
 type Modules = BTreeMap<ModulePath, Module>;
 
-/// The cycles below a crate's `src`, as one line for each pair of modules that is part of one.
-pub fn cycles(src: &Path) -> Vec<String> {
+/// Each use below a crate's `src`: the module that contains it, and the module that defines the item.
+pub fn uses(src: &Path) -> Vec<(ModulePath, ModulePath)> {
     let mut modules = Modules::new();
     read(src, Vec::new(), &mut modules);
+    let mut uses = Vec::new();
+    for (path, module) in &modules {
+        let targets = module
+            .uses
+            .iter()
+            .filter_map(|used| definition(&modules, path, used, 0));
+        uses.extend(targets.map(|target| (path.clone(), target.clone())));
+    }
+    uses
+}
 
+/// The cycles below a crate's `src`, as one line for each pair of modules that is part of one.
+pub fn cycles(src: &Path) -> Vec<String> {
+    let targets = uses(src);
     // By parent: the pairs of children of which the first uses the second, and an example.
     let mut edges: BTreeMap<&[String], BTreeMap<(&str, &str), String>> = BTreeMap::new();
-    let mut targets = Vec::new();
-    for (path, module) in &modules {
-        for used in &module.uses {
-            targets.extend(definition(&modules, path, used, 0).map(|target| (path, target)));
-        }
-    }
     for (user, target) in &targets {
-        let common = user.iter().zip(*target).take_while(|(a, b)| a == b).count();
+        let common = user.iter().zip(target).take_while(|(a, b)| a == b).count();
         if common < user.len() && common < target.len() {
             edges.entry(&user[..common]).or_default().insert(
                 (&user[common], &target[common]),

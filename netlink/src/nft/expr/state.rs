@@ -148,6 +148,13 @@ impl Expr {
         Self::connection(STATE, RELATED)
     }
 
+    /// `ct status confirmed`: an earlier packet of the connection has passed all hooks.
+    pub fn ct_status_confirmed() -> Self {
+        /// `IPS_CONFIRMED`.
+        const CONFIRMED: u32 = 0x08;
+        Self::connection(STATUS, CONFIRMED)
+    }
+
     /// `ct status dnat`.
     pub fn ct_status_dnat() -> Self {
         /// `IPS_DST_NAT`.

@@ -21,10 +21,9 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use super::connections::{self, Listener};
-use super::metrics_text;
-use crate::api::state::DaemonState;
-use crate::node::ports::{Alternatives, Port};
-use crate::reconcile::Report;
+use crate::core::State as DaemonState;
+use crate::core::ports::{Alternatives, Port};
+use crate::overlay::Report;
 use crate::system::port_holder::Protocol;
 
 /// Clients get metrics that are at most this old.
@@ -38,7 +37,7 @@ pub(super) async fn serve(port: Option<u16>, state: &DaemonState) -> Infallible 
         return pending().await;
     };
     let routes = routes(state.clone());
-    let mut report = state.report.clone();
+    let mut report = state.watch::<Report>();
     loop {
         let addresses = underlay_addresses(&report.borrow());
         let has_changed = |report: &Report| underlay_addresses(report) != addresses;
@@ -67,14 +66,14 @@ async fn serve_addresses(
         effect: "Prometheus gets no metrics of this node",
         alternatives: Alternatives::Any,
     };
-    let bind = async || {
+    let bind = || async {
         let mut listeners = Vec::new();
         for address in addresses {
             listeners.push(TcpListener::bind(SocketAddr::new(*address, number)).await?);
         }
         Ok(listeners)
     };
-    let listeners = state.unavailable_ports.bind(port, bind).await;
+    let listeners = state.ports().bind(port, bind).await;
     let servers = listeners
         .into_iter()
         .map(|listener| connections::serve(SlowListener(listener), routes.clone()));
@@ -109,7 +108,7 @@ async fn metrics(State((state, cache)): State<(DaemonState, Cache)>) -> String {
     match &*cache {
         Some((at, text)) if at.elapsed() < MAX_AGE => text.clone(),
         _ => {
-            let text = metrics_text(&state);
+            let text = state.metrics(&state.status());
             *cache = Some((Instant::now(), text.clone()));
             text
         }

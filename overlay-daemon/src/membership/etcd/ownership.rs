@@ -12,9 +12,9 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 use serde::{Deserialize, Serialize};
 
+use crate::core::state_files;
 use crate::model::Problem;
 use crate::system::clocks::{boot_time, wall_time};
-use crate::system::files::write_durably;
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ impl Ownership {
     ///
     /// # Errors
     /// If the file is damaged or inaccessible: without it, this node cannot prove that its claims are its own.
-    pub fn load(path: PathBuf, quarantine: Duration) -> Result<Self, Problem> {
+    pub async fn load(path: PathBuf, quarantine: Duration) -> Result<Self, Problem> {
         let stored = match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
                 Problem::new(path.display(), format!("the file is damaged: {error}"))
@@ -53,7 +53,7 @@ impl Ownership {
                     instance: random_id()?,
                     ..Content::default()
                 };
-                write(&path, &content)?;
+                write(&path, &content).await?;
                 content
             }
             Err(error) => {
@@ -82,7 +82,7 @@ impl Ownership {
     }
 
     /// Stores that etcd has confirmed the ownership of these CIDRs, by the answer to a request that was sent at `sent`.
-    pub fn confirm(&mut self, cidrs: Vec<IpNetwork>, sent: Duration) {
+    pub async fn confirm(&mut self, cidrs: Vec<IpNetwork>, sent: Duration) {
         let valid_until = sent + self.quarantine / 2;
         if self.stored.cidrs == cidrs && self.valid_until == valid_until && self.problem.is_none() {
             return;
@@ -93,7 +93,7 @@ impl Ownership {
             cidrs,
             confirmed: wall_time().saturating_sub(age).as_secs(),
         };
-        let written = write(&self.path, &content);
+        let written = write(&self.path, &content).await;
         if let Err(problem) = &written
             && self.problem.is_none()
         {
@@ -130,11 +130,9 @@ pub(super) fn random_id() -> Result<String, Problem> {
     Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
 }
 
-fn write(path: &std::path::Path, content: &Content) -> Result<(), Problem> {
-    let written = serde_json::to_vec(content)
-        .map_err(std::io::Error::other)
-        .and_then(|bytes| write_durably(path, &bytes));
-    written.map_err(|error| {
+async fn write(path: &std::path::Path, content: &Content) -> Result<(), Problem> {
+    let written = async { state_files::write(path.to_owned(), serde_json::to_vec(content)?).await };
+    written.await.map_err(|error| {
         let cause = format!("cannot write it: {error}");
         let remedy = "free disk space; until then this node claims no pod CIDR";
         Problem::new(path.display(), cause).with_remedy(remedy)

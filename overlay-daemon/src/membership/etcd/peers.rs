@@ -8,7 +8,7 @@ use ipnetwork::IpNetwork;
 
 use super::records::Records;
 use crate::membership::reachability::Reachability;
-use crate::membership::source::{Membership, PeerState};
+use crate::membership::source::{Membership, PeerLiveness};
 use crate::model::Node;
 
 #[derive(Debug)]
@@ -118,12 +118,12 @@ impl Peers {
         let mut unregistered = Vec::new();
         for (name, known) in &self.0 {
             let state = match known.missing_since {
-                None => PeerState::Up,
+                None => PeerLiveness::Up,
                 Some(_) if reachability.is_answering(name) => {
                     unregistered.push(name.as_str());
-                    PeerState::Up
+                    PeerLiveness::Up
                 }
-                Some(_) => PeerState::Down,
+                Some(_) => PeerLiveness::Down,
             };
             membership.states.insert(name.clone(), state);
             membership.nodes.push(Arc::clone(&known.node));

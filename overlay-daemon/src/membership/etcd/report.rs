@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use super::registration::Obstacle;
 use super::{Driver, Failure};
-use crate::membership::source::{About, Membership, Warning};
+use crate::membership::source::Membership;
 use crate::model::{Problem, Severity};
+use crate::status::{About, Warning};
 use crate::system::clocks::boot_time;
 
 impl Driver {

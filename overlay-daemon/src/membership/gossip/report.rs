@@ -11,9 +11,10 @@ use super::state_file::StateFile;
 use super::warnings::{no_gossip, older_version, warnings};
 use crate::config::Config;
 use crate::membership::reachability::Reachability;
-use crate::membership::source::{Membership, PeerState};
-use crate::model::Problem;
+use crate::membership::source::{Membership, PeerLiveness};
 use crate::model::view::InvalidNode;
+use crate::model::{Problem, Severity};
+use crate::status::{About, Warning};
 
 /// After this time a node knows all others: 1,000 nodes that start simultaneously need half of it in the simulation.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
@@ -90,14 +91,14 @@ fn add_peers(
         // Only probes can show whether a peer of an older version works.
         let is_older = older.binary_search(&name.as_str()).is_ok() && !is_replaced();
         let mut state = match member.state {
-            Liveness::Alive => PeerState::Up,
+            Liveness::Alive => PeerLiveness::Up,
             // Restored from the state file of an older version, and not heard yet.
-            Liveness::Suspect if !member.is_signed => PeerState::Up,
-            _ if is_older => PeerState::Up,
-            Liveness::Suspect => PeerState::Suspect,
-            Liveness::Down => PeerState::Down,
+            Liveness::Suspect if !member.is_signed => PeerLiveness::Up,
+            _ if is_older => PeerLiveness::Up,
+            Liveness::Suspect => PeerLiveness::Suspect,
+            Liveness::Down => PeerLiveness::Down,
         };
-        if state == PeerState::Down {
+        if state == PeerLiveness::Down {
             let last_answer = reachability.last_answer(name, now.monotonic);
             let silence = now
                 .monotonic
@@ -106,7 +107,7 @@ fn add_peers(
                 continue;
             }
             if reachability.is_answering(name) {
-                state = PeerState::Up;
+                state = PeerLiveness::Up;
                 silent.push(name.as_str());
             }
         }
@@ -120,10 +121,14 @@ fn add_peers(
         .warnings
         .extend((!older.is_empty()).then(|| older_version(&older)));
     if known > 0 && membership.nodes.is_empty() {
-        let cause = format!("none of the {known} known peers is reachable");
-        let remedy = "check the underlay; run `heddle forget` for nodes that will never return";
-        let problem = Problem::new("this node", cause).with_remedy(remedy);
-        membership.problems.push(problem);
+        // Only a warning: the others may have failed, and this node still works.
+        membership.warnings.push(Warning {
+            about: About::Gossip,
+            verdict: Severity::Error,
+            text: format!("none of the {known} known peers is reachable"),
+            remedy: "check the underlay; run `heddle forget` for nodes that will never return"
+                .into(),
+        });
     }
 }
 

@@ -1,22 +1,34 @@
 //! The file with the persistent state of the gossip protocol.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use gossip::{PersistentState, StateWriter};
+use tokio::task::JoinHandle;
 
+use crate::core::state_files;
 use crate::model::Problem;
-use crate::system::files::write_durably;
 
 /// Interval between attempts to read or write a file that cannot be accessed.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Writes the state and tracks what is on disk.
+/// More datagrams that wait for one write are dropped.
+const MAX_WAITING: usize = 1024;
+
+/// A datagram with its destination.
+pub(super) type Datagram = (SocketAddr, Vec<u8>);
+
+/// Writes the state in the background, so that probes are answered while the disk is slow. Holds back the datagrams that depend on it.
 #[derive(Debug)]
 pub(super) struct StateFile {
     path: PathBuf,
     writer: StateWriter,
+    /// The running write, and the datagrams that wait for it.
+    writing: Option<(JoinHandle<io::Result<()>>, Vec<Datagram>)>,
+    /// The datagrams that wait for the next write.
+    waiting: Vec<Datagram>,
     last_attempt: Instant,
     /// Why the last write failed.
     problem: Option<Problem>,
@@ -28,6 +40,8 @@ impl StateFile {
         Self {
             path,
             writer: StateWriter::new(state),
+            writing: None,
+            waiting: Vec::new(),
             last_attempt: Instant::now(),
             problem: None,
         }
@@ -38,23 +52,58 @@ impl StateFile {
         self.writer.set(state);
     }
 
-    /// Writes the pending state, at most once per [`RETRY_INTERVAL`] after a failure.
-    pub fn write(&mut self) {
-        let is_retry = self.problem.is_some();
-        if self.writer.is_written() || (is_retry && self.last_attempt.elapsed() < RETRY_INTERVAL) {
+    /// Returns the datagram if it may be sent at once.
+    pub fn admit(&mut self, datagram: Datagram, requires_store: bool) -> Option<Datagram> {
+        if self.writer.may_send(requires_store) {
+            return Some(datagram);
+        }
+        let waiting = match &mut self.writing {
+            Some((_, waiting)) if !self.writer.is_pending() => waiting,
+            _ => &mut self.waiting,
+        };
+        if waiting.len() < MAX_WAITING {
+            waiting.push(datagram);
+        }
+        None
+    }
+
+    /// Starts to write the pending state, at most once per [`RETRY_INTERVAL`] after a failure.
+    pub fn begin_write(&mut self) {
+        if self.problem.is_some() && self.last_attempt.elapsed() < RETRY_INTERVAL {
             return;
         }
-        self.last_attempt = Instant::now();
-        let path = &self.path;
-        let written = self.writer.write(|state| store(path, state));
+        if let Some(state) = self.writer.begin() {
+            let (path, bytes) = (self.path.clone(), serde_json::to_vec(state));
+            let write = tokio::spawn(async move { state_files::write(path, bytes?).await });
+            self.writing = Some((write, std::mem::take(&mut self.waiting)));
+            self.last_attempt = Instant::now();
+        }
+    }
+
+    /// Whether a write is running.
+    pub fn is_writing(&self) -> bool {
+        self.writing.is_some()
+    }
+
+    /// Whether the claim on disk is not the current one.
+    pub fn has_claim_changed(&self) -> bool {
+        self.writer.has_claim_changed()
+    }
+
+    /// Waits for the running write, and returns the datagrams that may be sent now. Never returns without a write. Cancel safe.
+    pub async fn written(&mut self) -> Vec<Datagram> {
+        let Some((write, waiting)) = &mut self.writing else {
+            return std::future::pending().await;
+        };
+        let written = write.await.unwrap_or_else(|panic| Err(panic.into()));
+        let released = written.is_ok().then(|| std::mem::take(waiting));
+        self.writing = None;
+        self.writer.finish(&written);
         let problem = written.err().map(|error| {
-            Problem::new(
-                path.display(),
-                format!("cannot write the gossip state: {error}"),
-            )
-            .with_remedy(
-                "free disk space; until then this node neither claims nor grants pod CIDRs",
-            )
+            let cause = format!("cannot write the gossip state: {error}");
+            let remedy =
+                "free disk space; until then this node neither claims nor grants pod CIDRs";
+            Problem::new(self.path.display(), cause).with_remedy(remedy)
         });
         if let Some(problem) = &problem
             && self.problem.as_ref() != Some(problem)
@@ -62,11 +111,7 @@ impl StateFile {
             tracing::warn!("{problem}");
         }
         self.problem = problem;
-    }
-
-    /// Whether a datagram may be sent, see [`StateWriter::may_send`].
-    pub fn may_send(&self, requires_store: bool) -> bool {
-        self.writer.may_send(requires_store)
+        released.unwrap_or_default()
     }
 
     /// Whether the current claim is on disk.
@@ -96,8 +141,4 @@ pub(super) fn load(path: &Path) -> Result<Option<PersistentState>, Problem> {
             format!("cannot read it: {error}"),
         )),
     }
-}
-
-fn store(path: &Path, state: &PersistentState) -> std::io::Result<()> {
-    write_durably(path, &serde_json::to_vec(state)?)
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use gossip::{Gossip, Time};
 
-use crate::membership::source::{About, Warning};
 use crate::model::Severity;
+use crate::status::{About, Warning};
 
 /// Tolerated clock difference: a small fraction of the quarantine, which is measured with the clocks.
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(30);

@@ -2,30 +2,30 @@
 
 use std::sync::Arc;
 
-use serde::Deserialize;
-use serde_json::Value;
+use hyper::body::Bytes;
 
 use super::api::KubeNode;
 use super::cache::Cached;
 use super::node_set::NodeSet;
 use super::publish::Published;
 use crate::config::Config;
+use crate::kube::messages::{Metadata, Page, WatchEvent};
 use crate::model::Node;
 
 /// The nodes that result from these bytes, interpreted as the cache file, a list or a watch event.
 pub(crate) fn nodes(bytes: &[u8], config: &Config) -> Vec<Arc<Node>> {
-    #[derive(Deserialize)]
-    struct List {
-        items: Vec<KubeNode>,
-    }
     if let Ok(cached) = serde_json::from_slice::<Cached>(bytes) {
         return cached.nodes;
     }
-    let document: Value = serde_json::from_slice(bytes).unwrap_or_default();
-    let listed = match List::deserialize(&document) {
-        Ok(list) => list.items,
-        Err(_) => Vec::from_iter(KubeNode::deserialize(&document["object"]).ok()),
-    };
+    let bytes = Bytes::copy_from_slice(bytes);
+    let listed: Vec<KubeNode> = Page::decode(&bytes)
+        .map(|page| page.items)
+        .or_else(|_| WatchEvent::decode(&bytes).map(|event| vec![event.object]))
+        .unwrap_or_default()
+        .iter()
+        .filter(|object| Metadata::of(object).is_some())
+        .filter_map(|object| serde_json::from_slice(object).ok())
+        .collect();
     let mut set = NodeSet::default();
     for node in &listed {
         let _ = Published::of(node);
@@ -34,7 +34,7 @@ pub(crate) fn nodes(bytes: &[u8], config: &Config) -> Vec<Arc<Node>> {
     let evaluation = set.evaluate(config);
     assert!(evaluation.nodes.len() + evaluation.notes.len() <= 2 * listed.len());
     for node in &listed {
-        set.remove(node);
+        set.remove(&node.metadata.name);
     }
     assert_eq!(set, NodeSet::default());
     evaluation.nodes

@@ -59,7 +59,7 @@ pub(super) struct Evaluation {
 
 impl NodeEntry {
     fn new(name: &str, object: &KubeNode) -> Self {
-        let annotation = |key: &str| object.metadata.annotations.as_ref()?.get(key).cloned();
+        let annotation = |key: &str| object.metadata.annotations.get(key).cloned();
         let published = annotation(ENDPOINTS).unwrap_or_default();
         let published: Vec<IpAddr> = published
             .split(',')
@@ -142,14 +142,13 @@ fn pod_cidrs(object: &KubeNode) -> Vec<IpNetwork> {
 impl NodeSet {
     /// Adds or replaces a Node; returns whether the used data changed.
     pub fn insert(&mut self, object: &KubeNode) -> bool {
-        let name = object.metadata.name.clone().unwrap_or_default();
+        let name = object.metadata.name.clone();
         let entry = NodeEntry::new(&name, object);
         self.0.insert(name, entry.clone()) != Some(entry)
     }
 
     /// Removes a Node; returns whether it existed.
-    pub fn remove(&mut self, object: &KubeNode) -> bool {
-        let name = object.metadata.name.as_deref().unwrap_or_default();
+    pub fn remove(&mut self, name: &str) -> bool {
         self.0.remove(name).is_some()
     }
 

@@ -1,136 +1,333 @@
 //! Publishes this node's addresses and health on its Node object, with one write per change.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::future::pending;
 use std::net::IpAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use gossip::PublicKey;
-use k8s_openapi::jiff::Timestamp;
-use kube::Api;
-use kube::api::{Patch, PatchParams};
-use kube::runtime::utils::Backoff;
+use jiff::Timestamp;
 use netlink::Mac;
 use serde_json::{Value, json};
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::api::{
-    ApiError, CAPABILITIES, CONDITION, ENDPOINTS, KubeNode, PUBLIC_KEY, RetryBackoff, VTEP_MAC,
-    WIREGUARD_KEYS,
+    CAPABILITIES, CONDITION, ENDPOINTS, KubeNode, PUBLIC_KEY, VTEP_MAC, WIREGUARD_KEYS,
 };
 use super::node_set;
 use crate::config::Config;
+use crate::core::conditions::Impact;
+use crate::core::health::{Health, Verdict};
+use crate::core::{self, State};
+use crate::kube::{ApiError, Backoff, Client};
 use crate::model::names::vtep_mac;
 use crate::model::tunnel_keys::encode_keys;
-use crate::model::{Health, TunnelKeys};
+use crate::model::{Problem, TunnelKeys};
+use crate::system::ticks;
 
-/// Owner of our fields in the Node's `managedFields`.
-const FIELD_MANAGER: &str = "heddle";
 /// Maximum time until the watch reports a write. Then the write is repeated.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the last write may delay the exit.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+type Annotations = BTreeMap<String, String>;
 
 /// Our annotations and condition on the Node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Published {
-    annotations: BTreeMap<String, String>,
+    annotations: Annotations,
     /// Status and message of the condition.
     condition: Option<(String, String)>,
+    version: Option<u64>,
 }
 
 impl Published {
     pub fn of(object: &KubeNode) -> Self {
         let condition = node_set::condition(object);
         Self {
-            annotations: object.metadata.annotations.clone().unwrap_or_default(),
+            annotations: object.metadata.annotations.clone(),
             condition: condition.map(|known| (known.status.clone(), known.message.clone())),
+            version: object.metadata.resource_version.parse().ok(),
         }
     }
 }
 
 /// Inputs of the publisher.
 #[derive(Debug)]
-pub(super) struct Sources {
+pub(super) struct PublisherInputs {
     /// See [`Inputs::key`](crate::membership::Inputs::key).
     pub key: Option<PublicKey>,
     pub tunnel_keys: watch::Receiver<Option<TunnelKeys>>,
     pub endpoints: watch::Receiver<Vec<IpAddr>>,
-    pub health: watch::Receiver<Health>,
     /// As reported by the watch; `None` while there is no Node.
     pub published: watch::Receiver<Option<Published>>,
 }
 
-/// Updates the Node whenever an input changes; reports failures through `error`.
+/// Updates the Node whenever an input changes, and a last time when the daemon stops. Reports failures through `error`.
 pub(super) async fn run(
-    api: Api<KubeNode>,
+    client: &Client,
+    state: &State,
     config: &Config,
-    mut sources: Sources,
+    inputs: PublisherInputs,
     error: watch::Sender<Option<ApiError>>,
-) {
-    let mut backoff = RetryBackoff::default();
-    let mut publisher = Publisher::default();
-    loop {
-        let published = sources.published.borrow_and_update().clone();
-        let mut annotations = annotations(
-            config,
-            sources.key.as_ref(),
-            &sources.endpoints.borrow_and_update(),
-        );
-        let keys = *sources.tunnel_keys.borrow_and_update();
-        let has_keys = published
-            .as_ref()
-            .is_some_and(|published| published.annotations.contains_key(WIREGUARD_KEYS));
-        if !annotations.is_empty() && (keys.is_some() || has_keys) {
+) -> Infallible {
+    let mut exit = state.exit_guard();
+    let mut publisher = Publisher {
+        client,
+        state,
+        config,
+        inputs,
+        health: state.watch(),
+        own_problem: None,
+        annotations: LastWrite(None),
+        condition: LastWrite(None),
+        is_condition_in_flight: false,
+    };
+    tokio::select! {
+        biased;
+        () = exit.requested() => {}
+        never = publisher.follow(&error) => match never {},
+    }
+    // Only once, so that this daemon never overwrites what its successor has answered.
+    if state.is_stopping() {
+        match timeout(EXIT_TIMEOUT, publisher.write_last_condition()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => tracing::warn!("{error}"),
+            Err(_) => {
+                tracing::warn!("API server: cannot set {CONDITION} before the exit: no answer")
+            }
+        }
+    }
+    drop(exit);
+    pending().await
+}
+
+struct Publisher<'a> {
+    client: &'a Client,
+    state: &'a State,
+    config: &'a Config,
+    inputs: PublisherInputs,
+    health: watch::Receiver<Health>,
+    /// The last rejection of a write, which the membership source reports as a problem.
+    own_problem: Option<Problem>,
+    annotations: LastWrite<Annotations>,
+    condition: LastWrite<Option<(String, String)>>,
+    /// Whether the last patch of the condition has had no answer, so that it may or may not have been applied.
+    is_condition_in_flight: bool,
+}
+
+/// The wanted value of `NetworkUnavailable`.
+struct NodeCondition {
+    status: &'static str,
+    reason: &'static str,
+    message: String,
+}
+
+impl Publisher<'_> {
+    async fn follow(&mut self, error: &watch::Sender<Option<ApiError>>) -> Infallible {
+        let mut backoff = Backoff::default();
+        loop {
+            if let Err(failure) = self.write().await {
+                if error.borrow().as_ref() != Some(&failure) {
+                    tracing::warn!("{failure}");
+                }
+                if failure.is_rejection() {
+                    self.own_problem = Some(failure.problem.clone());
+                }
+                let delay = backoff.after(&failure);
+                core::publish(error, Some(failure));
+                sleep(delay).await;
+                continue;
+            }
+            backoff.reset();
+            core::publish(error, None);
+            let expiries = [self.annotations.expiry(), self.condition.expiry()];
+            tokio::select! {
+                Ok(()) = self.inputs.published.changed() => {}
+                Ok(()) = self.inputs.tunnel_keys.changed() => {}
+                Ok(()) = self.inputs.endpoints.changed() => {}
+                Ok(()) = self.health.changed() => {}
+                () = ticks::until(expiries.into_iter().flatten().min()) => {}
+            }
+        }
+    }
+
+    /// Writes the values that differ.
+    async fn write(&mut self) -> Result<(), ApiError> {
+        let Some(published) = self.inputs.published.borrow_and_update().clone() else {
+            return Ok(());
+        };
+        self.write_annotations(&published).await?;
+        match self.wanted_condition() {
+            Some(condition) => self.write_condition(&published, condition).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn write_last_condition(&mut self) -> Result<(), ApiError> {
+        let published = self.inputs.published.borrow().clone();
+        match (published, self.wanted_condition()) {
+            (Some(published), Some(condition)) if condition.status == "True" => {
+                self.write_condition(&published, condition).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn write_annotations(&mut self, published: &Published) -> Result<(), ApiError> {
+        let key = self.inputs.key.as_ref();
+        let mut wanted = annotations(self.config, key, &self.inputs.endpoints.borrow_and_update());
+        let keys = *self.inputs.tunnel_keys.borrow_and_update();
+        let has_keys = published.annotations.contains_key(WIREGUARD_KEYS);
+        if !wanted.is_empty() && (keys.is_some() || has_keys) {
             // An empty value replaces the keys of a node that no longer encrypts.
             let value = keys.as_ref().map(encode_keys).unwrap_or_default();
-            annotations.insert(WIREGUARD_KEYS.to_owned(), value);
+            wanted.insert(WIREGUARD_KEYS.to_owned(), value);
         }
-        let condition = condition(&sources.health.borrow_and_update());
-        let result = match published {
-            None => Ok(false),
-            Some(published) => {
-                publisher
-                    .write(&api, &config.node_name, &published, &annotations, condition)
-                    .await
+        let current = self
+            .annotations
+            .current(&published.annotations, published.version);
+        if wanted
+            .iter()
+            .all(|(key, value)| current.get(key) == Some(value))
+        {
+            return Ok(());
+        }
+        // The subresource also accepts metadata. The permission for it does not include the Node's specification, for example taints.
+        let version = self
+            .patch(&json!({"metadata": {"annotations": wanted}}))
+            .await?;
+        tracing::info!(
+            endpoints = wanted.get(ENDPOINTS),
+            "annotations of the Node updated"
+        );
+        self.annotations
+            .record(&published.annotations, wanted, version);
+        Ok(())
+    }
+
+    /// `None` while the value of an earlier daemon stays valid.
+    fn wanted_condition(&mut self) -> Option<NodeCondition> {
+        let verdict = self.health.borrow_and_update().new_pods.clone();
+        let failing = match verdict {
+            Verdict::Unknown => return None,
+            Verdict::Ok => None,
+            // A write that succeeds ends this problem, so it must not publish it.
+            Verdict::Failing(condition)
+                if Some(&condition.problem) == self.own_problem.as_ref() =>
+            {
+                let conditions = self.state.conditions();
+                let other = conditions
+                    .problems()
+                    .find(|other| **other != condition.problem);
+                other.map(|problem| (condition.impact, problem.to_string()))
             }
+            Verdict::Failing(condition) => Some((condition.impact, condition.problem.to_string())),
         };
-        let failure = result.as_ref().err().cloned();
-        let is_new =
-            error.send_if_modified(|known| std::mem::replace(known, failure.clone()) != failure);
-        if let (true, Some(failure)) = (is_new, &failure) {
-            tracing::warn!("{failure}");
-        }
-        let pause = match result {
-            Ok(has_written) => {
-                backoff.reset();
-                has_written.then_some(CONFIRMATION_TIMEOUT)
-            }
-            Err(_) => Some(backoff.next().unwrap_or(CONFIRMATION_TIMEOUT)),
+        let (status, reason, message) = match failing {
+            None => (
+                "False",
+                "HeddleIsUp",
+                "Heddle carries this node's pod traffic".into(),
+            ),
+            Some((_, why)) if self.state.is_stopping() => ("True", "HeddleIsStopped", why),
+            Some((Impact::NoTraffic, why)) => ("True", "HeddleIsBroken", why),
+            Some((_, why)) => ("True", "HeddleIsWaiting", why),
         };
-        // After a failure, wait for the backoff even if an input changes.
-        if let (Some(pause), Some(_)) = (pause, &failure) {
-            tokio::time::sleep(pause).await;
-            continue;
+        Some(NodeCondition {
+            status,
+            reason,
+            message,
+        })
+    }
+
+    async fn write_condition(
+        &mut self,
+        published: &Published,
+        condition: NodeCondition,
+    ) -> Result<(), ApiError> {
+        let NodeCondition {
+            status,
+            reason,
+            message,
+        } = condition;
+        let wanted = Some((status.to_owned(), message.clone()));
+        let current = self
+            .condition
+            .current(&published.condition, published.version);
+        if *current == wanted && !self.is_condition_in_flight {
+            return Ok(());
         }
-        let timer = async {
-            match pause {
-                Some(pause) => tokio::time::sleep(pause).await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            Ok(()) = sources.published.changed() => {}
-            Ok(()) = sources.tunnel_keys.changed() => {}
-            Ok(()) = sources.endpoints.changed() => {}
-            Ok(()) = sources.health.changed() => {}
-            () = timer => {}
+        let mut body = json!({
+            "type": CONDITION,
+            "status": status,
+            "reason": reason,
+            "message": message,
+            "lastHeartbeatTime": now(),
+        });
+        if current.as_ref().is_none_or(|(before, _)| before != status) {
+            body["lastTransitionTime"] = now();
         }
+        self.is_condition_in_flight = true;
+        let result = self.patch(&json!({"status": {"conditions": [body]}})).await;
+        self.is_condition_in_flight = result.as_ref().is_err_and(|error| !error.is_rejection());
+        self.condition.record(&published.condition, wanted, result?);
+        tracing::info!(
+            status,
+            reason,
+            message,
+            "condition {CONDITION} of the Node updated"
+        );
+        Ok(())
+    }
+
+    async fn patch(&self, patch: &Value) -> Result<Option<u64>, ApiError> {
+        let name = &self.config.node_name;
+        self.client.patch_status::<KubeNode>(name, patch).await
     }
 }
 
-fn annotations(
-    config: &Config,
-    key: Option<&PublicKey>,
-    endpoints: &[IpAddr],
-) -> BTreeMap<String, String> {
+/// The last write of a part of the Node, until the watch has reported it.
+struct LastWrite<T>(Option<Write<T>>);
+
+struct Write<T> {
+    before: T,
+    after: T,
+    /// The resource version of the Node after the write.
+    version: Option<u64>,
+    expiry: Instant,
+}
+
+impl<T: Clone + PartialEq> LastWrite<T> {
+    /// The value that the API server has, given the last report of the watch. A report with a later version counts even if it has the
+    /// value from before the write: somebody has written that again.
+    fn current<'a>(&'a mut self, reported: &'a T, version: Option<u64>) -> &'a T {
+        self.0.take_if(|write| {
+            write.before != *reported
+                || write.version.is_some_and(|written| Some(written) < version)
+                || write.expiry <= Instant::now()
+        });
+        self.0.as_ref().map_or(reported, |write| &write.after)
+    }
+
+    fn record(&mut self, reported: &T, after: T, version: Option<u64>) {
+        self.0 = Some(Write {
+            before: reported.clone(),
+            after,
+            version,
+            expiry: Instant::now() + CONFIRMATION_TIMEOUT,
+        });
+    }
+
+    fn expiry(&self) -> Option<Instant> {
+        let expiry = self.0.as_ref()?.expiry;
+        (expiry > Instant::now()).then_some(expiry)
+    }
+}
+
+fn annotations(config: &Config, key: Option<&PublicKey>, endpoints: &[IpAddr]) -> Annotations {
     // A short loss of the address is not published.
     if endpoints.is_empty() {
         return BTreeMap::new();
@@ -143,133 +340,11 @@ fn annotations(
         (CAPABILITIES, node_set::capabilities(config)),
     ];
     let key = key.map(|key| (PUBLIC_KEY, key.to_string()));
-    let annotations = settings.into_iter().chain(key);
-    annotations
+    settings
+        .into_iter()
+        .chain(key)
         .map(|(name, value)| (name.to_owned(), value))
         .collect()
-}
-
-/// Status, reason and message of the condition.
-fn condition(health: &Health) -> Option<(&'static str, &'static str, String)> {
-    match health {
-        Health::Unknown => None,
-        Health::Ready => Some((
-            "False",
-            "HeddleIsUp",
-            "Heddle carries this node's pod traffic".into(),
-        )),
-        Health::Waiting(why) => Some(("True", "HeddleIsWaiting", why.clone())),
-        Health::Broken(why) => Some(("True", "HeddleIsBroken", why.clone())),
-    }
-}
-
-/// The last write of a part of the Node: the value before, the written value, and the time.
-#[derive(Debug)]
-struct Written<T>(Option<(T, T, Instant)>);
-
-impl<T> Default for Written<T> {
-    fn default() -> Self {
-        Self(None)
-    }
-}
-
-impl<T: Clone + PartialEq> Written<T> {
-    /// Whether `wanted` must be written, given the value that the watch reported last. Not if the same write was sent recently and
-    /// may not have been reported yet.
-    fn is_due(&self, reported: &T, wanted: &T) -> bool {
-        let is_pending = self.0.as_ref().is_some_and(|(before, after, at)| {
-            before == reported && after == wanted && at.elapsed() < CONFIRMATION_TIMEOUT
-        });
-        reported != wanted && !is_pending
-    }
-
-    fn record(&mut self, reported: &T, wanted: &T) {
-        self.0 = Some((reported.clone(), wanted.clone(), Instant::now()));
-    }
-
-    /// The watch reported a different value than before the write, so the write is no longer pending.
-    fn reported(&mut self, reported: &T) {
-        self.0 = self.0.take().filter(|(before, ..)| before == reported);
-    }
-}
-
-/// The last writes.
-#[derive(Debug, Default)]
-struct Publisher {
-    annotations: Written<BTreeMap<String, String>>,
-    condition: Written<Option<(String, String)>>,
-}
-
-impl Publisher {
-    /// Writes the values that differ; returns whether there were any.
-    async fn write(
-        &mut self,
-        api: &Api<KubeNode>,
-        name: &str,
-        published: &Published,
-        annotations: &BTreeMap<String, String>,
-        condition: Option<(&'static str, &'static str, String)>,
-    ) -> Result<bool, ApiError> {
-        let mut has_written = false;
-        let mut reported = published.annotations.clone();
-        reported.retain(|key, _| annotations.contains_key(key));
-        self.annotations.reported(&reported);
-        if self.annotations.is_due(&reported, annotations) {
-            // The subresource also accepts metadata. The permission for it does not include the Node's
-            // specification, for example taints.
-            patch_status(
-                api,
-                name,
-                &json!({"metadata": {"annotations": annotations}}),
-            )
-            .await?;
-            tracing::info!(
-                endpoints = annotations.get(ENDPOINTS),
-                "annotations of the Node updated"
-            );
-            self.annotations.record(&reported, annotations);
-            has_written = true;
-        }
-        self.condition.reported(&published.condition);
-        let Some((status, reason, message)) = condition else {
-            return Ok(has_written);
-        };
-        let wanted = Some((status.to_owned(), message.clone()));
-        if self.condition.is_due(&published.condition, &wanted) {
-            let mut body = json!({
-                "type": CONDITION,
-                "status": status,
-                "reason": reason,
-                "message": message,
-                "lastHeartbeatTime": now(),
-            });
-            let before = published.condition.as_ref();
-            if before.map(|(status, _)| status.as_str()) != Some(status) {
-                body["lastTransitionTime"] = now();
-            }
-            patch_status(api, name, &json!({"status": {"conditions": [body]}})).await?;
-            tracing::info!(
-                status,
-                reason,
-                message,
-                "condition {CONDITION} of the Node updated"
-            );
-            self.condition.record(&published.condition, &wanted);
-            has_written = true;
-        }
-        Ok(has_written)
-    }
-}
-
-async fn patch_status(api: &Api<KubeNode>, name: &str, body: &Value) -> Result<(), ApiError> {
-    let params = PatchParams {
-        field_manager: Some(FIELD_MANAGER.to_owned()),
-        ..PatchParams::default()
-    };
-    api.patch_status(name, &params, &Patch::Strategic(body))
-        .await
-        .map(drop)
-        .map_err(|error| ApiError::new(&error, "patch", "nodes/status"))
 }
 
 /// The current time in the format of Kubernetes: UTC with seconds.
@@ -279,3 +354,6 @@ fn now() -> Value {
         .to_string()
         .into()
 }
+
+#[cfg(test)]
+mod tests;

@@ -12,12 +12,14 @@
 
 #![allow(clippy::print_stdout)]
 
+mod api;
 mod chain;
 mod changes;
 mod comparison;
 mod crowd;
 mod flanneld;
 mod floor;
+mod foreign;
 mod leases;
 mod lock;
 mod output;
@@ -27,6 +29,7 @@ mod peers;
 mod plot;
 mod pod;
 mod policy;
+mod release;
 mod row;
 mod served;
 mod side;
@@ -46,7 +49,7 @@ use crate::side::Side;
 type Section = fn(&[Side]) -> Result<Findings>;
 
 /// The sections, in the order of the table.
-const SECTIONS: [(&str, Section); 15] = [
+const SECTIONS: [(&str, Section); 18] = [
     ("start", start::run),
     ("pod", pod::run),
     ("leases", leases::run),
@@ -56,12 +59,15 @@ const SECTIONS: [(&str, Section); 15] = [
     ("chain", chain::run),
     ("peers", |_| peers::run()),
     ("changes", |_| changes::run()),
+    ("foreign", |_| foreign::run()),
     ("served", |_| served::run()),
+    ("api", |_| api::run()),
     ("packet", |_| packet::run()),
     ("busy_pod", |_| packet::busy_pod::run()),
     ("checks", |_| packet::checks::run()),
     ("encryption", |_| packet::encrypted::run()),
     ("policy", |_| policy::run()),
+    ("release", |_| release::run()),
 ];
 
 /// The value of `BENCH` for a run of less than three minutes.

@@ -178,12 +178,12 @@ impl Large {
         })
     }
 
-    fn start(&mut self) -> Result<Duration> {
+    pub fn start(&mut self) -> Result<Duration> {
         start(&mut self.member, self.size)
     }
 
     /// Restarts the daemon; returns the time until the first pass, and the number of writes to the kernel.
-    fn restart(&mut self) -> Result<(Duration, f64)> {
+    pub fn restart(&mut self) -> Result<(Duration, f64)> {
         self.member.stop(true)?;
         let start = Instant::now();
         self.member.start()?;
@@ -196,7 +196,7 @@ impl Large {
     }
 
     /// Changes the addresses of a tenth of the peers; returns the time until the kernel is updated.
-    fn churn(&mut self) -> Result<Duration> {
+    pub fn churn(&mut self) -> Result<Duration> {
         self.moved = (0..self.size).filter(|n| n % 10 == 0).collect();
         let start = self.write()?;
         let moved = |row: &FdbEntry| matches!(row.dst, IpAddr::V4(ip) if ip.octets()[1] == 19);

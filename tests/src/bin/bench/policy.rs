@@ -1,7 +1,7 @@
 //! NetworkPolicies: the cost of a packet, of an ADD and of a change with few and with thousands of pods, the end of forbidden connections,
 //! and the daemon's memory.
 mod kube_router;
-mod pair;
+pub mod pair;
 mod revocation;
 
 use anyhow::Context;

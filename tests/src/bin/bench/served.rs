@@ -96,7 +96,7 @@ pub fn compare(sizes: &[u16], backend: Backend) -> Result<Findings> {
 }
 
 /// For each API server with a node and its VXLAN device: the times from sending a changed Node until the kernel has the entry.
-fn measure_changes(targets: &[(FakeApiServer, Node, &str)], size: u16) -> Result<Vec<Times>> {
+pub fn measure_changes(targets: &[(FakeApiServer, Node, &str)], size: u16) -> Result<Vec<Times>> {
     time(targets.len(), |daemon, n| {
         let (api_server, node, device) = &targets[daemon];
         let device = peers::index(node, device)?;
@@ -109,7 +109,7 @@ fn measure_changes(targets: &[(FakeApiServer, Node, &str)], size: u16) -> Result
 }
 
 /// The node `own`, which is host `host` on switch 1, and `size` peers.
-fn nodes(own: &str, host: u8, size: u16, backend: Backend) -> ApiResponse {
+pub fn nodes(own: &str, host: u8, size: u16, backend: Backend) -> ApiResponse {
     let endpoint = Ipv4Addr::new(192, 0, 1, host);
     let own = flanneld::node(
         own,

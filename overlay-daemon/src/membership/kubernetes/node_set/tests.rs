@@ -73,9 +73,7 @@ fn names(set: &NodeSet) -> Vec<String> {
 #[test]
 fn unused_metadata_is_dropped() {
     let object = node("a", "10.0.1.0/24", "192.0.2.1", false);
-    assert_eq!(object.metadata.labels, None);
-    assert_eq!(object.metadata.managed_fields, None);
-    assert_eq!(object.metadata.annotations.unwrap().len(), 3);
+    assert_eq!(object.metadata.annotations.len(), 3);
     assert!(condition(&node("a", "", "", false)).is_none());
 }
 
@@ -116,7 +114,7 @@ fn node_without_a_running_kubelet_loses_its_cidr_to_another() {
 fn endpoints_must_be_addresses_of_the_node() {
     let mut hostile = node("hostile", "10.0.1.0/24", "192.0.2.1", false);
     let mut publish = |endpoints: &str| {
-        let annotations = hostile.metadata.annotations.as_mut().unwrap();
+        let annotations = &mut hostile.metadata.annotations;
         annotations.insert("heddle.dev/endpoints".into(), endpoints.into());
         set(std::slice::from_ref(&hostile)).evaluate(&config())
     };
@@ -149,7 +147,7 @@ fn node_without_endpoints_has_no_cidr() {
 #[test]
 fn own_cidrs_and_different_settings_are_reported() {
     let mut other = node("other", "10.0.2.0/24", "192.0.2.2", false);
-    let annotations = other.metadata.annotations.as_mut().unwrap();
+    let annotations = &mut other.metadata.annotations;
     annotations.insert(
         "heddle.dev/capabilities".into(),
         "vni=2,vxlan-port=8472".into(),
@@ -207,7 +205,7 @@ proptest! {
         seed in any::<prop::sample::Index>(),
     ) {
         let mut last: Vec<KubeNode> = last.into_iter().map(|(name, mut node)| {
-            node.metadata.name = Some(format!("n{name}"));
+            node.metadata.name = format!("n{name}");
             node
         }).collect();
         let fresh = set(&last);
@@ -215,11 +213,11 @@ proptest! {
         for step in &history {
             match step {
                 Step::Apply(node) => evolved.insert(node),
-                Step::Remove(node) => evolved.remove(node),
+                Step::Remove(node) => evolved.remove(&node.metadata.name),
             };
         }
         for name in 0..5 {
-            evolved.remove(&node(&format!("n{name}"), "", "", false));
+            evolved.remove(&format!("n{name}"));
         }
         if !last.is_empty() {
             let turn = seed.index(last.len());
@@ -245,9 +243,9 @@ proptest! {
             for step in steps {
                 let (node, is_new) = match &step {
                     Step::Apply(node) => (node, set.insert(node)),
-                    Step::Remove(node) => (node, set.remove(node)),
+                    Step::Remove(node) => (node, set.remove(&node.metadata.name)),
                 };
-                changed.extend(is_new.then(|| node.metadata.name.clone().unwrap_or_default()));
+                changed.extend(is_new.then(|| node.metadata.name.clone()));
             }
             let updated = set.apply_changes(evaluation, &changed, &config());
             prop_assert_eq!(&updated, &set.evaluate(&config()));

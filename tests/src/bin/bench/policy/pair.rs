@@ -11,7 +11,7 @@ use lab::kubernetes::{FakeApiServer, FakeObjects, node};
 use lab::overlay::{Member, Placed};
 use lab::probe::ping;
 use lab::{Fabric, Result, wait};
-use netlink::Monitor;
+use netlink::nft::Notifications;
 use nix::poll::{PollFd, PollFlags, poll};
 use serde_json::{Value, json};
 
@@ -42,6 +42,11 @@ pub struct Pair {
 impl Pair {
     /// With this number of other pods in the cluster; `None` disables policies. `config` contains further keys for the daemons.
     pub fn new(pods: Option<usize>, config: &str) -> Result<Self> {
+        Self::with_program(&fs::read(lab::find::heddle()?)?, pods, config)
+    }
+
+    /// The same with this program as the daemon.
+    pub fn with_program(program: &[u8], pods: Option<usize>, config: &str) -> Result<Self> {
         let objects = FakeObjects::default();
         add_objects(&objects, pods.unwrap_or_default());
         let fabric = Fabric::new()?;
@@ -70,6 +75,7 @@ impl Pair {
             member
                 .node
                 .run(|| std::fs::write("/etc/heddle/kubeconfig", kubeconfig))?;
+            member.replace_program(program)?;
             member.start()?;
         }
         for member in &members {
@@ -131,7 +137,7 @@ impl Pair {
     pub fn change(&self, number: u8) -> Result<Duration> {
         let mut object = pod_object("default", "changed", "client", "n3");
         set_address(&mut object, [10, 32, 3, number].into());
-        let mut events = self.members[1].node.run(Monitor::nftables)?;
+        let mut events = self.members[1].node.run(Notifications::subscribe)?;
         let start = Instant::now();
         self.objects.set("pods", object);
         let mut is_changed = false;

@@ -1,0 +1,162 @@
+//! Digests of the attributes of nftables objects that are equal for a request and for the kernel's dump of its result.
+//!
+//! A dump has the attributes in another order, lacks `NLA_F_NESTED`, adds optional attributes with the value zero, and renumbers
+//! registers. The numbers are those of include/uapi/linux/netfilter/nf_tables.h.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use crate::nft::message::{attribute, each_attribute, name};
+
+pub(super) fn table(attributes: &[u8]) -> u64 {
+    const FLAGS: u16 = 2;
+    const USER_DATA: u16 = 6;
+    unordered(attributes, |kind, value| match kind {
+        FLAGS | USER_DATA => scalar(value),
+        _ => None,
+    })
+}
+
+pub(super) fn chain(attributes: &[u8]) -> u64 {
+    const HOOK: u16 = 4;
+    const POLICY: u16 = 5;
+    const TYPE: u16 = 7;
+    const USER_DATA: u16 = 12;
+    /// `NF_ACCEPT`, the default.
+    const ACCEPT: u32 = 1;
+    unordered(attributes, |kind, value| match kind {
+        HOOK => Some(scalars(value)),
+        POLICY if number(value) != ACCEPT => Some(hash(value)),
+        TYPE | USER_DATA => scalar(value),
+        _ => None,
+    })
+}
+
+/// The digest of a chain's rules after one more.
+pub(super) fn append_rule(rules: u64, attributes: &[u8]) -> u64 {
+    const EXPRESSIONS: u16 = 4;
+    const USER_DATA: u16 = 7;
+    let rule = unordered(attributes, |kind, value| match kind {
+        EXPRESSIONS => {
+            let expressions = each_attribute(value).map(|(_, value)| expression(value));
+            expressions.reduce(|previous, next| hash((previous, next)))
+        }
+        USER_DATA => scalar(value),
+        _ => None,
+    });
+    hash((rules, rule))
+}
+
+fn expression(attributes: &[u8]) -> u64 {
+    const NAME: u16 = 1;
+    const DATA: u16 = 2;
+    let expression_name = name(attributes, NAME);
+    let fields = unordered(attribute(attributes, DATA), |kind, value| {
+        match (expression_name, kind) {
+            ("counter", _) => None,
+            // `NFTA_…_DREG`, `NFTA_…_SREG`, `NFTA_NAT_REG_…_MIN`.
+            ("immediate" | "payload" | "meta", 1) | ("lookup", 2 | 3) | ("nat", 3 | 5) => {
+                Some(register(value))
+            }
+            // `NFTA_NAT_REG_…_MAX`, `NFTA_NAT_FLAGS`: the kernel derives them from the others.
+            ("nat", 4 | 6 | 7) => None,
+            // `NFTA_IMMEDIATE_DATA`.
+            ("immediate", 2) => Some(data(value)),
+            // `NFTA_DYNSET_EXPR`. The kernel allows no dynset within a dynset.
+            ("dynset", 7) if name(value, NAME) != "dynset" => Some(expression(value)),
+            _ => scalar(value),
+        }
+    });
+    hash((expression_name, fields))
+}
+
+/// Each fourth register of 32 bits is also one of 128 bits, as which `nft_dump_register` reports it.
+fn register(value: &[u8]) -> u64 {
+    const REG_1: u32 = 1;
+    const REG32_00: u32 = 8;
+    let register = number(value);
+    match register.checked_sub(REG32_00) {
+        Some(offset) if offset % 4 == 0 => hash(REG_1 + offset / 4),
+        _ => hash(register),
+    }
+}
+
+/// A constant or a verdict.
+fn data(attributes: &[u8]) -> u64 {
+    const VERDICT: u16 = 2;
+    unordered(attributes, |kind, value| match kind {
+        VERDICT => Some(scalars(value)),
+        _ => Some(hash(value)),
+    })
+}
+
+const SET_FLAGS: u16 = 3;
+
+pub(super) fn set(attributes: &[u8]) -> u64 {
+    const DATA_TYPE: u16 = 6;
+    const POLICY: u16 = 8;
+    const DESCRIPTION: u16 = 9;
+    const TIMEOUT: u16 = 11;
+    const USER_DATA: u16 = 13;
+    const EXPRESSION: u16 = 17;
+    const EXPRESSIONS: u16 = 18;
+    unordered(attributes, |kind, value| match kind {
+        SET_FLAGS..=DATA_TYPE | POLICY | TIMEOUT..=USER_DATA => scalar(value),
+        DESCRIPTION => Some(scalars(value)).filter(|digest| *digest != 0),
+        EXPRESSION | EXPRESSIONS => Some(0),
+        _ => None,
+    })
+}
+
+pub(super) fn is_dynamic_set(attributes: &[u8]) -> bool {
+    /// `NFT_SET_EVAL`.
+    const DYNAMIC: u32 = 0x20;
+    number(attribute(attributes, SET_FLAGS)) & DYNAMIC != 0
+}
+
+/// For each element of a message, the digest of its key, and that of all other attributes if it has any.
+pub(super) fn elements(attributes: &[u8]) -> impl Iterator<Item = (u64, Option<u64>)> {
+    const ELEMENTS: u16 = 3;
+    const KEY: u16 = 1;
+    const DATA: u16 = 2;
+    const FLAGS: u16 = 3;
+    const KEY_END: u16 = 10;
+    each_attribute(attribute(attributes, ELEMENTS)).map(|(_, element)| {
+        let key = unordered(element, |kind, value| match kind {
+            KEY | FLAGS | KEY_END => scalar(value),
+            _ => None,
+        });
+        let value = unordered(element, |kind, value| match kind {
+            KEY | FLAGS | KEY_END => None,
+            DATA => Some(data(value)),
+            _ => scalar(value),
+        });
+        (hash(key), (value != 0).then_some(value))
+    })
+}
+
+/// Combines the digests of attributes regardless of their order; 0 if `digest` skips all of them.
+fn unordered(attributes: &[u8], digest: impl Fn(u16, &[u8]) -> Option<u64>) -> u64 {
+    each_attribute(attributes)
+        .filter_map(|(kind, value)| Some(hash((kind, digest(kind, value)?))))
+        .fold(0, u64::wrapping_add)
+}
+
+fn scalars(attributes: &[u8]) -> u64 {
+    unordered(attributes, |_, value| scalar(value))
+}
+
+/// Ignores trailing zeros, such as the end of a string. `None` for zero, which equals a missing attribute.
+fn scalar(value: &[u8]) -> Option<u64> {
+    let last = value.iter().rposition(|byte| *byte != 0)?;
+    Some(hash(&value[..=last]))
+}
+
+fn number(value: &[u8]) -> u32 {
+    value.try_into().map_or(0, u32::from_be_bytes)
+}
+
+fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}

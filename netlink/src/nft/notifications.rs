@@ -1,0 +1,109 @@
+//! Notifications about committed transactions, one for each changed object.
+
+use std::os::fd::{AsFd, BorrowedFd};
+
+use nix::sys::socket::{setsockopt, sockopt};
+
+use super::message::{NEW_GENERATION, Object, Table, names};
+use crate::error::Result;
+use crate::socket::Socket;
+
+/// `NFNLGRP_NFTABLES`, include/uapi/linux/netfilter/nfnetlink.h.
+const GROUP: u32 = 7;
+/// The kernel queues all notifications of a transaction at once. These bytes hold about 20,000, and are allocated only while in use.
+const QUEUE_SIZE: usize = 2 << 20;
+
+/// A subscription to changes of the ruleset. Poll it for reading, then call [`Notifications::drain`]. Equals `nft monitor`.
+#[derive(Debug)]
+pub struct Notifications(Socket);
+
+/// What has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Notification<'a> {
+    /// An object of a table.
+    Changed {
+        /// The address family of the table (`NFPROTO_…`).
+        family: u8,
+        /// The name of the table.
+        table: &'a str,
+        /// The object.
+        part: TablePart<'a>,
+    },
+    /// The queue was full, so that anything may have changed.
+    Overrun,
+}
+
+/// A part of a table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TablePart<'a> {
+    /// The chain with this name, or one of its rules.
+    Chain(&'a str),
+    /// Elements of the set with this name.
+    Elements(&'a str),
+    /// The table itself, or any other object.
+    Other,
+}
+
+impl Notifications {
+    /// Subscribes in the network namespace of the calling thread.
+    ///
+    /// # Errors
+    /// If the kernel does not support netfilter netlink.
+    pub fn subscribe() -> Result<Self> {
+        let mut socket = Socket::open(netlink_sys::protocols::NETLINK_NETFILTER)?;
+        // In a user namespace, `net.core.rmem_max` limits the size.
+        let _ = setsockopt(&socket, sockopt::RcvBufForce, &QUEUE_SIZE)
+            .or_else(|_| setsockopt(&socket, sockopt::RcvBuf, &QUEUE_SIZE));
+        socket.subscribe(GROUP)?;
+        socket.set_non_blocking()?;
+        Ok(Self(socket))
+    }
+
+    /// Calls `each` with pending notifications, without blocking. If there are more than one call handles, the socket stays readable.
+    ///
+    /// # Errors
+    /// If reading from the socket fails.
+    pub fn drain(&mut self, mut each: impl FnMut(Notification)) -> Result<()> {
+        self.0.drain(&mut |message| match message {
+            Some(message) => parse(message.kind, message.payload)
+                .into_iter()
+                .for_each(&mut each),
+            None => each(Notification::Overrun),
+        })
+    }
+}
+
+impl AsFd for Notifications {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
+
+impl<'a> Notification<'a> {
+    /// The changed part of this table; `None` for another table and for an overrun.
+    pub fn part_of(&self, wanted: Table) -> Option<TablePart<'a>> {
+        match *self {
+            Self::Changed {
+                family,
+                table,
+                part,
+            } if family == wanted.family.number() && table == wanted.name => Some(part),
+            _ => None,
+        }
+    }
+}
+
+pub(crate) fn parse(kind: u16, payload: &[u8]) -> Option<Notification<'_>> {
+    let family = *payload.first().filter(|_| kind != NEW_GENERATION)?;
+    let (table, name) = names(kind, payload);
+    let part = match Object::of(kind) {
+        Object::Chain | Object::Rule => TablePart::Chain(name),
+        Object::Elements => TablePart::Elements(name),
+        Object::Set | Object::Other => TablePart::Other,
+    };
+    Some(Notification::Changed {
+        family,
+        table,
+        part,
+    })
+}

@@ -1,0 +1,46 @@
+//! Removes the conflist, and what the plugins have left for its network.
+
+use netlink::{Handle, link};
+
+use super::conflist::Conflist;
+use crate::config::Config;
+use crate::core::Cleanup;
+use crate::model::Problem;
+use crate::model::names::BRIDGE_ALIAS;
+use crate::system::leases;
+
+pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
+    let conflist = Conflist::new(config);
+    cleanup.record(conflist.path().display(), conflist.remove());
+    cleanup.record(&config.bridge, delete_bridge(config));
+    // `host-local` keeps its lock and the last address there.
+    if leases::leases(&config.network).is_ok_and(|leases| leases.is_empty()) {
+        cleanup.remove_directory(&leases::directory(&config.network));
+    }
+}
+
+fn delete_bridge(config: &Config) -> Result<bool, Problem> {
+    let Some(index) = unused_bridge(config)? else {
+        return Ok(false);
+    };
+    match Handle::new()?.execute(vec![link::delete(index)]) {
+        Err(error) if !error.is_not_found() => Err(error.into()),
+        _ => Ok(true),
+    }
+}
+
+/// The index of the bridge, if `heddle-bridge` created it.
+pub(super) fn unused_bridge(config: &Config) -> Result<Option<u32>, Problem> {
+    let mut handle = Handle::new()?;
+    let bridge = handle.link(&config.bridge)?;
+    let Some(bridge) = bridge.filter(|bridge| bridge.alias.as_deref() == Some(BRIDGE_ALIAS)) else {
+        return Ok(None);
+    };
+    let links = handle.links()?;
+    if links.iter().any(|link| link.master == Some(bridge.index)) {
+        let cause = "it still has pods, which the runtime cannot delete without the conflist";
+        return Err(Problem::new(&config.bridge, cause)
+            .with_remedy("drain the node, then run `heddle cleanup` again"));
+    }
+    Ok(Some(bridge.index))
+}

@@ -1,0 +1,297 @@
+//! The conflist. A container runtime considers the node's network ready as soon as it exists, so it is written last.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Once;
+
+use cni::files::{self, Durability};
+use cni::identity;
+use ipnetwork::IpNetwork;
+use itertools::Itertools;
+use netlink::{Handle, features, link};
+use serde_json::{Value, json};
+use tracing::warn;
+
+use super::status_file::StatusFile;
+use crate::config::{Config, FastPath, IngressPolicy, SOCKET, SourceExemption};
+use crate::model::Problem;
+
+const FILE: &str = "10-heddle.conflist";
+/// The name of the file while the node must not allocate addresses. Runtimes ignore this extension.
+const DISABLED_FILE: &str = "10-heddle.conflist.fenced";
+const TEMPORARY_DIRECTORY: &str = ".heddle";
+/// The number of pods that a message lists.
+const LISTED_PODS: usize = 5;
+
+/// The conflist of this node.
+#[derive(Clone, Debug)]
+pub struct Conflist {
+    directory: PathBuf,
+    network: String,
+    bridge: String,
+    status_file: PathBuf,
+    ingress_policy: Option<IngressPolicy>,
+    cluster_cidrs: Vec<IpNetwork>,
+    /// The socket of the daemon, if it enforces NetworkPolicies.
+    policy_socket: Option<PathBuf>,
+    /// UDP and TCP ports of the daemon, as `portmap` expects them.
+    reserved_ports: Vec<String>,
+    has_fast_path: bool,
+    source_check: bool,
+    /// The key because of which no pod starts without the source check.
+    source_check_required_by: Option<&'static str>,
+    source_exemptions: Vec<SourceExemption>,
+}
+
+impl Conflist {
+    /// The conflist in the configured `cni_conf_dir`.
+    pub fn new(config: &Config) -> Self {
+        Self {
+            directory: config.cni_conf_dir.clone(),
+            network: config.network.clone(),
+            bridge: config.bridge.clone(),
+            status_file: StatusFile::new(config).path().clone(),
+            ingress_policy: config.ingress_policy,
+            cluster_cidrs: config.cluster_cidrs.clone(),
+            policy_socket: config.network_policy.then(|| config.run_dir.join(SOCKET)),
+            reserved_ports: reserved_ports(config),
+            has_fast_path: config.fast_path != FastPath::Off,
+            source_check: config.source_check,
+            source_check_required_by: config.source_check_required_by(),
+            source_exemptions: config.source_exemptions.clone(),
+        }
+    }
+
+    /// Its path.
+    pub fn path(&self) -> PathBuf {
+        self.directory.join(FILE)
+    }
+
+    /// Whether the file exists.
+    pub fn exists(&self) -> bool {
+        self.path().is_file()
+    }
+
+    /// Whether the file has the content for these pod CIDRs and this MTU.
+    pub(super) fn is_current(&self, pod_cidrs: &[IpNetwork], mtu: u32) -> bool {
+        static PROBE: Once = Once::new();
+        PROBE.call_once(|| self.warn_without_bridge_filter());
+        fs::read_to_string(self.path()).is_ok_and(|content| content == self.render(pod_cidrs, mtu))
+    }
+
+    /// Writes the conflist for these pod CIDRs and this MTU, and waits for the disk.
+    ///
+    /// # Errors
+    /// If the file cannot be written, or if there are pods with addresses from other CIDRs: a new gateway address on the
+    /// bridge would interrupt their connections.
+    pub fn write(&self, pod_cidrs: &[IpNetwork], mtu: u32) -> Result<(), Problem> {
+        let content = self.render(pod_cidrs, mtu);
+        let path = self.path();
+        let old = fs::read_to_string(&path)
+            .or_else(|_| fs::read_to_string(self.directory.join(DISABLED_FILE)))
+            .unwrap_or_default();
+        let old_cidrs = self.cidrs_of(&old);
+        if !old_cidrs.is_empty() && old_cidrs != pod_cidrs {
+            self.delete_bridge(&old_cidrs, pod_cidrs)?;
+        }
+        let failed = |error: io::Error| {
+            Problem::new(
+                path.display(),
+                format!("cannot write the conflist: {error}"),
+            )
+        };
+        fs::create_dir_all(&self.directory).map_err(failed)?;
+        self.replace(&content).map_err(failed)?;
+        // If this fails, the next call of `disable` replaces the file.
+        let _ = fs::remove_file(self.directory.join(DISABLED_FILE));
+        Ok(())
+    }
+
+    /// Runtimes discard the warnings of plugins, so the daemon logs this one.
+    fn warn_without_bridge_filter(&self) {
+        if !self.source_check || !matches!(features::has_bridge_filter(), Ok(false)) {
+            return;
+        }
+        let feature = features::BRIDGE_FILTER.name;
+        match self.source_check_required_by {
+            Some(key) => warn!(
+                "no pod can start: \"{key}\" requires the source check, but the kernel has no {feature}"
+            ),
+            None => warn!("the source check is off, because the kernel has no {feature}"),
+        }
+    }
+
+    /// containerd reads its configuration again whenever a file in the directory is written, renamed or removed, and logs an error if
+    /// there is no complete one. It ignores files that are moved into the directory. So the file is written in a subdirectory, which is
+    /// removed when the file is in its place.
+    fn replace(&self, content: &str) -> io::Result<()> {
+        let directory = self.directory.join(TEMPORARY_DIRECTORY);
+        fs::create_dir_all(&directory)?;
+        let file = directory.join(FILE);
+        let moved = files::replace(&file, content.as_bytes(), 0o644, Durability::Fsync)
+            .and_then(|()| fs::rename(&file, self.path()));
+        let removed = fs::remove_dir_all(&directory);
+        moved.and(removed)
+    }
+
+    /// Hides the conflist from the runtime, so that it adds no pods. Returns false if there was none.
+    ///
+    /// # Errors
+    /// If the file cannot be renamed.
+    pub fn disable(&self) -> Result<bool, Problem> {
+        match fs::rename(self.path(), self.directory.join(DISABLED_FILE)) {
+            Ok(()) => Ok(true),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            Err(error) => Err(Problem::new(
+                self.path().display(),
+                format!("cannot rename the conflist: {error}"),
+            )),
+        }
+    }
+
+    /// Deletes the conflist if the daemon has written it. Returns whether there was one.
+    ///
+    /// # Errors
+    /// If the file cannot be deleted.
+    pub fn remove(&self) -> Result<bool, Problem> {
+        let mut removed = false;
+        for path in [self.path(), self.directory.join(DISABLED_FILE)] {
+            let content = fs::read_to_string(&path).unwrap_or_default();
+            if !self.cidrs_of(&content).is_empty() {
+                remove_file(&path)?;
+                removed = true;
+            }
+        }
+        Ok(removed)
+    }
+
+    fn render(&self, pod_cidrs: &[IpNetwork], mtu: u32) -> String {
+        let ranges: Vec<Value> = pod_cidrs
+            .iter()
+            .map(|cidr| json!([{"subnet": cidr.to_string()}]))
+            .collect();
+        // No `ipMasq`: the daemon masquerades, because it knows the CIDRs of the cluster.
+        let mut plugins = vec![
+            json!({
+                "type": "heddle-bridge",
+                "bridge": self.bridge,
+                "isDefaultGateway": true,
+                "hairpinMode": true,
+                "sourceCheck": self.source_check,
+                "macFromAddress": true,
+                "multicastSnooping": false,
+                // Without it, frames between pods of this node bypass netfilter.
+                "portIsolation": self.ingress_policy == Some(IngressPolicy::Isolated),
+                "mtu": mtu,
+                "statusFile": self.status_file,
+                "ipam": {"type": "heddle-host-local", "ranges": ranges},
+            }),
+            json!({
+                "type": "heddle-portmap",
+                "capabilities": {"portMappings": true},
+                "snat": true,
+                "reservedPorts": self.reserved_ports,
+            }),
+            json!({"type": "heddle-bandwidth", "capabilities": {"bandwidth": true}}),
+        ];
+        if self.has_fast_path {
+            // Adding it to the link of a running pod would drop packets.
+            plugins[0]["clsact"] = json!(true);
+            plugins[0]["capabilities"]["bandwidth"] = json!(true);
+        }
+        if self.source_check && self.source_check_required_by.is_none() {
+            plugins[0]["sourceCheckOptional"] = json!(true);
+        }
+        if self.source_check && !self.source_exemptions.is_empty() {
+            plugins[0]["sourceExemptions"] = json!(self.source_exemptions);
+            plugins[0]["capabilities"]["io.kubernetes.cri.pod-annotations"] = json!(true);
+        }
+        if let Some(socket) = &self.policy_socket {
+            plugins[0]["policySocket"] = json!(socket);
+        }
+        plugins.extend(self.ingress_policy.map(|policy| {
+            json!({
+                "type": "heddle-firewall",
+                "ingressPolicy": policy,
+                "clusterCIDRs": self.cluster_cidrs,
+            })
+        }));
+        let conflist = json!({
+            "cniVersion": "1.0.0",
+            "cniVersions": ["0.3.1", "0.4.0", "1.0.0", "1.1.0"],
+            "name": self.network,
+            "plugins": plugins,
+        });
+        format!("{conflist:#}\n")
+    }
+
+    /// The pod CIDRs in a conflist that the daemon has written; none for other files.
+    fn cidrs_of(&self, content: &str) -> Vec<IpNetwork> {
+        let conflist: Value = serde_json::from_str(content).unwrap_or_default();
+        let bridge = &conflist["plugins"][0];
+        if conflist["name"] != *self.network || bridge["type"] != "heddle-bridge" {
+            return Vec::new();
+        }
+        let sets = bridge["ipam"]["ranges"].as_array().into_iter().flatten();
+        let subnets = sets.filter_map(|set| set[0]["subnet"].as_str());
+        subnets.filter_map(|subnet| subnet.parse().ok()).collect()
+    }
+
+    /// Deletes the bridge with its old gateway address, unless it has pods. The plugin creates a new one.
+    fn delete_bridge(&self, old: &[IpNetwork], new: &[IpNetwork]) -> Result<(), Problem> {
+        let mut handle = Handle::new()?;
+        let Some(bridge) = handle.link(&self.bridge)? else {
+            return Ok(());
+        };
+        let links = handle.links()?;
+        let ports = links
+            .iter()
+            .filter(|link| link.master == Some(bridge.index));
+        let pods: Vec<_> = ports
+            .map(|port| {
+                let label = port.alias.as_deref().and_then(identity::parse_label);
+                label.map_or_else(
+                    || port.name.clone(),
+                    |(_, attachment)| attachment.container_id,
+                )
+            })
+            .collect();
+        if !pods.is_empty() {
+            let cause = format!(
+                "the node's pod CIDRs changed from {} to {}, but {} pods use addresses of the old ones: {}",
+                old.iter().join(", "),
+                new.iter().join(", "),
+                pods.len(),
+                pods.iter().take(LISTED_PODS).join(", ")
+            );
+            let remedy = "delete these pods, also those of DaemonSets, which `kubectl drain` leaves; `crictl pods --id ID` shows their names. New pods wait until then";
+            return Err(Problem::new("conflist", cause).with_remedy(remedy));
+        }
+        match handle.execute(vec![link::delete(bridge.index)]) {
+            Err(error) if !error.is_not_found() => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn remove_file(path: &Path) -> Result<(), Problem> {
+    fs::remove_file(path).map_err(|error| {
+        Problem::new(
+            path.display(),
+            format!("cannot delete the conflist: {error}"),
+        )
+    })
+}
+
+fn reserved_ports(config: &Config) -> Vec<String> {
+    let udp = [config.vxlan_port, config.gossip_port, config.probe_port];
+    let tcp = [
+        config.http.map(|address| address.port()),
+        config.metrics_port,
+    ];
+    let tcp = tcp.into_iter().flatten().map(|port| format!("{port}/tcp"));
+    let udp = udp.into_iter().chain(config.wireguard_ports());
+    let udp = udp.map(|port| format!("{port}/udp"));
+    udp.chain(tcp).collect()
+}

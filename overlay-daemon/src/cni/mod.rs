@@ -1,0 +1,94 @@
+//! The interface to the CNI plugins of this node: the conflist, the response to STATUS, and the leases and calls of the plugins.
+
+mod cleanup;
+pub mod conflist;
+pub(crate) mod plugin_calls;
+pub mod source_check;
+mod status_file;
+mod writer;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use axum::routing::get;
+use axum::{Json, Router, extract};
+
+use self::plugin_calls::CallDurations;
+use self::status_file::StatusFile;
+use self::writer::{ConflistState, FileWriter};
+use crate::config::Config;
+use crate::core::conditions::{Conditions, Impact};
+use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
+use crate::model::Problem;
+use crate::status::Status;
+use crate::system::leases::leases;
+
+/// The entry point.
+#[derive(Debug)]
+pub struct Cni;
+
+impl Feature for Cni {
+    fn start(&self, context: &mut Context) -> Result<(), Error> {
+        let (config, state) = (context.config.clone(), context.state.clone());
+        context.track::<ConflistState>();
+        context.spawn_endless(FileWriter::new(&config, state.clone()).run());
+        context.spawn_endless(plugin_calls::run(config, state.shared()));
+        Ok(())
+    }
+
+    fn conditions(&self, state: &State, conditions: &mut Conditions) {
+        let conflist = state.watch::<ConflistState>().borrow().clone();
+        if !conflist.is_determined {
+            conditions.wait(Impact::NoAddresses);
+        }
+        conditions.fail(Impact::NoAddresses, conflist.path.err());
+    }
+
+    fn status(&self, state: &State, status: &mut Status) {
+        status.conflist = state.watch::<ConflistState>().borrow().path.clone().ok();
+    }
+
+    fn metrics(&self, state: &State, status: &Status, metrics: &mut Metrics) {
+        let leases = leases(state.network()).unwrap_or_default();
+        let ipv4 = leases
+            .iter()
+            .filter(|lease| lease.address.is_ipv4())
+            .count();
+        let counts = [(["ipv4"], ipv4), (["ipv6"], leases.len() - ipv4)];
+        let help = "Number of leased pod addresses by address family";
+        metrics.gauges("leases", help, ["family"], counts);
+        let help = "Number of pod addresses in the IPv4 pod CIDR";
+        metrics.gauge("leases_v4_limit", help, status.ipv4_capacity());
+        let help = "Duration of plugin calls by plugin, command and result";
+        metrics.add("cni_call_seconds", help, state.shared::<CallDurations>().0);
+    }
+
+    fn routes(&self) -> Router<State> {
+        Router::new().route("/pods", get(pods))
+    }
+
+    fn check_cleanup(&self, config: &Config) -> Result<(), Problem> {
+        cleanup::unused_bridge(config).map(drop)
+    }
+
+    fn cleanup(&self, config: &Config, cleanup: &mut Cleanup) {
+        cleanup::remove_all(config, cleanup);
+    }
+}
+
+/// Whether a daemon has run since the boot, so that the kernel may have forwarded packets of pods. Only valid while the features start.
+pub(crate) fn has_restarted(config: &Config) -> bool {
+    StatusFile::new(config).path().is_file()
+}
+
+/// The addresses of the pods on this node, by the id of the container.
+async fn pods(extract::State(state): extract::State<State>) -> Json<BTreeMap<String, Vec<IpAddr>>> {
+    let mut pods: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for lease in leases(state.network()).unwrap_or_default() {
+        if let Some(owner) = lease.owner {
+            let addresses = pods.entry(owner.0.container_id).or_default();
+            addresses.push(lease.address);
+        }
+    }
+    Json(pods)
+}

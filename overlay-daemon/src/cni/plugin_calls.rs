@@ -1,0 +1,152 @@
+//! Statistics of plugin calls. Each call of a plugin appends a line to a file of the daemon.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::time::Duration;
+
+use cni::files;
+use nix::fcntl::OFlag;
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::histogram::Histogram;
+use tracing::warn;
+
+use crate::config::Config;
+use crate::system::ticks;
+
+const READ_INTERVAL: Duration = Duration::from_secs(5);
+/// A plugin that opened the file before it was replaced finishes its line within this time.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(200);
+/// The number of bytes that are read from the file: tens of thousands of calls.
+const MAX_FILE_SIZE: u64 = 1 << 20;
+const COMMANDS: [&str; 5] = ["ADD", "DEL", "CHECK", "GC", "STATUS"];
+const RESULTS: [&str; 2] = ["ok", "error"];
+/// Limits for damaged lines: more and longer names than there are plugins.
+const MAX_PLUGINS: usize = 64;
+const MAX_NAME_LENGTH: usize = 32;
+/// Upper bounds in seconds: ADD takes milliseconds, or seconds if it waits for a lock.
+const BUCKETS: [f64; 10] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 2.5, 10.0];
+
+/// The labels of a histogram.
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+pub struct CallLabels {
+    plugin: String,
+    command: String,
+    result: String,
+}
+
+/// Histograms of call durations in seconds. Clones share their content.
+#[derive(Clone, Debug)]
+pub struct CallDurations(pub Family<CallLabels, Histogram, fn() -> Histogram>);
+
+impl Default for CallDurations {
+    fn default() -> Self {
+        Self(Family::new_with_constructor(|| Histogram::new(BUCKETS)))
+    }
+}
+
+/// Reads the file periodically. If it cannot be created, there are no statistics.
+pub async fn run(config: Config, durations: CallDurations) -> Infallible {
+    let file = config.run_dir.join("cni-calls");
+    if let Err(error) = create(&file) {
+        warn!(file = %file.display(), %error, "cannot create the file for plugin calls: there will be no statistics");
+        return std::future::pending().await;
+    }
+    let mut counter = CallCounter::new(durations);
+    let mut interval = ticks::every(READ_INTERVAL);
+    loop {
+        interval.tick().await;
+        let size = fs::metadata(&file).map(|metadata| metadata.len());
+        if size.as_ref().is_ok_and(|size| *size == 0) {
+            continue;
+        }
+        // The file was deleted.
+        if size.is_err() && create(&file).is_ok() {
+            continue;
+        }
+        match replace_by_empty(&file) {
+            Ok(mut old) => {
+                tokio::time::sleep(WRITE_TIMEOUT).await;
+                let mut bytes = Vec::new();
+                // After an error, the part that could be read is counted.
+                let _ = old.by_ref().take(MAX_FILE_SIZE).read_to_end(&mut bytes);
+                let lines = String::from_utf8_lossy(&bytes);
+                lines.lines().for_each(|line| counter.count(line));
+            }
+            Err(error) => warn!(file = %file.display(), %error, "cannot read plugin calls"),
+        }
+    }
+}
+
+fn create(file: &Path) -> io::Result<()> {
+    File::options()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .custom_flags(OFlag::O_NOFOLLOW.bits())
+        .open(file)?;
+    Ok(())
+}
+
+/// Returns the old file, which no longer has a name. The rename ensures that plugins always find a file.
+fn replace_by_empty(file: &Path) -> io::Result<File> {
+    let old = File::open(file)?;
+    files::replace(file, b"", 0o600, files::Durability::None)?;
+    Ok(old)
+}
+
+/// Counts calls. It limits the number of labels, because each combination uses memory until the daemon ends.
+#[derive(Debug)]
+pub(crate) struct CallCounter {
+    durations: CallDurations,
+    plugins: BTreeSet<String>,
+}
+
+impl CallCounter {
+    pub(crate) fn new(durations: CallDurations) -> Self {
+        Self {
+            durations,
+            plugins: BTreeSet::new(),
+        }
+    }
+
+    /// Counts the call of a line, `PLUGIN COMMAND RESULT MICROSECONDS`. Other lines are ignored.
+    pub(crate) fn count(&mut self, line: &str) {
+        let words: Vec<&str> = line.splitn(5, ' ').collect();
+        let [plugin, command, result, micros] = words[..] else {
+            return;
+        };
+        let Ok(micros) = micros.parse::<u32>() else {
+            return;
+        };
+        if !COMMANDS.contains(&command) || !RESULTS.contains(&result) || !self.is_plugin(plugin) {
+            return;
+        }
+        let labels = CallLabels {
+            plugin: plugin.to_owned(),
+            command: command.to_owned(),
+            result: result.to_owned(),
+        };
+        let histogram = self.durations.0.get_or_create(&labels);
+        histogram.observe(f64::from(micros) / 1e6);
+    }
+
+    /// The number of plugins with a counted call.
+    #[cfg(any(test, feature = "fuzzing"))]
+    pub(crate) fn plugins(&self) -> usize {
+        self.plugins.len()
+    }
+
+    fn is_plugin(&mut self, name: &str) -> bool {
+        if self.plugins.contains(name) {
+            return true;
+        }
+        let is_name = name.bytes().all(|c| c.is_ascii_lowercase() || c == b'-');
+        let is_new = is_name && name.len() <= MAX_NAME_LENGTH && self.plugins.len() < MAX_PLUGINS;
+        is_new && self.plugins.insert(name.to_owned())
+    }
+}

@@ -1,0 +1,49 @@
+//! The file from which `heddle-bridge` reads its response to the CNI command STATUS.
+
+use std::path::PathBuf;
+
+use cni::files::{self, Durability};
+use serde_json::json;
+
+use crate::config::Config;
+use crate::core::conditions::{Condition, Impact};
+use crate::core::health::Verdict;
+use crate::model::Problem;
+
+/// The file. It is below `/run`, so that it survives a restart of the daemon, but not a reboot.
+#[derive(Debug)]
+pub struct StatusFile(PathBuf);
+
+impl StatusFile {
+    /// The file in the configured `run_dir`.
+    pub fn new(config: &Config) -> Self {
+        Self(config.run_dir.join("cni-status"))
+    }
+
+    /// Its path.
+    pub fn path(&self) -> &PathBuf {
+        &self.0
+    }
+
+    /// Writes the response that the CNI specification defines (section STATUS): code 50 if no pod can be added, 51 if existing
+    /// pods have limited connectivity, an empty object otherwise. An unknown verdict keeps the old response.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn write(&self, verdict: &Verdict) -> Result<(), Problem> {
+        let response = match verdict {
+            Verdict::Unknown => return Ok(()),
+            Verdict::Ok => json!({}),
+            Verdict::Failing(Condition { impact, problem }) => {
+                let code = if *impact == Impact::NoTraffic { 51 } else { 50 };
+                json!({"code": code, "msg": problem.to_string()})
+            }
+        };
+        // Readable by runtimes of other users.
+        let response = response.to_string();
+        files::replace(&self.0, response.as_bytes(), 0o644, Durability::None).map_err(|error| {
+            let cause = format!("cannot write the response to the CNI command STATUS: {error}");
+            Problem::new(self.0.display(), cause).with_remedy("free space in \"run_dir\"")
+        })
+    }
+}

@@ -1,0 +1,171 @@
+//! Keeps the conflist and the status file up to date.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+
+use super::conflist::Conflist;
+use super::status_file::StatusFile;
+use crate::config::Config;
+use crate::core::events::{EventDetails, EventKind};
+use crate::core::health::{Health, Verdict};
+use crate::core::{State, publish};
+use crate::membership::Membership;
+use crate::model::{Problem, Severity};
+use crate::overlay::Report;
+use crate::system::ticks;
+
+/// The interval at which the files are checked without another reason.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Whether the runtime has a conflist.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ConflistState {
+    /// Its path, or why there is none.
+    pub path: Result<String, Problem>,
+    /// False until the membership source has reported this node's CIDRs, or that it has none.
+    pub is_determined: bool,
+}
+
+impl Default for ConflistState {
+    fn default() -> Self {
+        Self {
+            path: missing("not written yet: the daemon is starting"),
+            is_determined: false,
+        }
+    }
+}
+
+pub(super) struct FileWriter {
+    state: State,
+    membership: watch::Receiver<Membership>,
+    report: watch::Receiver<Report>,
+    health: watch::Receiver<Health>,
+    conflist: Conflist,
+    status_file: StatusFile,
+    /// The verdict in the status file, or why it cannot be written.
+    written: Result<Verdict, Problem>,
+}
+
+impl FileWriter {
+    pub fn new(config: &Config, state: State) -> Self {
+        Self {
+            membership: state.watch(),
+            report: state.watch(),
+            health: state.watch(),
+            state,
+            conflist: Conflist::new(config),
+            status_file: StatusFile::new(config),
+            written: Ok(Verdict::Unknown),
+        }
+    }
+
+    pub async fn run(mut self) -> Infallible {
+        let mut interval = ticks::every(CHECK_INTERVAL);
+        loop {
+            tokio::select! {
+                Ok(()) = self.membership.changed() => {}
+                Ok(()) = self.report.changed() => {}
+                Ok(()) = self.health.changed() => {}
+                _ = interval.tick() => {}
+            }
+            let is_determined = self.membership.borrow_and_update().is_known;
+            let path = self.update_conflist().await;
+            // No other task runs between these steps, so the plugin never reports an older state than the API.
+            publish(
+                &self.state.output(),
+                ConflistState {
+                    path,
+                    is_determined,
+                },
+            );
+            self.state.update_health();
+            self.update_status_file();
+        }
+    }
+
+    /// Writes, keeps or disables the conflist. Returns its path, or why there is none.
+    async fn update_conflist(&mut self) -> Result<String, Problem> {
+        let path = self.conflist.path().display().to_string();
+        let cidrs = self.membership.borrow().own_cidrs.clone();
+        if cidrs.is_empty() {
+            return missing("not written yet: this node has no pod CIDR");
+        }
+        if !self.membership.borrow().may_assign_addresses {
+            let cause = "disabled: this node must not allocate addresses";
+            if self.conflist.disable()? {
+                let remedy = "`heddle status` shows the problem of its claim; the conflist is enabled again when it is solved";
+                self.record_conflist(Severity::Error, cause, Some(remedy));
+            }
+            return missing(cause);
+        }
+        let mtu = {
+            let report = self.report.borrow_and_update();
+            let is_programmed =
+                report.problems.is_empty() && report.programmed_cidrs.as_ref() == Some(&cidrs);
+            let underlay = report.underlay.as_ref().filter(|_| is_programmed);
+            underlay.map(|underlay| underlay.overlay_mtu())
+        };
+        match mtu {
+            Some(mtu) if !self.conflist.is_current(&cidrs, mtu) => {
+                let conflist = self.conflist.clone();
+                spawn_blocking(move || conflist.write(&cidrs, mtu))
+                    .await
+                    .map_err(|panic| Problem::new("conflist", panic))??;
+                self.record_conflist(Severity::Ok, "written", None);
+            }
+            None if !self.conflist.exists() => {
+                return missing("not written yet: the kernel state is incomplete");
+            }
+            // An existing conflist stays: running pods are not affected, and the runtime needs it for DEL.
+            _ => {}
+        }
+        Ok(path)
+    }
+
+    fn update_status_file(&mut self) {
+        let verdict = self.health.borrow_and_update().addresses.clone();
+        if self.written.as_ref() == Ok(&verdict) && self.status_file.path().is_file() {
+            return;
+        }
+        let written = self.status_file.write(&verdict).map(|()| verdict);
+        if written.as_ref().err() != self.written.as_ref().err() {
+            self.record_write_problem(written.as_ref().err());
+        }
+        self.written = written;
+    }
+
+    fn record_conflist(&self, severity: Severity, text: &str, remedy: Option<&str>) {
+        self.state.events().record(EventDetails {
+            kind: EventKind::Conflist,
+            severity,
+            object: self.conflist.path().display().to_string(),
+            text: text.to_owned(),
+            remedy: remedy.map(str::to_owned),
+        });
+    }
+
+    /// Records that the status file cannot be written, or that it can be written again.
+    fn record_write_problem(&self, problem: Option<&Problem>) {
+        let (severity, text) = match problem {
+            Some(problem) => (
+                Severity::Error,
+                format!("{}: the plugin reports an outdated status", problem.cause),
+            ),
+            None => (Severity::Ok, "written again".to_owned()),
+        };
+        self.state.events().record(EventDetails {
+            kind: EventKind::Problem,
+            severity,
+            object: self.status_file.path().display().to_string(),
+            text,
+            remedy: problem.and_then(|problem| problem.remedy.clone()),
+        });
+    }
+}
+
+fn missing(cause: &str) -> Result<String, Problem> {
+    Err(Problem::new("conflist", cause))
+}

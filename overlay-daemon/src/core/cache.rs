@@ -1,0 +1,84 @@
+//! A copy on disk of what a server has reported, so that a rebooted node works while that server is unreachable.
+
+use std::io::{BufWriter, Write};
+use std::marker::PhantomData;
+use std::path::PathBuf;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tracing::warn;
+
+use super::State;
+use super::state_files::{self, PendingWrites};
+
+/// A JSON file with a value of type `T`.
+#[derive(Debug)]
+pub struct Cache<T> {
+    path: PathBuf,
+    consequence: &'static str,
+    writes: PendingWrites,
+    value: PhantomData<fn(T) -> T>,
+}
+
+impl<T: Serialize + DeserializeOwned + Send + 'static> Cache<T> {
+    /// `consequence` completes the warning if the file cannot be written.
+    pub fn new(state: &State, path: PathBuf, consequence: &'static str) -> Self {
+        Self {
+            path,
+            consequence,
+            writes: state.shared(),
+            value: PhantomData,
+        }
+    }
+
+    /// Reads the file of an earlier daemon. A damaged file is ignored, because the server has the same data.
+    pub fn load(&self) -> Option<T> {
+        let bytes = std::fs::read(&self.path).ok()?;
+        serde_json::from_slice(&bytes)
+            .inspect_err(|error| warn!("{} is damaged and ignored: {error}", self.path.display()))
+            .ok()
+    }
+
+    /// Has the value written within two seconds or at exit, unless a newer one replaces it. Does not block.
+    pub fn store(&self, value: T) {
+        self.store_with(|| Some(value));
+    }
+
+    /// As [`Self::store`], for a value that is expensive to copy: the writing thread calls `value`. `None` leaves the file as it is.
+    pub fn store_with(&self, value: impl FnOnce() -> Option<T> + Send + 'static) {
+        let (path, consequence) = (self.path.clone(), self.consequence);
+        let job = move || {
+            let Some(value) = value() else { return };
+            let written = state_files::replace(&path, |file| {
+                let mut file = BufWriter::new(file);
+                serde_json::to_writer(&mut file, &value)?;
+                file.flush()
+            });
+            if let Err(error) = written {
+                warn!("cannot write {}: {error}: {consequence}", path.display());
+            }
+        };
+        self.writes.set(self.path.clone(), Box::new(job));
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::core::{Context, Exit};
+
+    #[tokio::test]
+    async fn the_latest_value_is_on_disk_after_the_exit() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut context = Context::new(Config::default(), &[]);
+        let cache = || Cache::new(&context.state, directory.path().join("new/cache"), "");
+        let (writer, reader) = (cache(), cache());
+        writer.store(1);
+        context.at_exit(async move { writer.store(2) });
+        assert_eq!(reader.load(), None);
+        context.exit(Exit::Stop).await;
+        assert_eq!(reader.load(), Some(2));
+    }
+}

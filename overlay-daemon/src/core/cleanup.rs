@@ -1,0 +1,49 @@
+//! The results of `heddle cleanup`, which continues after a failed step.
+
+use std::path::Path;
+use std::{fs, io};
+
+use crate::model::Problem;
+
+/// What has been removed, and what could not be.
+#[derive(Debug, Default)]
+pub struct Cleanup {
+    /// The removed objects, for the operator.
+    pub removed: Vec<String>,
+    /// The failed steps.
+    pub problems: Vec<Problem>,
+}
+
+impl Cleanup {
+    /// Records the result of a step: whether `object` existed.
+    pub fn record(&mut self, object: impl ToString, existed: Result<bool, impl Into<Problem>>) {
+        match existed {
+            Ok(true) => self.removed.push(object.to_string()),
+            Ok(false) => {}
+            Err(error) => self.problems.push(error.into()),
+        }
+    }
+
+    /// Removes a directory with its content. A mount point remains, but is empty.
+    pub fn remove_directory(&mut self, directory: &Path) {
+        let existed = remove_directory(directory).map_err(|error| {
+            let cause = format!("cannot remove the directory: {error}");
+            Problem::new(directory.display(), cause)
+        });
+        self.record(directory.display(), existed);
+    }
+}
+
+fn remove_directory(directory: &Path) -> io::Result<bool> {
+    match fs::remove_dir_all(directory) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
+            match fs::read_dir(directory)?.next() {
+                None => Ok(true),
+                Some(_) => Err(error),
+            }
+        }
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,65 @@
+//! What is wrong with this node at one moment. The node is ready if and only if no feature reports a problem.
+//!
+//! A fault of another node, or one without an effect on new pods, is a warning.
+
+use crate::model::Problem;
+use crate::status::Warning;
+
+/// The effect of a problem. Each one includes the previous ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Impact {
+    /// New pods should start elsewhere: the node is not ready, and its Node is `NetworkUnavailable`. CNI STATUS succeeds, because kubelet
+    /// would otherwise report the Node as `NotReady`, which takes the running pods out of their Services.
+    NoNewPods,
+    /// The plugins must not assign addresses: STATUS and ADD fail.
+    NoAddresses,
+    /// Running pods are cut off: their routes are withdrawn.
+    NoTraffic,
+}
+
+/// A problem with its effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Condition {
+    /// What does not work.
+    pub impact: Impact,
+    /// Why not.
+    pub problem: Problem,
+}
+
+/// The reports of all features.
+#[derive(Clone, Debug, Default)]
+pub struct Conditions {
+    pub(super) problems: Vec<Condition>,
+    pub(super) warnings: Vec<Warning>,
+    /// The worst impact that a starting feature cannot rule out yet.
+    pub(super) unknown: Option<Impact>,
+}
+
+impl Conditions {
+    /// Reports problems of this node.
+    pub fn fail(&mut self, impact: Impact, problems: impl IntoIterator<Item = Problem>) {
+        let condition = |problem| Condition { impact, problem };
+        self.problems.extend(problems.into_iter().map(condition));
+    }
+
+    /// Reports what the operator should know, although the node is ready.
+    pub fn warn(&mut self, warnings: impl IntoIterator<Item = Warning>) {
+        self.warnings.extend(warnings);
+    }
+
+    /// Reports that a starting feature does not know yet whether it has such a problem. The node is not ready, but what an earlier daemon
+    /// has published stays valid, so that a restart disturbs nothing.
+    pub fn wait(&mut self, impact: Impact) {
+        self.unknown = self.unknown.max(Some(impact));
+    }
+
+    /// Whether new pods can start and running ones are connected.
+    pub fn is_ready(&self) -> bool {
+        self.problems.is_empty() && self.unknown.is_none()
+    }
+
+    /// The problems, in the order of the features.
+    pub fn problems(&self) -> impl Iterator<Item = &Problem> {
+        self.problems.iter().map(|condition| &condition.problem)
+    }
+}

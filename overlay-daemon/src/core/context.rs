@@ -1,0 +1,169 @@
+//! The tasks of the daemon, from their start to its exit.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::thread;
+use std::time::Duration;
+
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use super::state_files::PendingWrites;
+use super::{Feature, State};
+use crate::config::Config;
+use crate::model::Problem;
+use crate::status::Status;
+use crate::system::ticks;
+
+/// The DaemonSet allows five seconds for the exit, which includes the last write of the caches.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time between a change and the comparison of the status. Changes that are reverted within it cause no event.
+const COMPARISON_DELAY: Duration = Duration::from_secs(1);
+/// With more than 1,000 peers the delay is longer, because a comparison blocks the other tasks for about a microsecond per peer.
+const DELAY_PER_PEER: Duration = Duration::from_millis(1);
+
+/// Why the process ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// It has received SIGTERM or SIGINT, or cannot continue.
+    Stop,
+    /// It replaces itself by a daemon with another configuration.
+    Reload,
+}
+
+/// What a feature starts with.
+#[derive(Debug)]
+pub struct Context {
+    /// The configuration. A feature switches off what this host cannot do, for itself and the later features.
+    pub config: Config,
+    /// The data of all features.
+    pub state: State,
+    tasks: JoinSet<Result<(), Problem>>,
+    /// Signals a change of any tracked output.
+    changes: watch::Sender<()>,
+}
+
+impl Context {
+    /// A context in which none of the features has started.
+    pub fn new(config: Config, features: &'static [&'static dyn Feature]) -> Self {
+        let mut context = Self {
+            state: State::new(&config, features),
+            config,
+            tasks: JoinSet::new(),
+            changes: watch::Sender::default(),
+        };
+        let (state, changes) = (context.state.clone(), context.changes.clone());
+        context.spawn_endless(update_health(state.clone(), changes.subscribe()));
+        context.spawn_endless(record_events(state.clone(), changes.subscribe()));
+        context.spawn_endless(state.shared::<PendingWrites>().run());
+        context
+    }
+
+    /// Runs a task on the thread that the features share, after all of them have started. It must not block. Its error ends the daemon.
+    pub fn spawn(&mut self, task: impl Future<Output = Result<(), Problem>> + Send + 'static) {
+        self.tasks.spawn(task);
+    }
+
+    /// As [`Self::spawn`], for a task that cannot fail.
+    pub fn spawn_endless(&mut self, task: impl Future<Output = Infallible> + Send + 'static) {
+        self.spawn(async move { match task.await {} });
+    }
+
+    /// Runs a task with deadlines on its own thread, together with the tasks that it spawns.
+    ///
+    /// # Errors
+    /// If the thread cannot be created.
+    pub fn spawn_thread(
+        &mut self,
+        name: &'static str,
+        task: impl Future<Output = Infallible> + Send + 'static,
+    ) -> Result<(), Problem> {
+        let failed = |error| Problem::new(name, format!("cannot start: {error}"));
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(failed)?;
+        let (is_running, ended) = oneshot::channel::<Infallible>();
+        thread::Builder::new()
+            .name(name.into())
+            .spawn(move || is_running.send(runtime.block_on(task)))
+            .map_err(failed)?;
+        self.spawn(async move {
+            let Err(_) = ended.await;
+            Err(Problem::new(name, "the thread has ended"))
+        });
+        Ok(())
+    }
+
+    /// Runs a task when the daemon is about to exit or to reload, while the other tasks still run.
+    pub fn at_exit(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        let mut guard = self.state.exit_guard();
+        self.spawn(async move {
+            guard.requested().await;
+            task.await;
+            drop(guard);
+            Ok(())
+        });
+    }
+
+    /// Evaluates conditions and events again after each change of an output.
+    pub fn track<T: Default + Send + Sync + 'static>(&mut self) {
+        let (mut output, changes) = (self.state.watch::<T>(), self.changes.clone());
+        self.spawn(async move {
+            while output.changed().await.is_ok() {
+                changes.send_replace(());
+            }
+            Ok(())
+        });
+    }
+
+    /// Waits until a task fails.
+    pub async fn failure(&mut self) -> Problem {
+        while let Some(ended) = self.tasks.join_next().await {
+            match ended {
+                Ok(Ok(())) => {}
+                Ok(Err(problem)) => return problem,
+                Err(panic) => return Problem::new("daemon", panic),
+            }
+        }
+        pending().await
+    }
+
+    /// Lets the features finish, and writes the caches.
+    pub async fn exit(self, exit: Exit) {
+        if timeout(EXIT_TIMEOUT, self.state.exit(exit)).await.is_err() {
+            warn!("exiting although a task has not finished");
+        }
+        self.state.shared::<PendingWrites>().flush().await;
+    }
+}
+
+async fn update_health(state: State, mut changes: watch::Receiver<()>) -> Infallible {
+    loop {
+        let deadline = state.update_health();
+        tokio::select! {
+            Ok(()) = changes.changed() => {}
+            () = ticks::until(deadline) => {}
+        }
+    }
+}
+
+/// Composing a status of thousands of peers is expensive, so this happens only after a change.
+async fn record_events(state: State, mut changes: watch::Receiver<()>) -> Infallible {
+    let mut previous = Status::default();
+    while changes.changed().await.is_ok() {
+        let delay = DELAY_PER_PEER.mul_f64(previous.peers.len() as f64);
+        sleep(delay.max(COMPARISON_DELAY)).await;
+        changes.mark_unchanged();
+        let status = state.status();
+        // The initial values of the outputs are not events.
+        if status.passes > 0 {
+            let events = state.events_between(&previous, &status);
+            state.events().record_all(events);
+            previous = status;
+        }
+    }
+    pending().await
+}

@@ -1,0 +1,202 @@
+//! Events: changes of the node's state, each with the affected object and, for problems, the remedy.
+
+mod cause;
+mod conditions;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+pub(super) use self::conditions::of_conditions;
+use super::Metrics;
+use crate::model::Severity;
+
+/// The number of events that the daemon keeps.
+const MAX_EVENTS: usize = 200;
+
+/// An event with the time at which it occurred.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct Event {
+    /// Identifies the event until the daemon is restarted. A repeated event keeps it.
+    #[serde(default)]
+    pub id: u64,
+    /// The id of the event that explains this one, if it is an effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<u64>,
+    /// The time of the last occurrence, in UTC (RFC 3339).
+    #[cfg_attr(feature = "schemas", schemars(with = "String"))]
+    pub at: Timestamp,
+    /// The number of occurrences since the event was first kept.
+    pub count: u64,
+    /// What happened.
+    #[serde(flatten)]
+    pub details: EventDetails,
+}
+
+/// What happened to which object.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct EventDetails {
+    /// The kind of event.
+    pub kind: EventKind,
+    /// Whether the event is a problem.
+    #[serde(rename = "verdict")]
+    pub severity: Severity,
+    /// The affected object: a node, a file, or a kind of kernel object.
+    pub object: String,
+    /// What happened to it.
+    pub text: String,
+    /// What to do about it, as a command where there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remedy: Option<String>,
+}
+
+/// Kinds of events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum EventKind {
+    /// The daemon started.
+    Daemon,
+    /// The node became ready or not ready.
+    Health,
+    /// A problem occurred or was resolved.
+    Problem,
+    /// The conflist was written or disabled.
+    Conflist,
+    /// The node's pod CIDRs changed.
+    PodCidrs,
+    /// The node's underlay addresses or its overlay MTU changed.
+    Underlay,
+    /// Kernel objects were written.
+    Kernel,
+    /// A peer was added.
+    PeerAppeared,
+    /// A peer was removed.
+    PeerGone,
+    /// The state of a peer changed.
+    PeerState,
+    /// The path to a peer changed.
+    PeerPath,
+    /// A session with a BGP peer was established or has ended.
+    BgpSession,
+}
+
+/// The last events, and the number of events by kind. Clones share their content.
+#[derive(Clone, Debug, Default)]
+pub struct EventLog(watch::Sender<Ring>);
+
+#[derive(Debug, Default)]
+struct Ring {
+    events: VecDeque<Event>,
+    counts: BTreeMap<EventKind, u64>,
+    last_id: u64,
+}
+
+impl EventLog {
+    /// Logs and keeps an event.
+    pub fn record(&self, details: EventDetails) {
+        self.record_all(vec![details]);
+    }
+
+    /// Logs and keeps events that were noticed at the same time, causes before their effects. A repeated event is counted and moved
+    /// to the end, so that an unstable peer does not displace all other events.
+    pub fn record_all(&self, events: Vec<EventDetails>) {
+        for event in &events {
+            let (object, remedy) = (&event.object, event.remedy.as_deref());
+            match event.severity {
+                Severity::Error => warn!(object, remedy, "{}", event.text),
+                Severity::Ok | Severity::Warning => info!(object, remedy, "{}", event.text),
+            }
+        }
+        if !events.is_empty() {
+            let now = Timestamp::now();
+            self.0.send_modify(|ring| {
+                for event in events {
+                    ring.add(event, now);
+                }
+            });
+        }
+    }
+
+    /// The kept events, oldest first.
+    pub fn recent(&self) -> Vec<Event> {
+        self.0.borrow().events.iter().cloned().collect()
+    }
+
+    /// The number of events of each kind since the daemon started.
+    pub fn counts(&self) -> BTreeMap<EventKind, u64> {
+        self.0.borrow().counts.clone()
+    }
+
+    pub(super) fn add_metrics(&self, metrics: &mut Metrics) {
+        let counts = self.counts().into_iter().map(|(kind, count)| {
+            // The label is the name of the kind in JSON.
+            let name = serde_json::to_value(kind).unwrap_or_default();
+            (name.as_str().unwrap_or_default().to_owned(), count)
+        });
+        metrics.counters("events", "Events of the daemon by kind", "kind", counts);
+    }
+}
+
+impl Ring {
+    fn add(&mut self, details: EventDetails, at: Timestamp) {
+        *self.counts.entry(details.kind).or_default() += 1;
+        let index = self
+            .events
+            .iter()
+            .position(|event| event.details == details);
+        let previous = index.and_then(|index| self.events.remove(index));
+        let (id, count) = match previous {
+            Some(event) => (event.id, event.count + 1),
+            None => {
+                self.last_id += 1;
+                (self.last_id, 1)
+            }
+        };
+        // An event is not an effect of its own effects.
+        let cause = cause::of(&details, at, &self.events).filter(|cause| *cause != id);
+        self.events.push_back(Event {
+            id,
+            cause,
+            at,
+            count,
+            details,
+        });
+        if self.events.len() > MAX_EVENTS {
+            self.events.pop_front();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_events_are_counted_and_the_oldest_are_dropped() {
+        let mut ring = Ring::default();
+        let unreachable = |object: String| EventDetails {
+            kind: EventKind::PeerState,
+            severity: Severity::Error,
+            object,
+            text: "unreachable".into(),
+            remedy: None,
+        };
+        for n in 0..2 * MAX_EVENTS {
+            ring.add(unreachable("unstable".into()), Timestamp::UNIX_EPOCH);
+            ring.add(unreachable(format!("n{n}")), Timestamp::UNIX_EPOCH);
+        }
+        assert_eq!(ring.events.len(), MAX_EVENTS);
+        assert_eq!(ring.counts[&EventKind::PeerState], 4 * MAX_EVENTS as u64);
+        let unstable = &ring.events[MAX_EVENTS - 2];
+        assert_eq!(
+            (&*unstable.details.object, unstable.count),
+            ("unstable", 400)
+        );
+    }
+}

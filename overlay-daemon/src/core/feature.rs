@@ -1,0 +1,62 @@
+//! The entry point of a feature. `docs/howto/add-a-feature.md` shows its use.
+
+use axum::Router;
+
+use super::conditions::Conditions;
+use super::events::EventDetails;
+use super::{Cleanup, Context, Metrics, State};
+use crate::config::Config;
+use crate::model::Problem;
+use crate::status::Status;
+
+/// A feature of the daemon. Its data are in the [`State`], where they have their default values while the feature is off.
+#[allow(unused_variables, reason = "the default methods do nothing")]
+pub trait Feature: Sync + std::fmt::Debug {
+    /// Starts the tasks and threads, if the configuration enables the feature.
+    ///
+    /// # Errors
+    /// If the daemon must not run without the feature.
+    fn start(&self, context: &mut Context) -> Result<(), Error>;
+
+    /// Adds problems and warnings. It is called after each change of a [tracked](Context::track) output, so its cost must not depend on
+    /// the size of the cluster.
+    fn conditions(&self, state: &State, conditions: &mut Conditions) {}
+
+    /// Fills its fields of the status document. Those of earlier features are already there.
+    fn status(&self, state: &State, status: &mut Status) {}
+
+    /// The events between two status documents, causes before their effects.
+    fn events(&self, old: &Status, new: &Status) -> Vec<EventDetails> {
+        Vec::new()
+    }
+
+    /// Adds the current values of its metrics.
+    fn metrics(&self, state: &State, status: &Status, metrics: &mut Metrics) {}
+
+    /// Its HTTP routes on the Unix socket, which only root can use.
+    fn routes(&self) -> Router<State> {
+        Router::new()
+    }
+
+    /// Checks that `heddle cleanup` does no harm. Changes nothing.
+    ///
+    /// # Errors
+    /// Why nothing may be removed.
+    fn check_cleanup(&self, config: &Config) -> Result<(), Problem> {
+        Ok(())
+    }
+
+    /// Removes what the feature has created outside `state_dir` and `run_dir`, with this or an earlier configuration.
+    fn cleanup(&self, config: &Config, cleanup: &mut Cleanup) {}
+}
+
+/// Why the daemon cannot start or continue.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The configuration conflicts with the network of this host.
+    #[error("{0}")]
+    Configuration(Problem),
+    /// Something is missing on this host: privileges, a port, a kernel feature, disk space.
+    #[error(transparent)]
+    Host(#[from] Problem),
+}

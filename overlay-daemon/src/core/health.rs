@@ -1,0 +1,174 @@
+//! The [conditions](super::conditions) as other programs get them: without problems that end before anybody should react.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::conditions::{Condition, Conditions, Impact};
+
+/// A verdict for each [`Impact`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Health {
+    /// Whether new pods should start here: for the Node's condition and the service manager.
+    pub new_pods: Verdict,
+    /// Whether the plugins may assign addresses: for CNI STATUS.
+    pub addresses: Verdict,
+    /// Whether running pods are connected: for announced routes.
+    pub traffic: Verdict,
+}
+
+/// Whether something works.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Verdict {
+    /// Not determined yet: the last published value stays valid.
+    #[default]
+    Unknown,
+    /// It works.
+    Ok,
+    /// It does not, for this reason.
+    Failing(Condition),
+}
+
+/// Derives the health from the conditions over time.
+#[derive(Debug, Default)]
+pub(super) struct HealthTracker {
+    /// When the current problems of each impact count.
+    due: BTreeMap<Impact, Instant>,
+    health: Health,
+}
+
+impl HealthTracker {
+    /// The health of a running daemon.
+    pub fn update(&mut self, conditions: &Conditions, now: Instant) -> Health {
+        let due = |impact| *self.due.get(&impact).unwrap_or(&(now + delay(impact)));
+        self.due = conditions
+            .problems
+            .iter()
+            .map(|condition| (condition.impact, due(condition.impact)))
+            .collect();
+        let verdict = |threshold, previous| self.verdict(conditions, threshold, previous, now);
+        self.health = Health {
+            new_pods: verdict(Impact::NoNewPods, &self.health.new_pods),
+            addresses: verdict(Impact::NoAddresses, &self.health.addresses),
+            traffic: verdict(Impact::NoTraffic, &self.health.traffic),
+        };
+        self.health.clone()
+    }
+
+    /// The last health of a daemon that exits. What keeps new pods from starting counts at once, because nobody can report it later.
+    pub fn finish(&mut self, conditions: &Conditions) -> Health {
+        let mut problems = conditions.problems.iter();
+        if let Some(last) = problems.rfind(|condition| condition.impact == Impact::NoNewPods) {
+            self.health.new_pods = Verdict::Failing(last.clone());
+        }
+        self.health.clone()
+    }
+
+    /// When the health can change without a change of the conditions.
+    pub fn next_change(&self, now: Instant) -> Option<Instant> {
+        self.due.values().copied().filter(|due| *due > now).min()
+    }
+
+    fn verdict(
+        &self,
+        conditions: &Conditions,
+        threshold: Impact,
+        previous: &Verdict,
+        now: Instant,
+    ) -> Verdict {
+        if conditions.unknown >= Some(threshold) {
+            return Verdict::Unknown;
+        }
+        let relevant = || {
+            let problems = conditions.problems.iter();
+            problems.filter(|condition| condition.impact >= threshold)
+        };
+        let due = relevant()
+            .filter(|condition| self.due[&condition.impact] <= now)
+            .min_by_key(|condition| delay(condition.impact));
+        match due {
+            Some(condition) => Verdict::Failing(condition.clone()),
+            None if relevant().next().is_some() => previous.clone(),
+            None => Verdict::Ok,
+        }
+    }
+}
+
+/// How long a problem must last.
+fn delay(impact: Impact) -> Duration {
+    match impact {
+        // A wrong address cannot be taken back.
+        Impact::NoAddresses => Duration::ZERO,
+        // The overlay repairs most faults within a second.
+        Impact::NoTraffic => Duration::from_secs(3),
+        // Longer than a starting daemon needs to list the objects of the API server, or to read its copy.
+        Impact::NoNewPods => Duration::from_secs(10),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::Problem;
+
+    fn with(impact: Impact) -> Conditions {
+        let mut conditions = Conditions::default();
+        conditions.fail(impact, [Problem::new("object", "broken")]);
+        conditions
+    }
+
+    fn failing(health: &Health) -> [bool; 3] {
+        [&health.new_pods, &health.addresses, &health.traffic]
+            .map(|verdict| matches!(verdict, Verdict::Failing(_)))
+    }
+
+    #[test]
+    fn a_lasting_problem_fails_the_verdicts_up_to_its_impact() {
+        for (impact, expected) in [
+            (Impact::NoNewPods, [true, false, false]),
+            (Impact::NoAddresses, [true, true, false]),
+            (Impact::NoTraffic, [true, true, true]),
+        ] {
+            let (mut tracker, now) = (HealthTracker::default(), Instant::now());
+            tracker.update(&with(impact), now);
+            let later = tracker.next_change(now).unwrap_or(now);
+            assert_eq!(failing(&tracker.update(&with(impact), later)), expected);
+            assert_eq!(tracker.next_change(later), None);
+            let solved = tracker.update(&Conditions::default(), later);
+            assert_eq!(solved.new_pods, Verdict::Ok);
+        }
+    }
+
+    #[test]
+    fn short_problems_do_not_add_up() {
+        let (mut tracker, start) = (HealthTracker::default(), Instant::now());
+        let healthy = tracker.update(&Conditions::default(), start);
+        for round in 0..10 {
+            let now = start + Duration::from_secs(2 * round);
+            assert_eq!(tracker.update(&with(Impact::NoTraffic), now), healthy);
+            tracker.update(&Conditions::default(), now + Duration::from_secs(1));
+        }
+    }
+
+    #[test]
+    fn a_starting_feature_leaves_only_its_own_verdicts_open() {
+        let mut conditions = with(Impact::NoAddresses);
+        conditions.wait(Impact::NoAddresses);
+        let expected = Health {
+            traffic: Verdict::Ok,
+            ..Health::default()
+        };
+        let health = HealthTracker::default().update(&conditions, Instant::now());
+        assert_eq!(health, expected);
+    }
+
+    #[test]
+    fn an_exit_reports_at_once_that_no_pod_can_start_but_no_short_fault() {
+        let mut tracker = HealthTracker::default();
+        let healthy = tracker.update(&Conditions::default(), Instant::now());
+        assert_eq!(tracker.finish(&with(Impact::NoTraffic)), healthy);
+        let health = tracker.finish(&with(Impact::NoNewPods));
+        assert_eq!(failing(&health), [true, false, false]);
+    }
+}

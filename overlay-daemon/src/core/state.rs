@@ -1,0 +1,196 @@
+//! The data that features share, and what the daemon reports about all of them.
+
+use std::any::{Any, TypeId};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use axum::Router;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+
+use super::conditions::Conditions;
+use super::events::{self, EventDetails, EventLog};
+use super::health::{Health, HealthTracker};
+use super::ports::UnavailablePorts;
+use super::{Exit, Feature, Metrics};
+use crate::config::Config;
+use crate::status::Status;
+
+/// The state of the daemon: one value for each type. Clones share it.
+#[derive(Clone, Debug)]
+pub struct State(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    node: String,
+    network: String,
+    features: &'static [&'static dyn Feature],
+    values: Mutex<HashMap<TypeId, Box<dyn Any + Send>>>,
+    health: Mutex<HealthTracker>,
+    exit: watch::Sender<Option<Exit>>,
+}
+
+impl State {
+    /// The state before any feature has started.
+    pub fn new(config: &Config, features: &'static [&'static dyn Feature]) -> Self {
+        Self(Arc::new(Inner {
+            node: config.node_name.clone(),
+            network: config.network.clone(),
+            features,
+            values: Mutex::default(),
+            health: Mutex::default(),
+            exit: watch::Sender::default(),
+        }))
+    }
+
+    /// The name of the CNI network.
+    pub fn network(&self) -> &str {
+        &self.0.network
+    }
+
+    /// The one value of a type whose clones share their content. Its first user creates it, so the order of the features does not matter.
+    pub fn shared<T: Clone + Default + Send + 'static>(&self) -> T {
+        let mut values = self.0.values.lock().unwrap_or_else(PoisonError::into_inner);
+        values
+            .entry(TypeId::of::<T>())
+            .or_insert_with(|| Box::new(T::default()))
+            .downcast_ref()
+            .cloned()
+            .unwrap_or_default()
+    }
+
+    /// Where a feature publishes its output of this type.
+    pub fn output<T: Default + Send + Sync + 'static>(&self) -> watch::Sender<T> {
+        self.shared()
+    }
+
+    /// Follows an output. The current value counts as a change.
+    pub fn watch<T: Default + Send + Sync + 'static>(&self) -> watch::Receiver<T> {
+        let mut receiver = self.output().subscribe();
+        receiver.mark_changed();
+        receiver
+    }
+
+    /// Makes the caller the receiver of all messages of this type.
+    pub fn open_queue<T: Send + 'static>(&self, capacity: usize) -> mpsc::Receiver<T> {
+        let (sender, receiver) = mpsc::channel(capacity);
+        self.shared::<Arc<OnceLock<_>>>().get_or_init(|| sender);
+        receiver
+    }
+
+    /// The queue for messages of this type. It is closed if no feature has opened it.
+    pub fn queue<T: Send + 'static>(&self) -> mpsc::Sender<T> {
+        let opened = self.shared::<Arc<OnceLock<_>>>().get().cloned();
+        opened.unwrap_or_else(|| mpsc::channel(1).0)
+    }
+
+    /// The recent events.
+    pub fn events(&self) -> EventLog {
+        self.shared()
+    }
+
+    /// The ports that other processes hold.
+    pub fn ports(&self) -> UnavailablePorts {
+        self.shared()
+    }
+
+    /// Whether the daemon is about to exit, possibly for good. A reload does not count.
+    pub fn is_stopping(&self) -> bool {
+        *self.0.exit.borrow() == Some(Exit::Stop)
+    }
+
+    /// Delays the exit or the reload of the daemon until the guard is dropped, for a few seconds at most.
+    pub fn exit_guard(&self) -> ExitGuard {
+        ExitGuard(self.0.exit.subscribe())
+    }
+
+    /// Notifies the guards, and waits until all have been dropped.
+    pub(super) async fn exit(&self, exit: Exit) {
+        self.0.exit.send_replace(Some(exit));
+        self.update_health();
+        self.0.exit.closed().await;
+    }
+
+    /// The current conditions.
+    pub fn conditions(&self) -> Conditions {
+        let mut conditions = Conditions::default();
+        for feature in self.0.features {
+            feature.conditions(self, &mut conditions);
+        }
+        conditions.warn(self.ports().warnings());
+        conditions
+    }
+
+    /// Publishes the output [`Health`] for the current conditions. Returns when it has to be updated at the latest.
+    pub fn update_health(&self) -> Option<Instant> {
+        let (conditions, now) = (self.conditions(), Instant::now());
+        let mut tracker = self.0.health.lock().unwrap_or_else(PoisonError::into_inner);
+        let health = if self.is_stopping() {
+            tracker.finish(&conditions)
+        } else {
+            tracker.update(&conditions, now)
+        };
+        super::publish(&self.output::<Health>(), health);
+        tracker.next_change(now)
+    }
+
+    /// The current status document.
+    pub fn status(&self) -> Status {
+        let conditions = self.conditions();
+        let mut status = Status {
+            node: self.0.node.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            ready: conditions.is_ready(),
+            problems: conditions.problems().map(ToString::to_string).collect(),
+            node_problems: conditions.problems().cloned().collect(),
+            warnings: conditions.warnings,
+            ..Status::default()
+        };
+        for feature in self.0.features {
+            feature.status(self, &mut status);
+        }
+        status
+    }
+
+    /// The events between two documents, causes before their effects. The state before the start is `Status::default()`.
+    pub fn events_between(&self, old: &Status, new: &Status) -> Vec<EventDetails> {
+        let features = self.0.features.iter();
+        features
+            .flat_map(|feature| feature.events(old, new))
+            .chain(events::of_conditions(old, new))
+            .collect()
+    }
+
+    /// All metrics as text.
+    pub fn metrics(&self, status: &Status) -> String {
+        let mut metrics = Metrics::new();
+        let help = "1 if new pods can start and running ones are connected, otherwise 0";
+        metrics.gauge("ready", help, status.ready);
+        let help = "Number of problems in heddle status";
+        metrics.gauge("problems", help, status.problems.len());
+        self.events().add_metrics(&mut metrics);
+        for feature in self.0.features {
+            feature.metrics(self, status, &mut metrics);
+        }
+        metrics.into_text()
+    }
+
+    /// The HTTP routes of all features.
+    pub fn routes(&self) -> Router<Self> {
+        let routes = self.0.features.iter().map(|feature| feature.routes());
+        routes.fold(Router::new(), Router::merge)
+    }
+}
+
+/// See [`State::exit_guard`].
+#[derive(Debug)]
+pub struct ExitGuard(watch::Receiver<Option<Exit>>);
+
+impl ExitGuard {
+    /// Returns when the daemon wants to exit. All tasks still run.
+    pub async fn requested(&mut self) {
+        if self.0.wait_for(Option::is_some).await.is_err() {
+            std::future::pending().await
+        }
+    }
+}

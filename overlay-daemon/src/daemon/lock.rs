@@ -1,0 +1,36 @@
+//! Only one daemon can use a run directory.
+
+use std::fs::{self, File, TryLockError};
+use std::os::unix::fs::OpenOptionsExt;
+
+use nix::fcntl::OFlag;
+
+use crate::config::Config;
+use crate::model::Problem;
+
+/// Processes without privileges must not be able to open the file: flock(2) requires no write access, so they could keep the
+/// daemon from starting.
+pub(super) fn lock(config: &Config) -> Result<File, Problem> {
+    let path = config.run_dir.join("lock");
+    let failed = |error: std::io::Error| {
+        let problem = Problem::new(path.display(), format!("cannot lock the file: {error}"));
+        problem.with_remedy("run as root, or set \"run_dir\"")
+    };
+    fs::create_dir_all(&config.run_dir).map_err(failed)?;
+    let file = File::options()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .custom_flags((OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits())
+        .open(&path)
+        .map_err(failed)?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(Problem::new(
+            path.display(),
+            "another heddle daemon is running and holds this lock",
+        )),
+        Err(TryLockError::Error(error)) => Err(failed(error)),
+    }
+}

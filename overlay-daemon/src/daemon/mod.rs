@@ -1,0 +1,96 @@
+//! `heddle daemon` and `heddle cleanup`. They know the features only by their entry points.
+
+pub mod cleanup;
+#[cfg(test)]
+mod event_tests;
+mod lock;
+#[cfg(test)]
+mod metrics_tests;
+pub mod paths;
+pub mod service_manager;
+
+use nix::sys::resource::{Resource, setrlimit};
+use tokio::signal::unix::{SignalKind, signal};
+use tracing::info;
+
+use crate::config::Config;
+use crate::core::events::{EventDetails, EventKind, EventLog};
+use crate::core::{Context, Error, Exit, Feature};
+use crate::model::{Problem, Severity};
+
+/// In the order of their start, and of their problems in the status: causes before effects. Cleanup uses the reverse order.
+pub(crate) const FEATURES: &[&dyn Feature] = &[
+    &crate::membership::MembershipFeature,
+    &crate::overlay::Overlay,
+    &crate::fast_path::FastPathFeature,
+    &crate::cni::Cni,
+    &crate::policy::Policy,
+    &crate::bgp::BgpFeature,
+    &crate::diagnostics::Diagnostics,
+    &crate::api::Api,
+];
+
+/// Runs the daemon until SIGTERM or SIGINT, or until `reload` returns. The kernel objects, the conflist and the claim stay in place.
+///
+/// # Errors
+/// If the daemon cannot start or continue.
+pub async fn run(
+    config: Config,
+    reload: impl Future<Output = std::io::Result<()>>,
+) -> Result<Exit, Error> {
+    // The memory contains keys. Lowering this limit does not fail.
+    let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
+    paths::check_directories(&config)?;
+    paths::check_credentials(&config)?;
+    let _lock = lock::lock(&config)?;
+    let mut context = Context::new(config, FEATURES);
+    for feature in FEATURES {
+        feature.start(&mut context)?;
+    }
+    record_start(&context.config, &context.state.events());
+    context.spawn_endless(service_manager::report_health(context.state.watch()));
+    let result = tokio::select! {
+        problem = context.failure() => Err(problem),
+        result = termination() => result.map(|()| Exit::Stop).map_err(signal_problem),
+        result = reload => result.map(|()| Exit::Reload).map_err(signal_problem),
+    };
+    context.exit(result.clone().unwrap_or(Exit::Stop)).await;
+    Ok(result?)
+}
+
+async fn termination() -> std::io::Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let signal = tokio::select! {
+        _ = terminate.recv() => "SIGTERM",
+        _ = interrupt.recv() => "SIGINT",
+    };
+    info!(signal, "exiting: pods keep their connectivity");
+    Ok(())
+}
+
+fn signal_problem(error: std::io::Error) -> Problem {
+    Problem::new("signal handler", error)
+}
+
+fn record_start(config: &Config, events: &EventLog) {
+    events.record(EventDetails {
+        kind: EventKind::Daemon,
+        severity: Severity::Ok,
+        object: config.node_name.clone(),
+        text: format!("heddle {} started", env!("CARGO_PKG_VERSION")),
+        remedy: None,
+    });
+    if let Some(file) = &config.exposed {
+        let file = file.display().to_string();
+        events.record(EventDetails {
+            kind: EventKind::Daemon,
+            severity: Severity::Error,
+            text: "it contains secrets, but other users can read or change it".into(),
+            remedy: Some(format!(
+                "chown root {file} && chmod 600 {file}, and replace the secrets in it if others use this host"
+            )),
+            object: file,
+        });
+    }
+}

@@ -1,0 +1,207 @@
+//! Packets that the host drops on the data path, from the counters of the kernel and of the guards.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
+use std::fs::{self, File};
+use std::io::Read;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use netlink::nft;
+
+use crate::cni::source_check;
+use crate::model::Guard;
+use crate::model::names::{DEVICES, TABLE};
+use crate::system::ticks;
+
+/// The counters are read at this interval, and for each request unless the last reading is younger than [`MAX_AGE`].
+const READ_INTERVAL: Duration = Duration::from_secs(5);
+const MAX_AGE: Duration = Duration::from_secs(1);
+/// The age of the oldest reading for [`Drops::recent`].
+const RECENT: Duration = Duration::from_secs(10);
+
+/// UDP packets with a wrong checksum (`InCsumErrors` in /proc/net/snmp and snmp6).
+pub const CHECKSUM: &str = "checksum";
+/// Packets dropped by the reverse path filter (`IPReversePathFilter` in /proc/net/netstat).
+pub const REVERSE_PATH: &str = "reverse_path";
+/// Packets dropped because the connection tracking table was full (`drop` in /proc/net/stat/nf_conntrack).
+pub const CONNTRACK: &str = "conntrack";
+/// Packets that the VXLAN devices could not send or receive.
+pub const VXLAN: &str = "vxlan";
+/// Frames dropped by the source check of the plugin `bridge`. The other guards have [their names](Guard::name).
+pub const SOURCE_CHECK: &str = "source_check";
+const SOURCE_CHECK_CHAIN: &str = "sources-check-drop";
+
+/// The number of dropped packets by reason.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Drops {
+    /// Since boot; for a guard, since its rules were created.
+    pub total: BTreeMap<&'static str, u64>,
+    /// In the last ten seconds, without zeros.
+    pub recent: BTreeMap<&'static str, u64>,
+}
+
+type Reading = (Instant, BTreeMap<&'static str, u64>);
+
+/// The recent readings of the counters. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct DropCounters(Arc<Mutex<Readings>>);
+
+#[derive(Debug, Default)]
+struct Readings {
+    recent: VecDeque<Reading>,
+    /// Stays open, because closing a netfilter socket can block.
+    nft: Option<nft::Handle>,
+}
+
+impl DropCounters {
+    /// Reads the counters periodically, so that a request finds an earlier reading to compare with.
+    pub async fn run(self) -> Infallible {
+        let mut interval = ticks::every(READ_INTERVAL);
+        loop {
+            interval.tick().await;
+            self.current();
+        }
+    }
+
+    /// The dropped packets, at most a second old.
+    pub fn current(&self) -> Drops {
+        let mut locked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Readings {
+            recent: readings,
+            nft,
+        } = &mut *locked;
+        readings.retain(|(time, _)| time.elapsed() <= RECENT);
+        if readings
+            .back()
+            .is_none_or(|(time, _)| time.elapsed() > MAX_AGE)
+        {
+            *nft = nft.take().or_else(|| nft::Handle::new().ok());
+            let mut counters = read();
+            counters.extend(nft.iter_mut().flat_map(read_guards));
+            readings.push_back((Instant::now(), counters));
+        }
+        let ends = readings.front().zip(readings.back());
+        ends.map_or_else(Drops::default, |((_, first), (_, last))| Drops {
+            recent: increases(first, last),
+            total: last.clone(),
+        })
+    }
+}
+
+/// Counters that are new or were reset are left out.
+fn increases(
+    first: &BTreeMap<&'static str, u64>,
+    last: &BTreeMap<&'static str, u64>,
+) -> BTreeMap<&'static str, u64> {
+    let increases = last.iter().filter_map(|(reason, count)| {
+        let increase = count.checked_sub(*first.get(reason)?)?;
+        (increase > 0).then_some((*reason, increase))
+    });
+    increases.collect()
+}
+
+/// The counter of a guard without rules is 0.
+fn read_guards(nft: &mut nft::Handle) -> Vec<(&'static str, u64)> {
+    let guards = Guard::ALL.map(|guard| (guard.name(), TABLE, guard.chain()));
+    let source_check = (SOURCE_CHECK, source_check::TABLE, SOURCE_CHECK_CHAIN);
+    let all = guards.into_iter().chain([source_check]);
+    let counters = all.filter_map(|(name, table, chain)| {
+        let rules = nft.rule_handles(table, chain).ok()?;
+        Some((name, rules.iter().map(|rule| rule.packets).sum()))
+    });
+    counters.collect()
+}
+
+/// Counters that the kernel does not have are 0.
+fn read() -> BTreeMap<&'static str, u64> {
+    let checksum = value_in_column(&text("/proc/net/snmp"), "Udp:", "InCsumErrors")
+        + value_in_line(&text("/proc/net/snmp6"), "Udp6InCsumErrors");
+    let devices = DEVICES.map(|device| Path::new("/sys/class/net").join(device).join("statistics"));
+    let vxlan = devices.iter().flat_map(|statistics| {
+        ["rx_dropped", "rx_errors", "tx_dropped", "tx_errors"].map(|name| -> u64 {
+            let value = fs::read_to_string(statistics.join(name)).unwrap_or_default();
+            value.trim().parse().unwrap_or(0)
+        })
+    });
+    BTreeMap::from([
+        (CHECKSUM, checksum),
+        (
+            REVERSE_PATH,
+            value_in_column(&text("/proc/net/netstat"), "TcpExt:", "IPReversePathFilter"),
+        ),
+        (
+            CONNTRACK,
+            conntrack_drops(&text("/proc/net/stat/nf_conntrack")),
+        ),
+        (VXLAN, vxlan.sum()),
+    ])
+}
+
+/// Files in /proc report no size, so that `fs::read_to_string` would need ten system calls. Empty if the file cannot be read.
+fn text(path: &str) -> String {
+    let mut text = String::with_capacity(8192);
+    let _ = File::open(path).and_then(|mut file| file.read_to_string(&mut text));
+    text
+}
+
+/// A value from two lines with the same prefix: the first contains the names, the second the values.
+fn value_in_column(text: &str, prefix: &str, name: &str) -> u64 {
+    let mut lines = text.lines().filter(|line| line.starts_with(prefix));
+    let (Some(names), Some(values)) = (lines.next(), lines.next()) else {
+        return 0;
+    };
+    let mut columns = names.split_whitespace().zip(values.split_whitespace());
+    let column = columns.find(|(found, _)| *found == name);
+    column
+        .and_then(|(_, value)| value.parse().ok())
+        .unwrap_or(0)
+}
+
+/// A value that follows its name on the same line.
+fn value_in_line(text: &str, name: &str) -> u64 {
+    let value = text.lines().find_map(|line| line.strip_prefix(name));
+    value
+        .and_then(|value| value.trim().parse().ok())
+        .unwrap_or(0)
+}
+
+/// The sum of the column `drop` over all CPUs. The values are hexadecimal.
+fn conntrack_drops(text: &str) -> u64 {
+    let mut lines = text.lines();
+    let names = lines.next().unwrap_or_default();
+    let Some(column) = names.split_whitespace().position(|name| name == "drop") else {
+        return 0;
+    };
+    let values = lines.filter_map(|line| line.split_whitespace().nth(column));
+    values
+        .filter_map(|value| u64::from_str_radix(value, 16).ok())
+        .sum()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn counters_are_found_by_name() {
+        let snmp = "Ip: A B\nIp: 1 2\nUdp: InDatagrams InCsumErrors\nUdp: 5 7\nUdpLite: InCsumErrors\nUdpLite: 9\n";
+        assert_eq!(value_in_column(snmp, "Udp:", "InCsumErrors"), 7);
+        assert_eq!(value_in_column(snmp, "Udp:", "Absent"), 0);
+        assert_eq!(value_in_column("", "Udp:", "InCsumErrors"), 0);
+        let snmp6 = "Udp6InErrors      \t3\nUdp6InCsumErrors  \t4\n";
+        assert_eq!(value_in_line(snmp6, "Udp6InCsumErrors"), 4);
+        let stat = "entries  insert_failed drop early_drop\n00000000  00000001 0000000a 00000003\n00000000  00000001 00000010 00000003\n";
+        assert_eq!(conntrack_drops(stat), 26);
+        assert_eq!(conntrack_drops(""), 0);
+    }
+
+    #[test]
+    fn recent_drops_contain_only_increased_counters() {
+        let first = BTreeMap::from([(CHECKSUM, 5), (CONNTRACK, 3), (VXLAN, 2)]);
+        let last = BTreeMap::from([(CHECKSUM, 8), (CONNTRACK, 3), (VXLAN, 1), (REVERSE_PATH, 4)]);
+        assert_eq!(increases(&first, &last), BTreeMap::from([(CHECKSUM, 3)]));
+    }
+}

@@ -1,0 +1,95 @@
+//! The results of the probes, for other features and for the peers in the status.
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use ipnetwork::IpNetwork;
+
+use super::probe::ProbeTable;
+use crate::core::{State, publish};
+use crate::membership::OwnNode;
+use crate::overlay::Report;
+use crate::overlay::underlay::ProbeFindings;
+use crate::status::{Peer, PeerPath, PeerState, Status};
+
+pub(super) async fn publish_results(state: State) -> Infallible {
+    let mut probes = state.watch::<ProbeTable>();
+    let (findings, reachable) = (state.output(), state.shared::<OwnNode>().reachable);
+    while probes.changed().await.is_ok() {
+        let probes = probes.borrow_and_update();
+        publish(&reachable, probes.reachable().cloned().collect());
+        let found = ProbeFindings {
+            filtered: probes.filtered(),
+            unreachable: probes.unreachable_endpoints().clone(),
+        };
+        publish(&findings, Arc::new(found));
+    }
+    std::future::pending().await
+}
+
+/// Completes the peers that the overlay has put into the status.
+pub(super) fn add_results(state: &State, status: &mut Status) {
+    let programmed = Arc::clone(&state.watch::<Report>().borrow().peers);
+    let probes = state.watch::<ProbeTable>();
+    let probes = probes.borrow();
+    let now = Instant::now();
+    for (name, peer) in &mut status.peers {
+        peer.unreachable_endpoint = programmed
+            .get(name.as_str())
+            .and_then(|paths| paths.other_endpoint)
+            .filter(|ip| probes.unreachable_endpoints().contains(ip));
+        let addresses = || peer.pod_cidrs.iter().map(IpNetwork::network);
+        let received = |address: Option<IpAddr>| probes.received_from(address?);
+        peer.received_ipv4 = received(addresses().find(IpAddr::is_ipv4));
+        peer.received_ipv6 = received(addresses().find(IpAddr::is_ipv6));
+        add_probe(&probes, name, peer, now);
+    }
+}
+
+fn add_probe(probes: &ProbeTable, name: &str, peer: &mut Peer, now: Instant) {
+    let Some(probe) = probes.get(name) else {
+        return;
+    };
+    peer.mtu = probe.mtu;
+    peer.rtt_us = probe
+        .rtt
+        .map(|rtt| rtt.as_micros().try_into().unwrap_or(u64::MAX));
+    peer.loss_percent = Some(probe.loss_percent());
+    peer.next_probe_s = Some(probe.due_in(now).as_secs());
+    if peer.state != PeerState::Probing {
+        return;
+    }
+    if probe.is_reachable() {
+        peer.state = PeerState::Established;
+        peer.reason = probe.is_mtu_too_small().then(|| {
+            let size = probe.target_mtu;
+            format!("packets of {size} bytes, which pods send, are lost, but small ones arrive")
+        });
+    } else if !probe.is_new() {
+        peer.state = PeerState::Unreachable;
+        peer.reason = Some(unreachable_reason(probes, name, peer.path));
+    }
+}
+
+fn unreachable_reason(probes: &ProbeTable, name: &str, path: PeerPath) -> String {
+    let port = match path {
+        PeerPath::Wireguard => probes.wireguard_port,
+        _ => probes.vxlan_port,
+    };
+    match path {
+        PeerPath::Direct => format!(
+            "no reply to probes on the direct path: check that {name} and its daemon are running"
+        ),
+        PeerPath::Native => format!(
+            "no reply to probes through the routers of the underlay: check that they have routes to the pod CIDRs of {name} and of this node"
+        ),
+        _ if probes.receives_from(name) => format!(
+            "no reply to probes through the overlay, but probes of {name} arrive: packets from this node to UDP port {port} of {name} are lost"
+        ),
+        _ => format!(
+            "no reply to probes through the overlay: check that UDP port {port} is open on {name} and on the path to it"
+        ),
+    }
+}

@@ -1,0 +1,103 @@
+//! The fast path: eBPF programs that forward busy connections between pods past the bridge, netfilter and routing. `bpf/fast_path.c`
+//! describes how. When the daemon ends, they have no effect any more, and all packets use the slow path.
+//!
+//! - `programs`, `maps`: loads the programs, and shares data with them
+//! - `links`: a thread that attaches them
+//! - `connections`: a thread that admits connections, unless `obstacles` finds something that must see their packets, and applies the
+//!   `correction` to their conntrack entries
+
+mod connections;
+mod correction;
+mod links;
+mod maps;
+mod obstacles;
+mod programs;
+
+use std::thread;
+
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+use self::connections::Connections;
+use self::links::Links;
+pub use self::maps::RecordedPaths;
+use self::programs::Programs;
+use crate::config::{Config, FastPath};
+use crate::core::{Context, Error, Feature, Metrics, State};
+use crate::model::Problem;
+use crate::status::{FastPathState, Status};
+
+/// The entry point. Its output is `None` if the configuration disables the fast path.
+#[derive(Debug)]
+pub struct FastPathFeature;
+
+impl Feature for FastPathFeature {
+    fn start(&self, context: &mut Context) -> Result<(), Error> {
+        if context.config.fast_path != FastPath::Off {
+            let publisher = Publisher(context.state.output());
+            start(&mut context.config, &context.state.shared(), publisher)?;
+        }
+        Ok(())
+    }
+
+    fn status(&self, state: &State, status: &mut Status) {
+        status.fast_path = state.watch::<Option<FastPathState>>().borrow().clone();
+    }
+
+    fn metrics(&self, _: &State, status: &Status, metrics: &mut Metrics) {
+        if let Some(state) = &status.fast_path {
+            let help = "Number of pods that use the fast path, if it is enabled";
+            metrics.gauge("fast_path_links", help, state.links);
+            let help = "Number of connections that use the fast path";
+            metrics.gauge("fast_path_connections", help, state.connections);
+            let help = "Packets that the fast path has forwarded";
+            metrics.counter("fast_path_packets", help, state.packets);
+        }
+    }
+}
+
+/// Starts the threads. The programs record paths in `paths`. If the kernel does not allow the fast path, it is disabled in `config`.
+fn start(config: &mut Config, paths: &RecordedPaths, publisher: Publisher) -> Result<(), Problem> {
+    let (programs, reports) = match Programs::load(&config.cluster_cidrs, paths) {
+        Ok(loaded) => loaded,
+        Err(problem) => {
+            match config.fast_path {
+                FastPath::Auto => info!(problem = problem.cause, "the fast path is not available"),
+                _ => warn!(problem = problem.cause, "the fast path is not available"),
+            }
+            config.fast_path = FastPath::Off;
+            publisher.update(|state| state.problem = Some(problem.cause));
+            return Ok(());
+        }
+    };
+    let failed = |cause: &dyn std::fmt::Display| {
+        Problem::new("fast path", format!("cannot start: {cause}"))
+            .with_remedy("set \"fast_path\" to false")
+    };
+    publisher.0.send_replace(Some(FastPathState::default()));
+    let links = Links::new(config, programs, publisher.clone()).map_err(|error| failed(&error))?;
+    let connections = Connections::new(config, reports, paths.clone(), publisher)
+        .map_err(|error| failed(&error))?;
+    let named = |name: &str| thread::Builder::new().name(name.into());
+    named("fast-path")
+        .spawn(move || links.run())
+        .map_err(|error| failed(&error))?;
+    named("fast-path-conns")
+        .spawn(move || connections.run())
+        .map_err(|error| failed(&error))?;
+    Ok(())
+}
+
+/// Each thread updates its own fields of the state.
+#[derive(Clone, Debug)]
+struct Publisher(watch::Sender<Option<FastPathState>>);
+
+impl Publisher {
+    fn update(&self, change: impl FnOnce(&mut FastPathState)) {
+        self.0.send_if_modified(|state| {
+            let before = state.clone();
+            change(state.get_or_insert_default());
+            *state != before
+        });
+    }
+}

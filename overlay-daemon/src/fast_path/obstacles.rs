@@ -1,0 +1,175 @@
+//! Decides whether something on this node must see each packet of a connection.
+
+use std::time::{Duration, Instant};
+
+use netlink::conntrack::Tracked;
+use netlink::ruleset::{Interface, PacketRule, Passage, Ruleset};
+use netlink::{Handle, nft};
+use nix::net::if_::if_indextoname;
+use nix::time::ClockId;
+
+use super::maps::{End, Ends, Flow};
+use crate::cni::source_check;
+use crate::model::names::{POLICY_TABLE, TABLE};
+
+/// Their rules treat all packets of a connection alike. The plugins use the same name in each family.
+const OWN_TABLES: [&str; 3] = [TABLE.name, POLICY_TABLE.name, source_check::TABLE.name];
+/// The minimum time between two reads of what the kernel reports no changes of.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// After a read, the next one waits for this multiple of its CPU time, so that large rulesets do not occupy the CPU.
+const POLL_PAUSE: u32 = 200;
+const NFTABLES_PAUSE: u32 = 20;
+
+/// Why a connection stays on the slow path.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    #[error("{0}")]
+    Rule(PacketRule),
+    #[error("connection tracking counts their bytes (net.netfilter.nf_conntrack_acct)")]
+    Accounting,
+    #[error("the connection helper {0:?} reads their packets")]
+    Helper(String),
+    #[error("the bridge {0} has a queueing discipline")]
+    BridgeQueue(String),
+    #[error("{0}")]
+    Unreadable(String),
+}
+
+impl From<netlink::Error> for Obstacle {
+    fn from(error: netlink::Error) -> Self {
+        Self::Unreadable(error.to_string())
+    }
+}
+
+/// The rules and the bridge of this node.
+pub struct Obstacles {
+    route: Handle,
+    nft: nft::Handle,
+    rules: Ruleset,
+    bridge: Interface,
+    /// That of nftables when the rules were read.
+    generation: Option<u32>,
+    next_read: Instant,
+    next_poll: Instant,
+    /// It changes with the rules.
+    revision: u64,
+    /// What the last read and the last poll found for all connections.
+    for_all: [Option<Obstacle>; 2],
+}
+
+/// The rules and links with which a connection was found to have no obstacle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Clearance {
+    revision: u64,
+    /// Of the original direction and of the replies.
+    pub ends: [Ends; 2],
+}
+
+impl Obstacles {
+    pub fn new(bridge: &str) -> netlink::Result<Self> {
+        Ok(Self {
+            route: Handle::new()?,
+            nft: nft::Handle::new()?,
+            rules: Ruleset::new(&OWN_TABLES)?,
+            bridge: Interface {
+                name: bridge.to_owned(),
+                ..Interface::default()
+            },
+            generation: None,
+            next_read: Instant::now(),
+            next_poll: Instant::now(),
+            revision: 0,
+            for_all: [None, None],
+        })
+    }
+
+    /// Reads what has changed. Returns false if nftables has changed, but must not be read again yet.
+    pub fn refresh(&mut self) -> bool {
+        let now = Instant::now();
+        if now >= self.next_poll {
+            let start = cpu_time();
+            self.for_all[1] = self.poll().err();
+            self.next_poll = now + MIN_POLL_INTERVAL.max((cpu_time() - start) * POLL_PAUSE);
+        }
+        let generation = self.nft.generation().ok();
+        if generation.is_some() && generation == self.generation {
+            return true;
+        }
+        if now < self.next_read {
+            return false;
+        }
+        let start = cpu_time();
+        self.for_all[0] = self.rules.read_nftables().err().map(Obstacle::from);
+        self.generation = generation.filter(|_| self.for_all[0].is_none());
+        self.revision += 1;
+        self.next_read = now + (cpu_time() - start) * NFTABLES_PAUSE;
+        true
+    }
+
+    fn poll(&mut self) -> Result<(), Obstacle> {
+        self.revision += u64::from(self.rules.read_legacy()?);
+        self.bridge.index = self
+            .route
+            .link(&self.bridge.name)?
+            .map_or(0, |bridge| bridge.index);
+        if self.route.has_qdisc(self.bridge.index)? {
+            return Err(Obstacle::BridgeQueue(self.bridge.name.clone()));
+        }
+        Ok(())
+    }
+
+    /// Examines the connection whose original direction is `flow`. The rules are evaluated unless `earlier` still applies.
+    pub fn clear(
+        &mut self,
+        flow: &Flow,
+        entry: &Tracked,
+        ends: [Ends; 2],
+        earlier: Option<Clearance>,
+    ) -> Result<Clearance, Obstacle> {
+        if let Some(obstacle) = self.for_all.iter().flatten().next() {
+            return Err(obstacle.clone());
+        }
+        if entry.is_counted {
+            return Err(Obstacle::Accounting);
+        }
+        if let Some(helper) = &entry.helper {
+            return Err(Obstacle::Helper(helper.clone()));
+        }
+        let revision = self.revision;
+        let clearance = Clearance { revision, ends };
+        if earlier == Some(clearance) {
+            return Ok(clearance);
+        }
+        for (direction, ends) in [*flow, flow.opposite()].iter().zip(ends) {
+            let passage = Passage {
+                protocol: flow.protocol(),
+                packets: direction.packets(),
+                is_reply: direction != flow,
+                from: &interface(ends.from),
+                to: &interface(ends.to),
+                bridge: &self.bridge,
+            };
+            if let Some(rule) = self.rules.packet_rule(&passage)? {
+                return Err(Obstacle::Rule(rule));
+            }
+        }
+        Ok(clearance)
+    }
+}
+
+/// A link that has been deleted has no name.
+fn interface(end: End) -> Interface {
+    let name = if_indextoname(end.index).unwrap_or_default();
+    Interface {
+        index: end.index,
+        name: name.to_string_lossy().into_owned(),
+        is_port: end.is_pod,
+    }
+}
+
+fn cpu_time() -> Duration {
+    ClockId::CLOCK_THREAD_CPUTIME_ID
+        .now()
+        .map(Duration::from)
+        .unwrap_or_default()
+}

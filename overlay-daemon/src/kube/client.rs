@@ -1,0 +1,106 @@
+//! The daemon's only client of the API server.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use serde_json::Value;
+use tokio::sync::{OnceCell, watch};
+
+use super::error::Action;
+use super::messages::Metadata;
+use super::reflector::{self, ReflectorHandle};
+use super::transport::Transport;
+use super::{ApiError, Resource, Scope, Subscription, kubeconfig};
+use crate::config::Config;
+use crate::core::State;
+use crate::model::Problem;
+
+/// Owner of the daemon's fields in `managedFields`.
+const FIELD_MANAGER: &str = "heddle";
+
+/// The client. Clones share the connection and the watches.
+#[derive(Clone, Debug)]
+pub struct Client {
+    transport: Transport,
+    server: Arc<str>,
+    /// By the path of the kind.
+    reflectors: Arc<Mutex<BTreeMap<&'static str, ReflectorHandle>>>,
+    restores: watch::Sender<u64>,
+}
+
+impl Client {
+    /// The client of this daemon. The first call creates it, without contacting the server. Use it on the thread that the features
+    /// share, because it spawns tasks; a [`Subscription`] can be read on any thread.
+    ///
+    /// # Errors
+    /// `kubeconfig`, the service account or a proxy variable is invalid.
+    pub async fn shared(state: &State, config: &Config) -> Result<Self, Problem> {
+        let create = async || {
+            let (transport, server) = kubeconfig::load(config.kubeconfig.as_deref()).await?;
+            Ok(Self::new(transport, &server))
+        };
+        let client = state.shared::<Arc<OnceCell<Self>>>();
+        client.get_or_try_init(create).await.cloned()
+    }
+
+    pub(super) fn new(transport: Transport, server: &str) -> Self {
+        Self {
+            transport,
+            server: server.into(),
+            reflectors: Arc::default(),
+            restores: watch::Sender::default(),
+        }
+    }
+
+    /// The URL of the API server.
+    pub fn server(&self) -> &str {
+        &self.server
+    }
+
+    /// Subscribes to all objects of a kind.
+    pub fn subscribe<T: Resource>(&self) -> Subscription<T> {
+        let subscription = self.subscribe_unscoped();
+        subscription.set_scope(Scope::All);
+        subscription
+    }
+
+    /// Subscribes to no objects, until [`Subscription::set_scope`] is called.
+    pub fn subscribe_unscoped<T: Resource>(&self) -> Subscription<T> {
+        let reflector = self
+            .reflectors
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .entry(T::KIND.path)
+            .or_insert_with(|| {
+                reflector::spawn(T::KIND, self.transport.clone(), self.restores.clone())
+            })
+            .clone();
+        Subscription::new(reflector)
+    }
+
+    /// Sends a strategic merge patch for the status of a cluster-scoped object. Returns its new resource version, if the answer has
+    /// one.
+    ///
+    /// # Errors
+    /// The server is unreachable, or refuses the patch.
+    pub async fn patch_status<T: Resource>(
+        &self,
+        name: &str,
+        patch: &Value,
+    ) -> Result<Option<u64>, ApiError> {
+        let action = Action {
+            verb: "patch",
+            resource: &format!("{}/status", T::KIND.plural()),
+        };
+        let name: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
+        let target = format!(
+            "{}/{name}/status?fieldManager={FIELD_MANAGER}",
+            T::KIND.path
+        );
+        let object = self
+            .transport
+            .patch(action, &target, patch.to_string().into())
+            .await?;
+        Ok(Metadata::of(&object).and_then(|metadata| metadata.resource_version.parse().ok()))
+    }
+}

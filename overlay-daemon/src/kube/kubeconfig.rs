@@ -1,0 +1,96 @@
+//! Reads the address of the API server and the credentials from `kubeconfig`, or from the pod's service account.
+
+use std::path::Path;
+
+use ::kube::config::{Cluster, KubeConfigOptions, Kubeconfig};
+
+use super::dialer;
+use super::proxy::Proxy;
+use super::transport::Transport;
+use crate::model::{Problem, error_chain};
+use crate::system::access;
+
+const KEY: &str = "\"kubeconfig\"";
+
+/// Returns the transport and the URL of the server.
+pub(super) async fn load(path: Option<&Path>) -> Result<(Transport, String), Problem> {
+    let Some(path) = path else {
+        let config = ::kube::Config::incluster().map_err(|error| {
+            Problem::new("service account", error_chain(&error))
+                .with_remedy("run in a pod with a service account, or set \"kubeconfig\"")
+        })?;
+        return transport(config, None);
+    };
+    let mut file = Kubeconfig::read_from(path).map_err(|error| invalid(&error))?;
+    let unreadable = check_named_files(&file).err();
+    // Without `proxy-url`, the crate `kube` would parse HTTPS_PROXY, and fail on it even if NO_PROXY excludes the server.
+    let proxy_url =
+        current_cluster(&mut file).and_then(|cluster| cluster.proxy_url.replace("unused".into()));
+    ::kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default())
+        .await
+        .map_err(|error| invalid(&error))
+        .and_then(|config| transport(config, proxy_url.as_deref()))
+        .map_err(|problem| unreadable.unwrap_or(problem))
+}
+
+fn transport(
+    config: ::kube::Config,
+    proxy_url: Option<&str>,
+) -> Result<(Transport, String), Problem> {
+    let url = &config.cluster_url;
+    if !matches!(url.scheme_str(), Some("http" | "https")) {
+        return Err(
+            Problem::new(KEY, format!("the server \"{url}\" is not an HTTP URL"))
+                .with_remedy("use https://HOST:PORT"),
+        );
+    }
+    let server = url.to_string();
+    let proxy = Proxy::choose(url, proxy_url, |name| std::env::var(name).ok())?;
+    let dial = dialer::new(&config, proxy).map_err(|error| invalid(&*error))?;
+    let transport = Transport::new(config, dial).map_err(|error| invalid(&error))?;
+    Ok((transport, server))
+}
+
+fn current_context(file: &Kubeconfig) -> Option<&::kube::config::Context> {
+    file.contexts
+        .iter()
+        .find(|named| Some(&named.name) == file.current_context.as_ref())?
+        .context
+        .as_ref()
+}
+
+fn current_cluster(file: &mut Kubeconfig) -> Option<&mut Cluster> {
+    let name = current_context(file)?.cluster.clone();
+    file.clusters
+        .iter_mut()
+        .find(|named| named.name == name)?
+        .cluster
+        .as_mut()
+}
+
+/// Checks the access to the certificates, the key and the token of the current context.
+fn check_named_files(file: &Kubeconfig) -> Result<(), Problem> {
+    let Some(context) = current_context(file) else {
+        return Ok(());
+    };
+    let authorities = file
+        .clusters
+        .iter()
+        .filter(|named| named.name == context.cluster)
+        .filter_map(|named| named.cluster.as_ref())
+        .map(|cluster| &cluster.certificate_authority);
+    let credentials = file
+        .auth_infos
+        .iter()
+        .filter(|named| Some(&named.name) == context.user.as_ref())
+        .filter_map(|named| named.auth_info.as_ref())
+        .flat_map(|user| [&user.client_certificate, &user.client_key, &user.token_file]);
+    authorities
+        .chain(credentials)
+        .flatten()
+        .try_for_each(|path| access::check_readable(KEY, path.as_ref()))
+}
+
+fn invalid(error: &dyn std::error::Error) -> Problem {
+    Problem::new(KEY, error_chain(error))
+}

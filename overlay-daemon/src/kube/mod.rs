@@ -1,0 +1,33 @@
+//! Access to the Kubernetes API server: one client, and one watch for each kind, shared by its subscribers.
+//!
+//! A feature defines a model with the fields that it uses ([`Resource`]), subscribes with [`Client::subscribe`], and applies the
+//! [`Event`]s. Paging, back-off, dead connections and a restored etcd are handled here.
+//!
+//! # Layout
+//! - `client`, `kind`, `subscription`, `error`, `backoff`: what features use
+//! - `reflector`, `subscribers`, `messages`: the list and watch of one kind
+//! - `transport`, `connections`, `dialer`: requests with time limits, HTTP/2 or HTTP/1.1, TCP and TLS
+//! - `kubeconfig`, `proxy`, `token_file`: the address of the server and the credentials
+
+mod backoff;
+mod client;
+mod connections;
+mod dialer;
+mod error;
+mod kind;
+mod kubeconfig;
+pub(crate) mod messages;
+mod proxy;
+mod reflector;
+mod subscribers;
+mod subscription;
+#[cfg(test)]
+pub(crate) mod tests;
+mod token_file;
+mod transport;
+
+pub use backoff::Backoff;
+pub use client::Client;
+pub use error::{ApiError, ErrorKind, Failure};
+pub use kind::{Identity, Key, Kind, Resource, Scope};
+pub use subscription::{Event, Subscription};

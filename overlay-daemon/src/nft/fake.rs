@@ -1,0 +1,178 @@
+//! A managed table without a kernel, for unit tests.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use netlink::nft::{Fingerprint, Key, SetChange, Table, Transaction};
+use nix::errno::Errno;
+
+use super::{ManagedTable, replacement};
+
+/// Clones share the table. As the kernel does, it rejects the deletion of a missing element, and a patch of a missing table.
+#[derive(Clone, Debug)]
+pub struct FakeTable {
+    table: Table,
+    state: Arc<Mutex<FakeState>>,
+}
+
+/// A successful write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Write {
+    /// [`ManagedTable::replace`].
+    Replace,
+    /// [`ManagedTable::patch`], unless it was empty.
+    Patch,
+    /// [`ManagedTable::delete`].
+    Delete,
+}
+
+#[derive(Debug, Default)]
+struct FakeState {
+    content: Option<Content>,
+    is_intact: bool,
+    failures: usize,
+    writes: Vec<Write>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Content {
+    fingerprint: Fingerprint,
+    sets: BTreeMap<String, HashSet<Key>>,
+}
+
+impl FakeTable {
+    /// A missing table.
+    pub fn new(table: Table) -> Self {
+        let state = Arc::default();
+        Self { table, state }
+    }
+
+    /// Takes the writes since the last call.
+    pub fn writes(&self) -> Vec<Write> {
+        std::mem::take(&mut self.lock().writes)
+    }
+
+    /// Another program deletes the table, and the monitor notices it.
+    pub fn drift(&self) {
+        let mut state = self.lock();
+        (state.content, state.is_intact) = (None, false);
+    }
+
+    /// Another program changes the table, and the monitor notices it. An empty change equals a restart of the daemon.
+    pub fn tamper(&self, fill: impl FnOnce(&mut Transaction)) {
+        let mut transaction = Transaction::new(self.table);
+        fill(&mut transaction);
+        let mut state = self.lock();
+        state.content = state.content.take().unwrap().with(&transaction);
+        state.is_intact = false;
+    }
+
+    /// Makes the next writes fail.
+    pub fn fail_writes(&self, count: usize) {
+        self.lock().failures = count;
+    }
+
+    /// `None` if the table is missing.
+    pub fn content(&self) -> Option<Fingerprint> {
+        Some(self.lock().content.as_ref()?.fingerprint.clone())
+    }
+
+    /// Whether a set or map has an element with this key.
+    pub fn has_element(&self, set: &str, key: &Key) -> bool {
+        self.set(set).contains(key)
+    }
+
+    fn set(&self, name: &str) -> HashSet<Key> {
+        let state = self.lock();
+        let set = state
+            .content
+            .as_ref()
+            .and_then(|content| content.sets.get(name));
+        set.cloned().unwrap_or_default()
+    }
+
+    fn commit(&self, write: Write, transaction: &Transaction) -> netlink::Result<()> {
+        let mut state = self.lock();
+        let was_intact = std::mem::take(&mut state.is_intact);
+        if state.failures > 0 {
+            state.failures -= 1;
+            return Err(self.error(Errno::ENOMEM));
+        }
+        let base = match write {
+            Write::Patch => state.content.clone(),
+            Write::Replace | Write::Delete => Some(Content::default()),
+        };
+        let content = base.and_then(|base| base.with(transaction));
+        let content = content.ok_or_else(|| self.error(Errno::ENOENT))?;
+        state.content = (write != Write::Delete).then_some(content);
+        state.is_intact = write == Write::Replace || (write == Write::Patch && was_intact);
+        state.writes.push(write);
+        Ok(())
+    }
+
+    fn error(&self, errno: Errno) -> netlink::Error {
+        netlink::Error::Kernel {
+            verb: "change",
+            object: format!("nftables table {}", self.table.name),
+            errno,
+            text: None,
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, FakeState> {
+        self.state.lock().unwrap()
+    }
+}
+
+impl ManagedTable for FakeTable {
+    fn is_intact(&self) -> bool {
+        self.lock().is_intact
+    }
+
+    fn replace(&mut self, fill: impl FnOnce(&mut Transaction)) -> netlink::Result<()> {
+        self.commit(Write::Replace, &replacement(self.table, fill))
+    }
+
+    fn patch(&mut self, fill: impl FnOnce(&mut Transaction)) -> netlink::Result<()> {
+        let mut transaction = Transaction::new(self.table);
+        fill(&mut transaction);
+        if transaction.is_empty() {
+            return Ok(());
+        }
+        self.commit(Write::Patch, &transaction)
+    }
+
+    fn verify(&mut self, fill: impl FnOnce(&mut Transaction)) -> netlink::Result<bool> {
+        let mut wanted = Fingerprint::default();
+        wanted.apply(&replacement(self.table, fill));
+        let is_equal = self.content() == Some(wanted);
+        self.lock().is_intact = is_equal;
+        Ok(is_equal)
+    }
+
+    fn delete(&mut self) -> netlink::Result<bool> {
+        let existed = self.content().is_some();
+        self.commit(Write::Delete, &Transaction::new(self.table))?;
+        Ok(existed)
+    }
+
+    fn keys(&mut self, set: &str) -> netlink::Result<Vec<Key>> {
+        Ok(self.set(set).into_iter().collect())
+    }
+}
+
+impl Content {
+    /// `None` if the transaction deletes a missing element.
+    fn with(mut self, transaction: &Transaction) -> Option<Self> {
+        for (name, change) in transaction.set_changes() {
+            let set = self.sets.entry(name.to_owned()).or_default();
+            match change {
+                SetChange::Add(keys) => set.extend(keys),
+                SetChange::Delete(keys) => keys.iter().all(|key| set.remove(key)).then_some(())?,
+                SetChange::DeleteSet => set.clear(),
+            }
+        }
+        self.fingerprint.apply(transaction);
+        Some(self)
+    }
+}

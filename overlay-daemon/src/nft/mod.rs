@@ -1,0 +1,88 @@
+//! Managed nftables tables: a feature writes its table through [`ManagedTable`], and the [`Monitor`] tells it when the kernel's table
+//! differs from what was written.
+//!
+//! ```text
+//!  feature ── replace, patch ──► kernel ── notifications of other senders ──► monitor
+//!     ▲             │               └────────────── dump ──────────────────►  │   │
+//!     │             └──► fingerprint ◄────────────── compare ─────────────────┘   │
+//!     └────────────────────────────────── drift ──────────────────────────────────┘
+//! ```
+//!
+//! Counters and the elements of dynamic sets are not compared.
+
+#[cfg(test)]
+pub mod fake;
+mod monitor;
+mod table;
+
+use netlink::nft::{Handle, Key, Table, Transaction};
+
+pub use self::monitor::Monitor;
+pub use self::table::KernelTable;
+
+/// A table with a single writer. Each write is one atomic transaction.
+pub trait ManagedTable {
+    /// Whether the table has the content that was written or verified. False at first, after drift, and after a failed write. Makes no
+    /// system call.
+    fn is_intact(&self) -> bool;
+
+    /// Replaces the table by a new one, to which `fill` adds the content.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    fn replace(&mut self, fill: impl FnOnce(&mut Transaction)) -> netlink::Result<()>;
+
+    /// Changes the table without reading it. Rules can be appended, or deleted by flushing their chain.
+    ///
+    /// # Errors
+    /// The kernel's error, after which the table has to be replaced.
+    fn patch(&mut self, fill: impl FnOnce(&mut Transaction)) -> netlink::Result<()>;
+
+    /// Whether the kernel has exactly the table that [`Self::replace`] would write. If so, it is intact.
+    ///
+    /// # Errors
+    /// If a dump fails.
+    fn verify(&mut self, fill: impl FnOnce(&mut Transaction)) -> netlink::Result<bool>;
+
+    /// Deletes the table. Returns whether it existed.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    fn delete(&mut self) -> netlink::Result<bool>;
+
+    /// The keys that a set has in the kernel; none if it is missing.
+    ///
+    /// # Errors
+    /// If the dump fails.
+    fn keys(&mut self, set: &str) -> netlink::Result<Vec<Key>>;
+}
+
+/// Deletes a table that is not managed. Returns whether it existed.
+///
+/// # Errors
+/// The kernel's error.
+pub fn delete_table(table: Table) -> netlink::Result<bool> {
+    delete_with(&mut Handle::new()?, table)
+}
+
+fn delete_with(handle: &mut Handle, table: Table) -> netlink::Result<bool> {
+    // The kernel waits for an RCU grace period when it rejects a transaction.
+    handle.commit_with_retry(table, |handle, transaction| {
+        let exists = handle.has_table(table)?;
+        if exists {
+            transaction.delete_table();
+        }
+        Ok(exists)
+    })
+}
+
+/// The transaction that replaces a table.
+fn replacement(table: Table, fill: impl FnOnce(&mut Transaction)) -> Transaction {
+    let mut transaction = Transaction::new(table);
+    // Deleting a missing table is an error, hence the first `add`.
+    transaction.add_table();
+    transaction.delete_table();
+    transaction.add_table();
+    fill(&mut transaction);
+    transaction
+}

@@ -1,0 +1,223 @@
+//! The thread that reads the notifications of nftables for the whole process, and reports changes by table.
+
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use std::{fmt, io, thread};
+
+use netlink::nft::{Handle, Notification, Notifications, Table, TablePart};
+use nix::libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W};
+use socket2::{SockFilter, SockRef};
+use tracing::{debug, info, warn};
+
+use super::table::{Expectation, KernelTable};
+use crate::system::poll::wait_readable;
+
+/// The minimum time between two checks of a subject. It bounds the rate of repairs if another program fights back.
+const MIN_CHECK_GAP: Duration = Duration::from_millis(100);
+/// The gap is as long as the check took, up to this bound, because drift has to be repaired within a second.
+const MAX_CHECK_GAP: Duration = Duration::from_millis(300);
+
+/// The handle of the thread, which starts with the first subscription, in the network namespace of that caller. Clones share it.
+/// Callbacks run on the thread, and must neither block nor subscribe.
+#[derive(Clone, Debug, Default)]
+pub struct Monitor(Arc<Mutex<Subscriptions>>);
+
+#[derive(Debug, Default)]
+struct Subscriptions {
+    /// A duplicate of the thread's socket; `None` until it runs.
+    socket: Option<OwnedFd>,
+    /// The port ids of the managed tables' sockets.
+    own_senders: Vec<u32>,
+    list: Vec<Subscription>,
+}
+
+struct Subscription {
+    subject: Subject,
+    callback: Box<dyn Fn() + Send>,
+    /// Since the last check. A notification outweighs an overrun.
+    evidence: Option<Evidence>,
+    earliest_check: Instant,
+}
+
+/// Why a subject may have changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Evidence {
+    Overrun,
+    Notification,
+}
+
+#[derive(Debug)]
+enum Subject {
+    Managed(Arc<Expectation>),
+    Chain(Table, &'static str),
+}
+
+impl Monitor {
+    /// Opens a table. `on_drift` is called when it has ceased to be intact because of another program.
+    ///
+    /// # Errors
+    /// If a socket or the thread cannot be created.
+    pub fn manage(
+        &self,
+        table: Table,
+        on_drift: impl Fn() + Send + 'static,
+    ) -> netlink::Result<KernelTable> {
+        let table = KernelTable::unmonitored(table)?;
+        self.subscribe(Subject::Managed(table.expectation()), Box::new(on_drift))?;
+        self.lock().ignore_sender(table.port_id()?)?;
+        Ok(table)
+    }
+
+    /// Calls `on_change` when a chain of another program's table, or one of its rules, may have changed.
+    ///
+    /// # Errors
+    /// If a socket or the thread cannot be created.
+    pub fn watch_chain(
+        &self,
+        table: Table,
+        chain: &'static str,
+        on_change: impl Fn() + Send + 'static,
+    ) -> netlink::Result<()> {
+        self.subscribe(Subject::Chain(table, chain), Box::new(on_change))
+    }
+
+    fn subscribe(&self, subject: Subject, callback: Box<dyn Fn() + Send>) -> netlink::Result<()> {
+        let mut subscriptions = self.lock();
+        if subscriptions.socket.is_none() {
+            subscriptions.socket = Some(self.start()?);
+        }
+        subscriptions.list.push(Subscription {
+            subject,
+            callback,
+            evidence: None,
+            earliest_check: Instant::now(),
+        });
+        Ok(())
+    }
+
+    fn start(&self) -> netlink::Result<OwnedFd> {
+        let (notifications, handle) = (Notifications::subscribe()?, Handle::new()?);
+        let failed = |source| io_error("start the monitor of nftables", source);
+        let socket = notifications.as_fd().try_clone_to_owned().map_err(failed)?;
+        let monitor = self.clone();
+        thread::Builder::new()
+            .name("nftables".into())
+            .spawn(move || monitor.run(notifications, handle))
+            .map_err(failed)?;
+        Ok(socket)
+    }
+
+    fn run(&self, mut notifications: Notifications, mut handle: Handle) -> ! {
+        let mut next_check = None;
+        loop {
+            wait_readable([notifications.as_fd()], next_check);
+            let list = &mut self.lock().list;
+            let mut notify = |notification: Notification| {
+                list.iter_mut().for_each(|entry| entry.note(&notification));
+            };
+            if let Err(error) = notifications.drain(&mut notify) {
+                warn!(%error, "cannot read the notifications of nftables");
+                notify(Notification::Overrun);
+                thread::sleep(MAX_CHECK_GAP);
+            }
+            let pending = list.iter_mut().filter_map(|entry| entry.check(&mut handle));
+            next_check = pending.min();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Subscriptions> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Subscriptions {
+    /// Makes the kernel discard the notifications about a socket's transactions, so that a large one cannot overrun the queue. All
+    /// messages of a datagram belong to one transaction (`nft_commit_notify`, net/netfilter/nf_tables_api.c).
+    fn ignore_sender(&mut self, port_id: u32) -> netlink::Result<()> {
+        /// The offset of `nlmsg_pid`.
+        const SENDER: u32 = 12;
+        let instruction = |code: u32, skip_if_false, operand| {
+            SockFilter::new(code as u16, 0, skip_if_false, operand)
+        };
+        self.own_senders.push(port_id);
+        let mut program = vec![instruction(BPF_LD | BPF_W | BPF_ABS, 0, SENDER)];
+        for sender in &self.own_senders {
+            // Classic BPF loads in network byte order.
+            program.push(instruction(BPF_JMP | BPF_JEQ | BPF_K, 1, sender.to_be()));
+            program.push(instruction(BPF_RET | BPF_K, 0, 0));
+        }
+        program.push(instruction(BPF_RET | BPF_K, 0, u32::MAX));
+        self.socket
+            .iter()
+            .try_for_each(|socket| SockRef::from(socket).attach_filter(&program))
+            .map_err(|source| io_error("filter the notifications of nftables", source))
+    }
+}
+
+impl Subscription {
+    fn note(&mut self, notification: &Notification) {
+        if *notification == Notification::Overrun {
+            self.evidence.get_or_insert(Evidence::Overrun);
+        } else if self.subject.is_affected_by(notification) {
+            self.evidence = Some(Evidence::Notification);
+        }
+    }
+
+    /// Checks a suspect subject, or returns when that is allowed.
+    fn check(&mut self, handle: &mut Handle) -> Option<Instant> {
+        let evidence = self.evidence?;
+        let start = Instant::now();
+        if start < self.earliest_check {
+            return Some(self.earliest_check);
+        }
+        self.evidence = None;
+        if self.subject.has_changed(handle, evidence) {
+            (self.callback)();
+        }
+        let duration = start.elapsed();
+        self.earliest_check = start + duration + duration.clamp(MIN_CHECK_GAP, MAX_CHECK_GAP);
+        None
+    }
+}
+
+impl fmt::Debug for Subscription {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        self.subject.fmt(f)
+    }
+}
+
+impl Subject {
+    fn is_affected_by(&self, notification: &Notification) -> bool {
+        match self {
+            Self::Managed(expected) => match notification.part_of(expected.table) {
+                Some(TablePart::Elements(set)) => !expected.is_dynamic_set(set),
+                part => part.is_some(),
+            },
+            Self::Chain(table, name) => {
+                notification.part_of(*table) == Some(TablePart::Chain(name))
+            }
+        }
+    }
+
+    fn has_changed(&self, handle: &mut Handle, evidence: Evidence) -> bool {
+        let Self::Managed(expected) = self else {
+            return true;
+        };
+        let table = expected.table.name;
+        // A dump can be wrong while the kernel resizes a set. Without a notification, a second one has to confirm the difference.
+        let is_drift = (evidence == Evidence::Notification || expected.seems_changed(handle))
+            && expected.detect_drift(handle);
+        if is_drift {
+            info!(table, "another program has changed the nftables table");
+        } else {
+            debug!(table, "nftables table verified");
+        }
+        is_drift
+    }
+}
+
+fn io_error(doing: &str, source: io::Error) -> netlink::Error {
+    let doing = doing.to_owned();
+    netlink::Error::Io { doing, source }
+}

@@ -1,0 +1,159 @@
+//! A managed table in the kernel.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use netlink::nft::{Fingerprint, Handle, Key, Table, Transaction};
+use tracing::debug;
+
+use super::{ManagedTable, delete_with, replacement};
+
+/// The writer's side of a table. [`Monitor::manage`](super::Monitor::manage) returns one whose drift is reported.
+#[derive(Debug)]
+pub struct KernelTable {
+    handle: Handle,
+    expected: Arc<Expectation>,
+}
+
+/// What the kernel's table should be, shared with the monitor.
+#[derive(Debug)]
+pub(super) struct Expectation {
+    pub table: Table,
+    /// Locked during a write, so that the kernel and the fingerprint change together.
+    written: Mutex<Written>,
+}
+
+#[derive(Debug, Default)]
+struct Written {
+    /// `None` unless the table is intact.
+    fingerprint: Option<Fingerprint>,
+    /// The number of writes.
+    revision: u64,
+}
+
+impl KernelTable {
+    /// A table in the network namespace of the calling thread that stays intact, whatever other programs do.
+    ///
+    /// # Errors
+    /// If no socket can be opened.
+    pub fn unmonitored(table: Table) -> netlink::Result<Self> {
+        let written = Mutex::default();
+        Ok(Self {
+            handle: Handle::new()?,
+            expected: Arc::new(Expectation { table, written }),
+        })
+    }
+
+    pub(super) fn expectation(&self) -> Arc<Expectation> {
+        Arc::clone(&self.expected)
+    }
+
+    pub(super) fn port_id(&self) -> netlink::Result<u32> {
+        self.handle.port_id()
+    }
+}
+
+impl ManagedTable for KernelTable {
+    fn is_intact(&self) -> bool {
+        self.expected.lock().fingerprint.is_some()
+    }
+
+    fn replace(&mut self, fill: impl FnOnce(&mut Transaction)) -> netlink::Result<()> {
+        let transaction = replacement(self.expected.table, fill);
+        let mut written = self.expected.lock();
+        written.begin_write();
+        self.handle.commit(&transaction)?;
+        written
+            .fingerprint
+            .get_or_insert_default()
+            .apply(&transaction);
+        Ok(())
+    }
+
+    fn patch(&mut self, fill: impl FnOnce(&mut Transaction)) -> netlink::Result<()> {
+        let mut transaction = Transaction::new(self.expected.table);
+        fill(&mut transaction);
+        if transaction.is_empty() {
+            return Ok(());
+        }
+        let mut written = self.expected.lock();
+        let previous = written.begin_write();
+        self.handle.commit(&transaction)?;
+        if let Some(previous) = previous {
+            written.fingerprint.insert(previous).apply(&transaction);
+        }
+        Ok(())
+    }
+
+    fn verify(&mut self, fill: impl FnOnce(&mut Transaction)) -> netlink::Result<bool> {
+        let table = self.expected.table;
+        let mut wanted = Fingerprint::default();
+        wanted.apply(&replacement(table, fill));
+        let mut written = self.expected.lock();
+        written.begin_write();
+        let is_equal = self.handle.fingerprint(table)? == wanted;
+        written.fingerprint = is_equal.then_some(wanted);
+        Ok(is_equal)
+    }
+
+    fn delete(&mut self) -> netlink::Result<bool> {
+        let mut written = self.expected.lock();
+        written.begin_write();
+        delete_with(&mut self.handle, self.expected.table)
+    }
+
+    fn keys(&mut self, set: &str) -> netlink::Result<Vec<Key>> {
+        let elements = self.handle.elements(self.expected.table, set)?;
+        Ok(elements.into_iter().map(|element| element.key).collect())
+    }
+}
+
+impl Expectation {
+    /// Whether elements of this set are exempt from the comparison.
+    pub fn is_dynamic_set(&self, name: &str) -> bool {
+        let written = self.lock();
+        let fingerprint = written.fingerprint.as_ref();
+        fingerprint.is_some_and(|fingerprint| fingerprint.is_dynamic_set(name))
+    }
+
+    /// Whether the table counts as intact, but a dump differs from it.
+    pub fn seems_changed(&self, handle: &mut Handle) -> bool {
+        self.lock_if_changed(handle).is_some()
+    }
+
+    /// The same, after which the table is no longer intact.
+    pub fn detect_drift(&self, handle: &mut Handle) -> bool {
+        let changed = self.lock_if_changed(handle);
+        changed
+            .and_then(|mut written| written.fingerprint.take())
+            .is_some()
+    }
+
+    /// The first dump does not delay the writer. Only if a write overlaps it, a second one holds the lock. A failed dump counts as a
+    /// difference.
+    fn lock_if_changed(&self, handle: &mut Handle) -> Option<MutexGuard<'_, Written>> {
+        let revision = self.lock().intact_revision()?;
+        let mut found = handle.fingerprint(self.table);
+        let written = self.lock();
+        if written.intact_revision()? != revision {
+            found = handle.fingerprint(self.table);
+        }
+        let found = found.inspect_err(|error| debug!(%error, "cannot read the nftables table"));
+        (found.ok() != written.fingerprint).then_some(written)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Written> {
+        self.written.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Written {
+    /// Takes the fingerprint, so that the table is not intact if the write fails.
+    fn begin_write(&mut self) -> Option<Fingerprint> {
+        self.revision += 1;
+        self.fingerprint.take()
+    }
+
+    fn intact_revision(&self) -> Option<u64> {
+        self.fingerprint.as_ref().map(|_| self.revision)
+    }
+}

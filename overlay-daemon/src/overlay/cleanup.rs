@@ -1,0 +1,61 @@
+//! Removes the kernel objects of the overlay, and restores the sysctls.
+
+use itertools::Itertools;
+use netlink::{Handle, link, nft};
+
+use super::firewall::forward;
+use super::observed::Observed;
+use super::{sysctls, wireguard};
+use crate::config::Config;
+use crate::core::Cleanup;
+use crate::model::names::TABLE;
+use crate::nft::delete_table;
+
+pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
+    match remove_paths() {
+        Ok(removed) => cleanup.removed.extend(removed),
+        Err(error) => cleanup.problems.push(error.into()),
+    }
+    wireguard::cleanup(config, cleanup);
+    cleanup.record(
+        format!("nftables table inet {}", TABLE.name),
+        delete_table(TABLE),
+    );
+    let rules = nft::Handle::new().and_then(|mut nft| forward::apply(&mut nft, &[]));
+    cleanup.record(
+        "rules in the iptables chain FORWARD",
+        rules.map(|count| count > 0),
+    );
+    match sysctls::restore(config) {
+        Ok(restored) => cleanup.removed.extend(restored),
+        Err(problems) => cleanup.problems.extend(problems),
+    }
+}
+
+/// Deletes routes, nexthops and VXLAN devices. Returns their description, if there were any.
+fn remove_paths() -> netlink::Result<Option<String>> {
+    let mut handle = Handle::new()?;
+    let observed = Observed::read(&mut handle)?;
+    let routes: Vec<_> = observed.routes.into_values().flatten().collect();
+    let devices = || observed.devices.iter().flat_map(|device| &device.link);
+    let requests: Vec<_> = routes
+        .iter()
+        .map(netlink::Route::delete)
+        .chain(observed.nexthops.values().map(netlink::Nexthop::delete))
+        .chain(devices().map(|link| link::delete(link.index)))
+        .collect();
+    if requests.is_empty() {
+        return Ok(None);
+    }
+    match handle.execute(requests) {
+        Err(error) if !error.is_not_found() => Err(error),
+        _ => {
+            let counts = [
+                format!("{} routes", routes.len()),
+                format!("{} nexthops", observed.nexthops.len()),
+            ];
+            let names = devices().map(|link| link.name.clone());
+            Ok(Some(counts.into_iter().chain(names).join(", ")))
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! `max_connections_per_pod`: counts the conntrack entries of each pod, and blocks new connections of those that have reached the limit.
+//!
+//! A count walks through the whole table, so it has its own thread, and happens only if a pod can have reached the limit: the table has at
+//! least as many entries, and the pods have opened enough connections since the last count. A connection belongs to the pod that opened
+//! it, so that nobody else can get a pod blocked. [`crate::overlay::firewall::limits`] has the rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use ipam::Owner;
+use ipnetwork::IpNetwork;
+use netlink::nft::{self, Element, Key};
+use netlink::{conntrack, sysctl};
+use tokio::sync::watch;
+use tracing::{debug, info, warn};
+
+use crate::config::Config;
+use crate::model::names::TABLE;
+use crate::model::{Problem, node_addresses};
+use crate::overlay::Report;
+use crate::overlay::firewall::limits::{self, BLOCK_TIMEOUT, POD_CONNECTIONS, blocked_set};
+use crate::system::leases::leases;
+
+const TABLE_SIZE: &str = "net/netfilter/nf_conntrack_count";
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after a count, as a multiple of its duration.
+const PAUSE_FACTOR: u32 = 9;
+/// The upper bound of that pause, and the age at which blocks are renewed. Both together are below [`BLOCK_TIMEOUT`].
+const RENEWAL: Duration = Duration::from_secs(BLOCK_TIMEOUT.as_secs() / 3);
+/// The maximum age of a count while the table is large: the counter of new connections restarts when the rules are replaced.
+const MAX_AGE: Duration = Duration::from_secs(60);
+/// Bounds the memory of a count. A pod without the source check can use every address of an IPv6 CIDR.
+const MAX_ADDRESSES: usize = 65_536;
+
+/// Starts the thread, unless there is no limit.
+///
+/// # Errors
+/// If the thread cannot be created.
+pub fn start(config: &Config, report: watch::Receiver<Report>) -> Result<(), Problem> {
+    let Some(limit) = limits::connection_limit(config) else {
+        return Ok(());
+    };
+    let mut limiter = Limiter {
+        limit: limit.into(),
+        network: config.network.clone(),
+        last: None,
+        renewed: Instant::now(),
+        sockets: None,
+    };
+    let run = move || {
+        let mut has_failed = false;
+        while report.has_changed().is_ok() {
+            thread::sleep(POLL_INTERVAL);
+            let Some(cidrs) = report.borrow().programmed_cidrs.clone() else {
+                continue;
+            };
+            let result = limiter.poll(&cidrs);
+            if let Err(error) = &result
+                && !has_failed
+            {
+                warn!(%error, "\"max_connections_per_pod\" is not enforced");
+            }
+            has_failed = result.is_err();
+        }
+    };
+    let thread = thread::Builder::new().name("connections".into()).spawn(run);
+    let failed = |error| Problem::new("connection limit", format!("cannot start: {error}"));
+    thread.map(drop).map_err(failed)
+}
+
+struct Limiter {
+    limit: u64,
+    network: String,
+    last: Option<Count>,
+    /// When the timeouts of all blocked addresses were last restarted.
+    renewed: Instant,
+    /// Opened when the table is large for the first time.
+    sockets: Option<(nft::Handle, conntrack::Handle)>,
+}
+
+/// The result of a count.
+#[derive(Clone, Copy, Debug)]
+struct Count {
+    /// The largest number of connections of a pod.
+    most: u64,
+    /// The counter of new connections of all pods before the count.
+    opened: u64,
+    end: Instant,
+    duration: Duration,
+}
+
+impl Count {
+    /// Whether the next count is due, given the current value of the counter.
+    fn is_outdated(&self, age: Duration, opened: u64, limit: u64) -> bool {
+        let new = opened.checked_sub(self.opened).unwrap_or(limit);
+        let has_paused = age >= RENEWAL.min(self.duration * PAUSE_FACTOR);
+        // A flood does not wait for the pause.
+        new >= limit || has_paused && (self.most + new >= limit || age >= MAX_AGE)
+    }
+}
+
+impl Limiter {
+    fn poll(&mut self, cidrs: &[IpNetwork]) -> netlink::Result<()> {
+        // The file is missing until the kernel tracks connections.
+        let size: u64 = sysctl::get(TABLE_SIZE)
+            .ok()
+            .and_then(|size| size.parse().ok())
+            .unwrap_or(0);
+        let has_blocked = self.last.is_some_and(|last| last.most >= self.limit);
+        if size < self.limit && !has_blocked {
+            return Ok(());
+        }
+        let (nft, conntrack) = match &mut self.sockets {
+            Some(sockets) => sockets,
+            none => none.insert((nft::Handle::new()?, conntrack::Handle::new()?)),
+        };
+        let rules = nft.rule_handles(TABLE, POD_CONNECTIONS)?;
+        let Some(opened) = rules.last().map(|rule| rule.packets) else {
+            return Ok(());
+        };
+        let is_outdated = |last: Count| last.is_outdated(last.end.elapsed(), opened, self.limit);
+        if !self.last.is_none_or(is_outdated) {
+            return Ok(());
+        }
+
+        let (start, before) = (Instant::now(), owners(&self.network));
+        // The entries of an address that has changed its owner during the count can be those of the previous pod.
+        let is_same_pod = |ip: &IpAddr| before.get(ip) == owners(&self.network).get(ip);
+        let mut blocked = limits::blocked_addresses(nft)?;
+        let mut counts = count(conntrack, cidrs, |ip, count| {
+            // A flood prolongs the count, so it is stopped at once. The call after the count reports an error.
+            if count == self.limit && is_same_pod(&ip) && blocked.insert(ip) {
+                let _ = block(nft, &blocked, Timeouts::Keep);
+            }
+        })?;
+        let (most, duration) = (counts.values().copied().max(), start.elapsed());
+        debug!(size, most, ?duration, "connections of pods counted");
+        self.last = Some(Count {
+            most: most.unwrap_or(0),
+            opened,
+            end: Instant::now(),
+            duration,
+        });
+        counts.retain(|ip, count| *count >= self.limit && is_same_pod(ip));
+        let timeouts = if self.renewed.elapsed() >= RENEWAL {
+            self.renewed = Instant::now();
+            Timeouts::Restart
+        } else {
+            Timeouts::Keep
+        };
+        block(nft, &counts.into_keys().collect(), timeouts)
+    }
+}
+
+fn owners(network: &str) -> BTreeMap<IpAddr, Option<Owner>> {
+    let leases = leases(network).unwrap_or_default().into_iter();
+    leases.map(|lease| (lease.address, lease.owner)).collect()
+}
+
+/// The open connections of each pod. `on_progress` gets each intermediate result.
+fn count(
+    conntrack: &mut conntrack::Handle,
+    cidrs: &[IpNetwork],
+    mut on_progress: impl FnMut(IpAddr, u64),
+) -> netlink::Result<BTreeMap<IpAddr, u64>> {
+    let own: Vec<_> = cidrs.iter().copied().flat_map(node_addresses).collect();
+    let mut counts = BTreeMap::new();
+    conntrack.entries(|entry| {
+        let ip = entry.initiator;
+        let is_pod = cidrs.iter().any(|cidr| cidr.contains(ip)) && !own.contains(&ip);
+        let has_room = counts.len() < MAX_ADDRESSES || counts.contains_key(&ip);
+        if is_pod && has_room && !entry.is_closed {
+            let count = counts.entry(ip).or_default();
+            *count += 1;
+            on_progress(ip, *count);
+        }
+        false
+    })?;
+    Ok(counts)
+}
+
+/// What happens to the timeouts of addresses that stay blocked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Timeouts {
+    Keep,
+    Restart,
+}
+
+/// Makes `wanted` the content of the sets. They are dynamic, so this is no drift of the managed table.
+fn block(
+    nft: &mut nft::Handle,
+    wanted: &BTreeSet<IpAddr>,
+    timeouts: Timeouts,
+) -> netlink::Result<()> {
+    let renews = timeouts == Timeouts::Restart;
+    let previous = nft.commit_with_retry(TABLE, |nft, transaction| {
+        let blocked = limits::blocked_addresses(nft)?;
+        let element = |ip: &IpAddr| [Element::from(Key::from(*ip))];
+        for ip in blocked.iter().filter(|ip| renews || !wanted.contains(ip)) {
+            transaction.delete_elements(blocked_set(*ip), &element(ip));
+        }
+        for ip in wanted.iter().filter(|ip| renews || !blocked.contains(ip)) {
+            transaction.add_elements(blocked_set(*ip), &element(ip));
+        }
+        Ok(blocked)
+    })?;
+    for pod in wanted.difference(&previous) {
+        warn!(%pod, "the pod has reached \"max_connections_per_pod\": its new connections are dropped");
+    }
+    for pod in previous.difference(wanted) {
+        info!(%pod, "the pod is below \"max_connections_per_pod\" again");
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_is_counted_only_if_a_pod_can_have_reached_the_limit() {
+        const LIMIT: u64 = 100;
+        let (during_pause, after_pause) = (Duration::from_millis(500), Duration::from_secs(1));
+        for (most, opened, age, is_due) in [
+            (60, 1039, after_pause, false),
+            (60, 1040, after_pause, true),
+            (60, 1040, during_pause, false),
+            (60, 1100, during_pause, true),
+            (60, 1000, MAX_AGE, true),
+            // The rules were replaced.
+            (60, 5, during_pause, true),
+            // A blocked pod opens no connections.
+            (100, 1000, after_pause, true),
+        ] {
+            let last = Count {
+                most,
+                opened: 1000,
+                end: Instant::now(),
+                duration: Duration::from_millis(100),
+            };
+            let result = last.is_outdated(age, opened, LIMIT);
+            assert_eq!(result, is_due, "{most} {opened} {age:?}");
+        }
+    }
+}

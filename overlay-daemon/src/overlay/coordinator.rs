@@ -1,0 +1,74 @@
+//! Combines the outputs of other features into the reconciler's input, and tells the membership source this node's addresses.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tracing::debug;
+
+use super::underlay::ProbeFindings;
+use super::wireguard::devices::OwnKeys;
+use super::{Reconciler, ReconcilerInput, Report};
+use crate::config::Config;
+use crate::core::{State, publish};
+use crate::membership::{Membership, OwnNode};
+use crate::model::Node;
+use crate::model::names::vtep_mac;
+use crate::model::view::ViewTracker;
+use crate::system::ticks;
+
+/// The first input is sent without a view: the membership source needs the addresses that the first pass reads.
+pub(super) async fn run(config: Config, state: State, reconciler: Reconciler) -> Infallible {
+    let mut membership = state.watch::<Membership>();
+    let mut tunnel_keys = state.watch::<Option<OwnKeys>>();
+    let mut findings = state.watch::<Arc<ProbeFindings>>();
+    let mut report = state.watch::<Report>();
+    let endpoints = state.shared::<OwnNode>().endpoints;
+    let grace = Duration::from_secs(config.grace_seconds);
+    let mut views = ViewTracker::new(config.cluster_cidrs.clone(), grace);
+    let vtep_mac = vtep_mac(&config.node_name);
+    let mut view_expiry = None;
+    let mut revision = 0;
+    loop {
+        tokio::select! {
+            Ok(()) = membership.changed() => {}
+            Ok(()) = tunnel_keys.changed() => {}
+            Ok(()) = findings.changed() => {}
+            () = ticks::until(view_expiry) => {}
+            Ok(()) = report.changed() => {
+                // Without an uplink, the last addresses stay published.
+                if let Some(underlay) = &report.borrow_and_update().underlay {
+                    publish(&endpoints, underlay.endpoints.clone());
+                }
+                views.prepare();
+                continue;
+            }
+        }
+        let membership = membership.borrow_and_update();
+        debug!(
+            revision,
+            nodes = membership.nodes.len(),
+            "membership changed"
+        );
+        let now = Instant::now();
+        let view = membership
+            .is_known
+            .then(|| views.update(&membership.nodes, &membership.rejected, now));
+        view_expiry = views.next_expiry(now).map(Into::into);
+        reconciler.send(ReconcilerInput {
+            revision,
+            own: Node {
+                name: config.node_name.clone(),
+                endpoints: Vec::new(),
+                vtep_mac,
+                pod_cidrs: membership.own_cidrs.clone(),
+                tunnel_keys: None,
+            },
+            view,
+            is_complete: membership.is_settled,
+            findings: Arc::clone(&findings.borrow_and_update()),
+            tunnel_keys: tunnel_keys.borrow_and_update().clone(),
+        });
+        revision += 1;
+    }
+}

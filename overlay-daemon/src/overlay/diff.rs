@@ -1,0 +1,462 @@
+//! The differences between the observed state and the desired state, as changes of kernel objects.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+use itertools::{Either, Itertools};
+use netlink::link::{self, Vxlan};
+use netlink::{Event, FdbEntry, Mac, Neighbour, Nexthop, Request, Route, address};
+
+use crate::model::names::{DEVICES, PROTOCOL};
+use crate::overlay::observed::{Observed, ObservedDevice};
+use crate::overlay::plan::{AffectedKeys, Desired, Device, Interface, PeerNexthop, PeerRoute};
+
+/// A change of one kernel object.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Change {
+    /// Creates the VXLAN device with this number.
+    CreateDevice(usize),
+    /// Deletes a VXLAN device and, implicitly, all objects that refer to it.
+    DeleteDevice(DeviceId),
+    /// Sets a VXLAN device up.
+    SetUp(DeviceId),
+    /// Sets the MTU of a VXLAN device.
+    SetMtu(DeviceId, u32),
+    /// Sets the MAC address of a VXLAN device.
+    SetMac(DeviceId, Mac),
+    /// Adds an address to a VXLAN device.
+    AddAddress(DeviceId, IpNetwork),
+    /// Deletes an address of a VXLAN device.
+    DeleteAddress(DeviceId, IpNetwork),
+    /// Adds an FDB entry, or replaces the first destination of its MAC address (`vxlan_fdb_replace` in
+    /// drivers/net/vxlan/vxlan_core.c).
+    ReplaceFdb(FdbEntry),
+    /// Deletes an FDB entry.
+    DeleteFdb(FdbEntry),
+    /// Adds or replaces a neighbour.
+    ReplaceNeighbour(Neighbour),
+    /// Deletes a neighbour.
+    DeleteNeighbour(Neighbour),
+    /// Adds a nexthop. Fails if there is one with this id, even if it is not ours.
+    AddNexthop(Nexthop),
+    /// Replaces a nexthop of ours.
+    ReplaceNexthop(Nexthop),
+    /// Deletes a nexthop of ours.
+    DeleteNexthop(Nexthop),
+    /// Adds a route. Fails if there is one to this destination, even if it is not ours, unless [`Desired::appends_routes`].
+    AddRoute(Route),
+    /// Replaces a route of ours.
+    ReplaceRoute(Route),
+    /// Deletes a route of ours.
+    DeleteRoute(Route),
+}
+
+/// An existing VXLAN device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeviceId {
+    /// Interface name.
+    pub name: &'static str,
+    /// Interface index.
+    pub index: u32,
+}
+
+/// The changes of the VXLAN devices themselves, except for the deletion of an unnecessary one. They can delete other objects: read
+/// the kernel state again afterwards.
+pub fn devices(desired: &Desired, observed: &Observed) -> Vec<Change> {
+    let (mut changes, mut created) = (Vec::new(), Vec::new());
+    for (number, name) in DEVICES.into_iter().enumerate() {
+        let wanted = desired.devices.get(number);
+        let link = observed.devices[number].link.as_ref();
+        let is_correct = link.is_some_and(|link| link.vxlan == wanted.map(|device| device.info));
+        match (link, wanted) {
+            (Some(link), Some(wanted)) if is_correct => {
+                let id = DeviceId {
+                    name,
+                    index: link.index,
+                };
+                if link.mac != Some(wanted.mac) {
+                    changes.push(Change::SetMac(id, wanted.mac));
+                }
+                if link.mtu != wanted.mtu {
+                    changes.push(Change::SetMtu(id, wanted.mtu));
+                }
+                if !link.up {
+                    changes.push(Change::SetUp(id));
+                }
+            }
+            (link, _) => {
+                let index = link.filter(|_| !is_correct).map(|link| link.index);
+                changes.extend(index.map(|index| Change::DeleteDevice(DeviceId { name, index })));
+                if desired.needs_device(number) {
+                    created.push(Change::CreateDevice(number));
+                }
+            }
+        }
+    }
+    // The kernel allows only one device with the same VNI, port and address family, so the deletions are first.
+    changes.extend(created);
+    changes
+}
+
+/// The changes for desired objects that are missing or different, in the order of their dependencies. `uplink` is an interface
+/// index. Only `affected` objects are compared, if given. Objects that require a missing VXLAN device are left out.
+pub fn missing(
+    desired: &Desired,
+    observed: &Observed,
+    uplink: u32,
+    affected: Option<&AffectedKeys>,
+) -> Vec<Change> {
+    let mut changes = Vec::new();
+    for (wanted, found) in desired.devices.iter().zip(&observed.devices) {
+        if let Some(index) = found.index() {
+            missing_on_device(wanted, found, index, affected, &mut changes);
+        }
+    }
+    let index = |nexthop: &PeerNexthop| match nexthop.interface {
+        Interface::Vxlan(device) => observed.index(device),
+        Interface::Tunnel(device) => observed.tunnels[device],
+        Interface::Uplink => Some(uplink),
+    };
+
+    let keys = affected.map(|affected| &affected.nexthops);
+    for (id, nexthop, found) in join(&desired.nexthops, &observed.nexthops, keys) {
+        let Some(dev) = index(nexthop) else { continue };
+        let nexthop = Nexthop {
+            id: *id,
+            gw: nexthop.gateway,
+            dev,
+            protocol: PROTOCOL,
+            onlink: true,
+        };
+        match found {
+            None => changes.push(Change::AddNexthop(nexthop)),
+            Some(found) if *found != nexthop => changes.push(Change::ReplaceNexthop(nexthop)),
+            Some(_) => {}
+        }
+    }
+
+    let mut devices = 0..DEVICES.len();
+    let lacks_device = devices.any(|n| desired.needs_device(n) && observed.index(n).is_none())
+        || (!desired.tunnel_peers.is_empty() && observed.tunnels.contains(&None));
+    let has_device = |route: &PeerRoute| {
+        let nexthop = desired.nexthops.get(&route.nexthop);
+        !lacks_device || nexthop.is_some_and(|nexthop| index(nexthop).is_some())
+    };
+    let appends_routes = desired.appends_routes;
+    let keys = affected.map(|affected| &affected.routes);
+    for (dst, desired, found) in join(&desired.routes, &observed.routes, keys) {
+        let route = || Route {
+            nexthop_id: Some(desired.nexthop),
+            mtu: desired.mtu,
+            protocol: Some(PROTOCOL),
+            ..Route::to(*dst)
+        };
+        match found.map(Vec::as_slice) {
+            _ if !has_device(desired) => {}
+            None | Some([]) => changes.push(Change::AddRoute(route())),
+            Some([found])
+                if found.nexthop_id == Some(desired.nexthop) && found.mtu == desired.mtu => {}
+            // The kernel would replace the first route to this destination, which is not ours.
+            Some(found) if appends_routes => {
+                changes.extend(found.iter().cloned().map(Change::DeleteRoute));
+                changes.push(Change::AddRoute(route()));
+            }
+            Some(_) => changes.push(Change::ReplaceRoute(route())),
+        }
+    }
+    changes
+}
+
+fn missing_on_device(
+    wanted: &Device,
+    found: &ObservedDevice,
+    index: u32,
+    affected: Option<&AffectedKeys>,
+    changes: &mut Vec<Change>,
+) {
+    let id = DeviceId {
+        name: wanted.name,
+        index,
+    };
+    let addresses = wanted.addresses.difference(&found.addresses);
+    changes.extend(addresses.map(|address| Change::AddAddress(id, *address)));
+
+    let keys = affected.map(|affected| &affected.fdb);
+    for (mac, dst, found) in join(&wanted.fdb, &found.fdb, keys) {
+        let entry = |dst: &IpAddr| fdb_entry(index, *mac, *dst);
+        let found = found.map(Vec::as_slice).unwrap_or_default();
+        let is_present = found.contains(dst);
+        if !is_present {
+            changes.push(Change::ReplaceFdb(entry(dst)));
+        }
+        // VXLAN sends a copy to each destination of a MAC address. The replacement above has removed the first one.
+        let wrong = found
+            .iter()
+            .filter(|found| *found != dst)
+            .skip(usize::from(!is_present));
+        changes.extend(wrong.map(|dst| Change::DeleteFdb(entry(dst))));
+    }
+
+    let keys = affected.map(|affected| &affected.neighbours);
+    for (ip, mac, found) in join(&wanted.neighbours, &found.neighbours, keys) {
+        if found != Some(mac) {
+            changes.push(Change::ReplaceNeighbour(neighbour(index, *ip, *mac)));
+        }
+    }
+}
+
+/// The deletions of our objects that are not part of the desired state, in the reverse order of their dependencies. Only
+/// `affected` objects are compared, if given.
+pub fn stale(
+    desired: &Desired,
+    observed: &Observed,
+    affected: Option<&AffectedKeys>,
+) -> Vec<Change> {
+    let mut changes = Vec::new();
+    let keys = affected.map(|affected| &affected.routes);
+    let routes = undesired(&observed.routes, &desired.routes, keys).flat_map(|(_, routes)| routes);
+    changes.extend(routes.map(|route| Change::DeleteRoute(route.clone())));
+
+    let keys = affected.map(|affected| &affected.nexthops);
+    let nexthops = undesired(&observed.nexthops, &desired.nexthops, keys);
+    changes.extend(nexthops.map(|(_, nexthop)| Change::DeleteNexthop(*nexthop)));
+
+    for (number, (wanted, found)) in desired.devices.iter().zip(&observed.devices).enumerate() {
+        let Some(index) = found.index() else { continue };
+        if desired.needs_device(number) {
+            stale_on_device(wanted, found, index, affected, &mut changes);
+        } else {
+            let name = wanted.name;
+            changes.push(Change::DeleteDevice(DeviceId { name, index }));
+        }
+    }
+    changes
+}
+
+fn stale_on_device(
+    wanted: &Device,
+    found: &ObservedDevice,
+    index: u32,
+    affected: Option<&AffectedKeys>,
+    changes: &mut Vec<Change>,
+) {
+    let id = DeviceId {
+        name: wanted.name,
+        index,
+    };
+    let addresses = found.addresses.difference(&wanted.addresses);
+    changes.extend(addresses.map(|address| Change::DeleteAddress(id, *address)));
+
+    let keys = affected.map(|affected| &affected.neighbours);
+    let neighbours = undesired(&found.neighbours, &wanted.neighbours, keys)
+        .map(|(ip, mac)| neighbour(index, *ip, *mac));
+    changes.extend(neighbours.map(Change::DeleteNeighbour));
+
+    let keys = affected.map(|affected| &affected.fdb);
+    for (mac, destinations) in undesired(&found.fdb, &wanted.fdb, keys) {
+        let entries = destinations.iter().map(|dst| fdb_entry(index, *mac, *dst));
+        changes.extend(entries.map(Change::DeleteFdb));
+    }
+}
+
+/// Each desired value with the observed one. Both maps are iterated in parallel, which is faster than a lookup of each key,
+/// unless only a few `keys` are requested.
+fn join<'a, K: Ord, A, B>(
+    desired: &'a BTreeMap<K, A>,
+    observed: &'a BTreeMap<K, B>,
+    keys: Option<&'a BTreeSet<K>>,
+) -> impl Iterator<Item = (&'a K, &'a A, Option<&'a B>)> {
+    if let Some(keys) = keys {
+        let desired = keys.iter().filter_map(|key| Some((key, desired.get(key)?)));
+        return Either::Left(desired.map(|(key, desired)| (key, desired, observed.get(key))));
+    }
+    let pairs = desired.iter().merge_join_by(observed, |a, b| a.0.cmp(b.0));
+    Either::Right(pairs.filter_map(|pair| {
+        let (desired, observed) = pair.left_and_right();
+        desired.map(|(key, desired)| (key, desired, observed.map(|(_, observed)| observed)))
+    }))
+}
+
+fn undesired<'a, K: Ord, A, B>(
+    observed: &'a BTreeMap<K, A>,
+    desired: &'a BTreeMap<K, B>,
+    keys: Option<&'a BTreeSet<K>>,
+) -> impl Iterator<Item = (&'a K, &'a A)> {
+    join(observed, desired, keys)
+        .filter_map(|(key, observed, desired)| desired.is_none().then_some((key, observed)))
+}
+
+fn fdb_entry(dev: u32, mac: Mac, dst: IpAddr) -> FdbEntry {
+    FdbEntry { dev, mac, dst }
+}
+
+fn neighbour(dev: u32, ip: IpAddr, mac: Mac) -> Neighbour {
+    Neighbour {
+        dev,
+        ip,
+        mac,
+        protocol: Some(PROTOCOL),
+    }
+}
+
+impl Change {
+    /// The kind of the changed object, as in `/status` and `/metrics`.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Change::CreateDevice(_) | Change::DeleteDevice(_) => "device",
+            Change::SetUp(_) | Change::SetMtu(..) | Change::SetMac(..) => "device setting",
+            Change::AddAddress(..) | Change::DeleteAddress(..) => "address",
+            Change::ReplaceFdb(_) | Change::DeleteFdb(_) => "fdb",
+            Change::ReplaceNeighbour(_) | Change::DeleteNeighbour(_) => "neighbour",
+            Change::AddNexthop(_) | Change::ReplaceNexthop(_) | Change::DeleteNexthop(_) => {
+                "nexthop"
+            }
+            Change::AddRoute(_) | Change::ReplaceRoute(_) | Change::DeleteRoute(_) => "route",
+        }
+    }
+
+    /// The event that the kernel sends for it. `None` for changes that can affect other objects, so that a resync has to follow.
+    pub fn event(&self) -> Option<Event> {
+        match self {
+            Change::ReplaceFdb(entry) => Some(Event::Neighbour(entry.dev)),
+            Change::ReplaceNeighbour(entry) => Some(Event::Neighbour(entry.dev)),
+            Change::AddNexthop(_) => Some(Event::Nexthop(PROTOCOL)),
+            Change::AddRoute(_) => Some(Event::Route {
+                protocol: PROTOCOL,
+                only_link: None,
+            }),
+            _ => None,
+        }
+    }
+
+    /// Updates the cached kernel state. Other changes of the devices than their deletion are ignored: they require a new dump.
+    pub fn record(self, observed: &mut Observed) {
+        match self {
+            Change::CreateDevice(_)
+            | Change::SetUp(_)
+            | Change::SetMtu(..)
+            | Change::SetMac(..) => {}
+            Change::DeleteDevice(id) => {
+                if let Some(device) = observed.device_mut(id.index) {
+                    *device = ObservedDevice::default();
+                }
+            }
+            Change::AddAddress(id, network) => {
+                let device = observed.device_mut(id.index);
+                device.map(|device| device.addresses.insert(network));
+            }
+            Change::DeleteAddress(id, network) => {
+                let device = observed.device_mut(id.index);
+                device.map(|device| device.addresses.remove(&network));
+            }
+            Change::ReplaceFdb(new) => {
+                if let Some(device) = observed.device_mut(new.dev) {
+                    match device.fdb.entry(new.mac).or_default().first_mut() {
+                        Some(first) => *first = new.dst,
+                        None => drop(device.fdb.insert(new.mac, vec![new.dst])),
+                    }
+                }
+            }
+            Change::DeleteFdb(old) => {
+                if let Some(device) = observed.device_mut(old.dev)
+                    && let Entry::Occupied(mut destinations) = device.fdb.entry(old.mac)
+                {
+                    destinations.get_mut().retain(|dst| *dst != old.dst);
+                    if destinations.get().is_empty() {
+                        destinations.remove();
+                    }
+                }
+            }
+            Change::ReplaceNeighbour(new) => {
+                let device = observed.device_mut(new.dev);
+                device.map(|device| device.neighbours.insert(new.ip, new.mac));
+            }
+            Change::DeleteNeighbour(old) => {
+                let device = observed.device_mut(old.dev);
+                device.map(|device| device.neighbours.remove(&old.ip));
+            }
+            Change::AddNexthop(new) | Change::ReplaceNexthop(new) => {
+                observed.nexthops.insert(new.id, new);
+            }
+            Change::DeleteNexthop(old) => drop(observed.nexthops.remove(&old.id)),
+            Change::AddRoute(new) | Change::ReplaceRoute(new) => {
+                observed.routes.insert(new.dst, vec![new]);
+            }
+            Change::DeleteRoute(old) => drop(observed.routes.remove(&old.dst)),
+        }
+    }
+
+    /// The netlink message for this change.
+    pub fn request(&self, desired: &Desired) -> Request {
+        let flags = address::Flags {
+            nodad: true,
+            noprefixroute: true,
+            optimistic: false,
+        };
+        match self {
+            Change::CreateDevice(number) => {
+                let device = &desired.devices[*number];
+                let vxlan = Vxlan {
+                    name: device.name,
+                    info: device.info,
+                    mac: device.mac,
+                    mtu: device.mtu,
+                };
+                vxlan.request()
+            }
+            Change::DeleteDevice(id) => link::delete(id.index),
+            Change::SetUp(id) => link::set_up(id.index),
+            Change::SetMtu(id, mtu) => link::set_mtu(id.index, *mtu),
+            Change::SetMac(id, mac) => link::set_mac(id.index, *mac),
+            Change::AddAddress(id, network) => address::add(id.index, *network, flags),
+            Change::DeleteAddress(id, network) => address::delete(id.index, *network),
+            Change::ReplaceFdb(entry) => entry.replace(),
+            Change::DeleteFdb(entry) => entry.delete(),
+            Change::ReplaceNeighbour(neighbour) => neighbour.replace(),
+            Change::DeleteNeighbour(neighbour) => neighbour.delete(),
+            Change::AddNexthop(nexthop) => nexthop.create(),
+            Change::ReplaceNexthop(nexthop) => nexthop.replace(),
+            Change::DeleteNexthop(nexthop) => nexthop.delete(),
+            Change::AddRoute(route) if desired.appends_routes => route.append(),
+            Change::AddRoute(route) => route.create(),
+            Change::ReplaceRoute(route) => route.replace(),
+            Change::DeleteRoute(route) => route.delete(),
+        }
+    }
+}
+
+/// For the log, in the words of iproute2.
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        match self {
+            Change::CreateDevice(number) => write!(f, "link add {}", DEVICES[*number]),
+            Change::DeleteDevice(id) => write!(f, "link delete {}", id.name),
+            Change::SetUp(id) => write!(f, "link set {} up", id.name),
+            Change::SetMtu(id, mtu) => write!(f, "link set {} mtu {mtu}", id.name),
+            Change::SetMac(id, mac) => write!(f, "link set {} address {mac}", id.name),
+            Change::AddAddress(id, network) => write!(f, "address add {network} dev {}", id.name),
+            Change::DeleteAddress(id, network) => {
+                write!(f, "address delete {network} dev {}", id.name)
+            }
+            Change::ReplaceFdb(entry) => write!(f, "fdb replace {} dst {}", entry.mac, entry.dst),
+            Change::DeleteFdb(entry) => write!(f, "fdb delete {} dst {}", entry.mac, entry.dst),
+            Change::ReplaceNeighbour(entry) => {
+                write!(f, "neighbour replace {} lladdr {}", entry.ip, entry.mac)
+            }
+            Change::DeleteNeighbour(entry) => write!(f, "neighbour delete {}", entry.ip),
+            Change::AddNexthop(nexthop) => {
+                write!(f, "nexthop add id {} via {}", nexthop.id, nexthop.gw)
+            }
+            Change::ReplaceNexthop(nexthop) => {
+                write!(f, "nexthop replace id {} via {}", nexthop.id, nexthop.gw)
+            }
+            Change::DeleteNexthop(nexthop) => write!(f, "nexthop delete id {}", nexthop.id),
+            Change::AddRoute(route) => write!(f, "route add {}", route.dst),
+            Change::ReplaceRoute(route) => write!(f, "route replace {}", route.dst),
+            Change::DeleteRoute(route) => write!(f, "route delete {}", route.dst),
+        }
+    }
+}

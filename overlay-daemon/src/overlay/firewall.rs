@@ -1,0 +1,243 @@
+//! The nftables table `inet heddle`. Each module adds the chains and rules of one job:
+//!
+//! - `sources`, [`overlay_ports`] and [`limits`]: the [guards](Guard)
+//! - `masquerade`: source NAT
+//!
+//! `writer` writes the table, and [`forward`] the rules in that of iptables.
+
+pub mod forward;
+pub mod limits;
+mod masquerade;
+pub mod overlay_ports;
+mod rules;
+mod sources;
+pub(super) mod writer;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+use netlink::nft::{Chain, Element, Expr, Handle, Hook, Key, Set, Transaction, Type};
+
+use self::limits::RateLimits;
+use self::rules::Rules;
+use crate::config::{Config, Encryption};
+use crate::model::names::{DIRECT_TEST_MAGIC, TABLE};
+use crate::model::{Guard, Node};
+use crate::overlay::rule_comment::rule_comment;
+use crate::overlay::underlay::Underlay;
+
+const PEERS_V4: &str = "peers4";
+const PEERS_V6: &str = "peers6";
+const PEER_SETS: [&str; 2] = [PEERS_V4, PEERS_V6];
+/// All rules for packets of this host are in one chain, because the kernel enters it with every VXLAN packet.
+const OUTPUT: &str = "output";
+/// The first packets of connections that leave this host. The kernel evaluates a NAT chain for no others.
+const NEW_CONNECTIONS: &str = "new-connections";
+const CHAINS: [(&str, Option<Hook>); 2] = [
+    (OUTPUT, Some(Hook::RAW_OUTPUT)),
+    (NEW_CONNECTIONS, Some(Hook::FIRST_SNAT_POSTROUTING)),
+];
+
+/// The desired content of the table.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Firewall {
+    /// The pod CIDRs of this node.
+    pod_cidrs: Vec<IpNetwork>,
+    /// The pod CIDRs whose packets are masqueraded.
+    sources: Vec<IpNetwork>,
+    /// Destinations to which packets are not masqueraded.
+    exclude: Vec<IpNetwork>,
+    /// The ranges of pod addresses in the whole cluster.
+    cluster_cidrs: Vec<IpNetwork>,
+    /// The UDP port of VXLAN packets on the underlay.
+    vxlan_port: u16,
+    /// The UDP port that the VXLAN devices open. If it differs from `vxlan_port`, nftables rewrites the UDP destination port.
+    local_vxlan_port: u16,
+    vni: u32,
+    /// See [`overlay_ports::guarded_ports`].
+    ports: Vec<u16>,
+    /// The underlay address at which most VXLAN packets arrive.
+    endpoint: Option<IpAddr>,
+    /// The bridge of the pods.
+    bridge: String,
+    uplink: String,
+    uplink_index: u32,
+    probe_port: u16,
+    /// The port of the status API; `None` if there is none.
+    status_port: Option<u16>,
+    /// Whether some peers send encrypted packets, and others unencrypted ones.
+    is_encryption_optional: bool,
+    /// The maximum number of connections of a pod.
+    connection_limit: Option<u32>,
+    has_forward_rules: bool,
+    disabled_guards: Vec<Guard>,
+    /// Equal for tables that differ only in their peers.
+    rules_id: String,
+    peers: BTreeSet<IpAddr>,
+}
+
+impl Firewall {
+    /// The table without peers.
+    pub fn new(own: &Node, underlay: &Underlay, config: &Config) -> Self {
+        let ports = overlay_ports::guarded_ports(config).into_iter();
+        let exclude = config
+            .cluster_cidrs
+            .iter()
+            .chain(&config.masquerade_exclude)
+            .copied();
+        let mut firewall = Self {
+            pod_cidrs: own.pod_cidrs.clone(),
+            sources: if config.masquerade {
+                own.pod_cidrs.clone()
+            } else {
+                Vec::new()
+            },
+            exclude: exclude.chain(masquerade::on_link_destinations()).collect(),
+            cluster_cidrs: config.cluster_cidrs.clone(),
+            vxlan_port: config.vxlan_port,
+            local_vxlan_port: underlay.vxlan_port,
+            vni: config.vni,
+            ports: ports.map(|(_, port)| port).collect(),
+            endpoint: underlay.endpoints.first().copied(),
+            bridge: config.bridge.clone(),
+            uplink: underlay.name.clone(),
+            uplink_index: underlay.index,
+            probe_port: config.probe_port,
+            status_port: config.http.map(|address| address.port()),
+            is_encryption_optional: config.encryption == Encryption::Preferred,
+            connection_limit: limits::connection_limit(config),
+            has_forward_rules: config.forward_rules,
+            disabled_guards: config.disabled_guards.clone(),
+            rules_id: String::new(),
+            peers: BTreeSet::new(),
+        };
+        firewall.rules_id = rule_comment(&firewall.rules(RateLimits::Supported));
+        firewall
+    }
+
+    /// Accepts VXLAN packets from these addresses.
+    pub fn accept<'a>(&mut self, endpoints: impl IntoIterator<Item = &'a IpAddr>) {
+        self.peers.extend(endpoints);
+    }
+
+    /// No longer accepts VXLAN packets from these addresses.
+    pub fn remove(&mut self, endpoints: &[IpAddr]) {
+        for endpoint in endpoints {
+            self.peers.remove(endpoint);
+        }
+    }
+
+    /// Whether VXLAN packets from this address are accepted.
+    pub fn accepts(&self, endpoint: &IpAddr) -> bool {
+        self.peers.contains(endpoint)
+    }
+
+    /// Adds the content to a new table, with these peers instead of its own.
+    fn fill(
+        &self,
+        transaction: &mut Transaction,
+        peers: &BTreeSet<IpAddr>,
+        rate_limits: RateLimits,
+    ) {
+        for (name, key) in [(PEERS_V4, Type::Ipv4Address), (PEERS_V6, Type::Ipv6Address)] {
+            transaction.add_set(&Set {
+                name,
+                key,
+                verdicts: false,
+            });
+        }
+        let rules = self.rules(rate_limits);
+        self.add_limit_sets(transaction);
+        let guards = Guard::ALL.into_iter().map(|guard| (guard.chain(), None));
+        let chains = guards
+            .chain(CHAINS)
+            .chain(sources::CHAINS)
+            .chain(overlay_ports::CHAINS)
+            .chain(limits::CHAINS)
+            .chain(masquerade::CHAINS);
+        // A base chain costs time even if it is empty.
+        let has_rules = |name: &str| rules.iter().any(|(chain, _)| *chain == name);
+        for (name, hook) in chains.filter(|(name, hook)| hook.is_none() || has_rules(name)) {
+            transaction.add_chain(&Chain { name, hook });
+        }
+        for (set, elements) in peer_elements(peers.iter()) {
+            transaction.add_elements(set, &elements);
+        }
+        let comment = rule_comment(&rules);
+        for (chain, rule) in rules {
+            transaction.add_rule(chain, rule, Some(&comment));
+        }
+    }
+
+    /// All rules with their chains, in order.
+    fn rules(&self, rate_limits: RateLimits) -> Vec<(&'static str, Expr)> {
+        let mut rules = Rules::new(&self.disabled_guards);
+        self.add_source_checks(&mut rules);
+        self.add_connection_limit(&mut rules, rate_limits);
+        self.add_status_limit(&mut rules, rate_limits);
+        self.add_port_guard(&mut rules);
+        self.add_masquerading(&mut rules);
+        rules.into_list()
+    }
+
+    /// The ranges that are known to contain pods.
+    fn pod_ranges(&self) -> &[IpNetwork] {
+        if self.cluster_cidrs.is_empty() {
+            &self.pod_cidrs
+        } else {
+            &self.cluster_cidrs
+        }
+    }
+
+    /// Packets of this overlay.
+    fn vxlan(&self) -> Expr {
+        Expr::vxlan(self.vxlan_port, self.vni)
+    }
+
+    /// The same as a VXLAN device sends and receives them.
+    fn local_vxlan(&self) -> Expr {
+        Expr::vxlan(self.local_vxlan_port, self.vni)
+    }
+
+    /// The tests of direct paths, which have addresses of VXLAN devices but do not use the route to them.
+    fn direct_test(&self) -> Expr {
+        Expr::udp_payload(self.probe_port, *DIRECT_TEST_MAGIC)
+    }
+}
+
+/// Packets to the underlay address of a peer.
+fn to_peers() -> [Expr; 2] {
+    [
+        Expr::destination_v4_in_set(PEERS_V4),
+        Expr::destination_v6_in_set(PEERS_V6),
+    ]
+}
+
+/// The addresses from which the kernel's table accepts VXLAN packets.
+///
+/// # Errors
+/// If a dump fails.
+pub fn accepted_peers(handle: &mut Handle) -> netlink::Result<BTreeSet<IpAddr>> {
+    addresses_in(handle, PEER_SETS)
+}
+
+/// The elements of two sets of addresses.
+fn addresses_in(handle: &mut Handle, sets: [&str; 2]) -> netlink::Result<BTreeSet<IpAddr>> {
+    let mut addresses = BTreeSet::new();
+    for set in sets {
+        let elements = handle.elements(TABLE, set)?;
+        addresses.extend(elements.iter().filter_map(|element| element.key.address()));
+    }
+    Ok(addresses)
+}
+
+/// The elements for these peers, by set.
+fn peer_elements<'a>(peers: impl Iterator<Item = &'a IpAddr>) -> [(&'static str, Vec<Element>); 2] {
+    let mut sets = PEER_SETS.map(|set| (set, Vec::new()));
+    for peer in peers {
+        let (_, elements) = &mut sets[usize::from(peer.is_ipv6())];
+        elements.push(Key::from(*peer).into());
+    }
+    sets
+}

@@ -1,0 +1,125 @@
+//! Accepts packets of pods in the chain FORWARD of iptables (its nftables variant), while its policy is DROP, as Docker and ufw set it.
+//!
+//! An `accept` in our own table cannot override that policy. The rules are kept at the end of the chain, so that they replace only the
+//! policy, and no rule of the administrator. They have no chain of their own: `iptables -F; iptables -X` would fail if it were filled
+//! again in between. Their comments identify them, also after `iptables-save` and `iptables-restore`.
+
+use ipnetwork::IpNetwork;
+use netlink::nft::{Expr, Family, Handle, RuleHandle, Table};
+use tracing::{info, warn};
+
+use super::Firewall;
+use crate::nft::Monitor;
+
+const FORWARD: &str = "FORWARD";
+const COMMENT_PREFIX: &str = "heddle: pods ";
+/// The comment of the rules of the plugin `firewall`, which also keeps one at the end. It only accepts packets.
+const PLUGIN_COMMENT: &str = "heddle";
+
+/// Keeps the rules in the chains of both address families.
+#[derive(Debug)]
+pub(in crate::overlay) struct ForwardRules {
+    nft: Handle,
+    /// Whether the last write has failed.
+    has_failed: bool,
+}
+
+impl ForwardRules {
+    /// `on_change` is called when a chain may have changed.
+    pub fn new(
+        monitor: &Monitor,
+        on_change: impl Fn() + Clone + Send + 'static,
+    ) -> netlink::Result<Self> {
+        for family in [Family::Ipv4, Family::Ipv6] {
+            monitor.watch_chain(filter_table(family), FORWARD, on_change.clone())?;
+        }
+        Ok(Self {
+            nft: Handle::new()?,
+            has_failed: false,
+        })
+    }
+
+    /// Returns the number of changed chains. They belong to another program, so an error does not affect the node's readiness.
+    /// `heddle doctor` reports the effect.
+    pub fn write(&mut self, desired: &Firewall) -> usize {
+        let accepted = if desired.has_forward_rules {
+            desired.pod_ranges()
+        } else {
+            &[]
+        };
+        let written = apply(&mut self.nft, accepted);
+        match &written {
+            Ok(0) => {}
+            Ok(_) => info!("rules in the iptables chain FORWARD updated"),
+            Err(_) if self.has_failed => {}
+            Err(error) => warn!(%error, "cannot change the iptables chain FORWARD"),
+        }
+        self.has_failed = written.is_err();
+        written.unwrap_or_default()
+    }
+}
+
+/// Makes the chains accept packets from and to these ranges, and deletes our other rules. Returns the number of changed chains.
+///
+/// # Errors
+/// The kernel's error.
+pub fn apply(nft: &mut Handle, ranges: &[IpNetwork]) -> netlink::Result<usize> {
+    let (v4, v6): (Vec<_>, Vec<_>) = ranges.iter().partition(|range| range.is_ipv4());
+    let mut count = 0;
+    for (family, ranges) in [(Family::Ipv4, v4), (Family::Ipv6, v6)] {
+        count += usize::from(apply_to_family(nft, family, &ranges)?);
+    }
+    Ok(count)
+}
+
+fn apply_to_family(
+    nft: &mut Handle,
+    family: Family,
+    ranges: &[IpNetwork],
+) -> netlink::Result<bool> {
+    let table = filter_table(family);
+    nft.commit_with_retry(table, |nft, transaction| {
+        let Some(chain) = nft.chain(table, FORWARD)? else {
+            return Ok(false);
+        };
+        let ranges = ranges.iter().filter(|_| chain.drops);
+        let wanted: Vec<_> = ranges.copied().flat_map(rules).collect();
+        let observed = nft.rule_handles(table, FORWARD)?;
+        // From our first rule to the end of the chain.
+        let tail = observed
+            .iter()
+            .skip_while(|rule| !is_ours(rule))
+            .map(|rule| rule.comment.as_deref())
+            .filter(|comment| *comment != Some(PLUGIN_COMMENT));
+        if tail.eq(wanted.iter().map(|(comment, _)| Some(comment.as_str()))) {
+            return Ok(false);
+        }
+        for rule in observed.iter().filter(|rule| is_ours(rule)) {
+            transaction.delete_rule(FORWARD, rule.handle);
+        }
+        for (comment, packets) in wanted {
+            let rule = packets.counted().then(Expr::accept());
+            transaction.add_rule(FORWARD, rule, Some(&comment));
+        }
+        Ok(true)
+    })
+}
+
+fn filter_table(family: Family) -> Table {
+    let name = "filter";
+    Table { family, name }
+}
+
+/// The comment and the packets of each rule for a range.
+fn rules(range: IpNetwork) -> [(String, Expr); 2] {
+    [
+        ("send from", Expr::iptables_source(range)),
+        ("receive at", Expr::iptables_destination(range)),
+    ]
+    .map(|(direction, packets)| (format!("{COMMENT_PREFIX}{direction} {range}"), packets))
+}
+
+fn is_ours(rule: &RuleHandle) -> bool {
+    let comment = rule.comment.as_deref();
+    comment.is_some_and(|comment| comment.starts_with(COMMENT_PREFIX))
+}

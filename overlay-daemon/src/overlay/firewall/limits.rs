@@ -1,0 +1,130 @@
+//! The guards `connection_limit` and `status_rate`.
+//!
+//! The kernel can count the connections of an address (`ct count`), but walks through a list of them for each new one. So the daemon counts
+//! them ([`crate::overlay::connection_limit`]), and the rules only look up the source address in a set.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use netlink::nft::{DynamicSet, Expr, Handle, Hook, Transaction, Type};
+
+use super::rules::Rules;
+use super::{Firewall, NEW_CONNECTIONS, OUTPUT, addresses_in};
+use crate::config::Config;
+use crate::model::Guard;
+
+/// The first packets of connections to this host.
+const LOCAL_CONNECTIONS: &str = "local-connections";
+/// The first packets of the connections of pods. The last rule counts those that pass.
+pub const POD_CONNECTIONS: &str = "pod-connections";
+pub(super) const CHAINS: [(&str, Option<Hook>); 2] = [
+    (POD_CONNECTIONS, None),
+    (LOCAL_CONNECTIONS, Some(Hook::FIRST_SNAT_INPUT)),
+];
+
+/// The addresses whose new connections are dropped, by address family. The plugin `bridge` deletes the address of a new pod.
+const BLOCKED: [&str; 2] = ["blocked4", "blocked6"];
+/// The lifetime of their elements, so that a stopped daemon blocks no pod permanently.
+pub const BLOCK_TIMEOUT: Duration = Duration::from_secs(30);
+/// A token bucket for each address, by address family.
+const RATES: [&str; 2] = ["rates4", "rates6"];
+/// After this time without a new connection, a bucket is full again.
+const RATE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of elements in these sets: a node has fewer pods.
+const MAX_PODS: u32 = 65_536;
+/// A pod can open as many connections at once as its limit, and as many again each second, but at least this number. This bounds the
+/// entries that a flood creates before the daemon reacts. Closed connections do not count for the limit, so a small one is no measure
+/// for a legitimate rate.
+const MIN_CONNECTION_RATE: u32 = 65_536;
+
+/// Connections per second to the status port by processes on this host that do not run as root. Above it, they could keep
+/// kubelet's probes from being answered.
+const MAX_STATUS_RATE: u64 = 50;
+const MAX_STATUS_BURST: u32 = 100;
+
+/// Whether the kernel has the module `nft_limit`. Without it, the rules that limit a rate are left out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RateLimits {
+    Supported,
+    Unsupported,
+}
+
+/// The limit for the connections of a pod; `None` if there is none.
+pub fn connection_limit(config: &Config) -> Option<u32> {
+    let is_enabled = config.masquerade && !config.disabled_guards.contains(&Guard::ConnectionLimit);
+    Some(config.max_connections_per_pod).filter(|limit| is_enabled && *limit > 0)
+}
+
+/// The addresses whose new connections are dropped.
+///
+/// # Errors
+/// The kernel's error.
+pub fn blocked_addresses(nft: &mut Handle) -> netlink::Result<BTreeSet<IpAddr>> {
+    addresses_in(nft, BLOCKED)
+}
+
+/// The set that blocks an address.
+pub fn blocked_set(address: IpAddr) -> &'static str {
+    BLOCKED[usize::from(address.is_ipv6())]
+}
+
+impl Firewall {
+    pub(super) fn add_limit_sets(&self, transaction: &mut Transaction) {
+        if self.connection_limit.is_none() {
+            return;
+        }
+        for (names, timeout) in [(BLOCKED, BLOCK_TIMEOUT), (RATES, RATE_TIMEOUT)] {
+            let keys = [Type::Ipv4Address, Type::Ipv6Address];
+            for (name, key) in names.into_iter().zip(keys) {
+                transaction.add_dynamic_set(&DynamicSet {
+                    name,
+                    key,
+                    size: MAX_PODS,
+                    timeout: Some(timeout),
+                });
+            }
+        }
+    }
+
+    pub(super) fn add_connection_limit(&self, rules: &mut Rules, rate_limits: RateLimits) {
+        let Some(limit) = self.connection_limit else {
+            return;
+        };
+        let guard = Guard::ConnectionLimit;
+        for cidr in &self.sources {
+            for chain in [NEW_CONNECTIONS, LOCAL_CONNECTIONS] {
+                // The node itself has addresses of the range, for example for kubelet's probes.
+                let pods = Expr::source(*cidr, true).then(Expr::source_is_local(false));
+                rules.add(chain, pods, Expr::jump(POD_CONNECTIONS));
+            }
+        }
+        let [v4, v6] = BLOCKED;
+        for blocked in [Expr::source_v4_in_set(v4), Expr::source_v6_in_set(v6)] {
+            rules.drop(POD_CONNECTIONS, blocked, guard);
+        }
+        for cidr in self
+            .sources
+            .iter()
+            .filter(|_| rate_limits == RateLimits::Supported)
+        {
+            let set = RATES[usize::from(cidr.is_ipv6())];
+            let flood = Expr::source_over_rate(set, cidr.ip(), limit.max(MIN_CONNECTION_RATE));
+            rules.drop(POD_CONNECTIONS, flood, guard);
+        }
+        let all = Expr::default().counted();
+        rules.add(POD_CONNECTIONS, all, Expr::return_from_chain());
+    }
+
+    pub(super) fn add_status_limit(&self, rules: &mut Rules, rate_limits: RateLimits) {
+        if let Some(port) = self
+            .status_port
+            .filter(|_| rate_limits == RateLimits::Supported)
+        {
+            let flood = Expr::new_tcp_connection(port)
+                .then(Expr::sender_is_not_root())
+                .then(Expr::over_rate(MAX_STATUS_RATE, MAX_STATUS_BURST));
+            rules.drop(OUTPUT, flood, Guard::StatusRate);
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! The guard `overlay_ports`: no datagram of a pod reaches the VXLAN, WireGuard, gossip or probe port of a node. The same ports of pods and
+//! of other hosts are ordinary ports.
+//!
+//! The receiving node decides, after destination NAT, because only it knows all of its addresses. It recognises a pod by the interface or the
+//! source address. Masquerading would give the datagram the address of a peer, so the sending node selects a source port from
+//! [`POD_SOURCE_PORTS`], which no node uses for its own datagrams. It drops datagrams to known peers itself.
+
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use ipnetwork::IpNetwork;
+use itertools::Itertools;
+use netlink::nft::{Expr, Hook};
+
+use super::rules::Rules;
+use super::{Firewall, NEW_CONNECTIONS, to_peers};
+use crate::config::{Config, MembershipKind};
+use crate::model::names::{DEVICE, TUNNEL};
+use crate::model::{Guard, node_addresses};
+
+const GUARD: Guard = Guard::OverlayPorts;
+/// Below every range of ephemeral ports, from which VXLAN devices take their source ports, and above the well-known ports that filters
+/// against reflection attacks drop.
+pub(super) const POD_SOURCE_PORTS: RangeInclusive<u16> = 600..=1023;
+
+/// All packets from the bridge, before destination NAT.
+pub(super) const FROM_PODS: &str = "from-pods";
+/// Those to the VXLAN port.
+const POD_VXLAN: &str = "pod-vxlan";
+/// All packets for this node.
+const INPUT: &str = "input";
+/// Datagrams to one of the ports on this node.
+const OWN_PORTS: &str = "own-ports";
+/// The first datagrams of flows to one of the ports elsewhere.
+const REMOTE_PORTS: &str = "remote-ports";
+/// Those that come from a pod or were translated, and leave the cluster CIDRs.
+const LEAVING_PORTS: &str = "leaving-ports";
+pub(super) const CHAINS: [(&str, Option<Hook>); 6] = [
+    (POD_VXLAN, None),
+    (FROM_PODS, None),
+    (OWN_PORTS, None),
+    (LEAVING_PORTS, None),
+    (REMOTE_PORTS, None),
+    (INPUT, Some(Hook::LATE_INPUT)),
+];
+
+/// The ports with their keys.
+pub fn guarded_ports(config: &Config) -> Vec<(&'static str, u16)> {
+    let mut ports = vec![
+        ("vxlan_port", config.vxlan_port),
+        ("probe_port", config.probe_port),
+    ];
+    if config.membership == MembershipKind::Gossip {
+        ports.push(("gossip_port", config.gossip_port));
+    }
+    let wireguard = config.wireguard_ports().into_iter();
+    ports.extend(wireguard.map(|port| ("wireguard_port", port)));
+    ports
+}
+
+impl Firewall {
+    pub(super) fn add_port_guard(&self, rules: &mut Rules) {
+        if rules.has(GUARD) {
+            self.add_receiver_rules(rules);
+            self.add_sender_rules(rules);
+            self.add_vxlan_rules(rules);
+        }
+    }
+
+    fn add_receiver_rules(&self, rules: &mut Rules) {
+        // The source check has accepted these.
+        let of_peers = Expr::input_interface_index(self.uplink_index)
+            .then(Expr::ct_state_untracked())
+            .then(Expr::destination_port(self.local_vxlan_port));
+        rules.add(INPUT, of_peers, Expr::accept());
+        for port in self
+            .ports
+            .iter()
+            .chain([&self.local_vxlan_port])
+            .sorted()
+            .dedup()
+        {
+            let datagrams = Expr::udp_destination_port(*port);
+            rules.add(INPUT, datagrams, Expr::goto(OWN_PORTS));
+        }
+
+        let accept = |rules: &mut Rules, packets| rules.add(OWN_PORTS, packets, Expr::accept());
+        rules.drop(OWN_PORTS, Expr::input_interface(&self.bridge, true), GUARD);
+        accept(rules, Expr::input_interface("lo", true));
+        accept(rules, Expr::ct_direction_reply());
+        for translated in self.translated() {
+            rules.drop(OWN_PORTS, translated, GUARD);
+        }
+        // A daemon sends from the port on which it receives.
+        if !self
+            .ports
+            .iter()
+            .any(|port| POD_SOURCE_PORTS.contains(port))
+        {
+            let masqueraded = Expr::udp().then(Expr::source_ports(&POD_SOURCE_PORTS, true));
+            rules.drop(OWN_PORTS, masqueraded, GUARD);
+        }
+        // Probes use the addresses of the VXLAN devices. `heddle check` sends them from a pod, to which the daemon only echoes.
+        let uplink = Expr::input_interface_index(self.uplink_index);
+        accept(rules, uplink.then(self.direct_test()));
+        for cidr in &self.pod_cidrs {
+            let vtep = Expr::destination(cidr.network().into(), true);
+            accept(
+                rules,
+                Expr::udp_destination_port(self.probe_port).then(vtep),
+            );
+        }
+        for cidr in self.pod_ranges() {
+            rules.drop(OWN_PORTS, Expr::source(*cidr, true), GUARD);
+            rules.drop(OWN_PORTS, Expr::destination(*cidr, true), GUARD);
+        }
+        for device in [DEVICE, TUNNEL] {
+            rules.drop(OWN_PORTS, Expr::input_interface_prefix(device, true), GUARD);
+        }
+    }
+
+    /// These rules see only the first datagram of a flow, after destination NAT. Replies are not affected.
+    fn add_sender_rules(&self, rules: &mut Rules) {
+        for port in &self.ports {
+            let datagrams = Expr::udp_destination_port(*port);
+            rules.add(NEW_CONNECTIONS, datagrams, Expr::goto(REMOTE_PORTS));
+        }
+
+        let skip = |rules: &mut Rules, packets| {
+            rules.add(REMOTE_PORTS, packets, Expr::return_from_chain());
+        };
+        skip(rules, Expr::source_is_local(true));
+        // kube-proxy may masquerade these with the address of this node's VXLAN device.
+        for vtep in self.on_each_node(|cidr| vec![cidr.network()]) {
+            for translated in translated_to(self.probe_port) {
+                rules.drop(REMOTE_PORTS, translated.then(vtep.clone()), GUARD);
+            }
+        }
+        for cidr in self.pod_ranges() {
+            skip(rules, Expr::destination(*cidr, true));
+        }
+        let from_pods = self
+            .pod_ranges()
+            .iter()
+            .map(|cidr| Expr::source(*cidr, true))
+            .chain([Expr::input_interface(&self.bridge, true)]);
+        for packets in from_pods.chain(self.translated()) {
+            rules.add(REMOTE_PORTS, packets, Expr::goto(LEAVING_PORTS));
+        }
+
+        for peer in to_peers() {
+            rules.drop(LEAVING_PORTS, peer, GUARD);
+        }
+        let masquerade = || Expr::masquerade_to(&POD_SOURCE_PORTS);
+        for translated in self.translated() {
+            rules.add(LEAVING_PORTS, translated, masquerade());
+        }
+        self.skip_excluded(rules, LEAVING_PORTS);
+        for cidr in &self.sources {
+            let pods = Expr::source(*cidr, true).then(Expr::udp());
+            rules.add(LEAVING_PORTS, pods, masquerade());
+        }
+    }
+
+    /// VXLAN has no authentication, so each datagram to its port is checked as well. This covers replies, which keep their ports,
+    /// masquerading by other programs, and nodes whose version relies on the sender.
+    fn add_vxlan_rules(&self, rules: &mut Rules) {
+        let port = Expr::destination_port(self.vxlan_port);
+        rules.add(FROM_PODS, port, Expr::goto(POD_VXLAN));
+        for peer in to_peers() {
+            let datagrams = Expr::udp_destination_port(self.vxlan_port).then(peer);
+            rules.drop(POD_VXLAN, datagrams, GUARD);
+        }
+        // Broadcasts and multicasts may be for pods too. The chain `input` drops the node's copy.
+        let local = Expr::destination_is_remote(false);
+        rules.add(POD_VXLAN, local, Expr::return_from_chain());
+        let outside = self
+            .pod_ranges()
+            .iter()
+            .map(|cidr| Expr::destination(*cidr, false));
+        for nodes in outside.chain(self.on_each_node(node_addresses)) {
+            rules.drop(POD_VXLAN, self.vxlan().then(nodes), GUARD);
+        }
+    }
+
+    /// Datagrams that a Service has directed to a port without authentication.
+    fn translated(&self) -> impl Iterator<Item = Expr> {
+        let ports = [self.vxlan_port, self.local_vxlan_port, self.probe_port];
+        ports.into_iter().sorted().dedup().flat_map(translated_to)
+    }
+
+    /// Packets to the same positions in any pod CIDR that has the size of this node's.
+    fn on_each_node(&self, addresses: fn(IpNetwork) -> Vec<IpAddr>) -> Vec<Expr> {
+        let pairs = self
+            .pod_cidrs
+            .iter()
+            .cartesian_product(self.pod_ranges())
+            .filter(|(own, range)| range.contains(own.ip()));
+        let packets = pairs.flat_map(|(own, range)| {
+            let addresses = addresses(*own)
+                .into_iter()
+                .filter_map(|ip| IpNetwork::new(ip, own.prefix()).ok());
+            addresses.map(|address| {
+                Expr::destination(*range, true).then(Expr::destination_host_part(address))
+            })
+        });
+        packets.collect()
+    }
+}
+
+/// Datagrams to a port after destination NAT, or after IPVS, which does not set the status of the connection.
+fn translated_to(port: u16) -> [Expr; 2] {
+    [Expr::ct_status_dnat(), Expr::ct_original_port_differs(port)]
+        .map(|connection| Expr::udp_destination_port(port).then(connection))
+}

@@ -1,0 +1,157 @@
+//! Writes the table `inet heddle`. It is replaced only if more than its peers differ, so that counters and blocked addresses survive.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use tracing::{debug, info, warn};
+
+use super::limits::RateLimits;
+use super::{Firewall, PEER_SETS, peer_elements};
+use crate::model::names::TABLE;
+use crate::nft::ManagedTable;
+use crate::overlay::stale::StaleObjects;
+
+#[derive(Debug)]
+pub struct TableWriter<T> {
+    table: T,
+    rate_limits: RateLimits,
+    /// The content after the last successful write.
+    written: Option<Written>,
+}
+
+#[derive(Debug)]
+struct Written {
+    rules_id: String,
+    peers: BTreeSet<IpAddr>,
+}
+
+impl<T: ManagedTable> TableWriter<T> {
+    pub fn new(table: T) -> Self {
+        Self {
+            table,
+            rate_limits: RateLimits::Supported,
+            written: None,
+        }
+    }
+
+    /// Writes the differences, and returns the number of transactions. Reads the table only at first and after drift.
+    pub fn write(&mut self, desired: &Firewall, stale: StaleObjects) -> netlink::Result<usize> {
+        let mut result = self.synchronize(desired, stale);
+        if self.rate_limits == RateLimits::Supported
+            && result.as_ref().is_err_and(netlink::Error::is_not_found)
+        {
+            self.rate_limits = RateLimits::Unsupported;
+            result = self.synchronize(desired, stale);
+            if result.is_ok() {
+                warn!("the kernel lacks nft_limit: the rate of new connections is not limited");
+            } else {
+                // Another feature is missing.
+                self.rate_limits = RateLimits::Supported;
+            }
+        }
+        result
+    }
+
+    /// The same if only these addresses can differ from the last write.
+    pub fn write_peers(
+        &mut self,
+        desired: &Firewall,
+        addresses: &BTreeSet<IpAddr>,
+        stale: StaleObjects,
+    ) -> netlink::Result<usize> {
+        let Some(written) = self.current_peers(desired) else {
+            return self.write(desired, stale);
+        };
+        let added = addresses
+            .iter()
+            .filter(|ip| desired.accepts(ip) && !written.contains(ip));
+        let removed = addresses.iter().filter(|ip| {
+            stale == StaleObjects::Delete && !desired.accepts(ip) && written.contains(ip)
+        });
+        let (added, removed) = (added.copied().collect(), removed.copied().collect());
+        self.patch(added, removed)
+            .or_else(|_| self.write(desired, stale))
+    }
+
+    fn synchronize(&mut self, desired: &Firewall, stale: StaleObjects) -> netlink::Result<usize> {
+        let found = match self.current_peers(desired) {
+            Some(peers) => peers.clone(),
+            None => self.read_peers()?,
+        };
+        let mut wanted = desired.peers.clone();
+        if stale == StaleObjects::Keep {
+            // The kernel's peers count only if an earlier daemon has written them.
+            wanted.extend(
+                self.written
+                    .as_ref()
+                    .map_or(&found, |written| &written.peers),
+            );
+        }
+        let added = wanted.difference(&found).copied().collect();
+        let removed = found.difference(&wanted).copied().collect();
+        if (self.current_peers(desired).is_some() || self.adopt(desired, found)?)
+            && let Ok(count) = self.patch(added, removed)
+        {
+            return Ok(count);
+        }
+        self.table
+            .replace(|transaction| desired.fill(transaction, &wanted, self.rate_limits))?;
+        info!(table = TABLE.name, "nftables table updated");
+        self.record(desired, wanted);
+        Ok(1)
+    }
+
+    /// The peers of the table, if it is known to have the desired rules.
+    fn current_peers(&self, desired: &Firewall) -> Option<&BTreeSet<IpAddr>> {
+        let written = self.written.as_ref()?;
+        (written.rules_id == desired.rules_id && self.table.is_intact()).then_some(&written.peers)
+    }
+
+    fn read_peers(&mut self) -> netlink::Result<BTreeSet<IpAddr>> {
+        let mut peers = BTreeSet::new();
+        for set in PEER_SETS {
+            peers.extend(self.table.keys(set)?.iter().filter_map(|key| key.address()));
+        }
+        Ok(peers)
+    }
+
+    /// Takes the kernel's table over if it is the desired one with these peers.
+    fn adopt(&mut self, desired: &Firewall, peers: BTreeSet<IpAddr>) -> netlink::Result<bool> {
+        let is_equal = self
+            .table
+            .verify(|transaction| desired.fill(transaction, &peers, self.rate_limits))?;
+        if is_equal {
+            self.record(desired, peers);
+        }
+        Ok(is_equal)
+    }
+
+    fn patch(&mut self, added: Vec<IpAddr>, removed: Vec<IpAddr>) -> netlink::Result<usize> {
+        if added.is_empty() && removed.is_empty() {
+            return Ok(0);
+        }
+        self.table
+            .patch(|transaction| {
+                for (set, elements) in peer_elements(removed.iter()) {
+                    transaction.delete_elements(set, &elements);
+                }
+                for (set, elements) in peer_elements(added.iter()) {
+                    transaction.add_elements(set, &elements);
+                }
+            })
+            .inspect_err(|error| debug!(%error, "the table differs from the expected state"))?;
+        info!(table = TABLE.name, "nftables table updated");
+        if let Some(written) = &mut self.written {
+            for peer in &removed {
+                written.peers.remove(peer);
+            }
+            written.peers.extend(added);
+        }
+        Ok(1)
+    }
+
+    fn record(&mut self, desired: &Firewall, peers: BTreeSet<IpAddr>) {
+        let rules_id = desired.rules_id.clone();
+        self.written = Some(Written { rules_id, peers });
+    }
+}

@@ -1,0 +1,79 @@
+//! The overlay: connects this node's pods to those of all peers by VXLAN, direct routes or WireGuard.
+//!
+//! ```text
+//! Membership, ProbeFindings, keys ──▶ coordinator ──▶ reconciler (own thread): plan ──▶ diff ──▶ kernel
+//!                                                         └──▶ Report
+//! ```
+//!
+//! [`plan`] and [`diff`] are pure functions.
+
+mod cleanup;
+mod connection_limit;
+mod coordinator;
+pub mod diff;
+mod events;
+pub mod firewall;
+pub mod observed;
+mod overlap;
+pub mod plan;
+mod reconciler;
+mod report;
+mod rule_comment;
+mod stale;
+mod status;
+mod sysctls;
+pub mod underlay;
+pub mod wireguard;
+mod worker;
+
+use axum::Router;
+
+use self::reconciler::Reconciler;
+pub use self::report::{PassDurations, ReconcilerInput, Report};
+use crate::config::Config;
+use crate::core::conditions::Conditions;
+use crate::core::events::EventDetails;
+use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
+use crate::status::Status;
+
+/// The entry point. Its output is the [`Report`].
+#[derive(Debug)]
+pub struct Overlay;
+
+impl Feature for Overlay {
+    fn start(&self, context: &mut Context) -> Result<(), Error> {
+        overlap::check_routes(&context.config)?;
+        wireguard::start(context)?;
+        let (config, state) = (context.config.clone(), context.state.clone());
+        let reconciler = Reconciler::start(config.clone(), &state)?;
+        connection_limit::start(&config, state.watch())?;
+        context.track::<Report>();
+        context.spawn_endless(coordinator::run(config, state, reconciler));
+        Ok(())
+    }
+
+    fn conditions(&self, state: &State, conditions: &mut Conditions) {
+        status::conditions(state, conditions);
+    }
+
+    fn status(&self, state: &State, status: &mut Status) {
+        status::fill(state, status);
+    }
+
+    fn events(&self, old: &Status, new: &Status) -> Vec<EventDetails> {
+        events::between(old, new)
+    }
+
+    fn metrics(&self, state: &State, status: &Status, metrics: &mut Metrics) {
+        status::metrics(&state.watch().borrow(), status, metrics);
+        wireguard::metrics(status, metrics);
+    }
+
+    fn routes(&self) -> Router<State> {
+        wireguard::routes()
+    }
+
+    fn cleanup(&self, config: &Config, cleanup: &mut Cleanup) {
+        cleanup::remove_all(config, cleanup);
+    }
+}

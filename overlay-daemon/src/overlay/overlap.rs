@@ -1,0 +1,39 @@
+//! Rejects cluster CIDRs that overlap the networks of this host.
+
+use netlink::{Handle, RouteFilter};
+
+use super::underlay::Underlay;
+use crate::config::Config;
+use crate::core::Error;
+use crate::model::Problem;
+use crate::model::names::PROTOCOL;
+
+/// Routes through the bridge and through `previous_devices` do not count.
+pub(super) fn check_routes(config: &Config) -> Result<(), Error> {
+    let mut handle = Handle::new().map_err(Problem::from)?;
+    let endpoints = Underlay::find(&mut handle, config)
+        .map(|underlay| underlay.endpoints)
+        .unwrap_or_default();
+    let expected: Vec<u32> = handle
+        .links()
+        .map_err(Problem::from)?
+        .into_iter()
+        .filter(|link| link.name == config.bridge || config.previous_devices.contains(&link.name))
+        .map(|link| link.index)
+        .collect();
+    let main = RouteFilter {
+        table: Some(netlink::route::MAIN_TABLE),
+        ..RouteFilter::default()
+    };
+    let foreign: Vec<_> = handle
+        .routes(main)
+        .map_err(Problem::from)?
+        .iter()
+        .filter(|route| route.protocol != Some(PROTOCOL))
+        .filter(|route| !route.dev.is_some_and(|dev| expected.contains(&dev)))
+        .map(|route| route.dst)
+        .collect();
+    config
+        .validate_for_host(&endpoints, &foreign)
+        .map_err(Error::Configuration)
+}

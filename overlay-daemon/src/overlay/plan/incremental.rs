@@ -1,0 +1,106 @@
+//! Incremental planning: a membership change updates only the objects of the changed peers.
+//!
+//! `tests/convergence.rs` compares the result with a plan from scratch.
+
+use std::sync::Arc;
+
+use super::{AffectedKeys, Desired, Interface, plan};
+use crate::config::Config;
+use crate::model::Node;
+use crate::model::view::View;
+use crate::overlay::underlay::Underlay;
+
+/// A desired state with the input from which it was computed.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    view: Arc<View>,
+    own: Node,
+    underlay: Underlay,
+    desired: Desired,
+    affected: Option<AffectedKeys>,
+}
+
+impl Plan {
+    /// Returns the result of [`plan`], computed from the previous plan if possible. `config` must be the same for all plans.
+    pub fn update(
+        previous: Option<Self>,
+        view: &Arc<View>,
+        own: &Node,
+        underlay: &Underlay,
+        config: &Config,
+    ) -> Self {
+        let updated = previous
+            .filter(|previous| previous.own == *own && previous.underlay == *underlay)
+            .and_then(|previous| previous.replace_changed_peers(view, config));
+        updated.unwrap_or_else(|| Self {
+            view: Arc::clone(view),
+            own: own.clone(),
+            underlay: underlay.clone(),
+            desired: plan(view, own, underlay, config),
+            affected: None,
+        })
+    }
+
+    /// The nodes from which it was computed.
+    pub fn view(&self) -> Arc<View> {
+        Arc::clone(&self.view)
+    }
+
+    /// The desired state.
+    pub fn desired(&self) -> &Desired {
+        &self.desired
+    }
+
+    /// The objects in which the desired state can differ from that of the previous plan; `None` if it was computed from
+    /// scratch.
+    pub fn affected(&self) -> Option<&AffectedKeys> {
+        self.affected.as_ref()
+    }
+
+    /// `None` if changed peers conflict with other nodes.
+    fn replace_changed_peers(mut self, view: &Arc<View>, config: &Config) -> Option<Self> {
+        if self.desired.has_id_collision || !self.view.conflicts().eq(view.conflicts()) {
+            return None;
+        }
+        let (removed, added) = self.view.differences(view);
+        let mut changed = removed.iter().chain(&added);
+        if changed.any(|node| view.conflict(&node.name).is_some()) {
+            return None;
+        }
+        let is_peer = |node: &&Node| node.name != self.own.name;
+        let mut affected = AffectedKeys::default();
+        for node in removed.into_iter().filter(is_peer) {
+            affected.add(node, &self.desired);
+            self.desired.remove(node);
+        }
+        for node in added.into_iter().filter(is_peer) {
+            let paths = self.desired.add(node, &self.own, &self.underlay, config);
+            self.desired
+                .peers
+                .insert(node.name.as_str().into(), paths.into());
+            affected.add(node, &self.desired);
+        }
+        self.affected = Some(affected);
+        self.view = Arc::clone(view);
+        (!self.desired.has_id_collision).then_some(self)
+    }
+}
+
+impl Desired {
+    /// Reverts [`Desired::add`]. No other peer may share addresses with this one.
+    fn remove(&mut self, peer: &Node) {
+        self.firewall.remove(&peer.endpoints);
+        self.tunnel_peers.remove(&peer.name);
+        let paths = self.peers.remove(peer.name.as_str()).unwrap_or_default();
+        for route in paths.cidrs().filter_map(|cidr| self.routes.remove(cidr)) {
+            // The routes of both address families can share a nexthop.
+            if let Some(nexthop) = self.nexthops.remove(&route.nexthop)
+                && let Interface::Vxlan(number) = nexthop.interface
+            {
+                let device = &mut self.devices[number];
+                device.neighbours.remove(&nexthop.gateway);
+                device.fdb.remove(&peer.vtep_mac.into());
+            }
+        }
+    }
+}

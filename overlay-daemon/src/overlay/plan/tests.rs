@@ -1,0 +1,281 @@
+//! Nodes whose underlay addresses have different families.
+#![allow(clippy::unwrap_used)]
+
+use super::*;
+use crate::overlay::underlay::{ProbeFindings, UplinkRoute};
+
+const V4: [&str; 3] = ["192.0.1.11", "192.0.2.12", "192.0.2.13"];
+const V6: [&str; 3] = ["fd00:1::11", "fd00:2::12", "fd00:2::13"];
+
+/// Node `n1` with the first addresses, and so on.
+fn node(number: usize, endpoints: &[&str]) -> Node {
+    let name = format!("n{number}");
+    Node {
+        vtep_mac: vtep_mac(&name),
+        name,
+        endpoints: endpoints.iter().map(|ip| ip.parse().unwrap()).collect(),
+        pod_cidrs: vec![
+            format!("10.32.{number}.0/24").parse().unwrap(),
+            format!("fd32:0:0:{number}::/64").parse().unwrap(),
+        ],
+        tunnel_keys: None,
+    }
+}
+
+fn underlay(own: &Node) -> Underlay {
+    Underlay {
+        index: 2,
+        name: "eth0".into(),
+        mtu: 1500,
+        endpoints: own.endpoints.clone(),
+        routes: Vec::new(),
+        vxlan_port: 8472,
+        uses_vxlan: true,
+        is_ipv6_enabled: [true; 2],
+        findings: Default::default(),
+        tunnels: None,
+    }
+}
+
+fn plan_of(underlay: &Underlay, own: &Node, peers: &[&Node]) -> Desired {
+    let config = Config {
+        cluster_cidrs: vec!["10.32.0.0/16".parse().unwrap()],
+        ..Config::default()
+    };
+    let view = View::new(peers.iter().copied().cloned(), &config.cluster_cidrs);
+    plan(&view, own, underlay, &config)
+}
+
+/// The VXLAN device for the packets to a peer.
+fn device_to(desired: &Desired, peer: &Node) -> usize {
+    let numbers = peer.pod_cidrs.iter().map(|cidr| {
+        let nexthop = desired.nexthops[&desired.routes[cidr].nexthop];
+        let Interface::Vxlan(number) = nexthop.interface else {
+            unreachable!("{nexthop:?}")
+        };
+        let device = &desired.devices[number];
+        assert_eq!(device.neighbours[&nexthop.gateway], peer.vtep_mac.into());
+        assert_eq!(
+            desired.peers[&*peer.name].endpoint,
+            device.fdb.get(&peer.vtep_mac.into()).copied()
+        );
+        number
+    });
+    let numbers: BTreeSet<usize> = numbers.collect();
+    assert_eq!(numbers.len(), 1);
+    numbers.into_iter().next().unwrap()
+}
+
+#[test]
+fn a_second_device_exists_only_for_peers_of_the_other_family() {
+    let own = node(1, &[V4[0], V6[0]]);
+    let (both, only_v4) = (node(2, &[V4[1], V6[1]]), node(2, &[V4[1]]));
+    for second in [&both, &only_v4] {
+        let third = node(3, &[V4[2], V6[2]]);
+        let desired = plan_of(&underlay(&own), &own, &[second, &third]);
+        assert_eq!(
+            (device_to(&desired, second), device_to(&desired, &third)),
+            (0, 0)
+        );
+        assert!(desired.needs_device(0) && !desired.needs_device(1));
+    }
+    let only_v6 = node(3, &[V6[2]]);
+    let desired = plan_of(&underlay(&own), &own, &[&both, &only_v6]);
+    assert_eq!(
+        (device_to(&desired, &both), device_to(&desired, &only_v6)),
+        (0, 1)
+    );
+    assert!(desired.needs_device(0) && desired.needs_device(1));
+    let mtu = |name: &str| desired.peers[name].mtu.unwrap();
+    assert_eq!((mtu("n2"), mtu("n3")), (1450, 1430));
+    assert_eq!(
+        (desired.devices[0].mtu, desired.devices[1].mtu),
+        (1450, 1430)
+    );
+}
+
+#[test]
+fn both_nodes_select_the_same_family() {
+    let families: [fn(usize) -> Vec<&'static str>; 3] = [
+        |n| vec![V4[n - 1]],
+        |n| vec![V6[n - 1]],
+        |n| vec![V4[n - 1], V6[n - 1]],
+    ];
+    for first in families.map(|family| node(1, &family(1))) {
+        for second in families.map(|family| node(2, &family(2))) {
+            let there = plan_of(&underlay(&first), &first, &[&second]);
+            let back = plan_of(&underlay(&second), &second, &[&first]);
+            let family = |desired: &Desired, peer: &Node| {
+                let is_ipv4 =
+                    |device: usize| desired.devices[device].info.local.map(|ip| ip.is_ipv4());
+                desired.peers[&*peer.name]
+                    .endpoint
+                    .and_then(|_| is_ipv4(device_to(desired, peer)))
+            };
+            assert_eq!(family(&there, &second), family(&back, &first));
+            let has_common = first.endpoints.iter().any(|own| {
+                second
+                    .endpoints
+                    .iter()
+                    .any(|ip| ip.is_ipv4() == own.is_ipv4())
+            });
+            assert_eq!(there.peers["n2"].problem.is_none(), has_common);
+        }
+    }
+}
+
+#[test]
+fn an_unreachable_address_moves_the_peer_to_the_other_device() {
+    let (own, peer) = (node(1, &[V4[0], V6[0]]), node(3, &[V4[2], V6[2]]));
+    let before = plan_of(&underlay(&own), &own, &[&peer]);
+    let mut underlay = underlay(&own);
+    underlay.findings = std::sync::Arc::new(ProbeFindings {
+        unreachable: BTreeSet::from([V4[2].parse().unwrap()]),
+        ..ProbeFindings::default()
+    });
+    let after = plan_of(&underlay, &own, &[&peer]);
+    assert_eq!(
+        (device_to(&before, &peer), device_to(&after, &peer)),
+        (0, 1)
+    );
+    // Replacing one nexthop object moves all routes.
+    assert!(before.nexthops.keys().eq(after.nexthops.keys()));
+    assert_eq!(before.routes, after.routes);
+    assert_eq!(after.peers["n3"].other_endpoint, V4[2].parse().ok());
+    // Without another address, the unreachable one is used.
+    let only_v4 = node(3, &[V4[2]]);
+    assert_eq!(
+        device_to(&plan_of(&underlay, &own, &[&only_v4]), &only_v4),
+        0
+    );
+}
+
+#[test]
+fn native_routes_lead_to_the_router_and_have_the_mtu_of_the_uplink() {
+    let (own, peer) = (node(1, &[V4[0], V6[0]]), node(3, &[V4[2]]));
+    let config = Config {
+        cluster_cidrs: vec!["10.32.0.0/16".parse().unwrap()],
+        routing: Routing::Native,
+        ..Config::default()
+    };
+    let underlay = Underlay {
+        uses_vxlan: false,
+        routes: vec![UplinkRoute {
+            dst: "0.0.0.0/0".parse().unwrap(),
+            is_on_link: false,
+            gateway: "192.0.1.1".parse().ok(),
+            mtu: None,
+        }],
+        ..underlay(&own)
+    };
+    let view = View::new([peer.clone()], &config.cluster_cidrs);
+    let desired = plan(&view, &own, &underlay, &config);
+    let route = desired.routes[&peer.pod_cidrs[0]];
+    assert_eq!(route.mtu, Some(1500));
+    let nexthop = PeerNexthop {
+        gateway: "192.0.1.1".parse().unwrap(),
+        interface: Interface::Uplink,
+    };
+    assert_eq!(desired.nexthops[&route.nexthop], nexthop);
+    assert!(desired.devices.iter().all(|device| device.fdb.is_empty()));
+    // The peer has no IPv6 address on the underlay.
+    let paths = &desired.peers["n3"];
+    assert_eq!(paths.paths, [(peer.pod_cidrs[0], Path::Native)]);
+    assert!(
+        paths
+            .problem
+            .as_ref()
+            .unwrap()
+            .contains("no route through eth0 to an IPv6 address")
+    );
+}
+
+/// The path to a peer with keys, for this configuration and after handshakes on these devices.
+fn path_with(
+    encryption: Encryption,
+    established: &[usize],
+    uses_second: bool,
+) -> Option<Interface> {
+    let own = node(1, &[V4[0]]);
+    let keys = TunnelKeys {
+        keys: [[1; 32], [2; 32]],
+        uses_second,
+    };
+    let peer = Node {
+        tunnel_keys: Some(keys),
+        ..node(2, &[V4[1]])
+    };
+    let mut state = TunnelState {
+        has_ipv6: true,
+        ..TunnelState::default()
+    };
+    for device in established {
+        state.established[*device].insert(keys.keys[*device]);
+    }
+    let mut underlay = underlay(&own);
+    underlay.tunnels = Some(state.into());
+    let config = Config {
+        encryption,
+        ..Config::default()
+    };
+    let view = View::new([peer.clone()], &[]);
+    let desired = plan(&view, &own, &underlay, &config);
+    assert_eq!(desired.tunnel_peers["n2"].allowed_ips.len(), 2);
+    let route = desired.routes.get(&peer.pod_cidrs[0])?;
+    Some(desired.nexthops[&route.nexthop].interface)
+}
+
+#[test]
+fn packets_are_encrypted_after_a_handshake() {
+    use Encryption::{Preferred, Required};
+    use Interface::{Tunnel, Vxlan};
+    for (encryption, established, uses_second, expected) in [
+        (Preferred, &[][..], false, Vxlan(0)),
+        (Preferred, &[0], false, Tunnel(0)),
+        (Preferred, &[0], true, Tunnel(0)),
+        (Preferred, &[0, 1], true, Tunnel(1)),
+        (Required, &[], false, Tunnel(0)),
+        (Required, &[1], false, Tunnel(1)),
+        (Required, &[0, 1], false, Tunnel(0)),
+        (Required, &[], true, Tunnel(1)),
+    ] {
+        let path = path_with(encryption, established, uses_second);
+        assert_eq!(path, Some(expected), "{encryption:?} {established:?}");
+    }
+}
+
+#[test]
+fn a_peer_without_a_key_is_not_reached_if_encryption_is_required() {
+    let own = node(1, &[V4[0]]);
+    let peer = node(2, &[V4[1]]);
+    let config = Config {
+        encryption: Encryption::Required,
+        ..Config::default()
+    };
+    let new = Node {
+        pod_cidrs: Vec::new(),
+        ..node(3, &[])
+    };
+    let view = View::new([peer, new], &[]);
+    let mut underlay = underlay(&own);
+    underlay.tunnels = Some(Default::default());
+    let desired = plan(&view, &own, &underlay, &config);
+    assert!(desired.routes.is_empty() && desired.devices[0].fdb.is_empty());
+    assert_eq!(desired.peers["n2"].problem.as_deref(), Some(MISSING_KEY));
+    assert_eq!(desired.peers["n3"].problem, None);
+}
+
+#[test]
+fn a_peer_with_the_key_of_this_node_is_rejected() {
+    let own = node(1, &[V4[0]]);
+    let state = TunnelState::default();
+    let peer = Node {
+        tunnel_keys: Some(state.own),
+        ..node(2, &[V4[1]])
+    };
+    let mut underlay = underlay(&own);
+    underlay.tunnels = Some(state.into());
+    let desired = plan_of(&underlay, &own, &[&peer]);
+    assert!(desired.routes.is_empty() && desired.tunnel_peers.is_empty());
+    assert_eq!(desired.peers["n2"].problem.as_deref(), Some(COPIED_KEY));
+}

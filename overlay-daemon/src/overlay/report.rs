@@ -1,0 +1,70 @@
+//! The input and the output of the reconciler.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ipnetwork::IpNetwork;
+use prometheus_client::metrics::histogram::Histogram;
+
+use super::plan::Peers;
+use super::underlay::{ProbeFindings, Underlay};
+use super::wireguard::devices::OwnKeys;
+use super::wireguard::encryption::TunnelSummary;
+use crate::model::view::View;
+use crate::model::{Node, Problem};
+
+/// Upper bounds in seconds: a pass over one peer takes less than a millisecond, one over 5,000 peers about 0.1 s.
+const PASS_BUCKETS: [f64; 9] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.05, 0.1, 0.5, 2.5];
+
+/// What the desired state is computed from.
+#[derive(Clone, Debug)]
+pub struct ReconcilerInput {
+    /// The number of the membership change that caused this input, for the log.
+    pub revision: u64,
+    /// This node. Its endpoints are not used: the reconciler reads them from the kernel.
+    pub own: Node,
+    /// All nodes. `None` while they are unknown; until then the reconciler does not write.
+    pub view: Option<Arc<View>>,
+    /// Whether the view contains every node. After its start, a membership source needs time to learn about all nodes;
+    /// until then the reconciler does not delete kernel objects.
+    pub is_complete: bool,
+    /// See [`Underlay::findings`].
+    pub findings: Arc<ProbeFindings>,
+    /// The keys of this node's WireGuard devices; `None` if encryption is off.
+    pub tunnel_keys: Option<OwnKeys>,
+}
+
+/// The result of the passes so far.
+#[derive(Clone, Debug, Default)]
+pub struct Report {
+    /// The uplink and its addresses; `None` while there is no usable uplink.
+    pub underlay: Option<Underlay>,
+    /// How each peer is reached, by name.
+    pub peers: Arc<Peers>,
+    /// The WireGuard devices in the last pass; `None` if encryption is off.
+    pub tunnels: Option<TunnelSummary>,
+    /// What prevented the last pass from reaching the desired state.
+    pub problems: Vec<Problem>,
+    /// Why the VXLAN devices do not use the configured port, if so.
+    pub replaced_port: Option<String>,
+    /// This node's pod CIDRs in the last pass that reached the desired state. `None` before the first such pass.
+    pub programmed_cidrs: Option<Vec<IpNetwork>>,
+    /// The number of passes.
+    pub passes: u64,
+    /// The number of changed kernel objects.
+    pub writes: u64,
+    /// The same by kind of object.
+    pub changes: BTreeMap<&'static str, u64>,
+    /// How long the passes took.
+    pub pass_durations: PassDurations,
+}
+
+/// A histogram of durations in seconds. Clones share their content.
+#[derive(Clone, Debug)]
+pub struct PassDurations(pub Histogram);
+
+impl Default for PassDurations {
+    fn default() -> Self {
+        Self(Histogram::new(PASS_BUCKETS))
+    }
+}

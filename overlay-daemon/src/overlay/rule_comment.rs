@@ -1,0 +1,16 @@
+//! The comment that identifies a version of our nftables rules.
+
+use netlink::nft::Expr;
+use sha2::{Digest, Sha256};
+
+/// The comment of each of these rules: a hash of all of them and their chains. Their `Debug` output consists of the bytes that are sent
+/// to the kernel.
+pub(super) fn rule_comment(rules: &[(&str, Expr)]) -> String {
+    let digest = Sha256::digest(format!("{rules:?}"));
+    let hex: String = digest
+        .iter()
+        .take(8)
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    format!("heddle {hex}")
+}

@@ -1,0 +1,125 @@
+//! What the operator learns about the overlay: conditions, status and metrics.
+
+use itertools::Itertools;
+
+use super::Report;
+use super::plan::{Path, PeerPaths};
+use super::underlay::Underlay;
+use super::wireguard::counters::TunnelCounters;
+use crate::core::conditions::{Conditions, Impact};
+use crate::core::{Metrics, State};
+use crate::membership::{Membership, PeerLiveness};
+use crate::model::Severity;
+use crate::status::{About, Peer, PeerPath, PeerState, Status, Warning};
+
+/// A peer that cannot be programmed is no condition: otherwise one invalid node would make all others unready.
+pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
+    let report = state.watch::<Report>();
+    let report = report.borrow();
+    if report.programmed_cidrs.is_none() && report.problems.is_empty() {
+        conditions.wait(Impact::NoTraffic);
+    }
+    conditions.fail(Impact::NoTraffic, report.problems.iter().cloned());
+    let replaced = report.replaced_port.iter().chain(
+        report
+            .tunnels
+            .iter()
+            .flat_map(|tunnels| &tunnels.port_conflicts),
+    );
+    conditions.warn(replaced.map(|text| Warning {
+        about: About::Ports,
+        verdict: Severity::Warning,
+        text: text.clone(),
+        remedy: "stop that program and restart the daemon".into(),
+    }));
+}
+
+pub(super) fn fill(state: &State, status: &mut Status) {
+    let (report, membership) = (state.watch::<Report>(), state.watch::<Membership>());
+    let counters = state.watch::<TunnelCounters>();
+    let (report, membership, counters) = (report.borrow(), membership.borrow(), counters.borrow());
+    let peers = || report.peers.iter();
+    let problems =
+        peers().filter_map(|(name, paths)| Some(format!("{name}: {}", paths.problem.as_ref()?)));
+    status.problems.extend(problems);
+    // `collect` needs half the memory of repeated `insert`, which leaves the B-tree half empty.
+    status.peers = peers()
+        .map(|(name, paths)| {
+            let liveness = membership.states.get(&**name).copied().unwrap_or_default();
+            (name.to_string(), peer(paths, liveness, &counters))
+        })
+        .collect();
+    if let Some(underlay) = &report.underlay {
+        status.underlay = Some(underlay.name.clone());
+        status.endpoints.clone_from(&underlay.endpoints);
+    }
+    status.mtu = report.underlay.as_ref().map(Underlay::overlay_mtu);
+    status.encryption = report
+        .tunnels
+        .as_ref()
+        .map(|tunnels| counters.encryption_state(state, tunnels.own_keys, tunnels.keys_hash));
+    status.passes = report.passes;
+    status.writes = report.writes;
+    let changes = report.changes.iter();
+    status.changes = changes
+        .map(|(kind, count)| ((*kind).to_owned(), *count))
+        .collect();
+}
+
+/// A programmed peer is `probing` until the results of the probes are added.
+fn peer(paths: &PeerPaths, liveness: PeerLiveness, counters: &TunnelCounters) -> Peer {
+    let uses = |path| paths.paths.iter().any(|(_, found)| *found == path);
+    Peer {
+        state: match liveness {
+            _ if paths.problem.is_some() => PeerState::Failed,
+            PeerLiveness::Down => PeerState::Down,
+            PeerLiveness::Suspect => PeerState::Suspect,
+            PeerLiveness::Up if paths.paths.is_empty() => PeerState::Waiting,
+            PeerLiveness::Up => PeerState::Probing,
+        },
+        path: match (uses(Path::Direct), uses(Path::Vxlan)) {
+            _ if uses(Path::Native) => PeerPath::Native,
+            _ if uses(Path::Wireguard) => PeerPath::Wireguard,
+            (true, true) => PeerPath::DirectAndVxlan,
+            (true, false) => PeerPath::Direct,
+            (false, true) => PeerPath::Vxlan,
+            (false, false) => PeerPath::None,
+        },
+        endpoint: paths.endpoint,
+        pod_cidrs: paths.cidrs().copied().collect(),
+        reason: paths.problem.clone(),
+        is_direct_path_filtered: paths.is_filtered,
+        tunnel: paths.tunnel.map(|tunnel| counters.tunnel(tunnel)),
+        ..Peer::default()
+    }
+}
+
+pub(super) fn metrics(report: &Report, status: &Status, metrics: &mut Metrics) {
+    let peers = status
+        .peers
+        .values()
+        .map(|peer| [peer.state.as_str(), peer.path.as_str()])
+        .sorted_unstable()
+        .dedup_with_count()
+        .map(|(count, labels)| (labels, count));
+    metrics.gauges(
+        "peers",
+        "Number of peers by state and path",
+        ["state", "path"],
+        peers,
+    );
+    metrics.counter("kernel_passes", "Passes of the reconciler", report.passes);
+    let durations = report.pass_durations.0.clone();
+    metrics.add(
+        "kernel_pass_seconds",
+        "Duration of the reconciler's passes",
+        durations,
+    );
+    let writes = report.changes.iter().map(|(kind, count)| (kind, *count));
+    metrics.counters(
+        "kernel_writes",
+        "Changed kernel objects by kind of object",
+        "kind",
+        writes,
+    );
+}

@@ -1,0 +1,339 @@
+//! This node's connection to the underlay: the uplink, its addresses, and the destinations behind it.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnetwork::IpNetwork;
+use netlink::address::Address;
+use netlink::sysctl::Tree;
+use netlink::{Handle, Link, Route, RouteFilter};
+
+use super::wireguard::state::TunnelState;
+use crate::config::{Config, Encryption, Routing};
+use crate::model::names::{DEVICES, PROTOCOL, TUNNELS};
+use crate::model::netlink_problem;
+use crate::model::{Node, Problem};
+
+/// The uplink.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Underlay {
+    /// Interface index.
+    pub index: u32,
+    /// Interface name.
+    pub name: String,
+    /// MTU in bytes.
+    pub mtu: u32,
+    /// The addresses that peers can reach: at most one of each family, IPv4 first.
+    pub endpoints: Vec<IpAddr>,
+    /// The routes through this interface.
+    pub routes: Vec<UplinkRoute>,
+    /// The UDP port that the VXLAN devices open. It differs from the configured one while another process holds that.
+    pub vxlan_port: u16,
+    /// Whether packets to peers can be encapsulated.
+    pub uses_vxlan: bool,
+    /// Whether IPv6 is enabled on each VXLAN device.
+    pub is_ipv6_enabled: [bool; 2],
+    /// What probes have found.
+    pub findings: Arc<ProbeFindings>,
+    /// The state of the WireGuard devices; `None` if encryption is off.
+    pub tunnels: Option<Arc<TunnelState>>,
+}
+
+/// Underlay addresses of peers that cannot be used as usual.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProbeFindings {
+    /// Addresses in the same layer 2 segment to which packets with pod addresses are lost.
+    pub filtered: BTreeSet<IpAddr>,
+    /// Addresses that do not respond, while the other address of the same peer does.
+    pub unreachable: BTreeSet<IpAddr>,
+}
+
+/// The underlay address of a peer that VXLAN uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Vtep {
+    /// The number of the VXLAN device.
+    pub device: usize,
+    /// The address.
+    pub address: IpAddr,
+}
+
+/// A route through the uplink.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UplinkRoute {
+    /// The destination.
+    pub dst: IpNetwork,
+    /// Whether the destination is in the layer 2 segment of the uplink. False for a tunnel without layer 2, such as WireGuard.
+    pub is_on_link: bool,
+    /// The next router; `None` if the destination is behind no router.
+    pub gateway: Option<IpAddr>,
+    /// The path MTU in bytes, if the route has one.
+    pub mtu: Option<u32>,
+}
+
+/// Overhead of VXLAN in bytes: outer IP header, UDP, VXLAN, inner Ethernet (RFC 7348, section 5).
+const VXLAN_OVERHEAD_V4: u32 = 20 + 8 + 8 + 14;
+const VXLAN_OVERHEAD_V6: u32 = 40 + 8 + 8 + 14;
+/// RFC 8200, section 5.
+const MIN_IPV6_MTU: u32 = 1280;
+
+impl Underlay {
+    /// Reads the uplink from the kernel: the interface `underlay` of the configuration, or that of a default route. The uplink and
+    /// its address stay in use while they work, even if there is a better default route or another address.
+    ///
+    /// # Errors
+    /// If there is no such interface, or if it has no usable address.
+    pub fn find(handle: &mut Handle, config: &Config) -> Result<Self, Problem> {
+        let failed = |error: netlink::Error| netlink_problem(&error);
+        let main = RouteFilter {
+            table: Some(netlink::route::MAIN_TABLE),
+            ..RouteFilter::default()
+        };
+        let mut current = Vec::new();
+        for name in DEVICES {
+            let device = handle.link(name).map_err(failed)?;
+            current.extend(device.and_then(|device| device.vxlan?.local));
+        }
+        let link = match &config.underlay {
+            Some(name) => handle.link(name).map_err(failed)?.ok_or_else(|| {
+                Problem::new("\"underlay\"", format!("there is no interface {name}"))
+                    .with_remedy("set it to an interface that `ip link` shows")
+            })?,
+            None => {
+                let devices = default_devices(&handle.routes(main).map_err(failed)?);
+                let link = default_link(handle, &devices, &current).map_err(failed)?;
+                link.ok_or_else(|| {
+                    Problem::new(
+                        "underlay",
+                        "there is no default route, which selects the uplink",
+                    )
+                    .with_remedy(
+                        "set \"underlay\" to the interface that connects this node to the others",
+                    )
+                })?
+            }
+        };
+        let addresses = handle.addresses(Some(link.index)).map_err(failed)?;
+        let endpoints = endpoints(&addresses, &current);
+        if endpoints.is_empty() {
+            return Err(
+                Problem::new(format!("underlay {}", link.name), "it has no address")
+                    .with_remedy("add one, or set \"underlay\" to another interface"),
+            );
+        }
+        let through_uplink = RouteFilter {
+            dev: Some(link.index),
+            ..main
+        };
+        let routes = handle
+            .routes(through_uplink)
+            .map_err(failed)?
+            .into_iter()
+            .filter(|route| route.nexthop_id.is_none() && route.protocol != Some(PROTOCOL))
+            .map(|route| UplinkRoute {
+                dst: route.dst,
+                is_on_link: route.gw.is_none() && route.dst.prefix() > 0 && link.mac.is_some(),
+                gateway: route.gw,
+                mtu: route.mtu,
+            })
+            .collect();
+        Ok(Self {
+            index: link.index,
+            name: link.name,
+            mtu: link.mtu,
+            endpoints,
+            routes,
+            vxlan_port: config.vxlan_port,
+            uses_vxlan: config.routing != Routing::Native,
+            is_ipv6_enabled: DEVICES.map(|device| is_ipv6_enabled(config, device)),
+            findings: Arc::default(),
+            tunnels: (config.encryption != Encryption::Off).then(Arc::default),
+        })
+    }
+
+    /// The MTU of pods in bytes: that of the first VXLAN device, or that of the WireGuard devices, which is lower. Without both, it is that
+    /// of the uplink.
+    pub fn overlay_mtu(&self) -> u32 {
+        match self.tunnels {
+            Some(_) => self.tunnel_mtu(),
+            None if self.uses_vxlan => self.device_mtu(0),
+            None => self.mtu,
+        }
+    }
+
+    /// The MTU of the WireGuard devices in bytes.
+    pub fn tunnel_mtu(&self) -> u32 {
+        let overhead = self.endpoints.first().map(|own| tunnel_overhead(*own));
+        self.mtu.saturating_sub(overhead.unwrap_or_default())
+    }
+
+    /// The path MTU within WireGuard to the peer at an underlay address in bytes, if it is less than [`Self::tunnel_mtu`].
+    pub fn tunnel_path_mtu(&self, ip: IpAddr) -> Option<u32> {
+        let mtu = self.path_mtu(ip).unwrap_or(self.mtu);
+        let mtu = mtu.saturating_sub(tunnel_overhead(ip));
+        (mtu < self.tunnel_mtu()).then_some(mtu)
+    }
+
+    /// The MTU of a VXLAN device in bytes.
+    pub fn device_mtu(&self, device: usize) -> u32 {
+        let overhead = self.endpoints.get(device).map(|own| vxlan_overhead(*own));
+        self.mtu.saturating_sub(overhead.unwrap_or_default())
+    }
+
+    /// Whether a VXLAN device can have IPv6 addresses.
+    pub fn has_ipv6(&self, device: usize) -> bool {
+        self.is_ipv6_enabled.get(device) == Some(&true) && self.device_mtu(device) >= MIN_IPV6_MTU
+    }
+
+    /// The same for both WireGuard devices.
+    pub fn tunnels_have_ipv6(&self, config: &Config) -> bool {
+        self.tunnel_mtu() >= MIN_IPV6_MTU
+            && TUNNELS.iter().all(|name| is_ipv6_enabled(config, name))
+    }
+
+    /// The underlay address of a peer that VXLAN uses, and its other one, if this node has both address families too. Both nodes
+    /// prefer IPv4, so that they select the same family.
+    pub fn vteps(&self, peer: &Node) -> (Option<Vtep>, Option<IpAddr>) {
+        let vtep = |device: usize| {
+            let own = self.endpoints.get(device)?;
+            let mut addresses = peer.endpoints.iter();
+            let address = *addresses.find(|ip| ip.is_ipv4() == own.is_ipv4())?;
+            Some(Vtep { device, address })
+        };
+        match (vtep(0), vtep(1)) {
+            (Some(first), Some(second)) => {
+                if self.findings.unreachable.contains(&first.address) {
+                    (Some(second), Some(first.address))
+                } else {
+                    (Some(first), Some(second.address))
+                }
+            }
+            (first, second) => (first.or(second), None),
+        }
+    }
+
+    /// The path MTU to an underlay address in bytes, if it is less than the MTU of the uplink.
+    pub fn path_mtu(&self, ip: IpAddr) -> Option<u32> {
+        let mtu = self.route_to(ip).and_then(|route| route.mtu);
+        mtu.filter(|mtu| *mtu < self.mtu)
+    }
+
+    /// The path MTU within VXLAN to the peer at an underlay address in bytes, if it is less than [`Self::device_mtu`].
+    pub fn overlay_path_mtu(&self, ip: IpAddr) -> Option<u32> {
+        self.path_mtu(ip)
+            .map(|mtu| mtu.saturating_sub(vxlan_overhead(ip)))
+    }
+
+    /// Whether an address is in the layer 2 segment of the uplink.
+    pub fn is_on_link(&self, ip: IpAddr) -> bool {
+        self.route_to(ip).is_some_and(|route| route.is_on_link)
+    }
+
+    /// To which host packets for an address are sent: the address itself, or a router. `None` if there is no route.
+    pub fn gateway_to(&self, ip: IpAddr) -> Option<IpAddr> {
+        let route = self.route_to(ip)?;
+        route.gateway.or_else(|| route.is_on_link.then_some(ip))
+    }
+
+    fn route_to(&self, ip: IpAddr) -> Option<&UplinkRoute> {
+        let matching = self.routes.iter().filter(|route| route.dst.contains(ip));
+        matching.max_by_key(|route| route.dst.prefix())
+    }
+}
+
+fn vxlan_overhead(outer: IpAddr) -> u32 {
+    match outer {
+        IpAddr::V4(_) => VXLAN_OVERHEAD_V4,
+        IpAddr::V6(_) => VXLAN_OVERHEAD_V6,
+    }
+}
+
+/// The outer IP header, UDP, and the header and the authentication tag of WireGuard.
+fn tunnel_overhead(outer: IpAddr) -> u32 {
+    match outer {
+        IpAddr::V4(_) => 20 + 8 + 16 + 16,
+        IpAddr::V6(_) => 40 + 8 + 16 + 16,
+    }
+}
+
+/// The setting of a device of the overlay, or of new interfaces if it does not exist. False if the kernel has no IPv6.
+fn is_ipv6_enabled(config: &Config, device: &str) -> bool {
+    let tree = Tree::new(&config.sysctl_dir);
+    for name in [device, "default"] {
+        match tree.get(&format!("net/ipv6/conf/{name}/disable_ipv6")) {
+            Ok(value) => return value == "0",
+            Err(error) if error.is_not_found() => {}
+            // A temporary error, such as too many open files, must not change all gateways.
+            Err(_) => return true,
+        }
+    }
+    false
+}
+
+/// The interfaces of all default routes, best first: IPv4 before IPv6, then by metric.
+fn default_devices(routes: &[Route]) -> Vec<u32> {
+    let mut defaults: Vec<&Route> = routes
+        .iter()
+        .filter(|route| route.dst.prefix() == 0)
+        .collect();
+    defaults.sort_by_key(|route| (route.dst.is_ipv6(), route.priority.unwrap_or_default()));
+    defaults.iter().filter_map(|route| route.dev).collect()
+}
+
+/// The first of these links, unless a later one has a current address and works.
+fn default_link(
+    handle: &mut Handle,
+    devices: &[u32],
+    current: &[IpAddr],
+) -> netlink::Result<Option<Link>> {
+    let mut first = None;
+    for index in devices {
+        // The link can just have been deleted.
+        let Some(link) = handle.link_by_index(*index)? else {
+            continue;
+        };
+        let has_current = |address: &Address| current.contains(&address.network.ip());
+        if link.carrier && handle.addresses(Some(*index))?.iter().any(has_current) {
+            return Ok(Some(link));
+        }
+        first.get_or_insert(link);
+    }
+    Ok(first)
+}
+
+/// At most one address of each family, IPv4 first: the current one, if it is still usable, or one that is likely to stay. Floating
+/// addresses are usually secondary or have the prefix length of a single host.
+fn endpoints(addresses: &[Address], current: &[IpAddr]) -> Vec<IpAddr> {
+    let best = |is_of_family: fn(&IpNetwork) -> bool| {
+        addresses
+            .iter()
+            .filter(|address| {
+                is_of_family(&address.network)
+                    && !address.tentative
+                    && !address.duplicate
+                    && is_reachable(address.network.ip())
+            })
+            .min_by_key(|address| {
+                let is_host =
+                    address.network.prefix() == if address.network.is_ipv6() { 128 } else { 32 };
+                (
+                    !current.contains(&address.network.ip()),
+                    address.deprecated,
+                    address.secondary,
+                    is_host,
+                )
+            })
+            .map(|address| address.network.ip())
+    };
+    best(IpNetwork::is_ipv4)
+        .into_iter()
+        .chain(best(IpNetwork::is_ipv6))
+        .collect()
+}
+
+fn is_reachable(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local(),
+        IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local() && !v6.is_multicast(),
+    }
+}

@@ -1,0 +1,95 @@
+//! The last handshakes and the traffic of the WireGuard peers, from the counters of the kernel.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use netlink::wireguard::{self, Peer, PublicKey};
+use netlink::{Handle, nft};
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tracing::debug;
+
+use crate::config::Encryption;
+use crate::core::State;
+use crate::model::TunnelKeys;
+use crate::model::names::TUNNELS;
+use crate::model::tunnel_keys::encode_key;
+use crate::overlay::wireguard::fail_closed;
+use crate::status::{EncryptionState, Tunnel};
+use crate::system::clocks::wall_time;
+
+const MIN_READ_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval grows with the number of peers, so that the CPU time of an idle daemon does not.
+const READ_INTERVAL_PER_PEER: Duration = Duration::from_millis(30);
+
+/// The counters of encrypted and of dropped packets.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TunnelCounters {
+    /// The peers of each device by public key.
+    peers: [BTreeMap<PublicKey, Peer>; 2],
+    /// See [`fail_closed::dropped_packets`].
+    dropped: (u64, u64),
+}
+
+impl TunnelCounters {
+    /// The connection to the peer with this key on this device.
+    pub fn tunnel(&self, (device, key): (usize, PublicKey)) -> Tunnel {
+        let age = |time: Duration| wall_time().saturating_sub(time).as_secs();
+        let peer = self.peers[device].get(&key);
+        peer.map_or_else(Tunnel::default, |peer| Tunnel {
+            handshake_s: peer.last_handshake.map(age),
+            received_bytes: peer.received,
+            sent_bytes: peer.sent,
+        })
+    }
+
+    /// The section of the status for a node with these keys.
+    pub fn encryption_state(
+        &self,
+        state: &State,
+        keys: TunnelKeys,
+        keys_hash: u64,
+    ) -> EncryptionState {
+        let peers = || self.peers.iter().flat_map(BTreeMap::values);
+        let (dropped_sent, dropped_received) = self.dropped;
+        let mode = *state.watch::<Option<Encryption>>().borrow();
+        EncryptionState {
+            mode: mode.unwrap_or(Encryption::Off),
+            public_key: encode_key(&keys.keys[usize::from(keys.uses_second)]),
+            received_bytes: peers().map(|peer| peer.received).sum(),
+            sent_bytes: peers().map(|peer| peer.sent).sum(),
+            dropped_sent,
+            dropped_received,
+            keys_hash,
+        }
+    }
+}
+
+/// Reads the counters periodically.
+pub(super) async fn run(out: watch::Sender<TunnelCounters>) -> Infallible {
+    loop {
+        // The kernel can be busy with other devices for seconds.
+        match spawn_blocking(read).await {
+            Ok(Ok(counters)) => drop(out.send_replace(counters)),
+            Ok(Err(error)) => debug!(%error, "cannot read the WireGuard devices"),
+            Err(error) => debug!(%error, "reading the WireGuard devices was interrupted"),
+        }
+        let peers = u32::try_from(out.borrow().peers[0].len()).unwrap_or(u32::MAX);
+        sleep(MIN_READ_INTERVAL.max(READ_INTERVAL_PER_PEER * peers)).await;
+    }
+}
+
+fn read() -> netlink::Result<TunnelCounters> {
+    let (mut route, mut wireguard) = (Handle::new()?, wireguard::Handle::new()?);
+    let mut counters = TunnelCounters::default();
+    for (peers, name) in counters.peers.iter_mut().zip(TUNNELS) {
+        if let Some(link) = route.link(name)? {
+            let device = wireguard.device(link.index)?;
+            *peers = device.unwrap_or_default().peers;
+        }
+    }
+    counters.dropped = fail_closed::dropped_packets(&mut nft::Handle::new()?)?;
+    Ok(counters)
+}

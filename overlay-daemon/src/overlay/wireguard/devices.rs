@@ -1,0 +1,327 @@
+//! The WireGuard devices. Each node has two: one carries the traffic, and the key of the other one can be replaced.
+//!
+//! Packets to a peer use a device after its first handshake with that peer, so that both nodes know each other's keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use curve25519_dalek::MontgomeryPoint;
+use gossip::TunnelKeys;
+use ipnetwork::IpNetwork;
+use netlink::link::{self, Wireguard};
+use netlink::wireguard::{self, Change, Device, PrivateKey, PublicKey};
+use netlink::{Handle, Link, address};
+use nix::errno::Errno;
+use tracing::info;
+
+use crate::model::names::TUNNELS;
+use crate::overlay::stale::StaleObjects;
+use crate::overlay::wireguard::first_handshakes::FirstHandshakes;
+use crate::overlay::wireguard::state::{TunnelPeer, TunnelState};
+use crate::system::port_holder::{Protocol, port_holder};
+
+const KIND: &str = "wireguard";
+
+/// The private keys of this node's WireGuard devices.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OwnKeys {
+    /// The key of each device; usually the same one.
+    pub private: [PrivateKey; 2],
+    /// See [`TunnelKeys::uses_second`].
+    pub uses_second: bool,
+}
+
+impl OwnKeys {
+    /// The public keys.
+    pub fn public(&self) -> TunnelKeys {
+        TunnelKeys {
+            keys: self.private.each_ref().map(public_key),
+            uses_second: self.uses_second,
+        }
+    }
+}
+
+fn public_key(private: &PrivateKey) -> PublicKey {
+    MontgomeryPoint::mul_base_clamped(private.0).to_bytes()
+}
+
+/// The desired state of the devices.
+#[derive(Debug)]
+pub struct DesiredTunnels<'a> {
+    /// This node's private keys.
+    pub keys: &'a OwnKeys,
+    /// The state on which the plan is based.
+    pub state: &'a TunnelState,
+    /// By name.
+    pub peers: &'a BTreeMap<String, TunnelPeer>,
+    /// Those of the VXLAN device, so that peers see the same source address in this node's packets.
+    pub addresses: Option<&'a BTreeSet<IpNetwork>>,
+    /// In bytes.
+    pub mtu: u32,
+    /// The UDP port of the first device. The second one has the next port.
+    pub first_port: u16,
+    /// Whether other peers are removed.
+    pub stale: StaleObjects,
+}
+
+impl DesiredTunnels<'_> {
+    fn port(&self, device: usize) -> u16 {
+        self.first_port + u16::from(device == 1)
+    }
+}
+
+/// Reads and changes the devices.
+#[derive(Debug)]
+pub struct Tunnels {
+    handle: wireguard::Handle,
+    observed: [Option<ObservedTunnel>; 2],
+    first_handshakes: [FirstHandshakes; 2],
+    /// Why each device does not use its port, if so.
+    port_conflicts: [Option<String>; 2],
+}
+
+#[derive(Debug)]
+struct ObservedTunnel {
+    link: Link,
+    addresses: BTreeSet<IpNetwork>,
+    device: Device,
+}
+
+impl Tunnels {
+    /// Opens the socket for WireGuard.
+    ///
+    /// # Errors
+    /// If the kernel does not support WireGuard.
+    pub fn new() -> netlink::Result<Self> {
+        Ok(Self {
+            handle: wireguard::Handle::new()?,
+            observed: [None, None],
+            first_handshakes: Default::default(),
+            port_conflicts: [None, None],
+        })
+    }
+
+    /// Reads the devices.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn refresh(&mut self, route: &mut Handle) -> netlink::Result<()> {
+        for (number, name) in TUNNELS.into_iter().enumerate() {
+            self.observed[number] = self.read(route, name)?;
+        }
+        Ok(())
+    }
+
+    fn read(&mut self, route: &mut Handle, name: &str) -> netlink::Result<Option<ObservedTunnel>> {
+        let Some(link) = route.link(name)? else {
+            return Ok(None);
+        };
+        let device = if link.kind.as_deref() == Some(KIND) {
+            self.handle.device(link.index)?
+        } else {
+            None
+        };
+        let addresses = route.addresses(Some(link.index))?.into_iter();
+        Ok(Some(ObservedTunnel {
+            addresses: addresses.map(|address| address.network).collect(),
+            device: device.unwrap_or_default(),
+            link,
+        }))
+    }
+
+    /// The interface indices; `None` for missing devices.
+    pub fn indices(&self) -> [Option<u32>; 2] {
+        let index = |observed: &Option<ObservedTunnel>| Some(observed.as_ref()?.link.index);
+        self.observed.each_ref().map(index)
+    }
+
+    /// Why devices do not use their configured ports.
+    pub fn port_conflicts(&self) -> impl Iterator<Item = &String> {
+        self.port_conflicts.iter().flatten()
+    }
+
+    /// See [`TunnelState::established`], as of the last [`Self::refresh`]. The handshakes of a device whose key changes do not count.
+    pub fn established(&self, own: &TunnelKeys) -> [BTreeSet<PublicKey>; 2] {
+        [0, 1].map(|number| {
+            self.observed[number]
+                .iter()
+                .filter(|found| found.device.public_key == Some(own.keys[number]))
+                .flat_map(|found| &found.device.peers)
+                .filter(|(_, peer)| peer.last_handshake.is_some())
+                .map(|(key, _)| *key)
+                .collect()
+        })
+    }
+
+    /// Writes the differences, and returns the number of changes.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn write(
+        &mut self,
+        route: &mut Handle,
+        desired: &DesiredTunnels,
+    ) -> netlink::Result<usize> {
+        let mut count = 0;
+        for (number, name) in TUNNELS.into_iter().enumerate() {
+            let mtu = desired.mtu;
+            let observed = self.observed[number].take();
+            let wrong = observed
+                .as_ref()
+                .filter(|found| found.link.kind.as_deref() != Some(KIND));
+            if let Some(wrong) = wrong {
+                route.execute(vec![link::delete(wrong.link.index)])?;
+            }
+            let observed = match observed.filter(|found| found.link.kind.as_deref() == Some(KIND)) {
+                Some(observed) => observed,
+                None => {
+                    route.execute(vec![Wireguard { name, mtu }.request()])?;
+                    info!(name, "WireGuard device created");
+                    count += 1;
+                    let Some(observed) = self.read(route, name)? else {
+                        continue;
+                    };
+                    observed
+                }
+            };
+            let index = observed.link.index;
+            let requests = link_changes(&observed, desired);
+            let mut changes = changes(&observed.device, number, desired);
+            let handshakes = &mut self.first_handshakes[number];
+            if changes.is_empty() {
+                changes = handshakes.repetitions(&observed.device, Instant::now());
+            } else {
+                handshakes.record(&changes, Instant::now());
+            }
+            count += usize::from(self.set_port(number, &observed, desired.port(number))?);
+            self.observed[number] = Some(observed);
+            count += requests.len() + changes.len();
+            if !requests.is_empty() {
+                route.execute(requests)?;
+            }
+            if !changes.is_empty() {
+                info!(name, count = changes.len(), "WireGuard device changed");
+                self.handle.change(index, &changes)?;
+            }
+        }
+        Ok(count)
+    }
+
+    /// Returns whether the port was changed. Any user can hold the configured one. The device then keeps the port that the kernel has
+    /// selected, which peers learn from its handshakes.
+    fn set_port(
+        &mut self,
+        number: usize,
+        observed: &ObservedTunnel,
+        port: u16,
+    ) -> netlink::Result<bool> {
+        let known = self.port_conflicts[number].take();
+        if observed.device.port == port {
+            return Ok(false);
+        }
+        match self
+            .handle
+            .change(observed.link.index, &[Change::SetPort(port)])
+        {
+            Err(error) if error.errno() == Some(Errno::EADDRINUSE) => {
+                self.port_conflicts[number] = known.or_else(|| {
+                    let holder = port_holder(Protocol::Udp, port);
+                    let name = TUNNELS[number];
+                    Some(format!(
+                        "{holder} holds UDP port {port}: {name} uses another one"
+                    ))
+                });
+                Ok(false)
+            }
+            changed => changed.map(|()| true),
+        }
+    }
+}
+
+/// Deletes the devices, which an earlier configuration has created. Returns whether there were any.
+///
+/// # Errors
+/// The kernel's error.
+pub fn delete(route: &mut Handle) -> netlink::Result<bool> {
+    let mut requests = Vec::new();
+    for name in TUNNELS {
+        let link = route.link(name)?;
+        requests.extend(link.map(|link| link::delete(link.index)));
+    }
+    let exist = !requests.is_empty();
+    if exist {
+        route.execute(requests)?;
+    }
+    Ok(exist)
+}
+
+/// The changes of MTU, state and addresses.
+fn link_changes(observed: &ObservedTunnel, desired: &DesiredTunnels) -> Vec<netlink::Request> {
+    let index = observed.link.index;
+    let mut requests = Vec::new();
+    if observed.link.mtu != desired.mtu {
+        requests.push(link::set_mtu(index, desired.mtu));
+    }
+    if !observed.link.up {
+        requests.push(link::set_up(index));
+    }
+    let wanted: BTreeSet<IpNetwork> = desired
+        .addresses
+        .into_iter()
+        .flatten()
+        .filter(|address| address.is_ipv4() || desired.state.has_ipv6)
+        .copied()
+        .collect();
+    let flags = address::Flags {
+        nodad: true,
+        noprefixroute: true,
+        optimistic: false,
+    };
+    let missing = wanted.difference(&observed.addresses);
+    requests.extend(missing.map(|network| address::add(index, *network, flags)));
+    let stale = observed.addresses.difference(&wanted);
+    requests.extend(stale.map(|network| address::delete(index, *network)));
+    requests
+}
+
+/// The changes of a device, from its state to the desired one.
+fn changes(observed: &Device, number: usize, desired: &DesiredTunnels) -> Vec<Change> {
+    let DesiredTunnels {
+        keys, state, peers, ..
+    } = desired;
+    let mut changes = Vec::new();
+    let is_new = observed.public_key != Some(state.own.keys[number]);
+    if is_new {
+        changes.push(Change::SetKey(keys.private[number].clone()));
+    }
+    let wanted: BTreeMap<&PublicKey, &TunnelPeer> = peers
+        .values()
+        .map(|peer| (&peer.keys.keys[number], peer))
+        .collect();
+    for (key, peer) in &wanted {
+        let endpoint = SocketAddr::new(peer.endpoint, desired.port(number));
+        match observed.peers.get(*key).filter(|_| !is_new) {
+            None if !state.needs(number, &peer.keys) => {}
+            Some(found) if found.allowed_ips == peer.allowed_ips => {
+                // The port is that of the peer's last packet: see `Tunnels::set_port`.
+                if found.endpoint.map(|found| found.ip()) != Some(peer.endpoint) {
+                    changes.push(Change::SetEndpoint(**key, endpoint));
+                }
+            }
+            _ => changes.push(Change::SetPeer {
+                key: **key,
+                endpoint,
+                allowed_ips: peer.allowed_ips.clone(),
+            }),
+        }
+    }
+    if !is_new && desired.stale == StaleObjects::Delete {
+        let stale = observed
+            .peers
+            .keys()
+            .filter(|key| !wanted.contains_key(key));
+        changes.extend(stale.map(|key| Change::RemovePeer(*key)));
+    }
+    changes
+}

@@ -1,0 +1,157 @@
+//! The part of the reconciler's passes that depends on `encryption`: the devices, the barriers, and the removal of both.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::{Duration, Instant};
+
+use netlink::Handle;
+
+use super::devices::{self, DesiredTunnels, Tunnels};
+use super::fail_closed;
+use super::state::{TunnelPeer, TunnelState};
+use crate::config::{Config, Encryption};
+use crate::model::TunnelKeys;
+use crate::model::names::ENCRYPTION_TABLE;
+use crate::nft::{KernelTable, Monitor};
+
+/// The delay until the first check for missing handshakes, which cause no event. It doubles with each check.
+const MIN_HANDSHAKE_DELAY: Duration = Duration::from_millis(50);
+const MAX_HANDSHAKE_DELAY: Duration = Duration::from_secs(30);
+/// After encryption was disabled, peers use the devices until they have learned of it.
+const REMOVAL_DELAY: Duration = Duration::from_secs(20);
+
+#[derive(Debug)]
+pub(in crate::overlay) struct Encryptor {
+    /// `None` if encryption is off.
+    tunnels: Option<Tunnels>,
+    /// The table of [`fail_closed`]; `None` unless encryption is required.
+    barriers: Option<KernelTable>,
+    /// When the devices of an earlier configuration are deleted; `None` if that is done, or if encryption is on.
+    removal: Option<Instant>,
+    lacks_handshakes: bool,
+    handshake_delay: Duration,
+}
+
+/// The state of the devices after a pass.
+#[derive(Clone, Debug)]
+pub struct TunnelSummary {
+    /// This node's public keys.
+    pub own_keys: TunnelKeys,
+    /// A hash of the keys of all nodes.
+    pub keys_hash: u64,
+    /// Whether a peer is replacing its key.
+    pub has_rotating_peer: bool,
+    /// Whether a handshake with a peer is missing, for each device.
+    pub lacks_handshakes: [bool; 2],
+    /// Why devices do not use their configured ports.
+    pub port_conflicts: Vec<String>,
+}
+
+impl Encryptor {
+    /// Fails if encryption is on and the kernel does not support WireGuard.
+    pub fn new(
+        config: &Config,
+        monitor: &Monitor,
+        on_drift: impl Fn() + Send + 'static,
+    ) -> netlink::Result<Self> {
+        let is_off = config.encryption == Encryption::Off;
+        Ok(Self {
+            tunnels: (!is_off).then(Tunnels::new).transpose()?,
+            barriers: (config.encryption == Encryption::Required)
+                .then(|| monitor.manage(ENCRYPTION_TABLE, on_drift))
+                .transpose()?,
+            removal: is_off.then(|| Instant::now() + REMOVAL_DELAY),
+            lacks_handshakes: false,
+            handshake_delay: MIN_HANDSHAKE_DELAY,
+        })
+    }
+
+    /// The interface indices; `None` for missing devices.
+    pub fn indices(&self) -> [Option<u32>; 2] {
+        self.tunnels
+            .as_ref()
+            .map(Tunnels::indices)
+            .unwrap_or_default()
+    }
+
+    /// The work that depends on neither the uplink nor the peers: repairs the barriers, and deletes unused devices.
+    pub fn maintain(&mut self, route: &mut Handle, config: &Config) -> netlink::Result<()> {
+        if let Some(table) = &mut self.barriers {
+            fail_closed::apply(route, table, config)?;
+        }
+        if self.removal.is_some_and(|time| time <= Instant::now()) {
+            devices::delete(route)?;
+            self.removal = None;
+        }
+        Ok(())
+    }
+
+    /// Reads the devices, and adds their completed handshakes to the state.
+    pub fn with_handshakes(
+        &mut self,
+        route: &mut Handle,
+        mut state: TunnelState,
+    ) -> netlink::Result<TunnelState> {
+        if let Some(tunnels) = &mut self.tunnels {
+            tunnels.refresh(route)?;
+            state.established = tunnels.established(&state.own);
+        }
+        Ok(state)
+    }
+
+    /// Writes the differences from the devices as they were read, and returns the number of changes.
+    pub fn write(
+        &mut self,
+        route: &mut Handle,
+        desired: &DesiredTunnels,
+    ) -> netlink::Result<usize> {
+        let Some(tunnels) = &mut self.tunnels else {
+            return Ok(0);
+        };
+        let count = tunnels.write(route, desired)?;
+        if count > 0 {
+            self.handshake_delay = MIN_HANDSHAKE_DELAY;
+        }
+        Ok(count)
+    }
+
+    /// Ends a pass.
+    pub fn summarize(
+        &mut self,
+        state: &TunnelState,
+        peers: &BTreeMap<String, TunnelPeer>,
+    ) -> TunnelSummary {
+        let peer_keys = || peers.values().map(|peer| peer.keys);
+        let mut hasher = DefaultHasher::new();
+        for keys in peer_keys().chain([state.own]) {
+            keys.hash(&mut hasher);
+        }
+        let lacks_handshakes = state.lacks_handshakes(peers);
+        self.lacks_handshakes = lacks_handshakes.contains(&true);
+        TunnelSummary {
+            own_keys: state.own,
+            keys_hash: hasher.finish(),
+            has_rotating_peer: peer_keys().any(|keys| keys.is_rotating()),
+            lacks_handshakes,
+            port_conflicts: self
+                .tunnels
+                .iter()
+                .flat_map(Tunnels::port_conflicts)
+                .cloned()
+                .collect(),
+        }
+    }
+
+    /// The time until the next check for handshakes; `None` if none is missing.
+    pub fn handshake_delay(&self) -> Option<Duration> {
+        self.lacks_handshakes.then_some(self.handshake_delay)
+    }
+
+    /// The same after a check, with exponential back-off.
+    pub fn next_handshake_delay(&mut self) -> Option<Duration> {
+        if self.lacks_handshakes {
+            self.handshake_delay = MAX_HANDSHAKE_DELAY.min(self.handshake_delay * 2);
+        }
+        self.handshake_delay()
+    }
+}

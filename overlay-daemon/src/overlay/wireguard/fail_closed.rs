@@ -1,0 +1,139 @@
+//! `encryption = "required"`: drops unencrypted packets with addresses of pods, whatever the state of the WireGuard devices, their
+//! routes and the daemon.
+//!
+//! There are two independent barriers. Routes reject packets to the cluster CIDRs that have no route to a peer. An nftables table drops
+//! packets on all interfaces except the bridge of the pods and the WireGuard devices. Both stay when the daemon ends.
+
+use netlink::nft::{self, Chain, Expr, Hook, Transaction};
+use netlink::route::MAIN_TABLE;
+use netlink::{Handle, RejectRoute, RejectType};
+use tracing::info;
+
+use crate::config::{Config, Encryption};
+use crate::model::names::{ENCRYPTION_TABLE, PROTOCOL, TUNNEL};
+use crate::nft::{KernelTable, ManagedTable};
+use crate::overlay::rule_comment::rule_comment;
+
+const SENT: &str = "sent";
+const RECEIVED: &str = "received";
+const LOOPBACK: &str = "lo";
+/// The metric of the routes. Those to peers have a lower one.
+const METRIC: u32 = 1 << 31;
+
+/// As [`apply`], when the daemon starts, or for a node without one.
+///
+/// # Errors
+/// The kernel's error.
+pub fn apply_at_start(config: &Config) -> netlink::Result<bool> {
+    let mut table = KernelTable::unmonitored(ENCRYPTION_TABLE)?;
+    apply(&mut Handle::new()?, &mut table, config)
+}
+
+/// Creates the barriers if the configuration requires encryption, otherwise removes them. Returns whether there was a difference.
+///
+/// # Errors
+/// The kernel's error.
+pub fn apply(
+    route: &mut Handle,
+    table: &mut impl ManagedTable,
+    config: &Config,
+) -> netlink::Result<bool> {
+    let has_changed = apply_routes(route, config)? | apply_rules(table, config)?;
+    if has_changed {
+        let is_required = config.encryption == Encryption::Required;
+        info!(is_required, "barriers for unencrypted packets updated");
+    }
+    Ok(has_changed)
+}
+
+/// The numbers of unencrypted packets that the nftables table has dropped since its creation: sent and received ones.
+///
+/// # Errors
+/// The kernel's error.
+pub fn dropped_packets(nft: &mut nft::Handle) -> netlink::Result<(u64, u64)> {
+    let mut count = |chain| -> netlink::Result<u64> {
+        let rules = nft.rule_handles(ENCRYPTION_TABLE, chain)?;
+        Ok(rules.iter().map(|rule| rule.packets).sum())
+    };
+    Ok((count(SENT)?, count(RECEIVED)?))
+}
+
+fn apply_routes(route: &mut Handle, config: &Config) -> netlink::Result<bool> {
+    let mut wanted = Vec::new();
+    if config.encryption == Encryption::Required {
+        wanted.extend(config.cluster_cidrs.iter().map(|cidr| RejectRoute {
+            dst: *cidr,
+            kind: RejectType::Unreachable,
+            table: MAIN_TABLE,
+            protocol: PROTOCOL,
+            priority: METRIC,
+        }));
+    }
+    let mut observed = route.reject_routes()?;
+    observed.retain(|route| route.protocol == PROTOCOL);
+    let missing = wanted.iter().filter(|route| !observed.contains(route));
+    let mut requests: Vec<_> = missing.map(RejectRoute::create).collect();
+    let stale = observed.iter().filter(|route| !wanted.contains(route));
+    requests.extend(stale.map(RejectRoute::delete));
+    let has_changed = !requests.is_empty();
+    if has_changed {
+        route.execute(requests)?;
+    }
+    Ok(has_changed)
+}
+
+fn apply_rules(table: &mut impl ManagedTable, config: &Config) -> netlink::Result<bool> {
+    if config.encryption != Encryption::Required {
+        return table.delete();
+    }
+    let fill = |transaction: &mut Transaction| fill(transaction, config);
+    if table.is_intact() || table.verify(fill)? {
+        return Ok(false);
+    }
+    table.replace(fill).map(|()| true)
+}
+
+fn fill(transaction: &mut Transaction, config: &Config) {
+    for (name, hook) in [
+        (SENT, Hook::LAST_POSTROUTING),
+        (RECEIVED, Hook::EARLY_RAW_PREROUTING),
+    ] {
+        let hook = Some(hook);
+        transaction.add_chain(&Chain { name, hook });
+    }
+    let rules = rules(config);
+    let comment = rule_comment(&rules);
+    for (chain, rule) in rules {
+        transaction.add_rule(chain, rule, Some(&comment));
+    }
+}
+
+fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
+    let accept = |rule: Expr| rule.then(Expr::accept());
+    let drop = |rule: Expr| rule.counted().then(Expr::drop_packet());
+    let mut rules = Vec::new();
+    for name in [LOOPBACK, &config.bridge] {
+        rules.push((SENT, accept(Expr::output_interface(name, true))));
+        rules.push((RECEIVED, accept(Expr::input_interface(name, true))));
+    }
+    rules.push((SENT, accept(Expr::output_interface_prefix(TUNNEL, true))));
+    rules.push((RECEIVED, accept(Expr::input_interface_prefix(TUNNEL, true))));
+
+    let cidrs = || config.cluster_cidrs.iter().copied();
+    rules.extend(cidrs().map(|cidr| (SENT, drop(Expr::destination(cidr, true)))));
+    if config.masquerade {
+        // Replies to hosts that have a route to the pods are not masqueraded.
+        rules.push((SENT, accept(Expr::ct_direction_reply())));
+        let excluded = config.masquerade_exclude.iter();
+        rules.extend(excluded.map(|network| (SENT, accept(Expr::destination(*network, true)))));
+        rules.extend(cidrs().map(|cidr| (SENT, drop(Expr::source(cidr, true)))));
+    }
+
+    let vxlan = Expr::vxlan(config.vxlan_port, config.vni);
+    rules.push((
+        RECEIVED,
+        drop(vxlan.then(Expr::destination_is_remote(false))),
+    ));
+    rules.extend(cidrs().map(|cidr| (RECEIVED, drop(Expr::source(cidr, true)))));
+    rules
+}

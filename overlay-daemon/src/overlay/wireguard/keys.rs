@@ -1,0 +1,208 @@
+//! The WireGuard keys of this node: their file, and their replacement without packet loss.
+//!
+//! ```text
+//! both devices have the old key ──command──▶ new key on the second device ──handshakes with all peers──▶ traffic uses the second device
+//!              ▲                                                                                                 │ HANDOVER_TIME
+//!              └── traffic uses the first device ◀──handshakes with all peers── new key on the first device ◀────┘
+//! ```
+//!
+//! The file contains the keys of both devices, so that a restarted daemon continues. The age of the key can take the place of the command.
+
+use std::convert::Infallible;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use netlink::wireguard::PrivateKey;
+use rand::TryRng;
+use rand::rngs::SysRng;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use super::devices::OwnKeys;
+use super::encryption::TunnelSummary;
+use crate::config::{Config, Encryption};
+use crate::core::{State, state_files};
+use crate::membership::OwnNode;
+use crate::model::Problem;
+use crate::model::tunnel_keys::{decode_key, encode_key};
+
+const FILE: &str = "wireguard.key";
+/// Peers that have not completed a handshake within this time are probably down.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time in which all peers learn that they should use the other device.
+const HANDOVER_TIME: Duration = Duration::from_secs(10);
+/// A peer that has not completed its rotation within this time is probably down.
+const PEER_ROTATION_TIMEOUT: Duration = Duration::from_secs(120);
+/// The interval at which the age of the key is read. The first check is after [`HANDOVER_TIME`], when the peers are known.
+const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+/// The delay after the file could not be written.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// Reads the keys, or creates them at the first start. A damaged file is replaced: peers get the new public key from this node. `None` if
+/// encryption is off.
+///
+/// # Errors
+/// If the file cannot be read or written.
+pub fn load_keys(config: &Config) -> Result<Option<OwnKeys>, Problem> {
+    if config.encryption == Encryption::Off {
+        return Ok(None);
+    }
+    let path = config.state_dir.join(FILE);
+    let text = match fs::read_to_string(&path) {
+        Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
+            return Err(file_problem(config, &error));
+        }
+        text => text.unwrap_or_default(),
+    };
+    let lines: Option<Vec<_>> = text.lines().map(decode_key).collect();
+    let private = match lines.as_deref() {
+        Some([key]) => [*key, *key],
+        Some([first, second]) => [*first, *second],
+        _ => {
+            let key = new_key(config)?;
+            [key, key]
+        }
+    };
+    let keys = OwnKeys {
+        private: private.map(PrivateKey),
+        uses_second: false,
+    };
+    let content = file_content(&keys);
+    if content != text {
+        state_files::write_blocking(&path, content.as_bytes())
+            .map_err(|error| file_problem(config, &error))?;
+    }
+    Ok(Some(keys))
+}
+
+/// The age of the key in whole days; `None` if there is none, or if the clock is before its creation.
+pub fn key_age_days(config: &Config) -> Option<u64> {
+    let file = fs::metadata(config.state_dir.join(FILE)).ok()?;
+    Some(file.modified().ok()?.elapsed().ok()?.as_secs() / 86_400)
+}
+
+fn new_key(config: &Config) -> Result<[u8; 32], Problem> {
+    let mut key = [0; 32];
+    let filled = SysRng.try_fill_bytes(&mut key);
+    filled.map_err(|error| file_problem(config, &io::Error::other(error)))?;
+    Ok(key)
+}
+
+/// One line for each device, or one for both.
+fn file_content(keys: &OwnKeys) -> String {
+    let [first, second] = keys.private.each_ref().map(|key| encode_key(&key.0) + "\n");
+    if first == second {
+        first
+    } else {
+        first + &second
+    }
+}
+
+async fn store(config: &Config, keys: &OwnKeys) -> Result<(), Problem> {
+    state_files::write(config.state_dir.join(FILE), file_content(keys).into())
+        .await
+        .map_err(|error| file_problem(config, &error))
+}
+
+fn file_problem(config: &Config, error: &io::Error) -> Problem {
+    let path = config.state_dir.join(FILE);
+    Problem::new(
+        path.display(),
+        format!("cannot read or write the key: {error}"),
+    )
+}
+
+/// The command `heddle rotate-key`.
+#[derive(Debug)]
+pub(super) struct RotateKey;
+
+/// Passes the keys to the reconciler, and the public ones to the membership source.
+pub(super) fn publish(state: &State, keys: &OwnKeys) {
+    state.output().send_replace(Some(keys.clone()));
+    state
+        .shared::<OwnNode>()
+        .tunnel_keys
+        .send_replace(Some(keys.public()));
+}
+
+/// Replaces the keys for each command, and when they are `key_rotation_days` old.
+pub(super) async fn replace_keys(
+    config: Config,
+    state: State,
+    mut keys: OwnKeys,
+    mut commands: mpsc::Receiver<RotateKey>,
+) -> Infallible {
+    let (config, mut tunnels) = (&config, state.watch::<Option<TunnelSummary>>());
+    loop {
+        if keys.private[0] == keys.private[1] {
+            tokio::select! {
+                Some(RotateKey) = commands.recv() => {}
+                () = wait_until_expired(config) => {}
+            }
+            // The second device may carry the traffic to a peer that is replacing its key. Nodes that start at the same time do not
+            // disturb each other: neither proceeds before a handshake with the new key of the other one.
+            let is_unused = tunnels.wait_for(|tunnels| {
+                !tunnels
+                    .as_ref()
+                    .is_some_and(|tunnels| tunnels.has_rotating_peer)
+            });
+            let _ = timeout(PEER_ROTATION_TIMEOUT, is_unused).await;
+            keys.private[1] = PrivateKey(retry(|| async { new_key(config) }).await);
+            retry(|| store(config, &keys)).await;
+        }
+        info!("replacing the WireGuard key");
+        publish(&state, &keys);
+        wait_for_handshakes(&mut tunnels, &keys, 1).await;
+        info!("moving the traffic to the second WireGuard device");
+        keys.uses_second = true;
+        publish(&state, &keys);
+        sleep(HANDOVER_TIME).await;
+        info!("replacing the key of the first WireGuard device");
+        keys.private[0] = keys.private[1].clone();
+        retry(|| store(config, &keys)).await;
+        publish(&state, &keys);
+        wait_for_handshakes(&mut tunnels, &keys, 0).await;
+        info!("moving the traffic to the first WireGuard device");
+        keys.uses_second = false;
+        publish(&state, &keys);
+        sleep(HANDOVER_TIME).await;
+        info!("the WireGuard key has been replaced");
+    }
+}
+
+async fn wait_until_expired(config: &Config) {
+    let limit = u64::from(config.key_rotation_days);
+    sleep(HANDOVER_TIME).await;
+    while limit == 0 || key_age_days(config) < Some(limit) {
+        sleep(AGE_CHECK_INTERVAL).await;
+    }
+}
+
+/// Repeats a step until it succeeds. The current keys keep working, for example while the disk is full.
+async fn retry<T, F: Future<Output = Result<T, Problem>>>(step: impl Fn() -> F) -> T {
+    loop {
+        match step().await {
+            Ok(result) => return result,
+            Err(problem) => warn!("the replacement of the WireGuard key is delayed: {problem}"),
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Waits until a device that has just got its key has completed a handshake with each peer.
+async fn wait_for_handshakes(
+    tunnels: &mut watch::Receiver<Option<TunnelSummary>>,
+    keys: &OwnKeys,
+    device: usize,
+) {
+    let public = keys.public();
+    let is_complete = |tunnels: &Option<TunnelSummary>| {
+        tunnels
+            .as_ref()
+            .is_some_and(|tunnels| tunnels.own_keys == public && !tunnels.lacks_handshakes[device])
+    };
+    // An error means that the daemon is about to exit.
+    let _ = timeout(HANDSHAKE_TIMEOUT, tunnels.wait_for(is_complete)).await;
+}

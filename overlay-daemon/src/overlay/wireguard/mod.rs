@@ -1,0 +1,116 @@
+//! Encryption of the overlay by WireGuard: its devices and keys, and the barriers for unencrypted packets.
+
+pub(super) mod counters;
+pub mod devices;
+pub(super) mod encryption;
+pub mod fail_closed;
+mod first_handshakes;
+pub mod keys;
+pub mod state;
+
+use axum::http::StatusCode;
+use axum::routing::post;
+use axum::{Router, extract};
+use netlink::Handle;
+use tokio::sync::mpsc::error::TrySendError;
+use tracing::warn;
+
+use self::keys::RotateKey;
+use crate::config::{Config, Encryption, FastPath, MembershipKind};
+use crate::core::{Cleanup, Context, Error, Metrics, State};
+use crate::model::Problem;
+use crate::status::Status;
+
+/// Sets up the barriers before anything else, then the keys.
+pub(super) fn start(context: &mut Context) -> Result<(), Error> {
+    match fail_closed::apply_at_start(&context.config) {
+        Err(error) if context.config.encryption == Encryption::Required => {
+            return Err(Error::Host(error.into()));
+        }
+        Err(error) => warn!(%error, "cannot remove the barriers for unencrypted packets"),
+        Ok(_) => {}
+    }
+    check_kernel(&mut context.config).map_err(Error::Configuration)?;
+    let (config, state) = (context.config.clone(), context.state.clone());
+    let Some(own) = keys::load_keys(&config)? else {
+        return Ok(());
+    };
+    keys::publish(&state, &own);
+    state.output().send_replace(Some(config.encryption));
+    context.spawn_endless(counters::run(state.output()));
+    // With a static `nodes_file`, peers cannot learn a new key from this node.
+    if config.membership != MembershipKind::Static {
+        let commands = state.open_queue(1);
+        context.spawn_endless(keys::replace_keys(config, state, own, commands));
+    }
+    Ok(())
+}
+
+/// Checks that the kernel supports WireGuard. Without it, `encryption = "preferred"` is changed to `"off"`. Disables the fast path, which
+/// does not encrypt.
+///
+/// # Errors
+/// If encryption is required, but not supported.
+fn check_kernel(config: &mut Config) -> Result<(), Problem> {
+    if config.encryption == Encryption::Off {
+        return Ok(());
+    }
+    config.fast_path = FastPath::Off;
+    let supported = Handle::new().and_then(|mut handle| handle.supports_link_kind("wireguard"));
+    if supported? {
+        return Ok(());
+    }
+    let problem = Problem::new("\"encryption\"", "this kernel has no WireGuard").with_remedy(
+        "run `modprobe wireguard`, or use a kernel with CONFIG_WIREGUARD (Linux 5.6 or later)",
+    );
+    if config.encryption == Encryption::Required {
+        return Err(problem);
+    }
+    warn!("{problem}: packets are not encrypted");
+    config.encryption = Encryption::Off;
+    Ok(())
+}
+
+pub(super) fn metrics(status: &Status, metrics: &mut Metrics) {
+    if let Some(state) = &status.encryption {
+        let help = "Bytes that were sent to and received from peers through WireGuard";
+        metrics.counters_by_direction(
+            "encrypted_bytes",
+            help,
+            state.sent_bytes,
+            state.received_bytes,
+        );
+        let help = "Unencrypted packets that were dropped, because encryption is required";
+        metrics.counters_by_direction(
+            "unencrypted_dropped_packets",
+            help,
+            state.dropped_sent,
+            state.dropped_received,
+        );
+    }
+}
+
+pub(super) fn routes() -> Router<State> {
+    Router::new().route("/rotate-key", post(rotate_key))
+}
+
+async fn rotate_key(extract::State(state): extract::State<State>) -> StatusCode {
+    match state.queue().try_send(RotateKey) {
+        Ok(()) | Err(TrySendError::Full(_)) => StatusCode::ACCEPTED,
+        Err(TrySendError::Closed(_)) => StatusCode::NOT_IMPLEMENTED,
+    }
+}
+
+/// The barriers go last, so that no packet is sent unencrypted before.
+pub(super) fn cleanup(config: &Config, cleanup: &mut Cleanup) {
+    let devices = Handle::new().and_then(|mut handle| devices::delete(&mut handle));
+    cleanup.record("WireGuard devices", devices);
+    let open = Config {
+        encryption: Encryption::Off,
+        ..config.clone()
+    };
+    cleanup.record(
+        "barriers for unencrypted packets",
+        fail_closed::apply_at_start(&open),
+    );
+}

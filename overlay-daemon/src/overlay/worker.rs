@@ -1,0 +1,102 @@
+//! The reconciler's thread. This file has its loop:
+//!
+//! - `schedule` decides when a pass is due
+//! - `inbox` and `kernel_events` wake the thread
+//! - `passes` compares and writes, with `changes` and `vxlan_port`
+//! - `reporter` publishes the results
+
+mod changes;
+mod inbox;
+mod kernel_events;
+mod passes;
+mod reporter;
+mod schedule;
+#[cfg(test)]
+mod tests;
+mod vxlan_port;
+
+use std::time::{Duration, Instant};
+
+pub(super) use self::inbox::Inbox;
+pub(super) use self::passes::KernelHost;
+use self::schedule::{MIN_PASS_GAP, PassOutcome, Resync, Schedule};
+use super::ReconcilerInput;
+
+/// The clock and the kernel, which unit tests simulate.
+trait Host {
+    fn now(&self) -> Instant;
+
+    /// Returns at the deadline, or earlier if something may have happened.
+    fn wait(&mut self, deadline: Instant) -> Wakeup;
+
+    /// Applies an input against the cached kernel state. Unless the outcome is in sync, a resync has to follow.
+    fn apply_input(&mut self, input: &ReconcilerInput) -> PassOutcome;
+
+    /// Reads the kernel state and writes the differences.
+    fn resync(&mut self, input: &ReconcilerInput, resync: Resync) -> PassOutcome;
+
+    /// Restores our rules in the iptables chain FORWARD, which is no pass.
+    fn repair_forward_rules(&mut self);
+}
+
+/// What has happened during a wait.
+#[derive(Debug, Default)]
+struct Wakeup {
+    input: Option<ReconcilerInput>,
+    /// Whether our kernel objects may differ from the cached state.
+    has_drift: bool,
+    has_forward_changed: bool,
+}
+
+struct OverlayWorker<H> {
+    host: H,
+    schedule: Schedule,
+    input: Option<ReconcilerInput>,
+}
+
+pub(super) fn run(host: KernelHost) -> ! {
+    let mut worker = OverlayWorker::new(host);
+    loop {
+        worker.step();
+    }
+}
+
+impl<H: Host> OverlayWorker<H> {
+    fn new(host: H) -> Self {
+        Self {
+            schedule: Schedule::new(host.now()),
+            input: None,
+            host,
+        }
+    }
+
+    /// Waits once, and runs the passes that are due.
+    fn step(&mut self) {
+        let wakeup = self.host.wait(self.schedule.deadline());
+        if let Some(input) = wakeup.input {
+            // Passes write nothing while the nodes are unknown, so they need no gap.
+            let gap = input.view.as_ref().map_or(Duration::ZERO, |_| MIN_PASS_GAP);
+            self.schedule.note_input(gap);
+            self.input = Some(input);
+        }
+        let now = self.host.now();
+        let Some(input) = &self.input else {
+            self.schedule = Schedule::new(now);
+            return;
+        };
+        if wakeup.has_drift {
+            self.schedule.note_drift();
+        }
+        if self.schedule.is_input_due(now) {
+            let outcome = self.host.apply_input(input);
+            self.schedule.finish_input(now, outcome);
+        }
+        if let Some(resync) = self.schedule.due_resync(now) {
+            let outcome = self.host.resync(input, resync);
+            self.schedule.finish_resync(now..self.host.now(), outcome);
+        }
+        if wakeup.has_forward_changed {
+            self.host.repair_forward_rules();
+        }
+    }
+}

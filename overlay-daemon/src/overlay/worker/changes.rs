@@ -1,0 +1,55 @@
+//! Sends changes of links, routes and neighbours to the kernel, and explains its errors.
+
+use netlink::Handle;
+use nix::errno::Errno;
+use tracing::info;
+
+use super::vxlan_port::VxlanPort;
+use crate::model::{Problem, netlink_problem};
+use crate::overlay::diff::Change;
+use crate::overlay::plan::Desired;
+
+/// Up to this number, changes are logged one by one.
+const MAX_LOGGED_CHANGES: usize = 8;
+/// Limits the memory for requests, which the allocator would keep.
+const MAX_ENCODED_CHANGES: usize = 1000;
+
+/// Sends all changes, and returns the first error.
+pub(super) fn execute(
+    route: &mut Handle,
+    changes: &[Change],
+    desired: &Desired,
+) -> netlink::Result<()> {
+    let mut result = Ok(());
+    for batch in changes.chunks(MAX_ENCODED_CHANGES) {
+        let requests = batch.iter().map(|change| change.request(desired));
+        result = result.and(route.execute(requests.collect()));
+    }
+    match changes.len() {
+        ..=MAX_LOGGED_CHANGES => changes
+            .iter()
+            .for_each(|change| info!(%change, "kernel object changed")),
+        count => info!(count, "kernel objects changed"),
+    }
+    result
+}
+
+/// The problem for an error of [`execute`]; `None` if it is harmless. Replaces the VXLAN port if it is in use.
+pub(super) fn diagnose(
+    error: &netlink::Error,
+    changes: &[Change],
+    port: &mut VxlanPort,
+) -> Option<Problem> {
+    let creates_device = |change| matches!(change, &Change::CreateDevice(_));
+    match error.errno() {
+        // The kernel deleted the object together with one that it depended on, such as a route with its nexthop.
+        _ if error.is_not_found() => None,
+        Some(Errno::EEXIST) if changes.iter().any(creates_device) => {
+            let remedy = "another VXLAN device uses this VNI: remove it, or set \"vni\" to another one on all nodes";
+            Some(Problem::new("kernel", error).with_remedy(remedy))
+        }
+        // The device opens its port when it is set up.
+        Some(Errno::EADDRINUSE) => Some(port.replace()),
+        _ => Some(netlink_problem(error)),
+    }
+}

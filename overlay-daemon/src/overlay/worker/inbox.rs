@@ -1,0 +1,79 @@
+//! What other threads send to the reconciler's thread, which waits in poll(2).
+
+use std::io::{self, Read, Write};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::Wakeup;
+use crate::overlay::ReconcilerInput;
+
+/// Collects the messages since the last [`Inbox::take`]. Clones share them.
+#[derive(Clone, Debug)]
+pub(in crate::overlay) struct Inbox(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    pending: Mutex<Wakeup>,
+    wake: UnixStream,
+    woken: UnixStream,
+}
+
+impl Inbox {
+    pub fn new() -> io::Result<Self> {
+        let (wake, woken) = UnixStream::pair()?;
+        wake.set_nonblocking(true)?;
+        woken.set_nonblocking(true)?;
+        Ok(Self(Arc::new(Shared {
+            pending: Mutex::default(),
+            wake,
+            woken,
+        })))
+    }
+
+    /// Replaces an input that has not been taken yet.
+    pub fn send(&self, input: ReconcilerInput) {
+        self.post(|pending| pending.input = Some(input));
+    }
+
+    /// A callback for the drift of a managed table.
+    pub(super) fn on_drift(&self) -> impl Fn() + Send + 'static {
+        let inbox = self.clone();
+        move || inbox.post(|pending| pending.has_drift = true)
+    }
+
+    /// A callback for changes of the iptables chain FORWARD.
+    pub(super) fn on_forward_change(&self) -> impl Fn() + Clone + Send + 'static {
+        let inbox = self.clone();
+        move || inbox.post(|pending| pending.has_forward_changed = true)
+    }
+
+    pub(super) fn has_input(&self) -> bool {
+        self.lock().input.is_some()
+    }
+
+    pub(super) fn take(&self) -> Wakeup {
+        let mut bytes = [0; 64];
+        while matches!((&self.0.woken).read(&mut bytes), Ok(1..)) {}
+        std::mem::take(&mut self.lock())
+    }
+
+    fn post(&self, change: impl FnOnce(&mut Wakeup)) {
+        change(&mut self.lock());
+        // This fails only if the socket is full, so that the thread wakes up anyway.
+        let _ = (&self.0.wake).write(&[1]);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Wakeup> {
+        self.0
+            .pending
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl AsFd for Inbox {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.woken.as_fd()
+    }
+}

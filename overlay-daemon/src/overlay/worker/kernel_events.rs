@@ -1,0 +1,135 @@
+//! Decides which events about links, addresses, neighbours and routes require a resync.
+//!
+//! The reconciler's own writes cause events too. A resync after each of them would read thousands of objects for one changed peer, and
+//! delay the next change. Events of FDB entries do not name their sender, so own events are counted: the kernel queues them before it
+//! acknowledges a write, and each further one is a change by another program.
+
+use std::os::fd::{AsFd, BorrowedFd};
+
+use netlink::{Event, Monitor};
+
+use crate::config::Config;
+use crate::model::names::PROTOCOL;
+
+/// After more writes, a resync follows in any case.
+const MAX_EXPECTED: usize = 128;
+
+/// The interface indices of the links that the overlay uses; `None` for missing ones.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Links {
+    pub uplink: Option<u32>,
+    pub vxlan: [Option<u32>; 2],
+    pub tunnels: [Option<u32>; 2],
+}
+
+pub(super) struct KernelEvents {
+    monitor: Monitor,
+    /// The devices of a previous overlay need sysctls, and their indices are not tracked.
+    follows_all_routes: bool,
+    /// The events of own writes since the last call of [`KernelEvents::require_resync`].
+    expected: Vec<Event>,
+}
+
+impl KernelEvents {
+    pub fn new(config: &Config) -> netlink::Result<Self> {
+        Ok(Self {
+            monitor: Monitor::route()?,
+            follows_all_routes: !config.previous_devices.is_empty(),
+            expected: Vec::new(),
+        })
+    }
+
+    /// Records the events of successful writes.
+    pub fn expect(&mut self, events: impl Iterator<Item = Event>) {
+        let free = MAX_EXPECTED - self.expected.len();
+        self.expected.extend(events.take(free));
+    }
+
+    /// Reads the pending events. Returns whether an unexpected one affects our kernel objects, or an expected one is missing.
+    pub fn require_resync(&mut self, links: Links) -> netlink::Result<bool> {
+        let expected = std::mem::take(&mut self.expected);
+        let mut received = Vec::new();
+        self.monitor.drain(|mut event| {
+            if let Event::Route {
+                protocol,
+                only_link,
+            } = &mut event
+                && (*protocol == PROTOCOL || self.follows_all_routes)
+            {
+                *only_link = None;
+            }
+            received.push(event);
+        })?;
+        Ok(indicates_drift(expected, &received, links))
+    }
+}
+
+impl AsFd for KernelEvents {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.monitor.as_fd()
+    }
+}
+
+fn indicates_drift(mut expected: Vec<Event>, received: &[Event], links: Links) -> bool {
+    for event in received {
+        match expected.iter().position(|own| own == event) {
+            Some(position) => drop(expected.swap_remove(position)),
+            None if links.are_affected_by(*event) => return true,
+            None => {}
+        }
+    }
+    !expected.is_empty()
+}
+
+impl Links {
+    fn are_affected_by(&self, event: Event) -> bool {
+        match event {
+            Event::Link(index)
+            | Event::Address(index)
+            | Event::Route {
+                only_link: Some(index),
+                ..
+            } => {
+                // While one of them is missing, a change of any link can be its return.
+                let is_missing = self.uplink.is_none() || self.vxlan[0].is_none();
+                let mut links = self.vxlan.iter().chain(&self.tunnels).chain([&self.uplink]);
+                is_missing || links.any(|link| *link == Some(index))
+            }
+            Event::Neighbour(index) => self.vxlan.contains(&Some(index)),
+            Event::Nexthop(protocol) => protocol == PROTOCOL,
+            Event::Route { .. } | Event::Overrun => true,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn additional_and_missing_events_indicate_drift() {
+        let links = Links {
+            uplink: Some(2),
+            vxlan: [Some(3), None],
+            tunnels: [None; 2],
+        };
+        let (own, unrelated) = (Event::Neighbour(3), Event::Neighbour(9));
+        let route = |only_link| Event::Route {
+            protocol: 2,
+            only_link,
+        };
+        for (received, is_drift) in [
+            (&[own][..], false),
+            (&[unrelated, own], false),
+            (&[own, own], true),
+            (&[own, Event::Overrun], true),
+            (&[], true),
+            (&[own, route(Some(9))], false),
+            (&[own, route(Some(2))], true),
+            (&[own, route(None)], true),
+        ] {
+            let result = indicates_drift(vec![own], received, links);
+            assert_eq!(result, is_drift, "{received:?}");
+        }
+    }
+}

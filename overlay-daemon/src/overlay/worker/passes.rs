@@ -1,0 +1,342 @@
+//! The passes over the real kernel.
+//!
+//! *Apply input* compares the new desired state with the cached kernel state, which consists of the last resync and all writes since.
+//! *Resync* first reads all of our links, addresses and routes again.
+
+use std::ops::ControlFlow;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::time::Instant;
+
+use netlink::Handle;
+use tracing::{debug, debug_span, warn};
+
+use super::inbox::Inbox;
+use super::kernel_events::{KernelEvents, Links};
+use super::reporter::Reporter;
+use super::schedule::{PassOutcome, Resync};
+use super::vxlan_port::VxlanPort;
+use super::{Host, Wakeup, changes};
+use crate::config::Config;
+use crate::core::State;
+use crate::model::names::TABLE;
+use crate::model::netlink_problem;
+use crate::model::view::View;
+use crate::nft::{KernelTable, Monitor};
+use crate::overlay::diff::{self, Change};
+use crate::overlay::firewall::forward::ForwardRules;
+use crate::overlay::firewall::writer::TableWriter;
+use crate::overlay::observed::Observed;
+use crate::overlay::plan::{AffectedKeys, Desired, Plan};
+use crate::overlay::stale::StaleObjects;
+use crate::overlay::underlay::Underlay;
+use crate::overlay::wireguard::devices::DesiredTunnels;
+use crate::overlay::wireguard::encryption::Encryptor;
+use crate::overlay::wireguard::state::TunnelState;
+use crate::overlay::{ReconcilerInput, sysctls};
+use crate::system::poll::wait_readable;
+
+const NFTABLES: &str = "nftables";
+
+pub(in crate::overlay) struct KernelHost {
+    config: Config,
+    inbox: Inbox,
+    events: KernelEvents,
+    route: Handle,
+    table: TableWriter<KernelTable>,
+    forward: ForwardRules,
+    encryptor: Encryptor,
+    vxlan_port: VxlanPort,
+    /// The last resync and all writes since; `None` after a problem.
+    cached: Option<KernelState>,
+    plan: Option<Plan>,
+    /// What the last pass did with objects that are not part of the desired state.
+    stale: StaleObjects,
+    vxlan_indices: [Option<u32>; 2],
+    reporter: Reporter,
+}
+
+struct KernelState {
+    underlay: Underlay,
+    observed: Observed,
+}
+
+/// Which objects a pass compares.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    All,
+    /// Those in which the plans differ, because the kernel state matches the previous one.
+    Changed,
+}
+
+impl KernelHost {
+    pub fn new(config: Config, state: &State, inbox: Inbox) -> netlink::Result<Self> {
+        let monitor = &state.shared::<Monitor>();
+        Ok(Self {
+            encryptor: Encryptor::new(&config, monitor, inbox.on_drift())?,
+            route: Handle::new()?,
+            events: KernelEvents::new(&config)?,
+            table: TableWriter::new(monitor.manage(TABLE, inbox.on_drift())?),
+            forward: ForwardRules::new(monitor, inbox.on_forward_change())?,
+            vxlan_port: VxlanPort::new(config.vxlan_port),
+            cached: None,
+            plan: None,
+            stale: StaleObjects::Keep,
+            vxlan_indices: [None; 2],
+            reporter: Reporter::new(state),
+            config,
+            inbox,
+        })
+    }
+}
+
+impl Host for KernelHost {
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
+
+    fn wait(&mut self, deadline: Instant) -> Wakeup {
+        wait_readable([self.events.as_fd(), self.inbox.as_fd()], Some(deadline));
+        let underlay = self.reporter.draft.underlay.as_ref();
+        let links = Links {
+            uplink: underlay.map(|underlay| underlay.index),
+            vxlan: self.vxlan_indices,
+            tunnels: self.encryptor.indices(),
+        };
+        let mut wakeup = self.inbox.take();
+        match self.events.require_resync(links) {
+            Ok(is_required) => wakeup.has_drift |= is_required,
+            Err(error) => warn!(%error, "cannot read kernel events"),
+        }
+        wakeup
+    }
+
+    fn apply_input(&mut self, input: &ReconcilerInput) -> PassOutcome {
+        let (Some(state), Some(view)) = (self.cached.take(), &input.view) else {
+            return PassOutcome::Incomplete;
+        };
+        let _span = debug_span!("pass", kind = "input", revision = input.revision).entered();
+        let start = Instant::now();
+        self.reconcile(input, view, state, Scope::Changed);
+        if !self.reporter.problems.is_empty() {
+            // The resync that follows reports those that persist.
+            self.reporter.problems.clear();
+            return PassOutcome::Incomplete;
+        }
+        self.reporter.finish_pass(input, start);
+        let delay = self.encryptor.handshake_delay();
+        delay.map_or(PassOutcome::InSync, PassOutcome::AwaitsHandshakes)
+    }
+
+    fn resync(&mut self, input: &ReconcilerInput, resync: Resync) -> PassOutcome {
+        let _span = debug_span!("pass", kind = "resync", revision = input.revision).entered();
+        let (start, reason) = (Instant::now(), resync.reason);
+        let maintained = self.encryptor.maintain(&mut self.route, &self.config);
+        self.note_error(maintained);
+        match Underlay::find(&mut self.route, &self.config) {
+            Ok(underlay) => {
+                self.reporter.draft.underlay = Some(underlay.clone());
+                if self.read_and_reconcile(input, underlay, resync).is_break() {
+                    debug!(%reason, duration = ?start.elapsed(), "resync preempted by new input");
+                    self.reporter.problems.clear();
+                    return PassOutcome::Preempted;
+                }
+            }
+            // The kernel objects stay: they may be correct again when the uplink returns.
+            Err(problem) => {
+                (self.reporter.draft.underlay, self.cached) = (None, None);
+                self.reporter.problems.push(problem);
+                self.restore_table();
+            }
+        }
+        let problems = self.reporter.problems.len();
+        debug!(%reason, duration = ?start.elapsed(), problems, "resync finished");
+        self.reporter.finish_pass(input, start);
+        if problems > 0 {
+            return PassOutcome::Incomplete;
+        }
+        let delay = self.encryptor.next_handshake_delay();
+        delay.map_or(PassOutcome::InSync, PassOutcome::AwaitsHandshakes)
+    }
+
+    fn repair_forward_rules(&mut self) {
+        let Some(plan) = &self.plan else { return };
+        let count = self.forward.write(&plan.desired().firewall);
+        if count > 0 {
+            self.reporter.count_writes(NFTABLES, count);
+            self.reporter.publish();
+        }
+    }
+}
+
+impl KernelHost {
+    /// Breaks if new input preempts the dumps.
+    fn read_and_reconcile(
+        &mut self,
+        input: &ReconcilerInput,
+        underlay: Underlay,
+        resync: Resync,
+    ) -> ControlFlow<()> {
+        let Some(view) = &input.view else {
+            return ControlFlow::Continue(());
+        };
+        let is_preemptible = resync.is_preemptible && self.cached.is_some();
+        let observed = self
+            .cached
+            .take()
+            .map(|cached| cached.observed)
+            .unwrap_or_default();
+        let mut state = KernelState { underlay, observed };
+        let continues = || !(is_preemptible && self.inbox.has_input());
+        match state.observed.refresh(&mut self.route, continues) {
+            Ok(true) => self.reconcile(input, view, state, Scope::All),
+            Ok(false) => {
+                self.cached = Some(state);
+                return ControlFlow::Break(());
+            }
+            Err(error) => self.note_error(Err(error)),
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Repairs the table according to the last plan, because its guards are needed without an uplink, too.
+    fn restore_table(&mut self) {
+        let Some(plan) = &self.plan else { return };
+        let written = self.table.write(&plan.desired().firewall, self.stale);
+        let counted = written.map(|count| self.reporter.count_writes(NFTABLES, count));
+        self.note_error(counted);
+    }
+
+    /// Plans for the input and writes the differences. The result becomes the cached kernel state, unless there was a problem.
+    fn reconcile(
+        &mut self,
+        input: &ReconcilerInput,
+        view: &Arc<View>,
+        mut state: KernelState,
+        scope: Scope,
+    ) {
+        if let Err(error) = self.complete_underlay(input, &mut state) {
+            return self.note_error(Err(error));
+        }
+        // Keep the old view alive, so that it is freed after the netlink writes.
+        let _previous = self.plan.as_ref().map(Plan::view);
+        let previous = self.plan.take();
+        let plan = Plan::update(previous, view, &input.own, &state.underlay, &self.config);
+        let stale = if input.is_complete {
+            StaleObjects::Delete
+        } else {
+            StaleObjects::Keep
+        };
+        let affected = plan
+            .affected()
+            .filter(|_| scope == Scope::Changed && stale == self.stale);
+        self.stale = stale;
+        let written = self.write(input, plan.desired(), &mut state, affected);
+        self.note_error(written);
+
+        let is_in_sync = self.reporter.problems.is_empty();
+        let problems = sysctls::configure(&state.underlay, &self.config);
+        self.reporter.problems.extend(problems);
+        self.reporter.set_peers(&plan.desired().peers);
+        self.reporter.draft.replaced_port = self.vxlan_port.conflict();
+        if let Some(tunnels) = &state.underlay.tunnels {
+            let peers = &plan.desired().tunnel_peers;
+            self.reporter.draft.tunnels = Some(self.encryptor.summarize(tunnels, peers));
+        }
+        self.cached = is_in_sync.then_some(state);
+        self.plan = Some(plan);
+    }
+
+    /// Adds what the plan depends on besides the uplink.
+    fn complete_underlay(
+        &mut self,
+        input: &ReconcilerInput,
+        KernelState { underlay, observed }: &mut KernelState,
+    ) -> netlink::Result<()> {
+        if self.plan.is_none() {
+            self.vxlan_port.adopt(observed);
+        }
+        underlay.vxlan_port = self.vxlan_port.current();
+        underlay.findings = Arc::clone(&input.findings);
+        if let Some(keys) = &input.tunnel_keys {
+            let state = TunnelState {
+                own: keys.public(),
+                has_ipv6: underlay.tunnels_have_ipv6(&self.config),
+                ..TunnelState::default()
+            };
+            let state = self.encryptor.with_handshakes(&mut self.route, state)?;
+            underlay.tunnels = Some(Arc::new(state));
+        }
+        Ok(())
+    }
+
+    /// Writes the differences, and records them in the kernel state. Only `affected` objects are compared, if given.
+    fn write(
+        &mut self,
+        input: &ReconcilerInput,
+        desired: &Desired,
+        KernelState { underlay, observed }: &mut KernelState,
+        mut affected: Option<&AffectedKeys>,
+    ) -> netlink::Result<()> {
+        let changes = diff::devices(desired, observed);
+        if !changes.is_empty() {
+            self.execute(&changes, desired);
+            *observed = Observed::read(&mut self.route)?;
+            affected = None;
+        }
+        if let (Some(keys), Some(state)) = (&input.tunnel_keys, &underlay.tunnels) {
+            let tunnels = DesiredTunnels {
+                keys,
+                state,
+                peers: &desired.tunnel_peers,
+                addresses: desired.devices.first().map(|device| &device.addresses),
+                mtu: underlay.tunnel_mtu(),
+                first_port: self.config.wireguard_port,
+                stale: self.stale,
+            };
+            let count = self.encryptor.write(&mut self.route, &tunnels)?;
+            self.reporter.count_writes("wireguard", count);
+            observed.tunnels = self.encryptor.indices();
+        }
+        self.vxlan_indices = [observed.index(0), observed.index(1)];
+        if self.vxlan_indices[0].is_some() {
+            let mut changes = diff::missing(desired, observed, underlay.index, affected);
+            if self.stale == StaleObjects::Delete {
+                changes.extend(diff::stale(desired, observed, affected));
+            }
+            if self.execute(&changes, desired) && affected.is_some() {
+                self.events.expect(changes.iter().filter_map(Change::event));
+            }
+            for change in changes {
+                change.record(observed);
+            }
+        }
+        let firewall = &desired.firewall;
+        let count = match affected {
+            Some(affected) => self
+                .table
+                .write_peers(firewall, &affected.endpoints, self.stale)?,
+            None => self.table.write(firewall, self.stale)? + self.forward.write(firewall),
+        };
+        self.reporter.count_writes(NFTABLES, count);
+        Ok(())
+    }
+
+    /// Returns whether the kernel has executed each change.
+    fn execute(&mut self, changes: &[Change], desired: &Desired) -> bool {
+        let result = changes::execute(&mut self.route, changes, desired);
+        for change in changes {
+            self.reporter.count_writes(change.kind(), 1);
+        }
+        if let Err(error) = &result {
+            let problem = changes::diagnose(error, changes, &mut self.vxlan_port);
+            self.reporter.problems.extend(problem);
+        }
+        result.is_ok()
+    }
+
+    fn note_error(&mut self, result: netlink::Result<()>) {
+        let problem = result.err().map(|error| netlink_problem(&error));
+        self.reporter.problems.extend(problem);
+    }
+}

@@ -1,0 +1,64 @@
+//! Collects the results of passes, and publishes them.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use tokio::sync::watch;
+
+use crate::core::State;
+use crate::model::Problem;
+use crate::overlay::plan::{Peers, changed_peers};
+use crate::overlay::wireguard::encryption::TunnelSummary;
+use crate::overlay::{ReconcilerInput, Report};
+
+#[derive(Debug)]
+pub(super) struct Reporter {
+    /// The next report.
+    pub draft: Report,
+    /// The problems of the running pass.
+    pub problems: Vec<Problem>,
+    reports: watch::Sender<Report>,
+    /// For the key rotation.
+    tunnels: watch::Sender<Option<TunnelSummary>>,
+}
+
+impl Reporter {
+    pub fn new(state: &State) -> Self {
+        Self {
+            draft: Report::default(),
+            problems: Vec::new(),
+            reports: state.output(),
+            tunnels: state.output(),
+        }
+    }
+
+    pub fn count_writes(&mut self, kind: &'static str, count: usize) {
+        if count > 0 {
+            self.draft.writes += count as u64;
+            *self.draft.changes.entry(kind).or_default() += count as u64;
+        }
+    }
+
+    pub fn set_peers(&mut self, peers: &Peers) {
+        if changed_peers(&self.draft.peers, peers).next().is_some() {
+            self.draft.peers = Arc::new(peers.clone());
+        }
+    }
+
+    /// Publishes the report of the pass that began at `start`.
+    pub fn finish_pass(&mut self, input: &ReconcilerInput, start: Instant) {
+        if self.problems.is_empty() && input.view.is_some() {
+            self.draft.programmed_cidrs = Some(input.own.pod_cidrs.clone());
+        }
+        self.draft.problems = std::mem::take(&mut self.problems);
+        self.draft.passes += 1;
+        let duration = start.elapsed().as_secs_f64();
+        self.draft.pass_durations.0.observe(duration);
+        self.publish();
+    }
+
+    pub fn publish(&self) {
+        self.tunnels.send_replace(self.draft.tunnels.clone());
+        self.reports.send_replace(self.draft.clone());
+    }
+}

@@ -1,0 +1,111 @@
+//! The addresses of admitted pods, which the plugins know before the API server does.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use cni::files::{self, Durability};
+use serde::{Deserialize, Serialize};
+use tracing::warn;
+
+use super::new_pod::NewPod;
+use crate::model::Problem;
+use crate::system::leases::leases;
+
+/// Addresses that plugins have reported since the last boot. The file is on the tmpfs `/run`, so that a reboot removes it with the pods.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct AdmittedPods {
+    #[serde(skip)]
+    file: PathBuf,
+    /// The name of the CNI network, which selects the leases.
+    #[serde(skip)]
+    network: String,
+    /// By UID. The status of a new pod has no address yet, and that of a restarted pod an old one.
+    pub pods: BTreeMap<String, Vec<IpAddr>>,
+    /// Addresses of pods outside Kubernetes, with the container id in their lease if they have one.
+    others: BTreeMap<IpAddr, Option<String>>,
+}
+
+impl AdmittedPods {
+    /// Without a file, policies were not enabled before. All existing pods keep their connectivity until the API server has reported
+    /// the policies.
+    pub fn read(network: &str, file: PathBuf) -> Self {
+        let stored = std::fs::read(&file)
+            .ok()
+            .and_then(|content| serde_json::from_slice(&content).ok())
+            .unwrap_or_else(|| Self {
+                others: lease_owners(network)
+                    .unwrap_or_default()
+                    .into_iter()
+                    .map(|(address, owner)| (address, Some(owner)))
+                    .collect(),
+                ..Self::default()
+            });
+        Self {
+            file,
+            network: network.to_owned(),
+            ..stored
+        }
+    }
+
+    /// Adds a pod of Kubernetes, and takes its addresses from their previous owners.
+    pub fn add_pod(&mut self, pod: NewPod) {
+        for addresses in self.pods.values_mut() {
+            addresses.retain(|address| !pod.addresses.contains(address));
+        }
+        self.pods.insert(pod.uid, pod.addresses);
+    }
+
+    /// The addresses of pods outside Kubernetes, sorted.
+    pub fn others(&self) -> impl Iterator<Item = &IpAddr> + Clone {
+        self.others.keys()
+    }
+
+    pub fn add_others(&mut self, addresses: &[IpAddr]) {
+        let owners = lease_owners(&self.network).unwrap_or_default();
+        for address in addresses {
+            self.others.insert(*address, owners.get(address).cloned());
+        }
+    }
+
+    pub fn remove_others(&mut self, addresses: &[IpAddr]) {
+        self.others
+            .retain(|address, _| !addresses.contains(address));
+    }
+
+    /// Removes the pods outside Kubernetes whose lease is gone or has another owner.
+    pub fn remove_released(&mut self) {
+        if self.others.is_empty() {
+            return;
+        }
+        // If the leases cannot be read, the pods keep their connectivity.
+        let Ok(owners) = lease_owners(&self.network) else {
+            return;
+        };
+        let count = self.others.len();
+        self.others
+            .retain(|address, owner| owner.is_none() || owners.get(address) == owner.as_ref());
+        if self.others.len() < count {
+            self.write();
+        }
+    }
+
+    pub fn write(&self) {
+        let written = serde_json::to_vec(self)
+            .map_err(std::io::Error::other)
+            .and_then(|content| files::replace(&self.file, &content, 0o600, Durability::None));
+        if let Err(error) = written {
+            warn!(file = %self.file.display(), %error, "cannot store the addresses of new pods: they are unknown after a restart of the daemon");
+        }
+    }
+}
+
+/// The container ids in the leases of this node. They are empty in leases that were damaged by a power failure.
+fn lease_owners(network: &str) -> Result<BTreeMap<IpAddr, String>, Problem> {
+    let owners = leases(network)?.into_iter().map(|lease| {
+        let owner = lease.owner.map(|owner| owner.0.container_id);
+        (lease.address, owner.unwrap_or_default())
+    });
+    Ok(owners.collect())
+}

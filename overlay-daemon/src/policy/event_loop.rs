@@ -1,0 +1,276 @@
+//! The loop of the policy thread. Each round applies a batch of inputs, writes one transaction, and publishes the result.
+//!
+//! ```text
+//!            all kinds are listed or cached                 a policy needs remote pods
+//! Starting ───────────────────────────────▶ In force ──────────────────────────────────▶ Provisional
+//!                                                    ◀──────────────────────────────────
+//!                                                      the list of all pods is complete
+//! ```
+//!
+//! While starting, nothing is written, so the rules of an earlier daemon stay in force. Provisional rules neither allow nor end a
+//! connection that depends on a missing pod ([`policy::Verdict::Pending`]).
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, Interval};
+use tracing::warn;
+
+use super::admission::Admissions;
+use super::admitted::AdmittedPods;
+use super::description::{Description, PodScope, Versions};
+use super::host::Host;
+use super::input::{Input, WatchEvent};
+use super::inventory::Inventory;
+use super::progress::{Origin, WatchProgress};
+use super::store::{Source, Store};
+use super::writer::{TableWriter, Written};
+use crate::config::Config;
+use crate::core::cache::Cache;
+use crate::core::{State, publish};
+use crate::nft::ManagedTable;
+use crate::status::PolicyState;
+use crate::system::ticks;
+
+/// The period of [`EventLoop::maintain`].
+pub(super) const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
+/// The delay after a failed write.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The maximum number of inputs for one transaction.
+const MAX_BATCH: usize = 1000;
+
+pub(super) struct EventLoop<T, H> {
+    inventory: Inventory,
+    progress: WatchProgress,
+    admissions: Admissions,
+    writer: TableWriter<T>,
+    host: H,
+    cache: Cache<Store>,
+    /// The versions that the kernel's rules contain, and the pods that they follow.
+    in_force: Versions,
+    scope_in_force: PodScope,
+    write_error: Option<netlink::Error>,
+    unprotected_pods: usize,
+    /// They are answered at the end of the round.
+    description_requests: Vec<oneshot::Sender<Description>>,
+    state: watch::Sender<Option<PolicyState>>,
+    needed_scope: watch::Sender<Option<PodScope>>,
+}
+
+impl<T: ManagedTable, H: Host> EventLoop<T, H> {
+    /// Publishes the first [`PolicyState`], which has a problem until the policies are in force.
+    pub fn new(config: &Config, state: &State, table: T, host: H) -> Self {
+        let admitted = AdmittedPods::read(&config.network, config.run_dir.join("pods.json"));
+        let consequence = "after a reboot, pods start only when the API server is reachable";
+        let event_loop = Self {
+            inventory: Inventory::new(&config.cluster_cidrs, admitted),
+            progress: WatchProgress::new(),
+            admissions: Admissions::default(),
+            writer: TableWriter::new(table, config.bridge.clone()),
+            host,
+            cache: Cache::new(state, config.state_dir.join("policy.json"), consequence),
+            in_force: Versions::default(),
+            scope_in_force: PodScope::Cluster,
+            write_error: None,
+            unprotected_pods: 0,
+            description_requests: Vec::new(),
+            state: state.output(),
+            needed_scope: watch::Sender::default(),
+        };
+        event_loop.publish();
+        event_loop
+    }
+
+    /// The pods that the policies need; `None` until the policies are known.
+    pub fn needed_scope(&self) -> watch::Receiver<Option<PodScope>> {
+        self.needed_scope.subscribe()
+    }
+
+    pub async fn run(
+        mut self,
+        mut inputs: mpsc::UnboundedReceiver<Input>,
+        mut maintenance: Interval,
+    ) -> Infallible {
+        loop {
+            let retry = self
+                .write_error
+                .is_some()
+                .then(|| Instant::now() + RETRY_DELAY);
+            tokio::select! {
+                Some(first) = inputs.recv() => {
+                    self.process(first);
+                    let queued = std::iter::from_fn(|| inputs.try_recv().ok());
+                    queued.take(MAX_BATCH - 1).for_each(|input| self.process(input));
+                }
+                _ = maintenance.tick() => self.maintain(),
+                () = ticks::until(retry) => {}
+            }
+            self.admissions.remove_cancelled();
+            if self.can_write() {
+                self.write_error = self.write().err();
+            }
+            self.publish();
+            for request in std::mem::take(&mut self.description_requests) {
+                let _ = request.send(self.describe());
+            }
+        }
+    }
+
+    fn process(&mut self, input: Input) {
+        match input {
+            Input::Watch { source, event } => self.process_watch_event(source, event),
+            Input::PodCidrs(cidrs) => self.writer.set_pod_cidrs(cidrs),
+            Input::Nodes(nodes) => self.inventory.set_nodes(&nodes),
+            Input::Admit { pod, admitted } => {
+                self.admissions.request(pod, admitted, &mut self.inventory);
+            }
+            Input::RemotePods { node, pods } => self.inventory.set_remote_addresses(&node, pods),
+            Input::UdpConnections(connections) => {
+                self.host
+                    .end_refused_udp(&connections, self.inventory.rules());
+            }
+            // The write at the end of the round repairs the table.
+            Input::Drift => {}
+            Input::Describe(request) => self.description_requests.push(request),
+            Input::Store { stored } => {
+                self.store();
+                let _ = stored.send(());
+            }
+        }
+    }
+
+    fn process_watch_event(&mut self, source: Source, event: WatchEvent) {
+        match event {
+            WatchEvent::Listing(scope) => self.progress.begin_list(source, scope),
+            WatchEvent::Set {
+                id,
+                object,
+                version,
+            } => {
+                self.inventory.set(id, object);
+                self.progress.raise_version(source, version);
+            }
+            WatchEvent::Remove { id, version } => {
+                self.inventory.remove(source, &id);
+                self.progress.raise_version(source, version);
+            }
+            WatchEvent::Synced { scope, version } => {
+                if source == Source::Pods {
+                    self.inventory.forget_deleted_pods();
+                }
+                self.progress.set_complete(source, scope, Origin::ApiServer);
+                self.progress.raise_version(source, Some(version));
+            }
+            WatchEvent::Failed { kind, message } => {
+                self.progress.record_failure(source, kind, message);
+            }
+            WatchEvent::Recovered => self.progress.clear_failure(source),
+            WatchEvent::Overdue(ids) => _ = ids.send(self.restore(source)),
+            WatchEvent::Restored => self.progress.reset_version(source),
+        }
+    }
+
+    /// Takes the objects of a kind from the cache, and returns their ids. This is the only read from the disk.
+    fn restore(&mut self, source: Source) -> Vec<Arc<str>> {
+        if self.progress.has(source) {
+            return Vec::new();
+        }
+        let Some(mut cached) = self.cache.load() else {
+            return Vec::new();
+        };
+        warn!(
+            "the API server has not listed the {source} since the start; the stored ones are used"
+        );
+        let mut scope = PodScope::Cluster;
+        if source == Source::Pods && !cached.needs_remote_pods() {
+            scope = PodScope::Node;
+            cached.pods.retain(|_, pod| pod.is_local);
+        }
+        self.progress.set_complete(source, scope, Origin::Cache);
+        self.inventory.restore(source, cached)
+    }
+
+    fn maintain(&mut self) {
+        self.inventory.admitted.remove_released();
+        self.unprotected_pods = self.host.update_ports();
+        self.store();
+    }
+
+    /// The file must have all pods that its policies need, because [`Self::restore`] relies on it.
+    fn store(&mut self) {
+        if self.progress.is_listed()
+            && !self.is_provisional()
+            && let Some(snapshot) = self.inventory.take_snapshot()
+        {
+            self.cache.store(snapshot);
+        }
+    }
+
+    fn can_write(&self) -> bool {
+        self.progress.is_complete() && !self.writer.pod_cidrs().is_empty()
+    }
+
+    fn is_provisional(&self) -> bool {
+        self.inventory.is_provisional(self.progress.pod_scope())
+    }
+
+    fn write(&mut self) -> netlink::Result<()> {
+        self.admissions.compile(&mut self.inventory);
+        let scope = self.progress.pod_scope();
+        let changes = self.inventory.compile(scope, self.writer.pod_cidrs());
+        let (rules, others) = (self.inventory.rules(), self.inventory.admitted.others());
+        match self.writer.write(rules, &changes, others)? {
+            Written::Nothing => {}
+            Written::Patch => self.host.end_refused(Some(&changes), rules),
+            Written::Table => self.host.end_refused(None, rules),
+        }
+        if self.is_provisional() {
+            // The version of a local pod says nothing about older changes of remote ones.
+            (self.in_force.pods, self.scope_in_force) = (0, PodScope::Cluster);
+        } else {
+            (self.in_force, self.scope_in_force) = (self.progress.versions(), scope);
+        }
+        self.admissions.confirm();
+        Ok(())
+    }
+
+    fn publish(&self) {
+        let state = PolicyState {
+            isolated_pods: self.inventory.isolated_pods(),
+            sets: self.inventory.rules().sets.len(),
+            unprotected_pods: self.unprotected_pods,
+            invalid: self.inventory.invalid_rules(),
+            outdated: self.progress.lasting_failure().map(str::to_owned),
+            provisional: self.can_write() && self.is_provisional(),
+            problem: self.problem(),
+        };
+        publish(&self.state, Some(state));
+        if self.progress.has(Source::Policies) && self.progress.has(Source::ClusterPolicies) {
+            publish(&self.needed_scope, Some(self.inventory.needed_scope()));
+        }
+    }
+
+    /// Why no pod can be admitted. An unreachable API server is no such problem: it would make all nodes unready at once.
+    fn problem(&self) -> Option<String> {
+        if !self.can_write() {
+            let waiting = "the API server has not sent all policies and pods yet";
+            return Some(self.progress.blocking_failure().unwrap_or(waiting).into());
+        }
+        let write_error = self.write_error.as_ref().map(ToString::to_string);
+        write_error.or_else(|| self.progress.pod_rejection().map(str::to_owned))
+    }
+
+    fn describe(&self) -> Description {
+        Description {
+            pods: self.inventory.running_pods(),
+            rules: self.inventory.rules().clone(),
+            versions: self.in_force,
+            pod_scope: self.scope_in_force,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

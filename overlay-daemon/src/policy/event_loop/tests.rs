@@ -1,0 +1,413 @@
+//! The loop with a fake table and a paused clock.
+#![allow(clippy::unwrap_used)]
+
+use std::net::IpAddr;
+use std::sync::Mutex;
+
+use netlink::conntrack::Connection;
+use policy::{Changes, Decision, Protocol, RuleSet};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::time::{interval, sleep};
+
+use super::*;
+use crate::core::{Context, Exit};
+use crate::model::names::POLICY_TABLE;
+use crate::nft::fake::{FakeTable, Write};
+use crate::policy::enforcer::Enforcer;
+use crate::policy::input::FailureKind;
+use crate::policy::new_pod::NewPod;
+use crate::policy::objects::{ApiPod, ApiPolicy, Watched};
+
+const SERVER: &str = "10.0.1.2";
+const CLIENT: &str = "10.0.2.2";
+const STRANGER: &str = "10.0.2.3";
+
+/// Records the rules of each call that may end connections.
+#[derive(Clone, Default)]
+struct FakeHost(Arc<Mutex<Vec<RuleSet>>>);
+
+impl Host for FakeHost {
+    fn end_refused(&mut self, changes: Option<&Changes>, rules: &RuleSet) {
+        if changes.is_none_or(Changes::may_end_connections) {
+            self.0.lock().unwrap().push(rules.clone());
+        }
+    }
+
+    fn end_refused_udp(&mut self, _: &[Connection], _: &RuleSet) {}
+
+    fn update_ports(&mut self) -> usize {
+        0
+    }
+}
+
+struct Daemon {
+    enforcer: Enforcer,
+    table: FakeTable,
+    host: FakeHost,
+    needed_scope: watch::Receiver<Option<PodScope>>,
+    context: Context,
+    directory: TempDir,
+}
+
+impl Daemon {
+    fn start() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        // Without this file, the loop would read the leases of the host.
+        std::fs::write(directory.path().join("pods.json"), "{}").unwrap();
+        Self::start_in(directory)
+    }
+
+    fn start_in(directory: TempDir) -> Self {
+        let config = Config {
+            cluster_cidrs: vec!["10.0.0.0/16".parse().unwrap()],
+            run_dir: directory.path().into(),
+            state_dir: directory.path().into(),
+            ..Config::default()
+        };
+        let mut context = Context::new(config.clone(), &[]);
+        let (table, host) = (FakeTable::new(POLICY_TABLE), FakeHost::default());
+        let event_loop = EventLoop::new(&config, &context.state, table.clone(), host.clone());
+        let needed_scope = event_loop.needed_scope();
+        let (inputs, receiver) = mpsc::unbounded_channel();
+        context.spawn_endless(event_loop.run(receiver, interval(MAINTENANCE_INTERVAL)));
+        let enforcer = Enforcer {
+            inputs,
+            state: context.state.watch(),
+            new_pods: mpsc::channel(1).0,
+        };
+        enforcer.send(Input::PodCidrs(vec!["10.0.1.0/24".parse().unwrap()]));
+        Self {
+            enforcer,
+            table,
+            host,
+            needed_scope,
+            context,
+            directory,
+        }
+    }
+
+    /// With one local pod and no policy.
+    async fn in_force() -> Self {
+        let daemon = Self::start();
+        daemon.sync_policies();
+        daemon.set_pod("server", "n1", SERVER, Some(5));
+        daemon.sync(Source::Pods, PodScope::Node);
+        daemon.describe().await;
+        assert_eq!(daemon.table.writes(), [Write::Replace]);
+        daemon
+    }
+
+    /// Flushes the cache, without passing the current objects to it first.
+    async fn restart(self) -> Self {
+        self.context.exit(Exit::Stop).await;
+        Self::start_in(self.directory)
+    }
+
+    fn send(&self, source: Source, event: WatchEvent) {
+        self.enforcer.send(Input::Watch { source, event });
+    }
+
+    fn sync(&self, source: Source, scope: PodScope) {
+        self.send(source, WatchEvent::Synced { scope, version: 1 });
+    }
+
+    fn sync_policies(&self) {
+        for source in [
+            Source::Namespaces,
+            Source::Policies,
+            Source::ClusterPolicies,
+        ] {
+            self.sync(source, PodScope::Cluster);
+        }
+    }
+
+    fn set<T: Watched>(&self, id: &str, object: Value, version: Option<u64>) {
+        let id = Arc::from(id);
+        let object = serde_json::from_value::<T>(object)
+            .unwrap()
+            .convert(&id, "n1");
+        self.send(
+            T::SOURCE,
+            WatchEvent::Set {
+                id,
+                object,
+                version,
+            },
+        );
+    }
+
+    fn set_pod(&self, name: &str, node: &str, address: &str, version: Option<u64>) {
+        let object = json!({
+            "metadata": {"namespace": "x", "name": name, "labels": {"app": name}},
+            "spec": {"nodeName": node},
+            "status": {"podIPs": [{"ip": address}]},
+        });
+        self.set::<ApiPod>(name, object, version);
+    }
+
+    fn set_policy(&self, ingress: Value) {
+        let object =
+            json!({"metadata": {"namespace": "x", "name": "p"}, "spec": {"ingress": ingress}});
+        self.set::<ApiPolicy>("x/p", object, Some(10));
+    }
+
+    fn allow_client(&self) {
+        self.set_policy(json!([{"from": [{"podSelector": {"matchLabels": {"app": "client"}}}]}]));
+    }
+
+    fn list_all_pods(&self) {
+        self.send(Source::Pods, WatchEvent::Listing(PodScope::Cluster));
+        self.set_pod("client", "n2", CLIENT, None);
+        self.set_pod("stranger", "n2", STRANGER, None);
+        self.sync(Source::Pods, PodScope::Cluster);
+    }
+
+    fn fail(&self, source: Source, kind: FailureKind, times: usize) {
+        for _ in 0..times {
+            let message = format!("{kind:?}");
+            self.send(source, WatchEvent::Failed { kind, message });
+        }
+    }
+
+    /// The ids that were taken from the cache.
+    async fn overdue(&self, source: Source) -> Vec<Arc<str>> {
+        let input = |ids| Input::Watch {
+            source,
+            event: WatchEvent::Overdue(ids),
+        };
+        self.enforcer.request(input).await.unwrap()
+    }
+
+    async fn all_overdue(&self) {
+        for source in Source::ALL {
+            self.overdue(source).await;
+        }
+    }
+
+    /// Also waits for the round with the previous inputs.
+    async fn describe(&self) -> Description {
+        self.enforcer.describe().await.unwrap()
+    }
+
+    async fn state(&self) -> PolicyState {
+        self.describe().await;
+        self.enforcer.state.borrow().clone().unwrap()
+    }
+
+    async fn decide(&self, source: &str) -> Decision {
+        decide(&self.describe().await.rules, source)
+    }
+
+    fn knows(&self, address: &str) -> bool {
+        self.table.has_element("known4", &ip(address).into())
+    }
+}
+
+fn ip(address: &str) -> IpAddr {
+    address.parse().unwrap()
+}
+
+fn decide(rules: &RuleSet, source: &str) -> Decision {
+    rules.decide(ip(source), ip(SERVER), Some(Protocol::Tcp), Some(80))
+}
+
+fn is_pending(decision: &Decision) -> bool {
+    matches!(decision, Decision::Pending { .. })
+}
+
+fn new_pod(uid: &str, address: &str) -> NewPod {
+    NewPod {
+        uid: uid.into(),
+        addresses: vec![ip(address)],
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_policies_choose_the_first_scope_and_nothing_is_written_before_the_pods() {
+    let daemon = Daemon::start();
+    daemon.allow_client();
+    daemon.sync(Source::Policies, PodScope::Cluster);
+    daemon.describe().await;
+    assert_eq!(*daemon.needed_scope.borrow(), None);
+    daemon.sync_policies();
+    daemon.set_pod("server", "n1", SERVER, None);
+    daemon.all_overdue().await;
+    assert!(daemon.state().await.problem.is_some());
+    assert_eq!(*daemon.needed_scope.borrow(), Some(PodScope::Cluster));
+    assert_eq!(daemon.table.writes(), []);
+    daemon.list_all_pods();
+    assert_eq!(daemon.state().await.problem, None);
+    assert_eq!(daemon.table.writes(), [Write::Replace]);
+    assert!(daemon.decide(CLIENT).await.is_allowed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_selector_policy_is_provisional_until_all_pods_are_listed() {
+    let daemon = Daemon::in_force().await;
+    let before = daemon.describe().await;
+    assert_eq!(
+        (before.pod_scope, before.versions.pods),
+        (PodScope::Node, 5)
+    );
+    daemon.allow_client();
+    let state = daemon.state().await;
+    assert!(state.provisional && state.problem.is_none(), "{state:?}");
+    assert_eq!(daemon.table.writes(), [Write::Patch]);
+    assert_eq!(*daemon.needed_scope.borrow(), Some(PodScope::Cluster));
+    daemon.send(Source::Pods, WatchEvent::Listing(PodScope::Cluster));
+    assert!(is_pending(&daemon.decide(STRANGER).await));
+    let during = daemon.describe().await;
+    assert_eq!(
+        (during.pod_scope, during.versions.pods),
+        (PodScope::Cluster, 0)
+    );
+    assert!(during.versions.network_policies < 10);
+
+    daemon.list_all_pods();
+    assert!(daemon.decide(CLIENT).await.is_allowed());
+    assert_eq!(daemon.describe().await.versions.network_policies, 10);
+    let revocations = daemon.host.0.lock().unwrap().clone();
+    assert!(
+        revocations
+            .iter()
+            .all(|rules| !decide(rules, CLIENT).is_refused())
+    );
+    assert!(decide(revocations.last().unwrap(), STRANGER).is_refused());
+}
+
+#[tokio::test(start_paused = true)]
+async fn remote_pods_are_incomplete_from_the_start_of_a_narrow_list() {
+    let daemon = Daemon::in_force().await;
+    daemon.list_all_pods();
+    daemon.send(Source::Pods, WatchEvent::Listing(PodScope::Node));
+    daemon.allow_client();
+    assert!(daemon.state().await.provisional);
+}
+
+#[tokio::test(start_paused = true)]
+async fn drift_is_repaired_to_the_content_that_the_patches_gave() {
+    let daemon = Daemon::in_force().await;
+    daemon.allow_client();
+    daemon.describe().await;
+    daemon.list_all_pods();
+    daemon.describe().await;
+    sleep(MAINTENANCE_INTERVAL * 3).await;
+    assert_eq!(daemon.table.writes(), [Write::Patch, Write::Patch]);
+    let patched = daemon.table.content();
+    daemon.table.drift();
+    daemon.enforcer.send(Input::Drift);
+    daemon.describe().await;
+    assert_eq!(daemon.table.writes(), [Write::Replace]);
+    assert_eq!(daemon.table.content(), patched);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_write_is_a_problem_and_is_repeated_without_an_input() {
+    let daemon = Daemon::in_force().await;
+    daemon.table.fail_writes(3);
+    daemon.set_policy(json!([]));
+    let description = daemon.describe().await;
+    assert!(description.versions.network_policies < 10);
+    let problem = || daemon.enforcer.state.borrow().clone().unwrap().problem;
+    assert!(problem().is_some());
+    sleep(RETRY_DELAY * 5 / 2).await;
+    assert_eq!(problem(), None);
+    assert_eq!(daemon.table.writes(), [Write::Replace]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_admitted_after_its_report_and_a_successful_write() {
+    let daemon = Daemon::in_force().await;
+    let admit = || daemon.enforcer.admit(new_pod("new", "10.0.1.3"));
+    let error = admit().await.unwrap_err().to_string();
+    assert!(error.contains("has not reported this pod"), "{error}");
+    let report = async {
+        sleep(Duration::from_secs(1)).await;
+        assert!(!daemon.knows("10.0.1.3"));
+        daemon.table.fail_writes(2);
+        daemon.set_pod("new", "n1", "", Some(6));
+    };
+    let admission = async {
+        admit().await.unwrap();
+        assert!(daemon.knows("10.0.1.3"));
+    };
+    tokio::join!(admission, report);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_lasting_rejection_of_the_pod_watch_stops_new_pods() {
+    let daemon = Daemon::in_force().await;
+    daemon.fail(Source::Namespaces, FailureKind::Forbidden, 10);
+    daemon.fail(Source::Pods, FailureKind::Unavailable, 100);
+    daemon.fail(Source::Pods, FailureKind::Forbidden, 2);
+    let state = daemon.state().await;
+    assert!(
+        state.outdated.is_some() && state.problem.is_none(),
+        "{state:?}"
+    );
+    daemon.fail(Source::Pods, FailureKind::Forbidden, 1);
+    assert_eq!(daemon.state().await.problem.as_deref(), Some("Forbidden"));
+    daemon.send(Source::Pods, WatchEvent::Recovered);
+    assert_eq!(daemon.state().await.problem, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn forbidden_cluster_policies_do_not_stop_the_others() {
+    let daemon = Daemon::start();
+    for source in [Source::Namespaces, Source::Policies, Source::Pods] {
+        daemon.sync(source, PodScope::Cluster);
+    }
+    assert!(daemon.state().await.problem.is_some());
+    daemon.fail(Source::ClusterPolicies, FailureKind::Forbidden, 1);
+    assert_eq!(daemon.state().await.problem, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_etcd_lowers_the_versions() {
+    let daemon = Daemon::in_force().await;
+    daemon.send(Source::Pods, WatchEvent::Restored);
+    daemon.sync(Source::Pods, PodScope::Node);
+    assert_eq!(daemon.describe().await.versions.pods, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_objects_are_cached_at_intervals_and_used_if_the_lists_are_overdue() {
+    let daemon = Daemon::in_force().await;
+    daemon.allow_client();
+    daemon.list_all_pods();
+    sleep(MAINTENANCE_INTERVAL * 3 / 2).await;
+    let daemon = daemon.restart().await;
+    daemon.all_overdue().await;
+    assert!(daemon.decide(CLIENT).await.is_allowed());
+    assert!(daemon.decide(STRANGER).await.is_refused());
+    assert_eq!(daemon.state().await.problem, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn provisional_objects_are_not_cached_and_cached_pods_serve_only_their_policies() {
+    let daemon = Daemon::in_force().await;
+    daemon.enforcer.store().await;
+    daemon.allow_client();
+    daemon.enforcer.store().await;
+    let daemon = daemon.restart().await;
+    assert_eq!(daemon.overdue(Source::Policies).await, []);
+    daemon.allow_client();
+    daemon.all_overdue().await;
+    assert!(daemon.knows(SERVER));
+    assert!(is_pending(&daemon.decide(CLIENT).await));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_cache_does_not_override_the_api_server() {
+    let daemon = Daemon::in_force().await;
+    daemon.set_policy(json!([{}]));
+    daemon.enforcer.store().await;
+    let daemon = daemon.restart().await;
+    // The allowing policy has been deleted, and the list of the pods is incomplete.
+    daemon.sync_policies();
+    daemon.set_pod("server", "n1", "10.0.1.9", None);
+    daemon.all_overdue().await;
+    assert!(daemon.describe().await.rules.chains.is_empty());
+    assert!(daemon.knows("10.0.1.9") && !daemon.knows(SERVER));
+}

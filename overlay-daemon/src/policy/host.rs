@@ -1,0 +1,42 @@
+//! What the policy thread changes in the kernel besides its table.
+
+use netlink::conntrack::Connection;
+use policy::{Changes, RuleSet};
+use tracing::warn;
+
+use super::connections::Connections;
+use super::ports::BridgePorts;
+
+/// Unit tests of the loop replace it, so that they leave the conntrack entries and links of their machine alone.
+pub(super) trait Host {
+    /// See [`Connections::end_refused`].
+    fn end_refused(&mut self, changes: Option<&Changes>, rules: &RuleSet);
+
+    /// See [`Connections::end_refused_udp`].
+    fn end_refused_udp(&mut self, connections: &[Connection], rules: &RuleSet);
+
+    /// Updates the isolation of the bridge ports. Returns the number of pods that bypass the policies.
+    fn update_ports(&mut self) -> usize;
+}
+
+pub(super) struct KernelHost {
+    pub connections: Connections,
+    pub ports: BridgePorts,
+}
+
+impl Host for KernelHost {
+    fn end_refused(&mut self, changes: Option<&Changes>, rules: &RuleSet) {
+        self.connections.end_refused(changes, rules);
+    }
+
+    fn end_refused_udp(&mut self, connections: &[Connection], rules: &RuleSet) {
+        self.connections.end_refused_udp(connections, rules);
+    }
+
+    fn update_ports(&mut self) -> usize {
+        if let Err(error) = self.ports.update() {
+            warn!(%error, "cannot change the isolation of the ports of pods");
+        }
+        self.ports.unprotected()
+    }
+}

@@ -1,0 +1,82 @@
+//! The messages to the policy thread.
+
+use std::sync::Arc;
+
+use ipnetwork::IpNetwork;
+use netlink::conntrack::Connection;
+use tokio::sync::oneshot;
+
+use super::description::{Description, PodScope};
+use super::new_pod::NewPod;
+use super::store::{Object, Source};
+
+#[derive(Debug)]
+pub(super) enum Input {
+    Watch {
+        source: Source,
+        event: WatchEvent,
+    },
+    /// The pod CIDRs of this node.
+    PodCidrs(Vec<IpNetwork>),
+    /// The other nodes.
+    Nodes(Vec<policy::Node>),
+    /// A plugin waits until the policies for its pod are in force.
+    Admit {
+        pod: NewPod,
+        admitted: oneshot::Sender<()>,
+    },
+    /// A verified notification from the node that runs these new pods.
+    RemotePods {
+        node: String,
+        pods: Vec<NewPod>,
+    },
+    /// A conntrack dump, after a change that may have revoked connections.
+    UdpConnections(Vec<Connection>),
+    /// Another program has changed the table.
+    Drift,
+    Describe(oneshot::Sender<Description>),
+    /// Passes the objects to the cache without waiting for the next interval.
+    Store {
+        stored: oneshot::Sender<()>,
+    },
+}
+
+/// An event of the watch of one kind. `version` is `metadata.resourceVersion`, and `None` within a list.
+#[derive(Debug)]
+pub(super) enum WatchEvent {
+    /// A list begins. Only that of the pods can have the scope [`PodScope::Node`].
+    Listing(PodScope),
+    Set {
+        id: Arc<str>,
+        object: Object,
+        version: Option<u64>,
+    },
+    Remove {
+        id: Arc<str>,
+        version: Option<u64>,
+    },
+    /// The list is complete.
+    Synced {
+        scope: PodScope,
+        version: u64,
+    },
+    Failed {
+        kind: FailureKind,
+        message: String,
+    },
+    Recovered,
+    /// The first list is late. The thread falls back to the cache, and returns the ids that it has taken from there.
+    Overdue(oneshot::Sender<Vec<Arc<str>>>),
+    /// etcd has been restored from a backup, so the versions go back.
+    Restored,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FailureKind {
+    /// HTTP 401.
+    Unauthorized,
+    /// HTTP 403.
+    Forbidden,
+    /// Network and server errors, which affect all nodes alike.
+    Unavailable,
+}

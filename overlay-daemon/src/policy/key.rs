@@ -1,0 +1,39 @@
+//! The key pair with which this node signs the addresses of its new pods.
+
+use std::io::{self, ErrorKind};
+
+use gossip::PrivateKey;
+use rand::TryRng;
+use rand::rngs::SysRng;
+
+use crate::config::Config;
+use crate::core::state_files;
+use crate::model::Problem;
+
+/// Reads the key, or creates it at the first start. A damaged file is replaced: peers get the new public key from the API server.
+///
+/// # Errors
+/// If the file cannot be read or written.
+pub fn load(config: &Config) -> Result<PrivateKey, Problem> {
+    let path = config.state_dir.join("pod-announcements.key");
+    let failed = |error: io::Error| {
+        let cause = format!("cannot read or write the key: {error}");
+        Problem::new(path.display(), cause)
+    };
+    let stored = match std::fs::read(&path) {
+        Ok(bytes) => serde_json::from_slice(&bytes).ok(),
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        Err(error) => return Err(failed(error)),
+    };
+    if let Some(key) = stored {
+        return Ok(key);
+    }
+    let mut random = [0; 32];
+    SysRng
+        .try_fill_bytes(&mut random)
+        .map_err(|error| failed(io::Error::other(error)))?;
+    let key = PrivateKey::new(random);
+    let bytes = serde_json::to_vec(&key).map_err(|error| failed(error.into()))?;
+    state_files::write_blocking(&path, &bytes).map_err(failed)?;
+    Ok(key)
+}

@@ -1,0 +1,103 @@
+//! What the operator learns about the policies: conditions and events.
+
+use crate::core::State;
+use crate::core::conditions::{Conditions, Impact};
+use crate::core::events::{EventDetails, EventKind};
+use crate::model::{Problem, Severity};
+use crate::status::{About, PolicyState, Status, Warning};
+
+/// The kernel searches a set among all of its table for each change.
+const MAX_POLICY_SETS: usize = 500;
+
+pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
+    let policies = state.watch::<Option<PolicyState>>();
+    let Some(policies) = &*policies.borrow() else {
+        return;
+    };
+    let problem = |cause: &str| Problem::new("NetworkPolicy", cause);
+    conditions.fail(Impact::NoNewPods, policies.problem.as_deref().map(problem));
+    if state.is_stopping() {
+        let stopped = problem("the daemon has stopped, and no pod starts without it");
+        conditions.fail(Impact::NoNewPods, [stopped.with_remedy("start it again")]);
+    }
+    conditions.warn(warnings(policies));
+}
+
+fn warnings(state: &PolicyState) -> Vec<Warning> {
+    let mut warnings = Vec::new();
+    let mut warn = |text: String, remedy: &str| {
+        warnings.push(Warning {
+            about: About::Policy,
+            verdict: Severity::Warning,
+            text,
+            remedy: remedy.into(),
+        });
+    };
+    for invalid in &state.invalid {
+        warn(
+            format!("policy {invalid}"),
+            "correct the policy; until then, this rule allows nothing",
+        );
+    }
+    if let Some(cause) = &state.outdated {
+        let effect = if state.provisional {
+            "new connections that depend on the labels of pods of other nodes are dropped, because these pods have not been listed"
+        } else {
+            "changes of NetworkPolicies and pods do not arrive"
+        };
+        warn(
+            format!("{effect}: {cause}"),
+            "check that the API server is reachable and that the daemon may list and watch namespaces, pods, networkpolicies and clusternetworkpolicies",
+        );
+    }
+    if state.unprotected_pods > 0 {
+        warn(
+            format!(
+                "pods that bypass the policies within this node, because they were created before \"network_policy\" was enabled: {}",
+                state.unprotected_pods
+            ),
+            "create them again, or set net.bridge.bridge-nf-call-iptables to 1",
+        );
+    }
+    if state.sets > MAX_POLICY_SETS {
+        warn(
+            format!(
+                "the policies for the pods of this node require {} sets of addresses, so that each change takes longer",
+                state.sets
+            ),
+            &format!(
+                "use fewer different ipBlocks and networks, so that there are at most {MAX_POLICY_SETS} sets"
+            ),
+        );
+    }
+    warnings
+}
+
+/// An event for each warning about policies that appears or disappears.
+pub(super) fn events(old: &Status, new: &Status) -> Vec<EventDetails> {
+    let event = |severity, text, remedy| EventDetails {
+        kind: EventKind::Problem,
+        severity,
+        object: "policies".to_owned(),
+        text,
+        remedy,
+    };
+    let found = warnings_only_in(new, old).map(|warning| {
+        event(
+            warning.verdict,
+            warning.text.clone(),
+            Some(warning.remedy.clone()),
+        )
+    });
+    let resolved = warnings_only_in(old, new)
+        .map(|warning| event(Severity::Ok, format!("resolved: {}", warning.text), None));
+    found.chain(resolved).collect()
+}
+
+fn warnings_only_in<'a>(
+    status: &'a Status,
+    other: &'a Status,
+) -> impl Iterator<Item = &'a Warning> {
+    let warnings = status.warnings.iter();
+    warnings.filter(|warning| warning.about == About::Policy && !other.warnings.contains(warning))
+}

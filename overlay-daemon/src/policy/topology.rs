@@ -1,0 +1,45 @@
+//! Passes the other nodes and the pod CIDRs of this one to the policy thread.
+
+use std::convert::Infallible;
+use std::future::pending;
+
+use tokio::sync::watch;
+
+use super::enforcer::Enforcer;
+use super::input::Input;
+use crate::membership::Membership;
+use crate::model::Node;
+use crate::overlay::Report;
+
+pub(super) async fn run(
+    enforcer: Enforcer,
+    mut membership: watch::Receiver<Membership>,
+    mut report: watch::Receiver<Report>,
+) -> Infallible {
+    membership.mark_changed();
+    report.mark_changed();
+    loop {
+        tokio::select! {
+            // The first transaction waits for the CIDRs, so the nodes must precede them.
+            biased;
+            Ok(()) = membership.changed() => {
+                let nodes = membership.borrow_and_update().nodes.iter().map(|node| policy_node(node)).collect();
+                enforcer.send(Input::Nodes(nodes));
+            }
+            Ok(()) = report.changed() => {
+                let cidrs = report.borrow_and_update().programmed_cidrs.clone();
+                enforcer.send(Input::PodCidrs(cidrs.unwrap_or_default()));
+            }
+            else => return pending().await,
+        }
+    }
+}
+
+/// A node sends to remote pods from the address of its VXLAN device or of its bridge: the first two of its pod CIDR.
+fn policy_node(node: &Node) -> policy::Node {
+    let cidrs = node.pod_cidrs.iter();
+    policy::Node {
+        addresses: node.endpoints.clone(),
+        overlay_addresses: cidrs.flat_map(|cidr| cidr.iter().take(2)).collect(),
+    }
+}

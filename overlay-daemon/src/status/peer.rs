@@ -1,0 +1,158 @@
+//! The state of a peer in the status document.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+use serde::{Deserialize, Serialize};
+
+/// The state of a peer.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct Peer {
+    /// Whether the peer is reachable.
+    pub state: PeerState,
+    /// How the peer is reached.
+    pub path: PeerPath,
+    /// Its underlay address.
+    pub endpoint: Option<IpAddr>,
+    /// Its reachable pod CIDRs.
+    #[cfg_attr(feature = "schemas", schemars(with = "Vec<String>"))]
+    pub pod_cidrs: Vec<IpNetwork>,
+    /// The measured path MTU in bytes.
+    pub mtu: Option<u32>,
+    /// The round trip time through the overlay in microseconds.
+    pub rtt_us: Option<u64>,
+    /// The percentage of the last ten probes that were lost.
+    pub loss_percent: Option<u8>,
+    /// The reason for the state, if there is a problem.
+    pub reason: Option<String>,
+    /// The number of seconds until the next probe.
+    pub next_probe_s: Option<u64>,
+    /// Whether VXLAN is used because packets with pod addresses are lost on the direct path.
+    #[serde(default)]
+    pub is_direct_path_filtered: bool,
+    /// Its other underlay address, if that one does not respond.
+    #[serde(default)]
+    pub unreachable_endpoint: Option<IpAddr>,
+    /// The encrypted connection; null if packets to this peer are not encrypted.
+    #[serde(default)]
+    pub tunnel: Option<Tunnel>,
+    /// Which IPv4 packets from it arrive; null if one of the nodes has no IPv4 pod CIDR.
+    #[serde(default)]
+    pub received_ipv4: Option<Received>,
+    /// The same for IPv6.
+    #[serde(default)]
+    pub received_ipv6: Option<Received>,
+}
+
+/// The encrypted connection to a peer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct Tunnel {
+    /// The number of seconds since the last handshake; null if there was none.
+    pub handshake_s: Option<u64>,
+    /// Received bytes.
+    pub received_bytes: u64,
+    /// Sent bytes.
+    pub sent_bytes: u64,
+}
+
+/// Whether a peer is reachable.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum PeerState {
+    /// It replies to probes.
+    Established,
+    /// Too few probes have been sent for a result.
+    #[default]
+    Probing,
+    /// It has no pod CIDR yet.
+    Waiting,
+    /// It does not reply to probes.
+    Unreachable,
+    /// The membership source has not received anything from it for a short time.
+    Suspect,
+    /// The membership source considers it dead. Its routes are kept for `grace_seconds`.
+    Down,
+    /// It cannot be programmed.
+    Failed,
+}
+
+/// How a peer is reached.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum PeerPath {
+    /// Encapsulated in VXLAN.
+    Vxlan,
+    /// Without VXLAN, in the same layer 2 segment.
+    Direct,
+    /// Without VXLAN, through routers of the underlay.
+    Native,
+    /// Encrypted by WireGuard.
+    Wireguard,
+    /// Directly for one address family, encapsulated for the other.
+    #[serde(rename = "direct+vxlan")]
+    DirectAndVxlan,
+    /// Not at all.
+    #[default]
+    None,
+}
+
+/// Which packets of a peer arrive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum Received {
+    /// Packets of the largest size that the path should carry.
+    All,
+    /// Only small ones.
+    Small,
+    /// None.
+    None,
+    /// None so far, but the peer has been known for a few seconds only.
+    Untested,
+}
+
+impl PeerState {
+    /// The word in JSON and metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Established => "established",
+            Self::Probing => "probing",
+            Self::Waiting => "waiting",
+            Self::Unreachable => "unreachable",
+            Self::Suspect => "suspect",
+            Self::Down => "down",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+impl fmt::Display for PeerState {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+impl PeerPath {
+    /// The word in JSON and metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Vxlan => "vxlan",
+            Self::Direct => "direct",
+            Self::Native => "native",
+            Self::Wireguard => "wireguard",
+            Self::DirectAndVxlan => "direct+vxlan",
+            Self::None => "none",
+        }
+    }
+}
+
+impl fmt::Display for PeerPath {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}

@@ -1,0 +1,165 @@
+//! The bytes that one daemon receives from a real API server until it is ready, in a cluster with many pods on other nodes.
+mod objects;
+mod session;
+
+use std::fs;
+use std::path::Path;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use lab::kubernetes::ControlPlane;
+use lab::overlay::Member;
+use lab::{Fabric, Result, find, inspect};
+
+use self::session::Session;
+use crate::progress;
+use crate::row::{Findings, Row};
+
+/// The default of the environment variable `API_PODS`.
+const PODS: usize = 10_000;
+/// The number of connections that create pods.
+const WRITERS: usize = 8;
+/// The directory with the `heddle` of the previous release.
+const BEFORE: &str = "HEDDLE_BEFORE";
+const SOCKET: &str = "/run/bench-api.sock";
+/// The daemon has received everything if it is ready and nothing arrives for this time.
+const QUIET: Duration = Duration::from_secs(2);
+/// Less than this within [`QUIET`] is background traffic, such as neighbour discovery.
+const QUIET_BYTES: u64 = 2_000;
+const PODS_PATH: &str = "/api/v1/namespaces/default/pods";
+
+pub fn run() -> Result<Findings> {
+    let mut findings = Findings::default();
+    if let Err(missing) = find::kubernetes() {
+        findings
+            .skipped
+            .push(format!("the load on the API server: {missing}"));
+        return Ok(findings);
+    }
+    let previous = std::env::var_os(BEFORE)
+        .map(|directory| find::workspace().join(directory).join("heddle"))
+        .filter(|program| program.is_file());
+    if previous.is_none() {
+        findings.skipped.push(format!(
+            "the API traffic of the previous release: {BEFORE} has no heddle"
+        ));
+    }
+    let pods = std::env::var("API_PODS")
+        .map_or(Ok(PODS), |count| count.parse())
+        .context("API_PODS")?;
+
+    let fabric = Fabric::new()?;
+    fabric.switch(1)?;
+    let control_plane = ControlPlane::without_controllers(&fabric)?;
+    let _proxy = control_plane.kubectl().proxy("", SOCKET)?;
+    let connect = || Session::connect(control_plane.node(), SOCKET);
+    progress(&format!("api: creating {pods} pods"));
+    connect()?.create(
+        "/api/v1/namespaces/default/serviceaccounts",
+        &objects::service_account(),
+    )?;
+    thread::scope(|scope| -> Result {
+        let mut writers = Vec::new();
+        for first in 0..WRITERS {
+            let mut session = connect()?;
+            writers.push(scope.spawn(move || {
+                (first..pods).step_by(WRITERS).try_for_each(|number| {
+                    create_pod(&mut session, number, &format!("worker-{}", number / 100))
+                })
+            }));
+        }
+        writers.into_iter().try_for_each(|writer| {
+            writer
+                .join()
+                .map_err(|_| anyhow!("a writer has panicked"))?
+        })
+    })?;
+
+    let mut session = connect()?;
+    let mut host = 20;
+    let mut measure = |program: Option<&Path>| -> Result<f64> {
+        host += 1;
+        let name = format!("node{host}");
+        session.create("/api/v1/nodes", &objects::node(&name, host))?;
+        create_pod(&mut session, pods + usize::from(host), &name)?;
+        received_kilobytes(&fabric, &control_plane, &name, host, program)
+    };
+    for (id, what, policy) in [
+        ("unused", "without a policy", None),
+        (
+            "policy",
+            "with a policy that selects peers",
+            Some(objects::policy()),
+        ),
+    ] {
+        progress(&format!("api: {what}"));
+        if let Some(policy) = policy {
+            connect()?.create(
+                "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies",
+                &policy,
+            )?;
+        }
+        let what = format!("{pods} pods on other nodes, {what}: received from the API server");
+        let row = Row::new(format!("api.{id}"), what, "kB", measure(None)?);
+        findings.rows.push(match &previous {
+            Some(program) => row.peer("previous release", measure(Some(program))?),
+            None => row,
+        });
+    }
+    Ok(findings)
+}
+
+/// Creates a pod, and sets the status that its kubelet would.
+fn create_pod(session: &mut Session, number: usize, node: &str) -> Result {
+    let (name, pod) = objects::pod(number, node);
+    session.create(PODS_PATH, &pod)?;
+    session.patch(
+        &format!("{PODS_PATH}/{name}/status?fieldManager=kubelet"),
+        &objects::pod_status(number),
+    )
+}
+
+/// Starts a daemon without a cache, from `program` or else from this build. The result includes the headers of all protocols.
+fn received_kilobytes(
+    fabric: &Fabric,
+    control_plane: &ControlPlane,
+    name: &str,
+    host: u8,
+    program: Option<&Path>,
+) -> Result<f64> {
+    let config = "membership = \"kubernetes\"\nkubeconfig = \"/etc/heddle/kubeconfig\"\nnetwork_policy = true";
+    let mut member = Member::new(fabric, name, 1, host, config)?;
+    let kubeconfig = control_plane
+        .node()
+        .run(|| fs::read("/etc/kubernetes/admin.kubeconfig"))?;
+    let authority = control_plane.ca_certificate()?;
+    member.node.run(|| {
+        fs::write("/etc/heddle/kubeconfig", kubeconfig)?;
+        fs::write("/etc/heddle/ca.crt", authority)
+    })?;
+    if let Some(program) = program {
+        member.replace_program(&fs::read(program)?)?;
+    }
+    let before = received_bytes(&member)?;
+    member.start()?;
+    member.wait_for("readiness", |status| status["ready"] == true)?;
+    let mut total = received_bytes(&member)?;
+    loop {
+        thread::sleep(QUIET);
+        let previous = std::mem::replace(&mut total, received_bytes(&member)?);
+        if total - previous < QUIET_BYTES {
+            break;
+        }
+    }
+    member.stop(true)?;
+    Ok((total - before) as f64 / 1e3)
+}
+
+/// The counter of the uplink, the node's only veth device.
+fn received_bytes(member: &Member) -> Result<u64> {
+    let uplink = inspect::ip_one(member.node.space(), "-s link show type veth")?;
+    uplink["stats64"]["rx"]["bytes"]
+        .as_u64()
+        .with_context(|| format!("no counter in {uplink}"))
+}

@@ -1,0 +1,65 @@
+//! Which folders of the daemon may import which. A folder that is not named here is a feature.
+use std::collections::BTreeSet;
+
+use lab::find::workspace;
+
+use crate::{expect_none, modules};
+
+/// The folders below the features. Each may use only earlier ones.
+const SHARED: [&str; 7] = ["model", "system", "config", "status", "core", "nft", "kube"];
+
+/// The modules with the outputs of a feature and their types, which other features may use.
+const PUBLISHED: [&str; 9] = [
+    "membership::source",
+    "overlay::report",
+    "overlay::plan",
+    "overlay::underlay",
+    "fast_path::maps",
+    "cni",
+    "cni::conflist",
+    "cni::source_check",
+    "diagnostics::probe",
+];
+
+#[test]
+fn folders_use_shared_parts_and_published_outputs_only() {
+    let uses = modules::uses(&workspace().join("overlay-daemon/src"));
+    let violations: BTreeSet<String> = uses
+        .iter()
+        .map(|(user, target)| (user.join("::"), target.join("::")))
+        .filter(|(user, target)| !is_allowed(user, target))
+        .map(|(user, target)| format!("{user} must not use {target}"))
+        .collect();
+    expect_none(violations.into_iter().collect());
+}
+
+#[test]
+fn rules_reject_each_kind_of_violation() {
+    for (user, target) in [
+        ("core::state", "kube::client"),
+        ("kube::client", "membership::source"),
+        ("policy::table", "overlay::worker"),
+        ("daemon", "overlay::report"),
+        ("new_feature", "daemon"),
+    ] {
+        assert!(!is_allowed(user, target), "{user} uses {target}");
+    }
+    assert!(is_allowed("new_feature::table", "overlay::report"));
+}
+
+fn is_allowed(user: &str, target: &str) -> bool {
+    let folder = |module: &str| module.split("::").next().unwrap_or_default().to_owned();
+    let (from, to) = (folder(user), folder(target));
+    let layer = |folder: &str| SHARED.iter().position(|shared| *shared == folder);
+    if from == to || from.is_empty() || from == "fuzzing" || user.ends_with("tests") {
+        return true;
+    }
+    match (layer(&from), layer(&to)) {
+        (Some(from), Some(to)) => to < from,
+        (Some(_), None) => false,
+        (None, Some(_)) => true,
+        // The entry point of a feature is in its `mod.rs`.
+        (None, None) if user == "daemon" => target == to,
+        (None, None) => PUBLISHED.contains(&target),
+    }
+}
