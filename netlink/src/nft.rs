@@ -1,13 +1,13 @@
 //! nftables over netlink: atomic [`Transaction`]s, and queries.
 //!
 //! ```no_run
-//! use netlink::nft::{Chain, Expr, Family, Handle, Hook, Table, Transaction};
+//! use netlink::nft::{Chain, Expr, Family, Handle, Hook, Op, Table, Transaction};
 //!
 //! let table = Table { family: Family::Inet, name: "example" };
 //! let mut batch = Transaction::new(table);
 //! batch.add_table();
 //! batch.add_chain(&Chain { name: "postrouting", hook: Some(Hook::SNAT_POSTROUTING) });
-//! batch.add_rule("postrouting", Expr::source("10.0.0.0/24".parse()?, true).then(Expr::masquerade()), None);
+//! batch.add_rule("postrouting", Expr::source("10.0.0.0/24".parse()?, Op::Equal).then(Expr::masquerade()), None);
 //! Handle::new()?.commit(&batch)?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
@@ -29,9 +29,9 @@ mod transaction;
 
 pub use self::chain::{Chain, ChainInfo, Hook};
 pub use self::element::{Element, Value};
-pub use self::expr::Expr;
 pub use self::expr::frame::FrameSource;
 pub use self::expr::service::ServiceKey;
+pub use self::expr::{Expr, Op};
 pub use self::filter::{
     Action, FilterHook, FilterRules, FirstPacket, Match, Refusal, RefusingChain,
 };

@@ -8,7 +8,7 @@ mod reference;
 
 use cni::{Call, Code, Error, Result, identity};
 use ipnetwork::IpNetwork;
-use netlink::nft::{Expr, Handle, Hook, Key, Type};
+use netlink::nft::{Expr, Handle, Hook, Key, Op, Type};
 
 use crate::error::Failures;
 use crate::interface::check::check_failed;
@@ -135,9 +135,9 @@ fn entry(network: &str, address: IpNetwork) -> Entry {
         key,
         chain: format!("{}{digest}", MAPS.chain_prefix),
         rules: vec![
-            Expr::destination(subnet, true).then(Expr::return_from_chain()),
-            Expr::destination(multicast, true).then(Expr::return_from_chain()),
-            Expr::destination(on_link, false).then(Expr::masquerade()),
+            Expr::destination(subnet, Op::Equal).then(Expr::return_from_chain()),
+            Expr::destination(multicast, Op::Equal).then(Expr::return_from_chain()),
+            Expr::destination(on_link, Op::NotEqual).then(Expr::masquerade()),
         ],
     }
 }

@@ -35,6 +35,15 @@ const DROP: u32 = 0;
 #[derive(Clone, Debug, Default)]
 pub struct Expr(Vec<Step>);
 
+/// The operator of a match.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Op {
+    /// `==`; for a network or a range: is part of it.
+    Equal,
+    /// `!=`.
+    NotEqual,
+}
+
 /// One encoded expression. It is encoded immediately, because the packet crate computes the lengths of all inner
 /// attributes again at each nesting level.
 #[derive(Clone, Debug)]
@@ -212,28 +221,28 @@ impl Expr {
 
     /// `fib daddr type local`: matches packets to an address of this host.
     pub fn destination_is_local() -> Self {
-        Self::address_type(FIB_DESTINATION, LOCAL, true)
+        Self::address_type(FIB_DESTINATION, LOCAL, Op::Equal)
     }
 
     /// `fib daddr type unicast`, or `!= unicast`: matches packets to one other host, or those that this host may receive, including
     /// broadcasts and multicasts.
-    pub fn destination_is_remote(equal: bool) -> Self {
-        Self::address_type(FIB_DESTINATION, UNICAST, equal)
+    pub fn destination_is_remote(op: Op) -> Self {
+        Self::address_type(FIB_DESTINATION, UNICAST, op)
     }
 
     /// `fib saddr type local`, or `!= local`: matches packets from an address of this host, or from others.
-    pub fn source_is_local(equal: bool) -> Self {
-        Self::address_type(FIB_SOURCE, LOCAL, equal)
+    pub fn source_is_local(op: Op) -> Self {
+        Self::address_type(FIB_SOURCE, LOCAL, op)
     }
 
-    fn address_type(address: u32, kind: u32, equal: bool) -> Self {
+    fn address_type(address: u32, kind: u32, op: Op) -> Self {
         /// `NFT_REG_1`, `NFT_FIB_RESULT_ADDRTYPE`.
         const REGISTER: u32 = 1;
         const ADDRESS_TYPE: u32 = 3;
         let fields = [(1, REGISTER), (2, ADDRESS_TYPE), (3, address)];
         Self(vec![
             untyped("fib", &fields),
-            compared(kind.to_ne_bytes().to_vec(), equal),
+            compared(kind.to_ne_bytes().to_vec(), op),
         ])
     }
 
@@ -299,16 +308,16 @@ impl Expr {
         steps.concat()
     }
 
-    fn within(field: Field, network: IpNetwork, inside: bool) -> Self {
-        Self::family(network.is_ipv6()).then(Self::masked(field, network, inside))
+    fn within(field: Field, network: IpNetwork, op: Op) -> Self {
+        Self::family(network.is_ipv6()).then(Self::masked(field, network, op))
     }
 
     /// Does not check the address family.
-    fn masked(field: Field, network: IpNetwork, inside: bool) -> Self {
+    fn masked(field: Field, network: IpNetwork, op: Op) -> Self {
         Self(vec![
             field.load(network.ip()),
             mask(bytes(network.mask())),
-            compared(bytes(network.network()), inside),
+            compared(bytes(network.network()), op),
         ])
     }
 
@@ -362,15 +371,14 @@ fn mask(mask: Vec<u8>) -> Step {
 }
 
 fn compare(value: Vec<u8>) -> Step {
-    compared(value, true)
+    compared(value, Op::Equal)
 }
 
 /// Matches if the loaded value is `value`, or is not.
-fn compared(value: Vec<u8>, equal: bool) -> Step {
-    let operator = if equal {
-        Operator::Equal
-    } else {
-        Operator::NotEqual
+fn compared(value: Vec<u8>, op: Op) -> Step {
+    let operator = match op {
+        Op::Equal => Operator::Equal,
+        Op::NotEqual => Operator::NotEqual,
     };
     Expressions::Cmp(vec![
         Cmp::SourceRegister(Register::Reg1),

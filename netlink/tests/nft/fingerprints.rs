@@ -3,7 +3,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use netlink::nft::{
-    Chain, DataMap, DynamicSet, Expr, Fingerprint, Handle, Hook, NetworkSet, ServiceKey, Set,
+    Chain, DataMap, DynamicSet, Expr, Fingerprint, Handle, Hook, NetworkSet, Op, ServiceKey, Set,
     Transaction, Type,
 };
 
@@ -86,7 +86,7 @@ pub fn dump_equals_the_transactions() {
         Expr::source_over_rate("seen", IpAddr::from([0; 4]), 100),
         Expr::sender_is_not_root().then(Expr::over_rate(50, 100)),
         Expr::udp().then(Expr::set_udp_destination_port(8472)),
-        Expr::source_ports(&(600..=1023), true).then(Expr::notrack()),
+        Expr::source_ports(&(600..=1023), Op::Equal).then(Expr::notrack()),
         Expr::destination_ports(6, 0, 80).then(Expr::goto("d")),
         Expr::ct_original_port_differs(53).then(Expr::masquerade_to(&(600..=1023))),
         Expr::ct_direction_reply().then(Expr::masquerade_randomly()),

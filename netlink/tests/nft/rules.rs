@@ -1,6 +1,6 @@
 //! Compares encoded rules with those that `nft` creates from text.
 use ipnetwork::IpNetwork;
-use netlink::nft::{Chain, Expr, Family, Handle, Hook, Set, Table, Transaction, Type};
+use netlink::nft::{Chain, Expr, Family, Handle, Hook, Op, Set, Table, Transaction, Type};
 
 use crate::text::same;
 use crate::tools::*;
@@ -65,40 +65,40 @@ pub fn address_matches_equal_those_of_nft() {
     same_rules(vec![
         (
             "ip saddr 10.0.0.0/24 return",
-            Expr::source(net("10.0.0.7/24"), true).then(Expr::return_from_chain()),
+            Expr::source(net("10.0.0.7/24"), Op::Equal).then(Expr::return_from_chain()),
         ),
         (
             "ip daddr 10.0.0.0/23 accept",
-            Expr::destination(net("10.0.0.0/23"), true).then(Expr::accept()),
+            Expr::destination(net("10.0.0.0/23"), Op::Equal).then(Expr::accept()),
         ),
         (
             "ip6 saddr fd00::/64 drop",
-            Expr::source(net("fd00::/64"), true).then(Expr::drop_packet()),
+            Expr::source(net("fd00::/64"), Op::Equal).then(Expr::drop_packet()),
         ),
         (
             "ip6 daddr fd00::/61 drop",
-            Expr::destination(net("fd00::/61"), true).then(Expr::drop_packet()),
+            Expr::destination(net("fd00::/61"), Op::Equal).then(Expr::drop_packet()),
         ),
         (
             "ip saddr 10.1.0.0/16 drop",
-            Expr::source(net("10.1.0.0/16"), true).then(Expr::drop_packet()),
+            Expr::source(net("10.1.0.0/16"), Op::Equal).then(Expr::drop_packet()),
         ),
         (
             "ip saddr != 10.1.0.0/16 drop",
-            Expr::source(net("10.1.0.0/16"), false).then(Expr::drop_packet()),
+            Expr::source(net("10.1.0.0/16"), Op::NotEqual).then(Expr::drop_packet()),
         ),
         (
             "ip daddr 10.1.0.0/17 drop",
-            Expr::destination(net("10.1.0.0/17"), true).then(Expr::drop_packet()),
+            Expr::destination(net("10.1.0.0/17"), Op::Equal).then(Expr::drop_packet()),
         ),
         (
             "ip6 daddr != fd01::/48 drop",
-            Expr::destination(net("fd01::/48"), false).then(Expr::drop_packet()),
+            Expr::destination(net("fd01::/48"), Op::NotEqual).then(Expr::drop_packet()),
         ),
         (
             "ip saddr 10.0.0.0/24 ip daddr != 224.0.0.0/4 accept",
-            Expr::source(net("10.0.0.0/24"), true)
-                .then(Expr::destination(net("224.0.0.0/4"), false))
+            Expr::source(net("10.0.0.0/24"), Op::Equal)
+                .then(Expr::destination(net("224.0.0.0/4"), Op::NotEqual))
                 .then(Expr::accept()),
         ),
     ]);
@@ -117,7 +117,7 @@ pub fn network_matches_equal_those_of_nft() {
         )
     };
     let texts: Vec<_> = networks.iter().map(text).collect();
-    let rule = |network: &IpNetwork| Expr::source(*network, true).then(Expr::drop_packet());
+    let rule = |network: &IpNetwork| Expr::source(*network, Op::Equal).then(Expr::drop_packet());
     same_rules(
         texts
             .iter()
@@ -159,15 +159,15 @@ pub fn metadata_matches_equal_those_of_nft() {
         ),
         (
             "oifname \"eth0\" accept",
-            Expr::output_interface("eth0", true).then(Expr::accept()),
+            Expr::output_interface("eth0", Op::Equal).then(Expr::accept()),
         ),
         (
             "iifname \"eth0\" accept",
-            Expr::input_interface("eth0", true).then(Expr::accept()),
+            Expr::input_interface("eth0", Op::Equal).then(Expr::accept()),
         ),
         (
             "iifname != \"eth0\" accept",
-            Expr::input_interface("eth0", false).then(Expr::accept()),
+            Expr::input_interface("eth0", Op::NotEqual).then(Expr::accept()),
         ),
         (
             "iif \"lo\" accept",
@@ -187,19 +187,19 @@ pub fn metadata_matches_equal_those_of_nft() {
         ),
         (
             "th sport 53 accept",
-            Expr::source_port(53, true).then(Expr::accept()),
+            Expr::source_port(53, Op::Equal).then(Expr::accept()),
         ),
         (
             "th sport != 53 accept",
-            Expr::source_port(53, false).then(Expr::accept()),
+            Expr::source_port(53, Op::NotEqual).then(Expr::accept()),
         ),
         (
             "meta mark 0x00002000 accept",
-            Expr::mark(0x2000, true).then(Expr::accept()),
+            Expr::mark(0x2000, Op::Equal).then(Expr::accept()),
         ),
         (
             "meta mark != 0x00002000 accept",
-            Expr::mark(0x2000, false).then(Expr::accept()),
+            Expr::mark(0x2000, Op::NotEqual).then(Expr::accept()),
         ),
         (
             "meta mark & 0x00002000 == 0x00002000 accept",

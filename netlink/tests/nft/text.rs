@@ -1,7 +1,7 @@
 //! Compares the objects that transactions create with those that `nft` creates from text.
 use netlink::nft::{
-    Chain, DataMap, Element, Expr, Family, Handle, Hook, Key, ServiceKey, Set, Table, Transaction,
-    Type, Value,
+    Chain, DataMap, Element, Expr, Family, Handle, Hook, Key, Op, ServiceKey, Set, Table,
+    Transaction, Type, Value,
 };
 
 use crate::tools::*;
@@ -169,7 +169,7 @@ pub fn service_maps_translate_addresses_and_ports() {
             Expr::service_interface_in_set(service(false, false), "by").then(Expr::accept()),
             Expr::service_interface_in_set(service(false, true), "by4").then(Expr::accept()),
             Expr::service_interface_in_set(service(true, true), "by6").then(Expr::accept()),
-            Expr::output_interface("lo", false).then(Expr::accept()),
+            Expr::output_interface("lo", Op::NotEqual).then(Expr::accept()),
         ];
         for (name, key) in [
             ("by", Type::ServiceInterface),

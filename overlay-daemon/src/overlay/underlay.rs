@@ -169,8 +169,10 @@ impl Underlay {
 
     /// The path MTU within WireGuard to the peer at an underlay address in bytes, if it is less than [`Self::tunnel_mtu`].
     pub fn tunnel_path_mtu(&self, ip: IpAddr) -> Option<u32> {
-        let mtu = self.path_mtu(ip).unwrap_or(self.mtu);
-        let mtu = mtu.saturating_sub(tunnel_overhead(ip));
+        let mtu = self
+            .path_mtu(ip)
+            .unwrap_or(self.mtu)
+            .saturating_sub(tunnel_overhead(ip));
         (mtu < self.tunnel_mtu()).then_some(mtu)
     }
 

@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
-use netlink::nft::{Chain, Element, Expr, Hook, Key, NetworkSet, Set, Transaction, Type, Value};
+use netlink::nft::{
+    Chain, Element, Expr, Hook, Key, NetworkSet, Op, Set, Transaction, Type, Value,
+};
 use policy::{
     ChainName, Changes, Direction, Elements, Family, Peer, Ports, Rule, RuleSet, Service, SetBase,
     SetName, Verdict,
@@ -381,7 +383,7 @@ fn names(sets: &SetBase) -> impl Iterator<Item = &SetName> {
 }
 
 fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
-    let to_pods = || Expr::output_interface(&network.bridge, true);
+    let to_pods = || Expr::output_interface(&network.bridge, Op::Equal);
     // Pods of one node reach each other through the gateway. An ICMP redirect would make them bypass it.
     let mut rules: Vec<_> = FIXED_SETS
         .iter()
@@ -419,14 +421,14 @@ fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
             rules.extend(unknown.map(|rule| (PODS, rule.counted().then(Expr::drop_packet()))));
         }
         // Connections from a pod to its own node.
-        let from_pods = Expr::input_interface(&network.bridge, true);
+        let from_pods = Expr::input_interface(&network.bridge, Op::Equal);
         rules.push((INPUT, from_pods.then(from.clone())));
         rules.extend([(PODS, from), (PODS, to)]);
         // With IPVS, packets from a pod to a Service pass this hook instead of `forward`.
         rules.push((OUTPUT, from_known.then(Expr::jump(PODS))));
     }
     // So do those of other hosts to a node port or a load balancer.
-    let from_outside = to_pods().then(Expr::source_is_local(false));
+    let from_outside = to_pods().then(Expr::source_is_local(Op::NotEqual));
     rules.push((OUTPUT, from_outside.then(Expr::jump(PODS))));
     for chain in [REFUSE, DENY] {
         let exceptions = FIXED_SETS

@@ -11,7 +11,7 @@
 use cni::{AddResult, Call, Error, Result, identity};
 use ipnetwork::IpNetwork;
 use netlink::Handle;
-use netlink::nft::{self, Expr, Hook, Key, Set, Transaction, Type};
+use netlink::nft::{self, Expr, Hook, Key, Op, Set, Transaction, Type};
 
 use super::conf::{FirewallConf, IngressPolicy};
 use crate::error::kernel;
@@ -220,13 +220,13 @@ fn chain(conf: &FirewallConf, policy: IngressPolicy, bridge: &str) -> String {
 fn rules(conf: &FirewallConf, policy: IngressPolicy, bridge: &str) -> Vec<Expr> {
     let mut rules = Vec::new();
     if policy == IngressPolicy::SameBridge {
-        rules.push(Expr::input_interface(bridge, true).then(Expr::return_from_chain()));
+        rules.push(Expr::input_interface(bridge, Op::Equal).then(Expr::return_from_chain()));
     }
     rules.push(Expr::input_interface_in_set(BRIDGES).then(Expr::drop_packet()));
     rules.extend(
         conf.cluster_cidrs
             .iter()
-            .map(|cidr| Expr::source(*cidr, true).then(Expr::drop_packet())),
+            .map(|cidr| Expr::source(*cidr, Op::Equal).then(Expr::drop_packet())),
     );
     rules
 }

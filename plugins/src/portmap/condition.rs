@@ -3,7 +3,7 @@
 
 use cni::{Error, Result};
 use ipnetwork::IpNetwork;
-use netlink::nft::Expr;
+use netlink::nft::{Expr, Op};
 
 /// Parses the conditions of one address family. A packet must match all of them. `None` if there are none.
 ///
@@ -83,6 +83,7 @@ impl Parser<'_> {
 
     fn expression(&self, field: &str, equal: bool, value: &str) -> Result<Expr> {
         let error = || self.error(value);
+        let op = if equal { Op::Equal } else { Op::NotEqual };
         match field {
             "saddr" | "daddr" => {
                 let network: IpNetwork = value.parse().map_err(|_| error())?;
@@ -90,20 +91,20 @@ impl Parser<'_> {
                     return Err(error());
                 }
                 Ok(match field {
-                    "saddr" => Expr::source(network, equal),
-                    _ => Expr::destination(network, equal),
+                    "saddr" => Expr::source(network, op),
+                    _ => Expr::destination(network, op),
                 })
             }
             "sport" => {
                 let port = value.parse().map_err(|_| error())?;
-                Ok(Expr::source_port(port, equal))
+                Ok(Expr::source_port(port, op))
             }
             "mark" => {
                 let mark = match value.strip_prefix("0x") {
                     Some(digits) => u32::from_str_radix(digits, 16),
                     None => value.parse(),
                 };
-                Ok(Expr::mark(mark.map_err(|_| error())?, equal))
+                Ok(Expr::mark(mark.map_err(|_| error())?, op))
             }
             _ => {
                 let name = value.trim_matches('"');
@@ -111,8 +112,8 @@ impl Parser<'_> {
                 let prefix = name.strip_suffix(['*', '+']);
                 cni::check_interface_name(prefix.unwrap_or(name)).map_err(|_| error())?;
                 Ok(match prefix {
-                    Some(prefix) => Expr::input_interface_prefix(prefix, equal),
-                    None => Expr::input_interface(name, equal),
+                    Some(prefix) => Expr::input_interface_prefix(prefix, op),
+                    None => Expr::input_interface(name, op),
                 })
             }
         }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use cni::{AddResult, Call, Error, Result, identity};
 use ipnetwork::IpNetwork;
-use netlink::nft::{Expr, Key};
+use netlink::nft::{Expr, Key, Op};
 use netlink::{Handle, Link};
 
 use super::conf::{Mapping, PortmapConf, mappings};
@@ -210,7 +210,7 @@ fn policy(
     let mark = || Expr::set_mark_bits(1 << conf.mark_bit);
     let marks = match (conf.snat, conf.masq_all, link) {
         (true, true, _) => vec![mark()],
-        (true, false, Some(link)) => vec![Expr::input_interface(link, true).then(mark())],
+        (true, false, Some(link)) => vec![Expr::input_interface(link, Op::Equal).then(mark())],
         _ => Vec::new(),
     };
     let rules = match &conf.conditions[usize::from(v6)] {

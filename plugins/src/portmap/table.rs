@@ -15,7 +15,7 @@
 use std::net::IpAddr;
 
 use netlink::nft::{
-    Chain, ChainInfo, DataMap, Expr, Hook, Key, ServiceKey, Set, Transaction, Type,
+    Chain, ChainInfo, DataMap, Expr, Hook, Key, Op, ServiceKey, Set, Transaction, Type,
 };
 
 use super::conf::DEFAULT_MARK_BIT;
@@ -186,13 +186,13 @@ pub fn fixed_chains() -> [(&'static str, Option<Hook>, Vec<Expr>); 5] {
     });
     let local_packets = || vec![Expr::destination_is_local().then(Expr::jump(LOOKUPS))];
     // A pod cannot reply to 127.0.0.0/8.
-    let from_loopback = Expr::source(LOOPBACK_V4, true)
-        .then(Expr::output_interface("lo", false))
+    let from_loopback = Expr::source(LOOPBACK_V4, Op::Equal)
+        .then(Expr::output_interface("lo", Op::NotEqual))
         .then(Expr::ct_status_dnat())
         .then(Expr::masquerade());
     let martians = [Expr::source, Expr::destination].map(|side| {
         Expr::input_interface_in_set(LOCALNET_LINKS)
-            .then(side(LOOPBACK_V4, true))
+            .then(side(LOOPBACK_V4, Op::Equal))
             .then(Expr::drop_packet())
     });
     [

@@ -7,7 +7,7 @@ use std::net::Ipv6Addr;
 
 use cni::{Call, Result, identity};
 use ipnetwork::IpNetwork;
-use netlink::nft::{Expr, Handle, Hook, Key, Type};
+use netlink::nft::{Expr, Handle, Hook, Key, Op, Type};
 
 use crate::interface::check::check_failed;
 use crate::rules::{Entry, Map, VerdictMaps};
@@ -42,7 +42,7 @@ pub fn add(nft: &mut Handle, call: &Call) -> Result<()> {
         key: key(call),
         chain: "ptp-source-check".to_owned(),
         rules: vec![
-            Expr::source(unspecified, true).then(Expr::return_from_chain()),
+            Expr::source(unspecified, Op::Equal).then(Expr::return_from_chain()),
             Expr::return_route_missing().then(Expr::drop_packet()),
         ],
     };

@@ -10,7 +10,8 @@ use std::time::Duration;
 use ipnetwork::IpNetwork;
 use netlink::nft::FrameSource::{ArpFrame, ArpSender, Ipv4, Ipv6, NeighbourAdvertisement};
 use netlink::nft::{
-    Chain, ChainInfo, DynamicSet, Expr, Family, FrameSource, Hook, Set, Table, Transaction, Type,
+    Chain, ChainInfo, DynamicSet, Expr, Family, FrameSource, Hook, Op, Set, Table, Transaction,
+    Type,
 };
 
 use crate::shared_table::{NAME, TablePart};
@@ -174,7 +175,7 @@ pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
 fn base_rules() -> [Expr; BASE_RULES] {
     let valid = ipv4().then(Expr::frame_source_in_set(Ipv4, IPV4));
     [
-        accept(valid.then(Expr::source_port(DHCP_SERVER, false))),
+        accept(valid.then(Expr::source_port(DHCP_SERVER, Op::NotEqual))),
         Expr::input_interface_in_set(PORTS).then(Expr::jump(CHECK_CHAIN)),
     ]
 }

@@ -6,8 +6,9 @@ use netlink_packet_netfilter::nftables::{
     Cmp, DataAttribute, Expressions, Lookup, MetaKey, Operator, Register,
 };
 
+use super::service::header;
 use super::{
-    Expr, NETWORK_HEADER, ServiceKey, Step, TRANSPORT_HEADER, attribute, compare, load_meta,
+    Expr, NETWORK_HEADER, Op, ServiceKey, Step, TRANSPORT_HEADER, attribute, compare, load_meta,
     member, payload, untyped,
 };
 use crate::nft::set::Type;
@@ -31,13 +32,13 @@ impl Expr {
     /// `ip saddr NETWORK ip saddr != @SET`, with the address family of the network.
     pub fn source_missing_in_set(network: IpNetwork, set: &str) -> Self {
         let (offset, length) = if network.is_ipv4() { (12, 4) } else { (8, 16) };
-        Self::source(network, true).then(Self::missing_in_set(offset, length, set))
+        Self::source(network, Op::Equal).then(Self::missing_in_set(offset, length, set))
     }
 
     /// `ip daddr NETWORK ip daddr != @SET`, with the address family of the network.
     pub fn destination_missing_in_set(network: IpNetwork, set: &str) -> Self {
         let (offset, length) = if network.is_ipv4() { (16, 4) } else { (24, 16) };
-        Self::destination(network, true).then(Self::missing_in_set(offset, length, set))
+        Self::destination(network, Op::Equal).then(Self::missing_in_set(offset, length, set))
     }
 
     fn missing_in_set(offset: u32, length: u32, set: &str) -> Self {
@@ -79,10 +80,17 @@ impl Expr {
 
     /// `ip saddr . ip daddr @SET`, or the same for IPv6.
     pub fn addresses_in_set(is_ipv4: bool, set: &str) -> Self {
-        // The two fields are adjacent.
-        let (offset, length) = if is_ipv4 { (12, 8) } else { (8, 32) };
-        let addresses = payload(NETWORK_HEADER, offset, length);
-        Self::family(!is_ipv4).then(Self(vec![addresses, member(set)]))
+        // One load could read both fields, but `nft` cannot load its own listing of such a rule.
+        let (offset, length, second) = if is_ipv4 {
+            (12, 4, Register::Reg32_01)
+        } else {
+            (8, 16, Register::Reg2)
+        };
+        Self::family(!is_ipv4).then(Self(vec![
+            payload(NETWORK_HEADER, offset, length),
+            header(second, NETWORK_HEADER, offset + length, length),
+            member(set),
+        ]))
     }
 
     /// `ip daddr . meta l4proto . th dport @SET`, or the same for IPv6.

@@ -10,7 +10,7 @@ use netlink_packet_netfilter::nftables::{
 };
 
 use super::{
-    Expr, Field, Step, TRANSPORT_HEADER, attribute, bytes, compare, compared, load_meta, mask,
+    Expr, Field, Op, Step, TRANSPORT_HEADER, attribute, bytes, compare, compared, load_meta, mask,
     payload, untyped,
 };
 
@@ -26,7 +26,7 @@ impl Expr {
     }
 
     /// `th sport FIRST-LAST`, or `!= FIRST-LAST`.
-    pub fn source_ports(ports: &RangeInclusive<u16>, inside: bool) -> Self {
+    pub fn source_ports(ports: &RangeInclusive<u16>, op: Op) -> Self {
         /// `NFTA_RANGE_SREG`, `NFTA_RANGE_OP`, `NFTA_RANGE_FROM_DATA`, `NFTA_RANGE_TO_DATA`; `NFTA_DATA_VALUE`.
         const FIELDS: [u16; 4] = [1, 2, 3 | NLA_F_NESTED, 4 | NLA_F_NESTED];
         const VALUE: u16 = 1;
@@ -34,7 +34,7 @@ impl Expr {
         let fields = [
             attribute(FIELDS[0], &u32::from(Register::Reg1).to_be_bytes()),
             // `NFT_RANGE_EQ` is 0, `NFT_RANGE_NEQ` is 1.
-            attribute(FIELDS[1], &u32::from(!inside).to_be_bytes()),
+            attribute(FIELDS[1], &u32::from(op == Op::NotEqual).to_be_bytes()),
             attribute(FIELDS[2], &bound(ports.start())),
             attribute(FIELDS[3], &bound(ports.end())),
         ];
@@ -78,7 +78,7 @@ impl Expr {
         ];
         Self(vec![
             Step::new("ct", fields.concat()),
-            compared(port.to_be_bytes().to_vec(), false),
+            compared(port.to_be_bytes().to_vec(), Op::NotEqual),
         ])
     }
 

@@ -6,8 +6,8 @@ use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
 use super::service::{header, meta};
 use super::{
-    Expr, LINK_HEADER, NETWORK_HEADER, Step, TRANSPORT_HEADER, attribute, bytes, compare, compared,
-    load_meta, mask, member, payload, untyped,
+    Expr, LINK_HEADER, NETWORK_HEADER, Op, Step, TRANSPORT_HEADER, attribute, bytes, compare,
+    compared, load_meta, mask, member, payload, untyped,
 };
 
 /// The fields of a frame that contain its source, for [`Expr::frame_source_in_set`].
@@ -88,7 +88,7 @@ impl Expr {
             payload(base, offset, 8),
             compare(vec![0xfe, 0x80, 0, 0, 0, 0, 0, 0]),
             payload(base, offset + 11, 2),
-            compared(vec![0xff, 0xfe], false),
+            compared(vec![0xff, 0xfe], Op::NotEqual),
         ])
     }
 
@@ -97,7 +97,10 @@ impl Expr {
         /// `NFTA_META_DREG` with `NFT_REG_1`, `NFTA_META_KEY` with `NFT_META_PKTTYPE`, and `PACKET_HOST`.
         const FIELDS: [(u16, u32); 2] = [(1, 1), (2, 19)];
         const HOST: u8 = 0;
-        Self(vec![untyped("meta", &FIELDS), compared(vec![HOST], false)])
+        Self(vec![
+            untyped("meta", &FIELDS),
+            compared(vec![HOST], Op::NotEqual),
+        ])
     }
 
     /// `update @SET { iifname counter }`: counts the frame for its interface, and restarts the timeout of that element.

@@ -6,7 +6,7 @@ use netlink_packet_core::NLA_F_NESTED;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
 use super::{
-    Expr, Field, Step, TRANSPORT_HEADER, attribute, compare, compared, load_meta, mask, payload,
+    Expr, Field, Op, Step, TRANSPORT_HEADER, attribute, compare, compared, load_meta, mask, payload,
 };
 
 impl Expr {
@@ -32,7 +32,7 @@ impl Expr {
     pub fn sender_is_not_root() -> Self {
         Self(vec![
             load_meta(MetaKey::SocketUserId),
-            compared(vec![0; 4], false),
+            compared(vec![0; 4], Op::NotEqual),
         ])
     }
 

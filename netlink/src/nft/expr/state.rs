@@ -7,8 +7,8 @@ use netlink_packet_netfilter::nftables::{
 };
 
 use super::{
-    Expr, Field, Key, Step, TRANSPORT_HEADER, compare, compared, load_meta, mask, member, payload,
-    untyped,
+    Expr, Field, Key, Op, Step, TRANSPORT_HEADER, compare, compared, load_meta, mask, member,
+    payload, untyped,
 };
 
 /// `NFT_CT_STATE` and `NFT_CT_STATUS`, include/uapi/linux/netfilter/nf_tables.h.
@@ -17,20 +17,20 @@ const STATUS: u32 = 2;
 
 impl Expr {
     /// `ip saddr NETWORK`, or `!= NETWORK`.
-    pub fn source(network: IpNetwork, inside: bool) -> Self {
-        Self::within(Field::Source, network, inside)
+    pub fn source(network: IpNetwork, op: Op) -> Self {
+        Self::within(Field::Source, network, op)
     }
 
     /// `ip daddr NETWORK`, or `!= NETWORK`.
-    pub fn destination(network: IpNetwork, inside: bool) -> Self {
-        Self::within(Field::Destination, network, inside)
+    pub fn destination(network: IpNetwork, op: Op) -> Self {
+        Self::within(Field::Destination, network, op)
     }
 
     /// `iifname NAME`, or `!= NAME`.
-    pub fn input_interface(name: &str, equal: bool) -> Self {
+    pub fn input_interface(name: &str, op: Op) -> Self {
         Self(vec![
             load_meta(MetaKey::Iifname),
-            compared(Key::interface(name).0, equal),
+            compared(Key::interface(name).0, op),
         ])
     }
 
@@ -43,23 +43,23 @@ impl Expr {
     }
 
     /// `iifname "PREFIX*"`, or `!= "PREFIX*"`.
-    pub fn input_interface_prefix(prefix: &str, equal: bool) -> Self {
+    pub fn input_interface_prefix(prefix: &str, op: Op) -> Self {
         let prefix = prefix.as_bytes().to_vec();
-        Self(vec![load_meta(MetaKey::Iifname), compared(prefix, equal)])
+        Self(vec![load_meta(MetaKey::Iifname), compared(prefix, op)])
     }
 
     /// `oifname NAME`, or `!= NAME`.
-    pub fn output_interface(name: &str, equal: bool) -> Self {
+    pub fn output_interface(name: &str, op: Op) -> Self {
         Self(vec![
             load_meta(MetaKey::Oifname),
-            compared(Key::interface(name).0, equal),
+            compared(Key::interface(name).0, op),
         ])
     }
 
     /// `oifname "PREFIX*"`, or `!= "PREFIX*"`.
-    pub fn output_interface_prefix(prefix: &str, equal: bool) -> Self {
+    pub fn output_interface_prefix(prefix: &str, op: Op) -> Self {
         let prefix = prefix.as_bytes().to_vec();
-        Self(vec![load_meta(MetaKey::Oifname), compared(prefix, equal)])
+        Self(vec![load_meta(MetaKey::Oifname), compared(prefix, op)])
     }
 
     /// `iifname @SET`.
@@ -68,10 +68,10 @@ impl Expr {
     }
 
     /// `th sport PORT`, or `!= PORT`.
-    pub fn source_port(port: u16, equal: bool) -> Self {
+    pub fn source_port(port: u16, op: Op) -> Self {
         Self(vec![
             payload(TRANSPORT_HEADER, 0, 2),
-            compared(port.to_be_bytes().to_vec(), equal),
+            compared(port.to_be_bytes().to_vec(), op),
         ])
     }
 
@@ -84,10 +84,10 @@ impl Expr {
     }
 
     /// `meta mark VALUE`, or `!= VALUE`.
-    pub fn mark(value: u32, equal: bool) -> Self {
+    pub fn mark(value: u32, op: Op) -> Self {
         Self(vec![
             load_meta(MetaKey::Mark),
-            compared(value.to_ne_bytes().to_vec(), equal),
+            compared(value.to_ne_bytes().to_vec(), op),
         ])
     }
 
@@ -182,7 +182,7 @@ impl Expr {
                 &[(FIELDS[0], Register::Reg1.into()), (FIELDS[1], key)],
             ),
             mask(bits.to_ne_bytes().to_vec()),
-            compared(vec![0; 4], false),
+            compared(vec![0; 4], Op::NotEqual),
         ])
     }
 }

@@ -3,7 +3,7 @@
 use ipnetwork::IpNetwork;
 use netlink_packet_core::DefaultNla;
 
-use super::{Expr, Field, Step, bytes, compare};
+use super::{Expr, Field, Op, Step, bytes, compare};
 use crate::nft::rule::{DNAT, RELATED_ESTABLISHED, STATE_MASK};
 use crate::request::emit;
 
@@ -49,7 +49,7 @@ impl Expr {
     fn iptables_address(field: Field, network: IpNetwork) -> Self {
         let address = network.ip();
         if network != IpNetwork::from(address) {
-            return Self::masked(field, network, true);
+            return Self::masked(field, network, Op::Equal);
         }
         Self(vec![field.load(address), compare(bytes(address))])
     }

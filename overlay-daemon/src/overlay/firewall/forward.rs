@@ -82,8 +82,12 @@ fn apply_to_family(
         let Some(chain) = nft.chain(table, FORWARD)? else {
             return Ok(false);
         };
-        let ranges = ranges.iter().filter(|_| chain.drops);
-        let wanted: Vec<_> = ranges.copied().flat_map(rules).collect();
+        let wanted: Vec<_> = ranges
+            .iter()
+            .filter(|_| chain.drops)
+            .copied()
+            .flat_map(rules)
+            .collect();
         let observed = nft.rule_handles(table, FORWARD)?;
         // From our first rule to the end of the chain.
         let tail = observed

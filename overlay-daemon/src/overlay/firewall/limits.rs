@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use netlink::nft::{DynamicSet, Expr, Handle, Hook, Transaction, Type};
+use netlink::nft::{DynamicSet, Expr, Handle, Hook, Op, Transaction, Type};
 
 use super::rules::Rules;
 use super::{Firewall, NEW_CONNECTIONS, OUTPUT, addresses_in};
@@ -95,7 +95,7 @@ impl Firewall {
         for cidr in &self.sources {
             for chain in [NEW_CONNECTIONS, LOCAL_CONNECTIONS] {
                 // The node itself has addresses of the range, for example for kubelet's probes.
-                let pods = Expr::source(*cidr, true).then(Expr::source_is_local(false));
+                let pods = Expr::source(*cidr, Op::Equal).then(Expr::source_is_local(Op::NotEqual));
                 rules.add(chain, pods, Expr::jump(POD_CONNECTIONS));
             }
         }

@@ -1,7 +1,7 @@
 //! Source NAT for packets that leave the cluster, and for those of the host that enter the overlay.
 
 use ipnetwork::IpNetwork;
-use netlink::nft::{Expr, Hook};
+use netlink::nft::{Expr, Hook, Op};
 
 use super::Firewall;
 use super::rules::Rules;
@@ -27,18 +27,18 @@ impl Firewall {
         // drop them there, because they arrive through VXLAN. WireGuard accepts only addresses of the peer's pod CIDRs.
         for device in [DEVICE, TUNNEL] {
             for cidr in &self.cluster_cidrs {
-                let hosts = Expr::output_interface_prefix(device, true)
-                    .then(Expr::source_is_local(true))
-                    .then(Expr::source(*cidr, false));
+                let hosts = Expr::output_interface_prefix(device, Op::Equal)
+                    .then(Expr::source_is_local(Op::Equal))
+                    .then(Expr::source(*cidr, Op::NotEqual));
                 rules.add(SOURCE_NAT, hosts, Expr::masquerade());
             }
         }
         rules.add(SOURCE_NAT, self.direct_test(), Expr::return_from_chain());
         self.skip_excluded(rules, SOURCE_NAT);
         for cidr in &self.sources {
-            let pods = || Expr::source(*cidr, true);
+            let pods = || Expr::source(*cidr, Op::Equal);
             // Replies to this port would be taken for VXLAN packets.
-            let vxlan_port = Expr::udp().then(Expr::source_port(self.vxlan_port, true));
+            let vxlan_port = Expr::udp().then(Expr::source_port(self.vxlan_port, Op::Equal));
             let replaced = Expr::masquerade_randomly();
             rules.add(SOURCE_NAT, pods().then(vxlan_port), replaced);
             rules.add(SOURCE_NAT, pods(), Expr::masquerade());
@@ -48,7 +48,7 @@ impl Firewall {
     /// Returns from the chain for destinations to which packets are not masqueraded.
     pub(super) fn skip_excluded(&self, rules: &mut Rules, chain: &'static str) {
         for network in &self.exclude {
-            let excluded = Expr::destination(*network, true);
+            let excluded = Expr::destination(*network, Op::Equal);
             rules.add(chain, excluded, Expr::return_from_chain());
         }
     }

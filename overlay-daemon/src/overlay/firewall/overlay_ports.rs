@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use netlink::nft::{Expr, Hook};
+use netlink::nft::{Expr, Hook, Op};
 
 use super::rules::Rules;
 use super::{Firewall, NEW_CONNECTIONS, to_peers};
@@ -85,8 +85,12 @@ impl Firewall {
         }
 
         let accept = |rules: &mut Rules, packets| rules.add(OWN_PORTS, packets, Expr::accept());
-        rules.drop(OWN_PORTS, Expr::input_interface(&self.bridge, true), GUARD);
-        accept(rules, Expr::input_interface("lo", true));
+        rules.drop(
+            OWN_PORTS,
+            Expr::input_interface(&self.bridge, Op::Equal),
+            GUARD,
+        );
+        accept(rules, Expr::input_interface("lo", Op::Equal));
         accept(rules, Expr::ct_direction_reply());
         for translated in self.translated() {
             rules.drop(OWN_PORTS, translated, GUARD);
@@ -97,25 +101,29 @@ impl Firewall {
             .iter()
             .any(|port| POD_SOURCE_PORTS.contains(port))
         {
-            let masqueraded = Expr::udp().then(Expr::source_ports(&POD_SOURCE_PORTS, true));
+            let masqueraded = Expr::udp().then(Expr::source_ports(&POD_SOURCE_PORTS, Op::Equal));
             rules.drop(OWN_PORTS, masqueraded, GUARD);
         }
         // Probes use the addresses of the VXLAN devices. `heddle check` sends them from a pod, to which the daemon only echoes.
         let uplink = Expr::input_interface_index(self.uplink_index);
         accept(rules, uplink.then(self.direct_test()));
         for cidr in &self.pod_cidrs {
-            let vtep = Expr::destination(cidr.network().into(), true);
+            let vtep = Expr::destination(cidr.network().into(), Op::Equal);
             accept(
                 rules,
                 Expr::udp_destination_port(self.probe_port).then(vtep),
             );
         }
         for cidr in self.pod_ranges() {
-            rules.drop(OWN_PORTS, Expr::source(*cidr, true), GUARD);
-            rules.drop(OWN_PORTS, Expr::destination(*cidr, true), GUARD);
+            rules.drop(OWN_PORTS, Expr::source(*cidr, Op::Equal), GUARD);
+            rules.drop(OWN_PORTS, Expr::destination(*cidr, Op::Equal), GUARD);
         }
         for device in [DEVICE, TUNNEL] {
-            rules.drop(OWN_PORTS, Expr::input_interface_prefix(device, true), GUARD);
+            rules.drop(
+                OWN_PORTS,
+                Expr::input_interface_prefix(device, Op::Equal),
+                GUARD,
+            );
         }
     }
 
@@ -129,7 +137,7 @@ impl Firewall {
         let skip = |rules: &mut Rules, packets| {
             rules.add(REMOTE_PORTS, packets, Expr::return_from_chain());
         };
-        skip(rules, Expr::source_is_local(true));
+        skip(rules, Expr::source_is_local(Op::Equal));
         // kube-proxy may masquerade these with the address of this node's VXLAN device.
         for vtep in self.on_each_node(|cidr| vec![cidr.network()]) {
             for translated in translated_to(self.probe_port) {
@@ -137,13 +145,13 @@ impl Firewall {
             }
         }
         for cidr in self.pod_ranges() {
-            skip(rules, Expr::destination(*cidr, true));
+            skip(rules, Expr::destination(*cidr, Op::Equal));
         }
         let from_pods = self
             .pod_ranges()
             .iter()
-            .map(|cidr| Expr::source(*cidr, true))
-            .chain([Expr::input_interface(&self.bridge, true)]);
+            .map(|cidr| Expr::source(*cidr, Op::Equal))
+            .chain([Expr::input_interface(&self.bridge, Op::Equal)]);
         for packets in from_pods.chain(self.translated()) {
             rules.add(REMOTE_PORTS, packets, Expr::goto(LEAVING_PORTS));
         }
@@ -157,7 +165,7 @@ impl Firewall {
         }
         self.skip_excluded(rules, LEAVING_PORTS);
         for cidr in &self.sources {
-            let pods = Expr::source(*cidr, true).then(Expr::udp());
+            let pods = Expr::source(*cidr, Op::Equal).then(Expr::udp());
             rules.add(LEAVING_PORTS, pods, masquerade());
         }
     }
@@ -172,12 +180,12 @@ impl Firewall {
             rules.drop(POD_VXLAN, datagrams, GUARD);
         }
         // Broadcasts and multicasts may be for pods too. The chain `input` drops the node's copy.
-        let local = Expr::destination_is_remote(false);
+        let local = Expr::destination_is_remote(Op::NotEqual);
         rules.add(POD_VXLAN, local, Expr::return_from_chain());
         let outside = self
             .pod_ranges()
             .iter()
-            .map(|cidr| Expr::destination(*cidr, false));
+            .map(|cidr| Expr::destination(*cidr, Op::NotEqual));
         for nodes in outside.chain(self.on_each_node(node_addresses)) {
             rules.drop(POD_VXLAN, self.vxlan().then(nodes), GUARD);
         }
@@ -201,7 +209,7 @@ impl Firewall {
                 .into_iter()
                 .filter_map(|ip| IpNetwork::new(ip, own.prefix()).ok());
             addresses.map(|address| {
-                Expr::destination(*range, true).then(Expr::destination_host_part(address))
+                Expr::destination(*range, Op::Equal).then(Expr::destination_host_part(address))
             })
         });
         packets.collect()

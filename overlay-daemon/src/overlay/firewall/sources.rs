@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use netlink::nft::{Expr, Hook};
+use netlink::nft::{Expr, Hook, Op};
 
 use super::overlay_ports::{FROM_PODS, POD_SOURCE_PORTS};
 use super::rules::Rules;
@@ -42,7 +42,9 @@ impl Firewall {
     fn add_dispatch(&self, rules: &mut Rules) {
         if self.is_port_replaced() {
             // These packets would bypass the rules for the port on the underlay.
-            let other = self.local_vxlan().then(Expr::destination_is_remote(false));
+            let other = self
+                .local_vxlan()
+                .then(Expr::destination_is_remote(Op::NotEqual));
             rules.drop(SOURCE_CHECK, other, Guard::VxlanSource);
         } else if let Some(own) = self.endpoint {
             // Without the VNI: the datagrams of a peer itself are accepted with any.
@@ -52,10 +54,10 @@ impl Firewall {
                 .then(Expr::destination_address(own));
             rules.add(SOURCE_CHECK, received, Expr::notrack().then(Expr::accept()));
         }
-        let from = |interface: &str| Expr::input_interface(interface, true);
+        let from = |interface: &str| Expr::input_interface(interface, Op::Equal);
         rules.add(SOURCE_CHECK, from(&self.bridge), Expr::goto(FROM_PODS));
         for device in [DEVICE, TUNNEL] {
-            let decapsulated = Expr::input_interface_prefix(device, true);
+            let decapsulated = Expr::input_interface_prefix(device, Op::Equal);
             rules.add(SOURCE_CHECK, decapsulated, Expr::accept());
         }
         rules.add(SOURCE_CHECK, from(&self.uplink), Expr::jump(FROM_UPLINK));
@@ -76,7 +78,7 @@ impl Firewall {
     fn add_uplink_check(&self, rules: &mut Rules) {
         rules.add(FROM_UPLINK, self.vxlan(), Expr::jump(VXLAN_PEERS));
         for cidr in &self.cluster_cidrs {
-            let forged = Expr::source(*cidr, true).then(Expr::return_route_missing());
+            let forged = Expr::source(*cidr, Op::Equal).then(Expr::return_route_missing());
             rules.add(FROM_UPLINK, forged, Expr::jump(FORGED));
         }
         rules.add(FROM_UPLINK, Expr::default(), Expr::accept());
@@ -93,12 +95,12 @@ impl Firewall {
     fn add_vxlan_check(&self, rules: &mut Rules) {
         // Pods can run an overlay of their own. No peer sends to the addresses that this node has in their ranges.
         for cidr in self.pod_ranges() {
-            let to_pods = || Expr::destination(*cidr, true);
-            let to_node = to_pods().then(Expr::destination_is_remote(false));
+            let to_pods = || Expr::destination(*cidr, Op::Equal);
+            let to_node = to_pods().then(Expr::destination_is_remote(Op::NotEqual));
             rules.drop(VXLAN_PEERS, to_node, Guard::VxlanSource);
             rules.add(VXLAN_PEERS, to_pods(), Expr::return_from_chain());
         }
-        let forwarded = Expr::destination_is_remote(true);
+        let forwarded = Expr::destination_is_remote(Op::Equal);
         for family in [IpAddr::from([0_u8; 4]), IpAddr::from([0_u8; 16])] {
             let mut received = from_peer(family).then(Expr::notrack());
             if self.is_port_replaced() {
@@ -109,7 +111,7 @@ impl Firewall {
             }
             rules.add(VXLAN_PEERS, received, Expr::accept());
         }
-        let for_node = Expr::destination_is_remote(false);
+        let for_node = Expr::destination_is_remote(Op::NotEqual);
         rules.drop(VXLAN_PEERS, for_node, Guard::VxlanSource);
     }
 
@@ -124,5 +126,5 @@ fn from_peer(family: IpAddr) -> Expr {
         IpAddr::V4(_) => Expr::source_v4_in_set(PEERS_V4),
         IpAddr::V6(_) => Expr::source_v6_in_set(PEERS_V6),
     };
-    Expr::source_ports(&POD_SOURCE_PORTS, false).then(peers)
+    Expr::source_ports(&POD_SOURCE_PORTS, Op::NotEqual).then(peers)
 }

@@ -4,7 +4,7 @@
 //! There are two independent barriers. Routes reject packets to the cluster CIDRs that have no route to a peer. An nftables table drops
 //! packets on all interfaces except the bridge of the pods and the WireGuard devices. Both stay when the daemon ends.
 
-use netlink::nft::{self, Chain, Expr, Hook, Transaction};
+use netlink::nft::{self, Chain, Expr, Hook, Op, Transaction};
 use netlink::route::MAIN_TABLE;
 use netlink::{Handle, RejectRoute, RejectType};
 use tracing::info;
@@ -113,27 +113,34 @@ fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
     let drop = |rule: Expr| rule.counted().then(Expr::drop_packet());
     let mut rules = Vec::new();
     for name in [LOOPBACK, &config.bridge] {
-        rules.push((SENT, accept(Expr::output_interface(name, true))));
-        rules.push((RECEIVED, accept(Expr::input_interface(name, true))));
+        rules.push((SENT, accept(Expr::output_interface(name, Op::Equal))));
+        rules.push((RECEIVED, accept(Expr::input_interface(name, Op::Equal))));
     }
-    rules.push((SENT, accept(Expr::output_interface_prefix(TUNNEL, true))));
-    rules.push((RECEIVED, accept(Expr::input_interface_prefix(TUNNEL, true))));
+    rules.push((
+        SENT,
+        accept(Expr::output_interface_prefix(TUNNEL, Op::Equal)),
+    ));
+    rules.push((
+        RECEIVED,
+        accept(Expr::input_interface_prefix(TUNNEL, Op::Equal)),
+    ));
 
     let cidrs = || config.cluster_cidrs.iter().copied();
-    rules.extend(cidrs().map(|cidr| (SENT, drop(Expr::destination(cidr, true)))));
+    rules.extend(cidrs().map(|cidr| (SENT, drop(Expr::destination(cidr, Op::Equal)))));
     if config.masquerade {
         // Replies to hosts that have a route to the pods are not masqueraded.
         rules.push((SENT, accept(Expr::ct_direction_reply())));
         let excluded = config.masquerade_exclude.iter();
-        rules.extend(excluded.map(|network| (SENT, accept(Expr::destination(*network, true)))));
-        rules.extend(cidrs().map(|cidr| (SENT, drop(Expr::source(cidr, true)))));
+        rules
+            .extend(excluded.map(|network| (SENT, accept(Expr::destination(*network, Op::Equal)))));
+        rules.extend(cidrs().map(|cidr| (SENT, drop(Expr::source(cidr, Op::Equal)))));
     }
 
     let vxlan = Expr::vxlan(config.vxlan_port, config.vni);
     rules.push((
         RECEIVED,
-        drop(vxlan.then(Expr::destination_is_remote(false))),
+        drop(vxlan.then(Expr::destination_is_remote(Op::NotEqual))),
     ));
-    rules.extend(cidrs().map(|cidr| (RECEIVED, drop(Expr::source(cidr, true)))));
+    rules.extend(cidrs().map(|cidr| (RECEIVED, drop(Expr::source(cidr, Op::Equal)))));
     rules
 }
