@@ -1,14 +1,15 @@
 //! The daemon's work while another program, such as kube-proxy, changes its own nftables table.
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{env, fs, thread};
 
 use anyhow::Context;
 use lab::overlay::Member;
-use lab::{Fabric, Result, find};
+use lab::{Fabric, Result};
 use netlink::nft::{Chain, Family, Handle, Table, Transaction};
 
 use crate::peers::{self, Large};
 use crate::progress;
+use crate::release::{self, RELEASE};
 use crate::row::{Findings, Row};
 
 const PEERS: u16 = 1_000;
@@ -20,7 +21,6 @@ const TABLE: Table = Table {
     family: Family::Ipv4,
     name: "foreign",
 };
-const RELEASE: &str = "previous release";
 
 struct Load {
     passes: f64,
@@ -32,21 +32,12 @@ pub fn run() -> Result<Findings> {
     let mut findings = Findings::default();
     progress("foreign: this build");
     let ours = measure(None)?;
-    let release = match env::var_os("HEDDLE_BEFORE").filter(|directory| !directory.is_empty()) {
-        Some(directory) => {
+    let release = release::program("foreign", &mut findings)?
+        .map(|program| {
             progress(&format!("foreign: {RELEASE}"));
-            let path = find::workspace().join(directory).join("heddle");
-            let program =
-                fs::read(&path).with_context(|| format!("HEDDLE_BEFORE: {}", path.display()))?;
-            Some(measure(Some(&program))?)
-        }
-        None => {
-            findings
-                .skipped
-                .push(format!("foreign: the {RELEASE}: HEDDLE_BEFORE is not set"));
-            None
-        }
-    };
+            measure(Some(&program))
+        })
+        .transpose()?;
     let mut add = |id: &str, title: &str, unit, figure: fn(&Load) -> f64| {
         let what = format!(
             "{PEERS} peers, {TRANSACTIONS_PER_SECOND} transactions a second in another table: {title}"
