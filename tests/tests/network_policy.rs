@@ -110,7 +110,7 @@ fn only_allowed_connections_are_accepted() -> Result {
     let spec = json!({"podSelector": {"matchLabels": {"app": "server"}}, "ingress": rule});
     testbed.objects.set("networkpolicies", policy("p", &spec));
     for (client, is_allowed) in &clients {
-        let outcome = if is_allowed {
+        let outcome = if *is_allowed {
             Outcome::Connected
         } else {
             Outcome::Refused

@@ -72,7 +72,7 @@ proptest! {
                 for (protocol, port) in PORTS.map(Option::unzip) {
                     let decision = actual.decide(*source, *destination, protocol, port);
                     if let Decision::Pending { .. } = decision {
-                        prop_assert!(!is_in_local_cidr(*source) || !is_in_local_cidr(*destination));
+                        prop_assert!(!actual.known.contains(source) || !actual.known.contains(destination));
                         continue;
                     }
                     prop_assert_eq!(
