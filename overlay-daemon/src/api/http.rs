@@ -63,8 +63,9 @@ async fn serve_status_port(address: Option<SocketAddr>, state: &DaemonState) -> 
         .bind(port, || TcpListener::bind(address))
         .await;
     // The page asks for the pods, but only root can see them.
-    let routes = read_only_routes().route("/pods", get(|| async { Json(()) }));
-    let mut routes = routes.with_state(state.clone());
+    let mut routes = read_only_routes()
+        .route("/pods", get(|| async { Json(()) }))
+        .with_state(state.clone());
     if address.ip().is_loopback() {
         routes = for_this_host(routes);
     }

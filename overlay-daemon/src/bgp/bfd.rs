@@ -2,12 +2,12 @@
 
 use std::convert::Infallible;
 use std::io::{self, ErrorKind, IoSliceMut};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket as BlockingSocket};
+use std::net::{IpAddr, Ipv4Addr, UdpSocket as BlockingSocket};
 use std::num::NonZeroU32;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
-use bgp::{BfdSession, BfdState, bfd};
+use bgp::{BfdSession, BfdState, Family, bfd};
 use nix::libc::c_int;
 use nix::sys::socket::{
     ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, setsockopt, sockopt,
@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
 
-use super::socket::{MAX_TTL, RETRY_INTERVAL, set_max_ttl};
+use super::socket::{MAX_TTL, RETRY_INTERVAL, family, set_max_ttl, unspecified};
 use crate::config::BgpPeer;
 use crate::core::ports::{Alternatives, Port, UnavailablePorts};
 use crate::model::names::bfd_discriminator;
@@ -45,24 +45,24 @@ pub(super) struct Path {
 /// The paths to the peers of one address family.
 pub(super) struct Detector {
     pub paths: Vec<Path>,
-    pub is_ipv6: bool,
+    pub family: Family,
 }
 
 impl Detector {
     /// Exchanges packets with all peers. Does not return.
     pub async fn run(mut self, ports: &UnavailablePorts) -> Infallible {
         let port = Port {
-            key: match self.is_ipv6 {
-                false => "bfd_milliseconds (IPv4)",
-                true => "bfd_milliseconds (IPv6)",
+            key: match self.family {
+                Family::Ipv4 => "bfd_milliseconds (IPv4)",
+                Family::Ipv6 => "bfd_milliseconds (IPv6)",
             },
             protocol: Protocol::Udp,
             number: PORT,
             effect: "a lost connection to a BGP peer is detected after the hold time only",
             alternatives: Alternatives::None,
         };
-        let is_ipv6 = self.is_ipv6;
-        let socket = ports.bind(port, async || listen(is_ipv6, PORT).await).await;
+        let family = self.family;
+        let socket = ports.bind(port, async || listen(family, PORT).await).await;
         loop {
             let timers = self.paths.iter();
             let timer = timers.filter_map(|path| path.session.next_timer()).min();
@@ -125,8 +125,8 @@ impl Path {
         Some(path)
     }
 
-    pub fn is_ipv6(&self) -> bool {
-        self.peer.address.is_ipv6()
+    pub fn family(&self) -> Family {
+        family(&self.peer)
     }
 
     fn advance(&mut self) {
@@ -159,12 +159,7 @@ impl Path {
 
 /// A socket for packets to the peer.
 fn connect(peer: &BgpPeer) -> io::Result<BlockingSocket> {
-    let is_ipv6 = peer.address.is_ipv6();
-    let any: IpAddr = match is_ipv6 {
-        false => Ipv4Addr::UNSPECIFIED.into(),
-        true => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    let source = peer.source_address.unwrap_or(any);
+    let source = peer.source_address.unwrap_or(unspecified(family(peer)));
     let mut result = Err(ErrorKind::AddrInUse.into());
     for _ in 0..MAX_BIND_ATTEMPTS {
         let port = MIN_SOURCE_PORT | SysRng.try_next_u32().unwrap_or_default() as u16;
@@ -175,13 +170,13 @@ fn connect(peer: &BgpPeer) -> io::Result<BlockingSocket> {
     }
     let socket = result?;
     socket.set_nonblocking(true)?;
-    set_max_ttl(&socket, is_ipv6)?;
+    set_max_ttl(&socket, family(peer))?;
     socket.connect((peer.address, PORT))?;
     Ok(socket)
 }
 
-async fn listen(is_ipv6: bool, port: u16) -> io::Result<UdpSocket> {
-    if is_ipv6 {
+async fn listen(family: Family, port: u16) -> io::Result<UdpSocket> {
+    if family == Family::Ipv6 {
         let socket = sockets::bind_udp_v6(port)?;
         setsockopt(&socket, sockopt::Ipv6RecvHopLimit, &true)?;
         return Ok(socket);
@@ -229,15 +224,15 @@ mod tests {
     }
 
     async fn receive_direct_and_forwarded_packets() {
-        for (loopback, is_ipv6) in [("127.0.0.1", false), ("::1", true)] {
+        for (loopback, family) in [("127.0.0.1", Family::Ipv4), ("::1", Family::Ipv6)] {
             let loopback: IpAddr = loopback.parse().unwrap();
-            let receiver = listen(is_ipv6, 0).await.unwrap();
+            let receiver = listen(family, 0).await.unwrap();
             let to = (loopback, receiver.local_addr().unwrap().port());
             let sender = BlockingSocket::bind((loopback, 0)).unwrap();
             sender.send_to(&[1; bfd::LENGTH], to).unwrap();
             let forwarded = receive(&receiver).await.unwrap();
             assert_eq!(forwarded, ([1; bfd::LENGTH], None));
-            set_max_ttl(&sender, is_ipv6).unwrap();
+            set_max_ttl(&sender, family).unwrap();
             sender.send_to(&[2; bfd::LENGTH], to).unwrap();
             let direct = receive(&receiver).await.unwrap();
             assert_eq!(direct, ([2; bfd::LENGTH], Some(loopback)));

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
+use bgp::Family;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tracing::debug;
@@ -20,36 +21,36 @@ type Peers = BTreeMap<IpAddr, (BgpPeer, mpsc::Sender<TcpStream>)>;
 /// The socket of one address family.
 pub(super) struct Listener {
     peers: Peers,
-    is_ipv6: bool,
-    is_listening: watch::Sender<[bool; 2]>,
+    family: Family,
+    /// The families whose port is open.
+    listening: watch::Sender<Vec<Family>>,
 }
 
 impl Listener {
     /// `None` if no peer has this address family.
     pub fn new(
         peers: &Peers,
-        is_ipv6: bool,
-        is_listening: watch::Sender<[bool; 2]>,
+        family: Family,
+        listening: watch::Sender<Vec<Family>>,
     ) -> Option<Self> {
-        let peers = peers
-            .iter()
-            .filter(|(address, _)| address.is_ipv6() == is_ipv6);
         let peers: Peers = peers
+            .iter()
+            .filter(|(_, (peer, _))| socket::family(peer) == family)
             .map(|(address, peer)| (*address, peer.clone()))
             .collect();
         (!peers.is_empty()).then_some(Self {
             peers,
-            is_ipv6,
-            is_listening,
+            family,
+            listening,
         })
     }
 
     /// Passes the connections of configured peers to their sessions, and closes all others.
     pub async fn run(self, ports: &UnavailablePorts) -> Infallible {
         let port = Port {
-            key: match self.is_ipv6 {
-                false => "bgp (IPv4)",
-                true => "bgp (IPv6)",
+            key: match self.family {
+                Family::Ipv4 => "bgp (IPv4)",
+                Family::Ipv6 => "bgp (IPv6)",
             },
             protocol: Protocol::Tcp,
             number: socket::PORT,
@@ -57,8 +58,8 @@ impl Listener {
             alternatives: Alternatives::None,
         };
         let listener = ports.bind(port, async || self.bind()).await;
-        self.is_listening
-            .send_modify(|is_listening| is_listening[usize::from(self.is_ipv6)] = true);
+        self.listening
+            .send_modify(|families| families.push(self.family));
         loop {
             match listener.accept().await {
                 Ok((stream, from)) => self.pass(stream, from),
@@ -72,7 +73,7 @@ impl Listener {
     }
 
     fn bind(&self) -> io::Result<TcpListener> {
-        socket::listen(self.is_ipv6, self.peers.values().map(|(peer, _)| peer))
+        socket::listen(self.family, self.peers.values().map(|(peer, _)| peer))
     }
 
     fn pass(&self, stream: TcpStream, from: SocketAddr) {

@@ -29,7 +29,7 @@ pub(super) struct SessionTask {
     /// Connections that the peer has opened.
     pub incoming: mpsc::Receiver<TcpStream>,
     /// Whether peers can connect to this node, by IPv4 and IPv6.
-    pub is_listening: watch::Receiver<[bool; 2]>,
+    pub listening: watch::Receiver<Vec<bgp::Family>>,
     /// The path to the peer; `None` without BFD.
     pub path: watch::Receiver<Option<BfdState>>,
     pub state: watch::Sender<BgpState>,
@@ -47,8 +47,10 @@ impl SessionTask {
 
     /// Opens or accepts a connection. `None` if that requires another attempt.
     async fn next_connection(&mut self) -> Option<TcpStream> {
-        let is_listening =
-            self.is_listening.borrow_and_update()[usize::from(self.peer.address.is_ipv6())];
+        let is_listening = self
+            .listening
+            .borrow_and_update()
+            .contains(&socket::family(&self.peer));
         let connects = match self.session.state() {
             State::Connect => true,
             // Another process holds the port.
@@ -68,7 +70,7 @@ impl SessionTask {
                 self.session.advance(now());
                 None
             }
-            Ok(()) = self.is_listening.changed() => None,
+            Ok(()) = self.listening.changed() => None,
             Ok(()) = self.path.changed() => None,
         }
     }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
+use bgp::Family;
 use nix::libc;
 use nix::sys::socket::sockopt::{self, SetStruct};
 use nix::sys::socket::{SetSockOpt, setsockopt};
@@ -67,7 +68,7 @@ nix::setsockopt_impl!(
 
 /// Opens a connection to a peer.
 pub(super) async fn connect(peer: &BgpPeer) -> io::Result<TcpStream> {
-    let socket = new_socket(peer.address.is_ipv6())?;
+    let socket = new_socket(family(peer))?;
     sign(&socket, peer)?;
     restrict(&socket, peer)?;
     if let Some(source) = peer.source_address {
@@ -82,28 +83,40 @@ pub(super) async fn connect(peer: &BgpPeer) -> io::Result<TcpStream> {
 
 /// Listens for connections of these peers.
 pub(super) fn listen<'a>(
-    is_ipv6: bool,
+    family: Family,
     peers: impl Iterator<Item = &'a BgpPeer>,
 ) -> io::Result<TcpListener> {
-    let socket = new_socket(is_ipv6)?;
+    let socket = new_socket(family)?;
     socket.set_reuseaddr(true)?;
     for peer in peers {
         sign(&socket, peer)?;
         // The reply to a peer's first packet is sent before the connection is accepted.
         if peer.ttl_security {
-            set_max_ttl(&socket, is_ipv6)?;
+            set_max_ttl(&socket, family)?;
         }
     }
-    let any: IpAddr = match is_ipv6 {
-        false => Ipv4Addr::UNSPECIFIED.into(),
-        true => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    socket.bind(SocketAddr::new(any, PORT))?;
+    socket.bind(SocketAddr::new(unspecified(family), PORT))?;
     socket.listen(BACKLOG)
 }
 
-fn new_socket(is_ipv6: bool) -> io::Result<TcpSocket> {
-    if !is_ipv6 {
+/// The address family of a peer's session.
+pub(super) fn family(peer: &BgpPeer) -> Family {
+    match peer.address {
+        IpAddr::V4(_) => Family::Ipv4,
+        IpAddr::V6(_) => Family::Ipv6,
+    }
+}
+
+/// The wildcard address.
+pub(super) fn unspecified(family: Family) -> IpAddr {
+    match family {
+        Family::Ipv4 => Ipv4Addr::UNSPECIFIED.into(),
+        Family::Ipv6 => Ipv6Addr::UNSPECIFIED.into(),
+    }
+}
+
+fn new_socket(family: Family) -> io::Result<TcpSocket> {
+    if family == Family::Ipv4 {
         return TcpSocket::new_v4();
     }
     let socket = TcpSocket::new_v6()?;
@@ -143,10 +156,10 @@ fn sign(socket: &TcpSocket, peer: &BgpPeer) -> io::Result<()> {
 }
 
 /// Sends packets that routers cannot have forwarded if they arrive with this TTL.
-pub(super) fn set_max_ttl(socket: &impl AsFd, is_ipv6: bool) -> nix::Result<()> {
-    match is_ipv6 {
-        false => setsockopt(socket, sockopt::Ipv4Ttl, &MAX_TTL),
-        true => setsockopt(socket, sockopt::Ipv6Ttl, &MAX_TTL),
+pub(super) fn set_max_ttl(socket: &impl AsFd, family: Family) -> nix::Result<()> {
+    match family {
+        Family::Ipv4 => setsockopt(socket, sockopt::Ipv4Ttl, &MAX_TTL),
+        Family::Ipv6 => setsockopt(socket, sockopt::Ipv6Ttl, &MAX_TTL),
     }
 }
 

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::pin::pin;
 use std::time::Duration;
 
-use bgp::{Session, Settings};
+use bgp::{Family, Session, Settings};
 use ipnetwork::IpNetwork;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -80,7 +80,7 @@ pub(super) async fn run(
     let router_id = speaker.router_id.or(own_ipv4);
     let router_id = router_id.unwrap_or_else(|| router_id_of(&config.node_name));
 
-    let (is_listening_out, is_listening) = watch::channel([false; 2]);
+    let (listening_out, listening) = watch::channel(Vec::new());
     let mut passive = BTreeMap::new();
     let mut paths = Vec::new();
     for (index, peer) in peers.into_iter().enumerate() {
@@ -97,23 +97,23 @@ pub(super) async fn run(
             index,
             announced: announced.clone(),
             incoming,
-            is_listening: is_listening.clone(),
+            listening: listening.clone(),
             path,
             state: state.clone(),
         };
         tasks.spawn(task.run());
     }
-    for is_ipv6 in [false, true] {
-        let listener = Listener::new(&passive, is_ipv6, is_listening_out.clone());
+    for family in Family::ALL {
+        let listener = Listener::new(&passive, family, listening_out.clone());
         let ports = unavailable_ports.clone();
         if let Some(listener) = listener {
             tasks.spawn(async move { listener.run(&ports).await });
         }
         let detector = Detector {
             paths: paths
-                .extract_if(.., |path| path.is_ipv6() == is_ipv6)
+                .extract_if(.., |path| path.family() == family)
                 .collect(),
-            is_ipv6,
+            family,
         };
         if !detector.paths.is_empty() {
             let ports = unavailable_ports.clone();

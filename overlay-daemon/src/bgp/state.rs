@@ -47,9 +47,10 @@ impl BgpSession {
         let new = Self {
             state: session.state(),
             bfd,
-            since: match self.is_established() == (session.state() == State::Established) {
-                true => self.since,
-                false => Timestamp::now(),
+            since: if self.is_established() == (session.state() == State::Established) {
+                self.since
+            } else {
+                Timestamp::now()
             },
             prefixes: session.announced().keys().copied().collect(),
             last_error: failure.map(ToString::to_string),

@@ -291,7 +291,9 @@ fn reserved_ports(config: &Config) -> Vec<String> {
         config.metrics_port,
     ];
     let tcp = tcp.into_iter().flatten().map(|port| format!("{port}/tcp"));
-    let udp = udp.into_iter().chain(config.wireguard_ports());
-    let udp = udp.map(|port| format!("{port}/udp"));
+    let udp = udp
+        .into_iter()
+        .chain(config.wireguard_ports())
+        .map(|port| format!("{port}/udp"));
     udp.chain(tcp).collect()
 }

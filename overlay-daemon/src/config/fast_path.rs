@@ -45,10 +45,7 @@ impl Visitor<'_> for FastPathVisitor {
     }
 
     fn visit_bool<E: Error>(self, value: bool) -> Result<FastPath, E> {
-        Ok(match value {
-            true => FastPath::On,
-            false => FastPath::Off,
-        })
+        Ok(if value { FastPath::On } else { FastPath::Off })
     }
 
     fn visit_str<E: Error>(self, value: &str) -> Result<FastPath, E> {

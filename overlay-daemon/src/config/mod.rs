@@ -388,9 +388,10 @@ fn value_error(error: &figment::Error, file: &Path) -> Problem {
             None => SEE_EXAMPLE.to_owned(),
         });
     }
-    let key = match error.path.is_empty() {
-        true => String::new(),
-        false => format!("\"{}\": ", error.path.join(".")),
+    let key = if error.path.is_empty() {
+        String::new()
+    } else {
+        format!("\"{}\": ", error.path.join("."))
     };
     let is_secret = |key: &String| key.ends_with("password");
     let cause = match error.path.first() {

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::state_files::PendingWrites;
-use super::{Feature, State};
+use super::{Exit, Feature, State};
 use crate::config::Config;
 use crate::model::Problem;
 use crate::status::Status;
@@ -23,15 +23,6 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 const COMPARISON_DELAY: Duration = Duration::from_secs(1);
 /// With more than 1,000 peers the delay is longer, because a comparison blocks the other tasks for about a microsecond per peer.
 const DELAY_PER_PEER: Duration = Duration::from_millis(1);
-
-/// Why the process ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exit {
-    /// It has received SIGTERM or SIGINT, or cannot continue.
-    Stop,
-    /// It replaces itself by a daemon with another configuration.
-    Reload,
-}
 
 /// What a feature starts with.
 #[derive(Debug)]
@@ -71,7 +62,7 @@ impl Context {
         self.spawn(async move { match task.await {} });
     }
 
-    /// Runs a task with deadlines on its own thread, together with the tasks that it spawns.
+    /// Runs a task with deadlines on its own thread, together with the tasks that it spawns. All are dropped before the daemon exits.
     ///
     /// # Errors
     /// If the thread cannot be created.
@@ -85,14 +76,27 @@ impl Context {
             .enable_all()
             .build()
             .map_err(failed)?;
-        let (is_running, ended) = oneshot::channel::<Infallible>();
+        let mut guard = self.state.exit_guard();
+        let (finished, result) = oneshot::channel();
+        let run = move || {
+            runtime.block_on(async {
+                tokio::select! {
+                    never = task => match never {},
+                    () = guard.requested() => {}
+                }
+            });
+            drop(runtime);
+            let _ = finished.send(());
+            drop(guard);
+        };
         thread::Builder::new()
             .name(name.into())
-            .spawn(move || is_running.send(runtime.block_on(task)))
+            .spawn(run)
             .map_err(failed)?;
         self.spawn(async move {
-            let Err(_) = ended.await;
-            Err(Problem::new(name, "the thread has ended"))
+            result
+                .await
+                .map_err(|_| Problem::new(name, "the thread has panicked"))
         });
         Ok(())
     }

@@ -1,22 +1,80 @@
 //! What every feature builds on: its entry point, the shared state, conditions, events, metrics, ports and state files.
+//! `docs/howto/add-a-feature.md` shows their use.
 
 pub mod cache;
 mod cleanup;
 pub mod conditions;
 mod context;
 pub mod events;
-mod feature;
 pub mod health;
 mod metrics;
 pub mod ports;
 mod state;
 pub mod state_files;
 
-pub use cleanup::Cleanup;
-pub use context::{Context, Exit};
-pub use feature::{Error, Feature};
-pub use metrics::Metrics;
-pub use state::{ExitGuard, State};
+use axum::Router;
+
+pub use self::cleanup::Cleanup;
+use self::conditions::Conditions;
+pub use self::context::Context;
+use self::events::EventDetails;
+pub use self::metrics::Metrics;
+pub use self::state::{Exit, ExitGuard, State};
+use crate::config::Config;
+use crate::model::Problem;
+use crate::status::Status;
+
+/// A feature of the daemon. Its data are in the [`State`], where they have their default values while the feature is off.
+#[allow(unused_variables, reason = "the default methods do nothing")]
+pub trait Feature: Sync + std::fmt::Debug {
+    /// Starts the tasks and threads, if the configuration enables the feature.
+    ///
+    /// # Errors
+    /// If the daemon must not run without the feature.
+    fn start(&self, context: &mut Context) -> Result<(), Error>;
+
+    /// Adds problems and warnings. It is called after each change of a [tracked](Context::track) output, so its cost must not depend on
+    /// the size of the cluster.
+    fn conditions(&self, state: &State, conditions: &mut Conditions) {}
+
+    /// Fills its fields of the status document. Those of earlier features are already there.
+    fn status(&self, state: &State, status: &mut Status) {}
+
+    /// The events between two status documents, causes before their effects.
+    fn events(&self, old: &Status, new: &Status) -> Vec<EventDetails> {
+        Vec::new()
+    }
+
+    /// Adds the current values of its metrics.
+    fn metrics(&self, state: &State, status: &Status, metrics: &mut Metrics) {}
+
+    /// Its HTTP routes on the Unix socket, which only root can use.
+    fn routes(&self) -> Router<State> {
+        Router::new()
+    }
+
+    /// Checks that `heddle cleanup` does no harm. Changes nothing.
+    ///
+    /// # Errors
+    /// Why nothing may be removed.
+    fn check_cleanup(&self, config: &Config) -> Result<(), Problem> {
+        Ok(())
+    }
+
+    /// Removes what the feature has created outside `state_dir` and `run_dir`, with this or an earlier configuration.
+    fn cleanup(&self, config: &Config, cleanup: &mut Cleanup) {}
+}
+
+/// Why the daemon cannot start or continue.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The configuration conflicts with the network of this host.
+    #[error("{0}")]
+    Configuration(Problem),
+    /// Something is missing on this host: privileges, a port, a kernel feature, disk space.
+    #[error(transparent)]
+    Host(#[from] Problem),
+}
 
 /// Replaces the value of an output, and notifies its receivers only if it differs.
 pub fn publish<T: PartialEq>(output: &tokio::sync::watch::Sender<T>, value: T) {

@@ -12,7 +12,7 @@ use super::conditions::Conditions;
 use super::events::{self, EventDetails, EventLog};
 use super::health::{Health, HealthTracker};
 use super::ports::UnavailablePorts;
-use super::{Exit, Feature, Metrics};
+use super::{Feature, Metrics};
 use crate::config::Config;
 use crate::status::Status;
 
@@ -180,6 +180,15 @@ impl State {
         let routes = self.0.features.iter().map(|feature| feature.routes());
         routes.fold(Router::new(), Router::merge)
     }
+}
+
+/// Why the process ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// It has received SIGTERM or SIGINT, or cannot continue.
+    Stop,
+    /// It replaces itself by a daemon with another configuration.
+    Reload,
 }
 
 /// See [`State::exit_guard`].

@@ -76,6 +76,8 @@ fn send(socket: &OsStr, message: &str) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::conditions::{Condition, Impact};
+    use crate::model::Problem;
 
     #[test]
     fn abstract_sockets_are_supported() {
@@ -90,7 +92,10 @@ mod tests {
 
     #[test]
     fn a_reason_cannot_add_an_assignment() {
-        let health = Health::Broken("n2\nMAINPID=1".into());
+        let health = Verdict::Failing(Condition {
+            impact: Impact::NoTraffic,
+            problem: Problem::new("n2\nMAINPID=1", "broken"),
+        });
         assert!(!status(&health).contains('\n'));
     }
 }

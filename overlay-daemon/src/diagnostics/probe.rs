@@ -45,18 +45,18 @@ pub const REQUEST_MAGIC: &[u8; 4] = b"hdl?";
 pub const REPLY_MAGIC: &[u8; 4] = b"hdl!";
 /// The byte after the id of a reply to the test of [a direct path](direct_paths). The rest is that of the request.
 const TEST_REPLY: u8 = 1;
-/// The first bytes of an announcement of new pods, which [`crate::policy`] processes.
-pub const ANNOUNCEMENT_MAGIC: &[u8; 4] = b"hdl+";
-/// The maximum length of an announcement in bytes. It fits into the minimum MTU of IPv6.
-const MAX_ANNOUNCEMENT: usize = 1280 - HEADERS_V6 as usize;
+/// The first bytes of a notification about new pods, which [`crate::policy`] processes.
+pub const NOTIFICATION_MAGIC: &[u8; 4] = b"hdl+";
+/// The maximum length of a notification in bytes. It fits into the minimum MTU of IPv6.
+const MAX_NOTIFICATION: usize = 1280 - HEADERS_V6 as usize;
 /// Length of the magic number and the id in bytes.
 const HEADER_LENGTH: usize = 12;
 /// Payload of a small probe in bytes.
 const SMALL_PAYLOAD: u32 = 64;
 
-/// A received datagram that begins with [`ANNOUNCEMENT_MAGIC`].
+/// A received datagram that begins with [`NOTIFICATION_MAGIC`].
 #[derive(Debug)]
-pub struct AnnouncementDatagram(pub Vec<u8>);
+pub struct NotificationDatagram(pub Vec<u8>);
 
 /// The id of a datagram with this number. It ends with random bits, so that only a host that receives the datagram can reply to it.
 fn random_id(number: u64) -> u64 {
@@ -86,7 +86,7 @@ fn headers(address: IpAddr) -> u32 {
     }
 }
 
-/// Probes all peers, replies to their probes and path queries, and publishes the results. Passes on their announcements and queries for
+/// Probes all peers, replies to their probes and path queries, and publishes the results. Passes on their notifications and queries for
 /// summaries.
 pub(super) async fn run(config: Config, state: State) -> Infallible {
     let mut report = state.watch::<Report>();
@@ -116,7 +116,7 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
         path_queries: PathQueryServer::new(config, report.clone()),
         budget: MAX_PROBES_PER_SECOND,
         table: state.output(),
-        announcements: state.queue(),
+        notifications: state.queue(),
         summary_queries: state.queue(),
     };
     prober.update(|table| (table.vxlan_port, table.wireguard_port) = ports);
@@ -168,7 +168,7 @@ struct Prober {
     budget: u32,
     /// The table is updated within the channel, to save the memory of a copy.
     table: watch::Sender<ProbeTable>,
-    announcements: mpsc::Sender<AnnouncementDatagram>,
+    notifications: mpsc::Sender<NotificationDatagram>,
     summary_queries: mpsc::Sender<SummaryQuery>,
 }
 
@@ -227,12 +227,12 @@ impl Prober {
                 // The client repeats a query that was dropped because of others.
                 let _ = self.summary_queries.try_send(query);
             }
-        } else if bytes.starts_with(ANNOUNCEMENT_MAGIC) {
-            if bytes.len() <= MAX_ANNOUNCEMENT {
+        } else if bytes.starts_with(NOTIFICATION_MAGIC) {
+            if bytes.len() <= MAX_NOTIFICATION {
                 // If the queue is full, the API server reports the pods.
                 let _ = self
-                    .announcements
-                    .try_send(AnnouncementDatagram(bytes.to_vec()));
+                    .notifications
+                    .try_send(NotificationDatagram(bytes.to_vec()));
             }
         } else if bytes.starts_with(REPLY_MAGIC) {
             // The id identifies the peer, not the address: on a direct path, the reply has its underlay address.

@@ -129,8 +129,10 @@ impl Summary {
             &mut ipv6.all,
             &mut ipv6.large,
         ];
-        let longest = lists.into_iter().max_by_key(|names| names.len());
-        let longest = longest.filter(|names| names.len() >= self.unreachable.len());
+        let longest = lists
+            .into_iter()
+            .max_by_key(|names| names.len())
+            .filter(|names| names.len() >= self.unreachable.len());
         match longest.and_then(Vec::pop) {
             Some(_) => {
                 losses.left_out += 1;

@@ -87,8 +87,10 @@ pub fn far(bytes: &[u8]) {
         assert_eq!(PathQuery::decode(&encoded), Some((id, query)));
         assert_eq!(encoded.len(), bytes.len());
     }
-    let id = bytes.get(4..12).and_then(|id| id.try_into().ok());
-    let id = id.map_or(0, u64::from_be_bytes);
+    let id = bytes
+        .get(4..12)
+        .and_then(|id| id.try_into().ok())
+        .map_or(0, u64::from_be_bytes);
     if let Some(reply) = PathReply::decode(bytes, id) {
         assert_eq!(PathReply::decode(&reply.encode(id), id), Some(reply));
     }

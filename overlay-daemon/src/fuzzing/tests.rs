@@ -35,7 +35,7 @@ fn invalid_call_reports_are_ignored() {
         .map(|n| format!("{} ADD ok 1\n", name(n)))
         .collect();
     lines(text.as_bytes());
-    let mut counter = CallCounter::new(plugin_calls::new_durations());
+    let mut counter = CallCounter::new(CallDurations::default());
     for line in [
         "a EXEC ok 1",
         "a ADD good 1",

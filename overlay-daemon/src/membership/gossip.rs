@@ -189,9 +189,10 @@ async fn resolve(elector: &str, port: u16) -> Vec<SocketAddr> {
     if let Ok(address) = elector.parse() {
         return vec![address];
     }
-    let with_port = match elector.contains(':') {
-        true => elector.to_owned(),
-        false => format!("{elector}:{port}"),
+    let with_port = if elector.contains(':') {
+        elector.to_owned()
+    } else {
+        format!("{elector}:{port}")
     };
     let resolved = tokio::net::lookup_host(&with_port).await;
     resolved.map(Iterator::collect).unwrap_or_default()

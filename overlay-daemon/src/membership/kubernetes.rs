@@ -220,7 +220,7 @@ impl NodeWatcher<'_> {
             membership.warnings.push(Warning {
                 about: About::Policy,
                 verdict: Severity::Warning,
-                text: "other nodes allow new pods of this node up to a second late, because its key for announcements cannot be stored".into(),
+                text: "other nodes allow new pods of this node up to a second late, because its key for notifications cannot be stored".into(),
                 remedy: format!(
                     "make {} writable and restart the daemon",
                     self.config.state_dir.display()

@@ -26,9 +26,10 @@ impl Reachability {
 
     /// When the peer answered last, if it ever did.
     pub fn last_answer(&self, name: &str, now: Duration) -> Option<Duration> {
-        match self.is_answering(name) {
-            true => Some(now),
-            false => self.lost.get(name).copied(),
+        if self.is_answering(name) {
+            Some(now)
+        } else {
+            self.lost.get(name).copied()
         }
     }
 }

@@ -73,7 +73,7 @@ pub struct OwnNode {
     /// The keys of its WireGuard devices; `None` if encryption is off.
     pub tunnel_keys: watch::Sender<Option<TunnelKeys>>,
     /// The key with which it signs the addresses of its new pods. It does not change after the start.
-    pub announcement_key: watch::Sender<Option<PublicKey>>,
+    pub notification_key: watch::Sender<Option<PublicKey>>,
     /// Names of the peers that answer its probes through the overlay.
     pub reachable: watch::Sender<BTreeSet<String>>,
 }
@@ -107,7 +107,7 @@ impl Inputs {
     /// Connects a source to the other features.
     pub fn new(config: Config, state: State) -> Self {
         let own = state.shared::<OwnNode>();
-        let key = *own.announcement_key.borrow();
+        let key = *own.notification_key.borrow();
         Self {
             config,
             key,

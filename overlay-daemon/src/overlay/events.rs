@@ -112,17 +112,18 @@ fn kernel_events(old: &Status, new: &Status) -> Vec<EventDetails> {
         (increase > 0).then_some((kind, increase))
     });
     let events = increases.map(|(kind, increase)| {
-        let (severity, text, remedy) = match has_cause {
-            true => (
+        let (severity, text, remedy) = if has_cause {
+            (
                 Severity::Ok,
                 format!("{increase} written to the kernel"),
                 None,
-            ),
-            false => (
+            )
+        } else {
+            (
                 Severity::Warning,
                 format!("{increase} repaired after a change by another program"),
                 Some("`heddle doctor` names programs that manage all interfaces".to_owned()),
-            ),
+            )
         };
         EventDetails {
             kind: EventKind::Kernel,

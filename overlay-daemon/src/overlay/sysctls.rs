@@ -58,9 +58,10 @@ pub fn restore(config: &Config) -> Result<Vec<String>, Vec<Problem>> {
             Err(error) => problems.push(Problem::new(format!("sysctl {key}"), error)),
         }
     }
-    match problems.is_empty() {
-        true => Ok(restored),
-        false => Err(problems),
+    if problems.is_empty() {
+        Ok(restored)
+    } else {
+        Err(problems)
     }
 }
 

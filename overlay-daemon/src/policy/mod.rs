@@ -175,7 +175,7 @@ fn start_notifier(context: &mut Context, enforcer: &Enforcer, new_pods: mpsc::Re
         Ok(key) => {
             state
                 .shared::<OwnNode>()
-                .announcement_key
+                .notification_key
                 .send_replace(Some(key.public()));
             let port = context.config.probe_port;
             context.spawn_endless(notifier::send(key, new_pods, port, state.watch()));

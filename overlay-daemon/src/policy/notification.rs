@@ -7,7 +7,7 @@ use gossip::{PrivateKey, PublicKey};
 use serde::{Deserialize, Serialize};
 
 use super::new_pod::NewPod;
-use crate::diagnostics::probe::ANNOUNCEMENT_MAGIC;
+use crate::diagnostics::probe::NOTIFICATION_MAGIC;
 
 /// Length of a signature in bytes.
 const SIGNATURE_LENGTH: usize = 64;
@@ -34,14 +34,14 @@ impl Notification {
         // Serialization into a vector cannot fail.
         let content = postcard::to_allocvec(self).unwrap_or_default();
         let signature = key.sign(Purpose::PodAddresses, &content);
-        [&ANNOUNCEMENT_MAGIC[..], signature.bytes(), &content].concat()
+        [&NOTIFICATION_MAGIC[..], signature.bytes(), &content].concat()
     }
 }
 
 impl<'a> Unverified<'a> {
     /// `None` if the datagram is malformed.
     pub fn decode(datagram: &'a [u8]) -> Option<Self> {
-        let signed = datagram.strip_prefix(ANNOUNCEMENT_MAGIC)?;
+        let signed = datagram.strip_prefix(NOTIFICATION_MAGIC)?;
         let (signature, content) = signed.split_first_chunk::<SIGNATURE_LENGTH>()?;
         Some(Self {
             content,

@@ -14,7 +14,7 @@ use super::enforcer::Enforcer;
 use super::input::Input;
 use super::new_pod::NewPod;
 use super::notification::{Notification, Unverified};
-use crate::diagnostics::probe::AnnouncementDatagram;
+use crate::diagnostics::probe::NotificationDatagram;
 use crate::membership::Membership;
 use crate::overlay::Report;
 use crate::overlay::plan::PeerPaths;
@@ -67,13 +67,13 @@ fn microseconds() -> u64 {
 
 /// Verifies the datagrams of peers, and passes their pods to the policy thread.
 pub(super) async fn receive(
-    mut datagrams: mpsc::Receiver<AnnouncementDatagram>,
+    mut datagrams: mpsc::Receiver<NotificationDatagram>,
     enforcer: Enforcer,
     membership: watch::Receiver<Membership>,
     report: watch::Receiver<Report>,
 ) -> Infallible {
     let mut sequences = Sequences::default();
-    while let Some(AnnouncementDatagram(datagram)) = datagrams.recv().await {
+    while let Some(NotificationDatagram(datagram)) = datagrams.recv().await {
         let verified = verify(&datagram, &membership.borrow(), &report.borrow());
         if let Some((node, notification)) = verified
             && sequences.accept(&node, notification.sequence)

@@ -37,8 +37,8 @@ pub fn port_holder(protocol: Protocol, port: u16) -> String {
     let processes = all_processes().into_iter().flatten();
     let holders = processes
         .filter_map(Result::ok)
-        .filter(|process| has_socket(process, inode));
-    let holders = holders.filter_map(|process| process.stat().ok());
+        .filter(|process| has_socket(process, inode))
+        .filter_map(|process| process.stat().ok());
     match holders.min_by_key(|stat| stat.starttime) {
         Some(stat) => format!("{} (PID {})", stat.comm, stat.pid),
         None => {

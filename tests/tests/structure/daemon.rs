@@ -12,7 +12,7 @@ const SHARED: [&str; 7] = ["model", "system", "config", "status", "core", "nft",
 const PUBLISHED: [&str; 9] = [
     "membership::source",
     "overlay::report",
-    "overlay::plan",
+    "overlay::plan::peers",
     "overlay::underlay",
     "fast_path::maps",
     "cni",

@@ -89,13 +89,14 @@ pub(super) fn for_this_host(routes: Router) -> Router {
 }
 
 async fn check_host(request: Request, next: Next) -> Response {
-    match is_this_host(request.headers()) {
-        true => next.run(request).await,
-        false => (
+    if is_this_host(request.headers()) {
+        next.run(request).await
+    } else {
+        (
             StatusCode::MISDIRECTED_REQUEST,
             "use an IP address of this host or \"localhost\" as its name\n",
         )
-            .into_response(),
+            .into_response()
     }
 }
 

@@ -180,9 +180,10 @@ impl Test {
             other,
             ..
         } = self.addresses;
-        let current = match self.is_current_reachable() {
-            true => [None; 2],
-            false => [Some(overlay), Some(endpoint)],
+        let current = if self.is_current_reachable() {
+            [None; 2]
+        } else {
+            [Some(overlay), Some(endpoint)]
         };
         let other = other.filter(|other| !self.replied.contains(other));
         current.into_iter().flatten().chain(other)

@@ -446,9 +446,10 @@ impl PeerProbe {
             None => self.address,
         };
         let small_size = headers(address) + SMALL_PAYLOAD;
-        let size = match is_small || self.is_underlay_probe {
-            true => small_size,
-            false => self.target_mtu.max(small_size),
+        let size = if is_small || self.is_underlay_probe {
+            small_size
+        } else {
+            self.target_mtu.max(small_size)
         };
         self.last_sent = Some((now, size));
         (address, payload(REQUEST_MAGIC, id, address, size))
@@ -459,9 +460,10 @@ impl PeerProbe {
         if size >= self.target_mtu {
             self.large_lost = 0;
         }
-        self.mtu = match self.is_mtu_too_small() {
-            true => Some(size),
-            false => self.mtu.max(Some(size)),
+        self.mtu = if self.is_mtu_too_small() {
+            Some(size)
+        } else {
+            self.mtu.max(Some(size))
         };
     }
 
@@ -487,9 +489,10 @@ impl PeerProbe {
         };
         let before = state(self);
         self.has_underlay_reply &= !has_reply;
-        self.direct_lost = match self.has_underlay_reply {
-            true => self.direct_lost + 1,
-            false => 0,
+        self.direct_lost = if self.has_underlay_reply {
+            self.direct_lost + 1
+        } else {
+            0
         };
         let is_large = self
             .last_sent

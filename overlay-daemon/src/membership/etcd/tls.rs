@@ -39,9 +39,10 @@ pub(super) fn client_config(config: &Config) -> Result<ClientConfig, Problem> {
 fn certificates(key: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, Problem> {
     let certificates = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
     let certificates: Vec<_> = certificates.map_err(|error| invalid(key, file, error))?;
-    match certificates.is_empty() {
-        true => Err(invalid(key, file, "the file contains no certificate")),
-        false => Ok(certificates),
+    if certificates.is_empty() {
+        Err(invalid(key, file, "the file contains no certificate"))
+    } else {
+        Ok(certificates)
     }
 }
 

@@ -79,11 +79,12 @@ fn unknown_key(gossip: &Gossip, from: IpAddr) -> Warning {
 /// does not change continuously.
 fn clock_difference(name: &str, ahead: Duration, is_own: bool) -> Warning {
     let minutes = ahead.as_secs().div_ceil(60);
-    let text = match is_own {
-        true => format!("this node's clock was set back by {minutes} minutes or more"),
-        false => format!(
+    let text = if is_own {
+        format!("this node's clock was set back by {minutes} minutes or more")
+    } else {
+        format!(
             "{name}'s clock is ahead of this node's by {minutes} minutes, or was when its daemon started"
-        ),
+        )
     };
     Warning {
         about: About::Clock,

@@ -170,9 +170,10 @@ fn a_slow_direct_path_is_not_filtered() {
     for step in 0..24 {
         let now = start + 2 * step * Duration::from_secs(1);
         let (address, datagram) = table.next_probe(now).expect("a probe");
-        let delay = match address == underlay {
-            true => STEP,
-            false => REPLY_TIMEOUT + STEP,
+        let delay = if address == underlay {
+            STEP
+        } else {
+            REPLY_TIMEOUT + STEP
         };
         assert!(table.next_probe(now + delay).is_none());
         table.record_reply(id_of(&datagram), now + delay);

@@ -10,7 +10,9 @@ async fn restarted(age: i64) -> (tempfile::TempDir, Ownership) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("etcd.json");
     let mut first = Ownership::load(path.clone(), QUARANTINE).await.unwrap();
-    first.confirm(vec!["10.32.1.0/24".parse().unwrap()], boot_time());
+    first
+        .confirm(vec!["10.32.1.0/24".parse().unwrap()], boot_time())
+        .await;
     assert!(first.is_valid());
     let confirmed = first.stored.confirmed.checked_add_signed(-age).unwrap();
     let stored = Content {
