@@ -242,7 +242,7 @@ impl UsedChain {
         cluster: &Cluster,
         output: &mut Output,
     ) -> Chain {
-        let (mut rules, mut pending) = (Vec::new(), Vec::new());
+        let (mut rules, mut deferred) = (Vec::new(), Vec::new());
         let mut used = Vec::new();
         let mut acquire = |definition: &Arc<Definition>| {
             used.push(definition.clone());
@@ -269,6 +269,22 @@ impl UsedChain {
                     Action::Pass => next.clone(),
                 };
                 let ports = self.class.ports_of(rule);
+                let pending = unlisted.and_then(|unlisted| {
+                    let ports = pending_ports(rule, ports.as_ref())?;
+                    Some(new_rule(
+                        peer_of(unlisted, &mut acquire),
+                        ports,
+                        Verdict::Pending,
+                    ))
+                });
+                // The rules of NetworkPolicies only allow, so those with a final result can go first. In other tiers, the order matters.
+                let rules = if is_isolating && pending.is_some() {
+                    &mut deferred
+                } else {
+                    &mut rules
+                };
+                // It precedes the sets, because the address of a listed pod can belong to a newer one that is still missing.
+                rules.extend(pending);
                 if let Some(ports) = &ports {
                     for peer in &rule.peers {
                         let peer = peer.as_ref().map(|peer| peer_of(peer, &mut acquire));
@@ -283,22 +299,9 @@ impl UsedChain {
                     let ports = Ports::Services(acquire(services));
                     rules.push(new_rule(Peer::Any, ports, verdict.clone()));
                 }
-                if let Some(unlisted) = unlisted
-                    && let Some(ports) = pending_ports(rule, ports)
-                {
-                    pending.push(new_rule(
-                        peer_of(unlisted, &mut acquire),
-                        ports,
-                        Verdict::Pending,
-                    ));
-                }
-                // The rules of NetworkPolicies only allow, so any later match is final. In the other tiers, the order matters.
-                if !is_isolating {
-                    rules.append(&mut pending);
-                }
             }
         }
-        rules.append(&mut pending);
+        rules.append(&mut deferred);
         self.sets = used;
         let policies = self.policies.iter();
         Chain {
@@ -310,9 +313,9 @@ impl UsedChain {
 }
 
 /// The ports on which the rule may match an unlisted pod. `ports` are its numeric ones.
-fn pending_ports(rule: &PolicyRule, ports: Option<Ports>) -> Option<Ports> {
+fn pending_ports(rule: &PolicyRule, ports: Option<&Ports>) -> Option<Ports> {
     if rule.services().is_empty() {
-        ports.filter(|_| rule.selects_pods())
+        ports.filter(|_| rule.selects_pods()).cloned()
     } else {
         // The pod can give the name to any port.
         Some(Ports::All)

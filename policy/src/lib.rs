@@ -12,7 +12,7 @@
 //!   which continues with that of the next tier.
 //! - When a pod changes, an index by label finds the selectors that may select it, so the cost depends on the sets that the
 //!   pod belongs to. A policy affects only the classes that it isolates, a namespace only the sets that select it.
-//! - While pods of other nodes are missing ([`UnlistedPods`]), each rule that selects pods has a second one with the verdict
+//! - While pods of other nodes are missing ([`UnlistedPods`]), each rule that selects pods follows one with the verdict
 //!   [`Verdict::Pending`] for their address range. All other verdicts are the same as with the complete list.
 //!
 //! # Layout

@@ -132,7 +132,7 @@ fn only_connections_that_depend_on_an_unlisted_pod_are_pending() {
         {"from": [{"ipBlock": {"cidr": "10.0.7.0/24"}}]},
     ]}));
     let server: IpAddr = "10.0.0.1".parse().unwrap();
-    compiler.set_pod(Pod {
+    let local = Pod {
         uid: "server".into(),
         namespace: "x".into(),
         name: "server".into(),
@@ -143,7 +143,15 @@ fn only_connections_that_depend_on_an_unlisted_pod_are_pending() {
         has_ended: false,
         created: 0,
         ports: Default::default(),
+    };
+    // A newer pod that is not listed yet can have taken its address.
+    compiler.set_pod(Pod {
+        uid: "listed".into(),
+        addresses: vec!["10.0.1.3".parse().unwrap()],
+        is_local: false,
+        ..local.clone()
     });
+    compiler.set_pod(local);
     mark_incomplete(&mut compiler, &CLUSTER_CIDRS);
     compiler.take_changes();
     let decide = |source: &str, port| {
@@ -156,6 +164,7 @@ fn only_connections_that_depend_on_an_unlisted_pod_are_pending() {
         )
     };
     assert!(matches!(decide("10.0.1.2", 80), Decision::Pending { .. }));
+    assert!(matches!(decide("10.0.1.3", 80), Decision::Pending { .. }));
     assert!(decide("10.0.7.2", 80).is_allowed());
     assert!(decide("10.0.1.2", 81).is_refused());
     assert!(decide("10.0.0.2", 80).is_refused());
