@@ -98,6 +98,10 @@ pub fn cases() -> Vec<Case> {
             api_server::invalid_responses_remove_no_route,
         ),
         case(
+            "api_server::no_proxy_excludes_the_api_server",
+            api_server::no_proxy_excludes_the_api_server,
+        ),
+        case(
             "api_server::5000_updates_per_second_are_applied",
             api_server::five_thousand_updates_per_second_are_applied,
         ),

@@ -36,7 +36,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const LONG_WATCH: [Duration; 2] = [Duration::from_secs(300), Duration::from_secs(600)];
 /// The range of `timeoutSeconds` with HTTP/1.1, where only the end of the watch shows that the connection is alive.
 const SHORT_WATCH: [Duration; 2] = [Duration::from_secs(20), Duration::from_secs(25)];
-/// A watch that ends sooner has not worked. As in client-go.
+/// A watch that ends sooner, without an event, has not worked. As in client-go.
 const MIN_WATCH: Duration = Duration::from_secs(1);
 
 /// The ends of a reflector's channels that its subscriptions use. The reflector ends when all clones are dropped.
@@ -260,6 +260,7 @@ impl Reflector {
     async fn read_events(&mut self, mut lines: Lines, end: Instant) -> Step {
         let mut probation = pin!(sleep(MIN_WATCH));
         let mut has_worked = false;
+        let first_version = self.version.clone();
         let interruption = loop {
             let line = tokio::select! {
                 biased;
@@ -288,9 +289,16 @@ impl Reflector {
                 return Step::List;
             }
         };
+        if self.version != first_version {
+            self.backoff.reset();
+            self.recover();
+        }
         match interruption {
             Interruption::Ended if Instant::now() + MIN_WATCH >= end => return Step::Watch,
-            Interruption::Idle => return Step::Watch,
+            Interruption::Idle => {
+                self.transport.discard_connection();
+                return Step::Watch;
+            }
             Interruption::Broken(_) if !has_worked => {
                 self.fail(self.action("watch").unreachable(interruption));
             }

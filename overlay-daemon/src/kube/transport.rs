@@ -79,6 +79,11 @@ impl Transport {
         self.connections.is_multiplexed()
     }
 
+    /// Makes the next request open a new connection.
+    pub fn discard_connection(&self) {
+        self.connections.discard();
+    }
+
     /// The body of the response to a GET.
     pub async fn get(
         &self,
@@ -206,7 +211,7 @@ impl Transport {
 
     /// The connection may be dead, or lead to a server that hangs: the next request opens another.
     fn unanswered(&self, action: Action<'_>, limit: Duration) -> ApiError {
-        self.connections.discard();
+        self.discard_connection();
         action.unreachable(format!("no answer for {} seconds", limit.as_secs()))
     }
 }

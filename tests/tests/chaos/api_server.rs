@@ -122,6 +122,21 @@ fn invalid_responses(nodes: usize) -> Vec<(&'static str, ApiResponse, bool)> {
     ]
 }
 
+/// As for kubectl, a proxy of the host's services is not used for the networks in `NO_PROXY`.
+pub fn no_proxy_excludes_the_api_server() -> Result {
+    let fabric = Fabric::new()?;
+    fabric.switch(1)?;
+    let nodes = ApiResponse::Nodes(valid_nodes(1));
+    let (api_server, mut member) = FakeApiServer::with_member(&fabric, "node-0", 11, nodes)?;
+    member.start_by(&[
+        "env",
+        "HTTP_PROXY=http://192.0.1.1:3128",
+        "HTTPS_PROXY=not a URL",
+        "NO_PROXY=example.com,192.0.1.0/24",
+    ])?;
+    wait_for_watch(&api_server, &member)
+}
+
 /// The endpoints of 200 Nodes change, 5,000 times per second in total. The daemon combines the updates into few passes.
 pub fn five_thousand_updates_per_second_are_applied() -> Result {
     const NODES: usize = 200;

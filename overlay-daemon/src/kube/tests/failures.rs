@@ -58,6 +58,22 @@ async fn watches_that_fail_at_once_back_off_although_lists_succeed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn short_watches_with_events_do_not_back_off() {
+    let (mut server, client) = Server::http1();
+    let _recorder = Recorder::of(client.subscribe::<Pod>());
+    let start = Instant::now();
+    for version in 10..20 {
+        server.list().await.items(version, &[]);
+        server
+            .watch(version)
+            .await
+            .open()
+            .event("ADDED", &pod("a", version + 1));
+    }
+    assert!(start.elapsed() < 10 * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
 async fn retry_after_is_honoured_and_the_list_continues_at_its_page() {
     let (mut server, client) = Server::http1();
     let mut subscription = client.subscribe::<Pod>();

@@ -84,3 +84,12 @@ async fn an_unanswered_patch_fails() {
         "API server: cannot patch pods/status: no answer for 15 seconds"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_http2_watch_that_the_server_never_ends_moves_to_a_new_connection() {
+    let (mut server, client) = Server::http2();
+    let _recorder = Recorder::of(client.subscribe::<Pod>());
+    server.list().await.items(10, &[]);
+    let _watch = server.watch(10).await.open();
+    assert_eq!(server.watch(10).await.connection, 1);
+}
