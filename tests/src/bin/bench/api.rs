@@ -3,7 +3,6 @@ mod objects;
 mod session;
 
 use std::fs;
-use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
@@ -14,14 +13,13 @@ use lab::{Fabric, Result, find, inspect};
 
 use self::session::Session;
 use crate::progress;
+use crate::release::{self, RELEASE};
 use crate::row::{Findings, Row};
 
 /// The default of the environment variable `API_PODS`.
 const PODS: usize = 10_000;
 /// The number of connections that create pods.
 const WRITERS: usize = 8;
-/// The directory with the `heddle` of the previous release.
-const BEFORE: &str = "HEDDLE_BEFORE";
 const SOCKET: &str = "/run/bench-api.sock";
 /// The daemon has received everything if it is ready and nothing arrives for this time.
 const QUIET: Duration = Duration::from_secs(2);
@@ -37,14 +35,7 @@ pub fn run() -> Result<Findings> {
             .push(format!("the load on the API server: {missing}"));
         return Ok(findings);
     }
-    let previous = std::env::var_os(BEFORE)
-        .map(|directory| find::workspace().join(directory).join("heddle"))
-        .filter(|program| program.is_file());
-    if previous.is_none() {
-        findings.skipped.push(format!(
-            "the API traffic of the previous release: {BEFORE} has no heddle"
-        ));
-    }
+    let released = release::program("api", &mut findings)?;
     let pods = std::env::var("API_PODS")
         .map_or(Ok(PODS), |count| count.parse())
         .context("API_PODS")?;
@@ -78,7 +69,7 @@ pub fn run() -> Result<Findings> {
 
     let mut session = connect()?;
     let mut host = 20;
-    let mut measure = |program: Option<&Path>| -> Result<f64> {
+    let mut measure = |program: Option<&[u8]>| -> Result<f64> {
         host += 1;
         let name = format!("node{host}");
         session.create("/api/v1/nodes", &objects::node(&name, host))?;
@@ -102,8 +93,8 @@ pub fn run() -> Result<Findings> {
         }
         let what = format!("{pods} pods on other nodes, {what}: received from the API server");
         let row = Row::new(format!("api.{id}"), what, "kB", measure(None)?);
-        findings.rows.push(match &previous {
-            Some(program) => row.peer("previous release", measure(Some(program))?),
+        findings.rows.push(match &released {
+            Some(program) => row.peer(RELEASE, measure(Some(program))?),
             None => row,
         });
     }
@@ -126,7 +117,7 @@ fn received_kilobytes(
     control_plane: &ControlPlane,
     name: &str,
     host: u8,
-    program: Option<&Path>,
+    program: Option<&[u8]>,
 ) -> Result<f64> {
     let config = "membership = \"kubernetes\"\nkubeconfig = \"/etc/heddle/kubeconfig\"\nnetwork_policy = true";
     let mut member = Member::new(fabric, name, 1, host, config)?;
@@ -139,7 +130,7 @@ fn received_kilobytes(
         fs::write("/etc/heddle/ca.crt", authority)
     })?;
     if let Some(program) = program {
-        member.replace_program(&fs::read(program)?)?;
+        member.replace_program(program)?;
     }
     let before = received_bytes(&member)?;
     member.start()?;
