@@ -86,11 +86,14 @@ impl ManagedTable for KernelTable {
 
     fn verify(&mut self, fill: impl FnOnce(&mut Transaction)) -> netlink::Result<bool> {
         let table = self.expected.table;
-        let mut wanted = Fingerprint::default();
-        wanted.apply(&replacement(table, fill));
         let mut written = self.expected.lock();
         written.begin_write();
-        let is_equal = self.handle.fingerprint(table)? == wanted;
+        let (found, mut wanted) = (self.handle.fingerprint(table)?, Fingerprint::default());
+        if found == Fingerprint::default() {
+            return Ok(false);
+        }
+        wanted.apply(&replacement(table, fill));
+        let is_equal = found == wanted;
         written.fingerprint = is_equal.then_some(wanted);
         Ok(is_equal)
     }
