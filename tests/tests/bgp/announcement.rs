@@ -129,15 +129,9 @@ pub fn routes_are_withdrawn_only_without_pod_traffic() -> Result {
     let changes = monitor(cluster.fabric.space(), "ip monitor route")?;
     let member = &cluster.members[1];
     let node = member.node.space();
-    sh(
-        node,
-        "mv /etc/cni/net.d /etc/cni/moved && touch /etc/cni/net.d",
-    )?;
+    sh(node, "mount -t tmpfs -o ro none /etc/cni/net.d")?;
     member.wait_for("the missing conflist", |status| status["ready"] == false)?;
-    sh(
-        node,
-        "rm /etc/cni/net.d && mv /etc/cni/moved /etc/cni/net.d",
-    )?;
+    sh(node, "umount -l /etc/cni/net.d")?;
     member.wait_ready(2)?;
     let changes = changes.log()?;
     ensure!(!changes.contains("Deleted"), "{changes}");
