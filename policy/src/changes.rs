@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use crate::elements::Elements;
 use crate::names::{ChainName, SetName};
+use crate::rules::{RuleSet, Verdict};
 
 /// The difference between two rule sets. Sets, chains and entries that were changed and restored are not part of it.
 ///
@@ -54,13 +55,20 @@ pub struct EntryChanges {
 }
 
 impl Changes {
-    /// Whether an existing connection may have become forbidden, or the pod at one of its ends may have ended.
-    pub fn may_end_connections(&self) -> bool {
-        let mut elements = self.elements.values();
+    /// Whether an existing connection may have become forbidden, or the pod at one of its ends may have ended. `rules` is the new rule
+    /// set.
+    pub fn may_end_connections(&self, rules: &RuleSet) -> bool {
+        let elements = || self.elements.values();
+        // A larger set allows more, except in a rule of a ClusterNetworkPolicy that denies or passes.
+        let has_other_verdicts = || {
+            let mut all = rules.chains.values().flat_map(|chain| &chain.rules);
+            all.any(|rule| rule.verdict != Verdict::Allow)
+        };
         let mut isolated = self.ingress.added.keys().chain(self.egress.added.keys());
         !self.removed_known.is_empty()
             || !self.replaced_chains.is_empty()
-            || elements.any(|changes| !changes.removed.is_empty())
+            || elements().any(|changes| !changes.removed.is_empty())
+            || (elements().any(|changes| !changes.added.is_empty()) && has_other_verdicts())
             // A new pod has no connections yet.
             || isolated.any(|address| !self.added_known.contains(address))
     }

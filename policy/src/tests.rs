@@ -9,6 +9,7 @@ mod impossible;
 mod mirror;
 mod oracle;
 mod properties;
+mod revocation;
 mod semantics;
 mod sharing;
 mod truth_tables;

@@ -58,7 +58,7 @@ impl Connections {
     /// Must be called after each committed change of the rules; `changes` is `None` if the whole table was replaced.
     pub fn end_refused(&mut self, changes: Option<&Changes>, rules: &RuleSet) {
         if let Some(changes) = changes {
-            if !changes.may_end_connections() {
+            if !changes.may_end_connections(rules) {
                 return;
             }
             self.ended.extend(&changes.removed_known);

@@ -170,5 +170,9 @@ fn only_connections_that_depend_on_an_unlisted_pod_are_pending() {
     assert!(decide("10.0.0.2", 80).is_refused());
     assert!(decide("192.0.2.1", 80).is_refused());
     compiler.set_unlisted_pods(None);
-    assert!(compiler.take_changes().may_end_connections());
+    assert!(
+        compiler
+            .take_changes()
+            .may_end_connections(compiler.rules())
+    );
 }

@@ -29,7 +29,7 @@ struct FakeHost(Arc<Mutex<Vec<RuleSet>>>);
 
 impl Host for FakeHost {
     fn end_refused(&mut self, changes: Option<&Changes>, rules: &RuleSet) {
-        if changes.is_none_or(Changes::may_end_connections) {
+        if changes.is_none_or(|changes| changes.may_end_connections(rules)) {
             self.0.lock().unwrap().push(rules.clone());
         }
     }
