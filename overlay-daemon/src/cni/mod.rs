@@ -15,7 +15,7 @@ use axum::{Json, Router, extract};
 
 use self::plugin_calls::CallDurations;
 use self::status_file::StatusFile;
-use self::writer::{ConflistState, FileWriter};
+use self::writer::ConflistState;
 use crate::config::Config;
 use crate::core::conditions::{Conditions, Impact};
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
@@ -31,7 +31,7 @@ impl Feature for Cni {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let (config, state) = (context.config.clone(), context.state.clone());
         context.track::<ConflistState>();
-        context.spawn_endless(FileWriter::new(&config, state.clone()).run());
+        context.spawn_endless(writer::run(config.clone(), state.clone()));
         context.spawn_endless(plugin_calls::run(config, state.shared()));
         Ok(())
     }

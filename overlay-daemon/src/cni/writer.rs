@@ -3,18 +3,21 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use ipnetwork::IpNetwork;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use super::conflist::Conflist;
 use super::status_file::StatusFile;
-use crate::config::Config;
+use crate::config::{Config, FastPath};
 use crate::core::events::{EventDetails, EventKind};
 use crate::core::health::{Health, Verdict};
 use crate::core::{State, publish};
+use crate::fast_path::Availability;
 use crate::membership::Membership;
 use crate::model::{Problem, Severity};
 use crate::overlay::Report;
+use crate::overlay::underlay::Underlay;
 use crate::system::ticks;
 
 /// The interval at which the files are checked without another reason.
@@ -38,7 +41,30 @@ impl Default for ConflistState {
     }
 }
 
-pub(super) struct FileWriter {
+/// What the conflist depends on, besides the configuration.
+#[derive(PartialEq, Eq)]
+struct ConflistInputs {
+    is_known: bool,
+    may_assign_addresses: bool,
+    cidrs: Vec<IpNetwork>,
+    /// `None` until the kernel has the objects for `cidrs`.
+    mtu: Option<u32>,
+}
+
+/// Starts when it is known whether the conflist has to prepare pods for the fast path.
+pub(super) async fn run(mut config: Config, state: State) -> Infallible {
+    let mut fast_path = state.watch::<Availability>();
+    let known = fast_path.wait_for(|availability| *availability != Availability::Unknown);
+    if known
+        .await
+        .is_ok_and(|availability| *availability == Availability::Off)
+    {
+        config.fast_path = FastPath::Off;
+    }
+    FileWriter::new(&config, state).run().await
+}
+
+struct FileWriter {
     state: State,
     membership: watch::Receiver<Membership>,
     report: watch::Receiver<Report>,
@@ -50,7 +76,7 @@ pub(super) struct FileWriter {
 }
 
 impl FileWriter {
-    pub fn new(config: &Config, state: State) -> Self {
+    fn new(config: &Config, state: State) -> Self {
         Self {
             membership: state.watch(),
             report: state.watch(),
@@ -62,17 +88,23 @@ impl FileWriter {
         }
     }
 
-    pub async fn run(mut self) -> Infallible {
+    async fn run(mut self) -> Infallible {
         let mut interval = ticks::every(CHECK_INTERVAL);
+        let mut previous = None;
         loop {
             tokio::select! {
                 Ok(()) = self.membership.changed() => {}
                 Ok(()) = self.report.changed() => {}
-                Ok(()) = self.health.changed() => {}
-                _ = interval.tick() => {}
+                Ok(()) = self.health.changed() => self.update_status_file(),
+                _ = interval.tick() => previous = None,
             }
-            let is_determined = self.membership.borrow_and_update().is_known;
-            let path = self.update_conflist().await;
+            // Most changes concern peers, and must reach the kernel without waiting for these files.
+            let inputs = self.inputs();
+            if previous.as_ref() == Some(&inputs) {
+                continue;
+            }
+            let path = self.update_conflist(&inputs).await;
+            let is_determined = inputs.is_known;
             // No other task runs between these steps, so the plugin never reports an older state than the API.
             publish(
                 &self.state.output(),
@@ -83,17 +115,34 @@ impl FileWriter {
             );
             self.state.update_health();
             self.update_status_file();
+            previous = Some(inputs);
+        }
+    }
+
+    fn inputs(&mut self) -> ConflistInputs {
+        let (membership, report) = (
+            self.membership.borrow_and_update(),
+            self.report.borrow_and_update(),
+        );
+        let is_programmed = report.problems.is_empty()
+            && report.programmed_cidrs.as_ref() == Some(&membership.own_cidrs);
+        let underlay = report.underlay.as_ref().filter(|_| is_programmed);
+        ConflistInputs {
+            is_known: membership.is_known,
+            may_assign_addresses: membership.may_assign_addresses,
+            cidrs: membership.own_cidrs.clone(),
+            mtu: underlay.map(Underlay::overlay_mtu),
         }
     }
 
     /// Writes, keeps or disables the conflist. Returns its path, or why there is none.
-    async fn update_conflist(&mut self) -> Result<String, Problem> {
+    async fn update_conflist(&self, inputs: &ConflistInputs) -> Result<String, Problem> {
         let path = self.conflist.path().display().to_string();
-        let cidrs = self.membership.borrow().own_cidrs.clone();
+        let cidrs = inputs.cidrs.clone();
         if cidrs.is_empty() {
             return missing("not written yet: this node has no pod CIDR");
         }
-        if !self.membership.borrow().may_assign_addresses {
+        if !inputs.may_assign_addresses {
             let cause = "disabled: this node must not allocate addresses";
             if self.conflist.disable()? {
                 let remedy = "`heddle status` shows the problem of its claim; the conflist is enabled again when it is solved";
@@ -101,14 +150,7 @@ impl FileWriter {
             }
             return missing(cause);
         }
-        let mtu = {
-            let report = self.report.borrow_and_update();
-            let is_programmed =
-                report.problems.is_empty() && report.programmed_cidrs.as_ref() == Some(&cidrs);
-            let underlay = report.underlay.as_ref().filter(|_| is_programmed);
-            underlay.map(|underlay| underlay.overlay_mtu())
-        };
-        match mtu {
+        match inputs.mtu {
             Some(mtu) if !self.conflist.is_current(&cidrs, mtu) => {
                 let conflist = self.conflist.clone();
                 spawn_blocking(move || conflist.write(&cidrs, mtu))

@@ -16,6 +16,7 @@ mod programs;
 use std::thread;
 
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use self::connections::Connections;
@@ -27,16 +28,28 @@ use crate::core::{Context, Error, Feature, Metrics, State};
 use crate::model::Problem;
 use crate::status::{FastPathState, Status};
 
-/// The entry point. Its output is `None` if the configuration disables the fast path.
+/// The entry point. Its outputs are the [`Availability`] and the [`RecordedPaths`].
 #[derive(Debug)]
 pub struct FastPathFeature;
 
 impl Feature for FastPathFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
-        if context.config.fast_path != FastPath::Off {
-            let publisher = Publisher(context.state.output());
-            start(&mut context.config, &context.state.shared(), publisher)?;
+        let (config, state) = (context.config.clone(), context.state.clone());
+        if config.fast_path == FastPath::Off {
+            state.output().send_replace(Availability::Off);
+            return Ok(());
         }
+        // The verifier takes longer than the rest of the start, and the overlay does not depend on it.
+        let loading = spawn_blocking(move || {
+            let availability = start(&config, &state.shared(), Publisher(state.output()))?;
+            state.output().send_replace(availability);
+            Ok(())
+        });
+        context.spawn(async {
+            loading
+                .await
+                .map_err(|panic| Problem::new("fast path", panic))?
+        });
         Ok(())
     }
 
@@ -56,8 +69,24 @@ impl Feature for FastPathFeature {
     }
 }
 
-/// Starts the threads. The programs record paths in `paths`. If the kernel does not allow the fast path, it is disabled in `config`.
-fn start(config: &mut Config, paths: &RecordedPaths, publisher: Publisher) -> Result<(), Problem> {
+/// Whether the links of new pods have to be prepared for the fast path.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Availability {
+    /// The programs are being loaded.
+    #[default]
+    Unknown,
+    /// They are loaded.
+    On,
+    /// The configuration or the kernel does not allow them.
+    Off,
+}
+
+/// Starts the threads. The programs record paths in `paths`.
+fn start(
+    config: &Config,
+    paths: &RecordedPaths,
+    publisher: Publisher,
+) -> Result<Availability, Problem> {
     let (programs, reports) = match Programs::load(&config.cluster_cidrs, paths) {
         Ok(loaded) => loaded,
         Err(problem) => {
@@ -65,9 +94,8 @@ fn start(config: &mut Config, paths: &RecordedPaths, publisher: Publisher) -> Re
                 FastPath::Auto => info!(problem = problem.cause, "the fast path is not available"),
                 _ => warn!(problem = problem.cause, "the fast path is not available"),
             }
-            config.fast_path = FastPath::Off;
             publisher.update(|state| state.problem = Some(problem.cause));
-            return Ok(());
+            return Ok(Availability::Off);
         }
     };
     let failed = |cause: &dyn std::fmt::Display| {
@@ -85,7 +113,7 @@ fn start(config: &mut Config, paths: &RecordedPaths, publisher: Publisher) -> Re
     named("fast-path-conns")
         .spawn(move || connections.run())
         .map_err(|error| failed(&error))?;
-    Ok(())
+    Ok(Availability::On)
 }
 
 /// Each thread updates its own fields of the state.

@@ -13,18 +13,20 @@ use ipam::Owner;
 use ipnetwork::IpNetwork;
 use netlink::nft::{self, Element, Key};
 use netlink::{conntrack, sysctl};
-use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
-use crate::config::Config;
+use crate::core::Context;
 use crate::model::names::TABLE;
 use crate::model::{Problem, node_addresses};
 use crate::overlay::Report;
 use crate::overlay::firewall::limits::{self, BLOCK_TIMEOUT, POD_CONNECTIONS, blocked_set};
 use crate::system::leases::leases;
+use crate::system::ticks;
 
 const TABLE_SIZE: &str = "net/netfilter/nf_conntrack_count";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// While the table is small, the thread sleeps, and a task reads the size at a time when the daemon wakes up anyway.
+const WAKE_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a count, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 9;
 /// The upper bound of that pause, and the age at which blocks are renewed. Both together are below [`BLOCK_TIMEOUT`].
@@ -38,7 +40,8 @@ const MAX_ADDRESSES: usize = 65_536;
 ///
 /// # Errors
 /// If the thread cannot be created.
-pub fn start(config: &Config, report: watch::Receiver<Report>) -> Result<(), Problem> {
+pub fn start(context: &mut Context) -> Result<(), Problem> {
+    let (config, report) = (&context.config, context.state.watch::<Report>());
     let Some(limit) = limits::connection_limit(config) else {
         return Ok(());
     };
@@ -52,7 +55,11 @@ pub fn start(config: &Config, report: watch::Receiver<Report>) -> Result<(), Pro
     let run = move || {
         let mut has_failed = false;
         while report.has_changed().is_ok() {
-            thread::sleep(POLL_INTERVAL);
+            if is_near(limiter.limit) || limiter.has_blocked() {
+                thread::sleep(POLL_INTERVAL);
+            } else {
+                thread::park();
+            }
             let Some(cidrs) = report.borrow().programmed_cidrs.clone() else {
                 continue;
             };
@@ -67,7 +74,28 @@ pub fn start(config: &Config, report: watch::Receiver<Report>) -> Result<(), Pro
     };
     let thread = thread::Builder::new().name("connections".into()).spawn(run);
     let failed = |error| Problem::new("connection limit", format!("cannot start: {error}"));
-    thread.map(drop).map_err(failed)
+    let thread = thread.map_err(failed)?;
+    context.spawn_endless(async move {
+        let mut interval = ticks::every(WAKE_INTERVAL);
+        loop {
+            interval.tick().await;
+            if is_near(limit.into()) {
+                thread.thread().unpark();
+            }
+        }
+    });
+    Ok(())
+}
+
+/// The number of conntrack entries. The file is missing until the kernel tracks connections.
+fn table_size() -> u64 {
+    let size = sysctl::get(TABLE_SIZE).ok();
+    size.and_then(|size| size.parse().ok()).unwrap_or(0)
+}
+
+/// Whether a pod could reach the limit soon.
+fn is_near(limit: u64) -> bool {
+    table_size() >= limit / 2
 }
 
 struct Limiter {
@@ -102,14 +130,13 @@ impl Count {
 }
 
 impl Limiter {
+    fn has_blocked(&self) -> bool {
+        self.last.is_some_and(|last| last.most >= self.limit)
+    }
+
     fn poll(&mut self, cidrs: &[IpNetwork]) -> netlink::Result<()> {
-        // The file is missing until the kernel tracks connections.
-        let size: u64 = sysctl::get(TABLE_SIZE)
-            .ok()
-            .and_then(|size| size.parse().ok())
-            .unwrap_or(0);
-        let has_blocked = self.last.is_some_and(|last| last.most >= self.limit);
-        if size < self.limit && !has_blocked {
+        let size = table_size();
+        if size < self.limit && !self.has_blocked() {
             return Ok(());
         }
         let (nft, conntrack) = match &mut self.sockets {

@@ -46,7 +46,7 @@ impl Feature for Overlay {
         wireguard::start(context)?;
         let (config, state) = (context.config.clone(), context.state.clone());
         let reconciler = Reconciler::start(config.clone(), &state)?;
-        connection_limit::start(&config, state.watch())?;
+        connection_limit::start(context)?;
         context.track::<Report>();
         context.spawn_endless(coordinator::run(config, state, reconciler));
         Ok(())

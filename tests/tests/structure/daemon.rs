@@ -9,11 +9,12 @@ use crate::{expect_none, modules};
 const SHARED: [&str; 7] = ["model", "system", "config", "status", "core", "nft", "kube"];
 
 /// The modules with the outputs of a feature and their types, which other features may use.
-const PUBLISHED: [&str; 9] = [
+const PUBLISHED: [&str; 10] = [
     "membership::source",
     "overlay::report",
     "overlay::plan::peers",
     "overlay::underlay",
+    "fast_path",
     "fast_path::maps",
     "cni",
     "cni::conflist",

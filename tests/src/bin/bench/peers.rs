@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use lab::overlay::Member;
-use lab::{Daemon, Fabric, Node, Result, wait};
+use lab::{Daemon, Fabric, Node, Result};
 use netlink::link::{Vxlan, VxlanInfo};
 use netlink::{FdbEntry, Handle, Mac, Neighbour, Request, Route, RouteFilter};
 
@@ -18,6 +18,7 @@ use crate::row::{Findings, Line, Plot, Row};
 const SIZES: [u16; 4] = [100, 1_000, 5_000, 10_000];
 pub const IDLE: u16 = 1_000;
 const IDLE_FOR: Duration = Duration::from_secs(10);
+const MIN_PAUSE: Duration = Duration::from_millis(1);
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// With WireGuard, the time that flanneld needs for a peer grows with the number of peers.
 const PROGRAMMING_TIMEOUT: Duration = Duration::from_secs(900);
@@ -187,9 +188,11 @@ impl Large {
         self.member.stop(true)?;
         let start = Instant::now();
         self.member.start()?;
-        let status = self.member.wait_for("the first pass", |status| {
+        let status = poll(TIMEOUT, || {
+            let status = self.member.status()?;
             let peers = status["peers"].as_object().map_or(0, serde_json::Map::len);
-            peers == usize::from(self.size)
+            ensure!(peers == usize::from(self.size), "{peers} peers");
+            Ok(status)
         })?;
         let took = start.elapsed();
         Ok((took, status["writes"].as_f64().context("writes")?))
@@ -203,7 +206,7 @@ impl Large {
         let device = index(&self.member.node, DEVICE)?;
         self.member.node.run(|| {
             let mut handle = Handle::new()?;
-            wait::until(TIMEOUT, "the FDB", || {
+            poll(TIMEOUT, || {
                 let rows = handle.fdb(device)?.into_iter().filter(moved).count();
                 ensure!(rows == self.moved.len(), "{rows} rows");
                 Ok(())
@@ -263,12 +266,24 @@ pub fn wait_for_routes(
 ) -> Result {
     node.run(|| {
         let mut handle = Handle::new()?;
-        wait::until(PROGRAMMING_TIMEOUT, "all routes", || {
+        poll(PROGRAMMING_TIMEOUT, || {
             let routes = count(&mut handle)?;
             ensure!(routes == usize::from(size), "{routes} routes");
             Ok(())
         })
     })
+}
+
+/// Repeats an attempt until it succeeds. The pauses are short enough to measure a time, and leave most of a CPU to the daemon.
+fn poll<T>(timeout: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        let start = Instant::now();
+        match attempt() {
+            Err(_) if start < deadline => thread::sleep(MIN_PAUSE.max(2 * start.elapsed())),
+            result => return result,
+        }
+    }
 }
 
 /// The index of a node's link.
