@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use netlink::{Link, nft};
-use overlay_daemon::cni::source_check;
+use overlay_daemon::system::source_check;
 
 use super::result::Hop;
 use super::tracer::{Step, Tracer};

@@ -3,7 +3,6 @@
 mod cleanup;
 pub mod conflist;
 pub(crate) mod plugin_calls;
-pub mod source_check;
 mod status_file;
 mod writer;
 

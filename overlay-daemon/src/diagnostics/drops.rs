@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use netlink::nft;
 
-use crate::cni::source_check;
 use crate::model::Guard;
 use crate::model::names::{DEVICES, TABLE};
+use crate::system::source_check;
 use crate::system::ticks;
 
 /// The counters are read at this interval, and for each request unless the last reading is younger than [`MAX_AGE`].

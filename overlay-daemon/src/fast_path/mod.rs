@@ -15,6 +15,7 @@ mod programs;
 
 use std::thread;
 
+use aya::EbpfLoader;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
@@ -23,7 +24,7 @@ use self::connections::Connections;
 use self::links::Links;
 pub use self::maps::RecordedPaths;
 use self::programs::Programs;
-use crate::config::{Config, FastPath};
+use crate::config::{Config, Encryption, FastPath};
 use crate::core::{Context, Error, Feature, Metrics, State};
 use crate::model::Problem;
 use crate::status::{FastPathState, Status};
@@ -35,20 +36,18 @@ pub struct FastPathFeature;
 impl Feature for FastPathFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let (config, state) = (context.config.clone(), context.state.clone());
-        if config.fast_path == FastPath::Off {
+        // The programs do not encrypt.
+        if config.fast_path == FastPath::Off || config.encryption != Encryption::Off {
             state.output().send_replace(Availability::Off);
             return Ok(());
         }
+        let loader = programs::loader();
         // The verifier takes longer than the rest of the start, and the overlay does not depend on it.
-        let loading = spawn_blocking(move || {
-            let availability = start(&config, &state.shared(), Publisher(state.output()))?;
-            state.output().send_replace(availability);
+        context.spawn(async move {
+            let availability = state.output();
+            let started = spawn_blocking(move || start(&config, &state, loader)).await;
+            availability.send_replace(started.map_err(|panic| Problem::new("fast path", panic))??);
             Ok(())
-        });
-        context.spawn(async {
-            loading
-                .await
-                .map_err(|panic| Problem::new("fast path", panic))?
         });
         Ok(())
     }
@@ -81,13 +80,14 @@ pub enum Availability {
     Off,
 }
 
-/// Starts the threads. The programs record paths in `paths`.
+/// Loads the programs and starts the threads.
 fn start(
     config: &Config,
-    paths: &RecordedPaths,
-    publisher: Publisher,
+    state: &State,
+    loader: EbpfLoader<'static>,
 ) -> Result<Availability, Problem> {
-    let (programs, reports) = match Programs::load(&config.cluster_cidrs, paths) {
+    let (paths, publisher) = (state.shared::<RecordedPaths>(), Publisher(state.output()));
+    let (programs, reports) = match Programs::load(loader, &config.cluster_cidrs, &paths) {
         Ok(loaded) => loaded,
         Err(problem) => {
             match config.fast_path {
@@ -104,8 +104,8 @@ fn start(
     };
     publisher.0.send_replace(Some(FastPathState::default()));
     let links = Links::new(config, programs, publisher.clone()).map_err(|error| failed(&error))?;
-    let connections = Connections::new(config, reports, paths.clone(), publisher)
-        .map_err(|error| failed(&error))?;
+    let connections =
+        Connections::new(config, reports, paths, publisher).map_err(|error| failed(&error))?;
     let named = |name: &str| thread::Builder::new().name(name.into());
     named("fast-path")
         .spawn(move || links.run())

@@ -9,8 +9,8 @@ use nix::net::if_::if_indextoname;
 use nix::time::ClockId;
 
 use super::maps::{End, Ends, Flow};
-use crate::cni::source_check;
 use crate::model::names::{POLICY_TABLE, TABLE};
+use crate::system::source_check;
 
 /// Their rules treat all packets of a connection alike. The plugins use the same name in each family.
 const OWN_TABLES: [&str; 3] = [TABLE.name, POLICY_TABLE.name, source_check::TABLE.name];

@@ -75,11 +75,13 @@ impl Programs {
     /// # Errors
     /// If the kernel does not support them, or a capability is missing.
     pub fn load(
+        loader: EbpfLoader<'static>,
         cluster_cidrs: &[IpNetwork],
         paths: &RecordedPaths,
     ) -> Result<(Self, RingBuf<MapData>), Problem> {
         let cluster = maps::cluster(cluster_cidrs);
-        let loaded = loader()
+        let mut loader: EbpfLoader = loader;
+        let loaded = loader
             .override_global("cluster", &cluster, true)
             .load(OBJECT);
         let mut loaded = loaded.map_err(|error| load_problem(&error))?;
@@ -189,8 +191,9 @@ pub fn prepare(link: &str) -> Result<(), Problem> {
 }
 
 /// The constructor reads the description of all kernel types, which our programs do not use. That takes 37 MB, which the allocator does not
-/// return to the kernel. It reads nothing if it cannot open the file, hence the limit for open files. No other thread runs yet.
-fn loader<'a>() -> EbpfLoader<'a> {
+/// return to the kernel. It reads nothing if it cannot open the file, hence the limit for open files. That limit applies to the
+/// whole process, so no other thread may run yet.
+pub fn loader() -> EbpfLoader<'static> {
     let limit = getrlimit(Resource::RLIMIT_NOFILE);
     if let Ok((_, hard)) = limit {
         let _ = setrlimit(Resource::RLIMIT_NOFILE, 0, hard);

@@ -1,4 +1,4 @@
-//! What all parts of the daemon need from this host: access to files, clocks, timers, sockets, the leases of pods, and the names of
+//! What all parts of the daemon need from this host: access to files, clocks, timers, sockets, the leases and the source check of pods, and the names of
 //! processes that hold a port.
 
 pub mod access;
@@ -7,4 +7,5 @@ pub mod leases;
 pub mod poll;
 pub mod port_holder;
 pub mod sockets;
+pub mod source_check;
 pub mod ticks;

@@ -9,7 +9,7 @@ use crate::{expect_none, modules};
 const SHARED: [&str; 7] = ["model", "system", "config", "status", "core", "nft", "kube"];
 
 /// The modules with the outputs of a feature and their types, which other features may use.
-const PUBLISHED: [&str; 10] = [
+const PUBLISHED: [&str; 9] = [
     "membership::source",
     "overlay::report",
     "overlay::plan::peers",
@@ -18,7 +18,6 @@ const PUBLISHED: [&str; 10] = [
     "fast_path::maps",
     "cni",
     "cni::conflist",
-    "cni::source_check",
     "diagnostics::probe",
 ];
 

@@ -16,7 +16,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tracing::warn;
 
 use self::keys::RotateKey;
-use crate::config::{Config, Encryption, FastPath, MembershipKind};
+use crate::config::{Config, Encryption, MembershipKind};
 use crate::core::{Cleanup, Context, Error, Metrics, State};
 use crate::model::Problem;
 use crate::status::Status;
@@ -46,8 +46,7 @@ pub(super) fn start(context: &mut Context) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks that the kernel supports WireGuard. Without it, `encryption = "preferred"` is changed to `"off"`. Disables the fast path, which
-/// does not encrypt.
+/// Checks that the kernel supports WireGuard. Without it, `encryption = "preferred"` is changed to `"off"`.
 ///
 /// # Errors
 /// If encryption is required, but not supported.
@@ -55,7 +54,6 @@ fn check_kernel(config: &mut Config) -> Result<(), Problem> {
     if config.encryption == Encryption::Off {
         return Ok(());
     }
-    config.fast_path = FastPath::Off;
     let supported = Handle::new().and_then(|mut handle| handle.supports_link_kind("wireguard"));
     if supported? {
         return Ok(());
