@@ -19,6 +19,8 @@ pub struct Work {
     pub cpu: Duration,
     /// Voluntary context switches of its threads.
     pub wakeups: u64,
+    /// The number of its threads. The work of one that has ended is no longer counted.
+    pub threads: usize,
 }
 
 /// A program that runs in the background, with its output in a log. It is killed when this is dropped, and by the kernel
@@ -121,10 +123,11 @@ impl Daemon {
     pub fn work(&self) -> Result<Work> {
         let mut work = Work {
             cpu: self.childrens_cpu()?,
-            wakeups: 0,
+            ..Work::default()
         };
         for task in fs::read_dir(format!("/proc/{}/task", self.pid))? {
             let task = task?.path();
+            work.threads += 1;
             let text = fs::read_to_string(task.join("schedstat"))?;
             let nanos = text.split(' ').next().unwrap_or_default().parse()?;
             work.cpu += Duration::from_nanos(nanos);

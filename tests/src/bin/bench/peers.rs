@@ -235,9 +235,14 @@ pub struct Idle {
 
 impl Idle {
     pub fn of(daemon: &Daemon) -> Result<Idle> {
-        let before = daemon.work()?;
-        thread::sleep(IDLE_FOR);
-        let after = daemon.work()?;
+        // The threads for blocking calls end some time after the start.
+        let (before, after) = poll(TIMEOUT, || {
+            let before = daemon.work()?;
+            thread::sleep(IDLE_FOR);
+            let after = daemon.work()?;
+            ensure!(before.threads == after.threads, "the threads keep changing");
+            Ok((before, after))
+        })?;
         let seconds = IDLE_FOR.as_secs_f64();
         Ok(Idle {
             core: (after.cpu - before.cpu).as_secs_f64() / seconds * 100.0,
