@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use nix::sys::signal::{Signal, kill};
+use nix::time::clock_getcpuclockid;
 use nix::unistd::Pid;
 
 use crate::{Result, Space, launcher};
@@ -19,7 +20,7 @@ pub struct Work {
     pub cpu: Duration,
     /// Voluntary context switches of its threads.
     pub wakeups: u64,
-    /// The number of its threads. The work of one that has ended is no longer counted.
+    /// The number of its threads. The wake-ups of one that has ended are no longer counted.
     pub threads: usize,
 }
 
@@ -122,15 +123,12 @@ impl Daemon {
     /// The work of all its threads.
     pub fn work(&self) -> Result<Work> {
         let mut work = Work {
-            cpu: self.childrens_cpu()?,
+            cpu: Duration::from(clock_getcpuclockid(self.pid)?.now()?) + self.childrens_cpu()?,
             ..Work::default()
         };
         for task in fs::read_dir(format!("/proc/{}/task", self.pid))? {
             let task = task?.path();
             work.threads += 1;
-            let text = fs::read_to_string(task.join("schedstat"))?;
-            let nanos = text.split(' ').next().unwrap_or_default().parse()?;
-            work.cpu += Duration::from_nanos(nanos);
             let status = fs::read_to_string(task.join("status"))?;
             let mut lines = status.lines();
             let waits = lines.find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));

@@ -3,7 +3,6 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Once;
 
 use cni::files::{self, Durability};
 use cni::identity;
@@ -75,8 +74,6 @@ impl Conflist {
 
     /// Whether the file has the content for these pod CIDRs and this MTU.
     pub(super) fn is_current(&self, pod_cidrs: &[IpNetwork], mtu: u32) -> bool {
-        static PROBE: Once = Once::new();
-        PROBE.call_once(|| self.warn_without_bridge_filter());
         fs::read_to_string(self.path()).is_ok_and(|content| content == self.render(pod_cidrs, mtu))
     }
 
@@ -108,8 +105,8 @@ impl Conflist {
         Ok(())
     }
 
-    /// Runtimes discard the warnings of plugins, so the daemon logs this one.
-    fn warn_without_bridge_filter(&self) {
+    /// Runtimes discard the warnings of plugins, so the daemon logs this one. The probe blocks for an RCU grace period.
+    pub(super) fn warn_without_bridge_filter(&self) {
         if !self.source_check || !matches!(features::has_bridge_filter(), Ok(false)) {
             return;
         }

@@ -90,7 +90,7 @@ impl FileWriter {
 
     async fn run(mut self) -> Infallible {
         let mut interval = ticks::every(CHECK_INTERVAL);
-        let mut previous = None;
+        let (mut previous, mut has_probed) = (None, false);
         loop {
             tokio::select! {
                 Ok(()) = self.membership.changed() => {}
@@ -102,6 +102,10 @@ impl FileWriter {
             let inputs = self.inputs();
             if previous.as_ref() == Some(&inputs) {
                 continue;
+            }
+            if inputs.mtu.is_some() && !std::mem::replace(&mut has_probed, true) {
+                let conflist = self.conflist.clone();
+                spawn_blocking(move || conflist.warn_without_bridge_filter());
             }
             let path = self.update_conflist(&inputs).await;
             let is_determined = inputs.is_known;

@@ -204,7 +204,7 @@ pub fn thousands_of_peers_are_programmed() -> Result {
         let after = daemon.work()?;
         println!(
             "{count} peers: {} wake-ups and {:.0} ms of CPU time per minute",
-            after.wakeups - before.wakeups,
+            after.wakeups.saturating_sub(before.wakeups),
             (after.cpu - before.cpu).as_secs_f64() * 1000.0
         );
     }

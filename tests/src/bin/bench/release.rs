@@ -20,7 +20,7 @@ pub const RELEASE: &str = "322f57a";
 const SIZES: [u16; 3] = [10, IDLE, 5_000];
 const ROUNDS: u8 = 9;
 const PODS: usize = 10_000;
-const ADDS: usize = 200;
+const ADDS: usize = 500;
 /// After its start, a daemon has compared its status and written its cache within this time.
 const SETTLING: Duration = Duration::from_secs(3);
 
