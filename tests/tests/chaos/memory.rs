@@ -73,8 +73,9 @@ impl Scenario {
         let initial = destinations(&self.cluster.members[0])?;
         self.cluster.members[0].stop(false)?;
         self.cluster.members[0].start_by(wrapper)?;
-        limit(&self.cluster.members[0])?;
+        // After the start, because a cgroup also counts the kernel's memory for the fast path.
         self.cluster.members[0].wait_ready(2)?;
+        limit(&self.cluster.members[0])?;
         let new_peers: String = (0..NEW_PEERS).map(nodes_file_entry).collect();
         self.write_nodes_file(&format!("{}{new_peers}", self.initial_nodes_file))?;
         let complete = with_new_peers(&initial);
