@@ -93,11 +93,15 @@ fn kill_at_each_call(
     traced.done()?;
     recover()?;
     let kills = traced.trace.kills(!lab::soak::is_on());
-    let mut reached = 0;
+    let (mut reached, mut shortest) = (0, kills.len());
     for kill in &kills {
         let mut one = || -> Result {
             let reply = prepare()?.fault(kill.clone()).send()?;
-            reached += usize::from(reply.trace.is_killed());
+            if reply.trace.is_killed() {
+                reached += 1;
+            } else {
+                shortest = shortest.min(reply.trace.kills(!lab::soak::is_on()).len());
+            }
             recover().context("the runtime's next call")?;
             testbed.ensure_clean()?;
             testbed.ensure_add_succeeds()
@@ -109,9 +113,9 @@ fn kill_at_each_call(
         traced.trace.names().count(),
         kills.len()
     ));
-    // The number of system calls varies slightly with timing, so a few kills may not be reached.
+    // A call that has to wait for the kernel makes further system calls, which the others do not reach.
     anyhow::ensure!(
-        reached > 0 && reached * 10 >= kills.len() * 9,
+        reached > 0 && reached * 10 >= shortest * 9,
         "{what}: only {reached} of {} kills were made",
         kills.len()
     );
