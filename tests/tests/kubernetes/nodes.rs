@@ -30,13 +30,16 @@ pub fn condition_reports_an_unavailable_network() -> Result {
         };
         let node = cluster.kubernetes.worker("n3").node().space();
         expect_condition("False")?;
-        // The daemon recreates its device at once, so the deletion and the creation of the other one are one batch.
-        let batch =
-            "link delete vxlan.heddle\\nlink add foreign up type vxlan id 1 dstport 8472\\n";
-        let reported = wait::until(TIMEOUT, "foreign VXLAN device", || {
-            sh(node, &format!("printf '{batch}' | ip -batch -"))
-        })
-        .and_then(|_| expect_condition("True"));
+        // A running daemon would create its device again before the other one exists.
+        sh(
+            node,
+            r"daemon=$(ss -Hltnp 'sport = :7948' | sed 's/.*pid=\([0-9]*\).*/\1/')
+              kill -STOP $daemon
+              trap 'kill -CONT $daemon' EXIT
+              ip link delete vxlan.heddle
+              ip link add foreign up type vxlan id 1 dstport 8472",
+        )?;
+        let reported = expect_condition("True");
         sh(node, "ip link delete foreign")?;
         reported?;
         expect_condition("False")?;
