@@ -27,6 +27,7 @@ use self::programs::Programs;
 use crate::config::{Config, Encryption, FastPath};
 use crate::core::{Context, Error, Feature, Metrics, State};
 use crate::model::Problem;
+use crate::overlay::Report;
 use crate::status::{FastPathState, Status};
 
 /// The entry point. Its outputs are the [`Availability`] and the [`RecordedPaths`].
@@ -42,8 +43,10 @@ impl Feature for FastPathFeature {
             return Ok(());
         }
         let loader = programs::loader();
-        // The verifier takes longer than the rest of the start, and the overlay does not depend on it.
         context.spawn(async move {
+            // The verifier needs more CPU time than the rest of the start, so the overlay goes first.
+            let mut report = state.watch::<Report>();
+            drop(report.wait_for(|report| report.passes > 0).await);
             let availability = state.output();
             let started = spawn_blocking(move || start(&config, &state, loader)).await;
             availability.send_replace(started.map_err(|panic| Problem::new("fast path", panic))??);
