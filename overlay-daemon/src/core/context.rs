@@ -19,6 +19,7 @@ use crate::system::ticks;
 
 /// The DaemonSet allows five seconds for the exit, which includes the last write of the caches.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
+const THREAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between a change and the comparison of the status. Changes that are reverted within it cause no event.
 const COMPARISON_DELAY: Duration = Duration::from_secs(1);
 /// With more than 1,000 peers the delay is longer, because a comparison blocks the other tasks for about a microsecond per peer.
@@ -34,6 +35,8 @@ pub struct Context {
     tasks: JoinSet<Result<(), Problem>>,
     /// Signals a change of any tracked output.
     changes: watch::Sender<()>,
+    /// Ends the threads of [`Self::spawn_thread`], each of which holds a receiver.
+    threads: watch::Sender<()>,
 }
 
 impl Context {
@@ -44,6 +47,7 @@ impl Context {
             config,
             tasks: JoinSet::new(),
             changes: watch::Sender::default(),
+            threads: watch::Sender::default(),
         };
         let (state, changes) = (context.state.clone(), context.changes.clone());
         context.spawn_endless(update_health(state.clone(), changes.subscribe()));
@@ -76,18 +80,18 @@ impl Context {
             .enable_all()
             .build()
             .map_err(failed)?;
-        let mut guard = self.state.exit_guard();
+        let mut end = self.threads.subscribe();
         let (finished, result) = oneshot::channel();
         let run = move || {
             runtime.block_on(async {
                 tokio::select! {
                     never = task => match never {},
-                    () = guard.requested() => {}
+                    _ = end.changed() => {}
                 }
             });
             drop(runtime);
             let _ = finished.send(());
-            drop(guard);
+            drop(end);
         };
         thread::Builder::new()
             .name(name.into())
@@ -140,6 +144,9 @@ impl Context {
         if timeout(EXIT_TIMEOUT, self.state.exit(exit)).await.is_err() {
             warn!("exiting although a task has not finished");
         }
+        // Only now, because a feature may need its thread to finish.
+        self.threads.send_replace(());
+        let _ = timeout(THREAD_TIMEOUT, self.threads.closed()).await;
         self.state.shared::<PendingWrites>().flush().await;
     }
 }
