@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use crate::error::quoted;
-use crate::{AddResult, Attachment, Code, Command, Error, Result, Version, go_json, names};
+use crate::{AddResult, Attachment, Code, Command, Error, Result, Version, files, go_json, names};
 
 /// The network configuration: the keys of the protocol as fields, those of the plugin by [`NetConf::parse`].
 #[derive(Clone, Debug)]
@@ -106,6 +106,7 @@ pub(crate) fn decode(stdin: &[u8]) -> Result<Value> {
             format!("error unmarshall network config: {why}"),
         )
     };
+    files::reject_byte_order_mark(stdin).map_err(|e| invalid(e.to_string()))?;
     match serde_json::from_slice(stdin).map_err(|e| invalid(e.to_string()))? {
         Value::Null => Ok(Value::Object(Map::new())),
         doc @ Value::Object(_) => Ok(doc),

@@ -1,15 +1,19 @@
 //! Files that root reads and writes: in directories where other users may have created symbolic links, and at paths from a
 //! configuration.
 
+mod read;
+
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
 
-/// Maximum length of the files that [`read`] and [`read_own`] accept, in bytes.
-pub const MAX_LENGTH: u64 = 1 << 20;
+pub use self::read::{
+    Limit, read, read_own, read_stream, read_text, read_text_up_to, read_up_to,
+    reject_byte_order_mark,
+};
 
 /// Which content a replaced file can have after a power failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,40 +66,6 @@ pub fn replace_with(
     }
 }
 
-/// Reads a regular file at a path from a configuration. Never blocks, and reads at most [`MAX_LENGTH`] bytes: the path may be
-/// that of a FIFO or of a device such as `/dev/zero`.
-///
-/// # Errors
-/// If the file cannot be opened, is not a regular file, or is too long.
-pub fn read(path: &Path) -> io::Result<Vec<u8>> {
-    read_regular(path, OFlag::O_NONBLOCK)
-}
-
-/// As [`read`], for a file that this program wrote: a symbolic link in its place is an error.
-///
-/// # Errors
-/// As [`read`].
-pub fn read_own(path: &Path) -> io::Result<Vec<u8>> {
-    read_regular(path, OFlag::O_NONBLOCK | OFlag::O_NOFOLLOW)
-}
-
-fn read_regular(path: &Path, flags: OFlag) -> io::Result<Vec<u8>> {
-    let file = OpenOptions::new()
-        .read(true)
-        .custom_flags(flags.bits())
-        .open(path)?;
-    let length = require_regular(&file)?.len();
-    if length > MAX_LENGTH {
-        return Err(io::Error::new(
-            io::ErrorKind::FileTooLarge,
-            format!("the file has {length} bytes, the maximum is {MAX_LENGTH}"),
-        ));
-    }
-    let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or_default() + 1);
-    file.take(MAX_LENGTH).read_to_end(&mut bytes)?;
-    Ok(bytes)
-}
-
 fn require_regular(file: &File) -> io::Result<fs::Metadata> {
     let metadata = file.metadata()?;
     if metadata.is_dir() {
@@ -134,7 +104,8 @@ pub fn open_lock(path: &Path, mode: u32) -> io::Result<File> {
         opened => opened?,
     };
     let metadata = require_regular(&file)?;
-    if metadata.mode() & 0o007 & !mode != 0 {
+    // Through a hard link, this would change the mode of another file.
+    if metadata.nlink() == 1 && metadata.mode() & 0o007 & !mode != 0 {
         file.set_permissions(fs::Permissions::from_mode(mode))?;
     }
     Ok(file)
@@ -222,37 +193,7 @@ mod tests {
 
     use std::os::unix::fs::{lchown, symlink};
 
-    use nix::sys::stat::Mode;
-    use nix::unistd::mkfifo;
-
     use super::*;
-
-    #[test]
-    fn only_regular_files_of_limited_length_are_read() {
-        let dir = tempfile::tempdir().unwrap();
-        let (file, link) = (dir.path().join("file"), dir.path().join("link"));
-        fs::write(&file, "text").unwrap();
-        symlink(&file, &link).unwrap();
-        assert_eq!(read(&link).unwrap(), b"text");
-        assert_eq!(read_own(&file).unwrap(), b"text");
-        assert!(read_own(&link).is_err());
-
-        let fifo = dir.path().join("fifo");
-        mkfifo(&fifo, Mode::S_IRWXU).unwrap();
-        for path in [Path::new("/dev/zero"), &fifo] {
-            let error = read(path).unwrap_err();
-            assert_eq!(error.to_string(), "it is not a regular file");
-        }
-        let error = read(dir.path()).unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::IsADirectory);
-
-        File::options()
-            .write(true)
-            .open(&file)
-            .and_then(|file| file.set_len(MAX_LENGTH + 1))
-            .unwrap();
-        assert_eq!(read(&file).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
-    }
 
     #[test]
     fn other_users_cannot_open_a_lock() {

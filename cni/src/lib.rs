@@ -29,7 +29,7 @@
 //! - `version`: versions of the protocol
 //! - `names`, `cidr`: validation of names and addresses
 //! - `go_json`: deserialization by the rules of Go
-//! - [`files`]: atomic replacement of files
+//! - [`files`]: atomic replacement of files, and reading with a size limit
 
 mod args;
 mod attachment;

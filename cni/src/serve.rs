@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, IsTerminal, Read, Write};
+use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde_json::ser::{PrettyFormatter, Serializer};
 use serde_json::{Value, json};
 
+use crate::files::{self, Limit};
 use crate::runtime::CACHE_DIR;
 use crate::{
     AddResult, Call, Code, Command, Env, Error, Result, Version, conf, environment, gained_keys,
@@ -101,7 +102,7 @@ fn read_stdin(env: &Env, stdin: &mut Vec<u8>) -> io::Result<()> {
         Some(_) => true,
     };
     if required {
-        io::stdin().read_to_end(stdin)?;
+        files::read_stream(io::stdin(), Limit::Call, stdin)?;
     }
     Ok(())
 }

@@ -286,7 +286,10 @@ fn read(file: &Path) -> Result<Vec<u8>> {
     crate::files::read(file).map_err(|e| unreadable(file, &e))
 }
 
+/// Rejects a byte order mark, because container runtimes do.
 fn decode(bytes: &[u8]) -> Result<Value> {
+    crate::files::reject_byte_order_mark(bytes)
+        .map_err(|e| Error::new(Code::Decode, e.to_string()))?;
     serde_json::from_slice(bytes).map_err(|e| Error::new(Code::Decode, e.to_string()))
 }
 

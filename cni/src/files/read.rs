@@ -1,0 +1,206 @@
+//! Reads files and streams of a limited size. `docs/files.md` lists the limit of each.
+
+use std::fs::OpenOptions;
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use nix::fcntl::OFlag;
+
+use super::require_regular;
+
+const UTF8_MARK: &[u8] = "\u{feff}".as_bytes();
+const UTF16_MARKS: [&[u8]; 2] = [b"\xff\xfe", b"\xfe\xff"];
+
+/// The maximum size of an input. Parsed TOML or JSON can take a hundred times as much memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    /// 1 MiB: configurations, keys, certificates and leases.
+    Default,
+    /// 4 MiB: a list of more than 20,000 nodes.
+    Nodes,
+    /// 8 MiB: the standard input of a plugin, which can have a mapping for each port.
+    Call,
+    /// 256 MiB: programs, and state that grows with the cluster.
+    Large,
+}
+
+impl Limit {
+    fn mebibytes(self) -> u64 {
+        match self {
+            Self::Default => 1,
+            Self::Nodes => 4,
+            Self::Call => 8,
+            Self::Large => 256,
+        }
+    }
+
+    /// The limit in bytes.
+    pub fn bytes(self) -> u64 {
+        self.mebibytes() << 20
+    }
+
+    fn exceeded(self, by: &str) -> io::Error {
+        let (bytes, mebibytes) = (self.bytes(), self.mebibytes());
+        let message = format!("{by}, the maximum is {bytes} ({mebibytes} MiB)");
+        io::Error::new(ErrorKind::FileTooLarge, message)
+    }
+}
+
+/// Reads a regular file of at most [`Limit::Default`]. Never blocks: the path may be that of a FIFO, or of a device such as
+/// `/dev/zero`.
+///
+/// # Errors
+/// If the file cannot be opened, is not a regular file, or is too long.
+pub fn read(path: &Path) -> io::Result<Vec<u8>> {
+    read_up_to(path, Limit::Default)
+}
+
+/// As [`read`], with another limit.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_up_to(path: &Path, limit: Limit) -> io::Result<Vec<u8>> {
+    read_regular(path, OFlag::empty(), limit)
+}
+
+/// As [`read`], for a file that this program wrote: a symbolic link in its place is an error.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_own(path: &Path) -> io::Result<Vec<u8>> {
+    read_regular(path, OFlag::O_NOFOLLOW, Limit::Default)
+}
+
+/// As [`read`], for text in UTF-8. Removes a byte order mark.
+///
+/// # Errors
+/// As [`read`], and `InvalidData` for another encoding.
+pub fn read_text(path: &Path) -> io::Result<String> {
+    read_text_up_to(path, Limit::Default)
+}
+
+/// As [`read_text`], with another limit.
+///
+/// # Errors
+/// As [`read_text`].
+pub fn read_text_up_to(path: &Path, limit: Limit) -> io::Result<String> {
+    let mut bytes = read_up_to(path, limit)?;
+    if bytes.starts_with(UTF8_MARK) {
+        bytes.drain(..UTF8_MARK.len());
+    }
+    reject_byte_order_mark(&bytes)?;
+    String::from_utf8(bytes).map_err(|error| {
+        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+        let line = valid.split(|byte| *byte == b'\n').count();
+        let message = format!("line {line} is not valid UTF-8: save the file as UTF-8");
+        io::Error::new(ErrorKind::InvalidData, message)
+    })
+}
+
+/// Appends a stream, such as standard input, to an empty buffer. Stops at the first byte after the limit.
+///
+/// # Errors
+/// If the stream cannot be read, or is too long.
+pub fn read_stream(stream: impl Read, limit: Limit, bytes: &mut Vec<u8>) -> io::Result<()> {
+    if stream.take(limit.bytes() + 1).read_to_end(bytes)? as u64 > limit.bytes() {
+        return Err(limit.exceeded("it is too long"));
+    }
+    Ok(())
+}
+
+/// Names the mark that editors on Windows put before the text, and that JSON parsers report as an invalid first character.
+///
+/// # Errors
+/// `InvalidData` if `bytes` start with one.
+pub fn reject_byte_order_mark(bytes: &[u8]) -> io::Result<()> {
+    let encoding = if bytes.starts_with(UTF8_MARK) {
+        "UTF-8"
+    } else if UTF16_MARKS.iter().any(|mark| bytes.starts_with(mark)) {
+        "UTF-16"
+    } else {
+        return Ok(());
+    };
+    let message = format!(
+        "it starts with the byte order mark (BOM) of {encoding}: save the file as UTF-8 without a mark"
+    );
+    Err(io::Error::new(ErrorKind::InvalidData, message))
+}
+
+fn read_regular(path: &Path, flags: OFlag, limit: Limit) -> io::Result<Vec<u8>> {
+    let file = OpenOptions::new()
+        .read(true)
+        .custom_flags((flags | OFlag::O_NONBLOCK | OFlag::O_NOCTTY).bits())
+        .open(path)?;
+    let length = require_regular(&file)?.len();
+    if length > limit.bytes() {
+        return Err(limit.exceeded(&format!("the file has {length} bytes")));
+    }
+    // The file may still grow, and those in /proc report no length.
+    let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or_default() + 1);
+    read_stream(file, limit, &mut bytes)?;
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::fs::{self, File};
+    use std::os::unix::fs::symlink;
+
+    use nix::sys::stat::Mode;
+    use nix::unistd::mkfifo;
+
+    use super::*;
+
+    #[test]
+    fn only_regular_files_of_limited_length_are_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, link) = (dir.path().join("file"), dir.path().join("link"));
+        fs::write(&file, "text").unwrap();
+        symlink(&file, &link).unwrap();
+        assert_eq!(read(&link).unwrap(), b"text");
+        assert_eq!(read_own(&file).unwrap(), b"text");
+        assert!(read_own(&link).is_err());
+
+        let fifo = dir.path().join("fifo");
+        mkfifo(&fifo, Mode::S_IRWXU).unwrap();
+        for path in [Path::new("/dev/zero"), &fifo] {
+            let error = read(path).unwrap_err();
+            assert_eq!(error.to_string(), "it is not a regular file");
+        }
+        let error = read(dir.path()).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::IsADirectory);
+
+        File::options()
+            .write(true)
+            .open(&file)
+            .and_then(|file| file.set_len(Limit::Default.bytes() + 1))
+            .unwrap();
+        assert_eq!(read(&file).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
+    }
+
+    #[test]
+    fn a_stream_is_read_up_to_the_limit() {
+        let limit = Limit::Default;
+        let mut bytes = Vec::new();
+        read_stream(io::repeat(0).take(limit.bytes()), limit, &mut bytes).unwrap();
+        assert_eq!(bytes.len(), 1 << 20);
+        let error = read_stream(io::repeat(0), limit, &mut Vec::new()).unwrap_err();
+        assert!(error.to_string().ends_with("(1 MiB)"), "{error}");
+    }
+
+    #[test]
+    fn text_is_utf8_with_or_without_a_mark() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("file");
+        let text = |bytes: &[u8]| {
+            fs::write(&file, bytes).unwrap();
+            read_text(&file).map_err(|error| error.to_string())
+        };
+        assert_eq!(text(b"\xef\xbb\xbfa").unwrap(), "a");
+        assert!(text(b"\xff\xfea\0").unwrap_err().contains("UTF-16"));
+        assert!(text(b"a\n# M\xfcller").unwrap_err().starts_with("line 2 "));
+    }
+}
