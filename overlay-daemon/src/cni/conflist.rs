@@ -12,9 +12,10 @@ use netlink::{Handle, features, link};
 use serde_json::{Value, json};
 use tracing::warn;
 
+use super::foreign_plugins;
 use super::status_file::StatusFile;
 use crate::config::{Config, FastPath, IngressPolicy, SOCKET, SourceExemption};
-use crate::model::Problem;
+use crate::model::{Problem, same_family};
 
 const FILE: &str = "10-heddle.conflist";
 /// The name of the file while the node must not allocate addresses. Runtimes ignore this extension.
@@ -41,6 +42,7 @@ pub struct Conflist {
     /// The key because of which no pod starts without the source check.
     source_check_required_by: Option<&'static str>,
     source_exemptions: Vec<SourceExemption>,
+    chained_plugins: Vec<Value>,
 }
 
 impl Conflist {
@@ -59,6 +61,12 @@ impl Conflist {
             source_check: config.source_check,
             source_check_required_by: config.source_check_required_by(),
             source_exemptions: config.source_exemptions.clone(),
+            chained_plugins: config
+                .chained_plugins
+                .iter()
+                .cloned()
+                .map(Value::Object)
+                .collect(),
         }
     }
 
@@ -72,9 +80,12 @@ impl Conflist {
         self.path().is_file()
     }
 
-    /// Whether the file has the content for these pod CIDRs and this MTU.
+    /// Whether the file has the content for these pod CIDRs and this MTU, in any layout.
     pub(super) fn is_current(&self, pod_cidrs: &[IpNetwork], mtu: u32) -> bool {
-        fs::read_to_string(self.path()).is_ok_and(|content| content == self.render(pod_cidrs, mtu))
+        // Runtimes cannot read a file with a byte order mark, so this parser must not skip it.
+        let bytes = files::read(&self.path()).unwrap_or_default();
+        serde_json::from_slice(&bytes)
+            .is_ok_and(|old: Value| old == self.render(pod_cidrs, mtu, &old))
     }
 
     /// Writes the conflist for these pod CIDRs and this MTU, and waits for the disk.
@@ -83,13 +94,16 @@ impl Conflist {
     /// If the file cannot be written, or if there are pods with addresses from other CIDRs: a new gateway address on the
     /// bridge would interrupt their connections.
     pub fn write(&self, pod_cidrs: &[IpNetwork], mtu: u32) -> Result<(), Problem> {
-        let content = self.render(pod_cidrs, mtu);
         let path = self.path();
-        let old = fs::read_to_string(&path)
-            .or_else(|_| fs::read_to_string(self.directory.join(DISABLED_FILE)))
+        let old = read(&path)
+            .or_else(|| read(&self.directory.join(DISABLED_FILE)))
             .unwrap_or_default();
+        let content = format!("{:#}\n", self.render(pod_cidrs, mtu, &old));
         let old_cidrs = self.cidrs_of(&old);
-        if !old_cidrs.is_empty() && old_cidrs != pod_cidrs {
+        // Running pods are not affected by a family that is added or removed.
+        let is_replaced =
+            |old: &IpNetwork| same_family(pod_cidrs, *old).is_some_and(|new| new != *old);
+        if old_cidrs.iter().any(is_replaced) {
             self.delete_bridge(&old_cidrs, pod_cidrs)?;
         }
         let failed = |error: io::Error| {
@@ -154,8 +168,7 @@ impl Conflist {
     pub fn remove(&self) -> Result<bool, Problem> {
         let mut removed = false;
         for path in [self.path(), self.directory.join(DISABLED_FILE)] {
-            let content = fs::read_to_string(&path).unwrap_or_default();
-            if !self.cidrs_of(&content).is_empty() {
+            if read(&path).is_some_and(|conflist| !self.cidrs_of(&conflist).is_empty()) {
                 remove_file(&path)?;
                 removed = true;
             }
@@ -163,7 +176,8 @@ impl Conflist {
         Ok(removed)
     }
 
-    fn render(&self, pod_cidrs: &[IpNetwork], mtu: u32) -> String {
+    /// The foreign plugins of `old` stay at the end.
+    fn render(&self, pod_cidrs: &[IpNetwork], mtu: u32, old: &Value) -> Value {
         let ranges: Vec<Value> = pod_cidrs
             .iter()
             .map(|cidr| json!([{"subnet": cidr.to_string()}]))
@@ -214,18 +228,22 @@ impl Conflist {
                 "clusterCIDRs": self.cluster_cidrs,
             })
         }));
-        let conflist = json!({
+        plugins.extend(self.chained_plugins.iter().cloned());
+        plugins.extend(foreign_plugins::of(old, &self.chained_plugins));
+        let mut conflist = json!({
             "cniVersion": "1.0.0",
-            "cniVersions": ["0.3.1", "0.4.0", "1.0.0", "1.1.0"],
+            "cniVersions": foreign_plugins::cni_versions(&plugins),
             "name": self.network,
             "plugins": plugins,
         });
-        format!("{conflist:#}\n")
+        if !self.chained_plugins.is_empty() {
+            conflist[foreign_plugins::CONFIGURED] = json!(self.chained_plugins);
+        }
+        conflist
     }
 
     /// The pod CIDRs in a conflist that the daemon has written; none for other files.
-    fn cidrs_of(&self, content: &str) -> Vec<IpNetwork> {
-        let conflist: Value = serde_json::from_str(content).unwrap_or_default();
+    fn cidrs_of(&self, conflist: &Value) -> Vec<IpNetwork> {
         let bridge = &conflist["plugins"][0];
         if conflist["name"] != *self.network || bridge["type"] != "heddle-bridge" {
             return Vec::new();
@@ -270,6 +288,10 @@ impl Conflist {
             _ => Ok(()),
         }
     }
+}
+
+fn read(path: &Path) -> Option<Value> {
+    serde_json::from_str(&files::read_text(path).ok()?).ok()
 }
 
 fn remove_file(path: &Path) -> Result<(), Problem> {

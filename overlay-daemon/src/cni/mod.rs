@@ -2,6 +2,7 @@
 
 mod cleanup;
 pub mod conflist;
+mod foreign_plugins;
 pub(crate) mod plugin_calls;
 mod status_file;
 mod writer;

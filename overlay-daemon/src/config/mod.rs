@@ -1,6 +1,8 @@
 //! The daemon's configuration: a TOML file, overridden by environment variables, overridden by command line flags.
 
 mod bgp;
+mod chained_plugins;
+mod discovered;
 mod fast_path;
 mod former_names;
 mod new;
@@ -22,6 +24,7 @@ use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 pub use self::bgp::{Bgp, BgpPeer};
+pub use chained_plugins::{ChainedPlugin, MANAGED_PLUGINS};
 pub use fast_path::FastPath;
 pub use new::new_configuration;
 pub use reload::block_reload_signal;
@@ -29,7 +32,7 @@ pub use secret::{REDACTED, Secret};
 pub use source_check::SourceExemption;
 
 use self::former_names::ALIASES;
-use crate::model::{Guard, Problem};
+use crate::model::{Guard, Problem, contains};
 
 /// The name of the Unix socket of the status API in `run_dir`.
 pub const SOCKET: &str = "heddle.sock";
@@ -44,9 +47,9 @@ const SEE_EXAMPLE: &str = "see conf/heddle.toml for all keys";
 pub struct Config {
     /// This node's name, unique in the cluster. Default: the host name.
     pub node_name: String,
-    /// Interface to the other nodes. Default: that of the default route.
+    /// Interface to the other nodes. Default: the one with the address under which they know this node, or that of the default route.
     pub underlay: Option<String>,
-    /// Cluster CIDRs, at most one per address family. Empty with `static` membership, where the file lists every node's CIDRs.
+    /// Cluster CIDRs, at most one per address family. With `kubernetes` membership, missing ones are discovered.
     pub cluster_cidrs: Vec<IpNetwork>,
     /// Prefix length of an IPv4 node CIDR, 16–30.
     pub node_prefix_v4: u8,
@@ -131,6 +134,8 @@ pub struct Config {
     pub cni_conf_dir: PathBuf,
     /// Adds the plugin `firewall` with this `ingressPolicy` to the conflist.
     pub ingress_policy: Option<IngressPolicy>,
+    /// Further plugins in the conflist, each a table with `type` and the keys of that plugin.
+    pub chained_plugins: Vec<ChainedPlugin>,
     /// `kubernetes`: whether NetworkPolicies are enforced.
     pub network_policy: bool,
     /// Directory for writing sysctls. Differs from `/proc/sys` in a container, where that is read-only.
@@ -142,6 +147,9 @@ pub struct Config {
     /// The configuration file, if it contains secrets and users other than root can access it.
     #[serde(skip)]
     pub exposed: Option<PathBuf>,
+    /// The elements of `cluster_cidrs` that are not configured.
+    #[serde(skip)]
+    pub discovered_cidrs: Vec<IpNetwork>,
 }
 
 /// Format of the daemon's log.
@@ -254,11 +262,13 @@ impl Default for Config {
             run_dir: "/run/heddle".into(),
             cni_conf_dir: "/etc/cni/net.d".into(),
             ingress_policy: None,
+            chained_plugins: Vec::new(),
             network_policy: false,
             sysctl_dir: "/proc/sys".into(),
             log_format: LogFormat::Text,
             bgp: None,
             exposed: None,
+            discovered_cidrs: Vec::new(),
         }
     }
 }
@@ -270,6 +280,15 @@ impl Config {
             Encryption::Off => Vec::new(),
             _ => vec![self.wireguard_port, self.wireguard_port.wrapping_add(1)],
         }
+    }
+
+    /// Whether packets to a network outside the cluster CIDRs are masqueraded.
+    pub fn masquerades(&self, network: IpNetwork) -> bool {
+        self.masquerade
+            && !self
+                .masquerade_exclude
+                .iter()
+                .any(|excluded| contains(*excluded, network))
     }
 
     /// Reads and validates the configuration: the file, overridden by the environment, overridden by `flags`.
@@ -290,6 +309,7 @@ impl Config {
             || config.etcd_password.is_some()
             || config.bgp.as_ref().is_some_and(Bgp::has_secrets);
         config.exposed = (has_secrets && !is_private).then(|| file.to_path_buf());
+        config.add_discovered_cidrs();
         Ok(config)
     }
 

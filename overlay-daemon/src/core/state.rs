@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use axum::Router;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
 use super::conditions::Conditions;
@@ -28,6 +28,7 @@ struct Inner {
     values: Mutex<HashMap<TypeId, Box<dyn Any + Send>>>,
     health: Mutex<HealthTracker>,
     exit: watch::Sender<Option<Exit>>,
+    reload: Notify,
 }
 
 impl State {
@@ -40,6 +41,7 @@ impl State {
             values: Mutex::default(),
             health: Mutex::default(),
             exit: watch::Sender::default(),
+            reload: Notify::new(),
         }))
     }
 
@@ -97,6 +99,16 @@ impl State {
     /// Whether the daemon is about to exit, possibly for good. A reload does not count.
     pub fn is_stopping(&self) -> bool {
         *self.0.exit.borrow() == Some(Exit::Stop)
+    }
+
+    /// Makes the daemon read its configuration again and replace itself, as after SIGHUP.
+    pub fn request_reload(&self) {
+        self.0.reload.notify_one();
+    }
+
+    /// Returns after [`Self::request_reload`].
+    pub async fn reload_requested(&self) {
+        self.0.reload.notified().await;
     }
 
     /// Delays the exit or the reload of the daemon until the guard is dropped, for a few seconds at most.

@@ -50,7 +50,9 @@ pub async fn run(
     }
     record_start(&context.config, &context.state.events());
     context.spawn_endless(service_manager::report_health(context.state.watch()));
+    let state = context.state.clone();
     let result = tokio::select! {
+        () = state.reload_requested() => Ok(Exit::Reload),
         problem = context.failure() => Err(problem),
         result = termination() => result.map(|()| Exit::Stop).map_err(signal_problem),
         result = reload => result.map(|()| Exit::Reload).map_err(signal_problem),

@@ -9,7 +9,7 @@ use tokio::sync::{OnceCell, watch};
 use super::error::Action;
 use super::messages::Metadata;
 use super::reflector::{self, ReflectorHandle};
-use super::transport::Transport;
+use super::transport::{ANSWER_TIMEOUT, Transport};
 use super::{ApiError, Resource, Scope, Subscription, kubeconfig};
 use crate::config::Config;
 use crate::core::State;
@@ -76,6 +76,27 @@ impl Client {
             })
             .clone();
         Subscription::new(reflector)
+    }
+
+    /// Reads one key of a ConfigMap, without a watch. Returns `None` if it lacks the key.
+    ///
+    /// # Errors
+    /// The server is unreachable, has no such object, or refuses the request.
+    pub async fn config_map_value(
+        &self,
+        namespace: &str,
+        name: &str,
+        key: &str,
+    ) -> Result<Option<String>, ApiError> {
+        let action = Action {
+            verb: "get",
+            resource: "configmaps",
+        };
+        let target = format!("/api/v1/namespaces/{namespace}/configmaps/{name}");
+        let body = self.transport.get(action, &target, ANSWER_TIMEOUT).await?;
+        let object: Value =
+            serde_json::from_slice(&body).map_err(|error| action.unreachable(error))?;
+        Ok(object["data"][key].as_str().map(str::to_owned))
     }
 
     /// Sends a strategic merge patch for the status of a cluster-scoped object. Returns its new resource version, if the answer has

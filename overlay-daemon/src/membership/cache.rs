@@ -9,13 +9,16 @@ use serde::{Deserialize, Serialize};
 use super::source::Membership;
 use crate::core::State;
 use crate::core::cache::Cache;
-use crate::model::Node;
+use crate::model::{KnownAddresses, Node};
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Cached {
     /// This node's pod CIDRs.
     pub own_cidrs: Vec<IpNetwork>,
+    /// The addresses of this node.
+    #[serde(default, skip_serializing_if = "KnownAddresses::is_empty")]
+    pub known_addresses: KnownAddresses,
     /// The other nodes.
     pub nodes: Vec<Arc<Node>>,
 }
@@ -46,6 +49,7 @@ pub(super) fn open(
 fn complete(membership: &Membership) -> Option<Cached> {
     membership.is_settled.then(|| Cached {
         own_cidrs: membership.own_cidrs.clone(),
+        known_addresses: membership.known_addresses.clone(),
         nodes: membership.nodes.clone(),
     })
 }

@@ -1,12 +1,14 @@
 //! `kubernetes` membership: watches the Nodes of the API server, and publishes this node's data on its own Node.
 
 mod api;
+mod cluster_cidrs;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
 mod node_set;
 mod publish;
 
 use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,12 +18,14 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::api::KubeNode;
+use self::cluster_cidrs::Discovery;
 use self::node_set::{Evaluation, NodeSet};
 use self::publish::{Published, PublisherInputs};
 use super::cache::{self, Cached};
+use super::own_record;
 use super::source::{Inputs, Membership};
 use crate::config::Config;
-use crate::core;
+use crate::core::{self, State};
 use crate::kube::{ApiError, Client, Event, Failure, Subscription};
 use crate::model::view::validate_pod_cidr;
 use crate::model::{Problem, Severity, node_lists};
@@ -64,13 +68,15 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         cached,
         uses_cache: false,
         failure: None,
+        discovery: Discovery::new(&config, &client),
+        discovery_problem: None,
         published: published_sender,
         out,
     };
     tokio::select! {
         never = publishing => match never {},
         () = caching => Ok(()),
-        never = watcher.run(client.subscribe(), publish_error) => match never {},
+        never = watcher.run(&state, client.subscribe(), publish_error) => match never {},
     }
 }
 
@@ -94,6 +100,8 @@ struct NodeWatcher<'a> {
     /// Whether `cached` is published until a complete list is received.
     uses_cache: bool,
     failure: Option<Failure>,
+    discovery: Discovery<'a>,
+    discovery_problem: Option<Problem>,
     published: watch::Sender<Option<Published>>,
     out: watch::Sender<Membership>,
 }
@@ -101,6 +109,7 @@ struct NodeWatcher<'a> {
 impl NodeWatcher<'_> {
     async fn run(
         &mut self,
+        state: &State,
         mut nodes: Subscription<KubeNode>,
         mut publish_error: watch::Receiver<Option<ApiError>>,
     ) -> Infallible {
@@ -119,9 +128,23 @@ impl NodeWatcher<'_> {
             }
             if publish_at.take_if(|time| *time <= Instant::now()).is_some() {
                 last_publish = Instant::now();
+                if self.has_new_cluster_cidrs().await {
+                    state.request_reload();
+                    return pending().await;
+                }
                 self.publish(publish_error.borrow().as_ref());
             }
         }
+    }
+
+    /// If so, the Nodes must not be published: the ranges in use would exclude some of them.
+    async fn has_new_cluster_cidrs(&mut self) -> bool {
+        if !self.is_settled || self.is_listing {
+            return false;
+        }
+        let result = self.discovery.update(&self.nodes).await;
+        self.discovery_problem = result.clone().err();
+        result == Ok(true)
     }
 
     /// Processes an event; returns whether the membership must be published.
@@ -195,6 +218,7 @@ impl NodeWatcher<'_> {
             (true, _) => {
                 let evaluation = self.evaluate();
                 self.set_own_cidrs(evaluation.own_cidrs.as_deref(), &mut membership);
+                self.check_own_node(&mut membership);
                 membership.is_cordoned = evaluation.is_cordoned;
                 membership.rejected.clone_from(&evaluation.rejected);
                 membership.notes.clone_from(&evaluation.notes);
@@ -206,6 +230,7 @@ impl NodeWatcher<'_> {
             }
             (false, Some(cached)) => {
                 membership.own_cidrs.clone_from(&cached.own_cidrs);
+                membership.known_addresses = cached.known_addresses.clone();
                 membership.is_known = true;
                 membership.notes.push(
                     "the API server has not answered since the start; the cached nodes are used"
@@ -214,6 +239,8 @@ impl NodeWatcher<'_> {
             }
             (false, None) => {}
         }
+        own_record::remove_cidrs_without_range(self.config, &mut membership);
+        membership.problems.extend(self.discovery_problem.clone());
         // Kubernetes assigns a CIDR to one Node only, and does not reassign it while the Node exists.
         membership.may_assign_addresses = true;
         if self.config.network_policy && !self.has_key {
@@ -275,7 +302,7 @@ impl NodeWatcher<'_> {
         let name = &self.config.node_name;
         let problem = match cidrs {
             Some([]) => Problem::new(format!("Node {name}"), "it has no pod CIDR").with_remedy(
-                "run kube-controller-manager with --allocate-node-cidrs and --cluster-cidr",
+                "run kube-controller-manager with --allocate-node-cidrs and --cluster-cidr, or set spec.podCIDRs of the Node yourself (docs/kubernetes.md)",
             ),
             Some(cidrs) => {
                 let valid: Result<Vec<_>, _> = cidrs
@@ -299,6 +326,26 @@ impl NodeWatcher<'_> {
         // A Node without a pod CIDR has never had one.
         if !matches!(cidrs, Some([])) {
             membership.own_cidrs = self.previous_cidrs();
+        }
+    }
+
+    /// Applies the rules of the other nodes to this one. Without a Node, its previous addresses stay in use.
+    fn check_own_node(&self, membership: &mut Membership) {
+        let name = &self.config.node_name;
+        membership.known_addresses = self.nodes.addresses_of(name);
+        if membership.known_addresses.is_empty() {
+            let published = self.out.borrow().known_addresses.clone();
+            membership.known_addresses = match &self.cached {
+                Some(cached) if published.is_empty() => cached.known_addresses.clone(),
+                _ => published,
+            };
+        }
+        if membership.problems.is_empty()
+            && let Some(reason) = self.nodes.rejection_of(name, &self.config.cluster_cidrs)
+        {
+            membership
+                .problems
+                .push(own_record::rejection(format!("Node {name}"), &reason));
         }
     }
 

@@ -6,13 +6,14 @@
 //! - [`gossip`]: the gossip protocol between the nodes
 //! - [`etcd`]: keys in an etcd cluster
 //! - [`kubernetes`]: the Nodes of the Kubernetes API server
-//! - [`cache`], [`reachability`], [`request_counts`]: what several sources use, or other tasks
+//! - [`cache`], [`own_record`], [`reachability`], [`request_counts`]: what several sources use, or other tasks
 
 mod cache;
 pub mod etcd;
 pub mod gossip;
 pub mod kubernetes;
 mod metrics;
+mod own_record;
 mod reachability;
 mod request_counts;
 pub mod source;

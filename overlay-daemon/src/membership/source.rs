@@ -12,7 +12,7 @@ use super::request_counts::RequestCounts;
 use crate::config::Config;
 use crate::core::State;
 use crate::model::view::InvalidNode;
-use crate::model::{Node, Problem, TunnelKeys};
+use crate::model::{KnownAddresses, Node, Problem, TunnelKeys};
 use crate::status::Warning;
 
 const MAX_QUEUED_COMMANDS: usize = 8;
@@ -26,6 +26,8 @@ pub struct Membership {
     pub is_settled: bool,
     /// This node's CIDRs; empty until it owns one.
     pub own_cidrs: Vec<IpNetwork>,
+    /// The addresses under which the source knows this node.
+    pub known_addresses: KnownAddresses,
     /// The other nodes, including unreachable ones within the grace period.
     pub nodes: Vec<Arc<Node>>,
     /// Nodes whose published data are rejected. They are not in `nodes`.

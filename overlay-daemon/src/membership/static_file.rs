@@ -14,12 +14,13 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use serde::Deserialize;
 use tokio::sync::Notify;
 
+use super::own_record;
 use super::source::{Inputs, Membership, publish_problem};
 use crate::config::Config;
 use crate::model::names::vtep_mac;
 use crate::model::tunnel_keys::decode_key;
-use crate::model::view::validate_pod_cidr;
-use crate::model::{Node, Problem, TunnelKeys};
+use crate::model::view::{validate_node, validate_pod_cidr};
+use crate::model::{KnownAddresses, Node, Problem, TunnelKeys};
 use crate::system::{access, ticks};
 
 /// How often the file's metadata are compared, in case inotify is not available.
@@ -148,9 +149,18 @@ pub(crate) fn parse(text: &str, path: &Path, config: &Config) -> Result<Membersh
         .map(|cidr| validate_pod_cidr(*cidr, &config.cluster_cidrs))
         .collect::<Result<_, _>>()
         .map_err(|error| invalid(path, format!("{own_name}: {error}")))?;
-    let problems = match own.len() {
-        1 => Vec::new(),
-        0 => vec![
+    let problems = match &own[..] {
+        [own] => validate_node(Arc::clone(own), &config.cluster_cidrs)
+            .err()
+            .map(|reason| {
+                own_record::rejection(
+                    format!("\"nodes_file\": {}: {own_name}", path.display()),
+                    &reason,
+                )
+            })
+            .into_iter()
+            .collect(),
+        [] => vec![
             invalid(path, format!("it does not contain this node, {own_name}"))
                 .with_remedy("add it with its pod CIDRs"),
         ],
@@ -159,7 +169,9 @@ pub(crate) fn parse(text: &str, path: &Path, config: &Config) -> Result<Membersh
                 .with_remedy("give each node its own name"),
         ],
     };
-    Ok(Membership {
+    let endpoints = own.first().map(|node| node.endpoints.clone());
+    let mut membership = Membership {
+        known_addresses: KnownAddresses::new(endpoints.unwrap_or_default()),
         is_known: true,
         is_settled: true,
         may_assign_addresses: own.len() == 1,
@@ -167,7 +179,9 @@ pub(crate) fn parse(text: &str, path: &Path, config: &Config) -> Result<Membersh
         nodes,
         problems,
         ..Membership::default()
-    })
+    };
+    own_record::remove_cidrs_without_range(config, &mut membership);
+    Ok(membership)
 }
 
 fn invalid(path: &Path, cause: impl ToString) -> Problem {

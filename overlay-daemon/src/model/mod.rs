@@ -2,6 +2,7 @@
 
 mod escape;
 mod guard;
+mod known_addresses;
 pub mod names;
 mod networks;
 pub mod node_lists;
@@ -13,6 +14,7 @@ pub mod view;
 pub use escape::escape;
 pub use gossip::{Node, TunnelKeys};
 pub use guard::Guard;
-pub use networks::{node_addresses, overlap};
+pub use known_addresses::KnownAddresses;
+pub use networks::{contains, node_addresses, overlap, same_family};
 pub use problem::{Problem, error_chain, netlink_problem};
 pub use severity::Severity;

@@ -9,6 +9,19 @@ pub fn overlap(a: IpNetwork, b: IpNetwork) -> bool {
     a.is_ipv4() == b.is_ipv4() && (a.contains(b.network()) || b.contains(a.network()))
 }
 
+/// Whether all addresses of `inner` are in `outer`.
+pub fn contains(outer: IpNetwork, inner: IpNetwork) -> bool {
+    outer.prefix() <= inner.prefix() && outer.contains(inner.ip())
+}
+
+/// The first of the networks that has the address family of `other`.
+pub fn same_family(networks: &[IpNetwork], other: IpNetwork) -> Option<IpNetwork> {
+    networks
+        .iter()
+        .copied()
+        .find(|network| network.is_ipv4() == other.is_ipv4())
+}
+
 /// The addresses of a pod CIDR at which its node receives packets: those of the VXLAN device and the gateway, and the broadcast address.
 pub fn node_addresses(cidr: IpNetwork) -> Vec<IpAddr> {
     let broadcast = cidr.is_ipv4().then(|| cidr.broadcast());

@@ -1,15 +1,17 @@
 //! Combines the outputs of other features into the reconciler's input, and tells the membership source this node's addresses.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tokio::sync::watch;
 use tracing::debug;
 
 use super::underlay::ProbeFindings;
 use super::wireguard::devices::OwnKeys;
 use super::{Reconciler, ReconcilerInput, Report};
-use crate::config::Config;
+use crate::config::{Config, MembershipKind};
 use crate::core::{State, publish};
 use crate::membership::{Membership, OwnNode};
 use crate::model::Node;
@@ -36,10 +38,7 @@ pub(super) async fn run(config: Config, state: State, reconciler: Reconciler) ->
             Ok(()) = findings.changed() => {}
             () = ticks::until(view_expiry) => {}
             Ok(()) = report.changed() => {
-                // Without an uplink, the last addresses stay published.
-                if let Some(underlay) = &report.borrow_and_update().underlay {
-                    publish(&endpoints, underlay.endpoints.clone());
-                }
+                publish_endpoints(&config, &report.borrow_and_update(), &membership.borrow(), &endpoints);
                 views.prepare();
                 continue;
             }
@@ -64,11 +63,28 @@ pub(super) async fn run(config: Config, state: State, reconciler: Reconciler) ->
                 pod_cidrs: membership.own_cidrs.clone(),
                 tunnel_keys: None,
             },
+            known_addresses: membership.known_addresses.clone(),
             view,
             is_complete: membership.is_settled,
             findings: Arc::clone(&findings.borrow_and_update()),
             tunnel_keys: tunnel_keys.borrow_and_update().clone(),
         });
         revision += 1;
+    }
+}
+
+/// Without an uplink, the last addresses stay published. So they do until a pass has used the addresses of the Node.
+fn publish_endpoints(
+    config: &Config,
+    report: &Report,
+    membership: &Membership,
+    endpoints: &watch::Sender<Vec<IpAddr>>,
+) {
+    let awaits_node = config.membership == MembershipKind::Kubernetes && !membership.is_known;
+    if let Some(underlay) = &report.underlay
+        && !awaits_node
+        && report.known_addresses == membership.known_addresses
+    {
+        publish(endpoints, underlay.endpoints.clone());
     }
 }

@@ -23,6 +23,7 @@ mod stale;
 mod status;
 mod sysctls;
 pub mod underlay;
+mod uplink;
 pub mod wireguard;
 mod worker;
 

@@ -1,8 +1,9 @@
 //! Rejects cluster CIDRs that overlap the networks of this host.
 
-use netlink::{Handle, RouteFilter};
+use netlink::Handle;
 
 use super::underlay::Underlay;
+use super::uplink::main_table;
 use crate::config::Config;
 use crate::core::Error;
 use crate::model::Problem;
@@ -21,12 +22,8 @@ pub(super) fn check_routes(config: &Config) -> Result<(), Error> {
         .filter(|link| link.name == config.bridge || config.previous_devices.contains(&link.name))
         .map(|link| link.index)
         .collect();
-    let main = RouteFilter {
-        table: Some(netlink::route::MAIN_TABLE),
-        ..RouteFilter::default()
-    };
     let foreign: Vec<_> = handle
-        .routes(main)
+        .routes(main_table())
         .map_err(Problem::from)?
         .iter()
         .filter(|route| route.protocol != Some(PROTOCOL))
@@ -35,5 +32,7 @@ pub(super) fn check_routes(config: &Config) -> Result<(), Error> {
         .collect();
     config
         .validate_for_host(&endpoints, &foreign)
+        // Otherwise a stored range of an earlier cluster would prevent every start.
+        .inspect_err(|_| config.forget_discovered_cidrs())
         .map_err(Error::Configuration)
 }

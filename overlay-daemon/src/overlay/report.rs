@@ -11,7 +11,7 @@ use super::underlay::{ProbeFindings, Underlay};
 use super::wireguard::devices::OwnKeys;
 use super::wireguard::encryption::TunnelSummary;
 use crate::model::view::View;
-use crate::model::{Node, Problem};
+use crate::model::{KnownAddresses, Node, Problem};
 
 /// Upper bounds in seconds: a pass over one peer takes less than a millisecond, one over 5,000 peers about 0.1 s.
 const PASS_BUCKETS: [f64; 9] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.05, 0.1, 0.5, 2.5];
@@ -23,6 +23,8 @@ pub struct ReconcilerInput {
     pub revision: u64,
     /// This node. Its endpoints are not used: the reconciler reads them from the kernel.
     pub own: Node,
+    /// They select the uplink.
+    pub known_addresses: KnownAddresses,
     /// All nodes. `None` while they are unknown; until then the reconciler does not write.
     pub view: Option<Arc<View>>,
     /// Whether the view contains every node. After its start, a membership source needs time to learn about all nodes;
@@ -39,6 +41,8 @@ pub struct ReconcilerInput {
 pub struct Report {
     /// The uplink and its addresses; `None` while there is no usable uplink.
     pub underlay: Option<Underlay>,
+    /// The input with which `underlay` was selected.
+    pub known_addresses: KnownAddresses,
     /// How each peer is reached, by name.
     pub peers: Arc<Peers>,
     /// The WireGuard devices in the last pass; `None` if encryption is off.

@@ -20,6 +20,7 @@ pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
         conditions.wait(Impact::NoTraffic);
     }
     conditions.fail(Impact::NoTraffic, report.problems.iter().cloned());
+    conditions.warn(unknown_endpoints(&report));
     let replaced = report.replaced_port.iter().chain(
         report
             .tunnels
@@ -32,6 +33,23 @@ pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
         text: text.clone(),
         remedy: "stop that program and restart the daemon".into(),
     }));
+}
+
+/// Only a warning, because the known address can be one to which a router translates that of this node.
+fn unknown_endpoints(report: &Report) -> Option<Warning> {
+    let (underlay, known) = (report.underlay.as_ref()?, &report.known_addresses);
+    let is_known = known.is_empty() || known.iter().any(|ip| underlay.endpoints.contains(&ip));
+    (!is_known).then(|| Warning {
+        about: About::Addresses,
+        verdict: Severity::Warning,
+        text: format!(
+            "the underlay {} has {}, but not {}, to which the other nodes send their packets",
+            underlay.name,
+            underlay.endpoints.iter().join(", "),
+            known.iter().join(", ")
+        ),
+        remedy: "unless a router translates the address, set \"underlay\" to the interface that has it, or correct this node's entry at the membership source".into(),
+    })
 }
 
 pub(super) fn fill(state: &State, status: &mut Status) {

@@ -5,15 +5,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
-use netlink::address::Address;
 use netlink::sysctl::Tree;
-use netlink::{Handle, Link, Route, RouteFilter};
+use netlink::{Handle, RouteFilter};
 
+use super::uplink;
 use super::wireguard::state::TunnelState;
 use crate::config::{Config, Encryption, Routing};
 use crate::model::names::{DEVICES, PROTOCOL, TUNNELS};
-use crate::model::netlink_problem;
-use crate::model::{Node, Problem};
+use crate::model::{KnownAddresses, Node, Problem};
 
 /// The uplink.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,56 +77,28 @@ const VXLAN_OVERHEAD_V6: u32 = 40 + 8 + 8 + 14;
 const MIN_IPV6_MTU: u32 = 1280;
 
 impl Underlay {
-    /// Reads the uplink from the kernel: the interface `underlay` of the configuration, or that of a default route. The uplink and
-    /// its address stay in use while they work, even if there is a better default route or another address.
+    /// Reads the uplink that the VXLAN devices use, or else the one that a daemon would choose without a membership source.
     ///
     /// # Errors
     /// If there is no such interface, or if it has no usable address.
     pub fn find(handle: &mut Handle, config: &Config) -> Result<Self, Problem> {
-        let failed = |error: netlink::Error| netlink_problem(&error);
-        let main = RouteFilter {
-            table: Some(netlink::route::MAIN_TABLE),
-            ..RouteFilter::default()
-        };
-        let mut current = Vec::new();
-        for name in DEVICES {
-            let device = handle.link(name).map_err(failed)?;
-            current.extend(device.and_then(|device| device.vxlan?.local));
-        }
-        let link = match &config.underlay {
-            Some(name) => handle.link(name).map_err(failed)?.ok_or_else(|| {
-                Problem::new("\"underlay\"", format!("there is no interface {name}"))
-                    .with_remedy("set it to an interface that `ip link` shows")
-            })?,
-            None => {
-                let devices = default_devices(&handle.routes(main).map_err(failed)?);
-                let link = default_link(handle, &devices, &current).map_err(failed)?;
-                link.ok_or_else(|| {
-                    Problem::new(
-                        "underlay",
-                        "there is no default route, which selects the uplink",
-                    )
-                    .with_remedy(
-                        "set \"underlay\" to the interface that connects this node to the others",
-                    )
-                })?
-            }
-        };
-        let addresses = handle.addresses(Some(link.index)).map_err(failed)?;
-        let endpoints = endpoints(&addresses, &current);
-        if endpoints.is_empty() {
-            return Err(
-                Problem::new(format!("underlay {}", link.name), "it has no address")
-                    .with_remedy("add one, or set \"underlay\" to another interface"),
-            );
-        }
+        let current = KnownAddresses::new(uplink::current_endpoints(handle)?);
+        Self::select(handle, config, &current)
+    }
+
+    /// Chooses the uplink as [`uplink`] describes, and reads its properties.
+    pub(super) fn select(
+        handle: &mut Handle,
+        config: &Config,
+        known: &KnownAddresses,
+    ) -> Result<Self, Problem> {
+        let (link, endpoints) = uplink::select(handle, config, known)?;
         let through_uplink = RouteFilter {
             dev: Some(link.index),
-            ..main
+            ..uplink::main_table()
         };
         let routes = handle
-            .routes(through_uplink)
-            .map_err(failed)?
+            .routes(through_uplink)?
             .into_iter()
             .filter(|route| route.nexthop_id.is_none() && route.protocol != Some(PROTOCOL))
             .map(|route| UplinkRoute {
@@ -270,72 +241,4 @@ fn is_ipv6_enabled(config: &Config, device: &str) -> bool {
         }
     }
     false
-}
-
-/// The interfaces of all default routes, best first: IPv4 before IPv6, then by metric.
-fn default_devices(routes: &[Route]) -> Vec<u32> {
-    let mut defaults: Vec<&Route> = routes
-        .iter()
-        .filter(|route| route.dst.prefix() == 0)
-        .collect();
-    defaults.sort_by_key(|route| (route.dst.is_ipv6(), route.priority.unwrap_or_default()));
-    defaults.iter().filter_map(|route| route.dev).collect()
-}
-
-/// The first of these links, unless a later one has a current address and works.
-fn default_link(
-    handle: &mut Handle,
-    devices: &[u32],
-    current: &[IpAddr],
-) -> netlink::Result<Option<Link>> {
-    let mut first = None;
-    for index in devices {
-        // The link can just have been deleted.
-        let Some(link) = handle.link_by_index(*index)? else {
-            continue;
-        };
-        let has_current = |address: &Address| current.contains(&address.network.ip());
-        if link.carrier && handle.addresses(Some(*index))?.iter().any(has_current) {
-            return Ok(Some(link));
-        }
-        first.get_or_insert(link);
-    }
-    Ok(first)
-}
-
-/// At most one address of each family, IPv4 first: the current one, if it is still usable, or one that is likely to stay. Floating
-/// addresses are usually secondary or have the prefix length of a single host.
-fn endpoints(addresses: &[Address], current: &[IpAddr]) -> Vec<IpAddr> {
-    let best = |is_of_family: fn(&IpNetwork) -> bool| {
-        addresses
-            .iter()
-            .filter(|address| {
-                is_of_family(&address.network)
-                    && !address.tentative
-                    && !address.duplicate
-                    && is_reachable(address.network.ip())
-            })
-            .min_by_key(|address| {
-                let is_host =
-                    address.network.prefix() == if address.network.is_ipv6() { 128 } else { 32 };
-                (
-                    !current.contains(&address.network.ip()),
-                    address.deprecated,
-                    address.secondary,
-                    is_host,
-                )
-            })
-            .map(|address| address.network.ip())
-    };
-    best(IpNetwork::is_ipv4)
-        .into_iter()
-        .chain(best(IpNetwork::is_ipv6))
-        .collect()
-}
-
-fn is_reachable(ip: IpAddr) -> bool {
-    match ip {
-        IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local(),
-        IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local() && !v6.is_multicast(),
-    }
 }

@@ -39,4 +39,6 @@ pub enum About {
     Policy,
     /// Sessions with BGP peers.
     Bgp,
+    /// The addresses of this node and the ranges of its pods.
+    Addresses,
 }

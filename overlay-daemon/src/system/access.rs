@@ -1,6 +1,6 @@
 //! Explains why the daemon cannot use a path that root can use in a shell.
 //!
-//! The unit and the DaemonSet mount all but a few directories read-only, and grant neither `CAP_DAC_OVERRIDE` nor
+//! The unit and the DaemonSet mount all but a few directories read-only. The unit grants neither `CAP_DAC_OVERRIDE` nor
 //! `CAP_DAC_READ_SEARCH`, so that the permissions of other users' files apply (capabilities(7)).
 
 use std::os::unix::fs::MetadataExt;

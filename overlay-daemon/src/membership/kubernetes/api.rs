@@ -67,6 +67,8 @@ pub(super) struct Status {
 /// `NodeAddress`: an IP address or a name.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Address {
+    #[serde(rename = "type", default)]
+    pub kind: String,
     pub address: String,
 }
 

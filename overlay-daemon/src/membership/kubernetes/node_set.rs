@@ -14,10 +14,10 @@ use super::api::{
     CAPABILITIES, CONDITION, Condition, ENDPOINTS, KubeNode, PUBLIC_KEY, VTEP_MAC, WIREGUARD_KEYS,
 };
 use crate::config::Config;
-use crate::model::Node;
 use crate::model::names::vtep_mac;
 use crate::model::tunnel_keys::decode_keys;
-use crate::model::view::{InvalidNode, UniqueValue};
+use crate::model::view::{InvalidNode, UniqueValue, validate_node};
+use crate::model::{KnownAddresses, Node};
 
 mod update;
 
@@ -25,6 +25,8 @@ mod update;
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct NodeEntry {
     node: Arc<Node>,
+    /// `status.addresses`, of which the InternalIPs are the preferred ones.
+    addresses: KnownAddresses,
     /// Why the annotations are rejected.
     invalid: Option<InvalidNode>,
     /// Whether the Node is being deleted, or its kubelet is not running. Then another Node may take over its address or CIDR.
@@ -67,14 +69,19 @@ impl NodeEntry {
             .collect();
         // Anybody who can write the annotation could otherwise redirect the traffic of other nodes. `status.addresses` comes from
         // kubelet or the cloud provider.
-        let addresses: Vec<IpAddr> = object
-            .status
-            .addresses
-            .iter()
-            .filter_map(|address| address.address.parse().ok())
-            .collect();
+        let of_type = |is_internal: bool| {
+            let addresses = object.status.addresses.iter();
+            addresses
+                .filter(|address| (address.kind == "InternalIP") == is_internal)
+                .filter_map(|address| address.address.parse().ok())
+                .collect()
+        };
+        let addresses = KnownAddresses {
+            preferred: of_type(true),
+            other: of_type(false),
+        };
         let mut endpoints = published.clone();
-        endpoints.retain(|ip| addresses.contains(ip));
+        endpoints.retain(|ip| addresses.iter().any(|known| known == *ip));
         let invalid = match published.first() {
             Some(ip) if endpoints.is_empty() && !addresses.is_empty() => {
                 Some(InvalidNode::ForeignEndpoint(*ip))
@@ -94,6 +101,7 @@ impl NodeEntry {
                 endpoints,
                 tunnel_keys: annotation(WIREGUARD_KEYS).and_then(|keys| decode_keys(&keys)),
             }),
+            addresses,
             invalid,
             is_gone: object.metadata.deletion_timestamp.is_some() || is_silent,
             is_cordoned: object.spec.unschedulable,
@@ -150,6 +158,50 @@ impl NodeSet {
     /// Removes a Node; returns whether it existed.
     pub fn remove(&mut self, name: &str) -> bool {
         self.0.remove(name).is_some()
+    }
+
+    /// The pod CIDRs of all Nodes.
+    pub fn pod_cidrs(&self) -> impl Iterator<Item = IpNetwork> {
+        self.0
+            .values()
+            .flat_map(|entry| &entry.node.pod_cidrs)
+            .copied()
+    }
+
+    /// The pod CIDRs of one Node.
+    pub fn pod_cidrs_of(&self, name: &str) -> &[IpNetwork] {
+        self.0.get(name).map_or(&[], |entry| &entry.node.pod_cidrs)
+    }
+
+    /// The addresses of a Node. InternalIPs are preferred, unless most Nodes with both types use the other one: nodes may not reach
+    /// each other between the two networks.
+    pub fn addresses_of(&self, name: &str) -> KnownAddresses {
+        let mut known = self
+            .0
+            .get(name)
+            .map(|entry| entry.addresses.clone())
+            .unwrap_or_default();
+        let uses_internal = |entry: &NodeEntry| {
+            let KnownAddresses { preferred, other } = &entry.addresses;
+            let endpoint = entry.node.endpoints.first()?;
+            (!preferred.is_empty() && !other.is_empty()).then(|| preferred.contains(endpoint))
+        };
+        if !known.other.is_empty() {
+            let choices = || self.0.values().filter_map(uses_internal);
+            if 2 * choices().filter(|is_internal| *is_internal).count() < choices().count() {
+                std::mem::swap(&mut known.preferred, &mut known.other);
+            }
+        }
+        known
+    }
+
+    /// Why the other nodes reject a Node.
+    pub fn rejection_of(&self, name: &str, cluster_cidrs: &[IpNetwork]) -> Option<InvalidNode> {
+        let entry = self.0.get(name)?;
+        entry
+            .invalid
+            .clone()
+            .or_else(|| validate_node(entry.published(), cluster_cidrs).err())
     }
 
     /// Determines the peers of the node to which `config` belongs. Each Node is validated alone. Conflicts between valid Nodes are left to

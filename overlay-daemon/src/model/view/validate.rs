@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ipnetwork::IpNetwork;
 use netlink::Mac;
 
-use crate::model::Node;
+use crate::model::{Node, contains, same_family};
 
 /// Maximum length of a node name (RFC 1123 subdomain).
 const MAX_NAME_LENGTH: usize = 253;
@@ -54,7 +54,10 @@ pub enum InvalidNode {
 }
 
 /// Returns the node with its CIDRs in the form that routes have, without host bits.
-pub(super) fn validate(
+///
+/// # Errors
+/// Why every node rejects it.
+pub fn validate(
     mut node: Arc<Node>,
     cluster_cidrs: &[IpNetwork],
 ) -> Result<Arc<Node>, InvalidNode> {
@@ -110,13 +113,7 @@ pub fn validate_pod_cidr(
     if network.prefix() == 0 || !is_host(network.ip()) {
         return Err(InvalidNode::PodCidr(network));
     }
-    let mut ranges = cluster_cidrs
-        .iter()
-        .filter(|range| range.is_ipv4() == network.is_ipv4())
-        .peekable();
-    let contains_cidr =
-        |range: &IpNetwork| range.prefix() <= network.prefix() && range.contains(network.ip());
-    if ranges.peek().is_none() || ranges.any(contains_cidr) {
+    if same_family(cluster_cidrs, network).is_none_or(|range| contains(range, network)) {
         Ok(network)
     } else {
         Err(InvalidNode::OutsideClusterCidr(network))

@@ -115,6 +115,9 @@ impl Host for KernelHost {
         let (Some(state), Some(view)) = (self.cached.take(), &input.view) else {
             return PassOutcome::Incomplete;
         };
+        if input.known_addresses != self.reporter.draft.known_addresses {
+            return PassOutcome::Incomplete;
+        }
         let _span = debug_span!("pass", kind = "input", revision = input.revision).entered();
         let start = Instant::now();
         self.reconcile(input, view, state, Scope::Changed);
@@ -133,7 +136,8 @@ impl Host for KernelHost {
         let (start, reason) = (Instant::now(), resync.reason);
         let maintained = self.encryptor.maintain(&mut self.route, &self.config);
         self.note_error(maintained);
-        match Underlay::find(&mut self.route, &self.config) {
+        self.reporter.draft.known_addresses = input.known_addresses.clone();
+        match Underlay::select(&mut self.route, &self.config, &input.known_addresses) {
             Ok(underlay) => {
                 self.reporter.draft.underlay = Some(underlay.clone());
                 if self.read_and_reconcile(input, underlay, resync).is_break() {

@@ -187,6 +187,7 @@ fn input(peers: u8) -> ReconcilerInput {
     ReconcilerInput {
         revision: 0,
         own: node(200),
+        known_addresses: crate::model::KnownAddresses::default(),
         view: Some(Arc::new(View::new((1..=peers).map(node), &[]))),
         is_complete: true,
         findings: Arc::default(),

@@ -1,0 +1,34 @@
+//! The addresses under which the membership source knows this node.
+
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+/// Peers send packets only to these addresses. Empty if the source accepts whatever the node publishes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownAddresses {
+    /// The first choice.
+    pub preferred: Vec<IpAddr>,
+    /// Used if this host has none of the preferred ones.
+    pub other: Vec<IpAddr>,
+}
+
+impl KnownAddresses {
+    /// Addresses that are equally good.
+    pub fn new(preferred: Vec<IpAddr>) -> Self {
+        Self {
+            preferred,
+            other: Vec::new(),
+        }
+    }
+
+    /// Whether there is none.
+    pub fn is_empty(&self) -> bool {
+        self.iter().next().is_none()
+    }
+
+    /// All of them, the preferred ones first.
+    pub fn iter(&self) -> impl Iterator<Item = IpAddr> + use<'_> {
+        self.preferred.iter().chain(&self.other).copied()
+    }
+}
