@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -75,7 +74,7 @@ impl Manifest {
     /// Reads the manifest of a plugin directory. It is empty if the file does not exist.
     pub fn read(bin: &Path) -> Result<Self> {
         let path = bin.join(NAME);
-        let (text, exists) = match fs::read_to_string(&path) {
+        let (text, exists) = match cni::files::read_text(&path) {
             Ok(text) => (text, true),
             Err(error) if error.kind() == ErrorKind::NotFound => (String::new(), false),
             Err(error) => return Err(Error::file("read", &path)(error)),
@@ -172,6 +171,8 @@ fn relocate(entries: &mut [Entry], bin: &Path) {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -94,7 +94,7 @@ pub fn restore(dry_run: bool, report: Report) -> Result<bool> {
 }
 
 fn enabled_sysctls() -> Result<Vec<String>> {
-    match fs::read_to_string(ENABLED_SYSCTLS) {
+    match cni::files::read_text(ENABLED_SYSCTLS.as_ref()) {
         Ok(text) => Ok(text.lines().map(str::to_owned).collect()),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(Error::file("read", Path::new(ENABLED_SYSCTLS))(error)),

@@ -1,9 +1,10 @@
 //! The program that is installed, and its plugins.
 
 use std::env;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+
+use cni::files::{Limit, read_up_to};
 
 use super::error::{Error, RunError};
 
@@ -27,7 +28,7 @@ impl Program {
         if !path.is_file() {
             return Err(Error::NoProgram(path));
         }
-        let bytes = fs::read(&path).map_err(Error::file("read", &path))?;
+        let bytes = read_up_to(&path, Limit::Large).map_err(Error::file("read", &path))?;
         match list_plugins(&path) {
             Ok(plugins) => Ok(Self { bytes, plugins }),
             Err(source) => Err(Error::InvalidProgram { path, source }),

@@ -14,9 +14,39 @@ use super::program;
 
 const DEFAULT_BIN: &str = "/opt/cni/bin";
 const DEFAULT_CONF: &str = "/etc/cni/net.d";
-const CONTAINERD: &str = "/etc/containerd/config.toml";
+/// The configurations of containerd, each with the path whose existence shows that it is used. Without a table `cni`, containerd has the
+/// default directories. k3s writes that table only while it runs flannel (k3s, `pkg/agent/config/config.go`).
+const CONTAINERD: [(&str, &str, &str); 4] = [
+    (
+        "containerd",
+        "/etc/containerd/config.toml",
+        "/etc/containerd/config.toml",
+    ),
+    (
+        "k3s",
+        "/var/lib/rancher/k3s/agent",
+        "/var/lib/rancher/k3s/agent/etc/containerd/config.toml",
+    ),
+    (
+        "RKE2",
+        "/var/lib/rancher/rke2/agent",
+        "/var/lib/rancher/rke2/agent/etc/containerd/config.toml",
+    ),
+    (
+        "k0s",
+        "/etc/k0s/containerd.toml",
+        "/etc/k0s/containerd.toml",
+    ),
+];
 const CRIO: &str = "/etc/crio";
-const K3S: &str = "/var/lib/rancher/k3s";
+/// The plugin directories of k3s while it runs flannel. An installation there remains when flannel is disabled.
+const K3S_WITH_FLANNEL: [&str; 2] = [
+    "/var/lib/rancher/k3s/data/cni",
+    "/var/lib/rancher/k3s/data/current/bin",
+];
+const NOMAD: &str = "/etc/nomad.d";
+/// The default of Nomad's `cni_config_dir`.
+const NOMAD_CONF: &str = "/opt/cni/config";
 const MICROK8S: &str = "/var/snap/microk8s/current";
 /// podman searches these directories before [`DEFAULT_BIN`].
 const PODMAN: [&str; 4] = [
@@ -116,7 +146,11 @@ pub fn bin_dirs(options: &Options) -> Result<BTreeSet<PathBuf>> {
         return Ok([resolve(dir)?].into());
     }
     let found = find()?.into_iter().filter_map(|found| found.dirs.bin);
-    let known = [DEFAULT_BIN].iter().chain(&PODMAN).map(PathBuf::from);
+    let known = [DEFAULT_BIN]
+        .iter()
+        .chain(&PODMAN)
+        .chain(&K3S_WITH_FLANNEL)
+        .map(PathBuf::from);
     found.chain(known).map(|dir| resolve(&dir)).collect()
 }
 
@@ -124,26 +158,13 @@ pub fn bin_dirs(options: &Options) -> Result<BTreeSet<PathBuf>> {
 fn find() -> Result<Vec<Found>> {
     let mut all = Vec::new();
     let mut add = |reason, dirs| all.push(Found { reason, dirs });
-    if Path::new(CONTAINERD).is_file() {
-        add("containerd", conf::containerd(Path::new(CONTAINERD))?);
+    for (name, sign, file) in CONTAINERD {
+        if Path::new(sign).exists() {
+            add(name, conf::containerd(Path::new(file))?);
+        }
     }
     if Path::new(CRIO).is_dir() {
         add("CRI-O", conf::crio(Path::new(CRIO))?);
-    }
-    let agent = Path::new(K3S).join("agent");
-    if agent.is_dir() {
-        let configured = conf::containerd(&agent.join("etc/containerd/config.toml"))?;
-        let data = Path::new(K3S).join("data");
-        // `data/cni` since October 2024.
-        let default = match data.join("cni") {
-            cni if cni.is_dir() => cni,
-            _ => data.join("current/bin"),
-        };
-        let dirs = CniDirectories {
-            bin: configured.bin.or(Some(default)),
-            conf: Some(agent.join("etc/cni/net.d")),
-        };
-        add("k3s", dirs);
     }
     let snap = Path::new(MICROK8S);
     if snap.is_dir() {
@@ -153,17 +174,28 @@ fn find() -> Result<Vec<Found>> {
         };
         add("MicroK8s", dirs);
     }
+    let has_nomad = Path::new(NOMAD).is_dir() || is_in_path("nomad");
     if all.is_empty() {
         let only_podman = is_in_path("podman") && !is_in_path("containerd");
         let mut dirs = PODMAN.iter().map(PathBuf::from);
         let bin = dirs.find(|dir| only_podman && dir.is_dir());
         let reason = match bin {
             Some(_) => "podman",
+            None if has_nomad => "default",
             None => "default: no configured container runtime was found",
         };
         all.push(Found {
             reason,
             dirs: CniDirectories { bin, conf: None },
+        });
+    }
+    // Nomad calls plugins itself, whichever runtime starts its tasks.
+    if has_nomad {
+        let mut dirs = conf::nomad(Path::new(NOMAD))?;
+        dirs.conf.get_or_insert_with(|| NOMAD_CONF.into());
+        all.push(Found {
+            reason: "Nomad",
+            dirs,
         });
     }
     Ok(all)

@@ -54,6 +54,8 @@ pub fn cases() -> Vec<Case> {
         upgrade::version_of_the_shell_installer_is_replaced,
         detection::directories_of_each_runtime_are_used,
         detection::two_runtimes_get_separate_installations,
+        detection::nomad_is_served_beside_another_runtime,
+        detection::installation_for_k3s_with_flannel_is_removed,
         detection::podman_without_containerd_uses_its_own_directory: [Need::Reference("bridge")],
         failures::full_or_read_only_disk_leaves_the_old_state,
         failures::damaged_installation_is_repaired,

@@ -1,7 +1,6 @@
-//! The CNI directories in the configurations of containerd and CRI-O.
+//! The CNI directories in the configurations of containerd, CRI-O and Nomad.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -83,13 +82,56 @@ pub fn crio(dir: &Path) -> Result<CniDirectories> {
     Ok(found)
 }
 
-/// An empty table if the file does not exist.
+/// Nomad's `cni_path`, a list with colons, and `cni_config_dir`, in HCL or JSON. Later files override earlier ones.
+pub fn nomad(dir: &Path) -> Result<CniDirectories> {
+    let mut files = ["*.hcl", "*.json"]
+        .map(|pattern| matching(&dir.join(pattern)))
+        .concat();
+    files.sort();
+    let mut found = CniDirectories::default();
+    for file in files {
+        let text = read_text(&file)?;
+        let bin = nomad_value(&text, "cni_path").and_then(|list| list.split(':').next());
+        let conf = nomad_value(&text, "cni_config_dir");
+        found.set(
+            bin.map(Value::from).as_ref(),
+            conf.map(Value::from).as_ref(),
+        );
+    }
+    Ok(found)
+}
+
+/// The string after `KEY =` or `"KEY":`, outside comments. Only the block `client` has the keys of interest.
+fn nomad_value<'a>(mut text: &'a str, key: &str) -> Option<&'a str> {
+    const COMMENTS: [(&str, &str); 3] = [("#", "\n"), ("//", "\n"), ("/*", "*/")];
+    let mut previous = "";
+    loop {
+        text = text.trim_start_matches(|c: char| c.is_whitespace() || "=:,{}[]".contains(c));
+        if let Some((_, end)) = COMMENTS.iter().find(|(start, _)| text.starts_with(start)) {
+            text = text.split_once(end)?.1;
+            continue;
+        }
+        let (token, rest) = match text.strip_prefix('"') {
+            Some(quoted) => quoted.split_once('"')?,
+            None => text.split_once(|c: char| !c.is_alphanumeric() && c != '_')?,
+        };
+        if previous == key {
+            return Some(token);
+        }
+        (previous, text) = (token, rest);
+    }
+}
+
+/// Empty if the file does not exist.
+fn read_text(file: &Path) -> Result<String> {
+    match cni::files::read_text(file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
+        text => text.map_err(Error::file("read", file)),
+    }
+}
+
 fn read(file: &Path) -> Result<Table> {
-    let text = match fs::read_to_string(file) {
-        Ok(text) => text,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Table::new()),
-        Err(error) => return Err(Error::file("read", file)(error)),
-    };
+    let text = read_text(file)?;
     text.parse().map_err(|error: toml::de::Error| {
         let line = error
             .span()
@@ -119,7 +161,24 @@ fn matching(pattern: &Path) -> Vec<PathBuf> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
+
+    #[test]
+    fn values_of_nomad_are_found_outside_comments() {
+        for (text, expected) in [
+            ("client {\n  cni_path = \"/a\" # \"/b\"\n}", Some("/a")),
+            ("client { enabled=true, cni_path=\"/a\" }", Some("/a")),
+            (r#"{"client": {"cni_path": "/a"}}"#, Some("/a")),
+            ("url = \"http://x/*\"\ncni_path = \"/a\"", Some("/a")),
+            ("# cni_path = \"/a\"\n// cni_path = \"/a\"", None),
+            ("/*\ncni_path = \"/a\"\n*/ my_cni_path = \"/b\"", None),
+            ("", None),
+        ] {
+            assert_eq!(nomad_value(text, "cni_path"), expected, "{text}");
+        }
+    }
 
     #[test]
     fn imported_files_override_the_importing_file() {

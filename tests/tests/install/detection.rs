@@ -11,6 +11,7 @@ pub fn directories_of_each_runtime_are_used() -> Result {
     let (bin, conf) = ("/opt/there", "/opt/conf");
     let containerd = "/etc/containerd/config.toml";
     let k3s = "/var/lib/rancher/k3s";
+    let both = "[plugins.cri.cni]\nbin_dir = \"/opt/there\"\nconf_dir = \"/opt/conf\"\n";
     let cases = [
         (
             containerd,
@@ -37,24 +38,41 @@ pub fn directories_of_each_runtime_are_used() -> Result {
             BIN_DIR,
             conf,
         ),
+        // k3s without flannel, and with it.
         (
-            "/var/lib/rancher/k3s/data/cni/bridge",
-            "",
-            &format!("{k3s}/data/cni"),
-            &format!("{k3s}/agent/etc/cni/net.d"),
+            &format!("{k3s}/agent/etc/containerd/config.toml"),
+            "version = 3\n",
+            BIN_DIR,
+            "/etc/cni/net.d",
         ),
         (
-            "/var/lib/rancher/k3s/agent/etc/containerd/config.toml",
-            "[plugins.cri.cni]\nbin_dir = \"/opt/there\"\n",
+            &format!("{k3s}/agent/etc/containerd/config.toml"),
+            both,
             bin,
-            &format!("{k3s}/agent/etc/cni/net.d"),
+            conf,
+        ),
+        (
+            "/var/lib/rancher/rke2/agent/etc/containerd/config.toml",
+            both,
+            bin,
+            conf,
+        ),
+        ("/etc/k0s/containerd.toml", both, bin, conf),
+        (
+            "/etc/nomad.d/nomad.hcl",
+            "client {}",
+            BIN_DIR,
+            "/opt/cni/config",
+        ),
+        (
+            "/etc/nomad.d/client.hcl",
+            "client {\n  cni_path = \"/opt/there:/b\"\n  cni_config_dir = \"/opt/conf\"\n}\n",
+            bin,
+            conf,
         ),
     ];
     for (file, text, bin, conf) in cases {
         let node = new_machine()?;
-        if file.starts_with(k3s) {
-            node.run(|| fs::create_dir_all(format!("{k3s}/agent")))?;
-        }
         write(&node, file, text)?;
         let before = files(&node, false)?;
         run_ok(&node, "--with-conf")?;
@@ -68,7 +86,9 @@ pub fn directories_of_each_runtime_are_used() -> Result {
             );
         }
         run_ok(&node, "--uninstall")?;
-        node.run(|| fs::remove_dir("/opt/conf").ok());
+        for kept in ["/opt/conf", "/opt/cni/config"] {
+            node.run(|| fs::remove_dir(kept).ok());
+        }
         expect_files(&node, &before)?;
     }
     Ok(())
@@ -95,10 +115,42 @@ pub fn two_runtimes_get_separate_installations() -> Result {
     expect_files(&node, &before)
 }
 
+/// Debian configures containerd with another directory than Nomad's.
+pub fn nomad_is_served_beside_another_runtime() -> Result {
+    let node = new_machine()?;
+    write(
+        &node,
+        "/etc/containerd/config.toml",
+        "[plugins.cri.cni]\nbin_dir = \"/opt/one\"\n",
+    )?;
+    write(&node, "/run/fake/nomad", "#!/bin/sh\n")?;
+    let before = files(&node, false)?;
+    let path = format!("/run/fake:{}", env::var("PATH")?);
+    let output = install_command(&node, "").env("PATH", path).ok()?;
+    for line in ["/opt/one (containerd)", "/opt/cni/bin (Nomad)"] {
+        ensure!(output.contains(line), "{output}");
+    }
+    ensure!(is_linked(&node, "heddle-bridge"), "{output}");
+    run_ok(&node, "--uninstall")?;
+    expect_files(&node, &before)
+}
+
+pub fn installation_for_k3s_with_flannel_is_removed() -> Result {
+    const DIR: &str = "/var/lib/rancher/k3s/data/cni";
+    let node = new_machine()?;
+    run_ok(&node, &format!("--bin-dir {DIR}"))?;
+    let output = run_ok(&node, "--uninstall")?;
+    ensure!(
+        !node.run(|| fs::exists(format!("{DIR}/heddle-cni")))?,
+        "{output}"
+    );
+    Ok(())
+}
+
 /// Without containerd, the plugins are installed where podman finds them. The removal works without podman.
 pub fn podman_without_containerd_uses_its_own_directory() -> Result {
     let node = new_machine()?;
-    hide_containerd(&node)?;
+    hide_program(&node, "containerd")?;
     write(&node, "/run/fake/podman", "#!/bin/sh\n")?;
     let path = format!("/run/fake:{}", env::var("PATH")?);
     let output = install_command(&node, "").env("PATH", path).ok()?;

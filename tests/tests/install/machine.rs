@@ -26,13 +26,14 @@ pub fn new_machine() -> Result<Node> {
             mount_tmpfs(&node, dir, "mode=755")?;
         }
     }
+    hide_program(&node, "nomad")?;
     let shipped = [
         ("install.sh", find::workspace().join("install.sh")),
         ("dist/heddle-cni", find::heddle_cni()?),
     ];
     mount_tmpfs(&node, "/opt", "mode=755")?;
     node.run(|| -> Result {
-        for dir in ["/etc/containerd", "/etc/crio"] {
+        for dir in ["/etc/containerd", "/etc/crio", "/etc/k0s", "/etc/nomad.d"] {
             fs::remove_dir_all(dir).ok();
         }
         fs::create_dir_all(BIN_DIR)?;
@@ -53,11 +54,11 @@ pub fn mount_tmpfs(node: &Node, dir: &str, options: &str) -> Result {
         .map(drop)
 }
 
-/// Makes the host's containerd unusable.
-pub fn hide_containerd(node: &Node) -> Result {
-    if let Some(containerd) = find::program("containerd") {
+/// Makes a program of the host unusable.
+pub fn hide_program(node: &Node, name: &str) -> Result {
+    if let Some(program) = find::program(name) {
         let mut hide = node.command("mount");
-        hide.args(["--bind", "/dev/null"]).arg(containerd).ok()?;
+        hide.args(["--bind", "/dev/null"]).arg(program).ok()?;
     }
     Ok(())
 }

@@ -64,7 +64,7 @@ pub fn plugins_section_works_without_a_runtime() -> Result {
 /// podman searches `/usr/lib/cni` before `/opt/cni/bin`.
 pub fn plugins_section_works_with_podman() -> Result {
     let node = machine_with_empty_prefix()?;
-    hide_containerd(&node)?;
+    hide_program(&node, "containerd")?;
     write(&node, "/run/fake/podman", "#!/bin/sh\n")?;
     plugins_section_works(&node, "/usr/lib/cni")
 }

@@ -13,7 +13,7 @@ const CRATES: [(&str, &[&str]); 10] = [
     ("gossip", &[]),
     ("ipam", &["cni"]),
     ("plugins", &["cni", "ipam", "netlink"]),
-    ("installer", &["netlink"]),
+    ("installer", &["cni", "netlink"]),
     ("policy", &[]),
     ("bgp", &[]),
     (
