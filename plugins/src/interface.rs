@@ -15,6 +15,8 @@ use crate::{links, pod_netns};
 
 /// `RT_SCOPE_LINK`. The narrower scopes `host` and `nowhere` have higher numbers.
 const LINK_SCOPE: u8 = 253;
+/// `LOOPBACK_IFINDEX`, the same in every network namespace.
+const LOOPBACK_INDEX: u32 = 1;
 
 /// The container interface that an earlier plugin of the chain created.
 ///
@@ -53,7 +55,7 @@ pub struct ContainerInterface<'a> {
 }
 
 impl ContainerInterface<'_> {
-    /// Adds the addresses and routes of `result`, brings the interface up, calls `connect`, and waits until the addresses are usable. `pod`
+    /// Adds the addresses and routes of `result`, brings `lo` and the interface up, calls `connect`, and waits until the addresses are usable. `pod`
     /// is a handle in the pod's namespace. `connect` completes the path to other hosts.
     ///
     /// # Errors
@@ -80,7 +82,8 @@ impl ContainerInterface<'_> {
             optimistic: self.duplicate_address_detection,
             noprefixroute: self.subnet_via_gateway,
         };
-        let mut batch = Vec::new();
+        // Nomad runs only the plugins of the network, and without lo a pod cannot even reach its own address.
+        let mut batch = vec![link::set_up(LOOPBACK_INDEX)];
         if self.announce {
             batch.push(link::enable_arp_notify(index));
         }

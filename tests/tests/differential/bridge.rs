@@ -56,7 +56,7 @@ fn compare(changes: Value) -> Result {
 }
 
 fn compare_lifecycle(conf: &Value) -> Result {
-    let nodes = NodePair::new(&["one", "two"])?;
+    let nodes = NodePair::with_loopback(&["one", "two"])?;
     let layer_2 = conf.get("ipam").is_none();
     let added = nodes.call("ADD", conf, for_pod("one"))?;
     if layer_2 && conf["cniVersion"].as_str() < Some("0.3.0") {
@@ -144,7 +144,7 @@ pub fn matches_on_existing_bridges() -> Result {
     ];
     for (script, changes, rejected) in table {
         let (nodes, conf) = (
-            NodePair::new(&["one"])?,
+            NodePair::with_loopback(&["one"])?,
             with_version("1.0.0", &conf::bridge(changes.clone())),
         );
         nodes.sh(script)?;

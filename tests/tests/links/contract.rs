@@ -90,8 +90,9 @@ impl Testbed {
         Ok(Snapshot::of(self.node.space())?.without(&IGNORED))
     }
 
-    /// Snapshots of the node and the pod.
+    /// Snapshots of the node and the pod. Brings the pod's `lo` up, which stays up after an ADD.
     pub fn snapshots(&self, pod: &Pod) -> Result<(Snapshot, Snapshot)> {
+        pod.space().configure("lo", &[])?;
         Ok((self.snapshot()?, pod_snapshot(pod)?))
     }
 
