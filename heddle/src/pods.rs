@@ -16,7 +16,7 @@ use crate::runtime;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Pod {
-    /// `NAMESPACE/NAME`, if the pod was created by Kubernetes and the results of the container runtime can be read.
+    /// `NAMESPACE/NAME` for Kubernetes, `NAME` for podman, `NAMESPACE/JOB.GROUP` for Nomad, if the runtime's results can be read.
     pub name: Option<String>,
     /// The id of the container, or of the sandbox on Kubernetes.
     pub container: String,

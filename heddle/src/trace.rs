@@ -12,7 +12,7 @@ mod peer;
 mod pod;
 mod reject_route;
 mod result;
-mod service;
+pub mod service;
 mod source_check;
 mod tracer;
 mod tunnel;
@@ -56,7 +56,7 @@ pub enum Error {
 }
 
 /// Traces a packet from a pod of this node, or from the node itself (`node`), to an address or a pod. A pod is given by an
-/// address, the path of its network namespace, a prefix of its container id, or `NAMESPACE/NAME`.
+/// address, the path of its network namespace, a prefix of its container id, or its name in `heddle pods`.
 ///
 /// # Errors
 /// If source or destination cannot be found, or the state of the kernel cannot be read.

@@ -5,11 +5,13 @@ use std::path::Path;
 
 use cni::Attachment;
 use cni::runtime::RuntimeConf;
+use itertools::Itertools;
 use netlink::Handle;
 use netlink::netns::Netns;
 use overlay_daemon::system::leases::leases;
 
-use crate::{namespaces, runtime};
+use crate::namespaces;
+use crate::runtime::{self, PodName};
 
 /// Shorter prefixes of container ids are ambiguous.
 const MIN_ID_PREFIX: usize = 6;
@@ -32,6 +34,8 @@ pub enum Error {
         "{0:?} is no address, network namespace, container id or NAMESPACE/NAME of a pod on this node: use the address of the pod, `kubectl get pods -o wide`"
     )]
     Unknown(String),
+    #[error("{name} is the name of several pods on this node: use one of the addresses {pods}")]
+    Ambiguous { name: String, pods: String },
 }
 
 /// The source or destination of a trace.
@@ -45,7 +49,7 @@ pub struct Pod {
     pub addresses: Vec<IpAddr>,
 }
 
-/// Finds a pod by an address, the path of its network namespace, a prefix of its container id, or `NAMESPACE/NAME`. Any address
+/// Finds a pod by an address, the path of its network namespace, a prefix of its container id, or its name. Any address
 /// is accepted, also one that belongs to no pod of this node.
 pub fn pod(network: &str, text: &str) -> Result<Pod, Error> {
     let name = text.to_owned();
@@ -55,6 +59,10 @@ pub fn pod(network: &str, text: &str) -> Result<Pod, Error> {
             addresses: vec![address],
             name,
         });
+    }
+    // Before paths, because the working directory may contain a file with the name of a container.
+    if let Some(pod) = by_name(network, text)? {
+        return Ok(pod);
     }
     if Path::new(text).exists() {
         let netns = Netns::open(Path::new(text))?;
@@ -72,7 +80,10 @@ pub fn pod(network: &str, text: &str) -> Result<Pod, Error> {
         && !namespace.is_empty()
         && !pod.contains('/')
     {
-        return by_kubernetes_name(network, namespace, pod);
+        return Err(Error::NoLocalPod {
+            namespace: namespace.to_owned(),
+            name: pod.to_owned(),
+        });
     }
     let leases = leases(network).unwrap_or_default().into_iter();
     let addresses: Vec<IpAddr> = leases
@@ -93,35 +104,40 @@ pub fn pod(network: &str, text: &str) -> Result<Pod, Error> {
 }
 
 /// Finds a pod in the cached ADD results of the runtime. Entries of deleted sandboxes are skipped.
-fn by_kubernetes_name(network: &str, namespace: &str, pod: &str) -> Result<Pod, Error> {
-    let is_meant = |attachment: &RuntimeConf| {
-        let has = |key: &str, value: &str| {
-            let mut args = attachment.args.iter();
-            args.any(|(name, found)| name == key && found == value)
-        };
-        has("K8S_POD_NAMESPACE", namespace) && has("K8S_POD_NAME", pod)
-    };
+fn by_name(network: &str, text: &str) -> Result<Option<Pod>, Error> {
     let cached = runtime::local().attachments(network);
-    for attachment in cached.iter().filter(|attachment| is_meant(attachment)) {
-        let netns = match &attachment.netns {
-            Some(path) => Netns::open(path).ok(),
-            // libcni before 1.2, which containerd 1.6 and 1.7 use, does not cache the path.
-            None => by_lease(network, &attachment.attachment),
-        };
-        if let Some(netns) = netns
-            && let Ok(addresses) = addresses(&netns)
-            && !addresses.is_empty()
+    let mut found: Vec<(PodName, Pod)> = Vec::new();
+    for attachment in &cached {
+        if let Some(name) = PodName::of(attachment)
+            && name.matches(text)
+            && found.iter().all(|(known, _)| *known != name)
+            && let Some(pod) = running(network, attachment, text)
         {
-            return Ok(Pod {
-                name: format!("{namespace}/{pod}"),
-                netns: Some(netns),
-                addresses,
-            });
+            found.push((name, pod));
         }
     }
-    Err(Error::NoLocalPod {
-        namespace: namespace.to_owned(),
-        name: pod.to_owned(),
+    if found.len() > 1 {
+        let pods = found.iter();
+        let pods = pods.map(|(name, pod)| format!("{} ({name})", pod.addresses[0]));
+        return Err(Error::Ambiguous {
+            name: text.to_owned(),
+            pods: pods.sorted().join(", "),
+        });
+    }
+    Ok(found.pop().map(|(_, pod)| pod))
+}
+
+fn running(network: &str, attachment: &RuntimeConf, name: &str) -> Option<Pod> {
+    let netns = match &attachment.netns {
+        Some(path) => Netns::open(path).ok(),
+        // libcni before 1.2, which containerd 1.6 and 1.7 use, does not cache the path.
+        None => by_lease(network, &attachment.attachment),
+    }?;
+    let addresses = addresses(&netns).ok().filter(|all| !all.is_empty())?;
+    Some(Pod {
+        name: name.to_owned(),
+        netns: Some(netns),
+        addresses,
     })
 }
 
