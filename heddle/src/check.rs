@@ -114,7 +114,7 @@ impl Tester<'_> {
         }
         connections.extend(self.refused_connections()?);
         // Without this file, pods have no name servers.
-        let resolv_conf = std::fs::read_to_string(RESOLV_CONF).unwrap_or_default();
+        let resolv_conf = cni::files::read_text(RESOLV_CONF.as_ref()).unwrap_or_default();
         for server in dns::servers(&resolv_conf).into_iter().filter(has_family) {
             let result = one.run(|| dns::query(server))?;
             connections.push(self.connection(Some(one), "DNS", server, result));

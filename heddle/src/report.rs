@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use cni::files;
 use overlay_daemon::cni::conflist::Conflist;
 use overlay_daemon::config::{Config, REDACTED};
 use overlay_daemon::core::events::Event;
@@ -109,7 +110,7 @@ fn write(
     archive.add("doctor.json", &json(&doctor::examine(config, status)))?;
     archive.add("leftovers.json", &json(&gc::gc(config, true)))?;
     archive.add("config.toml", &text(toml::to_string(config)))?;
-    let conflist = std::fs::read_to_string(Conflist::new(config).path());
+    let conflist = files::read_text(&Conflist::new(config).path());
     archive.add("conflist.json", &text(conflist))?;
     archive.add("conf-dir.txt", &listing(&config.cni_conf_dir))?;
     for (file, command) in COMMANDS {
@@ -117,7 +118,7 @@ fn write(
     }
     for file in FILES {
         let name = file.rsplit('/').next().unwrap_or(file);
-        archive.add(name, &text(std::fs::read_to_string(file)))?;
+        archive.add(name, &text(files::read_text(file.as_ref())))?;
     }
     archive.builder.finish()
 }

@@ -4,6 +4,7 @@ use std::io::{BufWriter, Write};
 use std::marker::PhantomData;
 use std::path::PathBuf;
 
+use cni::files::{self, Limit};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::warn;
@@ -33,8 +34,12 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Cache<T> {
 
     /// Reads the file of an earlier daemon. A damaged file is ignored, because the server has the same data.
     pub fn load(&self) -> Option<T> {
-        let bytes = std::fs::read(&self.path).ok()?;
-        serde_json::from_slice(&bytes)
+        let bytes = match files::read_up_to(&self.path, Limit::Large) {
+            Err(error) if files::is_missing(&error) => return None,
+            bytes => bytes,
+        };
+        bytes
+            .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
             .inspect_err(|error| warn!("{} is damaged and ignored: {error}", self.path.display()))
             .ok()
     }

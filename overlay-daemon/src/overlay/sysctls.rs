@@ -112,7 +112,7 @@ fn save(config: &Config, key: &str, before: String, now: &str) -> io::Result<()>
 }
 
 fn load(config: &Config) -> BTreeMap<String, SavedValue> {
-    let bytes = fs::read(file(config)).unwrap_or_default();
+    let bytes = files::read(&file(config)).unwrap_or_default();
     serde_json::from_slice(&bytes).unwrap_or_default()
 }
 

@@ -13,6 +13,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+use cni::files;
 use netlink::wireguard::PrivateKey;
 use rand::TryRng;
 use rand::rngs::SysRng;
@@ -50,7 +51,7 @@ pub fn load_keys(config: &Config) -> Result<Option<OwnKeys>, Problem> {
         return Ok(None);
     }
     let path = config.state_dir.join(FILE);
-    let text = match fs::read_to_string(&path) {
+    let text = match files::read_text(&path) {
         Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
             return Err(file_problem(config, &error));
         }
