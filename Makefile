@@ -68,7 +68,7 @@ FLANNEL_LEFT_OUT := pkg/backend/tencentvpc
 # Programs or files, each with its Debian package: for a build, for `make test`, and for all other tests.
 COMPILER := cc:gcc /usr/include/stdio.h:libc6-dev
 FOR_TEST := ip:iproute2 nft:nftables iptables:iptables conntrack:conntrack sysctl:procps strace:strace busybox:busybox-static \
-            /usr/lib/cni/bridge:containernetworking-plugins dbus-daemon:dbus-daemon \
+            /usr/lib/cni/bridge:containernetworking-plugins dbus-daemon:dbus-daemon openssl:openssl \
             /etc/ssl/certs/ca-certificates.crt:ca-certificates
 RUNTIME  := containerd:containerd runc:runc etcd:etcd-server
 FOR_ALL  := $(RUNTIME) git:git podman:podman etcdctl:etcd-client chromium:chromium prometheus:prometheus bird:bird2 \
@@ -244,10 +244,11 @@ compiler:
 test-deps:
 	@scripts/require.sh --optional $(COMPILER) $(FOR_TEST)
 
-deps: ## The programs for `make test-all`: Debian's packages, cnitool, Helm and kubectl
+deps: ## The programs for `make test-all`: Debian's packages, cnitool, Helm, kubectl and Nomad
 	@scripts/require.sh --optional $(COMPILER) $(FOR_TEST) $(FOR_ALL)
 	@test -x $(TOOLS)/cnitool || GOBIN=$(TOOLS) go install $(CNITOOL) || echo "cnitool is not installed, which requires Go: its tests are skipped"
 	@scripts/conda-forge.sh $(TOOLS) kubernetes-helm kubernetes-client || echo "helm or kubectl is not installed: their tests are skipped"
+	@scripts/conda-forge.sh $(TOOLS) nomad || echo "nomad is not installed: its tests are skipped"
 
 machine-deps: # For the tests in a new Debian and in virtual machines.
 	@scripts/require.sh debootstrap:debootstrap ip:iproute2 nft:nftables unshare:util-linux git:git rpmbuild:rpm \

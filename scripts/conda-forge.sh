@@ -13,6 +13,7 @@ pin() {
     kubernetes-helm) echo 3.19.0-h519d9b9_0 fe3c66055645592d83f85603ad03392cb1df5fa205786f6b3dd5e8548009a899 ;;
     kubernetes-node) echo 1.34.3-h6950dcc_0 d1f62e267993e810823d9feecd9937b0295115d285a703e345630a9df4131c16 ;;
     kubernetes-server) echo 1.34.3-h6950dcc_0 631a0431adb3dde7c9599b4dc0f8b8b2c53d2c7bb3b1dc558f66adef0024c907 ;;
+    nomad) echo 1.11.3-h7c397b8_0 c74ba7ce3b5a9c420276cadcc49cd996f628b513d950450cf798ddc1852f7dc1 ;;
     *) echo "$0 has no version of $1: add one" >&2 && exit 1 ;;
     esac
 }

@@ -28,8 +28,18 @@ impl Processes {
         Processes::in_cgroups(node, String::new())
     }
 
-    /// The same with a cgroup namespace (cgroup_namespaces(7)) in these cgroups, which are paths separated by spaces.
+    /// As [`Processes::new`], but orphans do not remain as zombies, as on a host with an init system.
+    pub fn with_reaper(node: &Node) -> Result<Processes> {
+        Processes::start(node, String::new(), &["env", "--ignore-signal=CHLD"])
+    }
+
+    /// As [`Processes::new`], with a cgroup namespace (cgroup_namespaces(7)) in these cgroups, which are paths separated by spaces.
     pub(crate) fn in_cgroups(node: &Node, cgroups: String) -> Result<Processes> {
+        Processes::start(node, cgroups, &[])
+    }
+
+    /// `wrapper` is a command that executes the init process.
+    fn start(node: &Node, cgroups: String, wrapper: &[&str]) -> Result<Processes> {
         let variable = format!("CGROUPS={cgroups}");
         let joining = ["env", &variable, "sh", "-c", JOIN_CGROUPS, "sh"];
         let unshare = [
@@ -39,10 +49,9 @@ impl Processes {
             "--fork",
             "--kill-child",
             "--mount-proc",
-            "sleep",
-            "infinity",
         ];
-        let init = Daemon::start(node.space(), &[&joining[..], &unshare].concat())?;
+        let words = [&joining[..], &unshare, wrapper, &["sleep", "infinity"]];
+        let init = Daemon::start(node.space(), &words.concat())?;
         let first =
             crate::wait::until(std::time::Duration::from_secs(10), "first process", || {
                 let first = child(&init)?;

@@ -26,6 +26,7 @@ mod links;
 mod migration;
 mod missing_modules;
 mod network_policy;
+mod nomad;
 mod overlay;
 mod podman;
 mod portmap;
@@ -67,6 +68,7 @@ fn main() -> ExitCode {
         ("migration", migration::cases()),
         ("missing_modules", missing_modules::cases()),
         ("network_policy", network_policy::cases()),
+        ("nomad", nomad::cases()),
         ("overlay", overlay::cases()),
         ("podman", podman::cases()),
         ("portmap", portmap::cases()),
