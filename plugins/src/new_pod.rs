@@ -10,8 +10,8 @@ use ipnetwork::IpNetwork;
 use netlink::sysctl;
 use serde_json::json;
 
-/// `CNI_ARGS` with the UID of the pod in Kubernetes.
-const UID: &str = "K8S_POD_UID";
+/// The `CNI_ARGS` that identify a pod in Kubernetes.
+const IDENTITY: [&str; 3] = ["K8S_POD_UID", "K8S_POD_NAMESPACE", "K8S_POD_NAME"];
 /// Slightly more than the time after which the daemon gives up.
 const TIMEOUT: Duration = Duration::from_secs(6);
 /// Maximum length of a response in bytes.
@@ -30,9 +30,10 @@ pub fn needs_isolated_port() -> bool {
 /// Code 11 if the daemon does not run, or if they are not in force within a few seconds: the runtime tries again.
 pub fn announce(socket: &Path, call: &Call, addresses: &[IpNetwork]) -> Result<()> {
     // Without Kubernetes, the arguments can contain anything.
-    let args = call.args.parse(&[UID]).unwrap_or_default();
+    let args = call.args.parse(&IDENTITY).unwrap_or_default();
+    let [uid, namespace, name] = IDENTITY.map(|key| args.get(key).map_or("", String::as_str));
     let addresses: Vec<_> = addresses.iter().map(IpNetwork::ip).collect();
-    let pod = json!({"uid": args.get(UID).map_or("", String::as_str), "addresses": addresses});
+    let pod = json!({"uid": uid, "namespace": namespace, "name": name, "addresses": addresses});
     let failed = |cause: &dyn std::fmt::Display| {
         Error::new(
             Code::TryAgainLater,

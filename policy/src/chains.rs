@@ -23,6 +23,7 @@ struct Class {
     policies: Vec<u64>,
     /// Named ports of ingress rules, resolved for these pods.
     ports: Vec<(PortName, u16)>,
+    has_unknown_labels: bool,
     /// The chain of the next tier, if there is one.
     next: Option<ChainName>,
 }
@@ -33,6 +34,8 @@ pub struct Selecting<'a> {
     /// In the order of their keys.
     pub policies: Vec<Arc<Policy>>,
     pub pod_ports: &'a [NamedPort],
+    /// If so, `policies` includes those that may select the pod.
+    pub has_unknown_labels: bool,
     /// The chain of the next tier. Its use then belongs to the chain of this tier.
     pub next: Option<ChainName>,
 }
@@ -176,6 +179,7 @@ impl Class {
             direction,
             policies,
             pod_ports,
+            has_unknown_labels,
             next,
         } = selecting;
         let mut names: Vec<&PortName> = match direction {
@@ -191,6 +195,7 @@ impl Class {
             direction: *direction,
             policies: policies.iter().map(|policy| policy.number).collect(),
             ports: numbers.collect(),
+            has_unknown_labels: *has_unknown_labels,
             next: next.clone(),
         }
     }
@@ -203,6 +208,9 @@ impl Class {
             hash.add(port.protocol.name());
             hash.add(&port.name);
             hash.add_number(u64::from(*number));
+        }
+        if self.has_unknown_labels {
+            hash.add("unknown labels");
         }
         let next = self.next.iter();
         next.for_each(|next| hash.add(next.as_str()));
@@ -262,8 +270,12 @@ impl UsedChain {
                 verdict,
                 policy: policy.name.clone(),
             };
+            // A policy that may not select the pod allows nothing. Its `Pass` could skip a `Deny` or an `Accept`, so it denies.
+            let is_uncertain = self.class.has_unknown_labels && policy.selects_by_labels();
             for rule in policy.rules(self.class.direction).unwrap_or_default() {
                 let verdict = match rule.action {
+                    Action::Accept if is_uncertain => continue,
+                    Action::Pass if is_uncertain => Verdict::Deny,
                     Action::Accept => Verdict::Allow,
                     Action::Deny => Verdict::Deny,
                     Action::Pass => next.clone(),

@@ -12,7 +12,7 @@ use crate::cluster_spec::ClusterNetworkPolicy;
 use crate::direction::Direction;
 use crate::family::Family;
 use crate::names::ChainName;
-use crate::object::{Namespace, Node, Pod};
+use crate::object::{Namespace, Node, Pod, are_unknown};
 use crate::output::Output;
 use crate::policy::{Policy, Tier, cluster_policy_key, cluster_policy_name};
 use crate::problem::Problem;
@@ -306,6 +306,7 @@ impl Compiler {
                 direction,
                 policies,
                 pod_ports: &template.ports,
+                has_unknown_labels: are_unknown(&template.labels),
                 next: next.take(),
             };
             let (sets, output) = (&mut self.sets, &mut self.output);

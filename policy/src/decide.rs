@@ -53,6 +53,9 @@ impl RuleSet {
     /// Decides about a new connection between two addresses. For a connection between nodes, both nodes must allow it.
     ///
     /// `protocol` is `None` for protocols without ports, such as ICMP. Without a port, only rules for all ports match.
+    ///
+    /// Equal addresses stand for a pod that reaches itself through a Service, which only ClusterNetworkPolicies can deny. Packets to a
+    /// pod's own address never leave the pod.
     pub fn decide(
         &self,
         source: IpAddr,
@@ -61,39 +64,37 @@ impl RuleSet {
         port: Option<u16>,
     ) -> Decision {
         let mut allowed_by = [None, None];
-        // A pod always reaches itself.
-        if source != destination {
-            let ends = [
-                (Direction::Egress, &self.egress, source, destination),
-                (Direction::Ingress, &self.ingress, destination, source),
-            ];
-            for (allowed_by, (direction, chains, pod, peer)) in allowed_by.iter_mut().zip(ends) {
-                let matches = |rule: &&Rule| {
-                    self.matches_peer(&rule.peer, peer)
-                        && self.matches_ports(&rule.ports, destination, protocol, port)
+        let ends = [
+            (Direction::Egress, &self.egress, source, destination),
+            (Direction::Ingress, &self.ingress, destination, source),
+        ];
+        for (allowed_by, (direction, chains, pod, peer)) in allowed_by.iter_mut().zip(ends) {
+            let matches = |rule: &&Rule| {
+                self.matches_peer(&rule.peer, peer)
+                    && self.matches_ports(&rule.ports, destination, protocol, port)
+            };
+            let mut next = chains.get(&pod);
+            while let Some(chain) = next.and_then(|name| self.chains.get(name)) {
+                let rule = chain.rules.iter().find(matches);
+                next = match rule.map_or(&chain.otherwise, |rule| &rule.verdict) {
+                    Verdict::Continue(next) => Some(next),
+                    Verdict::Allow => {
+                        *allowed_by = rule.cloned();
+                        None
+                    }
+                    Verdict::Pending => {
+                        let policy = rule.map(|rule| rule.policy.clone()).unwrap_or_default();
+                        return Decision::Pending { direction, policy };
+                    }
+                    Verdict::Refuse if source == destination => None,
+                    Verdict::Refuse | Verdict::Deny => {
+                        return Decision::Refused {
+                            direction,
+                            rule: rule.cloned(),
+                            policies: chain.policies.clone(),
+                        };
+                    }
                 };
-                let mut next = chains.get(&pod);
-                while let Some(chain) = next.and_then(|name| self.chains.get(name)) {
-                    let rule = chain.rules.iter().find(matches);
-                    next = match rule.map_or(&chain.otherwise, |rule| &rule.verdict) {
-                        Verdict::Continue(next) => Some(next),
-                        Verdict::Allow => {
-                            *allowed_by = rule.cloned();
-                            None
-                        }
-                        Verdict::Pending => {
-                            let policy = rule.map(|rule| rule.policy.clone()).unwrap_or_default();
-                            return Decision::Pending { direction, policy };
-                        }
-                        Verdict::Refuse | Verdict::Deny => {
-                            return Decision::Refused {
-                                direction,
-                                rule: rule.cloned(),
-                                policies: chain.policies.clone(),
-                            };
-                        }
-                    };
-                }
             }
         }
         let [egress, ingress] = allowed_by;

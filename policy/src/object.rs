@@ -10,6 +10,19 @@ use serde::{Deserialize, Serialize};
 /// Labels of an object.
 pub type Labels = BTreeMap<String, String>;
 
+/// No object has this label: keys cannot contain spaces.
+const UNKNOWN: &str = "labels unknown";
+
+/// Stands for the labels of a pod that the API server has not reported. Each policy that may select the pod isolates it, but only those
+/// that select all pods allow anything. As a peer, it matches only selectors without a requirement for pods.
+pub fn unknown_labels() -> Labels {
+    Labels::from([(UNKNOWN.to_owned(), String::new())])
+}
+
+pub(crate) fn are_unknown(labels: &Labels) -> bool {
+    labels.contains_key(UNKNOWN)
+}
+
 /// A namespace with its labels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Namespace {

@@ -6,7 +6,7 @@ use crate::cluster_rule;
 use crate::cluster_spec::{ClusterNetworkPolicy, ClusterRule};
 use crate::definition::{NamespaceSelector, PodSelector};
 use crate::direction::Direction;
-use crate::object::Labels;
+use crate::object::{Labels, are_unknown};
 use crate::ports::PortName;
 use crate::problem::{Problem, Reason};
 use crate::rule::{self, Invalid, PolicyRule};
@@ -111,7 +111,8 @@ impl Policy {
         }
     }
 
-    /// Whether the policy selects pods with these labels. The labels of their namespace are `None` while it is unknown.
+    /// Whether the policy selects pods with these labels, or may select them if the labels are unknown. The labels of their namespace are
+    /// `None` while it is unknown.
     pub fn selects(
         &self,
         namespace: &str,
@@ -119,7 +120,16 @@ impl Policy {
         labels: &Labels,
     ) -> bool {
         let selector = self.selector.as_ref();
-        selector.is_some_and(|selector| selector.matches(namespace, namespace_labels, labels))
+        selector.is_some_and(|selector| {
+            selector.namespaces.matches(namespace, namespace_labels)
+                && (selector.pods.matches(labels) || are_unknown(labels))
+        })
+    }
+
+    /// Whether the policy selects only some pods of a namespace.
+    pub fn selects_by_labels(&self) -> bool {
+        let selector = self.selector.as_ref();
+        selector.is_some_and(|selector| !selector.pods.is_empty())
     }
 
     /// Whether a rule depends on the labels or named ports of its peers, which can be pods of any node.

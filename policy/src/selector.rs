@@ -1,7 +1,7 @@
 //! Label selectors in a canonical form: two selectors with the same requirements are equal.
 
 use crate::names::StableHash;
-use crate::object::Labels;
+use crate::object::{Labels, are_unknown};
 use crate::problem::Reason;
 use crate::spec::{LabelRequirement, LabelSelector};
 
@@ -44,10 +44,12 @@ impl Selector {
         Ok(Self(requirements))
     }
 
+    /// Unknown labels meet no requirement.
     pub fn matches(&self, labels: &Labels) -> bool {
         self.0.iter().all(|requirement| {
             let value = labels.get(&requirement.key);
             match &requirement.condition {
+                _ if value.is_none() && are_unknown(labels) => false,
                 Condition::In(values) => value.is_some_and(|value| values.contains(value)),
                 Condition::NotIn(values) => value.is_none_or(|value| !values.contains(value)),
                 Condition::Exists => value.is_some(),

@@ -13,5 +13,6 @@ mod revocation;
 mod semantics;
 mod sharing;
 mod truth_tables;
+mod unknown_labels;
 mod unlisted;
 mod world;

@@ -1,53 +1,81 @@
 //! Admission of new pods: ADD returns only after the transaction that puts the policies for its pod in force.
 
 use std::mem;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::inventory::Inventory;
-use super::new_pod::NewPod;
+use super::new_pod::AdmissionRequest;
+
+/// How long a static pod waits for its mirror pod, which kubelet creates before the sandbox unless the API server rejects it.
+const MIRROR_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct Admissions {
     /// Pods that the API server has not reported yet.
-    waiting: Vec<(NewPod, oneshot::Sender<()>)>,
+    waiting: Vec<Waiting>,
     /// The plugins whose pods are in the inventory, but not in the kernel yet.
     compiled: Vec<oneshot::Sender<()>>,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    request: AdmissionRequest,
+    admitted: oneshot::Sender<()>,
+    /// When a static pod starts without its mirror pod.
+    deadline: Option<Instant>,
 }
 
 impl Admissions {
     pub fn request(
         &mut self,
-        pod: NewPod,
+        request: AdmissionRequest,
         admitted: oneshot::Sender<()>,
         inventory: &mut Inventory,
     ) {
         // Until the pod is admitted, its addresses are unknown, even if an ended pod had them.
-        if pod.is_in_kubernetes() {
-            inventory.admitted.remove_others(&pod.addresses);
+        if request.pod.is_in_kubernetes() {
+            inventory.admitted.remove_others(&request.pod.addresses);
         }
-        self.waiting.push((pod, admitted));
+        let is_static =
+            !request.namespace.is_empty() && inventory.is_static(&request.pod.uid, &request.name);
+        self.waiting.push(Waiting {
+            request,
+            admitted,
+            deadline: is_static.then(|| Instant::now() + MIRROR_TIMEOUT),
+        });
     }
 
     /// Forgets the requests that have timed out. The runtime repeats them.
     pub fn remove_cancelled(&mut self) {
-        self.waiting.retain(|(_, admitted)| !admitted.is_closed());
+        self.waiting.retain(|waiting| !waiting.admitted.is_closed());
         self.compiled.retain(|admitted| !admitted.is_closed());
     }
 
-    /// Sets the addresses of the waiting pods that the API server has reported, and of those outside Kubernetes.
+    /// When [`Self::compile`] must be called even without an input.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let waiting = self.waiting.iter();
+        waiting.filter_map(|waiting| waiting.deadline).min()
+    }
+
+    /// Sets the addresses of the waiting pods that the API server has reported, of overdue static pods, and of pods outside Kubernetes.
     pub fn compile(&mut self, inventory: &mut Inventory) {
-        let count = self.compiled.len();
-        for (pod, admitted) in mem::take(&mut self.waiting) {
+        let (count, now) = (self.compiled.len(), Instant::now());
+        for waiting in mem::take(&mut self.waiting) {
+            let pod = &waiting.request.pod;
             if !pod.is_in_kubernetes() {
-                inventory.admitted.add_others(&pod.addresses);
+                inventory.add_other_pod(&pod.addresses);
             } else if inventory.is_local(&pod.uid) {
-                inventory.set_local_addresses(pod);
+                inventory.set_local_addresses(waiting.request.pod);
+            } else if waiting.deadline.is_some_and(|deadline| deadline <= now) {
+                inventory.add_pod_without_mirror(waiting.request);
             } else {
-                self.waiting.push((pod, admitted));
+                self.waiting.push(waiting);
                 continue;
             }
-            self.compiled.push(admitted);
+            self.compiled.push(waiting.admitted);
         }
         if self.compiled.len() > count {
             inventory.admitted.write();

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use cni::files::{self, Durability};
+use cni::files::{self, Durability, Limit};
+use policy::Pod;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
@@ -25,13 +27,23 @@ pub(super) struct AdmittedPods {
     pub pods: BTreeMap<String, Vec<IpAddr>>,
     /// Addresses of pods outside Kubernetes, with the container id in their lease if they have one.
     others: BTreeMap<IpAddr, Option<String>>,
+    /// The static pods among `pods`. They exist as long as their leases, whatever happens to their mirror pods.
+    static_pods: BTreeMap<String, StaticPod>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct StaticPod {
+    /// As its last mirror pod has described it.
+    pod: Arc<Pod>,
+    /// The container id in its leases, if it has any.
+    owner: Option<String>,
 }
 
 impl AdmittedPods {
     /// Without a file, policies were not enabled before. All existing pods keep their connectivity until the API server has reported
     /// the policies.
     pub fn read(network: &str, file: PathBuf) -> Self {
-        let stored = std::fs::read(&file)
+        let stored = files::read_up_to(&file, Limit::Large)
             .ok()
             .and_then(|content| serde_json::from_slice(&content).ok())
             .unwrap_or_else(|| Self {
@@ -51,10 +63,47 @@ impl AdmittedPods {
 
     /// Adds a pod of Kubernetes, and takes its addresses from their previous owners.
     pub fn add_pod(&mut self, pod: NewPod) {
-        for addresses in self.pods.values_mut() {
-            addresses.retain(|address| !pod.addresses.contains(address));
-        }
+        self.take_from_pods(&pod.addresses);
+        // The new sandbox has another container id.
+        self.static_pods.remove(&pod.uid);
         self.pods.insert(pod.uid, pod.addresses);
+    }
+
+    fn take_from_pods(&mut self, taken: &[IpAddr]) {
+        for addresses in self.pods.values_mut() {
+            addresses.retain(|address| !taken.contains(address));
+        }
+    }
+
+    pub fn static_pod(&self, uid: &str) -> Option<&Arc<Pod>> {
+        Some(&self.static_pods.get(uid)?.pod)
+    }
+
+    pub fn static_uids(&self) -> impl Iterator<Item = &str> {
+        self.static_pods.keys().map(String::as_str)
+    }
+
+    /// Stores the description of a static pod, if it has been admitted.
+    pub fn set_static_pod(&mut self, pod: &Pod) {
+        let Some(address) = self.pods.get(&*pod.uid).and_then(|all| all.first()) else {
+            return;
+        };
+        // The status of a mirror pod can be that of an earlier sandbox.
+        let pod = Arc::new(Pod {
+            addresses: Vec::new(),
+            has_ended: false,
+            ..pod.clone()
+        });
+        let owner = match self.static_pods.get(&*pod.uid) {
+            Some(stored) if stored.pod == pod => return,
+            Some(stored) => stored.owner.clone(),
+            None => lease_owners(&self.network)
+                .unwrap_or_default()
+                .remove(address),
+        };
+        self.static_pods
+            .insert(pod.uid.to_string(), StaticPod { pod, owner });
+        self.write();
     }
 
     /// The addresses of pods outside Kubernetes, sorted.
@@ -63,6 +112,7 @@ impl AdmittedPods {
     }
 
     pub fn add_others(&mut self, addresses: &[IpAddr]) {
+        self.take_from_pods(addresses);
         let owners = lease_owners(&self.network).unwrap_or_default();
         for address in addresses {
             self.others.insert(*address, owners.get(address).cloned());
@@ -74,21 +124,34 @@ impl AdmittedPods {
             .retain(|address, _| !addresses.contains(address));
     }
 
-    /// Removes the pods outside Kubernetes whose lease is gone or has another owner.
-    pub fn remove_released(&mut self) {
-        if self.others.is_empty() {
-            return;
+    /// Removes the static pods and the pods outside Kubernetes whose lease is gone or has another owner. Returns the UIDs of the former.
+    pub fn remove_released(&mut self) -> Vec<String> {
+        if self.others.is_empty() && self.static_pods.is_empty() {
+            return Vec::new();
         }
         // If the leases cannot be read, the pods keep their connectivity.
         let Ok(owners) = lease_owners(&self.network) else {
-            return;
+            return Vec::new();
+        };
+        let is_leased = |address: &IpAddr, owner: &Option<String>| {
+            owner.is_none() || owners.get(address) == owner.as_ref()
         };
         let count = self.others.len();
         self.others
-            .retain(|address, owner| owner.is_none() || owners.get(address) == owner.as_ref());
-        if self.others.len() < count {
+            .retain(|address, owner| is_leased(address, owner));
+        let mut ended = Vec::new();
+        self.static_pods.retain(|uid, pod| {
+            let addresses = self.pods.entry(uid.clone()).or_default();
+            addresses.retain(|address| is_leased(address, &pod.owner));
+            if addresses.is_empty() {
+                ended.push(uid.clone());
+            }
+            !addresses.is_empty()
+        });
+        if self.others.len() < count || !ended.is_empty() {
             self.write();
         }
+        ended
     }
 
     pub fn write(&self) {

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use super::description::Description;
 use super::input::Input;
-use super::new_pod::NewPod;
+use super::new_pod::{AdmissionRequest, NewPod};
 use crate::model::Problem;
 use crate::status::PolicyState;
 
@@ -27,12 +27,10 @@ impl Enforcer {
     ///
     /// # Errors
     /// If they are not within [`ADMISSION_TIMEOUT`].
-    pub async fn admit(&self, pod: NewPod) -> Result<(), Problem> {
-        let request = self.request(|admitted| Input::Admit {
-            pod: pod.clone(),
-            admitted,
-        });
-        if let Ok(Some(())) = timeout(ADMISSION_TIMEOUT, request).await {
+    pub async fn admit(&self, request: AdmissionRequest) -> Result<(), Problem> {
+        let pod = request.pod.clone();
+        let reply = self.request(|admitted| Input::Admit { request, admitted });
+        if let Ok(Some(())) = timeout(ADMISSION_TIMEOUT, reply).await {
             if pod.is_in_kubernetes() {
                 // If the queue is full, peers learn the addresses from the API server.
                 let _ = self.new_pods.try_send(pod);

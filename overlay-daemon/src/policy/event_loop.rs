@@ -65,7 +65,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         let admitted = AdmittedPods::read(&config.network, config.run_dir.join("pods.json"));
         let consequence = "after a reboot, pods start only when the API server is reachable";
         let event_loop = Self {
-            inventory: Inventory::new(&config.cluster_cidrs, admitted),
+            inventory: Inventory::new(config, admitted),
             progress: WatchProgress::new(),
             admissions: Admissions::default(),
             writer: TableWriter::new(table, config.bridge.clone()),
@@ -98,6 +98,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
                 .write_error
                 .is_some()
                 .then(|| Instant::now() + RETRY_DELAY);
+            let admission = self.admissions.next_deadline().filter(|_| self.can_write());
             tokio::select! {
                 Some(first) = inputs.recv() => {
                     self.process(first);
@@ -106,6 +107,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
                 }
                 _ = maintenance.tick() => self.maintain(),
                 () = ticks::until(retry) => {}
+                () = ticks::until(admission) => {}
             }
             self.admissions.remove_cancelled();
             if self.can_write() {
@@ -123,8 +125,9 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             Input::Watch { source, event } => self.process_watch_event(source, event),
             Input::PodCidrs(cidrs) => self.writer.set_pod_cidrs(cidrs),
             Input::Nodes(nodes) => self.inventory.set_nodes(&nodes),
-            Input::Admit { pod, admitted } => {
-                self.admissions.request(pod, admitted, &mut self.inventory);
+            Input::Admit { request, admitted } => {
+                self.admissions
+                    .request(request, admitted, &mut self.inventory);
             }
             Input::RemotePods { node, pods } => self.inventory.set_remote_addresses(&node, pods),
             Input::UdpConnections(connections) => {
@@ -193,7 +196,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
     }
 
     fn maintain(&mut self) {
-        self.inventory.admitted.remove_released();
+        self.inventory.remove_ended_pods();
         self.unprotected_pods = self.host.update_ports();
         self.store();
     }
@@ -241,6 +244,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             isolated_pods: self.inventory.isolated_pods(),
             sets: self.inventory.rules().sets.len(),
             unprotected_pods: self.unprotected_pods,
+            pods_without_labels: self.inventory.pods_without_labels(),
             invalid: self.inventory.invalid_rules(),
             outdated: self.progress.lasting_failure().map(str::to_owned),
             provisional: self.can_write() && self.is_provisional(),

@@ -7,7 +7,7 @@ use netlink::conntrack::Connection;
 use tokio::sync::oneshot;
 
 use super::description::{Description, PodScope};
-use super::new_pod::NewPod;
+use super::new_pod::{AdmissionRequest, NewPod};
 use super::store::{Object, Source};
 
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub(super) enum Input {
     Nodes(Vec<policy::Node>),
     /// A plugin waits until the policies for its pod are in force.
     Admit {
-        pod: NewPod,
+        request: AdmissionRequest,
         admitted: oneshot::Sender<()>,
     },
     /// A verified notification from the node that runs these new pods.

@@ -1,18 +1,25 @@
 //! The watched objects and their compilation. Pod addresses that plugins and peers report take effect before the API server has them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ipnetwork::IpNetwork;
-use policy::{Changes, Compiler, Family, Pod, RuleSet, UnlistedPods};
+use policy::{Changes, Compiler, Family, Pod, RuleSet, UnlistedPods, unknown_labels};
+use tokio::time::Instant;
 
 use super::admitted::AdmittedPods;
 use super::description::PodScope;
-use super::new_pod::NewPod;
+use super::new_pod::{AdmissionRequest, NewPod};
 use super::remote_pods::RemotePods;
 use super::shared::SharedParts;
+use super::static_pods::{has_static_name, has_static_uid};
 use super::store::{Object, Source, Store};
+use crate::config::Config;
+
+/// How long a static pod of another node outlasts its mirror pod, which kubelet recreates if the pod still runs.
+pub(super) const MIRROR_GRACE: Duration = Duration::from_secs(30);
 
 pub(super) struct Inventory {
     /// The objects as the API server reports them.
@@ -23,27 +30,36 @@ pub(super) struct Inventory {
     local: BTreeSet<Arc<str>>,
     pub admitted: AdmittedPods,
     remote: RemotePods,
+    /// When the remote static pods are removed whose mirror pods have been deleted, by UID.
+    missing_mirrors: HashMap<Arc<str>, Instant>,
+    /// The name of this node.
+    node: String,
     cluster_cidrs: Vec<IpNetwork>,
     /// Whether `store` has changed since the last snapshot.
     is_modified: bool,
 }
 
 impl Inventory {
-    pub fn new(cluster_cidrs: &[IpNetwork], admitted: AdmittedPods) -> Self {
-        let compiler = match cluster_cidrs {
+    pub fn new(config: &Config, admitted: AdmittedPods) -> Self {
+        let compiler = match &config.cluster_cidrs[..] {
             [only] => Compiler::for_family(Family::of(only.ip())),
             _ => Compiler::default(),
         };
-        Self {
+        let static_pods: Vec<_> = admitted.static_uids().map(str::to_owned).collect();
+        let mut inventory = Self {
             store: Store::default(),
             compiler,
             shared: SharedParts::default(),
             local: BTreeSet::new(),
             admitted,
             remote: RemotePods::default(),
-            cluster_cidrs: cluster_cidrs.to_vec(),
+            missing_mirrors: HashMap::new(),
+            node: config.node_name.clone(),
+            cluster_cidrs: config.cluster_cidrs.clone(),
             is_modified: false,
-        }
+        };
+        inventory.compile_pods(&static_pods);
+        inventory
     }
 
     pub fn set(&mut self, id: Arc<str>, object: Object) {
@@ -61,22 +77,36 @@ impl Inventory {
                 self.compiler.set_cluster_policy(&policy);
                 self.store.cluster_policies.insert(id, policy);
             }
-            Object::Pod {
-                mut pod,
-                starting_on,
-            } => {
-                self.shared.share(Arc::make_mut(&mut pod));
-                let changed = self.remote.set(&pod, starting_on);
-                self.compile_pods(&changed);
-                if pod.is_local {
-                    self.local.insert(id.clone());
-                } else {
-                    self.local.remove(&id);
-                }
-                self.compile_pod(&pod);
-                self.store.pods.insert(id, pod);
-            }
+            Object::Pod { pod, peer } => self.set_pod(id, pod, peer),
         }
+    }
+
+    fn set_pod(&mut self, uid: Arc<str>, mut pod: Arc<Pod>, peer: Option<Arc<str>>) {
+        self.shared.share(Arc::make_mut(&mut pod));
+        self.missing_mirrors.remove(&uid);
+        let previous = self.store.pods.get(&uid).map(|pod| &pod.addresses);
+        // kubelet recreates a mirror pod without a status.
+        if let Some(previous) = previous.filter(|_| has_static_uid(&uid))
+            && pod.addresses.is_empty()
+        {
+            Arc::make_mut(&mut pod).addresses.clone_from(previous);
+        }
+        if !pod.has_ended && previous != Some(&pod.addresses) {
+            let released = self.remote.report(&uid, &pod.addresses);
+            self.compile_pods(&released);
+        }
+        if let Some(mut peer) = peer {
+            self.shared.share_node(&mut peer);
+            self.store.peers.insert(uid.clone(), peer);
+        } else {
+            self.store.peers.remove(&uid);
+            self.remote.remove(&uid);
+        }
+        if pod.is_local && self.is_static(&uid, &pod.name) {
+            self.admitted.set_static_pod(&pod);
+        }
+        self.store.pods.insert(uid.clone(), pod);
+        self.compile_pod(&uid);
     }
 
     pub fn remove(&mut self, source: Source, id: &str) {
@@ -95,13 +125,32 @@ impl Inventory {
                 self.store.cluster_policies.remove(id);
                 self.compiler.remove_cluster_policy(id);
             }
-            Source::Pods => {
-                self.store.pods.remove(id);
-                self.local.remove(id);
-                self.admitted.pods.remove(id);
-                self.remote.remove(id);
-                self.compiler.remove_pod(id);
+            Source::Pods if has_static_uid(id) && self.store.peers.contains_key(id) => {
+                let deadline = Instant::now() + MIRROR_GRACE;
+                self.missing_mirrors.entry(id.into()).or_insert(deadline);
             }
+            Source::Pods => self.remove_pod(id),
+        }
+    }
+
+    fn remove_pod(&mut self, uid: &str) {
+        self.is_modified = true;
+        self.store.pods.remove(uid);
+        self.store.peers.remove(uid);
+        self.remote.remove(uid);
+        self.compile_pod(uid);
+    }
+
+    /// Removes the pods whose end the API server does not report: static ones, and those outside Kubernetes.
+    pub fn remove_ended_pods(&mut self) {
+        let released = self.admitted.remove_released();
+        self.compile_pods(&released);
+        let now = Instant::now();
+        let overdue = self
+            .missing_mirrors
+            .extract_if(|_, deadline| *deadline <= now);
+        for (uid, _) in overdue.collect::<Vec<_>>() {
+            self.remove_pod(&uid);
         }
     }
 
@@ -129,24 +178,67 @@ impl Inventory {
         self.compiler.set_nodes(nodes);
     }
 
-    /// Sets the addresses that `node` has reported for its new pods.
+    /// Sets the addresses that `node` has reported for new sandboxes, if the API server has assigned their pods to it.
     pub fn set_remote_addresses(&mut self, node: &str, pods: Vec<NewPod>) {
-        for pod in pods {
-            let changed = self.remote.set_addresses(node, pod);
-            self.compile_pods(&changed);
+        for NewPod { uid, addresses } in pods {
+            let peer = self.store.peers.get(uid.as_str());
+            if peer.is_some_and(|peer| **peer == *node)
+                && let Some(pod) = self.store.pods.get(uid.as_str())
+            {
+                let released = self.remote.notify(&pod.uid, addresses, &pod.addresses);
+                self.compile_pods(&released);
+                self.compile_pod(&uid);
+            }
         }
     }
 
-    /// Whether the API server has assigned the pod to this node.
+    /// Whether the API server has assigned the pod to this node, or it is a running static pod.
     pub fn is_local(&self, uid: &str) -> bool {
         self.local.contains(uid)
     }
 
+    /// Whether a pod of this node is taken for a static one. If that is wrong, it only starts earlier, and with fewer permissions.
+    pub fn is_static(&self, uid: &str, name: &str) -> bool {
+        has_static_uid(uid) || has_static_name(name, &self.node)
+    }
+
     /// Sets the addresses of a local pod, which other pods lose.
-    pub fn set_local_addresses(&mut self, pod: NewPod) {
-        self.admitted.add_pod(pod);
-        let local: Vec<_> = self.local.iter().cloned().collect();
-        self.compile_pods(&local);
+    pub fn set_local_addresses(&mut self, new: NewPod) {
+        if let Some(pod) = self.pod(&new.uid).cloned() {
+            self.admit(&pod, new);
+        }
+    }
+
+    /// Adds a static pod of which only the runtime's arguments are known.
+    pub fn add_pod_without_mirror(&mut self, request: AdmissionRequest) {
+        let pod = Pod {
+            uid: request.pod.uid.as_str().into(),
+            namespace: request.namespace.into(),
+            name: request.name.into(),
+            labels: Arc::new(unknown_labels()),
+            addresses: Vec::new(),
+            is_host_network: false,
+            is_local: true,
+            has_ended: false,
+            created: 0,
+            ports: Arc::default(),
+        };
+        self.admit(&pod, request.pod);
+    }
+
+    fn admit(&mut self, pod: &Pod, new: NewPod) {
+        self.admitted.add_pod(new);
+        if self.is_static(&pod.uid, &pod.name) {
+            self.admitted.set_static_pod(pod);
+        }
+        self.local.insert(pod.uid.clone());
+        self.compile_local_pods();
+    }
+
+    /// Adds a pod outside Kubernetes.
+    pub fn add_other_pod(&mut self, addresses: &[IpAddr]) {
+        self.admitted.add_others(addresses);
+        self.compile_local_pods();
     }
 
     /// Updates the rules, and returns the difference. `scope` is that in which the pods are complete.
@@ -212,34 +304,61 @@ impl Inventory {
             .collect()
     }
 
+    /// The running static pods that never had a mirror pod, as `namespace/name`.
+    pub fn pods_without_labels(&self) -> Vec<String> {
+        let pods = self.admitted.static_uids().filter_map(|uid| self.pod(uid));
+        pods.filter(|pod| *pod.labels == unknown_labels())
+            .map(|pod| format!("{}/{}", pod.namespace, pod.name))
+            .collect()
+    }
+
     fn local_pods(&self) -> impl Iterator<Item = (&Pod, &[IpAddr])> {
-        let pods = self.local.iter().filter_map(|uid| self.store.pods.get(uid));
+        let pods = self.local.iter().filter_map(|uid| self.pod(uid));
         pods.map(|pod| {
             let admitted = self.admitted.pods.get(&*pod.uid);
             (&**pod, admitted.unwrap_or(&pod.addresses).as_slice())
         })
     }
 
+    fn pod(&self, uid: &str) -> Option<&Arc<Pod>> {
+        let running = self.admitted.static_pod(uid);
+        running.or_else(|| self.store.pods.get(uid))
+    }
+
+    fn compile_local_pods(&mut self) {
+        let local: Vec<_> = self.local.iter().cloned().collect();
+        self.compile_pods(&local);
+    }
+
     fn compile_pods<T: AsRef<str>>(&mut self, uids: &[T]) {
         for uid in uids {
-            if let Some(pod) = self.store.pods.get(uid.as_ref()).cloned() {
-                self.compile_pod(&pod);
-            }
+            self.compile_pod(uid.as_ref());
         }
     }
 
-    fn compile_pod(&mut self, pod: &Pod) {
-        let mut pod = pod.clone();
+    /// Passes the current state of a pod to the compiler, which can be its removal.
+    fn compile_pod(&mut self, uid: &str) {
+        let Some(mut pod) = self.pod(uid).map(|pod| Pod::clone(pod)) else {
+            self.local.remove(uid);
+            self.admitted.pods.remove(uid);
+            return self.compiler.remove_pod(uid);
+        };
         if pod.is_local {
-            match self.admitted.pods.get(&*pod.uid) {
+            self.local.insert(pod.uid.clone());
+            match self.admitted.pods.get(uid) {
                 Some(addresses) => pod.addresses.clone_from(addresses),
                 None => {
                     let taken: BTreeSet<_> = self.admitted.pods.values().flatten().collect();
                     pod.addresses.retain(|address| !taken.contains(address));
                 }
             }
-        } else if pod.addresses.is_empty() {
-            pod.addresses = self.remote.addresses(&pod.uid).to_vec();
+        } else {
+            self.local.remove(uid);
+            if let Some(addresses) = self.remote.addresses(uid) {
+                pod.addresses = addresses.to_vec();
+                // The compiler gives an address to the newest pod that has it.
+                pod.created = u64::MAX;
+            }
         }
         self.compiler.set_pod(pod);
     }

@@ -20,7 +20,7 @@ pub fn load(config: &Config) -> Result<PrivateKey, Problem> {
         let cause = format!("cannot read or write the key: {error}");
         Problem::new(path.display(), cause)
     };
-    let stored = match std::fs::read(&path) {
+    let stored = match cni::files::read(&path) {
         Ok(bytes) => serde_json::from_slice(&bytes).ok(),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         Err(error) => return Err(failed(error)),

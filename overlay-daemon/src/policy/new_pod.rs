@@ -4,7 +4,18 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// A pod that a plugin is about to start (`POST /pods`).
+/// The body of `POST /pods`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct AdmissionRequest {
+    #[serde(flatten)]
+    pub pod: NewPod,
+    /// Empty if the runtime or an older plugin does not pass it, like the name.
+    pub namespace: String,
+    pub name: String,
+}
+
+/// A pod that a plugin is about to start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NewPod {

@@ -156,14 +156,11 @@ impl Watched for ApiPod {
                 .filter_map(named_port)
                 .collect(),
         };
-        let is_starting_remotely = !pod.is_local
-            && !pod.is_host_network
-            && !pod.has_ended
-            && pod.addresses.is_empty()
-            && !spec.node_name.is_empty();
+        let is_remote = !pod.is_local && !spec.node_name.is_empty();
+        let has_sandbox = !pod.is_host_network && !pod.has_ended;
         Object::Pod {
             pod: Arc::new(pod),
-            starting_on: is_starting_remotely.then_some(spec.node_name),
+            peer: (is_remote && has_sandbox).then(|| spec.node_name.into()),
         }
     }
 }

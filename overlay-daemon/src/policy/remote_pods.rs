@@ -1,143 +1,129 @@
-//! New pods of other nodes: their addresses from the notifications of these nodes, until the API server reports them.
+//! New sandboxes on other nodes: their addresses from the notifications of these nodes.
+//!
+//! The API server learns the addresses later. Until then, the status of a pod has none or those of its previous sandbox, and the status of
+//! another pod can still have the new ones, above all after a reboot. A notification therefore holds until a status *changes* to something
+//! that contradicts it.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
-use policy::Pod;
+/// The addresses of a few dual-stack sandboxes.
+const MAX_OUTDATED: usize = 8;
 
-use super::new_pod::NewPod;
-
-/// Remote pods with `spec.nodeName` but without an IP yet. Notifications add no entries, so they cannot exhaust the memory.
+/// At most one entry for each pod that the API server has reported, so notifications cannot exhaust the memory.
 #[derive(Debug, Default)]
-pub(super) struct RemotePods(BTreeMap<String, RemotePod>);
+pub(super) struct RemotePods {
+    /// By UID.
+    sandboxes: HashMap<Arc<str>, Sandbox>,
+    /// The UID for each notified address.
+    owners: HashMap<IpAddr, Arc<str>>,
+}
 
 #[derive(Debug)]
-struct RemotePod {
-    node: String,
-    /// Empty until the notification arrives.
+struct Sandbox {
     addresses: Vec<IpAddr>,
+    /// Addresses of earlier sandboxes, which a late status can have. Empty once the status has `addresses`.
+    outdated: Vec<IpAddr>,
 }
 
 impl RemotePods {
-    /// The notified addresses of a pod; empty if there are none.
-    pub fn addresses(&self, uid: &str) -> &[IpAddr] {
-        self.0.get(uid).map_or(&[], |pod| &pod.addresses)
+    /// The notified addresses of a pod.
+    pub fn addresses(&self, uid: &str) -> Option<&[IpAddr]> {
+        Some(&self.sandboxes.get(uid)?.addresses)
     }
 
-    /// Updates a pod from the API server, which is authoritative. `node` is `spec.nodeName` of a remote pod without an IP yet.
-    /// Returns the UIDs of pods that have lost their notified addresses.
-    pub fn set(&mut self, pod: &Pod, node: Option<String>) -> Vec<String> {
-        let known = self.0.get(&*pod.uid).map(|known| &known.node);
-        if known != node.as_ref() {
-            self.0.remove(&*pod.uid);
+    /// Records a notification. `reported` are the addresses in the pod's status. Returns the UIDs of other pods that have lost theirs.
+    pub fn notify(
+        &mut self,
+        uid: &Arc<str>,
+        addresses: Vec<IpAddr>,
+        reported: &[IpAddr],
+    ) -> Vec<Arc<str>> {
+        let mut outdated = reported.to_vec();
+        if let Some(previous) = self.take(uid) {
+            outdated.extend(previous.addresses.into_iter().chain(previous.outdated));
         }
-        if let Some(node) = node {
-            self.0.entry(pod.uid.to_string()).or_insert(RemotePod {
-                node,
-                addresses: Vec::new(),
-            });
+        outdated.retain(|address| !addresses.contains(address));
+        outdated.truncate(MAX_OUTDATED);
+        let released = self.release(&addresses);
+        let owners = addresses.iter().map(|address| (*address, uid.clone()));
+        self.owners.extend(owners);
+        let sandbox = Sandbox {
+            addresses,
+            outdated,
+        };
+        self.sandboxes.insert(uid.clone(), sandbox);
+        released
+    }
+
+    /// Records that the addresses in the status of a pod have changed. Returns the UIDs of other pods that have lost their notified ones.
+    pub fn report(&mut self, uid: &str, reported: &[IpAddr]) -> Vec<Arc<str>> {
+        if let Some(sandbox) = self.sandboxes.get_mut(uid) {
+            let are_in = |all: &[IpAddr]| reported.iter().all(|address| all.contains(address));
+            if !sandbox.outdated.is_empty() && are_in(&sandbox.outdated) {
+                return Vec::new();
+            }
+            if !reported.is_empty() && are_in(&sandbox.addresses) {
+                sandbox.outdated = Vec::new();
+                return Vec::new();
+            }
         }
-        if pod.has_ended {
-            Vec::new()
-        } else {
-            self.release(&pod.uid, &pod.addresses)
-        }
+        self.remove(uid);
+        self.release(reported)
     }
 
     pub fn remove(&mut self, uid: &str) {
-        self.0.remove(uid);
+        self.take(uid);
     }
 
-    /// Adds the addresses that `node` has reported for one of its pods. Returns the UIDs of the pods that have changed: none if the API
-    /// server has not assigned the pod to this node, or knows its addresses.
-    pub fn set_addresses(&mut self, node: &str, new: NewPod) -> Vec<String> {
-        if self.0.get(&new.uid).is_none_or(|pod| pod.node != node) {
-            return Vec::new();
+    fn take(&mut self, uid: &str) -> Option<Sandbox> {
+        let sandbox = self.sandboxes.remove(uid)?;
+        for address in &sandbox.addresses {
+            self.owners.remove(address);
         }
-        let mut changed = self.release(&new.uid, &new.addresses);
-        if let Some(pod) = self.0.get_mut(&new.uid) {
-            pod.addresses = new.addresses;
-        }
-        changed.push(new.uid);
-        changed
+        Some(sandbox)
     }
 
-    /// Clears the notified addresses of the pods that conflict with these addresses of `owner`.
-    fn release(&mut self, owner: &str, addresses: &[IpAddr]) -> Vec<String> {
-        let is_affected = |uid: &str, pod: &RemotePod| {
-            uid != owner && pod.addresses.iter().any(|one| addresses.contains(one))
-        };
-        self.0
-            .iter_mut()
-            .filter(|(uid, pod)| is_affected(uid, pod))
-            .map(|(uid, pod)| {
-                pod.addresses.clear();
-                uid.clone()
-            })
-            .collect()
+    /// Removes the sandboxes that have one of these addresses, and returns their UIDs.
+    fn release(&mut self, addresses: &[IpAddr]) -> Vec<Arc<str>> {
+        let owners = addresses.iter().filter_map(|one| self.owners.get(one));
+        let owners: Vec<_> = owners.cloned().collect();
+        owners.iter().for_each(|uid| self.remove(uid));
+        owners
     }
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
 
-    fn pod(uid: &str, addresses: &[&str]) -> Pod {
-        Pod {
-            uid: uid.into(),
-            namespace: "default".into(),
-            name: uid.into(),
-            labels: Arc::default(),
-            addresses: addresses.iter().map(|text| text.parse().unwrap()).collect(),
-            is_host_network: false,
-            is_local: false,
-            has_ended: false,
-            created: 0,
-            ports: Arc::default(),
-        }
-    }
-
-    fn new(uid: &str, address: &str) -> NewPod {
-        NewPod {
-            uid: uid.into(),
-            addresses: vec![address.parse().unwrap()],
-        }
+    fn host(number: u8) -> Vec<IpAddr> {
+        vec![[10, 0, 1, number].into()]
     }
 
     #[test]
-    fn only_pods_of_the_notifying_node_are_accepted() {
-        let mut pods = RemotePods::default();
-        pods.set(&pod("a", &[]), Some("n1".into()));
-        assert!(pods.set_addresses("n2", new("a", "10.0.2.1")).is_empty());
-        assert!(
-            pods.set_addresses("n1", new("unknown", "10.0.1.1"))
-                .is_empty()
-        );
-        assert_eq!(pods.set_addresses("n1", new("a", "10.0.1.1")), ["a"]);
-        assert_eq!(pods.addresses("a").len(), 1);
-        pods.remove("a");
-        assert!(pods.addresses("a").is_empty());
+    fn late_statuses_of_earlier_sandboxes_are_ignored_until_the_current_one_arrives() {
+        let (mut pods, a) = (RemotePods::default(), Arc::from("a"));
+        pods.notify(&a, host(2), &host(1));
+        pods.notify(&a, host(3), &host(1));
+        for reported in [Vec::new(), host(2), host(3)] {
+            pods.report("a", &reported);
+            assert_eq!(pods.addresses("a"), Some(&*host(3)), "{reported:?}");
+        }
+        pods.report("a", &host(2));
+        assert_eq!(pods.addresses("a"), None);
+        assert!(pods.owners.is_empty());
     }
 
     #[test]
-    fn api_server_overrides_notifications() {
+    fn an_address_belongs_to_the_pod_that_got_it_last() {
         let mut pods = RemotePods::default();
-        pods.set(&pod("a", &[]), Some("n1".into()));
-        pods.set(&pod("b", &[]), Some("n1".into()));
-        pods.set_addresses("n1", new("a", "10.0.1.1"));
-        // The API server reports the pod again, still without an address.
-        pods.set(&pod("a", &[]), Some("n1".into()));
-        assert_eq!(pods.addresses("a").len(), 1);
-        // The address belongs to another pod: by a notification, and by the API server.
-        assert_eq!(pods.set_addresses("n1", new("b", "10.0.1.1")), ["a", "b"]);
-        assert!(pods.addresses("a").is_empty());
-        assert_eq!(pods.set(&pod("c", &["10.0.1.1"]), None), ["b"]);
-        pods.set_addresses("n1", new("a", "10.0.1.2"));
-        pods.set(&pod("a", &["10.0.1.3"]), None);
-        assert!(pods.addresses("a").is_empty());
-        assert!(pods.set_addresses("n1", new("a", "10.0.1.2")).is_empty());
+        let [a, b] = ["a", "b"].map(Arc::<str>::from);
+        pods.notify(&a, host(1), &[]);
+        assert_eq!(pods.notify(&b, host(1), &[]), [a]);
+        assert_eq!(pods.addresses("a"), None);
+        assert_eq!(pods.report("c", &host(1)), [b]);
+        assert_eq!(pods.addresses("b"), None);
     }
 }

@@ -59,6 +59,14 @@ fn warnings(state: &PolicyState) -> Vec<Warning> {
             "create them again, or set net.bridge.bridge-nf-call-iptables to 1",
         );
     }
+    for pod in &state.pods_without_labels {
+        warn(
+            format!(
+                "the static pod {pod} has no mirror pod, so its labels are unknown: each policy that may select it isolates it, and no rule that depends on its labels allows it"
+            ),
+            "see kubelet's log for why the API server does not accept the mirror pod",
+        );
+    }
     if state.sets > MAX_POLICY_SETS {
         warn(
             format!(

@@ -6,7 +6,7 @@ use axum::{Json, Router, extract};
 
 use super::description::Description;
 use super::enforcer::Enforcer;
-use super::new_pod::NewPod;
+use super::new_pod::AdmissionRequest;
 use crate::core::State;
 
 pub(super) fn router() -> Router<State> {
@@ -18,14 +18,14 @@ pub(super) fn router() -> Router<State> {
 /// Responds when the policies for the pod are in force.
 async fn admit(
     extract::State(state): extract::State<State>,
-    Json(pod): Json<NewPod>,
+    Json(request): Json<AdmissionRequest>,
 ) -> Result<StatusCode, (StatusCode, String)> {
     let unavailable = |message| (StatusCode::SERVICE_UNAVAILABLE, message);
     let off =
         "NetworkPolicy: the policies for the pod are not in force: \"network_policy\" is false";
     enforcer(&state)
         .ok_or_else(|| unavailable(off.to_owned()))?
-        .admit(pod)
+        .admit(request)
         .await
         .map_err(|problem| unavailable(problem.to_string()))?;
     Ok(StatusCode::NO_CONTENT)

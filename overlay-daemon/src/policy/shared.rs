@@ -1,4 +1,4 @@
-//! Interns the namespaces, labels and ports that many pods have in common. This saves more than half of the memory for a pod.
+//! Interns the namespaces, labels, ports and node names that many pods have in common. This saves more than half of the memory for a pod.
 
 use std::collections::HashSet;
 use std::hash::Hash;
@@ -12,6 +12,7 @@ pub(super) struct SharedParts {
     namespaces: Shared<str>,
     labels: Shared<Labels>,
     ports: Shared<[NamedPort]>,
+    nodes: Shared<str>,
 }
 
 impl SharedParts {
@@ -20,6 +21,10 @@ impl SharedParts {
         self.namespaces.share(&mut pod.namespace);
         self.labels.share(&mut pod.labels);
         self.ports.share(&mut pod.ports);
+    }
+
+    pub fn share_node(&mut self, name: &mut Arc<str>) {
+        self.nodes.share(name);
     }
 }
 

@@ -1,9 +1,23 @@
-//! The two UIDs of static pods. The watch identifies one by the UID of its mirror pod, but kubelet passes another one to the runtime.
+//! Static pods, which kubelet runs from files. The API server knows only their mirror pods, which can be missing at any time.
+//!
+//! The watch identifies a static pod by the UID of its mirror pod, but kubelet passes another one to the runtime.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::kube::Key;
+
+/// Whether kubelet has derived the UID from a manifest: a hash of 128 bits in hexadecimal (`applyDefaults`, pkg/kubelet/config/common.go).
+/// The UIDs of the API server contain hyphens.
+pub(super) fn has_static_uid(uid: &str) -> bool {
+    uid.len() == 32 && uid.bytes().all(|digit| digit.is_ascii_hexdigit())
+}
+
+/// Whether the name ends with that of the node, as kubelet's names do (`generatePodName`). It identifies a static pod whose manifest sets a UID.
+pub(super) fn has_static_name(name: &str, node: &str) -> bool {
+    let prefix = name.strip_suffix(node);
+    prefix.is_some_and(|prefix| prefix.ends_with('-'))
+}
 
 /// Maps keys of the watch to the UIDs that the runtime uses.
 #[derive(Debug, Default)]
@@ -41,6 +55,14 @@ impl StaticPods {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn static_pods_are_recognised_by_uid_or_name() {
+        assert!(has_static_uid("0f3c6a1e9b7d4c2a8e5f0a1b2c3d4e5f"));
+        assert!(!has_static_uid("0f3c6a1e-9b7d-4c2a-8e5f-0a1b2c3d4e5f"));
+        assert!(has_static_name("web-n1", "n1"));
+        assert!(!has_static_name("web-main1", "n1") && !has_static_name("web-n1", "n2"));
+    }
 
     #[test]
     fn only_the_current_mirror_pod_removes_a_static_pod() {

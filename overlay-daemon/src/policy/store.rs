@@ -44,8 +44,8 @@ pub(super) enum Object {
     ClusterPolicy(Arc<ClusterNetworkPolicy>),
     Pod {
         pod: Arc<Pod>,
-        /// `spec.nodeName` of a remote pod without an IP yet.
-        starting_on: Option<String>,
+        /// `spec.nodeName` of a remote pod on the pod network that has not ended.
+        peer: Option<Arc<str>>,
     },
 }
 
@@ -60,6 +60,9 @@ pub(super) struct Store {
     #[serde(default)]
     pub cluster_policies: Objects<ClusterNetworkPolicy>,
     pub pods: Objects<Pod>,
+    /// The peers that may notify addresses, by the UID of the pod.
+    #[serde(default)]
+    pub peers: Objects<str>,
 }
 
 impl Store {
@@ -94,10 +97,13 @@ impl Store {
             Source::Namespaces => wrap(self.namespaces, Object::Namespace),
             Source::Policies => wrap(self.policies, Object::Policy),
             Source::ClusterPolicies => wrap(self.cluster_policies, Object::ClusterPolicy),
-            Source::Pods => wrap(self.pods, |pod| Object::Pod {
-                pod,
-                starting_on: None,
-            }),
+            Source::Pods => {
+                let with_peer = |(id, pod)| {
+                    let peer = self.peers.get(&id).cloned();
+                    (id, Object::Pod { pod, peer })
+                };
+                self.pods.into_iter().map(with_peer).collect()
+            }
         }
     }
 }

@@ -65,6 +65,17 @@ pub(super) struct LocalNetwork {
     pub bridge: String,
     /// Packets with an address in these CIDRs that no known pod has are dropped.
     pub pod_cidrs: Vec<IpNetwork>,
+    pub reset: ServiceReset,
+}
+
+/// How a TCP connection to a Service is refused. With `br_netfilter`, the kernel sends a reset directly to the bridge port, bypassing NAT
+/// (`nf_send_reset`, net/ipv4/netfilter/nf_reject_ipv4.c). The client would ignore it, because it comes from the backend's address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ServiceReset {
+    /// The packet gets the Service's address back before it is rejected.
+    Rewritten,
+    /// By an ICMP error, which passes NAT. For user namespaces, in which nftables may not change packets.
+    Icmp,
 }
 
 /// What a transaction does with elements.
@@ -430,14 +441,34 @@ fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
     // So do those of other hosts to a node port or a load balancer.
     let from_outside = to_pods().then(Expr::source_is_local(Op::NotEqual));
     rules.push((OUTPUT, from_outside.then(Expr::jump(PODS))));
+    rules.extend(verdict_rules(network.reset));
+    rules
+}
+
+/// The chains [`REFUSE`] and [`DENY`].
+fn verdict_rules(reset: ServiceReset) -> Vec<(&'static str, Expr)> {
+    let mut rules = Vec::new();
+    // NetworkPolicies do not apply to a pod that reaches itself through a Service. ClusterNetworkPolicies of the other direction still do.
+    for sets in &FIXED_SETS {
+        let hairpin = Expr::addresses_in_set(sets.family == Family::Ipv4, sets.own);
+        rules.push((REFUSE, hairpin.then(Expr::return_from_chain())));
+    }
     for chain in [REFUSE, DENY] {
-        let exceptions = FIXED_SETS
-            .iter()
-            .map(|sets| Expr::addresses_in_set(sets.family == Family::Ipv4, sets.own))
-            .chain(Expr::neighbour_discovery());
+        let exceptions = Expr::neighbour_discovery().into_iter();
         rules.extend(exceptions.map(|packets| (chain, packets.then(Expr::accept()))));
         rules.push((chain, Expr::default().counted()));
     }
+    let to_services = match reset {
+        ServiceReset::Rewritten => {
+            Expr::restore_tcp_destination().map(|restore| restore.then(Expr::reject_tcp()))
+        }
+        // An ICMP error ends only a connection attempt.
+        ServiceReset::Icmp => [
+            Expr::ct_status_confirmed().then(Expr::reject_tcp()),
+            Expr::ct_status_dnat().then(Expr::reject_prohibited()),
+        ],
+    };
+    rules.extend(to_services.map(|rule| (REFUSE, rule)));
     rules.push((REFUSE, Expr::reject_tcp()));
     rules.push((REFUSE, Expr::reject_prohibited()));
     rules.push((DENY, Expr::drop_packet()));

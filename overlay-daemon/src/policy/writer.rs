@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
+use nix::errno::Errno;
 use policy::{Changes, RuleSet};
 use tracing::debug;
 
-use super::table::{self, LocalNetwork, Operation};
+use super::table::{self, LocalNetwork, Operation, ServiceReset};
 use crate::nft::ManagedTable;
 
 pub(super) struct TableWriter<T> {
@@ -30,6 +31,7 @@ impl<T: ManagedTable> TableWriter<T> {
         let network = LocalNetwork {
             bridge,
             pod_cidrs: Vec::new(),
+            reset: ServiceReset::Rewritten,
         };
         Self {
             table,
@@ -82,8 +84,15 @@ impl<T: ManagedTable> TableWriter<T> {
             }
         }
         let known = &rules.known | &*self.others.insert(others.copied().collect());
-        self.table
-            .replace(|transaction| table::fill(transaction, &self.network, &known, rules))?;
+        let mut replace = |reset| {
+            self.network.reset = reset;
+            self.table
+                .replace(|transaction| table::fill(transaction, &self.network, &known, rules))
+        };
+        match replace(ServiceReset::Rewritten) {
+            Err(error) if error.errno() == Some(Errno::EPERM) => replace(ServiceReset::Icmp)?,
+            result => result?,
+        }
         Ok(Written::Table)
     }
 }

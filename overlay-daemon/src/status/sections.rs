@@ -62,6 +62,9 @@ pub struct PolicyState {
     /// The number of pods that bypass the policies within this node, because they are older than `network_policy = true`.
     #[serde(default)]
     pub unprotected_pods: usize,
+    /// The static pods whose labels are unknown because they have no mirror pod, as `namespace/name`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pods_without_labels: Vec<String>,
     /// Parts of policies that cannot be enforced.
     pub invalid: Vec<String>,
     /// Why changes of policies, namespaces or pods do not arrive. The last known ones are in force.

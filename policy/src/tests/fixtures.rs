@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use super::world::{Change, NODES, PodOnNode, World};
-use crate::{Labels, NamedPort, Namespace, NetworkPolicy, Pod, Protocol};
+use crate::{ClusterNetworkPolicy, Labels, NamedPort, Namespace, NetworkPolicy, Pod, Protocol};
 
 pub fn nine_pods() -> World {
     let mut world = World::default();
@@ -60,6 +60,13 @@ pub fn labels(labels: &[(&str, &str)]) -> Labels {
 pub fn policy(namespace: &str, name: &str, spec: serde_json::Value) -> NetworkPolicy {
     NetworkPolicy {
         namespace: namespace.into(),
+        name: name.into(),
+        spec: serde_json::from_value(spec).unwrap(),
+    }
+}
+
+pub fn cluster_policy(name: &str, spec: serde_json::Value) -> ClusterNetworkPolicy {
+    ClusterNetworkPolicy {
         name: name.into(),
         spec: serde_json::from_value(spec).unwrap(),
     }

@@ -15,9 +15,8 @@ pub type Port = Option<(Protocol, u16)>;
 
 impl Objects {
     pub fn allow(&self, source: IpAddr, destination: IpAddr, port: Port) -> bool {
-        source == destination
-            || self.allow_direction("Egress", source, destination, destination, port)
-                && self.allow_direction("Ingress", destination, source, destination, port)
+        self.allow_direction("Egress", source, destination, destination, port)
+            && self.allow_direction("Ingress", destination, source, destination, port)
     }
 
     fn allow_direction(
@@ -32,7 +31,10 @@ impl Objects {
             return true;
         };
         let tier = |tier| self.decide_tier(tier, direction, address, peer, destination, port);
-        let own = || self.decide_policies(pod, direction, peer, destination, port);
+        let own = || {
+            let is_allowed = self.decide_policies(pod, direction, peer, destination, port)?;
+            Some(is_allowed || address == peer)
+        };
         let result = tier("Admin").or_else(own).or_else(|| tier("Baseline"));
         result.unwrap_or(true)
     }

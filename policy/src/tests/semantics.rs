@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::fixtures::{check, labels, nine_pods, pod, policy, with_policy};
+use super::fixtures::{check, cluster_policy, labels, nine_pods, pod, policy, with_policy};
 use super::world::{Change, PodOnNode, World};
 use crate::{NamedPort, Namespace, Pod, Protocol};
 
@@ -253,9 +253,13 @@ fn unknown_port_name_matches_nothing() {
 }
 
 #[test]
-fn pod_always_reaches_itself() {
-    let world = with_policy(json!({ "policyTypes": ["Ingress", "Egress"] }));
+fn only_cluster_policies_keep_a_pod_from_reaching_itself() {
+    let mut world = with_policy(json!({ "policyTypes": ["Ingress", "Egress"] }));
     check(&world, &["x/a>x/a TCP/80"], &["x/a>x/b TCP/80"]);
+    let deny = json!([{"action": "Deny", "from": [{"namespaces": {}}]}]);
+    let spec = json!({"tier": "Admin", "subject": {"namespaces": {}}, "ingress": deny});
+    world.apply(Change::SetClusterPolicy(cluster_policy("deny", spec)));
+    check(&world, &[], &["x/a>x/a TCP/80"]);
 }
 
 fn set_pod(world: &mut World, pod: Pod) {

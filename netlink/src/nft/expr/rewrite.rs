@@ -1,23 +1,108 @@
-//! Expressions that change packets.
+//! Expressions that change packets. Recent kernels reject them in user namespaces (`nft_payload_set_init`, net/netfilter/nft_payload.c).
 
-use netlink_packet_netfilter::nftables::{DataAttribute, Expressions, Immediate, Register};
+use netlink_packet_netfilter::nftables::{
+    DataAttribute, Expressions, Immediate, MetaKey, Register,
+};
 
-use super::{Expr, TRANSPORT_HEADER, untyped};
+use super::{Expr, NETWORK_HEADER, Step, TRANSPORT_HEADER, attribute, compare, load_meta, untyped};
+
+/// A field of a header, and the checksums that cover it.
+struct HeaderField {
+    header: u32,
+    offset: u32,
+    length: u32,
+    /// The offset of the checksum in the same header, if it has one.
+    checksum: Option<u32>,
+}
+
+const IPV4_DESTINATION: HeaderField = HeaderField {
+    header: NETWORK_HEADER,
+    offset: 16,
+    length: 4,
+    checksum: Some(10),
+};
+const IPV6_DESTINATION: HeaderField = HeaderField {
+    header: NETWORK_HEADER,
+    offset: 24,
+    length: 16,
+    checksum: None,
+};
+const UDP_DESTINATION: HeaderField = HeaderField {
+    header: TRANSPORT_HEADER,
+    offset: 2,
+    length: 2,
+    checksum: Some(6),
+};
+const TCP_DESTINATION: HeaderField = HeaderField {
+    checksum: Some(16),
+    ..UDP_DESTINATION
+};
 
 impl Expr {
     /// `udp dport set PORT`. The packets must have a checksum, as those of Linux's VXLAN devices do by default.
     pub fn set_udp_destination_port(port: u16) -> Self {
-        /// `NFTA_PAYLOAD_BASE`, `_OFFSET`, `_LEN`, `_SREG`, `_CSUM_TYPE` and `_CSUM_OFFSET`.
-        const FIELDS: [u16; 6] = [2, 3, 4, 5, 6, 7];
-        /// `NFT_PAYLOAD_CSUM_INET`.
-        const INTERNET_CHECKSUM: u32 = 1;
-        let source = Register::Reg1.into();
-        let values = [TRANSPORT_HEADER, 2, 2, source, INTERNET_CHECKSUM, 6];
-        let fields: Vec<_> = FIELDS.into_iter().zip(values).collect();
         let port = Expressions::Immediate(vec![
             Immediate::DestinationRegister(Register::Reg1),
             Immediate::Data(DataAttribute::Value(port.to_be_bytes().to_vec())),
         ]);
-        Self(vec![port.into(), untyped("payload", &fields)])
+        Self(vec![port.into(), UDP_DESTINATION.store()])
     }
+
+    /// `ip daddr set ct original ip daddr tcp dport set ct original proto-dst`, and the same for IPv6: one expression for each family.
+    /// They undo the destination NAT of a TCP packet in the original direction.
+    pub fn restore_tcp_destination() -> [Self; 2] {
+        /// `IPPROTO_TCP`; `NFT_CT_PROTO_DST`, `NFT_CT_DST_IP` and `NFT_CT_DST_IP6`.
+        const TCP: u8 = 6;
+        const PORT: u32 = 12;
+        const IPV4_ADDRESS: u32 = 20;
+        const IPV6_ADDRESS: u32 = 22;
+        let restore = |key, address: HeaderField| {
+            Self(vec![
+                load_meta(MetaKey::L4Proto),
+                compare(vec![TCP]),
+                load_original(key),
+                address.store(),
+                load_original(PORT),
+                TCP_DESTINATION.store(),
+            ])
+        };
+        [
+            Self::family(false).then(restore(IPV4_ADDRESS, IPV4_DESTINATION)),
+            Self::family(true).then(restore(IPV6_ADDRESS, IPV6_DESTINATION)),
+        ]
+    }
+}
+
+impl HeaderField {
+    /// Writes the loaded value to the field.
+    fn store(&self) -> Step {
+        /// `NFTA_PAYLOAD_BASE`, `_OFFSET`, `_LEN`, `_SREG`, `_CSUM_TYPE`, `_CSUM_OFFSET` and `_CSUM_FLAGS`.
+        const FIELDS: [u16; 7] = [2, 3, 4, 5, 6, 7, 8];
+        let values = [
+            self.header,
+            self.offset,
+            self.length,
+            Register::Reg1.into(),
+            // `NFT_PAYLOAD_CSUM_INET` is 1.
+            self.checksum.is_some().into(),
+            self.checksum.unwrap_or_default(),
+            // So is `NFT_PAYLOAD_L4CSUM_PSEUDOHDR`: the checksum of the transport header covers the addresses.
+            (self.header == NETWORK_HEADER).into(),
+        ];
+        let fields: Vec<_> = FIELDS.into_iter().zip(values).collect();
+        untyped("payload", &fields)
+    }
+}
+
+/// `ct original KEY`.
+fn load_original(key: u32) -> Step {
+    /// `NFTA_CT_DREG`, `NFTA_CT_KEY`, `NFTA_CT_DIRECTION`; `IP_CT_DIR_ORIGINAL`.
+    const FIELDS: [u16; 3] = [1, 2, 3];
+    const ORIGINAL: u8 = 0;
+    let fields = [
+        attribute(FIELDS[0], &u32::from(Register::Reg1).to_be_bytes()),
+        attribute(FIELDS[1], &key.to_be_bytes()),
+        attribute(FIELDS[2], &[ORIGINAL]),
+    ];
+    Step::new("ct", fields.concat())
 }

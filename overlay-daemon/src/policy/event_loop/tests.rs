@@ -16,7 +16,8 @@ use crate::model::names::POLICY_TABLE;
 use crate::nft::fake::{FakeTable, Write};
 use crate::policy::enforcer::Enforcer;
 use crate::policy::input::FailureKind;
-use crate::policy::new_pod::NewPod;
+use crate::policy::inventory::MIRROR_GRACE;
+use crate::policy::new_pod::{AdmissionRequest, NewPod};
 use crate::policy::objects::{ApiPod, ApiPolicy, Watched};
 
 const SERVER: &str = "10.0.1.2";
@@ -223,6 +224,14 @@ fn new_pod(uid: &str, address: &str) -> NewPod {
     }
 }
 
+fn request(uid: &str, address: &str) -> AdmissionRequest {
+    AdmissionRequest {
+        pod: new_pod(uid, address),
+        namespace: "x".into(),
+        name: uid.into(),
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_policies_choose_the_first_scope_and_nothing_is_written_before_the_pods() {
     let daemon = Daemon::start();
@@ -319,7 +328,7 @@ async fn a_failed_write_is_a_problem_and_is_repeated_without_an_input() {
 #[tokio::test(start_paused = true)]
 async fn a_pod_is_admitted_after_its_report_and_a_successful_write() {
     let daemon = Daemon::in_force().await;
-    let admit = || daemon.enforcer.admit(new_pod("new", "10.0.1.3"));
+    let admit = || daemon.enforcer.admit(request("new", "10.0.1.3"));
     let error = admit().await.unwrap_err().to_string();
     assert!(error.contains("has not reported this pod"), "{error}");
     let report = async {
@@ -410,4 +419,45 @@ async fn the_cache_does_not_override_the_api_server() {
     daemon.all_overdue().await;
     assert!(daemon.describe().await.rules.chains.is_empty());
     assert!(daemon.knows("10.0.1.9") && !daemon.knows(SERVER));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_node_of_a_pod_can_notify_its_new_sandbox_also_with_cached_pods() {
+    let daemon = Daemon::in_force().await;
+    daemon.allow_client();
+    daemon.list_all_pods();
+    daemon.enforcer.store().await;
+    let daemon = daemon.restart().await;
+    daemon.all_overdue().await;
+    for (node, is_accepted) in [("n3", false), ("n2", true)] {
+        daemon.enforcer.send(Input::RemotePods {
+            node: node.into(),
+            pods: vec![new_pod("client", STRANGER), new_pod("unknown", STRANGER)],
+        });
+        assert_eq!(daemon.decide(STRANGER).await.is_allowed(), is_accepted);
+        assert_eq!(daemon.decide(CLIENT).await.is_refused(), is_accepted);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_remote_static_pod_outlasts_its_mirror_pod_only_for_a_while() {
+    const UID: &str = "0f3c6a1e9b7d4c2a8e5f0a1b2c3d4e5f";
+    let daemon = Daemon::in_force().await;
+    daemon.allow_client();
+    daemon.sync(Source::Pods, PodScope::Cluster);
+    for addresses in [json!([{"ip": CLIENT}]), json!([])] {
+        let mirror = json!({
+            "metadata": {"namespace": "x", "name": "client-n2", "labels": {"app": "client"}},
+            "spec": {"nodeName": "n2"},
+            "status": {"podIPs": addresses},
+        });
+        daemon.set::<ApiPod>(UID, mirror, None);
+        sleep(MIRROR_GRACE * 2).await;
+        let (id, version) = (UID.into(), None);
+        daemon.send(Source::Pods, WatchEvent::Remove { id, version });
+        sleep(MIRROR_GRACE / 2).await;
+        assert!(daemon.decide(CLIENT).await.is_allowed());
+    }
+    sleep(MIRROR_GRACE).await;
+    assert!(daemon.decide(CLIENT).await.is_refused());
 }
