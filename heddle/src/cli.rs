@@ -277,9 +277,9 @@ enum PolicyCommand {
     Trace {
         /// A pod of this node as NAMESPACE/NAME, or any address
         from: String,
-        /// The same for the destination
+        /// The same for the destination; the address of a Service stands for its endpoints
         to: String,
-        /// The destination port [default: protocols without ports]
+        /// The destination port [default: all ports of a Service, otherwise protocols without ports]
         #[arg(long)]
         port: Option<u16>,
         /// The protocol of the port

@@ -22,6 +22,7 @@ mod filter;
 mod fingerprint;
 mod handle;
 pub(crate) mod message;
+mod nat_rule;
 pub(crate) mod notifications;
 pub(crate) mod rule;
 mod set;
@@ -38,6 +39,7 @@ pub use self::filter::{
 pub use self::fingerprint::Fingerprint;
 pub use self::handle::Handle;
 pub use self::message::{Family, Table};
+pub use self::nat_rule::NatRule;
 pub use self::notifications::{Notification, Notifications, TablePart};
 pub use self::rule::{RuleHandle, RuleInfo};
 pub use self::set::{DataMap, DynamicSet, Key, NetworkSet, Set, Type};

@@ -156,12 +156,37 @@ impl Protocol {
         all.into_iter().find(|protocol| protocol.as_str() == name)
     }
 
+    /// The protocol with this number in the IP header.
+    pub(super) fn from_number(number: u8) -> Option<Self> {
+        policy::Protocol::from_number(number).map(Self::from)
+    }
+
     /// The name in lower case.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Tcp => "tcp",
             Self::Udp => "udp",
             Self::Sctp => "sctp",
+        }
+    }
+}
+
+impl From<policy::Protocol> for Protocol {
+    fn from(protocol: policy::Protocol) -> Self {
+        match protocol {
+            policy::Protocol::Tcp => Self::Tcp,
+            policy::Protocol::Udp => Self::Udp,
+            policy::Protocol::Sctp => Self::Sctp,
+        }
+    }
+}
+
+impl From<Protocol> for policy::Protocol {
+    fn from(protocol: Protocol) -> Self {
+        match protocol {
+            Protocol::Tcp => Self::Tcp,
+            Protocol::Udp => Self::Udp,
+            Protocol::Sctp => Self::Sctp,
         }
     }
 }

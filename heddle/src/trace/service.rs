@@ -1,31 +1,46 @@
 //! Services: the backends that kube-proxy's rules select for an address.
 
+mod chains;
 mod iptables;
 mod ipvs;
 mod nftables;
 mod rules;
+mod saved;
 
 use std::fs;
 use std::net::IpAddr;
 
 use netlink::nft::{self, Family, Table};
 
+use self::chains::Chains;
+pub use self::rules::{Backends, Port};
 use self::rules::{CHAIN, Match, Rules};
 use super::result::{Backend, Hop, Packet, ProxyMode, Service};
 use super::tracer::{Step, Tracer};
 use crate::packet_filter::has_legacy_table;
-use crate::packet_filter::save::{self, output, save};
+use crate::packet_filter::save::{self, save};
 
 /// Why kube-proxy's rules cannot be read.
 #[derive(Debug, thiserror::Error)]
-enum Error {
+pub enum Error {
+    /// The kernel does not provide them.
     #[error(transparent)]
     Kernel(#[from] netlink::Error),
+    /// `iptables-legacy-save` is missing or fails.
     #[error(transparent)]
     Program(#[from] save::Error),
 }
 
-pub struct ProxiedService {
+/// The ports of Services at an address: a cluster IP, an external address, or one of `node_addresses` with the node ports.
+///
+/// # Errors
+/// If kube-proxy's rules cannot be read.
+pub fn ports_at(address: IpAddr, node_addresses: &[IpAddr]) -> Result<Vec<Port>, Error> {
+    let ports = read(address)?.map(|rules| rules.into_ports(address, node_addresses));
+    Ok(ports.unwrap_or_default())
+}
+
+pub(super) struct ProxiedService {
     pub service: Service,
     /// Whether kube-proxy masquerades all packets, so that responses return to the node.
     pub masquerades_all: bool,
@@ -33,7 +48,7 @@ pub struct ProxiedService {
 
 impl Tracer<'_> {
     /// The Service with this address, if any. The packet is lost if kube-proxy's rules for it are missing.
-    pub fn service(
+    pub(super) fn service(
         &mut self,
         dst: IpAddr,
         packet: Packet,
@@ -66,7 +81,7 @@ impl Tracer<'_> {
                 return Step::Break(());
             }
         };
-        let backends = match port.backends.len() {
+        let backends = match port.backends.all.len() {
             1 => "1 backend".to_owned(),
             count => format!("{count} backends"),
         };
@@ -75,7 +90,7 @@ impl Tracer<'_> {
             format!("Service {dst}:{}/{}", port.port, port.protocol.as_str()),
             format!("{}, {backends}, {mode}", port.name),
         ))?;
-        let backends = port.backends.iter().map(|address| Backend {
+        let backends = port.backends.all.iter().map(|address| Backend {
             address: *address,
             arrives: None,
         });
@@ -95,49 +110,53 @@ impl Tracer<'_> {
 
 /// kube-proxy's rules for the family of an address. `None` if there are none.
 fn read(dst: IpAddr) -> Result<Option<Rules>, Error> {
-    let (family, ip6) = match dst {
-        IpAddr::V4(_) => (Family::Ipv4, ""),
-        IpAddr::V6(_) => (Family::Ipv6, "6"),
+    let (family, program) = match dst {
+        IpAddr::V4(_) => (Family::Ipv4, "iptables"),
+        IpAddr::V6(_) => (Family::Ipv6, "ip6tables"),
     };
     let table = |name| Table { family, name };
     let mut nft = nft::Handle::new()?;
-    if nft.chain(table("nat"), CHAIN).ok().flatten().is_some() {
-        let text = save(&format!("ip{ip6}tables"), "nft")?;
-        return Ok(Some(iptables::parse(&text, ProxyMode::Iptables)));
+    let mut found = Vec::new();
+    if nft.chain(table("nat"), CHAIN)?.is_some() {
+        let mut chains = |name| nft.nat_rules(table(name)).map(Chains::from_iter);
+        let (nat, filter) = (chains("nat")?, chains("filter")?);
+        found.push(iptables::interpret(&nat, &filter, ProxyMode::Iptables));
     }
-    let chains = nft.chains(table("kube-proxy")).unwrap_or_default();
-    if !chains.is_empty() {
-        let text = output(&format!("nft -j list table ip{ip6} kube-proxy"))?;
-        return Ok(Some(nftables::parse(&text)));
-    }
-    // iptables-legacy creates its tables when it is called, so it is called only if they exist.
-    if has_legacy_table(&format!("ip{ip6}tables"), "nat") {
-        let text = save(&format!("ip{ip6}tables"), "legacy")?;
-        if text.contains(CHAIN) {
-            return Ok(Some(iptables::parse(&text, ProxyMode::LegacyIptables)));
-        }
+    if nft.has_table(table("kube-proxy"))? {
+        found.push(nftables::read(&mut nft, table("kube-proxy"))?);
     }
     let ipvs = fs::read_to_string("/proc/net/ip_vs").ok();
-    Ok(ipvs.and_then(|text| ipvs::parse(&text)))
+    let ipvs = ipvs.and_then(|text| ipvs::parse(&text));
+    // iptables-legacy creates its tables when it is called, so it is called only if they exist.
+    if found.is_empty() && has_legacy_table(program, "nat") {
+        match save(program, "legacy") {
+            Ok(text) => found.extend(text.contains(CHAIN).then(|| legacy_rules(&text))),
+            Err(error) if ipvs.is_none() => return Err(error.into()),
+            Err(_) => {}
+        }
+    }
+    found.extend(ipvs);
+    // The mode `ipvs` also has the chain of the mode `iptables`, but without ports.
+    Ok(found.into_iter().min_by_key(|rules| rules.ports.is_empty()))
+}
+
+fn legacy_rules(text: &str) -> Rules {
+    let [nat, filter] = ["nat", "filter"].map(|table| saved::parse(text, table));
+    iptables::interpret(&nat, &filter, ProxyMode::LegacyIptables)
 }
 
 /// Parses a text in every format. For tests and for `fuzz/`.
 #[cfg(any(test, feature = "fuzzing"))]
-pub fn parse_as_all(text: &str) {
-    let parsed = [
-        Some(iptables::parse(text, ProxyMode::Iptables)),
-        Some(nftables::parse(text)),
-        ipvs::parse(text),
-    ];
-    for rules in parsed.into_iter().flatten() {
-        // Each port results from a separate line or element.
+pub(crate) fn parse_as_all(text: &str) {
+    for rules in std::iter::once(legacy_rules(text)).chain(ipvs::parse(text)) {
+        // Each port results from a separate line.
         assert!(rules.ports.len() + rules.incomplete.len() <= text.len());
         for port in &rules.ports {
             let packet = Packet {
                 port: Some(port.port),
                 protocol: None,
             };
-            let _ = rules.find(port.address, packet, true);
+            let _ = port.address.map(|dst| rules.find(dst, packet, true));
         }
     }
 }

@@ -9,6 +9,7 @@ use super::element::{self, Element};
 use super::filter::{self, FilterHook, FirstPacket, RefusingChain};
 use super::fingerprint::{self, Fingerprint};
 use super::message::{Attributes, Family, GET_GENERATION, Table, body, message};
+use super::nat_rule::{self, NatRule};
 use super::rule::{self, RuleHandle, RuleInfo};
 use super::set::Key;
 use super::transaction::Transaction;
@@ -172,6 +173,15 @@ impl Handle {
     /// The kernel's error.
     pub fn rules(&mut self, table: Table) -> Result<Vec<RuleInfo>> {
         rule::list(&mut self.0, table)
+    }
+
+    /// The rules of a table of the family `ip` or `ip6`, as far as they translate destinations; empty if it does not exist. Equals
+    /// `nft list table`.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn nat_rules(&mut self, table: Table) -> Result<Vec<NatRule>> {
+        nat_rule::list(&mut self.0, table)
     }
 
     /// The rules of a chain with their handles; empty if it does not exist. Equals `nft --handle list chain`.

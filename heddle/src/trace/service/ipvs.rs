@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use super::rules::{Port, Rules};
+use super::rules::{Backends, Port, Rules};
 use crate::trace::result::{Protocol, ProxyMode};
 
 /// `None` if the file contains no Service.
@@ -13,7 +13,8 @@ pub fn parse(text: &str) -> Option<Rules> {
         match words[..] {
             ["->", server, ..] => {
                 if let (Some(server), Some(port)) = (address(server), ports.last_mut()) {
-                    port.backends.push(server);
+                    port.backends.all.push(server);
+                    port.backends.external.push(server);
                 }
             }
             [protocol @ ("TCP" | "UDP" | "SCTP"), virtual_server, ..] => {
@@ -23,10 +24,10 @@ pub fn parse(text: &str) -> Option<Rules> {
                         .zip(protocol)
                         .map(|(server, protocol)| Port {
                             name: server.to_string(),
-                            address: server.ip(),
+                            address: Some(server.ip()),
                             port: server.port(),
                             protocol,
-                            backends: Vec::new(),
+                            backends: Backends::default(),
                         }),
                 );
             }
@@ -80,7 +81,7 @@ TCP  0A60000A:0050 rr
                     "{} {} {:?}",
                     port.name,
                     port.protocol.as_str(),
-                    port.backends
+                    port.backends.all
                 )
             })
             .collect();

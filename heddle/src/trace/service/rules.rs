@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use ipnetwork::IpNetwork;
+use itertools::Itertools;
 
 use crate::trace::result::{Packet, Problem, Protocol, ProxyMode};
 
@@ -20,16 +21,31 @@ const LOG: &str = "kubectl -n kube-system logs -l k8s-app=kube-proxy";
 pub struct Port {
     /// `NAMESPACE/NAME:PORT`, as far as the rules contain it.
     pub name: String,
-    pub address: IpAddr,
+    /// `None` for a node port.
+    pub address: Option<IpAddr>,
+    /// The port number.
     pub port: u16,
+    /// The protocol.
     pub protocol: Protocol,
-    pub backends: Vec<SocketAddr>,
+    /// The endpoints, each with its target port.
+    pub backends: Backends,
+}
+
+/// The endpoints of a port.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Backends {
+    /// For pods and for this node.
+    pub all: Vec<SocketAddr>,
+    /// For other clients. With `externalTrafficPolicy: Local`, only those of this node.
+    pub external: Vec<SocketAddr>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rules {
     pub mode: ProxyMode,
     pub ports: Vec<Port>,
+    /// The addresses that have the node ports; if empty, all of this node.
+    pub node_port_addresses: Vec<IpAddr>,
     /// Addresses in rules that belong to no port: the rule for the port is missing.
     pub incomplete: BTreeSet<IpAddr>,
     /// Whether the rules apply to packets of pods.
@@ -54,6 +70,7 @@ impl Rules {
         Self {
             mode,
             ports,
+            node_port_addresses: Vec::new(),
             incomplete: BTreeSet::new(),
             apply_to_pods: true,
             apply_to_node: true,
@@ -66,7 +83,7 @@ impl Rules {
         let ports: Vec<&Port> = self
             .ports
             .iter()
-            .filter(|port| port.address == dst)
+            .filter(|port| port.address == Some(dst))
             .collect();
         let Some(first) = ports.first() else {
             return match self.incomplete.contains(&dst) || self.is_in_service_cidr(dst) {
@@ -107,7 +124,7 @@ impl Rules {
                 format!("restart kube-proxy, and stop the program that removes its rules; {LOG}"),
             );
         }
-        if port.backends.is_empty() {
+        if port.backends.all.is_empty() {
             let namespace = port.name.split('/').next().unwrap_or_default();
             return lost(
                 format!("the Service {} has no endpoints", port.name),
@@ -119,6 +136,24 @@ impl Rules {
         Match::Port(port)
     }
 
+    /// The ports of Services at an address. `node_addresses` are those of this node.
+    pub fn into_ports(self, dst: IpAddr, node_addresses: &[IpAddr]) -> Vec<Port> {
+        let has_node_ports = match &self.node_port_addresses[..] {
+            [] => node_addresses.contains(&dst),
+            addresses => addresses.contains(&dst),
+        };
+        let ports = self.ports.into_iter();
+        ports
+            .filter(|port| {
+                port.address
+                    .map_or(has_node_ports, |address| address == dst)
+            })
+            .sorted_by_key(|port| (port.port, port.protocol.as_str()))
+            // In the mode `iptables`, a node port has a second rule for the loopback addresses.
+            .dedup()
+            .collect()
+    }
+
     fn is_in_service_cidr(&self, dst: IpAddr) -> bool {
         let prefix = if dst.is_ipv4() {
             SERVICE_PREFIX_V4
@@ -128,7 +163,10 @@ impl Rules {
         let mut ports = self.ports.iter();
         IpNetwork::new(dst, prefix).is_ok_and(|network| {
             ports.any(|port| {
-                port.name.starts_with("default/kubernetes") && network.contains(port.address)
+                port.name.starts_with("default/kubernetes")
+                    && port
+                        .address
+                        .is_some_and(|address| network.contains(address))
             })
         })
     }

@@ -1,0 +1,67 @@
+//! Follows the chains of a table from a Service to its endpoints.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use itertools::Itertools;
+use netlink::nft::NatRule;
+
+use super::rules::Backends;
+
+/// The chains that choose between all endpoints and those of this node, for `externalTrafficPolicy: Local`.
+const EXTERNAL_CHAINS: [&str; 3] = ["KUBE-EXT-", "KUBE-XLB-", "external-"];
+
+/// The rules of a table, by chain.
+#[derive(Debug, Default)]
+pub struct Chains(BTreeMap<String, Vec<NatRule>>);
+
+impl FromIterator<NatRule> for Chains {
+    fn from_iter<T: IntoIterator<Item = NatRule>>(rules: T) -> Self {
+        let mut chains = Self::default();
+        for rule in rules {
+            chains.0.entry(rule.chain.clone()).or_default().push(rule);
+        }
+        chains
+    }
+}
+
+impl Chains {
+    pub fn rules(&self, chain: &str) -> &[NatRule] {
+        self.0.get(chain).map_or(&[], Vec::as_slice)
+    }
+
+    pub fn all_rules(&self) -> impl Iterator<Item = &NatRule> {
+        self.0.values().flatten()
+    }
+
+    /// The endpoints that can be reached from these chains.
+    pub fn backends(&self, chains: &[String]) -> Backends {
+        let is_for_cluster = |rule: &NatRule| {
+            let mut prefixes = EXTERNAL_CHAINS.iter();
+            rule.depends_on_source && prefixes.any(|prefix| rule.chain.starts_with(prefix))
+        };
+        Backends {
+            all: self.translations(chains, |_| true),
+            external: self.translations(chains, |rule| !is_for_cluster(rule)),
+        }
+    }
+
+    /// Iterative, since the number of chains is not bounded.
+    fn translations(
+        &self,
+        start: &[String],
+        applies: impl Fn(&NatRule) -> bool,
+    ) -> Vec<SocketAddr> {
+        let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut waiting: Vec<_> = start.iter().collect();
+        while let Some(chain) = waiting.pop() {
+            if seen.insert(chain) {
+                let rules = self.rules(chain).iter().filter(|rule| applies(rule));
+                found.extend(rules.clone().flat_map(|rule| &rule.translations));
+                waiting.extend(rules.flat_map(|rule| &rule.targets));
+            }
+        }
+        // The kernel lists the elements of a map in any order.
+        found.into_iter().sorted().dedup().collect()
+    }
+}
