@@ -4,6 +4,7 @@ mod bgp;
 mod check;
 mod cluster;
 mod cnitool;
+mod config;
 mod daemon;
 mod doctor;
 mod documents;
@@ -24,9 +25,7 @@ mod trace;
 mod version;
 
 use std::fs;
-use std::io::Write;
 use std::net::SocketAddr;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -34,10 +33,10 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 use heddle::trace::{Packet, Protocol};
-use overlay_daemon::config::{Config, new_configuration};
+use overlay_daemon::config::Config;
 use serde::Serialize;
 
-use self::output::{Failure, Format, Result, print, print_verbatim};
+use self::output::{Failure, Format, Result, print_verbatim};
 
 /// The node daemon of the Heddle overlay network, and commands to operate it.
 #[derive(Debug, Parser)]
@@ -265,7 +264,7 @@ enum ImportCommand {
 
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
-    /// Print the effective configuration, or its first error
+    /// Print the effective configuration, or the first mistake in it or in the files that it names
     Check,
     /// Create the configuration file with a new key
     Init,
@@ -384,11 +383,8 @@ impl Command {
             Self::Completion { shell } => completion(shell),
             Self::Man { directory } => manual_pages(&directory),
             Self::Version { format } => version::run(&settings.load_optional()?, format).await,
-            Self::Config(ConfigCommand::Init) => create_configuration(&settings.config),
-            Self::Config(ConfigCommand::Check) => {
-                print(settings.load()?.to_toml()?.trim_end())?;
-                Ok(ExitCode::SUCCESS)
-            }
+            Self::Config(ConfigCommand::Init) => config::init(&settings.config),
+            Self::Config(ConfigCommand::Check) => config::check(&settings.load()?),
         }
     }
 }
@@ -403,21 +399,6 @@ impl ClusterCommand {
     }
 }
 
-/// Does not replace an existing file.
-fn create_configuration(path: &Path) -> Result {
-    let failed = |error| Failure::new(format!("cannot create {}: {error}", path.display()));
-    let text = new_configuration()?;
-    fs::create_dir_all(path.parent().unwrap_or(path)).map_err(failed)?;
-    let mut options = fs::File::options();
-    let file = options.write(true).create_new(true).mode(0o600).open(path);
-    file.and_then(|mut file| file.write_all(text.as_bytes()))
-        .map_err(failed)?;
-    print(&format!(
-        "created {}: set \"electors\" and copy \"keys\" to all nodes",
-        path.display()
-    ))?;
-    Ok(ExitCode::SUCCESS)
-}
 
 fn completion(shell: Shell) -> Result {
     let script = documents::completion_script(shell);

@@ -3,8 +3,9 @@
 //! A runtime calls STATUS every few seconds, and a probe creates a network namespace. The features that were found are therefore noted in a
 //! file, which lasts until the next boot.
 
-use std::io::{Read, Write};
+use std::io::Write;
 
+use cni::files::{self, Limit};
 use cni::{Code, Error, Result};
 use netlink::features::{self, Feature};
 
@@ -19,10 +20,11 @@ const FILE: &str = "features";
 /// Code 50 for the first feature that the kernel does not have.
 pub fn require(needed: &[Feature]) -> Result<()> {
     let mut file = lock::open_file(FILE).ok();
-    let mut present = String::new();
+    let mut bytes = Vec::new();
     if let Some(file) = &mut file {
-        let _ = file.read_to_string(&mut present);
+        let _ = files::read_stream(file, Limit::Default, &mut bytes);
     }
+    let present = String::from_utf8_lossy(&bytes);
     let is_unknown = |feature: &Feature| !present.lines().any(|name| name == feature.name);
     let unknown: Vec<_> = needed.iter().copied().filter(is_unknown).collect();
     if unknown.is_empty() {

@@ -1,5 +1,7 @@
 //! Invalid input: the error has the right code and names the key and its value, and the host is
 //! unchanged.
+mod configuration;
+mod files;
 
 use lab::inspect::sh;
 use lab::{Case, Need, Node, Plugins, Result, Snapshot, cases, conf};
@@ -13,6 +15,12 @@ pub fn cases() -> Vec<Case> {
         invalid_environments_are_rejected,
         invalid_stdin_is_rejected,
         addresses_in_use_are_rejected,
+        configuration::mistakes_in_heddle_toml_are_named: [Need::Heddle],
+        configuration::mistakes_in_nodes_toml_are_named: [Need::Heddle],
+        configuration::unusual_but_working_files_are_accepted: [Need::Heddle],
+        files::unreadable_configurations_are_rejected: [Need::Heddle],
+        files::daemon_keeps_the_nodes_of_the_last_good_file: lab::overlay::NEEDS,
+        files::plugins_name_the_limit_and_the_byte_order_mark,
         every_reply_is_one_json_document,
         calls_succeed_when_stderr_is_full,
         missing_privileges_are_reported: [Need::Program("setpriv")],

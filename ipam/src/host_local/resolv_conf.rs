@@ -20,6 +20,7 @@ pub fn read(path: &Path) -> Result<Dns> {
 pub(super) fn parse(text: &str) -> Dns {
     let mut dns = Dns::default();
     for line in text
+        .trim_start_matches('\u{feff}')
         .lines()
         .map(str::trim)
         .filter(|line| !line.starts_with(['#', ';']))
@@ -43,7 +44,7 @@ mod tests {
     #[test]
     fn all_keywords_are_parsed() {
         let dns = parse(
-            "# c\n; c\nnameserver 10.0.0.53\nnameserver fd00::53\ndomain a\ndomain b\nsearch x y\nsearch z\noptions ndots:5\nsortlist 1\n",
+            "\u{feff}nameserver 10.0.0.53\n# c\n; c\nnameserver fd00::53\ndomain a\ndomain b\nsearch x y\nsearch z\noptions ndots:5\nsortlist 1\n",
         );
         assert_eq!(dns.nameservers, ["10.0.0.53", "fd00::53"]);
         assert_eq!(dns.domain.as_deref(), Some("b"));

@@ -5,25 +5,28 @@ mod chained_plugins;
 mod discovered;
 mod fast_path;
 mod former_names;
+mod host;
+mod messages;
+mod mistakes;
 mod new;
+mod prefix_lengths;
 mod reload;
 mod secret;
 mod source_check;
 mod validate;
 
-use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use cni::files;
 use figment::Figment;
-use figment::error::Kind;
 use figment::providers::{Env, Serialized};
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
-pub use self::bgp::{Bgp, BgpPeer};
+pub use self::bgp::{Bgp, BgpPeer, PeerAddress};
 pub use chained_plugins::{ChainedPlugin, MANAGED_PLUGINS};
 pub use fast_path::FastPath;
 pub use new::new_configuration;
@@ -32,20 +35,19 @@ pub use secret::{REDACTED, Secret};
 pub use source_check::SourceExemption;
 
 use self::former_names::ALIASES;
+pub(crate) use self::messages::{locate, plain_type, shorten};
+use self::messages::{syntax_error, value_error};
 use crate::model::{Guard, Problem, contains};
+use crate::system::identity;
 
 /// The name of the Unix socket of the status API in `run_dir`.
 pub const SOCKET: &str = "heddle.sock";
-
-/// Of a suggested key: 1 for an equal one, 0 for one that has nothing in common.
-const MIN_SIMILARITY: f64 = 0.8;
-const SEE_EXAMPLE: &str = "see conf/heddle.toml for all keys";
 
 /// All keys. Each can also be set as `HEDDLE_<KEY>` in the environment. `conf/heddle.toml` is a commented example.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// This node's name, unique in the cluster. Default: the host name.
+    /// This node's name, unique in the cluster. Default: the host name, which is kept if that changes later.
     pub node_name: String,
     /// Interface to the other nodes. Default: the one with the address under which they know this node, or that of the default route.
     pub underlay: Option<String>,
@@ -296,13 +298,14 @@ impl Config {
     /// # Errors
     /// The first problem, with the key and its value.
     pub fn load(file: &Path, flags: impl Serialize) -> Result<Self, Problem> {
-        if !file.is_file() {
-            return Err(Problem::new(file.display(), "there is no such file")
-                .with_remedy("copy conf/heddle.toml there, or pass the path with --config"));
-        }
-        let text = fs::read_to_string(file)
-            .map_err(|error| Problem::new(file.display(), format!("cannot read it: {error}")))?;
-        let mut config = Self::parse(&text, file, flags)?;
+        let text = files::read_text(file).map_err(|error| {
+            if files::is_missing(&error) {
+                return Problem::new(file.display(), "there is no such file")
+                    .with_remedy("copy conf/heddle.toml there, or pass the path with --config");
+            }
+            Problem::new(file.display(), format!("cannot read it: {error}"))
+        })?;
+        let mut config = Self::parse(&text, file, flags).map_err(shorten)?;
         let mode = file.metadata().map(|meta| meta.permissions().mode());
         let is_private = mode.is_ok_and(|mode| mode & 0o077 == 0);
         let has_secrets = !config.keys.is_empty()
@@ -315,9 +318,8 @@ impl Config {
 
     /// Like [`Config::load`] with the file's content.
     pub(crate) fn parse(text: &str, file: &Path, flags: impl Serialize) -> Result<Self, Problem> {
-        let defaults = Self::default();
         // Other programs of Heddle use variables with the same prefix: read only those that are keys.
-        let keys = serde_json::to_value(&defaults).unwrap_or_default();
+        let keys = serde_json::to_value(Self::default()).unwrap_or_default();
         let keys: Vec<&str> = keys
             .as_object()
             .into_iter()
@@ -333,12 +335,20 @@ impl Config {
                 alias.map_or_else(|| name.into(), |(_, key)| (*key).into())
             })
             .only(&keys);
-        let config: Self = Figment::from(Serialized::defaults(&defaults))
-            .merge(Serialized::defaults(table))
+        let sources = Figment::from(Serialized::defaults(table))
             .merge(environment)
-            .merge(Serialized::defaults(flags))
+            .merge(Serialized::defaults(flags));
+        let written: serde_json::Value = sources.extract().unwrap_or_default();
+        let mut config: Self = sources
             .extract()
-            .map_err(|error| value_error(&error, file))?;
+            .map_err(|error| value_error(&error, &written, &keys, file))?;
+        let understood = serde_json::to_value(&config).unwrap_or_default();
+        prefix_lengths::require("", &written, &understood)?;
+        if written["node_name"].is_null() && config.membership != MembershipKind::Kubernetes {
+            let is_static = config.membership == MembershipKind::Static;
+            let nodes_file = is_static.then_some(config.nodes_file.as_path());
+            config.node_name = identity::default_name(&config.state_dir, host_name(), nodes_file);
+        }
         config.validate()?;
         Ok(config)
     }
@@ -397,46 +407,6 @@ impl Config {
             IpNetwork::V6(_) => self.node_prefix_v6,
         }
     }
-}
-
-/// A value of the wrong type, or an unknown key. Does not show values that may contain a secret.
-fn value_error(error: &figment::Error, file: &Path) -> Problem {
-    if let Kind::UnknownField(key, known) = &error.kind {
-        let problem = Problem::new(file.display(), format!("unknown key \"{key}\""));
-        return problem.with_remedy(match most_similar(key, known) {
-            Some(known) => format!("did you mean \"{known}\"?"),
-            None => SEE_EXAMPLE.to_owned(),
-        });
-    }
-    let key = if error.path.is_empty() {
-        String::new()
-    } else {
-        format!("\"{}\": ", error.path.join("."))
-    };
-    let is_secret = |key: &String| key.ends_with("password");
-    let cause = match error.path.first() {
-        Some(key) if key == "keys" => "expected a list of strings".to_owned(),
-        _ if error.path.last().is_some_and(is_secret) => "expected a string".to_owned(),
-        _ => error.kind.to_string(),
-    };
-    Problem::new(file.display(), format!("{key}{cause}")).with_remedy(SEE_EXAMPLE)
-}
-
-fn most_similar<'a>(key: &str, known: &[&'a str]) -> Option<&'a str> {
-    let similarities = known
-        .iter()
-        .map(|known| (strsim::jaro_winkler(key, known), *known));
-    let most = similarities.max_by(|one, other| one.0.total_cmp(&other.0));
-    most.filter(|(similarity, _)| *similarity >= MIN_SIMILARITY)
-        .map(|(_, known)| known)
-}
-
-/// A syntax error with its line number. Does not show the line, which may contain a secret.
-fn syntax_error(error: &toml::de::Error, text: &str, file: &Path) -> Problem {
-    let before = error.span().and_then(|span| text.get(..span.start));
-    let line = before.map_or(1, |before| before.matches('\n').count() + 1);
-    Problem::new(file.display(), format!("line {line}: {}", error.message()))
-        .with_remedy(SEE_EXAMPLE)
 }
 
 fn host_name() -> String {

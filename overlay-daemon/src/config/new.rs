@@ -8,7 +8,7 @@ use rand::rngs::SysRng;
 
 use super::validate::EXAMPLE_SECRET;
 
-const EXAMPLE: &str = include_str!("../../../conf/heddle.toml");
+pub(super) const EXAMPLE: &str = include_str!("../../../conf/heddle.toml");
 
 /// The text of `conf/heddle.toml` with a new key.
 ///

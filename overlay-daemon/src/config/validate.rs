@@ -7,11 +7,9 @@ use hyper::Uri;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 
-use super::{Config, Encryption, FastPath, MembershipKind, Secret};
+use super::{Config, Encryption, FastPath, MembershipKind, Secret, host};
 use crate::model::{Problem, overlap};
 
-/// `IFNAMSIZ` without the terminating null byte.
-const MAX_INTERFACE_NAME_LENGTH: usize = 15;
 /// Maximum length of a label in DNS and of most host names.
 const MAX_NODE_NAME_LENGTH: usize = 63;
 /// Minimum length of a secret: 16 characters of base64 have 96 bits.
@@ -117,11 +115,7 @@ impl Config {
                 r#"use letters, digits, "-", "." and "_", and begin with a letter or digit"#;
             return Err(invalid("network", cause, remedy));
         }
-        if self.bridge.is_empty() || self.bridge.len() > MAX_INTERFACE_NAME_LENGTH {
-            let cause = format!("{:?} is not a valid interface name", self.bridge);
-            return Err(invalid("bridge", cause, "use 1 to 15 characters"));
-        }
-        Ok(())
+        check_interface_name("bridge", &self.bridge)
     }
 
     fn validate_cluster_cidrs(&self) -> Result<(), Problem> {
@@ -139,8 +133,17 @@ impl Config {
                 IpNetwork::V4(_) => ("node_prefix_v4", 16..=30),
                 IpNetwork::V6(_) => ("node_prefix_v6", 48..=120),
             };
+            if range.prefix() > *allowed.end() {
+                let cause = format!("{range} is too small for a node CIDR");
+                let remedy = "write a larger range, such as 10.32.0.0/12 or fd00:32::/48";
+                return Err(invalid("cluster_cidrs", cause, remedy));
+            }
             if !allowed.contains(&prefix) || prefix < range.prefix() {
-                let cause = format!("a node CIDR of /{prefix} does not fit into {range}");
+                let cause = if prefix < range.prefix() {
+                    format!("a node CIDR of /{prefix} does not fit into {range}")
+                } else {
+                    format!("a node CIDR cannot be a /{prefix}")
+                };
                 let min = range.prefix().max(*allowed.start());
                 return Err(invalid(
                     key,
@@ -209,6 +212,12 @@ impl Config {
             let cause = format!("there are {} electors", self.electors.len());
             let remedy = "name 1, 3 or 5 nodes, the same on all nodes";
             return Err(invalid("electors", cause, remedy));
+        }
+        for elector in &self.electors {
+            host::parse(elector).map_err(|error| {
+                let remedy = r#"write addresses or names, as in ["192.0.2.1", "[2001:db8::2]:7946", "node3"]"#;
+                invalid("electors", format!("{elector:?} {error}"), remedy)
+            })?;
         }
         if self.keys.is_empty() {
             let remedy = "set at least one secret, the same on all nodes, for example from `head -c 32 /dev/urandom | base64`";
@@ -328,6 +337,17 @@ impl Config {
         }
         Ok(())
     }
+}
+
+/// The kernel also reserves the names of two directories of sysctls, and replaces `%d` by a number.
+pub(super) fn check_interface_name(key: &str, name: &str) -> Result<(), Problem> {
+    let is_special = ["all", "default"].contains(&name) || name.contains(['%', '\0']);
+    if is_special || cni::check_interface_name(name).is_err() {
+        let cause = format!("{name:?} is not a valid interface name");
+        let remedy = r#"use 1 to 15 letters, digits, "-", "." and "_""#;
+        return Err(invalid(key, cause, remedy));
+    }
+    Ok(())
 }
 
 pub(super) fn invalid(key: &str, cause: impl ToString, remedy: impl Into<String>) -> Problem {

@@ -84,6 +84,15 @@ fn record_start(config: &Config, events: &EventLog) {
         text: format!("heddle {} started", env!("CARGO_PKG_VERSION")),
         remedy: None,
     });
+    if let Err(mistake) = config.check_mistakes() {
+        events.record(EventDetails {
+            kind: EventKind::Daemon,
+            severity: Severity::Warning,
+            object: mistake.subject,
+            text: mistake.cause,
+            remedy: mistake.remedy,
+        });
+    }
     if let Some(file) = &config.exposed {
         let file = file.display().to_string();
         events.record(EventDetails {

@@ -15,19 +15,12 @@ use crate::system::access;
 /// # Errors
 /// If the restrictions of the daemon prevent reading one of the files.
 pub fn check_credentials(config: &Config) -> Result<(), Problem> {
-    let files = match config.membership {
-        MembershipKind::Etcd => vec![
-            ("\"etcd_ca\"", &config.etcd_ca),
-            ("\"etcd_certificate\"", &config.etcd_certificate),
-            ("\"etcd_key\"", &config.etcd_key),
-        ],
-        MembershipKind::Kubernetes => vec![("\"kubeconfig\"", &config.kubeconfig)],
-        MembershipKind::Gossip | MembershipKind::Static => Vec::new(),
-    };
-    files
-        .into_iter()
-        .filter_map(|(key, file)| Some((key, file.as_ref()?)))
-        .try_for_each(|(key, file)| access::check_readable(key, file))
+    // The daemon waits for a `nodes_file` that it cannot read.
+    if config.membership == MembershipKind::Static {
+        return Ok(());
+    }
+    let mut files = config.membership_files().into_iter();
+    files.try_for_each(|(key, file)| access::check_readable(&format!("\"{key}\""), file))
 }
 
 /// Checks the directories to which the daemon writes. With its files from an earlier run, the daemon can work without writing, for

@@ -1,12 +1,14 @@
 //! Reads the address of the API server and the credentials from `kubeconfig`, or from the pod's service account.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
 use ::kube::config::{Cluster, KubeConfigOptions, Kubeconfig};
+use cni::files;
 
-use super::dialer;
 use super::proxy::Proxy;
 use super::transport::Transport;
+use super::{Client, dialer};
 use crate::model::{Problem, error_chain};
 use crate::system::access;
 
@@ -21,8 +23,10 @@ pub(super) async fn load(path: Option<&Path>) -> Result<(Transport, String), Pro
         })?;
         return transport(config, None);
     };
-    let mut file = Kubeconfig::read_from(path).map_err(|error| invalid(&error))?;
-    let unreadable = check_named_files(&file).err();
+    let mut file = read(path)?;
+    let unreadable = named_files(&file)
+        .try_for_each(|path| access::check_readable(KEY, path))
+        .err();
     // Without `proxy-url`, the crate `kube` would parse HTTPS_PROXY, and fail on it even if NO_PROXY excludes the server.
     let proxy_url =
         current_cluster(&mut file).and_then(|cluster| cluster.proxy_url.replace("unused".into()));
@@ -31,6 +35,48 @@ pub(super) async fn load(path: Option<&Path>) -> Result<(Transport, String), Pro
         .map_err(|error| invalid(&error))
         .and_then(|config| transport(config, proxy_url.as_deref()))
         .map_err(|problem| unreadable.unwrap_or(problem))
+}
+
+impl Client {
+    /// Checks a kubeconfig for `heddle config check`, without contact to the server or to an exec plugin.
+    ///
+    /// # Errors
+    /// If it is malformed or names no server, or if it or a file that it names is too large.
+    pub fn check_kubeconfig(path: &Path) -> Result<(), Problem> {
+        match current_cluster(&mut read(path)?) {
+            Some(Cluster {
+                server: Some(_), ..
+            }) => Ok(()),
+            _ => Err(Problem::new(
+                KEY,
+                format!("{} has no current context with a server", path.display()),
+            )
+            .with_remedy("select one with `kubectl config use-context`")),
+        }
+    }
+}
+
+/// The crate `kube` reads files without a limit and blocks on a FIFO, so they are tested first. It reports other errors itself, if it
+/// needs the file.
+fn read(path: &Path) -> Result<Kubeconfig, Problem> {
+    let test = |path: &Path| match files::read(path) {
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::FileTooLarge | ErrorKind::InvalidInput
+            ) =>
+        {
+            Err(Problem::new(
+                KEY,
+                format!("cannot read {}: {error}", path.display()),
+            ))
+        }
+        _ => Ok(()),
+    };
+    test(path)?;
+    let file = Kubeconfig::read_from(path).map_err(|error| invalid(&error))?;
+    named_files(&file).try_for_each(test)?;
+    Ok(file)
 }
 
 fn transport(
@@ -68,27 +114,24 @@ fn current_cluster(file: &mut Kubeconfig) -> Option<&mut Cluster> {
         .as_mut()
 }
 
-/// Checks the access to the certificates, the key and the token of the current context.
-fn check_named_files(file: &Kubeconfig) -> Result<(), Problem> {
-    let Some(context) = current_context(file) else {
-        return Ok(());
-    };
+/// The certificates, the key and the token of the current context.
+fn named_files(file: &Kubeconfig) -> impl Iterator<Item = &Path> {
+    let context = current_context(file);
+    let cluster = context.map(|context| &context.cluster);
+    let user = context.and_then(|context| context.user.as_ref());
     let authorities = file
         .clusters
         .iter()
-        .filter(|named| named.name == context.cluster)
+        .filter(move |named| Some(&named.name) == cluster)
         .filter_map(|named| named.cluster.as_ref())
         .map(|cluster| &cluster.certificate_authority);
     let credentials = file
         .auth_infos
         .iter()
-        .filter(|named| Some(&named.name) == context.user.as_ref())
+        .filter(move |named| Some(&named.name) == user)
         .filter_map(|named| named.auth_info.as_ref())
         .flat_map(|user| [&user.client_certificate, &user.client_key, &user.token_file]);
-    authorities
-        .chain(credentials)
-        .flatten()
-        .try_for_each(|path| access::check_readable(KEY, path.as_ref()))
+    authorities.chain(credentials).flatten().map(Path::new)
 }
 
 fn invalid(error: &dyn std::error::Error) -> Problem {

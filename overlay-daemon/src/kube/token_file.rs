@@ -1,7 +1,6 @@
 //! The `tokenFile` of a kubeconfig. The crate `kube` sends its content unchanged, but a header cannot contain the newline with which such
 //! a file usually ends. client-go removes it (`transport/token_source.go`).
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
@@ -39,7 +38,7 @@ impl TokenFile {
 }
 
 fn header(path: &Path) -> Option<HeaderValue> {
-    let content = fs::read_to_string(path).ok()?;
+    let content = cni::files::read_text(path).ok()?;
     let token = Some(content.trim()).filter(|token| !token.is_empty())?;
     let mut value = HeaderValue::try_from(format!("Bearer {token}")).ok()?;
     value.set_sensitive(true);

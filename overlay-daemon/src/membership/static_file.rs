@@ -1,47 +1,30 @@
 //! `static` membership: a file lists all nodes, and is read again when it changes.
 
+mod entries;
+mod mistakes;
+
 use std::fs;
-use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use ipnetwork::IpNetwork;
+use cni::files::{self, Limit};
 use itertools::{EitherOrBoth, Itertools};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
-use serde::Deserialize;
 use tokio::sync::Notify;
 
+use self::entries::invalid;
 use super::own_record;
 use super::source::{Inputs, Membership, publish_problem};
-use crate::config::Config;
-use crate::model::names::vtep_mac;
-use crate::model::tunnel_keys::decode_key;
+use crate::config::{Config, shorten};
 use crate::model::view::{validate_node, validate_pod_cidr};
-use crate::model::{KnownAddresses, Node, Problem, TunnelKeys};
+use crate::model::{KnownAddresses, Node, Problem};
 use crate::system::{access, ticks};
 
 /// How often the file's metadata are compared, in case inotify is not available.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NodesFile {
-    #[serde(default)]
-    node: Vec<NodeEntry>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NodeEntry {
-    name: String,
-    endpoints: Vec<IpAddr>,
-    pod_cidrs: Vec<IpNetwork>,
-    /// The public key of its WireGuard devices, as `heddle status` shows it.
-    wireguard_key: Option<String>,
-}
 
 pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     let Inputs { config, out, .. } = inputs;
@@ -52,7 +35,17 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         let version = file_version(&config.nodes_file);
         if version.is_none() || version != last_version {
             last_version = version;
-            match read(&config.nodes_file, &config) {
+            let path = &config.nodes_file;
+            match read(path).and_then(|text| parse(&text, path, &config)) {
+                // A file is empty while it is written in place, and remains so on a full disk.
+                Ok(new)
+                    if new.nodes.is_empty()
+                        && !new.may_assign_addresses
+                        && out.borrow().is_known =>
+                {
+                    let problem = invalid(path, "it contains no node");
+                    publish_problem(&out, problem.with_remedy("restore it"));
+                }
                 Ok(mut membership) => {
                     reuse_unchanged(&mut membership.nodes, &out.borrow().nodes);
                     out.send_replace(membership);
@@ -107,42 +100,34 @@ fn reuse_unchanged(nodes: &mut [Arc<Node>], previous: &[Arc<Node>]) {
     }
 }
 
-fn read(path: &Path, config: &Config) -> Result<Membership, Problem> {
+fn read(path: &Path) -> Result<String, Problem> {
     access::check_readable("\"nodes_file\"", path)?;
-    let text = fs::read_to_string(path)
-        .map_err(|error| invalid(path, format!("cannot read it: {error}")))?;
-    parse(&text, path, config)
+    files::read_text_up_to(path, Limit::Nodes)
+        .map_err(|error| invalid(path, format!("cannot read it: {error}")))
+}
+
+/// Checks the file for `heddle config check`: also the entries of other nodes, which the daemon would only exclude.
+///
+/// # Errors
+/// The first mistake.
+pub fn check(config: &Config) -> Result<(), Problem> {
+    let path = &config.nodes_file;
+    let nodes = entries::parse(&read(path)?, path)?;
+    mistakes::check(&nodes, path, &config.cluster_cidrs).map_err(shorten)?;
+    let mut problems = membership(nodes, path, config)?.problems.into_iter();
+    problems.next().map_or(Ok(()), Err)
 }
 
 /// Parses the content of the file.
 pub(crate) fn parse(text: &str, path: &Path, config: &Config) -> Result<Membership, Problem> {
+    membership(entries::parse(text, path)?, path, config)
+}
+
+fn membership(nodes: Vec<Arc<Node>>, path: &Path, config: &Config) -> Result<Membership, Problem> {
     let own_name = &config.node_name;
-    let file: NodesFile =
-        toml::from_str(text).map_err(|error| invalid(path, error.to_string().trim()))?;
-    let invalid_key = |entry: &&NodeEntry| {
-        let key = entry.wireguard_key.as_deref();
-        key.is_some_and(|key| decode_key(key).is_none())
-    };
-    if let Some(entry) = file.node.iter().find(invalid_key) {
-        let cause = format!("{}: \"wireguard_key\" is not a key", entry.name);
-        let remedy = "copy it from `heddle status` on that node";
-        return Err(invalid(path, cause).with_remedy(remedy));
-    }
-    let nodes = file.node.into_iter().map(|entry| {
-        let key = entry.wireguard_key.as_deref().and_then(decode_key);
-        Arc::new(Node {
-            tunnel_keys: key.map(|key| TunnelKeys {
-                keys: [key, key],
-                uses_second: false,
-            }),
-            vtep_mac: vtep_mac(&entry.name),
-            name: entry.name,
-            endpoints: entry.endpoints,
-            pod_cidrs: entry.pod_cidrs,
-        })
-    });
-    let (own, mut nodes): (Vec<_>, Vec<_>) = nodes.partition(|node| &node.name == own_name);
-    nodes.sort_by(|a: &Arc<Node>, b| a.name.cmp(&b.name));
+    let (own, mut nodes): (Vec<_>, Vec<_>) =
+        nodes.into_iter().partition(|node| &node.name == own_name);
+    nodes.sort_by(|a, b| a.name.cmp(&b.name));
     let own_cidrs = own.first().map_or(&[][..], |node| &node.pod_cidrs);
     let own_cidrs = own_cidrs
         .iter()
@@ -162,7 +147,7 @@ pub(crate) fn parse(text: &str, path: &Path, config: &Config) -> Result<Membersh
             .collect(),
         [] => vec![
             invalid(path, format!("it does not contain this node, {own_name}"))
-                .with_remedy("add it with its pod CIDRs"),
+                .with_remedy("add it with its pod CIDRs, or set \"node_name\" to its name there"),
         ],
         _ => vec![
             invalid(path, format!("it contains {own_name} more than once"))
@@ -182,8 +167,4 @@ pub(crate) fn parse(text: &str, path: &Path, config: &Config) -> Result<Membersh
     };
     own_record::remove_cidrs_without_range(config, &mut membership);
     Ok(membership)
-}
-
-fn invalid(path: &Path, cause: impl ToString) -> Problem {
-    Problem::new(format!("\"nodes_file\": {}", path.display()), cause)
 }

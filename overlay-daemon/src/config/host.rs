@@ -1,0 +1,82 @@
+//! The host and port of an elector or of an etcd member.
+
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+
+/// Of a name in DNS, and of each of its labels (RFC 1035, section 2.3.4).
+const MAX_NAME_LENGTH: usize = 253;
+const MAX_LABEL_LENGTH: usize = 63;
+
+/// Different spellings of a host are equal.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Host {
+    Address(IpAddr),
+    Name(String),
+}
+
+/// Why a text is not a host with an optional port.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum InvalidHost {
+    #[error("is empty")]
+    Empty,
+    #[error("contains a comma or a space, but each host needs its own quotes")]
+    Separator,
+    #[error("contains a scheme or a prefix length")]
+    Slash,
+    #[error("has no port from 1 to 65535")]
+    Port,
+    #[error("is not the address of a host")]
+    NoUnicast,
+    #[error("is neither an address nor a host name")]
+    Syntax,
+}
+
+/// Parses `ADDRESS`, `ADDRESS:PORT`, `NAME` or `NAME:PORT`. An IPv6 address with a port is in brackets.
+pub(super) fn parse(text: &str) -> Result<(Host, Option<u16>), InvalidHost> {
+    if text.is_empty() {
+        return Err(InvalidHost::Empty);
+    } else if text.contains(|c: char| c == ',' || c.is_whitespace()) {
+        return Err(InvalidHost::Separator);
+    } else if text.contains('/') {
+        return Err(InvalidHost::Slash);
+    }
+    let in_brackets = text
+        .strip_prefix('[')
+        .and_then(|text| text.strip_suffix(']'));
+    let (host, port) = if let Ok(ip) = text.parse() {
+        (Host::Address(ip), None)
+    } else if let Some(Ok(ip)) = in_brackets.map(str::parse::<Ipv6Addr>) {
+        (Host::Address(ip.into()), None)
+    } else if let Ok(address) = text.parse::<SocketAddr>() {
+        (Host::Address(address.ip()), Some(address.port()))
+    } else if let Some((name, port)) = text.split_once(':').filter(|(_, port)| !port.contains(':'))
+    {
+        let port = port.parse().map_err(|_| InvalidHost::Port)?;
+        (parse_name(name)?, Some(port))
+    } else {
+        (parse_name(text)?, None)
+    };
+    match host {
+        _ if port == Some(0) => Err(InvalidHost::Port),
+        Host::Address(ip) if ip.is_multicast() || ip == IpAddr::from([255; 4]) => {
+            Err(InvalidHost::NoUnicast)
+        }
+        _ => Ok((host, port)),
+    }
+}
+
+/// The last label of a name is not a number (RFC 1123, section 2.1): such a text is a mistyped address.
+fn parse_name(text: &str) -> Result<Host, InvalidHost> {
+    let name = text.strip_suffix('.').unwrap_or(text);
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+    let is_label = |label: &str| {
+        (1..=MAX_LABEL_LENGTH).contains(&label.len()) && label.chars().all(is_allowed)
+    };
+    let last = name.rsplit('.').next().unwrap_or_default();
+    if name.len() > MAX_NAME_LENGTH
+        || !name.split('.').all(is_label)
+        || last.bytes().all(|c| c.is_ascii_digit())
+    {
+        return Err(InvalidHost::Syntax);
+    }
+    Ok(Host::Name(name.to_ascii_lowercase()))
+}

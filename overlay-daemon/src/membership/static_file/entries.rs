@@ -1,0 +1,108 @@
+//! The format of the file.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use ipnetwork::IpNetwork;
+use itertools::Itertools;
+use serde::Deserialize;
+
+use crate::config::{locate, plain_type, shorten};
+use crate::model::names::vtep_mac;
+use crate::model::tunnel_keys::decode_key;
+use crate::model::view::printable_name;
+use crate::model::{Node, Problem, TunnelKeys};
+
+const KEYS: [&str; 4] = ["name", "endpoints", "pod_cidrs", "wireguard_key"];
+pub(super) const EXAMPLE: &str = r#"write each node as a table [[node]] with name = "n1", endpoints = ["192.0.2.11"] and pod_cidrs = ["10.32.1.0/24"]"#;
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NodesFile {
+    #[serde(default)]
+    node: Vec<NodeEntry>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NodeEntry {
+    name: String,
+    endpoints: Vec<String>,
+    pod_cidrs: Vec<String>,
+    /// The public key of its WireGuard devices, as `heddle status` shows it.
+    wireguard_key: Option<String>,
+}
+
+/// The nodes in the order of the file.
+pub(super) fn parse(text: &str, path: &Path) -> Result<Vec<Arc<Node>>, Problem> {
+    let file: NodesFile =
+        toml::from_str(text).map_err(|error| shorten(malformed(&error, text, path)))?;
+    let nodes = file.node.into_iter();
+    nodes
+        .map(|entry| entry.into_node(path).map(Arc::new).map_err(shorten))
+        .collect()
+}
+
+impl NodeEntry {
+    fn into_node(self, path: &Path) -> Result<Node, Problem> {
+        let wrong = |key: &str, cause: String, remedy: &str| {
+            invalid_key(path, &self.name, key, cause).with_remedy(remedy)
+        };
+        let endpoints = self.endpoints.iter().map(|text| {
+            text.parse::<IpAddr>().map_err(|_| {
+                let remedy = "write each address in its own quotes, without host name, port and prefix length";
+                wrong("endpoints", format!("{text:?} is not an address"), remedy)
+            })
+        });
+        let pod_cidrs = self.pod_cidrs.iter().map(|text| {
+            let cidr = text
+                .parse::<IpNetwork>()
+                .ok()
+                .filter(|_| text.contains('/'));
+            cidr.ok_or_else(|| {
+                let cause = format!("{text:?} is not an address with a prefix length");
+                wrong("pod_cidrs", cause, "write it as in \"10.32.1.0/24\"")
+            })
+        });
+        let key = self.wireguard_key.as_deref().map(|text| {
+            let remedy = "copy it from `heddle status` on that node";
+            decode_key(text).ok_or_else(|| wrong("wireguard_key", "it is not a key".into(), remedy))
+        });
+        Ok(Node {
+            tunnel_keys: key.transpose()?.map(|key| TunnelKeys {
+                keys: [key, key],
+                uses_second: false,
+            }),
+            vtep_mac: vtep_mac(&self.name),
+            endpoints: endpoints.try_collect()?,
+            pod_cidrs: pod_cidrs.try_collect()?,
+            name: self.name,
+        })
+    }
+}
+
+/// An error of the TOML parser or of serde, in the words of the file.
+fn malformed(error: &toml::de::Error, text: &str, path: &Path) -> Problem {
+    let (number, key) = locate(error, text);
+    let key = key.filter(|key| KEYS.contains(key));
+    let key = key.map(|key| format!("\"{key}\": ")).unwrap_or_default();
+    let message = error.message().lines().join(", ");
+    let plain = message
+        .rsplit_once(", expected ")
+        .and_then(|(_, expected)| plain_type(expected));
+    let cause = match plain {
+        Some(plain) => format!("expected {plain}"),
+        None => message.replace("field `", "key `").replace('`', "\""),
+    };
+    invalid(path, format!("line {number}: {key}{cause}")).with_remedy(EXAMPLE)
+}
+
+pub(super) fn invalid_key(path: &Path, node: &str, key: &str, cause: impl ToString) -> Problem {
+    let (node, cause) = (printable_name(node), cause.to_string());
+    invalid(path, format!("{node}: \"{key}\": {cause}"))
+}
+
+pub(super) fn invalid(path: &Path, cause: impl ToString) -> Problem {
+    Problem::new(format!("\"nodes_file\": {}", path.display()), cause)
+}
