@@ -4,6 +4,7 @@
 mod access;
 mod claims;
 mod failures;
+mod guide;
 mod import;
 mod registrations;
 mod scale;
@@ -20,10 +21,17 @@ pub fn cases() -> Vec<Case> {
         NEEDS.into_iter().chain([Need::Program("etcd"), Need::Program("etcdctl")]);
         claims::nodes_claim_cidrs_and_connect,
         claims::running_node_keeps_its_name_and_cidrs,
+        claims::renamed_node_keeps_its_cidrs,
+        claims::clone_is_told_and_joins_with_another_name,
         claims::claims_do_not_depend_on_clocks: [Need::TimeNamespace],
         failures::members_fail_one_after_the_other,
         failures::nodes_work_without_etcd,
         access::certificates_and_passwords_are_required,
+        access::nodes_follow_changes_of_the_authentication,
+        access::files_of_openssl_are_accepted_or_explained: [Need::Program("openssl")],
+        failures::restore_that_reassigns_a_cidr_is_reported,
+        failures::watches_that_keep_ending_are_reported,
+        guide::commands_run_as_written: [Need::Program("openssl")],
         import::subnets_of_flannel_are_taken_over,
         scale::simultaneous_registrations_need_few_requests: [Need::Program("curl")],
         failures::slow_disks_only_delay_changes: [Need::Program("strace")],

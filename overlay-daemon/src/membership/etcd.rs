@@ -3,25 +3,29 @@
 //! The result depends on the known keys only. They are listed once and then watched:
 //!
 //! ```text
-//!            list: all keys at revision R        watch from R + 1
-//!   ───▶ Unknown ───────────────────────▶ Listed ────────────────▶ Watching ──┐ apply changes, renew leases,
-//!           ▲                               ▲                      │   │   ▲  │ write what `registration` returns
-//!           │ R was compacted, or etcd was  │ connection lost, or  │   │   └──┘
-//!           │ restored from a backup        │ no changes reported  │   │
-//!           └───────────────────────────────┼──────────────────────┼───┘
-//!                                           └──────────────────────┘
+//!          list at revision R, watch from R + 1
+//!   ───▶ Unknown ─────────────────────────────▶ Watching ──┐ apply changes, renew leases,
+//!           ▲                                      │    ▲  │ write what `registration` returns
+//!           └──────────────────────────────────────┘    └──┘
+//!          the watch ends or is silent, or a write shows a restore
 //! ```
+//! A watch is never resumed: after a restore from a backup, its revision can name another state, and no answer of etcd shows this.
 //! `docs/etcd.md` describes the guarantees.
 
 mod client;
 mod error;
+mod failure;
 mod flannel;
+mod http;
 mod messages;
 mod ownership;
 mod peers;
 mod records;
+mod refusal;
 mod registration;
 mod report;
+mod session;
+mod stranded;
 mod tls;
 mod watch;
 
@@ -30,25 +34,26 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use jiff::Timestamp;
-use rand::TryRng;
-use rand::rngs::SysRng;
 use tokio::sync::{mpsc, watch as channel};
 use tokio::time::{sleep, timeout};
 
 use self::client::{Client, Update};
 use self::error::Error;
-use self::ownership::{Ownership, random_id};
+use self::failure::Failure;
+use self::ownership::{Origin, Ownership, random_id};
 use self::peers::Peers;
 use self::records::{NodeRecord, Records};
+use self::refusal::Refusal;
 use self::registration::{Obstacle, Own, next_update, own_cidrs};
-use self::watch::{Message, Watch};
+use self::stranded::Stranded;
+use self::watch::{Changes, Watch};
 use super::cache;
 use super::reachability::Reachability;
 use super::source::{Command, Inputs, Membership, publish_problem, wait_for_endpoint};
 use crate::config::Config;
 use crate::model::Problem;
 use crate::system::clocks::boot_time;
+use crate::system::identity::{Identity, is_copied};
 
 pub use flannel::{Imported, import_flannel};
 
@@ -70,8 +75,16 @@ const MAX_MESSAGES: usize = 1024;
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(50);
 /// If etcd has not answered after this time, the cached nodes are used.
 const CACHE_FALLBACK_DELAY: Duration = Duration::from_secs(3);
-const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// A watch that ends within this time has failed, and the pause before the next one grows.
+const MIN_WATCH_DURATION: Duration = Duration::from_secs(10);
+
+/// Reads the certificates and the key that the configuration names.
+///
+/// # Errors
+/// If the daemon could not use them.
+pub fn check_tls(config: &Config) -> Result<(), Problem> {
+    tls::client_config(config).map(drop)
+}
 
 pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     let Inputs {
@@ -90,6 +103,8 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         instance: String::new(),
     };
     let ownership = wait_for_ownership(&config, &out).await;
+    let identity = Identity::load(&config.state_dir);
+    let may_be_clone = identity.is_some_and(|it| it.is_elsewhere(&record.endpoints));
     let (cached, caching) = cache::open(&state, config.state_dir.join("etcd-nodes.json"));
     let mut driver = Driver {
         record: NodeRecord {
@@ -100,9 +115,11 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         client: Client::new(&config, etcd_requests),
         prefix: format!("{}/", config.etcd_prefix),
         records: Records::default(),
-        revision: None,
+        revision: 0,
         watch: None,
-        watched: String::new(),
+        watch_start: Duration::ZERO,
+        watch_failure: None,
+        stranded: Stranded::default(),
         last_message: boot_time(),
         beat_sent: None,
         presence: None,
@@ -114,6 +131,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         peers: Peers::new(cached.map(|cached| cached.nodes).unwrap_or_default()),
         reachability: Reachability::default(),
         is_settled: false,
+        may_be_clone,
         config,
         out,
     };
@@ -133,8 +151,13 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
 async fn wait_for_ownership(config: &Config, out: &channel::Sender<Membership>) -> Ownership {
     let path = config.state_dir.join("etcd.json");
     let quarantine = Duration::from_secs(config.quarantine_seconds);
+    let origin = if is_copied(&config.state_dir, &config.node_name) {
+        Origin::OtherHost
+    } else {
+        Origin::ThisHost
+    };
     loop {
-        match Ownership::load(path.clone(), quarantine).await {
+        match Ownership::load(path.clone(), quarantine, origin).await {
             Ok(ownership) => return ownership,
             Err(problem) => publish_problem(out, problem),
         }
@@ -156,14 +179,6 @@ struct HeldLease {
     renewed: Duration,
 }
 
-/// Requests to etcd fail since `since`.
-#[derive(Debug)]
-struct Failure {
-    error: Error,
-    since: Timestamp,
-    attempts: u32,
-}
-
 #[derive(Debug)]
 struct Driver {
     config: Config,
@@ -171,16 +186,18 @@ struct Driver {
     /// `etcd_prefix` with a slash.
     prefix: String,
     records: Records,
-    /// The revision up to which the watch has reported all changes; `None` if the keys must be listed.
-    revision: Option<i64>,
+    /// The revision up to which the watch has reported all changes.
+    revision: i64,
     watch: Option<Watch>,
-    /// The endpoint of the watch.
-    watched: String,
+    watch_start: Duration,
+    /// Why the last watches have ended.
+    watch_failure: Option<Failure>,
     last_message: Duration,
     /// When this node wrote `beat` to test the watch.
     beat_sent: Option<Duration>,
     record: NodeRecord,
     ownership: Ownership,
+    stranded: Stranded,
     presence: Option<HeldLease>,
     owner_lease: Option<HeldLease>,
     /// Nodes that are still to be removed.
@@ -192,6 +209,8 @@ struct Driver {
     reachability: Reachability,
     /// Whether all keys have been listed since the start.
     is_settled: bool,
+    /// The state is from a host with other addresses, and this node has not registered yet.
+    may_be_clone: bool,
     out: channel::Sender<Membership>,
 }
 
@@ -199,8 +218,8 @@ impl Driver {
     async fn serve(&mut self, mut events: Events) {
         let first = timeout(CACHE_FALLBACK_DELAY, self.advance()).await;
         let first = first.unwrap_or_else(|_| {
-            let endpoint = self.client.endpoint().to_owned();
-            self.client.next_endpoint();
+            let endpoint = self.client.session.endpoint().to_owned();
+            self.client.session.next_endpoint();
             Err(Error::unreachable(&endpoint, "no answer"))
         });
         self.finish(first);
@@ -243,7 +262,7 @@ impl Driver {
     /// Time until the next lease must be renewed, the watch tested, or a failed request repeated.
     fn next_action(&self) -> Duration {
         let now = boot_time();
-        if self.failure.is_some() {
+        if self.failure.is_some() || self.watch.is_none() {
             return self.retry_at.saturating_sub(now);
         }
         let renewal = |lease: Option<HeldLease>, interval| {
@@ -264,53 +283,92 @@ impl Driver {
         sixth.min(MAX_OWNERSHIP_INTERVAL)
     }
 
-    fn receive(&mut self, message: Result<Message, Error>) {
+    fn receive(&mut self, message: Result<Changes, Error>) {
         self.last_message = boot_time();
         self.beat_sent = None;
         match message {
-            Ok(Message::Changes(changes, revision)) => {
-                for change in changes {
-                    self.records.apply(change);
+            Ok(changes) => {
+                for key in changes.keys {
+                    self.records.apply(key);
                 }
-                self.revision = self.revision.max(Some(revision));
+                self.revision = self.revision.max(changes.revision);
             }
-            Ok(Message::Outdated) => self.list_again("the watched revision is not available"),
             Err(error) => {
-                tracing::debug!("the watch has ended: {error}");
-                self.watch = None;
-                self.client.next_endpoint();
+                tracing::debug!("{error}");
+                self.leave_watch();
+                let failure = Failure::after(self.watch_failure.take(), error);
+                self.retry_at = boot_time() + failure.delay();
+                self.watch_failure = Some(failure);
             }
         }
     }
 
-    fn list_again(&mut self, reason: &str) {
-        tracing::debug!(reason, "listing all keys again");
-        self.revision = None;
-        self.watch = None;
+    /// Closes the watch, so that the next one uses another endpoint.
+    fn leave_watch(&mut self) {
+        let session = &mut self.client.session;
+        if self
+            .watch
+            .take()
+            .is_some_and(|watch| watch.endpoint() == session.endpoint())
+        {
+            session.next_endpoint();
+        }
     }
 
     /// Brings the registration of this node up to date.
     async fn advance(&mut self) -> Result<(), Error> {
+        if self.failure.is_some() || self.watch.is_none() {
+            self.client.session.reload(&self.config);
+        }
         self.connect().await?;
-        self.test_watch().await?;
-        let (presence, ownership) = (PRESENCE_INTERVAL, self.ownership_interval());
-        renew(&mut self.client, &mut self.presence, PRESENCE_TTL, presence).await?;
-        let quarantine = Duration::from_secs(self.config.quarantine_seconds);
-        renew(
-            &mut self.client,
-            &mut self.owner_lease,
-            quarantine,
-            ownership,
-        )
-        .await?;
+        let endpoint = self.client.session.endpoint().to_owned();
+        let (presence, ownership) = self.renew_leases().await?;
         self.forget().await?;
-        let (Some(presence), Some(ownership)) = (self.presence, self.owner_lease) else {
+        self.register(presence, ownership).await?;
+        self.stranded
+            .update(self.ownership.cidrs(), &self.config)
+            .await;
+        // Last, because etcd still renews leases when it has no space for a write.
+        self.test_watch(&endpoint).await
+    }
+
+    /// Lists the keys and watches them, unless there is a watch.
+    async fn connect(&mut self) -> Result<(), Error> {
+        if self.watch.is_some() {
+            if boot_time() >= self.watch_start + MIN_WATCH_DURATION {
+                self.watch_failure = None;
+            }
             return Ok(());
-        };
+        }
+        let (keys, revision) = self.client.list(&self.prefix).await?;
+        self.records = Records::new(&self.prefix, keys);
+        self.revision = revision;
+        self.is_settled = true;
+        let from = revision.saturating_add(1);
+        self.watch = Some(self.client.watch(&self.prefix, from).await?);
+        self.watch_start = boot_time();
+        self.last_message = self.watch_start;
+        self.beat_sent = None;
+        Ok(())
+    }
+
+    /// Returns the leases of `nodes/NAME` and `owners/INSTANCE`.
+    async fn renew_leases(&mut self) -> Result<(HeldLease, HeldLease), Error> {
+        let quarantine = Duration::from_secs(self.config.quarantine_seconds);
+        let interval = self.ownership_interval();
+        let client = &mut self.client;
+        let presence = renew(client, &mut self.presence, PRESENCE_TTL, PRESENCE_INTERVAL).await?;
+        let ownership = renew(client, &mut self.owner_lease, quarantine, interval).await?;
+        Ok((presence, ownership))
+    }
+
+    /// Writes the record and the claims of this node.
+    async fn register(&mut self, presence: HeldLease, ownership: HeldLease) -> Result<(), Error> {
         for _ in 0..MAX_UPDATES {
             let own = Own {
                 record: &self.record,
                 cidrs: self.ownership.cidrs(),
+                last_name: self.ownership.last_name(),
                 presence: presence.id,
                 ownership: ownership.id,
             };
@@ -322,60 +380,38 @@ impl Driver {
             self.obstacle = next.err();
             if !matches!(self.obstacle, Some(Obstacle::DuplicateName(_))) {
                 let cidrs = own_cidrs(&self.records, &own, &self.config);
-                self.ownership.confirm(cidrs, ownership.renewed).await;
+                self.may_be_clone = false;
+                self.ownership
+                    .confirm(cidrs, &self.config.node_name, ownership.renewed)
+                    .await;
             }
             break;
         }
         Ok(())
     }
 
-    /// Lists the keys and watches them, if that is necessary.
-    async fn connect(&mut self) -> Result<(), Error> {
-        // A request has failed at the endpoint of the watch. A member that is separated from the others may report no changes.
-        if self.watched != self.client.endpoint() {
-            self.watch = None;
-        }
-        if self.watch.is_some() {
-            return Ok(());
-        }
-        self.client.reload(&self.config);
-        let revision = match self.revision {
-            Some(revision) => revision,
-            None => {
-                let (keys, revision) = self.client.list(&self.prefix).await?;
-                self.records = Records::new(&self.prefix, keys);
-                self.revision = Some(revision);
-                self.is_settled = true;
-                revision
-            }
-        };
-        self.watch = Some(self.client.watch(&self.prefix, revision + 1).await?);
-        self.client.endpoint().clone_into(&mut self.watched);
-        self.last_message = boot_time();
-        self.beat_sent = None;
-        Ok(())
-    }
-
-    /// Detects a watch that reports no changes, for example because its endpoint is separated from the other members.
-    async fn test_watch(&mut self) -> Result<(), Error> {
+    /// Detects a watch that reports no changes, for example because its member hangs. It is tested after a time without messages, and when a
+    /// request has failed at `previous_endpoint`.
+    async fn test_watch(&mut self, previous_endpoint: &str) -> Result<(), Error> {
         let now = boot_time();
+        let has_failed_over = previous_endpoint != self.client.session.endpoint();
         match self.beat_sent {
             Some(sent) if now >= sent + MAX_WATCH_DELAY => {
-                let endpoint = self.client.endpoint().to_owned();
-                self.watch = None;
-                self.client.next_endpoint();
+                let endpoint = self.watch.as_ref().map_or("", Watch::endpoint).to_owned();
+                self.leave_watch();
                 Err(Error::SilentWatch(endpoint))
             }
-            None if now >= self.last_message + BEAT_INTERVAL => {
+            None if has_failed_over || now >= self.last_message + BEAT_INTERVAL => {
                 let key = format!("{}beat", self.prefix);
                 let known = self.records.beat.as_ref().map_or(0, |beat| beat.revision);
-                self.beat_sent = Some(now);
                 let update = Update {
                     expected: vec![(key.clone(), known)],
                     put: vec![(key, Vec::new(), 0)],
                     delete: Vec::new(),
                 };
-                self.write(&update).await
+                self.write(&update).await?;
+                self.beat_sent = Some(boot_time());
+                Ok(())
             }
             _ => Ok(()),
         }
@@ -383,9 +419,13 @@ impl Driver {
 
     async fn write(&mut self, update: &Update) -> Result<(), Error> {
         let answer = self.client.update(update).await?;
-        if Some(answer.revision) < self.revision {
-            self.list_again("etcd was restored from a backup");
-            return self.connect().await;
+        if answer.revision < self.revision {
+            let endpoint = self.client.session.endpoint();
+            self.watch = None;
+            return Err(Error::watch_ended(
+                endpoint,
+                "etcd was restored from a backup",
+            ));
         }
         for key in answer.keys {
             self.records.apply(key);
@@ -407,27 +447,22 @@ impl Driver {
     fn finish(&mut self, result: Result<(), Error>) {
         let Err(error) = result else {
             if self.failure.take().is_some() {
-                tracing::info!(endpoint = self.client.endpoint(), "etcd answers again");
+                tracing::info!(
+                    endpoint = self.client.session.endpoint(),
+                    "etcd answers again"
+                );
             }
             return;
         };
-        if error.is_missing_lease() {
-            (self.presence, self.owner_lease) = (None, None);
+        if error.refusal() == Some(Refusal::MissingLease) {
+            (self.presence, self.owner_lease, self.watch) = (None, None, None);
         }
-        let previous = self.failure.take();
-        if previous.as_ref().map(|previous| &previous.error) != Some(&error) {
+        if self.failure.as_ref().map(|previous| &previous.error) != Some(&error) {
             tracing::warn!("etcd: {error}");
         }
-        let attempts = previous.as_ref().map_or(0, |previous| previous.attempts);
-        let delay = (MIN_RETRY_DELAY * 2_u32.pow(attempts.min(6))).min(MAX_RETRY_DELAY);
-        let random = SysRng.try_next_u32().unwrap_or_default();
-        let jitter = 0.5 + f64::from(random) / f64::from(u32::MAX) / 2.0;
-        self.retry_at = boot_time() + delay.mul_f64(jitter);
-        self.failure = Some(Failure {
-            error,
-            since: previous.map_or_else(Timestamp::now, |previous| previous.since),
-            attempts: attempts + 1,
-        });
+        let failure = Failure::after(self.failure.take(), error);
+        self.retry_at = boot_time() + failure.delay();
+        self.failure = Some(failure);
     }
 
     fn publish(&mut self) {
@@ -442,24 +477,23 @@ async fn renew(
     held: &mut Option<HeldLease>,
     ttl: Duration,
     interval: Duration,
-) -> Result<(), Error> {
+) -> Result<HeldLease, Error> {
     let renewed = boot_time();
     if let Some(lease) = held {
         if renewed < lease.renewed + interval {
-            return Ok(());
+            return Ok(*lease);
         }
         if client.keep_alive(lease.id).await? {
             lease.renewed = renewed;
-            return Ok(());
+            return Ok(*lease);
         }
     }
     let id = client.grant(ttl).await?;
-    *held = Some(HeldLease { id, renewed });
-    Ok(())
+    Ok(*held.insert(HeldLease { id, renewed }))
 }
 
 /// Never completes without a watch.
-async fn next_message(watch: &mut Option<Watch>) -> Result<Message, Error> {
+async fn next_message(watch: &mut Option<Watch>) -> Result<Changes, Error> {
     match watch {
         Some(watch) => watch.next().await,
         None => std::future::pending().await,

@@ -2,8 +2,9 @@
 use std::fs;
 
 use anyhow::ensure;
-use lab::Result;
+use lab::inspect::sh;
 use lab::overlay::Member;
+use lab::{Result, wait};
 use serde_json::Value;
 
 use crate::etcd::{cluster, config, ping_all};
@@ -42,6 +43,10 @@ pub fn nodes_claim_cidrs_and_connect() -> Result {
     let doctor = cluster.members[0].heddle("doctor").output()?.stdout;
     ensure!(
         doctor.contains("all nodes are registered in etcd"),
+        "{doctor}"
+    );
+    ensure!(
+        doctor.contains("plain HTTP") && !doctor.contains("by client certificates"),
         "{doctor}"
     );
     Ok(())
@@ -95,6 +100,65 @@ pub fn running_node_keeps_its_name_and_cidrs() -> Result {
         "{owned:?} {status:#}"
     );
     first[0].wait_ready(1)?;
+    Ok(())
+}
+
+/// The pods of a renamed node stay reachable, and its peers forget the previous name.
+pub fn renamed_node_keeps_its_cidrs() -> Result {
+    let (mut cluster, _store) = cluster(1, "")?;
+    cluster.start()?;
+    cluster.ready()?;
+    let pods = cluster.pods()?;
+    let second = &mut cluster.members[1];
+    let cidrs = second.status()?["pod_cidrs"].clone();
+    second.stop(true)?;
+    sh(
+        second.node.space(),
+        r#"sed -i 's/"n2"/"renamed"/' /etc/heddle/heddle.toml"#,
+    )?;
+    second.start()?;
+    ensure!(second.wait_ready(2)?["pod_cidrs"] == cidrs);
+    for peer in [0, 2] {
+        cluster.members[peer].wait_for("the new name", |status| {
+            status["peers"]["n2"].is_null() && status["peers"]["renamed"]["state"] == "established"
+        })?;
+    }
+    ping_all(&pods)
+}
+
+/// A host with a copy of a running node's state uses none of its CIDRs, and gets its own with another name.
+pub fn clone_is_told_and_joins_with_another_name() -> Result {
+    let (mut cluster, _store) = cluster(1, "")?;
+    let [original, clone, _] = &mut cluster.members[..] else {
+        anyhow::bail!("a cluster has three members");
+    };
+    original.start()?;
+    let cidrs = original.wait_ready(0)?["pod_cidrs"].clone();
+    sh(
+        clone.node.space(),
+        r#"mkdir -p /var/lib/heddle; sed -i 's/"n2"/"n1"/' /etc/heddle/heddle.toml"#,
+    )?;
+    for file in ["/var/lib/heddle/etcd.json", "/var/lib/heddle/node.json"] {
+        let content = wait::until(wait::TIMEOUT, file, || {
+            original.node.run(|| -> Result<_> { Ok(fs::read(file)?) })
+        })?;
+        clone.node.run(|| fs::write(file, content))?;
+    }
+    clone.start()?;
+    let status = clone.wait_for("the report", |status| {
+        status["problems"]
+            .to_string()
+            .contains("is a clone of the node at 192.0.1.11")
+    })?;
+    ensure!(status["pod_cidrs"] == serde_json::json!([]), "{status:#}");
+    clone.stop(true)?;
+    sh(
+        clone.node.space(),
+        r#"sed -i 's/"n1"/"n2"/' /etc/heddle/heddle.toml"#,
+    )?;
+    clone.start()?;
+    ensure!(clone.wait_ready(1)?["pod_cidrs"] != cidrs);
+    ensure!(original.wait_ready(1)?["pod_cidrs"] == cidrs);
     Ok(())
 }
 

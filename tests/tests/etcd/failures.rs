@@ -1,4 +1,6 @@
 //! Failures of etcd: single members, the whole cluster, and lost history.
+use std::io::{BufRead, BufReader, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -8,7 +10,7 @@ use lab::wait::TIMEOUT;
 use lab::{Fabric, Result, soak, wait};
 
 use crate::etcd::registrations::Registrations;
-use crate::etcd::store::Store;
+use crate::etcd::store::{LOGIN, Options, Store};
 use crate::etcd::{cluster, config, ping_all};
 
 /// The leader is killed, then another member is separated from the others. A new node still joins, and all nodes learn about it.
@@ -126,12 +128,107 @@ pub fn nodes_work_without_etcd() -> Result {
     ping_all(&pods)
 }
 
+/// While a node is suspended, etcd is restored from a backup without it, its CIDRs go to a new node, and the revision passes the one that it
+/// knows. The node learns about the new one, and reports its pod until that is deleted.
+pub fn restore_that_reassigns_a_cidr_is_reported() -> Result {
+    let (mut cluster, mut store) = cluster(1, LOGIN)?;
+    store.add_users()?;
+    store.ctl(0, "auth enable")?;
+    let replace_data = |store: &mut Store, commands| {
+        store.kill(0);
+        sh(store.members[0].node.space(), commands)?;
+        store.start()
+    };
+    replace_data(&mut store, "cp -a /var/lib/etcd /var/lib/backup")?;
+    let put =
+        |store: &Store, count| (0..count).try_for_each(|_| store.ctl(0, "put /other 1").map(drop));
+    put(&store, 8)?;
+    let [first, second, _] = &mut cluster.members[..] else {
+        anyhow::bail!("a cluster has three members");
+    };
+    first.start()?;
+    let cidrs = first.wait_ready(0)?["pod_cidrs"].clone();
+    let stranded = first.add_pod("stranded")?;
+    let claims = store.claims(0)?;
+
+    first.pause(true)?;
+    replace_data(
+        &mut store,
+        "rm -r /var/lib/etcd; mv /var/lib/backup /var/lib/etcd",
+    )?;
+    for (cidr, _) in claims {
+        let reservation = r#"{"node":"192.0.1.12"}"#;
+        store.ctl(0, &format!("put /heddle/claims/{cidr} '{reservation}'"))?;
+    }
+    second.start()?;
+    ensure!(second.wait_ready(0)?["pod_cidrs"] == cidrs);
+    put(&store, 10)?;
+    first.pause(false)?;
+
+    first.wait_for("the report of the pod", |status| {
+        let warnings = status["warnings"].to_string();
+        status["pod_cidrs"] != cidrs
+            && warnings.contains(&format!("{} is in", stranded.addresses[0]))
+            && warnings.contains("now belongs to n2")
+    })?;
+    first.delete_pod(&stranded.pod)?;
+    first.wait_ready(1)?;
+    first.wait_for("no warning", |status| {
+        status["warnings"] == serde_json::json!([])
+    })?;
+    ping_all(&[first.add_pod("a")?, second.add_pod("b")?])
+}
+
+/// All requests succeed, but a proxy ends each watch after its confirmation.
+pub fn watches_that_keep_ending_are_reported() -> Result {
+    let fabric = Fabric::new()?;
+    fabric.switch(1)?;
+    let config = "membership = \"etcd\"\netcd_endpoints = [\"http://127.0.0.1:2379\"]";
+    let mut member = Member::new(&fabric, "n1", 1, 11, config)?;
+    let listener = member.node.run(|| TcpListener::bind("127.0.0.1:2379"))?;
+    std::thread::spawn(move || {
+        listener
+            .incoming()
+            .flatten()
+            .for_each(|it| drop(answer(&it)))
+    });
+    member.start()?;
+    member.wait_for("the warning", |status| {
+        status["warnings"]
+            .to_string()
+            .contains("has ended the watch")
+    })?;
+    Ok(())
+}
+
+/// Confirms any request.
+fn answer(mut connection: &TcpStream) -> std::io::Result<()> {
+    let mut request = BufReader::new(connection);
+    let mut line = String::new();
+    request.read_line(&mut line)?;
+    let body = if line.contains("/watch") || line.contains("/keepalive") {
+        r#"{"result":{"created":true,"TTL":"30"}}"#
+    } else {
+        r#"{"header":{"revision":"1"},"succeeded":true,"ID":"7"}"#
+    };
+    writeln!(
+        connection,
+        "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{body}"
+    )?;
+    connection.shutdown(Shutdown::Write)?;
+    std::io::copy(&mut request, &mut std::io::sink()).map(drop)
+}
+
 /// Nodes register although each write takes long, and while single members do not respond.
 pub fn slow_disks_only_delay_changes() -> Result {
     let timeout = TIMEOUT * 6;
     let fabric = Fabric::new()?;
     fabric.switch(1)?;
-    let store = Store::on_slow_disks(&fabric, 3)?;
+    let options = Options {
+        has_slow_disk: true,
+        ..Options::default()
+    };
+    let store = Store::with(&fabric, 3, &options)?;
     let mut registrations = Registrations::new(&fabric, 20)?;
     let endpoints = store.endpoints();
     registrations.start(&endpoints, 10)?;

@@ -11,6 +11,9 @@ use lab::{Authority, Daemon, Fabric, Node, Result, wait};
 
 const DIRECTORY: &str = "/etc/etcd";
 
+/// The keys of a node for the user of [`Store::add_users`].
+pub const LOGIN: &str = "etcd_user = \"heddle\"\netcd_password = \"laboratory\"";
+
 /// How long a write to a slow disk takes.
 const DISK_DELAY: Duration = Duration::from_millis(300);
 
@@ -18,43 +21,67 @@ const DISK_DELAY: Duration = Duration::from_millis(300);
 pub struct Store {
     pub members: Vec<Member>,
     scheme: &'static str,
+    /// The option of `etcdctl` for the user.
+    login: &'static str,
 }
 
 pub struct Member {
     pub node: Node,
     address: String,
     has_slow_disk: bool,
+    flags: Vec<String>,
     daemon: Option<Daemon>,
+}
+
+/// How the members are started.
+#[derive(Default)]
+pub struct Options<'a> {
+    /// With it, the members use TLS and require client certificates.
+    pub certificates: Option<Certificates>,
+    /// Each write to the disk takes [`DISK_DELAY`] longer.
+    pub has_slow_disk: bool,
+    pub flags: &'a [&'a str],
+}
+
+/// The files of all members, as PEM.
+pub struct Certificates {
+    pub authority: String,
+    pub certificate: String,
+    pub key: String,
 }
 
 impl Store {
     /// Starts `count` members. With an authority they use TLS and require client certificates.
     pub fn new(fabric: &Fabric, count: u8, authority: Option<&Authority>) -> Result<Store> {
-        Store::on_disks(fabric, count, authority, false)
+        let certificates = authority.map(|authority| -> Result<_> {
+            let names = ["192.0.1.31", "192.0.1.32", "192.0.1.33", "127.0.0.1"];
+            let (certificate, key) = authority.issue("etcd", &names)?;
+            let authority = authority.certificate.clone();
+            Ok(Certificates {
+                authority,
+                certificate,
+                key,
+            })
+        });
+        let options = Options {
+            certificates: certificates.transpose()?,
+            ..Options::default()
+        };
+        Store::with(fabric, count, &options)
     }
 
-    /// Starts `count` members for which each write to the disk takes [`DISK_DELAY`] longer.
-    pub fn on_slow_disks(fabric: &Fabric, count: u8) -> Result<Store> {
-        Store::on_disks(fabric, count, None, true)
-    }
-
-    fn on_disks(
-        fabric: &Fabric,
-        count: u8,
-        authority: Option<&Authority>,
-        has_slow_disk: bool,
-    ) -> Result<Store> {
+    /// Starts `count` members.
+    pub fn with(fabric: &Fabric, count: u8, options: &Options<'_>) -> Result<Store> {
         let members = (0..count).map(|index| {
             let node = Node::new(&format!("etcd{index}"))?;
             let host = 31 + index;
             fabric.join(&node, 1, host)?;
             let address = format!("192.0.1.{host}");
-            if let Some(authority) = authority {
-                let (certificate, key) = authority.issue("etcd", &[&address, "127.0.0.1"])?;
+            if let Some(certificates) = &options.certificates {
                 let files = [
-                    ("ca.crt", authority.certificate.as_str()),
-                    ("server.crt", &certificate),
-                    ("server.key", &key),
+                    ("ca.crt", &certificates.authority),
+                    ("server.crt", &certificates.certificate),
+                    ("server.key", &certificates.key),
                 ];
                 node.run(|| -> Result {
                     fs::create_dir_all(DIRECTORY)?;
@@ -67,13 +94,19 @@ impl Store {
             Ok(Member {
                 node,
                 address,
-                has_slow_disk,
+                has_slow_disk: options.has_slow_disk,
+                flags: options.flags.iter().map(|&flag| flag.to_owned()).collect(),
                 daemon: None,
             })
         });
         let mut store = Store {
             members: members.collect::<Result<_>>()?,
-            scheme: if authority.is_some() { "https" } else { "http" },
+            scheme: if options.certificates.is_some() {
+                "https"
+            } else {
+                "http"
+            },
+            login: "",
         };
         store.start()?;
         Ok(store)
@@ -135,9 +168,27 @@ impl Store {
             _ => String::new(),
         };
         let endpoint = format!("{}://127.0.0.1:2379", self.scheme);
-        let command =
-            format!("ETCDCTL_API=3 etcdctl --endpoints {endpoint} {certificates} {words}");
+        let command = format!(
+            "ETCDCTL_API=3 etcdctl --endpoints {endpoint} {certificates} {} {words}",
+            self.login
+        );
         sh(self.members[member].node.space(), &command)
+    }
+
+    /// Creates the user of [`LOGIN`], and `root`, as whom [`Store::ctl`] runs from now on.
+    pub fn add_users(&mut self) -> Result {
+        for command in [
+            "user add root:root",
+            "user grant-role root root",
+            "role add heddle",
+            "role grant-permission heddle --prefix=true readwrite /heddle/",
+            "user add heddle:laboratory",
+            "user grant-role heddle heddle",
+        ] {
+            self.ctl(0, command)?;
+        }
+        self.login = "--user root:root";
+        Ok(())
     }
 
     /// The index of the leader.
@@ -207,7 +258,11 @@ impl Member {
             true => slow_disk(),
             false => vec!["etcd".to_owned(), "--unsafe-no-fsync".to_owned()],
         };
-        let words = program.iter().chain(&flags).map(String::as_str);
+        let words = program
+            .iter()
+            .chain(&flags)
+            .chain(&self.flags)
+            .map(String::as_str);
         let words: Vec<&str> = words.collect();
         self.daemon = Some(Daemon::start(self.node.space(), &words)?);
         Ok(())

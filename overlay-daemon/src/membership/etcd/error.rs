@@ -1,18 +1,26 @@
 //! Why a request to etcd fails.
 
 use super::messages::Status;
-use crate::model::Problem;
+use super::refusal::Refusal;
+use super::tls::HandshakeError;
+use crate::model::{Problem, error_chain};
+
+/// Maximum length of a text from an endpoint.
+const MAX_MESSAGE_LENGTH: usize = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Error {
-    /// The endpoint cannot be reached or cannot process requests at present. Another one may.
     #[error("{endpoint}: {cause}")]
     Unreachable { endpoint: String, cause: String },
-    /// The endpoint does not execute the request. `code` is that of the gRPC status.
+    #[error("{endpoint}: {cause}")]
+    Handshake {
+        endpoint: String,
+        cause: HandshakeError,
+    },
     #[error("{endpoint} rejects the request: {message}")]
     Rejected {
         endpoint: String,
-        code: i64,
+        refusal: Refusal,
         message: String,
     },
     #[error("{0} has no HTTP gateway for the v3 API")]
@@ -25,23 +33,11 @@ pub(super) enum Error {
     /// The watch does not report changes that exist.
     #[error("{0} does not report changes")]
     SilentWatch(String),
+    #[error("{endpoint} has ended the watch: {cause}")]
+    WatchEnded { endpoint: String, cause: String },
 }
 
-/// The code `NOT_FOUND` of gRPC.
-const NOT_FOUND: i64 = 5;
-
 impl Error {
-    /// Whether a written key refers to a lease that does not exist: etcd has lost its data, or an operator has revoked the lease.
-    pub fn is_missing_lease(&self) -> bool {
-        matches!(
-            self,
-            Self::Rejected {
-                code: NOT_FOUND,
-                ..
-            }
-        )
-    }
-
     pub fn unreachable(endpoint: &str, cause: impl ToString) -> Self {
         Self::Unreachable {
             endpoint: endpoint.to_owned(),
@@ -49,11 +45,23 @@ impl Error {
         }
     }
 
-    pub fn rejected(endpoint: &str, status: Status) -> Self {
+    /// An error of HTTP, TLS or TCP.
+    pub fn transport(endpoint: &str, error: &(dyn std::error::Error + 'static)) -> Self {
+        match HandshakeError::find(error) {
+            Some(cause) => Self::Handshake {
+                endpoint: endpoint.to_owned(),
+                cause,
+            },
+            None => Self::unreachable(endpoint, error_chain(error)),
+        }
+    }
+
+    pub fn rejected(endpoint: &str, status: &Status) -> Self {
+        let message = status.message.trim().escape_debug();
         Self::Rejected {
             endpoint: endpoint.to_owned(),
-            code: status.code,
-            message: status.message.escape_debug().to_string(),
+            refusal: Refusal::new(status),
+            message: message.take(MAX_MESSAGE_LENGTH).collect(),
         }
     }
 
@@ -64,20 +72,41 @@ impl Error {
         }
     }
 
+    pub fn watch_ended(endpoint: &str, cause: impl ToString) -> Self {
+        Self::WatchEnded {
+            endpoint: endpoint.to_owned(),
+            cause: cause.to_string(),
+        }
+    }
+
+    pub fn refusal(&self) -> Option<Refusal> {
+        match self {
+            Self::Rejected { refusal, .. } => Some(*refusal),
+            _ => None,
+        }
+    }
+
+    /// Whether another endpoint may execute the request.
+    pub fn is_local(&self) -> bool {
+        !matches!(self, Self::Configuration(_)) && self.refusal().is_none_or(Refusal::is_local)
+    }
+
     /// What the operator can do about it.
     pub fn remedy(&self) -> &'static str {
         match self {
-            Self::Configuration(_) => "correct the file; it is read again every few seconds",
-            Self::Unreachable { .. } | Self::SilentWatch(_) => {
-                "test it with `etcdctl endpoint status`, and check \"etcd_endpoints\", \"etcd_ca\" and \"etcd_certificate\""
+            Self::Configuration(_) => "the file is read again every few seconds",
+            Self::Unreachable { .. } => {
+                "test it with `etcdctl endpoint status`, and compare scheme, address and port in \"etcd_endpoints\" with the member's --listen-client-urls, or --listen-client-http-urls if it is set"
             }
-            Self::Rejected { .. } => {
-                "check \"etcd_user\" and \"etcd_password\", and the user's role: `etcdctl user get USER --detail` (docs/etcd.md)"
-            }
+            Self::Handshake { cause, .. } => cause.remedy(),
+            Self::Rejected { refusal, .. } => refusal.remedy(),
             Self::NoGateway(_) => {
-                "use etcd 3.4 or later, and start it without --enable-grpc-gateway=false"
+                "use the client URLs of etcd 3.4 or later, and start it with --enable-grpc-gateway, or with `enable-grpc-gateway: true` in its configuration file"
             }
             Self::Malformed { .. } => "check that \"etcd_endpoints\" are client URLs of etcd",
+            Self::SilentWatch(_) | Self::WatchEnded { .. } => {
+                "read the log of the member; a proxy in front of it must neither buffer responses nor limit their duration"
+            }
         }
     }
 }

@@ -7,6 +7,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cni::files;
 use ipnetwork::IpNetwork;
 use rand::TryRng;
 use rand::rngs::SysRng;
@@ -16,6 +17,14 @@ use crate::core::state_files;
 use crate::model::Problem;
 use crate::system::clocks::{boot_time, wall_time};
 
+/// Where the state directory was written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    ThisHost,
+    /// It was copied with the disk of another node, whose claims this one must not use.
+    OtherHost,
+}
+
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Content {
@@ -24,6 +33,8 @@ struct Content {
     cidrs: Vec<IpNetwork>,
     /// When etcd last confirmed the ownership, in seconds since the epoch.
     confirmed: u64,
+    /// The node name in the claims.
+    name: Option<String>,
 }
 
 #[derive(Debug)]
@@ -38,28 +49,35 @@ pub(super) struct Ownership {
 }
 
 impl Ownership {
-    /// Reads the file, or creates it at the first start.
+    /// Reads the file, or creates it at the first start of this host.
     ///
     /// # Errors
     /// If the file is damaged or inaccessible: without it, this node cannot prove that its claims are its own.
-    pub async fn load(path: PathBuf, quarantine: Duration) -> Result<Self, Problem> {
-        let stored = match std::fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
+    pub async fn load(
+        path: PathBuf,
+        quarantine: Duration,
+        origin: Origin,
+    ) -> Result<Self, Problem> {
+        let stored: Option<Content> = match files::read(&path) {
+            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| {
                 Problem::new(path.display(), format!("the file is damaged: {error}"))
                     .with_remedy("restore it, or remove it if this node has no pods")
             })?,
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                let content = Content {
-                    instance: random_id()?,
-                    ..Content::default()
-                };
-                write(&path, &content).await?;
-                content
-            }
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => {
                 let cause = format!("cannot read it: {error}");
                 return Err(Problem::new(path.display(), cause));
             }
+        };
+        let stored = if let Some(stored) = stored.filter(|_| origin == Origin::ThisHost) {
+            stored
+        } else {
+            let content = Content {
+                instance: random_id()?,
+                ..Content::default()
+            };
+            write(&path, &content).await?;
+            content
         };
         let age = wall_time().checked_sub(Duration::from_secs(stored.confirmed));
         let remaining = age.and_then(|age| (quarantine / 4).checked_sub(age));
@@ -81,16 +99,23 @@ impl Ownership {
         &self.stored.cidrs
     }
 
+    /// The name of this node at the last contact to etcd.
+    pub fn last_name(&self) -> Option<&str> {
+        self.stored.name.as_deref()
+    }
+
     /// Stores that etcd has confirmed the ownership of these CIDRs, by the answer to a request that was sent at `sent`.
-    pub async fn confirm(&mut self, cidrs: Vec<IpNetwork>, sent: Duration) {
+    pub async fn confirm(&mut self, cidrs: Vec<IpNetwork>, name: &str, sent: Duration) {
         let valid_until = sent + self.quarantine / 2;
-        if self.stored.cidrs == cidrs && self.valid_until == valid_until && self.problem.is_none() {
+        let is_stored = self.stored.cidrs == cidrs && self.last_name() == Some(name);
+        if is_stored && self.valid_until == valid_until && self.problem.is_none() {
             return;
         }
         let age = boot_time().saturating_sub(sent);
         let content = Content {
             instance: self.stored.instance.clone(),
             cidrs,
+            name: Some(name.to_owned()),
             confirmed: wall_time().saturating_sub(age).as_secs(),
         };
         let written = write(&self.path, &content).await;

@@ -91,6 +91,15 @@ impl Peers {
             {
                 return true;
             }
+            // The node has changed its name, and answers the probes under both.
+            let is_renamed = |other: &Known| {
+                other.node.endpoints == known.node.endpoints
+                    && other.node.pod_cidrs == known.node.pod_cidrs
+            };
+            let is_replaced = known.node.endpoints.iter().any(|ip| endpoints.contains(ip));
+            if is_replaced && present().any(is_renamed) {
+                return true;
+            }
             if reachability.is_answering(name) {
                 return false;
             }
@@ -102,7 +111,6 @@ impl Peers {
                 claim.is_some_and(|claim| claim.node == **name)
             };
             let last_answer = reachability.last_answer(name, now).unwrap_or_default();
-            let is_replaced = known.node.endpoints.iter().any(|ip| endpoints.contains(ip));
             is_replaced
                 || !known.node.pod_cidrs.iter().all(owns)
                 || now.saturating_sub(since.max(last_answer)) > grace

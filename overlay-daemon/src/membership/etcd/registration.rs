@@ -26,6 +26,8 @@ pub(super) struct Own<'a> {
     pub record: &'a NodeRecord,
     /// The CIDRs that this node owned last. It claims them again if etcd has lost its data.
     pub cidrs: &'a [IpNetwork],
+    /// The name under which it owned them.
+    pub last_name: Option<&'a str>,
     /// The lease of `nodes/NAME`.
     pub presence: i64,
     /// The lease of `owners/INSTANCE`.
@@ -51,6 +53,9 @@ pub(super) fn next_update(
 ) -> Result<Option<Update>, Obstacle> {
     let names = Names::new(config, own);
     if let Some(update) = register(records, own, config, &names)? {
+        return Ok(Some(update));
+    }
+    if let Some(update) = rename(records, own, config, &names) {
         return Ok(Some(update));
     }
     if let Some(update) = release_surplus(records, own, config, &names) {
@@ -204,6 +209,36 @@ fn is_same_node(known: &NodeRecord, own: &NodeRecord) -> bool {
     known.session == own.session || (known.instance == own.instance && has_own_address)
 }
 
+/// After a change of this node's name, deletes the record of the previous name and transfers its claims.
+fn rename(records: &Records, own: &Own<'_>, config: &Config, names: &Names<'_>) -> Option<Update> {
+    let previous = own.last_name.filter(|name| *name != config.node_name)?;
+    let mut update = Update::default();
+    let record = records.nodes.get(previous);
+    let value = record.and_then(|record| record.value.as_ref());
+    if value.is_some_and(|value| value.instance == own.record.instance) {
+        let key = names.key(&format!("nodes/{previous}"));
+        update.expected.push((key.clone(), revision(record)));
+        update.delete.push(key);
+    }
+    for cidr in records.claims_of(previous, &own.record.instance) {
+        let key = claim_key(names.prefix, cidr);
+        update
+            .expected
+            .push((key.clone(), revision(records.claims.get(&cidr))));
+        update.put.push((key, own_claim(own, config), 0));
+    }
+    (!update.expected.is_empty()).then_some(update)
+}
+
+/// The value of this node's claims.
+fn own_claim(own: &Own<'_>, config: &Config) -> Vec<u8> {
+    let claim = Claim {
+        node: config.node_name.clone(),
+        instance: Some(own.record.instance.clone()),
+    };
+    serde_json::to_vec(&claim).unwrap_or_default()
+}
+
 /// Deletes the claims that this node does not use: after an interrupted claim, or after a change of the cluster CIDRs.
 fn release_surplus(
     records: &Records,
@@ -257,11 +292,6 @@ fn claim(
         ],
         ..Update::default()
     };
-    let claim = Claim {
-        node: config.node_name.clone(),
-        instance: Some(own.record.instance.clone()),
-    };
-    let claim = serde_json::to_vec(&claim).unwrap_or_default();
     for cidr in cidrs.ok_or(Obstacle::Exhausted)? {
         let known = records.claims.get(&cidr);
         let key = claim_key(names.prefix, cidr);
@@ -269,7 +299,7 @@ fn claim(
         if let Some(previous) = known.and_then(instance) {
             update.expected.push((owner_key(names.prefix, previous), 0));
         }
-        update.put.push((key, claim.clone(), 0));
+        update.put.push((key, own_claim(own, config), 0));
     }
     // With two address families, both claims can have had the same owner.
     update.expected.sort();
@@ -286,12 +316,12 @@ fn choose(
     ranges: &[IpNetwork],
     take_over: bool,
 ) -> Option<Vec<IpNetwork>> {
-    let is_available = |cidr: &IpNetwork| match records.claims.get(cidr) {
-        None => true,
-        Some(claim) => {
-            take_over && instance(claim).is_some_and(|it| !records.owners.contains_key(it))
-        }
+    let is_free = |cidr: &IpNetwork| !records.claims.contains_key(cidr);
+    let is_abandoned = |cidr: &IpNetwork| {
+        let owner = records.claims.get(cidr).and_then(instance);
+        owner.is_some_and(|owner| !records.owners.contains_key(owner))
     };
+    let is_available = |cidr: &IpNetwork| is_free(cidr) || (take_over && is_abandoned(cidr));
     let own_addresses: Vec<String> = own
         .record
         .endpoints
@@ -303,7 +333,12 @@ fn choose(
         claim.is_some_and(|claim| claim.instance.is_none() && own_addresses.contains(&claim.node))
     });
     let reserved = reserved.map(|(cidr, _)| *cidr);
-    let previous = own.cidrs.iter().copied().filter(is_available);
+    // A restore can bring back the claim of an earlier owner.
+    let previous = own
+        .cidrs
+        .iter()
+        .copied()
+        .filter(|cidr| is_free(cidr) || is_abandoned(cidr));
     let preferred: Vec<IpNetwork> = previous.chain(reserved).collect();
 
     let (mut chosen, mut remaining) = (Vec::new(), Vec::new());

@@ -2,16 +2,29 @@
 
 use std::time::Duration;
 
+use super::Driver;
+use super::failure::Failure;
 use super::registration::Obstacle;
-use super::{Driver, Failure};
 use crate::membership::source::Membership;
 use crate::model::{Problem, Severity};
 use crate::status::{About, Warning};
 use crate::system::clocks::boot_time;
+use crate::system::name_conflict;
+
+/// Single watches end whenever a member is restarted.
+const MIN_REPORTED_WATCH_FAILURES: u32 = 4;
 
 impl Driver {
     /// Everything that is known at present.
     pub(super) fn membership(&mut self) -> Membership {
+        // A clone that used the CIDRs would attract the traffic of the original.
+        if self.may_be_clone || self.is_clone() {
+            return Membership {
+                is_known: true,
+                problems: self.claim_problem().into_iter().collect(),
+                ..Membership::default()
+            };
+        }
         let now = boot_time();
         let mut membership = Membership {
             is_known: true,
@@ -45,21 +58,38 @@ impl Driver {
             .problems
             .extend(self.ownership.problem().cloned());
         membership.problems.extend(self.claim_problem());
+        let watch_failure = self
+            .watch_failure
+            .as_ref()
+            .filter(|it| it.count >= MIN_REPORTED_WATCH_FAILURES);
+        let failure = self.failure.as_ref().or(watch_failure);
+        membership.warnings.extend(failure.map(unreachable));
         membership
             .warnings
-            .extend(self.failure.as_ref().map(unreachable));
+            .extend(self.stranded.warning(&self.records));
         membership
+    }
+
+    /// Whether a running node has the name and the instance of this one.
+    fn is_clone(&self) -> bool {
+        let record = self.records.nodes.get(&self.config.node_name);
+        let record = record.and_then(|record| record.value.as_ref());
+        matches!(self.obstacle, Some(Obstacle::DuplicateName(_)))
+            && record.is_some_and(|record| record.instance == self.record.instance)
     }
 
     fn claim_problem(&self) -> Option<Problem> {
         let name = &self.config.node_name;
-        let has_cidrs = !self.ownership.cidrs().is_empty();
+        let has_cidrs = !self.may_be_clone && !self.ownership.cidrs().is_empty();
         let problem = match (&self.obstacle, &self.failure) {
             (Some(Obstacle::DuplicateName(endpoints)), _) => {
                 let endpoints = endpoints.iter().map(ToString::to_string);
                 let address = endpoints.collect::<Vec<_>>().join(", ");
-                let cause = format!("another node at {address} has the same name");
-                Problem::new(name, cause).with_remedy("give each node its own \"node_name\"")
+                if self.is_clone() {
+                    name_conflict::clone_of(name, address)
+                } else {
+                    name_conflict::duplicate(name, address)
+                }
             }
             (Some(Obstacle::OtherCluster(other)), _) => {
                 let own = self.config.cluster_identity();

@@ -1,52 +1,131 @@
 //! The TLS settings of the client: the certificate authority, and the client's own certificate.
 
+mod handshake;
+mod verifier;
+
 use std::path::Path;
 use std::sync::Arc;
 
+use cni::files;
+use rustls::ClientConfig;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
+pub(super) use self::handshake::HandshakeError;
+use self::verifier::Verifier;
 use crate::config::Config;
 use crate::model::Problem;
 
+const NAME_PEM: &str = "name a readable file in PEM format";
+
 /// Without `etcd_ca`, no server certificate is accepted; the configuration requires it for `https` endpoints.
 pub(super) fn client_config(config: &Config) -> Result<ClientConfig, Problem> {
-    let mut roots = RootCertStore::empty();
-    if let Some(file) = &config.etcd_ca {
-        for certificate in certificates("etcd_ca", file)? {
-            roots
-                .add(certificate)
-                .map_err(|error| invalid("etcd_ca", file, error))?;
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let mut verifier = Verifier::new(provider.signature_verification_algorithms);
+    if let Some(path) = &config.etcd_ca {
+        let file = File {
+            key: "etcd_ca",
+            path,
+        };
+        for certificate in file.certificates()? {
+            verifier
+                .trust(certificate)
+                .map_err(|error| file.invalid(error, NAME_PEM))?;
         }
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
+    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(|error| Problem::new("TLS", error))?
-        .with_root_certificates(roots);
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
     let (Some(certificate), Some(key)) = (&config.etcd_certificate, &config.etcd_key) else {
         return Ok(builder.with_no_client_auth());
     };
-    let chain = certificates("etcd_certificate", certificate)?;
-    let private =
-        PrivateKeyDer::from_pem_file(key).map_err(|error| invalid("etcd_key", key, error))?;
-    builder
-        .with_client_auth_cert(chain, private)
-        .map_err(|error| invalid("etcd_key", key, error))
+    let identity = SingleCertAndKey::from(identity(certificate, key, &provider)?);
+    Ok(builder.with_client_cert_resolver(Arc::new(identity)))
 }
 
-fn certificates(key: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, Problem> {
-    let certificates = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
-    let certificates: Vec<_> = certificates.map_err(|error| invalid(key, file, error))?;
-    if certificates.is_empty() {
-        Err(invalid(key, file, "the file contains no certificate"))
-    } else {
-        Ok(certificates)
+/// The certificate is not parsed: rustls reads only X.509 version 3, while etcd also accepts version 1.
+fn identity(
+    certificate: &Path,
+    key: &Path,
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, Problem> {
+    let chain = File {
+        key: "etcd_certificate",
+        path: certificate,
+    }
+    .certificates()?;
+    let file = File {
+        key: "etcd_key",
+        path: key,
+    };
+    let private = PrivateKeyDer::from_pem_slice(&file.read()?).map_err(|_| {
+        let remedy = format!(
+            "name the key, or convert it: `openssl pkey -in {} -out NEW`",
+            key.display()
+        );
+        file.invalid(
+            "it contains no unencrypted private key in PEM format",
+            &remedy,
+        )
+    })?;
+    let private = provider.key_provider.load_private_key(private).map_err(|_| {
+        file.invalid(
+            "the key is not RSA with 2048, 3072 or 4096 bits, ECDSA with P-256 or P-384, or Ed25519",
+            "issue a certificate for a new key: `openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out NEW`",
+        )
+    })?;
+    let is_certified = private.public_key().is_none_or(|public| {
+        let leaf = chain.first().map_or(&[][..], |leaf| leaf.as_ref());
+        leaf.windows(public.len()).any(|part| part == &*public)
+    });
+    if !is_certified {
+        let cause = format!(
+            "it is not the key of the first certificate in {}",
+            certificate.display()
+        );
+        return Err(file.invalid(
+            cause,
+            "name the key for which \"etcd_certificate\" was issued",
+        ));
+    }
+    Ok(CertifiedKey::new(chain, private))
+}
+
+/// A file, and the key of the configuration that names it.
+struct File<'a> {
+    key: &'static str,
+    path: &'a Path,
+}
+
+impl File<'_> {
+    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, Problem> {
+        let certificates: Result<Vec<_>, _> =
+            CertificateDer::pem_slice_iter(&self.read()?).collect();
+        certificates
+            .ok()
+            .filter(|it| !it.is_empty())
+            .ok_or_else(|| {
+                let path = self.path.display();
+                let remedy = format!(
+                    "name the certificate, or convert it: `openssl x509 -in {path} -out NEW`"
+                );
+                self.invalid("it contains no certificate in PEM format", &remedy)
+            })
+    }
+
+    fn read(&self) -> Result<Vec<u8>, Problem> {
+        files::read(self.path).map_err(|error| self.invalid(error, NAME_PEM))
+    }
+
+    fn invalid(&self, cause: impl ToString, remedy: &str) -> Problem {
+        let cause = format!("{}: {}", self.path.display(), cause.to_string());
+        Problem::new(format!("\"{}\"", self.key), cause).with_remedy(remedy)
     }
 }
 
-fn invalid(key: &str, file: &Path, cause: impl ToString) -> Problem {
-    let cause = format!("{}: {}", file.display(), cause.to_string());
-    Problem::new(format!("\"{key}\""), cause).with_remedy("name a readable file in PEM format")
-}
+#[cfg(test)]
+mod tests;

@@ -4,28 +4,26 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 
 use super::error::Error;
+use super::http::in_time;
 use super::messages::{
-    Bytes, Element, Event, EventKind, Int64, KeyState, WatchCreateRequest, WatchRequest,
+    Bytes, Element, Event, EventKind, Int64, KeyState, Status, WatchCreateRequest, WatchRequest,
     WatchResponse, parse,
 };
+use crate::model::error_chain;
 
 /// A message contains the changes of one or more revisions. etcd accepts requests of up to 1.5 MB by default.
 const MAX_MESSAGE_SIZE: usize = 16 << 20;
 
-/// What a watch reports.
+/// The changes of the keys up to a revision.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Message {
-    /// The changes of the keys up to this revision.
-    Changes(Vec<KeyState>, i64),
-    /// The revision from which the watch was requested is no longer available, or has not been reached: the keys must be listed again.
-    Outdated,
+pub(super) struct Changes {
+    pub keys: Vec<KeyState>,
+    pub revision: i64,
 }
 
 #[derive(Debug)]
 pub(super) struct Watch {
     endpoint: String,
-    /// The first requested revision.
-    from: i64,
     body: Incoming,
     /// Received bytes after the last complete message.
     buffer: Vec<u8>,
@@ -34,16 +32,6 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    pub fn new(endpoint: &str, from: i64, body: Incoming) -> Self {
-        Self {
-            endpoint: endpoint.to_owned(),
-            from,
-            body,
-            buffer: Vec::new(),
-            searched: 0,
-        }
-    }
-
     pub fn request(prefix: &str, range_end: Bytes, from: i64) -> WatchRequest {
         WatchRequest {
             create_request: WatchCreateRequest {
@@ -55,61 +43,82 @@ impl Watch {
         }
     }
 
-    /// The next message. Can be cancelled without losing one.
+    /// Waits until etcd confirms the watch. It refuses one in the first message, with the HTTP status 200.
+    pub async fn open(endpoint: String, body: Incoming) -> Result<Self, Error> {
+        let mut watch = Self {
+            endpoint: endpoint.clone(),
+            body,
+            buffer: Vec::new(),
+            searched: 0,
+        };
+        if in_time(&endpoint, watch.response()).await??.created {
+            Ok(watch)
+        } else {
+            Err(Error::malformed(&endpoint, "the watch is not confirmed"))
+        }
+    }
+
+    pub fn endpoint(&self) -> &str {
+        &self.endpoint
+    }
+
+    /// The next changes. Can be cancelled without losing any.
     ///
     /// # Errors
-    /// If the watch has ended. It can be resumed after the last revision.
-    pub async fn next(&mut self) -> Result<Message, Error> {
+    /// If the watch has ended.
+    pub async fn next(&mut self) -> Result<Changes, Error> {
+        let response = self.response().await?;
+        // While a watch catches up, the header contains the revision of the store, and not that of the events.
+        let changed = response.events.iter().map(|event| event.kv.mod_revision.0);
+        Ok(Changes {
+            revision: changed.max().unwrap_or(response.header.revision.0),
+            keys: response.events.into_iter().filter_map(change).collect(),
+        })
+    }
+
+    async fn response(&mut self) -> Result<WatchResponse, Error> {
         loop {
             let new = &self.buffer[self.searched..];
             if let Some(position) = new.iter().position(|byte| *byte == b'\n') {
                 let end = self.searched + position;
-                let message = interpret(&self.endpoint, self.from, &self.buffer[..end]);
+                let response = interpret(&self.endpoint, &self.buffer[..end]);
                 self.buffer.drain(..=end);
                 self.searched = 0;
-                match message? {
-                    Some(message) => return Ok(message),
-                    None => continue,
-                }
+                return response;
             }
             self.searched = self.buffer.len();
             if self.buffer.len() > MAX_MESSAGE_SIZE {
                 return Err(Error::malformed(&self.endpoint, "a message is too large"));
             }
-            let ended = |cause: String| Error::unreachable(&self.endpoint, cause);
             match self.body.frame().await {
                 Some(Ok(frame)) => self.buffer.extend(frame.data_ref().into_iter().flatten()),
-                Some(Err(error)) => return Err(ended(crate::model::error_chain(&error))),
-                None => return Err(ended("the watch has ended".to_owned())),
+                Some(Err(error)) => {
+                    return Err(Error::watch_ended(&self.endpoint, error_chain(&error)));
+                }
+                None => {
+                    return Err(Error::watch_ended(
+                        &self.endpoint,
+                        "the response is complete",
+                    ));
+                }
             }
         }
     }
 }
 
-/// `None` if the message contains nothing new.
-fn interpret(endpoint: &str, from: i64, line: &[u8]) -> Result<Option<Message>, Error> {
+fn interpret(endpoint: &str, line: &[u8]) -> Result<WatchResponse, Error> {
     let element = parse::<Element<WatchResponse>>(line);
-    let response = match element.map_err(|error| Error::malformed(endpoint, error))? {
-        Element::Result(response) => response,
-        Element::Error(status) => return Err(Error::unreachable(endpoint, status.message)),
-    };
-    if response.compact_revision.0 > 0 {
-        return Ok(Some(Message::Outdated));
+    match element.map_err(|error| Error::malformed(endpoint, error))? {
+        Element::Error(status) => Err(Error::rejected(endpoint, &status)),
+        Element::Result(response) if response.compact_revision.0 > 0 => {
+            Err(Error::watch_ended(endpoint, "its revision was compacted"))
+        }
+        Element::Result(response) if response.canceled => {
+            let message = response.cancel_reason;
+            Err(Error::rejected(endpoint, &Status { code: 0, message }))
+        }
+        Element::Result(response) => Ok(response),
     }
-    if response.canceled {
-        return Err(Error::unreachable(endpoint, response.cancel_reason));
-    }
-    if response.created {
-        // The header contains the revision of the store; the changes up to it follow later. If it is lower than that of earlier answers,
-        // etcd was restored from a backup.
-        let is_restored = response.header.revision.0 < from - 1;
-        return Ok(is_restored.then_some(Message::Outdated));
-    }
-    // While a watch catches up, the header contains the revision of the store, and not that of the events.
-    let changed = response.events.iter().map(|event| event.kv.mod_revision.0);
-    let revision = changed.max().unwrap_or(response.header.revision.0);
-    let changes = response.events.into_iter().filter_map(change).collect();
-    Ok(Some(Message::Changes(changes, revision)))
 }
 
 fn change(event: Event) -> Option<KeyState> {

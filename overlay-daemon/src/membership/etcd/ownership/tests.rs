@@ -9,9 +9,11 @@ const QUARANTINE: Duration = Duration::from_secs(86_400);
 async fn restarted(age: i64) -> (tempfile::TempDir, Ownership) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("etcd.json");
-    let mut first = Ownership::load(path.clone(), QUARANTINE).await.unwrap();
+    let mut first = Ownership::load(path.clone(), QUARANTINE, Origin::ThisHost)
+        .await
+        .unwrap();
     first
-        .confirm(vec!["10.32.1.0/24".parse().unwrap()], boot_time())
+        .confirm(vec!["10.32.1.0/24".parse().unwrap()], "n1", boot_time())
         .await;
     assert!(first.is_valid());
     let confirmed = first.stored.confirmed.checked_add_signed(-age).unwrap();
@@ -20,7 +22,9 @@ async fn restarted(age: i64) -> (tempfile::TempDir, Ownership) {
         ..first.stored
     };
     write(&path, &stored).await.unwrap();
-    let restarted = Ownership::load(path, QUARANTINE).await.unwrap();
+    let restarted = Ownership::load(path, QUARANTINE, Origin::ThisHost)
+        .await
+        .unwrap();
     assert_eq!(restarted.cidrs(), stored.cidrs);
     (directory, restarted)
 }
@@ -42,7 +46,7 @@ async fn etcd_confirms_the_ownership_whatever_the_clock_shows() {
             "the time since the last contact is unknown"
         );
         ownership
-            .confirm(ownership.cidrs().to_vec(), boot_time())
+            .confirm(ownership.cidrs().to_vec(), "n1", boot_time())
             .await;
         assert!(ownership.is_valid());
     }
@@ -55,10 +59,20 @@ async fn ownership_ends_after_half_of_the_quarantine() {
     let cidrs = ownership.cidrs().to_vec();
     let short = Duration::from_secs(1);
     ownership.quarantine = short * 2;
-    ownership.confirm(cidrs.clone(), boot_time()).await;
+    ownership.confirm(cidrs.clone(), "n1", boot_time()).await;
     assert!(ownership.is_valid());
     ownership
-        .confirm(cidrs, boot_time().saturating_sub(short))
+        .confirm(cidrs, "n1", boot_time().saturating_sub(short))
         .await;
     assert!(!ownership.is_valid());
+}
+
+#[tokio::test]
+async fn copied_file_gives_no_ownership_to_another_host() {
+    let (_directory, original) = restarted(0).await;
+    let copy = Ownership::load(original.path.clone(), QUARANTINE, Origin::OtherHost)
+        .await
+        .unwrap();
+    assert_ne!(copy.instance(), original.instance());
+    assert!(copy.cidrs().is_empty() && !copy.is_valid());
 }

@@ -86,6 +86,7 @@ impl Store {
 
 struct SimulatedNode {
     config: Config,
+    first_name: String,
     record: NodeRecord,
     records: Records,
     /// Number of changes that the watch has reported.
@@ -102,6 +103,7 @@ impl SimulatedNode {
         let name = format!("n{index}");
         Self {
             config: config(&name),
+            first_name: name,
             record: NodeRecord {
                 instance: format!("i{index}"),
                 session: format!("s{index}"),
@@ -128,6 +130,7 @@ impl SimulatedNode {
         let own = Own {
             record: &self.record,
             cidrs: &self.cidrs,
+            last_name: Some(&self.first_name),
             presence: self.lease,
             ownership: self.lease,
         };
@@ -305,4 +308,29 @@ fn other_cluster_cidrs_are_rejected() {
     node.config.node_prefix_v4 = 25;
     let other = config("n1").cluster_identity();
     assert_eq!(node.settle(&mut store), Err(Obstacle::OtherCluster(other)));
+}
+
+#[test]
+fn renamed_node_keeps_its_cidrs() {
+    let mut store = Store::default();
+    let mut node = SimulatedNode::new(1);
+    node.settle(&mut store).unwrap();
+    let cidrs = node.cidrs.clone();
+    node.config = config("renamed");
+    node.settle(&mut store).unwrap();
+    assert_eq!(node.cidrs, cidrs);
+    assert_eq!(node.records.claims.len(), 2);
+    assert_eq!(Vec::from_iter(node.records.nodes.keys()), ["renamed"]);
+}
+
+#[test]
+fn restored_claim_of_an_absent_node_yields_to_the_running_one() {
+    let mut store = Store::default();
+    let mut absent = SimulatedNode::new(1);
+    absent.settle(&mut store).unwrap();
+    store.expire(absent.lease);
+    let mut node = SimulatedNode::new(2);
+    node.cidrs.clone_from(&absent.cidrs);
+    node.settle(&mut store).unwrap();
+    assert_eq!(node.cidrs, absent.cidrs);
 }

@@ -1,0 +1,143 @@
+//! Why etcd does not execute a request.
+//!
+//! The gRPC code does not tell: one code has several causes, it differs between versions, and a cancelled watch has none. The texts in
+//! `api/v3rpc/rpctypes/error.go` are the identifiers of the protocol, which etcd's own client compares too. Only this file reads them.
+
+use super::messages::Status;
+
+/// The code `UNAVAILABLE` of gRPC.
+const UNAVAILABLE: i64 = 14;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Refusal {
+    /// The token has expired, was revoked, or is older than the last change of a user or role.
+    StaleToken,
+    /// Authentication is enabled, and the request has no token.
+    NoToken,
+    AuthenticationDisabled,
+    WrongPassword,
+    PermissionDenied,
+    /// With authentication, the gateway accepts no client certificate with a common name.
+    CommonName,
+    /// A key refers to a lease that has expired, was revoked, or was lost in a restore.
+    MissingLease,
+    LeaseTooLong,
+    /// The revision of a list was compacted, or lost in a restore, between two pages.
+    MissingRevision,
+    NoSpace,
+    Corrupt,
+    Overloaded,
+    Learner,
+    /// The member has no leader, or the request was lost in an election or timed out.
+    NoQuorum,
+    /// The gateway has no gRPC connection to its own member.
+    GatewayDisconnected,
+    Other,
+}
+
+/// The beginnings of etcd's texts, after the name of the package.
+const IDENTIFIERS: [(&str, Refusal); 16] = [
+    ("invalid auth token", Refusal::StaleToken),
+    ("revision of auth store is old", Refusal::StaleToken),
+    ("revision in header is old", Refusal::StaleToken),
+    ("user name is empty", Refusal::NoToken),
+    (
+        "authentication is not enabled",
+        Refusal::AuthenticationDisabled,
+    ),
+    ("authentication failed", Refusal::WrongPassword),
+    ("permission denied", Refusal::PermissionDenied),
+    ("CommonName of client", Refusal::CommonName),
+    ("requested lease not found", Refusal::MissingLease),
+    ("too large lease TTL", Refusal::LeaseTooLong),
+    ("mvcc: required revision", Refusal::MissingRevision),
+    ("mvcc: database space exceeded", Refusal::NoSpace),
+    ("corrupt cluster", Refusal::Corrupt),
+    ("too many requests", Refusal::Overloaded),
+    ("rpc not supported for learner", Refusal::Learner),
+    ("not leader", Refusal::NoQuorum),
+];
+
+impl Refusal {
+    pub fn new(status: &Status) -> Self {
+        // The reason of a cancelled watch is `rpc error: code = NAME desc = TEXT`.
+        let message = status.message.as_str();
+        let text = message.split_once(" desc = ").map_or(message, |(_, it)| it);
+        let mut packages = ["etcdserver: ", "auth: "].into_iter();
+        let of_etcd = packages.find_map(|package| text.strip_prefix(package));
+        let text = of_etcd.unwrap_or(text);
+        match IDENTIFIERS.iter().find(|(it, _)| text.starts_with(it)) {
+            Some((_, refusal)) => *refusal,
+            None if status.code != UNAVAILABLE => Self::Other,
+            None if of_etcd.is_some() => Self::NoQuorum,
+            None => Self::GatewayDisconnected,
+        }
+    }
+
+    /// Whether a new token may help. Early releases of 3.4 deny the permission to a watch whose token is invalid.
+    pub fn needs_login(self) -> bool {
+        matches!(
+            self,
+            Self::StaleToken | Self::NoToken | Self::PermissionDenied
+        )
+    }
+
+    /// Whether another member may execute the request.
+    pub fn is_local(self) -> bool {
+        matches!(
+            self,
+            Self::CommonName
+                | Self::Corrupt
+                | Self::Overloaded
+                | Self::Learner
+                | Self::NoQuorum
+                | Self::GatewayDisconnected
+                | Self::Other
+        )
+    }
+
+    pub fn remedy(self) -> &'static str {
+        match self {
+            Self::StaleToken => {
+                "if this persists, give all members the same --auth-token and synchronise their clocks"
+            }
+            Self::NoToken => {
+                "etcd requires a user: set \"etcd_user\" and \"etcd_password\", then run `systemctl reload heddle`"
+            }
+            Self::WrongPassword => {
+                "correct \"etcd_user\" and \"etcd_password\", then run `systemctl reload heddle`"
+            }
+            Self::PermissionDenied => {
+                "set \"etcd_user\" to a user whose role may read and write below \"etcd_prefix\", and for an import read flannel's keys: `etcdctl user get USER --detail` (docs/etcd.md)"
+            }
+            Self::CommonName => {
+                "issue \"etcd_certificate\" without a common name, from `openssl req -new -key KEY -subj /O=heddle`, and set \"etcd_user\" and \"etcd_password\" (docs/etcd.md)"
+            }
+            Self::LeaseTooLong => "reduce \"quarantine_seconds\"",
+            Self::NoSpace => {
+                "free space with `etcdctl compaction REVISION` and `etcdctl defrag --cluster`, then run `etcdctl alarm disarm` (docs/etcd.md)"
+            }
+            Self::Corrupt => {
+                "replace the member that `etcdctl alarm list` names, then run `etcdctl alarm disarm`"
+            }
+            Self::Overloaded => {
+                "etcd is overloaded: check the latency of its disks and the load from its other clients"
+            }
+            Self::Learner => {
+                "add the voting members to \"etcd_endpoints\", or run `etcdctl member promote ID`"
+            }
+            Self::NoQuorum => {
+                "a majority of the members must run and reach each other: `etcdctl endpoint status --cluster`"
+            }
+            Self::GatewayDisconnected => {
+                "if the member runs and requires client certificates, issue its own certificate with `extendedKeyUsage = serverAuth, clientAuth`: its HTTP gateway is a client too"
+            }
+            Self::AuthenticationDisabled
+            | Self::MissingLease
+            | Self::MissingRevision
+            | Self::Other => {
+                "the request is repeated; if this persists, read the log of the member"
+            }
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! The choice of the endpoint, and the login.
+//!
+//! A request that fails at one endpoint is repeated at the next one. All writes compare revisions, so a repetition has no effect if the first
+//! request succeeded.
+
+use hyper::body::{Bytes, Incoming};
+use rand::TryRng;
+use rand::rngs::SysRng;
+use serde::Serialize;
+
+use super::error::Error;
+use super::http::{self, Http};
+use super::messages::{AuthenticateRequest, AuthenticateResponse};
+use super::refusal::Refusal;
+use crate::config::{Config, Secret};
+use crate::membership::RequestCounts;
+use crate::model::Problem;
+
+#[derive(Debug, PartialEq, Eq)]
+enum Login {
+    Pending,
+    Token(String),
+    /// There are no credentials, or etcd has authentication disabled.
+    Anonymous,
+}
+
+#[derive(Debug)]
+pub(super) struct Session {
+    /// Or why the certificates cannot be read.
+    http: Result<Http, Problem>,
+    endpoints: Vec<String>,
+    /// Index of the endpoint in use.
+    current: usize,
+    credentials: Option<(String, Secret)>,
+    login: Login,
+    counts: RequestCounts,
+}
+
+impl Session {
+    /// Reads the certificates. Does not connect yet.
+    pub fn new(config: &Config, counts: RequestCounts) -> Self {
+        let endpoints = config.etcd_endpoints.iter();
+        let endpoints: Vec<String> = endpoints
+            .map(|endpoint| endpoint.trim_end_matches('/').to_owned())
+            .collect();
+        // The nodes choose different endpoints, which distributes the load.
+        let random = SysRng.try_next_u32().unwrap_or_default() as usize;
+        Self {
+            http: Http::new(config),
+            current: random % endpoints.len().max(1),
+            endpoints,
+            credentials: config.etcd_user.clone().zip(config.etcd_password.clone()),
+            login: Login::Pending,
+            counts,
+        }
+    }
+
+    /// Reads the certificates again, which may have been renewed, and closes idle connections.
+    pub fn reload(&mut self, config: &Config) {
+        self.http = Http::new(config);
+    }
+
+    /// The endpoint in use.
+    pub fn endpoint(&self) -> &str {
+        self.endpoints.get(self.current).map_or("", String::as_str)
+    }
+
+    /// Uses the next endpoint from now on, with a new token. A simple token contains a Raft index, and a member that has not reached it, for
+    /// example after a restore, blocks the request instead of rejecting it.
+    pub fn next_endpoint(&mut self) {
+        self.current = (self.current + 1) % self.endpoints.len().max(1);
+        self.login = Login::Pending;
+    }
+
+    /// Sends a request to one endpoint after another until `read` accepts the response.
+    pub async fn send<T, F: Future<Output = Result<T, Error>>>(
+        &mut self,
+        method: &str,
+        request: &impl Serialize,
+        read: impl Fn(String, Incoming) -> F,
+    ) -> Result<T, Error> {
+        let body = encode(request);
+        let mut errors = Vec::new();
+        for _ in 0..self.endpoints.len() {
+            match self.send_logged_in(method, &body, &read).await {
+                Err(error) if error.is_local() => errors.push((self.current, error)),
+                result => return result,
+            }
+            self.next_endpoint();
+        }
+        // The most specific error, and the same one at each attempt.
+        let error = errors.into_iter().min_by_key(|(index, error)| {
+            let is_learner = error.refusal() == Some(Refusal::Learner);
+            (
+                is_learner,
+                matches!(error, Error::Unreachable { .. }),
+                *index,
+            )
+        });
+        Err(error.map_or_else(
+            || Problem::new("\"etcd_endpoints\"", "the list is empty").into(),
+            |(_, error)| error,
+        ))
+    }
+
+    /// Repeats the request once after a new login, if the previous login may be the cause of its failure.
+    async fn send_logged_in<T, F: Future<Output = Result<T, Error>>>(
+        &mut self,
+        method: &str,
+        body: &Bytes,
+        read: &impl Fn(String, Incoming) -> F,
+    ) -> Result<T, Error> {
+        if self.login != Login::Pending {
+            let result = self.exchange(method, body.clone(), read).await;
+            let refusal = result.as_ref().err().and_then(Error::refusal);
+            if self.credentials.is_none() || !refusal.is_some_and(Refusal::needs_login) {
+                return result;
+            }
+            self.login = Login::Pending;
+        }
+        self.login = self.log_in().await?;
+        self.exchange(method, body.clone(), read).await
+    }
+
+    async fn log_in(&self) -> Result<Login, Error> {
+        let Some((name, password)) = &self.credentials else {
+            return Ok(Login::Anonymous);
+        };
+        let password = password.reveal();
+        let request = encode(&AuthenticateRequest { name, password });
+        match self
+            .exchange("auth/authenticate", request, &http::message)
+            .await
+        {
+            Ok(AuthenticateResponse { token }) => Ok(Login::Token(token)),
+            Err(error) if error.refusal() == Some(Refusal::AuthenticationDisabled) => {
+                Ok(Login::Anonymous)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn exchange<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        method: &str,
+        body: Bytes,
+        read: &impl Fn(String, Incoming) -> F,
+    ) -> Result<T, Error> {
+        let token = match &self.login {
+            Login::Token(token) => Some(token.as_str()),
+            Login::Pending | Login::Anonymous => None,
+        };
+        let result = async {
+            let http = self.http.as_ref().map_err(Problem::clone)?;
+            let response = http.post(self.endpoint(), method, token, body).await?;
+            read(self.endpoint().to_owned(), response).await
+        }
+        .await;
+        self.counts.count(result.is_ok());
+        result
+    }
+}
+
+fn encode(request: &impl Serialize) -> Bytes {
+    // Requests consist of strings, integers and lists, which have a JSON form.
+    serde_json::to_vec(request).unwrap_or_default().into()
+}

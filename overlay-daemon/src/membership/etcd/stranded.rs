@@ -1,0 +1,78 @@
+//! Pods with addresses of a CIDR that this node no longer owns.
+//!
+//! A claim is lost after the quarantine, by `heddle forget`, or in a restore of etcd. If another node claims the CIDR first, this one gets
+//! another, but its pods keep their addresses, which the new owner assigns too.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ipnetwork::IpNetwork;
+use tokio::task::spawn_blocking;
+
+use super::records::Records;
+use crate::config::Config;
+use crate::model::Severity;
+use crate::model::view::printable_name;
+use crate::status::{About, Warning};
+use crate::system::clocks::boot_time;
+use crate::system::leases::leases;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(super) struct Stranded {
+    addresses: Vec<IpAddr>,
+    /// This node's CIDRs at the last check.
+    cidrs: Option<Vec<IpNetwork>>,
+    next_check: Option<Duration>,
+}
+
+impl Stranded {
+    /// Reads the leases after each change of this node's CIDRs, once more for pods that were being added, and until none is stranded.
+    pub async fn update(&mut self, cidrs: &[IpNetwork], config: &Config) {
+        let has_changed = self.cidrs.as_deref() != Some(cidrs);
+        if !has_changed && self.next_check.is_none_or(|next| boot_time() < next) {
+            return;
+        }
+        let network = config.network.clone();
+        let Ok(Ok(leases)) = spawn_blocking(move || leases(&network)).await else {
+            return;
+        };
+        let within = |networks: &[IpNetwork], ip| networks.iter().any(|it| it.contains(ip));
+        self.addresses = leases
+            .into_iter()
+            .map(|lease| lease.address)
+            .filter(|ip| within(&config.cluster_cidrs, *ip) && !within(cidrs, *ip))
+            .collect();
+        self.addresses.sort();
+        self.cidrs = Some(cidrs.to_vec());
+        self.next_check =
+            (has_changed || !self.addresses.is_empty()).then(|| boot_time() + CHECK_INTERVAL);
+    }
+
+    pub fn warning(&self, records: &Records) -> Option<Warning> {
+        let address = *self.addresses.first()?;
+        let claim = records
+            .claims
+            .iter()
+            .find(|(cidr, _)| cidr.contains(address));
+        let owner = claim.and_then(|(cidr, claim)| Some((cidr, &claim.value.as_ref()?.node)));
+        let cidr = owner.map_or_else(
+            || "a pod CIDR that this node no longer owns".to_owned(),
+            |(cidr, node)| {
+                format!(
+                    "the pod CIDR {cidr}, which now belongs to {}",
+                    printable_name(node)
+                )
+            },
+        );
+        Some(Warning {
+            about: About::Etcd,
+            verdict: Severity::Error,
+            text: format!(
+                "pods of this node are not reachable and may have duplicate addresses: {address} is in {cidr}"
+            ),
+            remedy: "delete the pods that `heddle pods` lists, then create them again".to_owned(),
+        })
+    }
+}
