@@ -66,8 +66,8 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
         .map(|rule| kernel_row(context, rule))
         .collect();
     rows.extend(dropping_pods(context));
-    let claims = match context.config.membership {
-        MembershipKind::Static => [
+    let claims: &[_] = match context.config.membership {
+        MembershipKind::Static => &[
             (
                 "endpoints and CIDRs of nodes",
                 "the file of nodes, which only root can change",
@@ -77,7 +77,7 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
                 "the file of nodes, which only root can change",
             ),
         ],
-        MembershipKind::Gossip => [
+        MembershipKind::Gossip => &[
             (
                 "endpoints and CIDRs of nodes",
                 "the daemon, which validates each record",
@@ -87,17 +87,11 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
                 "the daemon, by encryption with the gossip key",
             ),
         ],
-        MembershipKind::Etcd => [
-            (
-                "endpoints and CIDRs of nodes",
-                "the daemon, which compares each record with the claims",
-            ),
-            (
-                "changes in etcd",
-                "etcd, by client certificates or passwords",
-            ),
-        ],
-        MembershipKind::Kubernetes => [
+        MembershipKind::Etcd => &[(
+            "endpoints and CIDRs of nodes",
+            "the daemon, which compares each record with the claims",
+        )],
+        MembershipKind::Kubernetes => &[
             (
                 "endpoints and CIDRs of nodes",
                 "the daemon, which validates each Node",
@@ -105,15 +99,54 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
             ("changes of Nodes", "the Kubernetes API server"),
         ],
     };
-    rows.extend(claims.map(|(subject, object)| match &context.status {
-        Ok(_) => Problem::ok(subject, format!("enforced by {object}")),
-        Err(_) => Problem::warning(
-            subject,
-            "not enforced: the daemon does not run",
-            "systemctl start heddle",
-        ),
-    }));
+    rows.extend(
+        claims
+            .iter()
+            .map(|&(subject, object)| match &context.status {
+                Ok(_) => Problem::ok(subject, format!("enforced by {object}")),
+                Err(_) => Problem::warning(
+                    subject,
+                    "not enforced: the daemon does not run",
+                    "systemctl start heddle",
+                ),
+            }),
+    );
+    if context.config.membership == MembershipKind::Etcd {
+        rows.push(etcd_row(context.config));
+    }
     Some(rows)
+}
+
+/// What etcd can enforce, judging by the credentials that this node presents.
+fn etcd_row(config: &Config) -> Problem {
+    const SUBJECT: &str = "changes in etcd";
+    let is_plain = |url: &&String| !url.to_ascii_lowercase().starts_with("https:");
+    if let Some(url) = config.etcd_endpoints.iter().find(is_plain) {
+        let effect = if config.etcd_user.is_some() {
+            "a host on the path can read the password and redirect the traffic of pods"
+        } else {
+            "any host that reaches it can redirect the traffic of pods"
+        };
+        let cause = format!("not protected: {url} is plain HTTP, so {effect}");
+        return Problem::warning(
+            SUBJECT,
+            cause,
+            "use https:// in \"etcd_endpoints\", with a client certificate or a user (docs/etcd.md)",
+        );
+    }
+    let means = match (&config.etcd_certificate, &config.etcd_user) {
+        (_, Some(_)) => "by passwords, if its authentication is enabled",
+        (Some(_), None) => "by client certificates, if it runs with --client-cert-auth",
+        (None, None) => {
+            let cause = "not protected: this node has no credentials, so any host that reaches etcd can redirect the traffic of pods";
+            return Problem::warning(
+                SUBJECT,
+                cause,
+                "let etcd require a client certificate or a user (docs/etcd.md)",
+            );
+        }
+    };
+    Problem::ok(SUBJECT, format!("enforced by etcd, {means}"))
 }
 
 fn disabled(config: &Config, guard: Guard) -> Option<&'static str> {
