@@ -46,6 +46,9 @@ fn payload(bytes: &[u8]) {
     }
     let _ = nft::rule::parse(bytes);
     let _ = nft::rule::parse_handle(bytes);
+    for family in [nft::Family::Ipv4, nft::Family::Ipv6] {
+        let _ = nft::nat_rule::Decoder::read(bytes, family);
+    }
     let _ = route::read::parse(bytes);
     let _ = route::reject::parse(bytes);
     let _ = rule::parse(bytes);

@@ -22,7 +22,7 @@ mod filter;
 mod fingerprint;
 mod handle;
 pub(crate) mod message;
-mod nat_rule;
+pub(crate) mod nat_rule;
 pub(crate) mod notifications;
 pub(crate) mod rule;
 mod set;

@@ -5,12 +5,15 @@
 mod attempt;
 mod cluster_policies;
 mod ipvs;
+mod kube_proxy;
 mod lifecycle;
 mod many_selectors;
 mod new_pods;
 mod notifications;
 mod pod_scope;
 mod revocation;
+mod services;
+mod static_pods;
 pub mod testbed;
 mod truth_tables;
 
@@ -37,7 +40,10 @@ use self::new_pods::{
     first_connections_have_the_final_result,
     released_addresses_are_unknown_until_the_next_admission, reused_addresses_have_no_old_policies,
 };
-use self::notifications::peers_allow_new_pods_before_the_api_server_reports_them;
+use self::notifications::{
+    new_sandboxes_take_over_the_permissions_of_their_pods,
+    peers_allow_new_pods_before_the_api_server_reports_them,
+};
 use self::pod_scope::{
     first_cluster_policy_denies_before_all_pods_are_listed,
     first_selector_policy_is_closed_until_all_pods_are_listed,
@@ -47,8 +53,20 @@ use self::revocation::{
     revoked_connections_end, revoked_connections_end_on_the_fast_path,
     revoked_udp_servers_are_cut_off, revoked_udp_servers_are_cut_off_on_the_fast_path,
 };
+use self::services::{
+    node_local_dns_is_allowed_by_its_address,
+    only_cluster_policies_apply_to_hairpins_with_br_netfilter,
+    only_cluster_policies_apply_to_hairpins_without_br_netfilter,
+    refused_services_are_reset_with_br_netfilter, refused_services_are_reset_without_br_netfilter,
+    trace_resolves_services_to_their_endpoints,
+};
+use self::static_pods::{
+    static_pods_do_not_depend_on_their_mirror_pods, static_pods_start_with_the_stored_policies,
+};
 use self::testbed::{Testbed, policy};
 use self::truth_tables::truth_tables_hold_for_packets;
+
+const SERVICE_NEEDS: [Need; 2] = [Need::BridgeNetfilter, Need::Program("iptables-nft-restore")];
 
 /// The name of a case is that of its function.
 macro_rules! cases {
@@ -75,6 +93,15 @@ pub fn cases() -> Vec<Case> {
         policies_apply_to_the_backends_of_ipvs: lab::ipvs::NEEDS,
         addresses_belong_to_the_pod_that_got_them_last,
         peers_allow_new_pods_before_the_api_server_reports_them,
+        new_sandboxes_take_over_the_permissions_of_their_pods,
+        static_pods_do_not_depend_on_their_mirror_pods,
+        static_pods_start_with_the_stored_policies,
+        refused_services_are_reset_with_br_netfilter: SERVICE_NEEDS,
+        refused_services_are_reset_without_br_netfilter: SERVICE_NEEDS,
+        only_cluster_policies_apply_to_hairpins_with_br_netfilter: SERVICE_NEEDS,
+        only_cluster_policies_apply_to_hairpins_without_br_netfilter: SERVICE_NEEDS,
+        trace_resolves_services_to_their_endpoints: SERVICE_NEEDS,
+        node_local_dns_is_allowed_by_its_address: SERVICE_NEEDS,
         truth_tables_hold_for_packets,
         cluster_policies_decide_before_and_after_network_policies,
         selectors_that_share_a_set_have_their_own_results,
@@ -406,12 +433,11 @@ fn services_work_with_and_without_br_netfilter() -> Result {
     for value in [1, 0, 1] {
         let sysctl = format!("sysctl -qw net.bridge.bridge-nf-call-iptables={value}");
         sh(space, &sysctl)?;
-        // A reset that the bridge sends has the address of the backend, so the client may wait instead.
-        for (pod, is_allowed) in [(&client, true), (&stranger, false)] {
-            let what = format!("result {is_allowed} with {value}");
+        for (pod, expected) in [(&client, Outcome::Connected), (&stranger, Outcome::Refused)] {
+            let what = format!("{expected:?} with {value}");
             wait::until(TIMEOUT, &what, || {
                 let outcome = testbed::connect(pod.pod.space(), "10.96.0.7:80".parse()?)?;
-                ensure!((outcome == Outcome::Connected) == is_allowed, "{outcome:?}");
+                ensure!(outcome == expected, "{outcome:?}");
                 Ok(())
             })?;
         }

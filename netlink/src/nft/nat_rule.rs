@@ -62,7 +62,7 @@ pub(super) fn list(socket: &mut Socket, table: Table) -> Result<Vec<NatRule>> {
 }
 
 #[derive(Debug, Default)]
-struct Decoder {
+pub(crate) struct Decoder {
     rule: NatRule,
     /// The anonymous maps of the rule, which need a request of their own.
     maps: Vec<String>,
@@ -82,7 +82,7 @@ enum Field {
 }
 
 impl Decoder {
-    fn read(payload: &[u8], family: Family) -> Result<Self> {
+    pub(crate) fn read(payload: &[u8], family: Family) -> Result<Self> {
         /// `NFTA_RULE_EXPRESSIONS`; `NFTA_EXPR_NAME`, `NFTA_EXPR_DATA`.
         const EXPRESSIONS: u16 = 4;
         const NAME: u16 = 1;

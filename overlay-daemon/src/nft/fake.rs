@@ -30,7 +30,7 @@ pub enum Write {
 struct FakeState {
     content: Option<Content>,
     is_intact: bool,
-    failures: usize,
+    failures: Vec<Errno>,
     writes: Vec<Write>,
 }
 
@@ -69,7 +69,12 @@ impl FakeTable {
 
     /// Makes the next writes fail.
     pub fn fail_writes(&self, count: usize) {
-        self.lock().failures = count;
+        self.fail_writes_with(count, Errno::ENOMEM);
+    }
+
+    /// The same with this error.
+    pub fn fail_writes_with(&self, count: usize, errno: Errno) {
+        self.lock().failures = vec![errno; count];
     }
 
     /// `None` if the table is missing.
@@ -94,9 +99,8 @@ impl FakeTable {
     fn commit(&self, write: Write, transaction: &Transaction) -> netlink::Result<()> {
         let mut state = self.lock();
         let was_intact = std::mem::take(&mut state.is_intact);
-        if state.failures > 0 {
-            state.failures -= 1;
-            return Err(self.error(Errno::ENOMEM));
+        if let Some(errno) = state.failures.pop() {
+            return Err(self.error(errno));
         }
         let base = match write {
             Write::Patch => state.content.clone(),

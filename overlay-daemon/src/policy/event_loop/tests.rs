@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Mutex;
 
 use netlink::conntrack::Connection;
+use nix::errno::Errno;
 use policy::{Changes, Decision, Protocol, RuleSet};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -323,6 +324,17 @@ async fn a_failed_write_is_a_problem_and_is_repeated_without_an_input() {
     sleep(RETRY_DELAY * 5 / 2).await;
     assert_eq!(problem(), None);
     assert_eq!(daemon.table.writes(), [Write::Replace]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_kernel_that_forbids_changes_of_packets_gets_other_rules() {
+    let daemon = Daemon::in_force().await;
+    let rewriting = daemon.table.content();
+    daemon.table.fail_writes_with(1, Errno::EPERM);
+    daemon.table.drift();
+    assert_eq!(daemon.state().await.problem, None);
+    assert_eq!(daemon.table.writes(), [Write::Replace]);
+    assert_ne!(daemon.table.content(), rewriting);
 }
 
 #[tokio::test(start_paused = true)]
