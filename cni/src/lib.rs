@@ -19,6 +19,7 @@
 //! - [`delegate`]: calls of other plugins, usually for IPAM
 //! - `gained_keys`: the keys that CHECK ignores, because ADD did not have them
 //! - [`identity`]: names and labels of an attachment's kernel objects
+//! - [`in_place`]: files that are changed without being replaced
 //!
 //! Runtime side:
 //! - [`runtime`]: configuration lists, chains of plugins, and cached results
@@ -47,6 +48,7 @@ pub mod fuzzing;
 mod gained_keys;
 mod go_json;
 pub mod identity;
+pub mod in_place;
 mod names;
 mod result;
 pub mod runtime;

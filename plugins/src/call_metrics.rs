@@ -43,6 +43,6 @@ fn append(
 ) -> std::io::Result<()> {
     let result = if is_success { "ok" } else { "error" };
     let line = format!("{plugin} {command} {result} {}\n", duration.as_micros());
-    let mut file = OpenOptions::new().append(true).open(FILE)?;
+    let mut file = cni::in_place::open(Path::new(FILE), OpenOptions::new().append(true))?;
     file.write_all(line.as_bytes())
 }

@@ -4,7 +4,7 @@
 use std::fs::OpenOptions;
 use std::io::{self, Write};
 
-use cni::Result;
+use cni::{Result, in_place};
 use ipnetwork::IpNetwork;
 use netlink::sysctl;
 
@@ -34,7 +34,8 @@ pub fn enable(addresses: &[IpNetwork]) -> Result<()> {
 
 fn record(key: &str) -> io::Result<()> {
     lock::create_directory()?;
-    let mut file = OpenOptions::new().create(true).append(true).open(RECORD)?;
+    let mut file =
+        in_place::open_or_replace(RECORD.as_ref(), OpenOptions::new().append(true), 0o644)?;
     file.write_all(format!("{key}\n").as_bytes())
 }
 

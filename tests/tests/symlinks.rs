@@ -25,6 +25,7 @@ pub fn cases() -> Vec<Case> {
     cases![
         [Need::HeddleCni];
         plugins::lease_files_do_not_follow_links,
+        plugins::lease_files_do_not_change_through_hard_links,
         plugins::tuning_backups_do_not_follow_links,
         plugins::cached_results_do_not_follow_links,
         daemon::files_do_not_follow_links: NEEDS,

@@ -13,11 +13,12 @@ use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read};
 use std::net::IpAddr;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use cni::identity;
+use nix::fcntl::OFlag;
 
 use super::lease::{Lease, Owner, remove_if_exists};
 
@@ -47,13 +48,20 @@ impl Index {
     /// Opens the index at `path`; creates the directory if it does not exist.
     pub fn open(path: PathBuf) -> io::Result<Self> {
         let boot_id = read_boot_id()?;
-        let directory = match File::open(&path) {
+        let open = || {
+            let only_directory = OFlag::O_DIRECTORY.bits();
+            File::options()
+                .read(true)
+                .custom_flags(only_directory)
+                .open(&path)
+        };
+        let directory = match open() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 DirBuilder::new()
                     .recursive(true)
                     .mode(0o700)
                     .create(&path)?;
-                File::open(&path)?
+                open()?
             }
             opened => opened?,
         };

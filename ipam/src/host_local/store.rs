@@ -4,11 +4,10 @@ use std::collections::HashSet;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write};
 use std::net::IpAddr;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
-use cni::{Attachment, Code, Error, Result, files};
-use nix::fcntl::OFlag;
+use cni::{Attachment, Code, Error, Result, files, in_place};
 
 use super::conf::DataDir;
 use super::index::Index;
@@ -246,13 +245,8 @@ impl Store {
     /// Overwrites the file in place. After `O_TRUNC`, ext4 flushes a file when it is closed (`auto_da_alloc`), and the next call would
     /// wait for the disk.
     fn write_last_reserved(&self, set: usize, address: IpAddr) -> io::Result<()> {
-        let mut file = File::options()
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .custom_flags((OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits())
-            .open(self.last_reserved_path(set))?;
+        let path = self.last_reserved_path(set);
+        let mut file = in_place::open_or_replace(&path, File::options().write(true), 0o600)?;
         let text = address.to_canonical().to_string();
         file.write_all(text.as_bytes())?;
         file.set_len(text.len() as u64)

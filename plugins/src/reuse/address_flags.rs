@@ -13,9 +13,14 @@ const FLAGS_PER_FAMILY: usize = 1 << 16;
 
 /// The open file.
 #[derive(Debug)]
-pub struct AddressFlags(pub File);
+pub struct AddressFlags(File);
 
 impl AddressFlags {
+    /// `None` if writes would change another file.
+    pub fn new(file: File) -> Option<Self> {
+        cni::in_place::require_own(&file).ok().map(|()| Self(file))
+    }
+
     /// Changes the flag of an address and returns its previous value.
     pub fn replace(&self, address: IpAddr, is_set: bool) -> io::Result<bool> {
         let offset = (TAG + index(address)) as u64;

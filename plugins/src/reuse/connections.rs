@@ -134,9 +134,9 @@ impl CleanAddresses {
             }
             Ok(are_clean)
         };
-        let flags = Lock::shared(&self.file).map(|lock| AddressFlags(lock.into_file()));
+        let flags = Lock::shared(&self.file).ok();
         flags
-            .ok()
+            .and_then(|lock| AddressFlags::new(lock.into_file()))
             .and_then(|flags| take(flags).ok())
             .unwrap_or_else(|| {
                 // The addresses must not stay clean.
@@ -148,6 +148,7 @@ impl CleanAddresses {
     /// `None` if another call uses the file.
     fn lock(&self) -> Option<AddressFlags> {
         let file = lock::open_file(&self.file).ok()?;
-        file.try_lock().ok().map(|()| AddressFlags(file))
+        file.try_lock().ok()?;
+        AddressFlags::new(file)
     }
 }

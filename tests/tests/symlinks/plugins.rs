@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::ensure;
 use lab::chain::Chain;
+use lab::inspect::sh;
 use lab::{Node, Plugins, Reply, Result, conf, with_prev};
 use serde_json::{Value, json};
 
@@ -20,12 +21,16 @@ fn ensure_no_panic(reply: &Reply, what: &str) -> Result {
     Ok(())
 }
 
-/// ADD, GC and DEL of `host-local`, with each file and directory name as a link in turn.
-pub fn lease_files_do_not_follow_links() -> Result {
-    let conf = json!({
+fn host_local() -> Value {
+    json!({
         "cniVersion": "1.1.0", "name": "lab", "type": "host-local",
         "ipam": {"type": "host-local", "dataDir": format!("{SHARED}/leases"), "ranges": [[{"subnet": "10.88.0.0/24"}]]},
-    });
+    })
+}
+
+/// ADD, GC and DEL of `host-local`, with each file and directory name as a link in turn.
+pub fn lease_files_do_not_follow_links() -> Result {
+    let conf = host_local();
     for (link, target) in [
         ("leases/lab/lock", TARGET_FILE),
         ("leases/lab/last_reserved_ip.0", TARGET_FILE),
@@ -52,6 +57,23 @@ pub fn lease_files_do_not_follow_links() -> Result {
         ensure_no_panic(&plugins.del(&conf, &pod)?, &what)?;
         ensure_unchanged(&node, &format!("GC and DEL, {what}"))?;
     }
+    Ok(())
+}
+
+pub fn lease_files_do_not_change_through_hard_links() -> Result {
+    let node = Node::new("node")?;
+    let plugins = Plugins::heddle(&node)?;
+    node.run(create_targets)?;
+    let links = format!(
+        "chmod 644 {TARGET_FILE}; mkdir -p {SHARED}/leases/lab; cd {SHARED}/leases/lab
+        for name in lock last_reserved_ip.0 10.88.0.9; do ln {TARGET_FILE} $name; done"
+    );
+    sh(node.space(), &links)?;
+    plugins.add(&host_local(), &node.pod("x")?)?.result()?;
+    ensure_unchanged(&node, "ADD")?;
+    let read = format!("stat -c %a {TARGET_FILE}; cat {SHARED}/leases/lab/last_reserved_ip.0");
+    let found = sh(node.space(), &read)?;
+    ensure!(found.trim() == "644\n10.88.0.2", "{found}");
     Ok(())
 }
 

@@ -1,0 +1,103 @@
+//! Opens files that are changed in place, where a replacement would be too slow. Such a write must not reach another file through a
+//! link, nor wait for a FIFO.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+use nix::errno::Errno;
+use nix::fcntl::OFlag;
+
+use crate::files;
+
+/// Opens a regular file that has no other name.
+///
+/// # Errors
+/// `InvalidInput` for a symbolic link, a hard link and a special file; otherwise those of open(2).
+pub fn open(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
+    let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
+    let file = options.custom_flags(flags.bits()).open(path);
+    // A symbolic link; a socket, or a FIFO without a reader.
+    let file = file.map_err(|error| match error.raw_os_error().map(Errno::from_raw) {
+        Some(Errno::ELOOP | Errno::ENXIO) => not_own(),
+        _ => error,
+    })?;
+    require_own(&file)?;
+    Ok(file)
+}
+
+/// As [`open`], but creates the file with `mode` if it is missing, and in the place of a link or a special file.
+///
+/// # Errors
+/// If the file cannot be opened or created.
+pub fn open_or_replace(path: &Path, options: &mut OpenOptions, mode: u32) -> io::Result<File> {
+    let opened = open(path, options.create(true).mode(mode)).and_then(|file| {
+        // A hard link may have been removed between open(2) and the count of the links.
+        let named = path.symlink_metadata()?;
+        let is_own = named.nlink() == 1 && named.ino() == file.metadata()?.ino();
+        is_own.then_some(file).ok_or_else(not_own)
+    });
+    match opened {
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+            files::create(path, mode)?;
+            open(path, options)
+        }
+        opened => opened,
+    }
+}
+
+/// Checks that an open file is a regular one without another name.
+///
+/// # Errors
+/// `InvalidInput` if it is not.
+pub fn require_own(file: &File) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    if metadata.is_file() && metadata.nlink() <= 1 {
+        Ok(())
+    } else {
+        Err(not_own())
+    }
+}
+
+fn not_own() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::InvalidInput,
+        "it is a link or a special file: remove it",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::fs;
+    use std::io::Write;
+    use std::os::unix::fs::symlink;
+
+    use nix::sys::stat::Mode;
+    use nix::unistd::mkfifo;
+
+    use super::*;
+
+    #[test]
+    fn links_and_fifos_are_replaced_and_own_files_are_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let [other, hard, soft, fifo] =
+            ["other", "hard", "soft", "fifo"].map(|name| dir.path().join(name));
+        fs::write(&other, "theirs").unwrap();
+        fs::hard_link(&other, &hard).unwrap();
+        symlink(&other, &soft).unwrap();
+        mkfifo(&fifo, Mode::S_IRWXU).unwrap();
+        for path in [hard, soft, fifo] {
+            let error = open(&path, File::options().append(true)).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
+            for part in ["ou", "rs"] {
+                let mut file = open_or_replace(&path, File::options().append(true), 0o600).unwrap();
+                file.write_all(part.as_bytes()).unwrap();
+            }
+            assert_eq!(fs::read_to_string(&path).unwrap(), "ours");
+            assert_eq!(fs::read_to_string(&other).unwrap(), "theirs");
+        }
+    }
+}
