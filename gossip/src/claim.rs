@@ -84,4 +84,9 @@ pub enum FenceReason {
         "\"electors\" has changed since the last start; a majority of the electors must confirm the claim"
     )]
     ElectorsChanged,
+    /// After a restart, the node has another name.
+    #[error(
+        "\"node_name\" has changed since the last start; a majority of the electors (\"electors\") must confirm the claim"
+    )]
+    Renamed,
 }

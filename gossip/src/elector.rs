@@ -138,6 +138,13 @@ impl Elector {
         is_released
     }
 
+    /// Moves the grant of a node to its new name; returns whether there was one.
+    pub fn rename(&mut self, former: &str, name: &str, key: PublicKey) -> bool {
+        let mut grants = self.grants.values_mut().map(|(grant, _)| grant);
+        let grant = grants.find(|grant| grant.owner == former && grant.key == key);
+        grant.map(|grant| grant.owner = name.to_owned()).is_some()
+    }
+
     fn remove(&mut self, matches: impl Fn(&Grant) -> bool) -> bool {
         let before = self.grants.len();
         self.grants.retain(|_, (grant, _)| !matches(grant));

@@ -50,6 +50,12 @@ impl Settings {
 /// State that must survive a restart. The driver keeps it in one file, which it replaces atomically and with fsync.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PersistentState {
+    /// Name of the node. `None` in a file of an earlier version.
+    #[serde(default)]
+    pub name: Option<String>,
+    /// Its gossip address. `None` in a file of an earlier version.
+    #[serde(default)]
+    pub address: Option<SocketAddr>,
     /// Random number chosen at the first start. Distinguishes this installation from an earlier one with the same name.
     pub instance: u64,
     /// Private key, chosen at the first start. `None` in a file of an earlier version.
@@ -127,6 +133,35 @@ pub enum Output {
     Store(Box<PersistentState>),
     /// The result of [`crate::Gossip::nodes`] or [`crate::Gossip::claim`] may have changed.
     Changed,
+}
+
+/// The relation to another node with this node's name, with its gossip address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NameConflict {
+    /// This node is the member, and is not affected.
+    KeptAgainst(SocketAddr),
+    /// This node cannot join while the other one runs.
+    LostTo(SocketAddr),
+    /// This node has a copy of the other one's state, and has stopped to take part.
+    CloneOf(SocketAddr),
+}
+
+/// The availability of the electors.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Electors {
+    /// Their number.
+    pub count: usize,
+    /// Those that are down, or are no members.
+    pub missing: Vec<SocketAddr>,
+    /// Whether no majority has answered the last claims of this node's slot.
+    pub is_confirmation_overdue: bool,
+}
+
+impl Electors {
+    /// Whether more than half of them run.
+    pub fn have_majority(&self) -> bool {
+        2 * self.missing.len() < self.count
+    }
 }
 
 /// A node of the cluster, including this one.

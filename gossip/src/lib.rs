@@ -44,7 +44,9 @@ pub mod transport;
 pub mod wire;
 
 pub use claim::{Claim, ClaimState, FenceReason, Grant};
-pub use interface::{Input, Member, Output, PersistentState, Settings, Time};
+pub use interface::{
+    Electors, Input, Member, NameConflict, Output, PersistentState, Settings, Time,
+};
 pub use machine::Machine;
 pub use node::{Liveness, Node, TunnelKeys};
 pub use owner::slot_order::SlotOrder;

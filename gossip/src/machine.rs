@@ -1,8 +1,11 @@
 //! The state machine without encryption: combines failure detection, records, grants and this node's claim.
 
 mod discovery;
+mod electors;
 mod members;
+mod name_conflicts;
 mod name_owners;
+mod renames;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -23,7 +26,9 @@ use crate::seal::{Opened, Rejected};
 use crate::signature::{PrivateKey, Signature};
 use crate::swim::{Swim, SwimMessages};
 use crate::wire::{ClaimRequest, Message};
-use name_owners::{Sender, is_accepted, is_plausible};
+use name_conflicts::{Duplicate, Probation};
+use name_owners::{Check, Sender, is_accepted, is_plausible};
+use renames::Successor;
 
 /// Interval between two rounds of updates.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
@@ -51,8 +56,8 @@ pub struct Machine {
     next_round: Duration,
     next_updates: Duration,
     next_discovery: Duration,
-    /// Nodes that are being checked because another node uses their name or removes them, with the start of the check.
-    checked: BTreeMap<String, Duration>,
+    /// Nodes that are being checked because another node uses their name or removes them.
+    checked: BTreeMap<String, Check>,
     /// When another process with the name of a known node may be informed again.
     next_duplicate_notice: Duration,
     discovery_attempts: u32,
@@ -60,8 +65,8 @@ pub struct Machine {
     records_store_due: Option<Duration>,
     claim: ClaimState,
     has_left: bool,
-    /// Another node with this node's name, and when it was last seen.
-    duplicate_name: Option<(SocketAddr, Duration)>,
+    duplicate: Option<Duplicate>,
+    probation: Option<Probation>,
     malformed: u64,
     wrong_sender: u64,
     /// Messages from this node to itself: it may be an elector for its own claim.
@@ -78,10 +83,23 @@ impl Machine {
         now: Time,
     ) -> (Self, Vec<Output>) {
         let mut rng = StdRng::from_seed(settings.seed);
-        let mut state = state.unwrap_or_else(|| PersistentState {
-            instance: rng.next_u64(),
-            ..PersistentState::default()
-        });
+        let mut state = match state {
+            // Another name at another address is another node, which has a copy of the disk. An elector never drops its grants.
+            Some(copy) if copy.former_name(&settings).is_some() && copy.has_moved(&settings) => {
+                PersistentState {
+                    instance: rng.next_u64(),
+                    grants: copy.grants,
+                    known: copy.known,
+                    ..PersistentState::default()
+                }
+            }
+            Some(state) => state,
+            None => PersistentState {
+                instance: rng.next_u64(),
+                ..PersistentState::default()
+            },
+        };
+        let previous_address = state.address.filter(|_| state.has_moved(&settings));
         let private_key = state
             .private_key
             .take()
@@ -130,11 +148,14 @@ impl Machine {
             rng.next_u64(),
             now.monotonic,
         );
-        let elector = Elector::new(
+        let mut elector = Elector::new(
             std::mem::take(&mut state.grants),
             settings.quarantine,
             now.monotonic,
         );
+        if let Some(former) = state.former_name(&settings) {
+            elector.rename(former, &settings.name, private_key.public());
+        }
         let identity = Identity {
             generation: session,
             id: name_hash(&settings.name),
@@ -143,7 +164,7 @@ impl Machine {
         let restored: BTreeMap<String, Record> = state
             .known
             .into_iter()
-            .filter(|record| is_plausible(record, now))
+            .filter(|record| is_plausible(record, now) && record.node.name != settings.name)
             .map(|record| (record.node.name.clone(), record))
             .collect();
         let outdated: BTreeSet<String> = BTreeMap::keys(&restored)
@@ -172,7 +193,8 @@ impl Machine {
             discovery_attempts: 0,
             records_store_due: None,
             has_left: false,
-            duplicate_name: None,
+            duplicate: None,
+            probation: previous_address.map(|address| Probation::new(address, now)),
             malformed: 0,
             wrong_sender: 0,
             to_self: VecDeque::new(),
@@ -248,7 +270,7 @@ impl Machine {
             self.notify_duplicate(from, &sender.name, now);
             return self.finish(now);
         }
-        self.owner_answered(&sender);
+        self.owner_answered(&sender, now);
         match Message::decode(&datagram.payload) {
             Ok(message) if !self.has_left => self.process(&sender, message, now),
             Ok(_) => {}
@@ -261,7 +283,7 @@ impl Machine {
     /// Processes the rejection of an authentic datagram. It may reveal that two nodes have the same name.
     pub fn rejected(&mut self, from: SocketAddr, rejected: &Rejected, now: Time) -> Vec<Output> {
         match rejected {
-            Rejected::DuplicateName => self.report_duplicate(from, now),
+            Rejected::DuplicateName => self.duplicate_heard(from, now),
             Rejected::EndedSession(name) => self.notify_duplicate(from, name, now),
             _ => {}
         }
@@ -302,12 +324,7 @@ impl Machine {
 
     /// See [`crate::Gossip::may_assign_addresses`].
     pub fn may_assign_addresses(&self, now: Time) -> bool {
-        self.owner.may_assign_addresses(now.monotonic)
-    }
-
-    /// See [`crate::Gossip::duplicate_name`].
-    pub fn duplicate_name(&self) -> Option<SocketAddr> {
-        self.duplicate_name.map(|(address, _)| address)
+        !self.may_be_clone() && self.owner.may_assign_addresses(now.monotonic)
     }
 
     /// Number of messages that were sent in the name of another node.
@@ -372,6 +389,7 @@ impl Machine {
                     self.send(address, &self.records.digest());
                 }
             }
+            Message::Cloned { original } => self.original_reported(original, now),
             Message::Claim(claim) => self.claim_received(sender, claim, now),
             Message::Answer { of, granted } => {
                 let messages = self
@@ -403,6 +421,13 @@ impl Machine {
         if !self.is_elector() {
             return;
         }
+        let successor = Successor {
+            name: &sender.name,
+            key: sender.key,
+            session: claim.session,
+            endpoints: &[sender.address.ip()],
+        };
+        self.follow_rename(successor, now);
         let decision = self.elector.claim(&claim, sender.key, now.monotonic);
         if decision == Decision::Granted {
             self.store(now);
@@ -424,7 +449,7 @@ impl Machine {
             return;
         }
         let at = now.monotonic;
-        self.expire_duplicate(now);
+        self.expire_conflicts(now);
         let messages = self.swim.tick(at);
         self.send_swim(messages);
         if self.next_round <= at {
@@ -545,7 +570,10 @@ impl Machine {
             .chain(self.restored.values())
             .cloned()
             .collect();
+        let previous_address = self.probation.map(|probation| probation.previous_address);
         self.outputs.push(Output::Store(Box::new(PersistentState {
+            name: Some(self.settings.name.clone()),
+            address: previous_address.or(Some(self.records.own().address)),
             instance: self.instance,
             private_key: Some(self.private_key.clone()),
             session: self.session,
@@ -565,6 +593,9 @@ fn confirmation_age(
     settings: &Settings,
     now: Time,
 ) -> Result<Duration, FenceReason> {
+    if state.former_name(settings).is_some() {
+        return Err(FenceReason::Renamed);
+    }
     let (mut before, mut current) = (state.electors.clone(), settings.electors.clone());
     before.sort_unstable();
     current.sort_unstable();

@@ -188,6 +188,12 @@ impl Owner {
             && self.usable_until().is_some_and(|until| now <= until)
     }
 
+    /// Whether no majority has answered the last three claims of the held slot.
+    pub fn is_confirmation_overdue(&self, now: Duration) -> bool {
+        let silence = now.saturating_sub(self.majority_at().unwrap_or_default());
+        self.claim().is_some() && silence > 4 * self.confirmation_interval()
+    }
+
     /// The state for display.
     pub fn state(&self, now: Duration) -> ClaimState {
         match self.phase {

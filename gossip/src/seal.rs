@@ -83,9 +83,23 @@ pub enum Rejected {
     /// The sender uses this node's name.
     #[error("the sender uses this node's name")]
     DuplicateName,
+    /// The sender has the name and the key of a node at another address.
+    #[error("the sender may be a clone")]
+    NotAdmitted,
     /// Not signed with the key that it contains.
     #[error("wrong signature")]
     WrongSignature,
+}
+
+/// The authenticated origin of a datagram.
+#[derive(Clone, Copy, Debug)]
+pub struct Header<'a> {
+    /// Name of the sending node.
+    pub sender: &'a str,
+    /// Its session.
+    pub session: u64,
+    /// Its key.
+    pub key: PublicKey,
 }
 
 /// A decrypted datagram.
@@ -192,7 +206,8 @@ impl Seal {
         data
     }
 
-    /// Decrypts a datagram that was sent to the address `receiver`, and marks it as received. `now` is the wall clock time.
+    /// Decrypts a datagram that was sent to the address `receiver`, and marks it as received. `now` is the wall clock time. A
+    /// datagram that `admits` refuses has no effect on later ones.
     ///
     /// # Errors
     /// The reason if the datagram is rejected.
@@ -201,6 +216,7 @@ impl Seal {
         datagram: &[u8],
         receiver: IpAddr,
         now: Duration,
+        admits: impl FnOnce(Header<'_>) -> bool,
     ) -> Result<Opened, Rejected> {
         let (&version, rest) = datagram.split_first().ok_or(Rejected::Malformed)?;
         if version == UNSIGNED_VERSION {
@@ -225,12 +241,19 @@ impl Seal {
             return Err(Rejected::FutureSession);
         }
         if sender == self.name {
-            // This node's own datagrams may be reflected; a newer session belongs to a clone.
-            return Err(if key != self.public_key || session > self.session {
+            // This node's own datagrams may be reflected; another session belongs to a clone or to its original.
+            return Err(if key != self.public_key || session != self.session {
                 Rejected::DuplicateName
             } else {
                 Rejected::Replay
             });
+        }
+        if !admits(Header {
+            sender,
+            session,
+            key,
+        }) {
+            return Err(Rejected::NotAdmitted);
         }
         let window = self.senders.entry((key, sender.to_owned())).or_default();
         if session < window.session {

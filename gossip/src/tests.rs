@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod hostile_member;
+mod identity;
 mod older_version;
 mod untrusted_input;
 
@@ -256,8 +257,11 @@ fn second_node_with_a_name_waits_for_the_first() {
     net.nodes.insert(9, gossip);
     net.carry_out(9, outputs);
     net.run(10);
-    assert_eq!(net.nodes[&9].duplicate_name(), Some(address(4)));
-    assert_eq!(net.nodes[&0].duplicate_name(), None);
+    assert_eq!(
+        net.nodes[&9].name_conflict(),
+        Some(NameConflict::LostTo(address(4)))
+    );
+    assert_eq!(net.nodes[&0].name_conflict(), None);
     let known = |net: &Net| member_record(net, 0, "node-4").unwrap().address;
     assert_eq!((known(&net), net.alive(9)), (address(4), 1));
 
@@ -265,7 +269,7 @@ fn second_node_with_a_name_waits_for_the_first() {
     net.run(60);
     assert_eq!((known(&net), net.alive(9)), (address(9), 5));
     net.run(60);
-    assert_eq!(net.nodes[&9].duplicate_name(), None);
+    assert_eq!(net.nodes[&9].name_conflict(), None);
 }
 
 fn member_record(net: &Net, at: u8, name: &str) -> Option<Member> {
@@ -381,7 +385,7 @@ fn reinstalled_node_with_a_corrected_clock_joins() {
     net.disks.remove(&2);
     net.start(2, &["k"]);
     net.run(20);
-    assert_eq!(net.nodes[&2].duplicate_name(), None);
+    assert_eq!(net.nodes[&2].name_conflict(), None);
     assert_eq!((net.alive(0), net.alive(2)), (3, 3));
 }
 

@@ -5,7 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use crate::claim::ClaimState;
-use crate::interface::{Input, Member, Output, PersistentState, Settings, Time};
+use crate::interface::{
+    Electors, Input, Member, NameConflict, Output, PersistentState, Settings, Time,
+};
 use crate::machine::Machine;
 use crate::older_peers::OlderPeers;
 use crate::seal::{Rejected, Seal};
@@ -36,7 +38,7 @@ pub struct Counters {
     pub malformed: u64,
     /// Rejected: sent by another node with this node's name.
     pub duplicate_name: u64,
-    /// Rejected: not signed by the node in whose name it was sent.
+    /// Rejected: not from the node in whose name it was sent.
     pub wrong_sender: u64,
 }
 
@@ -60,7 +62,7 @@ impl Counters {
             Rejected::Version | Rejected::OlderVersion { .. } => &mut self.version,
             Rejected::Malformed => &mut self.malformed,
             Rejected::DuplicateName => &mut self.duplicate_name,
-            Rejected::WrongSignature => &mut self.wrong_sender,
+            Rejected::WrongSignature | Rejected::NotAdmitted => &mut self.wrong_sender,
         } += 1;
     }
 }
@@ -130,9 +132,11 @@ impl Gossip {
             .iter()
             .find(|ip| ip.is_ipv4() == from.is_ipv4())
             .copied();
-        let opened = receiver
-            .ok_or(Rejected::WrongKey)
-            .and_then(|receiver| self.seal.open(bytes, receiver, now.wall));
+        let opened = receiver.ok_or(Rejected::WrongKey).and_then(|receiver| {
+            self.seal.open(bytes, receiver, now.wall, |header| {
+                self.machine.admits(from, header, now)
+            })
+        });
         match opened {
             Ok(opened) => self.machine.receive(from, opened, now),
             Err(rejected) => {
@@ -204,9 +208,19 @@ impl Gossip {
         self.machine.may_assign_addresses(now)
     }
 
-    /// Address of another node that uses this node's name, if one was seen.
-    pub fn duplicate_name(&self) -> Option<SocketAddr> {
-        self.machine.duplicate_name()
+    /// Whether another node uses this node's name.
+    pub fn name_conflict(&self) -> Option<NameConflict> {
+        self.machine.name_conflict()
+    }
+
+    /// Whether this node has the state of a process at another address, which may still run. Its claim must not be used then.
+    pub fn may_be_clone(&self) -> bool {
+        self.machine.may_be_clone()
+    }
+
+    /// The availability of the electors.
+    pub fn electors(&self, now: Time) -> Electors {
+        self.machine.electors(now)
     }
 
     /// Traffic and rejected datagrams.

@@ -54,6 +54,11 @@ pub enum Message {
         /// Attempt under which the slot was granted.
         attempt: u64,
     },
+    /// Informs a process that a node with its name and key answers at another address.
+    Cloned {
+        /// Gossip address of that node.
+        original: SocketAddr,
+    },
 }
 
 /// A claim, as sent to an elector and returned in its answer.

@@ -7,6 +7,7 @@ use rand::RngExt;
 
 use super::Machine;
 use super::name_owners::{Sender, is_accepted, is_moderately_ahead};
+use super::renames::Successor;
 use crate::interface::Time;
 use crate::record::{Identity, Record, name_hash};
 use crate::wire::Message;
@@ -128,6 +129,7 @@ impl Machine {
         } else if !missing.is_empty() {
             missing = vec![missing[self.rng.random_range(0..missing.len())]];
         }
+        missing.extend(self.probation.map(|probation| probation.previous_address));
         missing
     }
 
@@ -146,14 +148,29 @@ impl Machine {
             self.merge_own_record(&record, now);
             return false;
         }
+        if self.is_former_self(&record) {
+            let tombstone = record.tombstone();
+            let is_new = self.records.is_newer(&tombstone) && record.is_signed();
+            if is_new {
+                self.store_record(tombstone, true, now);
+            }
+            return is_new;
+        }
         let is_new = self.is_newer(&record, sender, now) && self.is_authentic(&record, sender, now);
         if is_new {
+            if !record.forgotten {
+                self.follow_rename(Successor::of(&record), now);
+            }
             self.store_record(record, is_down, now);
         }
         is_new
     }
 
     fn store_record(&mut self, record: Record, is_down: bool, now: Time) {
+        let known = self.known_record(&record.node.name);
+        if known.is_some_and(|known| known.address != record.address) {
+            self.checked.remove(&record.node.name);
+        }
         self.restored.remove(&record.node.name);
         let (name, forgotten, session) =
             (record.node.name.clone(), record.forgotten, record.session);
@@ -196,7 +213,7 @@ impl Machine {
             return;
         }
         if !is_own_key && !record.forgotten && !is_same_host {
-            self.report_duplicate(record.address, now);
+            self.duplicate_reported(record.address, now);
             return;
         }
         if !is_newer || !(is_own_key || is_moderately_ahead(record, now)) {
@@ -249,6 +266,9 @@ impl Machine {
             self.next_discovery = now.monotonic;
         }
         self.change_own(|own| (own.node.endpoints, own.address) = (endpoints, address));
+        if old.addr != address {
+            self.store(now);
+        }
     }
 }
 

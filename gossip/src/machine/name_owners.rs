@@ -1,12 +1,14 @@
-//! Who may speak for a node: the first key that used its name, until the node is gone.
+//! Who may speak for a node: the first key that used its name, and of several hosts with this key the first one, until the node is gone.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use super::Machine;
 use crate::interface::Time;
 use crate::limits::{MAX_CLOCK_SKEW, is_plausible_session};
-use crate::record::Record;
+use crate::node::Liveness;
+use crate::record::{Record, name_hash};
+use crate::seal::Header;
 use crate::signature::PublicKey;
 use crate::wire::Message;
 
@@ -16,8 +18,14 @@ const RELEASE_TIME: Duration = Duration::from_secs(5);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// After its start, a node may have received forged records before the real ones.
 const JOIN_TIME: Duration = Duration::from_secs(60);
-/// How long another node with this node's name is reported.
-const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A test whether a node still answers.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Check {
+    since: Duration,
+    /// Address of a process that has the node's key.
+    pretender: Option<SocketAddr>,
+}
 
 /// The member that sent a message.
 #[derive(Clone, Debug)]
@@ -29,6 +37,38 @@ pub(super) struct Sender {
 }
 
 impl Machine {
+    /// Whether a datagram may be processed. That of a clone must not even end the session of the original.
+    pub fn admits(&mut self, from: SocketAddr, header: Header<'_>, now: Time) -> bool {
+        !self.is_clone(header, &[from.ip()], from, now)
+    }
+
+    /// Whether a process has the name and the key of a node that may still run at another address.
+    fn is_clone(
+        &mut self,
+        process: Header<'_>,
+        endpoints: &[IpAddr],
+        address: SocketAddr,
+        now: Time,
+    ) -> bool {
+        let is_elsewhere = self.known_record(process.sender).is_some_and(|known| {
+            known.key == process.key
+                && !known.forgotten
+                && known.session != process.session
+                && !endpoints.iter().all(|ip| known.node.endpoints.contains(ip))
+                && !endpoints.contains(&known.address.ip())
+        });
+        let state = self.swim.state(name_hash(process.sender));
+        let is_down = state.is_some_and(|(state, _)| state == Liveness::Down);
+        if !is_elsewhere || is_down {
+            return false;
+        }
+        let is_gone = self.is_gone(process.sender, now);
+        if let Some(check) = self.checked.get_mut(process.sender) {
+            check.pretender = Some(address);
+        }
+        !is_gone
+    }
+
     /// Whether the owner of this key may use the name.
     pub(super) fn may_use_name(&mut self, name: &str, key: PublicKey, now: Time) -> bool {
         let Some(known) = self.known_record(name) else {
@@ -42,18 +82,25 @@ impl Machine {
     }
 
     /// The record of the named node, also if it is from before the restart.
-    fn known_record(&self, name: &str) -> Option<&Record> {
+    pub(super) fn known_record(&self, name: &str) -> Option<&Record> {
         self.records.get(name).or_else(|| self.restored.get(name))
     }
 
-    /// Notes that the node which owns the name has sent a message.
-    pub(super) fn owner_answered(&mut self, sender: &Sender) {
-        if !self.checked.is_empty()
-            && self
-                .known_record(&sender.name)
-                .is_some_and(|known| known.key == sender.key)
-        {
-            self.checked.remove(&sender.name);
+    /// Ends the check of a node that has sent a message, and informs its clone.
+    pub(super) fn owner_answered(&mut self, sender: &Sender, now: Time) {
+        let Some(pretender) = self.checked.get(&sender.name).map(|check| check.pretender) else {
+            return;
+        };
+        let owner = self.known_record(&sender.name);
+        let Some(original) = owner
+            .filter(|owner| owner.key == sender.key && pretender != Some(sender.address))
+            .map(|owner| owner.address)
+        else {
+            return;
+        };
+        self.checked.remove(&sender.name);
+        if let Some(clone) = pretender {
+            self.send_notice(clone, &Message::Cloned { original }, now);
         }
     }
 
@@ -64,9 +111,13 @@ impl Machine {
             return false;
         }
         let since = match self.checked.get(name) {
-            Some(since) => *since,
+            Some(check) => check.since,
             None => {
-                self.checked.insert(name.to_owned(), now.monotonic);
+                let check = Check {
+                    since: now.monotonic,
+                    pretender: None,
+                };
+                self.checked.insert(name.to_owned(), check);
                 self.request_answer(name);
                 now.monotonic
             }
@@ -77,7 +128,7 @@ impl Machine {
     /// Repeats the requests to nodes that are being checked. Called once a second.
     pub(super) fn check_owners(&mut self, now: Time) {
         self.checked
-            .retain(|_, since| now.monotonic.saturating_sub(*since) < CHECK_TIMEOUT);
+            .retain(|_, check| now.monotonic.saturating_sub(check.since) < CHECK_TIMEOUT);
         let names: Vec<String> = self.checked.keys().cloned().collect();
         for name in names {
             self.request_answer(&name);
@@ -109,7 +160,13 @@ impl Machine {
         let is_permitted = if record.forgotten {
             self.is_gone(name, now)
         } else {
-            self.may_use_name(name, record.key, now) || self.is_decided_by(sender, now)
+            let process = Header {
+                sender: name,
+                session: record.session,
+                key: record.key,
+            };
+            (self.may_use_name(name, record.key, now) || self.is_decided_by(sender, now))
+                && !self.is_clone(process, &record.node.endpoints, record.address, now)
         };
         let is_authentic = is_permitted && record.is_signed();
         if !is_authentic {
@@ -122,37 +179,6 @@ impl Machine {
         now.monotonic < JOIN_TIME
             && self.settings.electors.contains(&sender.address)
             && !self.is_elector()
-    }
-
-    /// Informs a node that another one has the same name: sends the record of that one, at most once per second.
-    pub(super) fn notify_duplicate(&mut self, to: SocketAddr, name: &str, now: Time) {
-        if now.monotonic < self.next_duplicate_notice {
-            return;
-        }
-        self.next_duplicate_notice = now.monotonic + Duration::from_secs(1);
-        if let Some(record) = self.records.get(name) {
-            let notice = Message::Records {
-                records: vec![(record.clone(), false)],
-                wanted: 0,
-                more: false,
-            };
-            self.send(to, &notice);
-        }
-    }
-
-    /// Another node at this address uses the name of this node.
-    pub(super) fn report_duplicate(&mut self, address: SocketAddr, now: Time) {
-        let previous = self.duplicate_name.replace((address, now.monotonic));
-        self.changed |= previous.is_none_or(|(known, _)| known != address);
-    }
-
-    /// Stops reporting another node with this node's name that has not been seen for a while.
-    pub(super) fn expire_duplicate(&mut self, now: Time) {
-        let seen = self.duplicate_name.map(|(_, seen)| seen);
-        if seen.is_some_and(|seen| now.monotonic.saturating_sub(seen) > DUPLICATE_TIMEOUT) {
-            self.duplicate_name = None;
-            self.changed = true;
-        }
     }
 }
 

@@ -30,7 +30,7 @@ impl Seal {
     }
 
     fn received(&mut self, datagram: &[u8]) -> Result<Opened, Rejected> {
-        self.open(datagram, RECEIVER, Duration::ZERO)
+        self.open(datagram, RECEIVER, Duration::ZERO, |_| true)
     }
 }
 
@@ -38,7 +38,7 @@ impl Seal {
 fn datagram_is_valid_for_one_cluster_and_receiver() {
     let datagram = seal(&["k"], "a", 1).seal_to_receiver(b"x");
     let other_address = "192.0.2.2".parse().unwrap();
-    let misdirected = seal(&["k"], "b", 1).open(&datagram, other_address, Duration::ZERO);
+    let misdirected = seal(&["k"], "b", 1).open(&datagram, other_address, Duration::ZERO, |_| true);
     assert_eq!(misdirected, Err(Rejected::WrongKey));
     let mut other_cluster = Seal::new(
         &[Key::from_secret(b"k")],
@@ -64,7 +64,7 @@ fn sessions_in_the_future_are_rejected() {
     let day = Duration::from_secs(86_400);
     for (session, is_accepted) in [(now + day, true), (now + 2 * day, false)] {
         let datagram = seal(&["k"], "a", session.as_micros() as u64).seal_to_receiver(b"x");
-        let opened = seal(&["k"], "b", 1).open(&datagram, RECEIVER, now);
+        let opened = seal(&["k"], "b", 1).open(&datagram, RECEIVER, now, |_| true);
         assert_eq!(opened.is_ok(), is_accepted, "{opened:?}");
     }
 }
@@ -91,7 +91,7 @@ fn datagram_is_accepted_once_by_holders_of_the_key() {
     assert_eq!(a.received(&datagram), Err(Rejected::Replay));
     assert_eq!(
         seal(&["k"], "a", 2).received(&datagram),
-        Err(Rejected::Replay)
+        Err(Rejected::DuplicateName)
     );
     assert_eq!(
         seal(&["k"], "a", 0).received(&datagram),

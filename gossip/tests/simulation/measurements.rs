@@ -170,7 +170,7 @@ fn warm_start(world: &mut World, nodes: usize) -> Option<Instant> {
             last_majority_wall: Some((wall - Duration::from_secs(1)).as_millis() as u64),
             electors: electors.clone(),
             grants: if host < 3 { grants.clone() } else { Vec::new() },
-            known: Vec::new(),
+            ..PersistentState::default()
         });
         world.start(host);
     }

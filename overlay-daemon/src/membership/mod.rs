@@ -6,11 +6,13 @@
 //! - [`gossip`]: the gossip protocol between the nodes
 //! - [`etcd`]: keys in an etcd cluster
 //! - [`kubernetes`]: the Nodes of the Kubernetes API server
+//! - [`identity`]: the stored name and addresses of this node
 //! - [`cache`], [`own_record`], [`reachability`], [`request_counts`]: what several sources use, or other tasks
 
 mod cache;
 pub mod etcd;
 pub mod gossip;
+mod identity;
 pub mod kubernetes;
 mod metrics;
 mod own_record;
@@ -39,6 +41,7 @@ impl Feature for MembershipFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let (config, state) = (context.config.clone(), context.state.clone());
         context.track::<Membership>();
+        context.spawn_endless(identity::record(config.clone(), state.clone()));
         // In the task, because the other features fill in the `OwnNode` when they start.
         context.spawn(async move { run(Inputs::new(config, state)).await });
         Ok(())
@@ -76,7 +79,10 @@ impl Feature for MembershipFeature {
 /// Why the source cannot continue.
 pub async fn run(inputs: Inputs) -> Result<(), Problem> {
     match inputs.config.membership {
-        MembershipKind::Static => static_file::run(inputs).await,
+        MembershipKind::Static => {
+            identity::wait_for_listed_address(&inputs).await;
+            static_file::run(inputs).await
+        }
         MembershipKind::Gossip => gossip::run(inputs).await,
         MembershipKind::Etcd => etcd::run(inputs).await,
         MembershipKind::Kubernetes => kubernetes::run(inputs).await,

@@ -1,9 +1,12 @@
-//! What all parts of the daemon need from this host: access to files, clocks, timers, sockets, the leases and the source check of pods, and the names of
+//! What all parts of the daemon need from this host: access to files, the node's identity, clocks, timers, sockets, the leases and the source check of pods, and the names of
 //! processes that hold a port.
 
 pub mod access;
 pub mod clocks;
+pub mod forwarding;
+pub mod identity;
 pub mod leases;
+pub mod name_conflict;
 pub mod poll;
 pub mod port_holder;
 pub mod sockets;

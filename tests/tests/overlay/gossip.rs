@@ -109,6 +109,49 @@ pub fn claim_survives_an_outage_of_the_elector() -> Result {
     cluster.members[2].add_pod("accepted-again").map(drop)
 }
 
+pub fn missing_elector_is_a_warning() -> Result {
+    let config = gossip_config(&FIRST_NODE, "");
+    let mut cluster = Cluster::new(&config.replace("seconds = 60", "seconds = 86400"))?;
+    cluster.start()?;
+    cluster.ready()?;
+    cluster.members[0].stop(true)?;
+    let status = cluster.members[1].wait_for("the warning", |status| {
+        let warnings = status["warnings"].to_string();
+        warnings.contains("1 of 1 electors (192.0.1.11)") && warnings.contains("12 hours")
+    })?;
+    ensure!(status["ready"] == true, "{status:#}");
+    cluster.members[0].start()?;
+    cluster.members[1]
+        .wait_for("the end of the warning", |status| {
+            !status["warnings"].to_string().contains("electors")
+        })
+        .map(drop)
+}
+
+/// The steps of docs/gossip.md that replace the only elector.
+pub fn electors_change_in_single_steps() -> Result {
+    let mut cluster = Cluster::new(&gossip_config(&FIRST_NODE, ""))?;
+    cluster.start()?;
+    let cidrs = |cluster: &Cluster| -> Result<Vec<Value>> {
+        let cidrs = |member: &Member| Ok(member.wait_ready(2)?["pod_cidrs"].clone());
+        cluster.members.iter().map(cidrs).collect()
+    };
+    let before = cidrs(&cluster)?;
+    for electors in [&ALL_NODES[..2], &ALL_NODES[1..2]] {
+        for member in &mut cluster.members {
+            let edit = format!("s/^electors.*/electors = {electors:?}/");
+            sh(
+                member.node.space(),
+                &format!("sed -i '{edit}' /etc/heddle/heddle.toml"),
+            )?;
+            member.stop(false)?;
+            member.start()?;
+        }
+        ensure!(cidrs(&cluster)? == before, "{electors:?}");
+    }
+    Ok(())
+}
+
 /// A node that left is removed as a peer. Its CIDR is in quarantine, so a new node gets another one.
 pub fn unreachable_node_is_removed() -> Result {
     let mut cluster = Cluster::new(&gossip_config(&FIRST_NODE, "grace_seconds = 1"))?;

@@ -4,17 +4,18 @@ use std::collections::HashSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use gossip::{ClaimState, Gossip, Liveness, Member, Time};
+use gossip::{ClaimState, Gossip, Liveness, Member, NameConflict, Time};
 use ipnetwork::IpNetwork;
 
 use super::state_file::StateFile;
-use super::warnings::{no_gossip, older_version, warnings};
+use super::warnings::{missing_electors, no_gossip, older_version, warnings};
 use crate::config::Config;
 use crate::membership::reachability::Reachability;
 use crate::membership::source::{Membership, PeerLiveness};
 use crate::model::view::InvalidNode;
 use crate::model::{Problem, Severity};
 use crate::status::{About, Warning};
+use crate::system::name_conflict;
 
 /// After this time a node knows all others: 1,000 nodes that start simultaneously need half of it in the simulation.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
@@ -27,6 +28,13 @@ pub(super) fn membership(
     reachability: &Reachability,
     now: Time,
 ) -> Membership {
+    let name = &config.node_name;
+    match gossip.name_conflict() {
+        Some(NameConflict::CloneOf(at)) => return excluded(name_conflict::clone_of(name, at.ip())),
+        Some(NameConflict::LostTo(at)) => return excluded(name_conflict::duplicate(name, at)),
+        _ if gossip.may_be_clone() => return Membership::default(),
+        _ => {}
+    }
     let mut membership = Membership {
         is_known: true,
         is_settled: now.monotonic > SETTLE_TIME,
@@ -44,15 +52,23 @@ pub(super) fn membership(
         );
         membership.notes.push(note);
     }
-    if let Some(address) = gossip.duplicate_name() {
-        let cause = format!("another node at {address} has the same name");
-        membership.problems.push(
-            Problem::new(&config.node_name, cause)
-                .with_remedy("give each node its own \"node_name\""),
-        );
+    // Until then, electors that run may be unknown.
+    if membership.is_settled && matches!(gossip.claim(), ClaimState::Held { .. }) {
+        let warning = missing_electors(&gossip.electors(now), config);
+        membership.warnings.extend(warning);
     }
     add_peers(gossip, config, reachability, now, &mut membership);
     membership
+}
+
+/// Without CIDRs and peers: BGP announcements and WireGuard handshakes would divert the traffic of the other node.
+fn excluded(problem: Problem) -> Membership {
+    Membership {
+        is_known: true,
+        is_settled: true,
+        problems: vec![problem],
+        ..Membership::default()
+    }
 }
 
 fn add_peers(

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use cni::files::{self, Limit};
 use gossip::{PersistentState, StateWriter};
 use tokio::task::JoinHandle;
 
@@ -130,7 +131,7 @@ impl StateFile {
 /// # Errors
 /// If the file is damaged or cannot be read. The node must not start without it: it may have granted slots.
 pub(super) fn load(path: &Path) -> Result<Option<PersistentState>, Problem> {
-    match std::fs::read(path) {
+    match files::read_up_to(path, Limit::Large) {
         Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| {
             Problem::new(path.display(), format!("the file is damaged: {error}"))
                 .with_remedy("restore it, or remove it if this node has no pods")

@@ -1,10 +1,12 @@
-//! Warnings about other nodes: different versions or encryption keys, and wrong clocks.
+//! Warnings about other nodes: different versions or encryption keys, wrong clocks, duplicate names and missing electors.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
-use gossip::{Gossip, Time};
+use gossip::{Electors, Gossip, NameConflict, Time};
+use itertools::Itertools;
 
+use crate::config::Config;
 use crate::model::Severity;
 use crate::status::{About, Warning};
 
@@ -23,7 +25,61 @@ pub(super) fn warnings(gossip: &Gossip, now: Time, own_name: &str) -> Vec<Warnin
         let is_own = member.node.name == own_name;
         (ahead > MAX_CLOCK_DIFFERENCE).then(|| clock_difference(&member.node.name, ahead, is_own))
     });
-    keys.chain(clocks).collect()
+    let duplicate = match gossip.name_conflict() {
+        Some(NameConflict::KeptAgainst(other)) => Some(same_name(other.ip())),
+        _ => None,
+    };
+    keys.chain(clocks).chain(duplicate).collect()
+}
+
+fn same_name(other: IpAddr) -> Warning {
+    Warning {
+        about: About::Gossip,
+        verdict: Severity::Warning,
+        text: format!("the host at {other} has the same name as this node, and cannot join"),
+        remedy: format!("on {other}: heddle status"),
+    }
+}
+
+/// Electors are down, or do not confirm this node's claim.
+pub(super) fn missing_electors(electors: &Electors, config: &Config) -> Option<Warning> {
+    let down = format!(
+        "no gossip from {} of {} electors ({})",
+        electors.missing.len(),
+        electors.count,
+        electors.missing.iter().map(|it| it.ip()).join(", ")
+    );
+    let limit = config.quarantine_seconds / 2;
+    let limit = match limit / 3600 {
+        0 | 1 => format!("{limit} seconds"),
+        hours => format!("{hours} hours"),
+    };
+    let effect = format!(
+        "no node can join, and this one assigns no new pod addresses after at most {limit} without a majority"
+    );
+    let restore = format!(
+        "start the daemon there and open UDP port {}, or change \"electors\" as in docs/gossip.md",
+        config.gossip_port
+    );
+    let (verdict, text, remedy) = if !electors.have_majority() {
+        (Severity::Error, format!("{down}: {effect}"), restore)
+    } else if electors.is_confirmation_overdue {
+        let text = format!("no majority of the electors confirms this node's CIDR: {effect}");
+        let remedy =
+            "run `heddle status` on the electors, and set the same \"electors\" on all nodes";
+        (Severity::Error, text, remedy.to_owned())
+    } else if electors.missing.is_empty() {
+        return None;
+    } else {
+        let text = format!("{down}; the others are a majority");
+        (Severity::Warning, text, restore)
+    };
+    Some(Warning {
+        about: About::Gossip,
+        verdict,
+        text,
+        remedy,
+    })
 }
 
 /// Peers answer probes through the overlay, but no gossip is received from them.

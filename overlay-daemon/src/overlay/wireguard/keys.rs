@@ -23,11 +23,12 @@ use tracing::{info, warn};
 
 use super::devices::OwnKeys;
 use super::encryption::TunnelSummary;
-use crate::config::{Config, Encryption};
+use crate::config::{Config, Encryption, MembershipKind};
 use crate::core::{State, state_files};
 use crate::membership::OwnNode;
 use crate::model::Problem;
 use crate::model::tunnel_keys::{decode_key, encode_key};
+use crate::system::identity;
 
 const FILE: &str = "wireguard.key";
 /// Peers that have not completed a handshake within this time are probably down.
@@ -57,7 +58,11 @@ pub fn load_keys(config: &Config) -> Result<Option<OwnKeys>, Problem> {
         }
         text => text.unwrap_or_default(),
     };
+    // A clone needs a key of its own. `nodes_file` names the key, so there the administrator decides.
+    let is_copied = config.membership != MembershipKind::Static
+        && identity::is_copied(&config.state_dir, &config.node_name);
     let lines: Option<Vec<_>> = text.lines().map(decode_key).collect();
+    let lines = lines.filter(|_| !is_copied);
     let private = match lines.as_deref() {
         Some([key]) => [*key, *key],
         Some([first, second]) => [*first, *second],

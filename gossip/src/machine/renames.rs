@@ -1,0 +1,77 @@
+//! A node that restarts with another name keeps its slot. Its peers recognize it by its key and its address, and forget the former name.
+
+use std::net::IpAddr;
+
+use super::Machine;
+use crate::interface::{PersistentState, Settings, Time};
+use crate::record::Record;
+use crate::signature::PublicKey;
+
+/// A process of a node that may have had another name before.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Successor<'a> {
+    pub name: &'a str,
+    pub key: PublicKey,
+    pub session: u64,
+    pub endpoints: &'a [IpAddr],
+}
+
+impl<'a> Successor<'a> {
+    pub fn of(record: &'a Record) -> Self {
+        Self {
+            name: &record.node.name,
+            key: record.key,
+            session: record.session,
+            endpoints: &record.node.endpoints,
+        }
+    }
+
+    /// A clone with its own name has the same key, but another address.
+    fn replaces(&self, record: &Record) -> bool {
+        record.key == self.key
+            && !record.forgotten
+            && record.node.name != self.name
+            && record.session < self.session
+            && self.endpoints.contains(&record.address.ip())
+    }
+}
+
+impl Machine {
+    /// Moves the grants of a node's former name to its current one, and removes the former name from the cluster.
+    pub(super) fn follow_rename(&mut self, successor: Successor<'_>, now: Time) {
+        let current = self.known_record(successor.name);
+        if current.is_some_and(|current| !current.forgotten && current.key == successor.key) {
+            return;
+        }
+        let former = self
+            .records
+            .others()
+            .chain(self.restored.values())
+            .find(|record| successor.replaces(record))
+            .map(|record| record.node.name.clone());
+        if let Some(former) = former {
+            if self.elector.rename(&former, successor.name, successor.key) {
+                self.store(now);
+            }
+            self.forget(&former, now);
+        }
+    }
+
+    /// Whether the record describes this node under a former name.
+    pub(super) fn is_former_self(&self, record: &Record) -> bool {
+        Successor::of(self.records.own()).replaces(record)
+    }
+}
+
+impl PersistentState {
+    /// The name of the process that wrote the state, if it differs.
+    pub(super) fn former_name(&self, settings: &Settings) -> Option<&str> {
+        self.name.as_deref().filter(|name| *name != settings.name)
+    }
+
+    /// Whether the process that wrote the state had an address that this host lacks.
+    pub(super) fn has_moved(&self, settings: &Settings) -> bool {
+        self.address
+            .is_some_and(|address| !settings.endpoints.contains(&address.ip()))
+    }
+}

@@ -1,0 +1,60 @@
+//! Stores the name and the addresses of this node whenever it may use its CIDRs, and keeps a clone from using an entry of `nodes_file`.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use super::source::{Inputs, Membership, OwnNode, publish_problem};
+use crate::config::{Config, MembershipKind};
+use crate::core::{State, state_files};
+use crate::model::Problem;
+use crate::system::identity::{Identity, listed_original};
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Waits while `nodes_file` lists this node at an address that it had and has no more. The BGP announcements and WireGuard handshakes of
+/// a clone would divert the traffic of the original.
+pub(super) async fn wait_for_listed_address(Inputs { config, out, .. }: &Inputs) {
+    let name = &config.node_name;
+    while let Some(address) = listed_original(&config.state_dir, name, &config.nodes_file) {
+        let cause = format!(
+            "this host has the state of the node at {address}, but not that address: it is a clone with the same name, or its address has changed"
+        );
+        let remedy = format!(
+            "give a clone its own name and its own entry in {}; otherwise correct the entry, or remove {} if a router translates the address",
+            config.nodes_file.display(),
+            Identity::path(&config.state_dir).display()
+        );
+        publish_problem(out, Problem::new(name, cause).with_remedy(remedy));
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+pub(super) async fn record(config: Config, state: State) -> Infallible {
+    // There, kubelet determines the name.
+    if config.membership == MembershipKind::Kubernetes {
+        return std::future::pending().await;
+    }
+    let mut membership = state.watch::<Membership>();
+    let mut endpoints = state.shared::<OwnNode>().endpoints.subscribe();
+    let mut stored = Identity::load(&config.state_dir);
+    loop {
+        let current = Identity {
+            name: config.node_name.clone(),
+            endpoints: endpoints.borrow_and_update().clone(),
+        };
+        let is_member = membership.borrow_and_update().may_assign_addresses;
+        if is_member && !current.endpoints.is_empty() && stored.as_ref() != Some(&current) {
+            let path = Identity::path(&config.state_dir);
+            let bytes = serde_json::to_vec(&current).unwrap_or_default();
+            if let Err(error) = state_files::write(path.clone(), bytes).await {
+                tracing::warn!(file = %path.display(), %error, "cannot store the node's name");
+            }
+            stored = Some(current);
+        }
+        tokio::select! {
+            Ok(()) = membership.changed() => {}
+            Ok(()) = endpoints.changed() => {}
+            else => return std::future::pending().await,
+        }
+    }
+}

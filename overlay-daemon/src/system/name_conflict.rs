@@ -1,0 +1,22 @@
+//! What a node is told that cannot join because another one has its name.
+
+use std::fmt::Display;
+
+use crate::model::Problem;
+
+/// The node has a copy of the state of the one at `original`.
+pub fn clone_of(name: &str, original: impl Display) -> Problem {
+    let cause = format!(
+        "this host is a clone of the node at {original}, which has the same name and still runs"
+    );
+    Problem::new(name, cause).with_remedy(
+        "give this host its own \"node_name\" (or host name, if the key is not set) and run `systemctl restart heddle`; if it replaces that node, stop that one instead, then restart",
+    )
+}
+
+/// The node at `other` has the name, and nothing else is known about it.
+pub fn duplicate(name: &str, other: impl Display) -> Problem {
+    Problem::new(name, format!("another node at {other} has the same name")).with_remedy(
+        "give this host its own \"node_name\" and restart the daemon; on a clone: `systemctl stop heddle; heddle cleanup`, change the name, `systemctl start heddle`",
+    )
+}
