@@ -15,6 +15,7 @@ mod host;
 mod kernel;
 mod leases;
 mod managers;
+mod masquerade;
 mod paths;
 mod pods;
 mod problem;
@@ -48,6 +49,11 @@ const CHECKS: &[Check] = &[
     ("host", host::check, "no conflicting routes or addresses"),
     ("sysctls", sysctls::check, "all values are correct"),
     ("forwarding", forwarding::check, "no FORWARD chain drops"),
+    (
+        "masquerade",
+        masquerade::check,
+        "no exemption is overridden",
+    ),
     ("conflist", conflist::check, "the runtime uses Heddle"),
     ("pods", pods::check, "all pods have an address and a route"),
     (
@@ -60,6 +66,7 @@ const CHECKS: &[Check] = &[
     ("drops", drops::check, "no packets dropped in the last 10 s"),
     ("daemon", daemon::check, "running and ready"),
     ("ports", daemon::ports, "no other process holds our ports"),
+    ("addresses", daemon::addresses, "as the cluster expects"),
     ("keys", daemon::keys, "all nodes use the same gossip keys"),
     (
         "gossip",

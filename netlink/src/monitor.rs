@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use netlink_packet_core::NLM_F_REPLACE;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
+use crate::attributes;
 use crate::error::{Error, Result};
 use crate::link::message::{RTM_DELLINK, RTM_NEWLINK, RTM_SETLINK};
 use crate::route::read::output_link;
@@ -13,10 +14,14 @@ use crate::socket::{Incoming, Socket};
 
 /// Multicast groups of include/uapi/linux/rtnetlink.h: links, neighbours, addresses and routes of both families, nexthops.
 const GROUPS: [u32; 7] = [1, 3, 5, 7, 9, 11, 32];
+/// `RTNLGRP_IPV4_IFADDR`, `RTNLGRP_IPV6_IFADDR`.
+const ADDRESSES: [u32; 2] = [5, 9];
 /// `RTNLGRP_LINK`.
 const LINKS: [u32; 1] = [1];
 /// `RTNLGRP_LINK`, `RTNLGRP_TC`.
 const LINKS_AND_QDISCS: [u32; 2] = [1, 4];
+/// `RTNLGRP_IPV4_NETCONF`, `RTNLGRP_IPV6_NETCONF`.
+const SETTINGS: [u32; 2] = [24, 25];
 
 /// The changed object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +41,8 @@ pub enum Event {
     },
     /// A nexthop with this protocol number.
     Nexthop(u8),
+    /// Forwarding was disabled for a link or for all links, or a link was created without it.
+    ForwardingOff,
     /// The receive buffer was full and events were lost: read everything again.
     Overrun,
 }
@@ -56,6 +63,22 @@ impl Monitor {
     /// If no socket can be opened.
     pub fn route() -> Result<Self> {
         Self::route_groups(&GROUPS, any_event)
+    }
+
+    /// As [`Monitor::route`], and to [`Event::ForwardingOff`].
+    ///
+    /// # Errors
+    /// If no socket can be opened.
+    pub fn route_and_forwarding() -> Result<Self> {
+        Self::route_groups(&[&GROUPS[..], &SETTINGS].concat(), any_event)
+    }
+
+    /// Subscribes to addresses in the network namespace of the calling thread.
+    ///
+    /// # Errors
+    /// If no socket can be opened.
+    pub fn addresses() -> Result<Self> {
+        Self::route_groups(&ADDRESSES, any_event)
     }
 
     /// Subscribes to links in the network namespace of the calling thread.
@@ -149,10 +172,23 @@ fn any_event(message: &Incoming) -> Option<Event> {
         }
         // struct ndmsg
         28..=30 => link_index(message).map(Event::Neighbour),
+        // struct netconfmsg
+        80 => is_forwarding_off(payload.get(4..)?).then_some(Event::ForwardingOff),
         // struct nhmsg: the third byte is the protocol
         104..=106 => payload.get(2).copied().map(Event::Nexthop),
         _ => link_event(message),
     }
+}
+
+fn is_forwarding_off(settings: &[u8]) -> bool {
+    /// `NETCONFA_FORWARDING`, include/uapi/linux/netconf.h.
+    const FORWARDING: u16 = 2;
+    let mut is_off = false;
+    let parsed = attributes::each("settings of a link", settings, &mut |kind, value| {
+        is_off |= kind == FORWARDING && value == [0; 4];
+        Ok(())
+    });
+    parsed.is_ok() && is_off
 }
 
 fn link_index(message: &Incoming) -> Option<u32> {

@@ -7,9 +7,11 @@
 //! - `nftables`, `legacy`, `extension`: the kernel's rules as the `steps` that both have in common
 //! - `passage`, `bits`: what is known about the packets
 //! - `evaluate`: follows a chain with this knowledge
+//! - `exemptions`: the rules that exempt packets from source NAT
 
 mod bits;
 mod evaluate;
+mod exemptions;
 mod extension;
 pub(crate) mod legacy;
 pub(crate) mod nftables;
@@ -21,6 +23,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use self::evaluate::Evaluation;
+pub use self::exemptions::{Exemption, nat_exemptions};
 use self::legacy::LegacyTable;
 use self::passage::BaseChain;
 pub use self::passage::{Interface, Passage};
@@ -104,7 +107,7 @@ impl Ruleset {
     /// # Errors
     /// The kernel's error.
     pub fn read_legacy(&mut self) -> Result<bool> {
-        let tables = legacy::tables()?;
+        let tables = legacy::tables(|name| name != "nat")?;
         let has_changed = tables != self.legacy;
         self.legacy = tables;
         Ok(has_changed)

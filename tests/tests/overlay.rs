@@ -13,6 +13,7 @@ mod events;
 mod forward;
 mod gossip;
 pub mod guards;
+mod identity;
 mod monitoring;
 mod netem;
 pub mod observability;
@@ -93,10 +94,16 @@ pub fn cases() -> Vec<Case> {
         gossip::nodes_find_each_other,
         gossip::node_with_another_key_is_ignored,
         gossip::claim_survives_an_outage_of_the_elector,
+        gossip::missing_elector_is_a_warning,
+        gossip::electors_change_in_single_steps,
         gossip::unreachable_node_is_removed,
         gossip::peers_that_answer_probes_are_kept_without_gossip,
         gossip::exhausted_cluster_cidr_is_reported,
         gossip::unresolvable_and_duplicate_names_are_reported,
+        identity::node_keeps_its_name_when_the_host_name_changes,
+        identity::renamed_node_keeps_its_cidrs_and_its_pods,
+        identity::clone_takes_nothing_and_joins_with_its_own_name,
+        identity::clone_does_not_use_the_entry_of_the_original,
         netem::gossip_works_on_an_unreliable_underlay: [Need::Qdisc("netem")],
         netem::probes_measure_delay_and_loss: [Need::Qdisc("netem")],
         diagnosis::first_problem_is_the_injected_fault: [Need::BridgeNetfilter],
@@ -104,6 +111,9 @@ pub fn cases() -> Vec<Case> {
         diagnosis::gossip_faults_are_reported_first,
         doctor::fix_applies_only_safe_remedies,
         doctor::faults_outside_of_the_node_are_reported,
+        doctor::host_settings::forwarding_of_one_interface_is_repaired_or_named,
+        doctor::host_settings::nat_exemptions_of_iptables_nft_are_named: [Need::Program("iptables-nft")],
+        doctor::host_settings::nat_exemptions_of_iptables_legacy_are_named: [Need::Program("iptables-legacy")],
         doctor::gc_removes_remains_of_deleted_pods,
         doctor::gc_keeps_running_pods,
         doctor::source_validation_is_shown,

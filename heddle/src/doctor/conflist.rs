@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::Path;
 
+use cni::files;
 use overlay_daemon::cni::conflist::Conflist;
 use serde_json::Value;
 
@@ -19,11 +20,14 @@ const MULTUS: [&str; 2] = ["multus", "multus-shim"];
 pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     let directory = &context.config.cni_conf_dir;
     let own = Conflist::new(context.config).path();
-    let files = fs::read_dir(directory).into_iter().flatten().flatten();
-    let first = files
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let first = entries
         .map(|entry| entry.path())
         .filter(|path| has_extension(path))
         .min();
+    if let Some(problem) = first.as_deref().and_then(byte_order_mark) {
+        return Some(vec![problem]);
+    }
     let problem = match first {
         Some(first) if first == own => return Some(Vec::new()),
         None => Problem::error(
@@ -61,9 +65,18 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     Some(vec![problem])
 }
 
+fn byte_order_mark(path: &Path) -> Option<Problem> {
+    files::reject_byte_order_mark(&files::read(path).ok()?).err()?;
+    Some(Problem::error(
+        path.display().to_string(),
+        "it begins with a byte order mark, so the runtime cannot parse it",
+        format!(r"sed -i '1s/^\xef\xbb\xbf//' {}", path.display()),
+    ))
+}
+
 /// The content of a network configuration, or `null` if it is malformed.
 fn read(path: &Path) -> Value {
-    let text = fs::read(path).unwrap_or_default();
+    let text = files::read(path).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
 }
 

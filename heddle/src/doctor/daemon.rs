@@ -57,6 +57,11 @@ pub fn ports(context: &mut Context) -> Option<Vec<Problem>> {
     warnings(context, SUBJECT, About::Ports)
 }
 
+/// The node has the addresses and ranges that the cluster expects.
+pub fn addresses(context: &mut Context) -> Option<Vec<Problem>> {
+    warnings(context, SUBJECT, About::Addresses).filter(|problems| !problems.is_empty())
+}
+
 /// The warnings of one kind, if the membership source is one that reports them.
 fn source_warnings(
     context: &Context,

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use cni::files;
 use overlay_daemon::model::names::{DEVICE, DEVICES};
 
 use super::context::Context;
@@ -94,7 +95,7 @@ fn udev(context: &Context) -> Option<Problem> {
     })?;
     let policy = LINK_FILES.iter().find_map(|directory| {
         let file = Path::new(directory).join("99-default.link");
-        let text = fs::read_to_string(&file).ok()?;
+        let text = files::read_text(&file).ok()?;
         text.lines()
             .any(|line| line.starts_with("MACAddressPolicy=persistent"))
             .then_some(file)
@@ -133,6 +134,6 @@ fn any_line(main: &str, directories: &[&str], matches: impl Fn(&str) -> bool) ->
     let files = entries.flatten().flatten().map(|entry| entry.path());
     files
         .chain([main.into()])
-        .filter_map(|file| fs::read_to_string(file).ok())
+        .filter_map(|file| files::read_text(file.as_ref()).ok())
         .any(|text| text.lines().map(str::trim).any(&matches))
 }

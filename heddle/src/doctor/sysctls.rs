@@ -1,7 +1,11 @@
 //! Kernel settings that make the kernel drop pod traffic without an error.
 
+use std::net::{IpAddr, Ipv4Addr};
+
+use ipnetwork::IpNetwork;
 use netlink::nft::{Family, Table};
-use overlay_daemon::model::names::DEVICES;
+use overlay_daemon::model::names::{DEVICES, TUNNELS};
+use overlay_daemon::system::forwarding::{disabled_by, global_key};
 
 use super::context::Context;
 use super::problem::Problem;
@@ -15,25 +19,34 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     Some(problems)
 }
 
+/// One problem for each sysctl that keeps an interface of the pods' paths from forwarding.
 fn forwarding(context: &Context) -> Vec<Problem> {
-    let status = context.status.as_ref();
-    let has_ipv6 = status.is_ok_and(|status| {
-        let mut cidrs = status.pod_cidrs.iter();
-        cidrs.any(ipnetwork::IpNetwork::is_ipv6)
-    });
-    let families = [
-        ("net/ipv4/ip_forward", "IPv4", true),
-        ("net/ipv6/conf/all/forwarding", "IPv6", has_ipv6),
-    ];
-    families
+    let config = context.config;
+    let own_cidrs = context.status.iter().flat_map(|status| &status.pod_cidrs);
+    let ipv6 = own_cidrs.map(IpNetwork::ip).find(IpAddr::is_ipv6);
+    let named = context.uplink.iter().chain([&config.bridge]);
+    let named = named.chain(&config.previous_devices).map(String::as_str);
+    let interfaces: Vec<&str> = named.chain(DEVICES).chain(TUNNELS).collect();
+    let mut problems = Vec::new();
+    for address in [IpAddr::from(Ipv4Addr::UNSPECIFIED)]
         .into_iter()
-        .filter(|(key, _, is_needed)| *is_needed && context.sysctl(key).as_deref() == Some("0"))
-        .map(|(key, family, _)| {
-            let cause =
-                format!("the value is 0, so the node does not forward {family} packets of pods");
-            Problem::sysctl(key, &cause, "1")
-        })
-        .collect()
+        .chain(ipv6)
+    {
+        let family = if address.is_ipv4() { "IPv4" } else { "IPv6" };
+        for interface in &interfaces {
+            let Some(key) = disabled_by(&config.sysctl_dir, address, interface) else {
+                continue;
+            };
+            let cause = format!("the value is 0, so the node does not forward {family} packets");
+            problems.push(if key == global_key(address) {
+                Problem::sysctl(&key, &format!("{cause} of pods"), "1")
+            } else {
+                Problem::sysctl(&key, &format!("{cause} that arrive on {interface}"), "1")
+            });
+        }
+    }
+    problems.dedup();
+    problems
 }
 
 /// The kernel uses the maximum of the interface's value and that of `all` (Documentation/networking/ip-sysctl.rst); 1 is strict.

@@ -20,7 +20,7 @@ pub fn save(iptables: &str, backend: &str) -> Result<String, Error> {
 }
 
 #[allow(clippy::disallowed_methods, reason = "no pod waits for a diagnosis")]
-pub fn output(command: &str) -> Result<String, Error> {
+fn output(command: &str) -> Result<String, Error> {
     let mut words = command.split(' ');
     let program = words.next().unwrap_or_default();
     let output = Command::new(program).args(words).output();

@@ -4,13 +4,14 @@ use std::net::IpAddr;
 
 use netlink::nft::FirstPacket;
 use netlink::{Route, RouteFilter, nft};
-use overlay_daemon::diagnostics::path_query::lookup::forwarding_key;
 use overlay_daemon::model::names::PROTOCOL;
+use overlay_daemon::system::forwarding::{disabled_by, global_key};
 
 use super::reject_route;
 use super::result::Hop;
 use super::tracer::{REPAIRED_BY_DAEMON, Step, Tracer};
 use super::underlay::Egress;
+use crate::doctor::Sysctl;
 use crate::packet_filter;
 
 /// Where the node's route leads.
@@ -95,6 +96,9 @@ impl Tracer<'_> {
             self.interface("node", &dev, "leads to the pods of this node")?;
             return Step::Continue(NextStep::LocalPod);
         }
+        if self.input.is_some() {
+            self.require_forwarding(dst, &dev.name, "responses")?;
+        }
         Step::Continue(NextStep::Underlay(Box::new(Egress {
             dst,
             dev,
@@ -104,16 +108,27 @@ impl Tracer<'_> {
     }
 
     fn forwarding(&mut self, dst: IpAddr) -> Step {
-        let key = forwarding_key(dst);
-        let hop = Hop::new("node", format!("sysctl {key}"), "the node forwards");
-        self.pass(match self.sysctl(key).as_deref() {
-            Some("0") => hop.lost(
-                "the node does not forward",
-                format!("sysctl -w {}=1", key.replace('/', ".")),
-            ),
-            _ => hop,
-        })?;
+        if let Some(input) = self.input.clone() {
+            self.require_forwarding(dst, &input, "packets")?;
+        }
+        let key = global_key(dst);
+        self.pass(Hop::new(
+            "node",
+            format!("sysctl {key}"),
+            "the node forwards",
+        ))?;
         self.forward_filters(dst)
+    }
+
+    /// Ends the trace unless the node forwards `what` arrives on the interface.
+    fn require_forwarding(&mut self, dst: IpAddr, interface: &str, what: &str) -> Step {
+        let Some(key) = disabled_by(&self.config.sysctl_dir, dst, interface) else {
+            return Step::Continue(());
+        };
+        self.pass(Hop::new("node", format!("sysctl {key}"), "").lost(
+            format!("the node does not forward {what} that arrive on {interface}"),
+            format!("sysctl -w {}", Sysctl { key, value: "1" }),
+        ))
     }
 
     /// The guards, and the filters of other programs for forwarded packets.

@@ -4,12 +4,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use overlay_daemon::diagnostics::path_query::client::{self, AddressPair, QueryResult};
-use overlay_daemon::diagnostics::path_query::lookup::forwarding_key;
 use overlay_daemon::diagnostics::path_query::{
     InterfaceState, PathQuery, PathReply, PodState, RouteTarget,
 };
 use overlay_daemon::model::names::{DEVICES, TUNNELS};
 use overlay_daemon::status::{Peer, PeerState};
+use overlay_daemon::system::forwarding::global_key;
 
 use super::result::Hop;
 use super::tracer::{Step, Tracer};
@@ -126,13 +126,13 @@ impl Tracer<'_> {
                 show_route,
             ))?,
         }
-        let key = forwarding_key(dst);
+        let key = global_key(dst);
         let hop = Hop::new(name, format!("sysctl {key}"), "the node forwards");
         self.pass(match reply.forwards {
             true => hop,
             false => hop.lost(
-                format!("{name} does not forward"),
-                format!("sysctl -w {}=1 on {name}", key.replace('/', ".")),
+                format!("{name} does not forward: forwarding is off for the node, or for an interface of this path"),
+                format!("heddle doctor on {name} shows the sysctl, and --fix sets it"),
             ),
         })?;
         if reply.is_forward_dropped {

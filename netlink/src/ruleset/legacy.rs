@@ -83,12 +83,12 @@ pub(crate) const LAYOUTS: [Layout; 2] = [
     },
 ];
 
-/// The tables that exist, except `nat`. A request for any other table would create it.
-pub(super) fn tables() -> Result<Vec<LegacyTable>> {
+/// The wanted tables that exist. A request for any other table would create it.
+pub(super) fn tables(is_wanted: impl Fn(&str) -> bool) -> Result<Vec<LegacyTable>> {
     let mut tables = Vec::new();
     for layout in &LAYOUTS {
         let names = fs::read_to_string(layout.names_file).unwrap_or_default();
-        for name in names.lines().filter(|name| *name != "nat") {
+        for name in names.lines().filter(|name| is_wanted(name)) {
             let failed = |errno: Errno| {
                 Error::io(format!("read the table {name} of {}", layout.program))(errno.into())
             };

@@ -20,6 +20,7 @@ use ipnetwork::IpNetwork;
 use netlink::nft::{Chain, Element, Expr, Handle, Hook, Key, Set, Transaction, Type};
 
 use self::limits::RateLimits;
+pub use self::masquerade::excluded_destinations;
 use self::rules::Rules;
 use crate::config::{Config, Encryption};
 use crate::model::names::{DIRECT_TEST_MAGIC, TABLE};
@@ -81,11 +82,6 @@ impl Firewall {
     /// The table without peers.
     pub fn new(own: &Node, underlay: &Underlay, config: &Config) -> Self {
         let ports = overlay_ports::guarded_ports(config).into_iter();
-        let exclude = config
-            .cluster_cidrs
-            .iter()
-            .chain(&config.masquerade_exclude)
-            .copied();
         let mut firewall = Self {
             pod_cidrs: own.pod_cidrs.clone(),
             sources: if config.masquerade {
@@ -93,7 +89,7 @@ impl Firewall {
             } else {
                 Vec::new()
             },
-            exclude: exclude.chain(masquerade::on_link_destinations()).collect(),
+            exclude: excluded_destinations(config).collect(),
             cluster_cidrs: config.cluster_cidrs.clone(),
             vxlan_port: config.vxlan_port,
             local_vxlan_port: underlay.vxlan_port,

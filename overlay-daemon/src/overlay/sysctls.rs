@@ -15,12 +15,18 @@ use super::underlay::Underlay;
 use crate::config::Config;
 use crate::model::Problem;
 use crate::model::names::{DEVICE, DEVICES, TUNNEL, TUNNELS};
+use crate::system::forwarding;
 
 /// Enables forwarding and the settings that it requires. Returns the sysctls that could not be set.
 pub fn configure(underlay: &Underlay, config: &Config) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut ensure = |key: &str, value: &str| problems.extend(ensure(config, key, value).err());
     ensure("net/ipv4/ip_forward", "1");
+    // Network managers and `conf/default` can disable it for single interfaces.
+    let named = [&underlay.name, &config.bridge].map(String::as_str);
+    for interface in named.into_iter().chain(DEVICES).chain(TUNNELS) {
+        ensure(&forwarding::ipv4_key(interface), "1");
+    }
     // With forwarding enabled, `accept_ra` = 1 ignores router advertisements, so that the default route would expire
     // (Documentation/networking/ip-sysctl.rst).
     let accept_ra = format!("net/ipv6/conf/{}/accept_ra", underlay.name);

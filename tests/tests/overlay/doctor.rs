@@ -1,4 +1,6 @@
 //! `heddle doctor --fix`, faults of other nodes, and `heddle gc`.
+pub mod host_settings;
+
 use std::fs;
 
 use anyhow::{Context, ensure};

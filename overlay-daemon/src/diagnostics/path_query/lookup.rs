@@ -12,6 +12,7 @@ use crate::config::Config;
 use crate::diagnostics::packet_filter::{TCP, refusing_chains};
 use crate::model::names::{DEVICES, PROTOCOL, TUNNELS};
 use crate::overlay::Report;
+use crate::system::forwarding;
 use crate::system::leases::leases;
 
 /// How this node would forward the packet. `None` if the kernel cannot be queried.
@@ -29,7 +30,7 @@ pub fn lookup(config: &Config, report: &Report, query: &PathQuery) -> Option<Pat
     Some(PathReply {
         passes_rp_filter: passes_rp_filter(config, report, &mut handle, query),
         route,
-        forwards: is_forwarding_enabled(config, query.dst),
+        forwards: is_forwarding_enabled(config, report, &mut handle, query),
         is_forward_dropped: is_forward_dropped(config, &mut handle, query),
         bridge: bridge.as_ref().map(interface_state),
         pod: pod_state(&mut handle, &config.network, query.dst),
@@ -75,17 +76,28 @@ fn passes_rp_filter(
         })
 }
 
-fn is_forwarding_enabled(config: &Config, dst: IpAddr) -> bool {
-    let value = Tree::new(&config.sysctl_dir).get(forwarding_key(dst));
-    value.map_or(true, |value| value != "0")
+/// Whether the packet and its response are forwarded.
+fn is_forwarding_enabled(
+    config: &Config,
+    report: &Report,
+    handle: &mut Handle,
+    query: &PathQuery,
+) -> bool {
+    let input = if query.is_vxlan {
+        interface_to(handle, query.src)
+    } else {
+        report
+            .underlay
+            .as_ref()
+            .map(|underlay| underlay.name.clone())
+    };
+    let mut interfaces = input.iter().chain([&config.bridge]);
+    interfaces.all(|name| forwarding::disabled_by(&config.sysctl_dir, query.dst, name).is_none())
 }
 
-/// The sysctl that enables forwarding for the address family of `dst`.
-pub fn forwarding_key(dst: IpAddr) -> &'static str {
-    match dst {
-        IpAddr::V4(_) => "net/ipv4/ip_forward",
-        IpAddr::V6(_) => "net/ipv6/conf/all/forwarding",
-    }
+fn interface_to(handle: &mut Handle, address: IpAddr) -> Option<String> {
+    let route = handle.route_to(address).ok()??;
+    Some(handle.link_by_index(route.dev).ok()??.name)
 }
 
 fn has_return_route(report: &Report, handle: &mut Handle, src: IpAddr) -> bool {
@@ -104,12 +116,10 @@ fn has_return_route(report: &Report, handle: &mut Handle, src: IpAddr) -> bool {
 }
 
 fn is_forward_dropped(config: &Config, handle: &mut Handle, query: &PathQuery) -> bool {
-    let route = handle.route_to(query.src).ok().flatten();
-    let input = route.and_then(|route| handle.link_by_index(route.dev).ok().flatten());
     let packet = FirstPacket {
         source: query.src,
         destination: query.dst,
-        input: input.map(|link| link.name),
+        input: interface_to(handle, query.src),
         output: Some(config.bridge.clone()),
         protocol: TCP,
         port: None,

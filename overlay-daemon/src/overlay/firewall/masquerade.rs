@@ -5,6 +5,7 @@ use netlink::nft::{Expr, Hook, Op};
 
 use super::Firewall;
 use super::rules::Rules;
+use crate::config::Config;
 use crate::model::names::{DEVICE, TUNNEL};
 
 const SOURCE_NAT: &str = "source-nat";
@@ -14,8 +15,14 @@ pub(super) const CHAINS: [(&str, Option<Hook>); 1] = [(SOURCE_NAT, Some(Hook::SN
 /// other pods of the bridge.
 const ON_LINK: [&str; 4] = ["224.0.0.0/4", "255.255.255.255", "ff00::/8", "fe80::/10"];
 
-pub(super) fn on_link_destinations() -> impl Iterator<Item = IpNetwork> {
-    ON_LINK.into_iter().filter_map(|text| text.parse().ok())
+/// The destinations to which packets of pods keep their source address.
+pub fn excluded_destinations(config: &Config) -> impl Iterator<Item = IpNetwork> {
+    let configured = config
+        .cluster_cidrs
+        .iter()
+        .chain(&config.masquerade_exclude);
+    let on_link = ON_LINK.into_iter().filter_map(|text| text.parse().ok());
+    configured.copied().chain(on_link)
 }
 
 impl Firewall {

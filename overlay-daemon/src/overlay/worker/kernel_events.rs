@@ -1,4 +1,4 @@
-//! Decides which events about links, addresses, neighbours and routes require a resync.
+//! Decides which events about links, addresses, neighbours, routes and forwarding require a resync.
 //!
 //! The reconciler's own writes cause events too. A resync after each of them would read thousands of objects for one changed peer, and
 //! delay the next change. Events of FDB entries do not name their sender, so own events are counted: the kernel queues them before it
@@ -33,7 +33,7 @@ pub(super) struct KernelEvents {
 impl KernelEvents {
     pub fn new(config: &Config) -> netlink::Result<Self> {
         Ok(Self {
-            monitor: Monitor::route()?,
+            monitor: Monitor::route_and_forwarding()?,
             follows_all_routes: !config.previous_devices.is_empty(),
             expected: Vec::new(),
         })
@@ -97,7 +97,7 @@ impl Links {
             }
             Event::Neighbour(index) => self.vxlan.contains(&Some(index)),
             Event::Nexthop(protocol) => protocol == PROTOCOL,
-            Event::Route { .. } | Event::Overrun => true,
+            Event::Route { .. } | Event::ForwardingOff | Event::Overrun => true,
         }
     }
 }

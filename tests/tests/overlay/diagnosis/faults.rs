@@ -64,7 +64,7 @@ pub const FAULTS: [Fault; 37] = [
     ),
     fault(
         "forwarding is off",
-        RepairingNode,
+        StoppedNode,
         Doctor,
         [
             "sysctl -qw net.ipv4.ip_forward=0",
