@@ -20,7 +20,8 @@
 //!
 //! A session outlives a restart of the process, because a peer does not distinguish a session that ends from a lost path: BIRD 2.0 and FRR 8.4
 //! then remove the routes that they keep for a graceful restart. [`BfdSession::suspend`] announces a long interval, and the next process
-//! continues the session if the peer still uses its discriminator.
+//! continues the session with the discriminator in the peer's packets, also after a reboot. For the same reason, a session that is no longer
+//! wanted is [retained](BfdSession::retained) until the peer ends it.
 
 mod packet;
 
@@ -36,14 +37,17 @@ pub use self::packet::LENGTH;
 
 /// After this number of lost packets the path is lost.
 pub const MULTIPLIER: u8 = 3;
-/// How long a new process waits for packets of a peer that still has the session of the previous one.
-const RESUME_DELAY: Duration = Duration::from_secs(2);
+/// How much longer than its interval a new process waits for packets of a peer that still has the session of the previous one.
+const RESUME_DELAY: Duration = Duration::from_secs(5);
+/// The detection time of a retained session, in both directions: the largest multiplier at the idle interval.
+const RETAINED_DETECTION_TIME: Duration = Duration::from_secs(u8::MAX as u64);
 /// The minimum interval between packets until the session is up (section 6.8.3).
 const MIN_IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reasons for the state `Down` (section 4.1).
 const DETECTION_TIME_EXPIRED: u8 = 1;
 const PEER_SIGNALED_DOWN: u8 = 3;
+const ADMINISTRATIVELY_DOWN: u8 = 7;
 
 /// The state of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -92,8 +96,10 @@ pub struct BfdSession {
     diagnostic: u8,
     /// The last packet of the peer, until the detection time has passed.
     peer: Option<Packet>,
-    /// Whether the session can be that of a previous process.
+    /// Whether no packet has arrived yet, so that the peer can have the session of a previous process.
     is_new: bool,
+    /// See [`Self::retained`].
+    is_retained: bool,
     /// Whether the peer has to confirm a changed interval.
     is_polling: bool,
     send_at: Option<Instant>,
@@ -103,8 +109,7 @@ pub struct BfdSession {
 }
 
 impl BfdSession {
-    /// `discriminator` identifies the session. It is the same after a restart of the process, another one after a restart of the host, and
-    /// other hosts cannot guess it.
+    /// `discriminator` identifies the session unless the peer knows another one. Other hosts must not be able to guess it.
     pub fn new(interval: Duration, discriminator: NonZeroU32, now: Instant) -> Self {
         Self {
             interval,
@@ -113,11 +118,27 @@ impl BfdSession {
             diagnostic: 0,
             peer: None,
             is_new: true,
+            is_retained: false,
             is_polling: false,
-            send_at: Some(now + RESUME_DELAY),
+            send_at: Some(now + interval + RESUME_DELAY),
             lost_at: None,
             random: discriminator.get(),
         }
+    }
+
+    /// A session that only continues the one of a previous process, and detects nothing that BGP would not.
+    pub fn retained(discriminator: NonZeroU32, now: Instant) -> Self {
+        Self {
+            is_retained: true,
+            send_at: None,
+            lost_at: Some(now + RETAINED_DETECTION_TIME),
+            ..Self::new(MIN_IDLE_INTERVAL, discriminator, now)
+        }
+    }
+
+    /// Whether this is a retained session that the peer no longer has.
+    pub fn has_ended(&self) -> bool {
+        self.is_retained && self.state != BfdState::Up && !(self.is_new && self.lost_at.is_some())
     }
 
     /// The state, with `AdminDown` if the peer has ended the session.
@@ -145,7 +166,6 @@ impl BfdSession {
         if !is_due(self.send_at) {
             return None;
         }
-        self.is_new = false;
         let interval = self.send_interval();
         self.send_at = interval.map(|interval| now + interval.mul_f32(self.next_jitter()));
         Some(self.packet(false).encode())
@@ -154,8 +174,13 @@ impl BfdSession {
     /// Processes a packet of the peer (section 6.8.6). Returns the reply that it requests.
     pub fn receive(&mut self, bytes: &[u8], now: Instant) -> Option<[u8; LENGTH]> {
         let packet = Packet::parse(bytes)?;
-        if ![0, self.discriminator.get()].contains(&packet.peer_discriminator) {
-            return None;
+        let is_new = std::mem::take(&mut self.is_new);
+        match NonZeroU32::new(packet.peer_discriminator) {
+            Some(known) if is_new && known != self.first_discriminator() => {
+                self.discriminator = known;
+            }
+            Some(known) if !is_new && known != self.discriminator => return None,
+            _ => {}
         }
         let previous = self.send_interval();
         self.is_polling &= !packet.is_final;
@@ -164,12 +189,20 @@ impl BfdSession {
         match (self.state, packet.state) {
             (Down, Down) => self.change(Init, 0, now),
             (Down, Init) | (Init, Init | Up) => self.change(Up, 0, now),
-            (Down, Up) if self.is_new => self.change(Up, 0, now),
+            (Down, Up) if is_new => {
+                self.change(Up, 0, now);
+                // The peer has the intervals of the previous process.
+                self.is_polling = true;
+            }
             (Init | Up, AdminDown) | (Up, Down) => self.change(Down, PEER_SIGNALED_DOWN, now),
             _ => {}
         }
-        let detection_time = self.interval.max(packet.min_send_interval);
-        self.lost_at = Some(now + detection_time * packet.multiplier.into());
+        let mut detection_time =
+            self.interval.max(packet.min_send_interval) * packet.multiplier.into();
+        if self.is_retained {
+            detection_time = detection_time.max(RETAINED_DETECTION_TIME);
+        }
+        self.lost_at = Some(now + detection_time);
         let interval = self.send_interval();
         // A changed state is sent at once, whatever the interval.
         let is_due = self.send_at.is_some_and(|planned| planned <= now);
@@ -180,14 +213,32 @@ impl BfdSession {
         packet.is_poll.then(|| self.packet(true).encode())
     }
 
-    /// The process ends. The returned packet lets the peer keep the session for this time.
-    pub fn suspend(&self, period: Duration) -> [u8; LENGTH] {
+    /// The process ends. The returned packet lets the peer keep the session for this time, and until the next process has received one of
+    /// its packets. `None` if the peer cannot consider the session up.
+    pub fn suspend(&self, period: Duration) -> Option<[u8; LENGTH]> {
         let packet = Packet {
             is_poll: true,
-            min_send_interval: self.interval.max(period / MULTIPLIER.into()),
+            multiplier: MULTIPLIER,
+            min_send_interval: self.interval + period / MULTIPLIER.into(),
+            min_receive_interval: self.interval.min(MIN_IDLE_INTERVAL),
+            ..self.packet(false)
+        };
+        (self.state >= BfdState::Init).then(|| packet.encode())
+    }
+
+    /// The host is shutting down. The returned packet ends the session (section 6.8.16).
+    pub fn shut_down(&self) -> [u8; LENGTH] {
+        let packet = Packet {
+            diagnostic: ADMINISTRATIVELY_DOWN,
+            state: BfdState::AdminDown,
             ..self.packet(false)
         };
         packet.encode()
+    }
+
+    /// The discriminator until the peer has been heard. BIRD ignores a packet with an unknown one instead of ending the session that it has.
+    fn first_discriminator(&self) -> NonZeroU32 {
+        NonZeroU32::new(!self.discriminator.get()).unwrap_or(NonZeroU32::MIN)
     }
 
     fn change(&mut self, state: BfdState, diagnostic: u8, now: Instant) {
@@ -232,8 +283,16 @@ impl BfdSession {
             is_poll: self.is_polling && !is_final,
             is_final,
             has_demand_mode: false,
-            multiplier: MULTIPLIER,
-            own_discriminator: self.discriminator.get(),
+            multiplier: if self.is_retained {
+                u8::MAX
+            } else {
+                MULTIPLIER
+            },
+            own_discriminator: if self.is_new {
+                self.first_discriminator().get()
+            } else {
+                self.discriminator.get()
+            },
             peer_discriminator: self.peer.map_or(0, |peer| peer.own_discriminator),
             min_send_interval: self.min_send_interval(),
             min_receive_interval: self.interval,

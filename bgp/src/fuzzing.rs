@@ -18,6 +18,8 @@ pub(crate) fn settings() -> Settings {
         hold_time: 90,
         restart_time: 120,
         is_passive: false,
+        has_extended_next_hop: false,
+        has_extended_parameters: false,
         local_preference: 100,
         med: None,
         communities: Vec::new(),

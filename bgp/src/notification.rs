@@ -27,7 +27,13 @@ impl Notification {
     pub(crate) const OPTIONAL_ATTRIBUTE: Self = Self::new(3, 9);
     pub(crate) const INVALID_NETWORK: Self = Self::new(3, 10);
     pub(crate) const HOLD_TIMER_EXPIRED: Self = Self::new(4, 0);
-    pub(crate) const PATH_DOWN: Self = Self::new(6, 10);
+    /// This host is shutting down (RFC 4486).
+    pub const SHUTDOWN: Self = Self::new(6, 2);
+    /// The peer was removed from the configuration.
+    pub const DECONFIGURED: Self = Self::new(6, 3);
+    /// The path to the peer is lost, according to BFD (RFC 9384).
+    pub const PATH_DOWN: Self = Self::new(6, 10);
+    pub(crate) const CONFIGURATION_CHANGED: Self = Self::new(6, 6);
 
     /// An error without details.
     pub(crate) const fn new(code: u8, subcode: u8) -> Self {

@@ -12,11 +12,17 @@ pub(crate) const AS_TRANS: u16 = 23456;
 const CAPABILITIES: u8 = 2;
 const MULTIPROTOCOL: u8 = 1;
 const ROUTE_REFRESH: u8 = 2;
+const EXTENDED_NEXT_HOP: u8 = 5;
 const GRACEFUL_RESTART: u8 = 64;
 const FOUR_OCTET_ASN: u8 = 65;
+/// In place of the type of the first optional parameter: all lengths have two bytes (RFC 9072, section 2).
+const EXTENDED_PARAMETERS: u8 = 255;
+/// An entry of the capability for extended next hops: unicast routes of IPv4, next hops of IPv6 (RFC 8950, section 4).
+const IPV4_VIA_IPV6: [u8; 6] = [0, 1, 0, SAFI_UNICAST, 0, 2];
 /// "Restart State" among the flags of graceful restart (RFC 4724, section 3).
 const HAS_RESTARTED: u16 = 0x8000;
-/// "Forwarding State" of an address family.
+/// "Forwarding State" of an address family. It is always set, because a session starts only when the kernel forwards packets. Without it,
+/// the peer would remove the routes that it has kept before it gets them again.
 const PRESERVES_FORWARDING: u8 = 0x80;
 /// The restart time has 12 bits.
 pub(crate) const MAX_RESTART_TIME: u16 = 0x0fff;
@@ -31,8 +37,10 @@ pub(crate) struct OwnOpen {
     pub restart_time: u16,
     /// Whether the connection was lost because this speaker has restarted.
     pub has_restarted: bool,
-    /// Whether packets were forwarded in the meantime.
-    pub preserves_forwarding: bool,
+    /// Whether the lengths of the optional parameters have two bytes (RFC 9072).
+    pub has_extended_parameters: bool,
+    /// Whether IPv4 routes can have IPv6 next hops.
+    pub has_extended_next_hop: bool,
 }
 
 /// What a peer has sent.
@@ -45,6 +53,10 @@ pub(crate) struct PeerOpen {
     pub families: Vec<Family>,
     /// Whether it knows AS numbers of 32 bits.
     pub has_four_octet_asn: bool,
+    /// Whether the lengths of the optional parameters have two bytes (RFC 9072).
+    pub has_extended_parameters: bool,
+    /// Whether it accepts IPv4 routes with IPv6 next hops.
+    pub has_extended_next_hop: bool,
 }
 
 impl OwnOpen {
@@ -56,14 +68,17 @@ impl OwnOpen {
             capabilities.extend(family.afi().to_be_bytes());
             capabilities.extend([0, SAFI_UNICAST]);
         }
+        if self.has_extended_next_hop {
+            capabilities.extend([EXTENDED_NEXT_HOP, IPV4_VIA_IPV6.len() as u8]);
+            capabilities.extend(IPV4_VIA_IPV6);
+        }
         let flags = if self.has_restarted { HAS_RESTARTED } else { 0 };
         let restart_time = self.restart_time.min(MAX_RESTART_TIME);
         capabilities.extend([GRACEFUL_RESTART, 2 + 4 * Family::ALL.len() as u8]);
         capabilities.extend((flags | restart_time).to_be_bytes());
         for family in Family::ALL {
-            let flags = u8::from(self.preserves_forwarding) * PRESERVES_FORWARDING;
             capabilities.extend(family.afi().to_be_bytes());
-            capabilities.extend([SAFI_UNICAST, flags]);
+            capabilities.extend([SAFI_UNICAST, PRESERVES_FORWARDING]);
         }
 
         let mut content = vec![VERSION];
@@ -72,7 +87,19 @@ impl OwnOpen {
         content.extend(self.hold_time.to_be_bytes());
         content.extend(self.router_id.octets());
         let length = capabilities.len() as u8;
-        content.extend([length + 2, CAPABILITIES, length]);
+        if self.has_extended_parameters {
+            content.extend([
+                u8::MAX,
+                EXTENDED_PARAMETERS,
+                0,
+                length + 3,
+                CAPABILITIES,
+                0,
+                length,
+            ]);
+        } else {
+            content.extend([length + 2, CAPABILITIES, length]);
+        }
         content.extend(capabilities);
         content
     }
@@ -93,12 +120,21 @@ impl PeerOpen {
             router_id: router_id.into(),
             families: Vec::new(),
             has_four_octet_asn: false,
+            has_extended_parameters: false,
+            has_extended_next_hop: false,
         };
-        let parameters = reader.take_with_length().filter(|_| reader.is_empty());
+        let take = if let [1..=u8::MAX, EXTENDED_PARAMETERS, rest @ ..] = reader.0 {
+            reader = Reader(rest);
+            open.has_extended_parameters = true;
+            Reader::take_with_long_length
+        } else {
+            Reader::take_with_length
+        };
+        let parameters = take(&mut reader).filter(|_| reader.is_empty());
         let mut parameters = Reader(parameters.ok_or(Notification::MALFORMED_OPEN)?);
         let mut has_multiprotocol = false;
         while let Some(kind) = parameters.u8() {
-            let value = parameters.take_with_length();
+            let value = take(&mut parameters);
             let mut capabilities = Reader(value.ok_or(Notification::MALFORMED_OPEN)?);
             if kind != CAPABILITIES {
                 return Err(Notification::UNSUPPORTED_PARAMETER);
@@ -124,6 +160,10 @@ impl PeerOpen {
             MULTIPROTOCOL => {
                 let (afi, _, safi) = (value.u16()?, value.u8()?, value.u8()?);
                 self.families.extend(Family::from_ids(afi, safi));
+            }
+            EXTENDED_NEXT_HOP => {
+                let mut entries = value.0.chunks(IPV4_VIA_IPV6.len());
+                self.has_extended_next_hop |= entries.any(|entry| entry == IPV4_VIA_IPV6);
             }
             FOUR_OCTET_ASN => {
                 self.asn = value.u32()?;

@@ -23,6 +23,8 @@
 //!
 //! In contrast to the RFC, there is only one connection at a time, so that connections cannot collide: a speaker either connects, or waits
 //! for the peer to do so. A new connection of the peer replaces the current one, because the peer has restarted (RFC 4724, section 5).
+//!
+//! While the peer keeps the routes of a lost connection, a passive speaker connects too: FRR does not connect during that time.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -49,6 +51,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(8);
 /// The time until the first routes are sent. FRR 8.4 ends the session if they arrive before it has processed the
 /// KEEPALIVE message that establishes it.
 const FIRST_ROUTES_DELAY: Duration = Duration::from_millis(500);
+/// The time that the peer gets to process the first routes. FRR discards unprocessed messages when the connection ends.
+const SETTLING_TIME: Duration = Duration::from_millis(500);
 
 /// Routes to announce, with their next hops.
 pub type Routes = BTreeMap<IpNetwork, IpAddr>;
@@ -68,12 +72,23 @@ pub struct Settings {
     pub restart_time: u16,
     /// Whether the peer opens the connection.
     pub is_passive: bool,
+    /// Whether to offer IPv6 next hops for IPv4 routes (RFC 8950).
+    pub has_extended_next_hop: bool,
+    /// Whether the first OPEN message has the extended format (RFC 9072). Later ones have that of the peer: FRR 8.4 accepts no other if it
+    /// is configured to use this one.
+    pub has_extended_parameters: bool,
     /// LOCAL_PREF of routes to a peer in the same AS.
     pub local_preference: u32,
     /// MULTI_EXIT_DISC of all routes.
     pub med: Option<u32>,
     /// The communities of all routes, at most [`update::MAX_COMMUNITIES`].
     pub communities: Vec<Community>,
+}
+
+impl Settings {
+    fn restart_period(&self) -> Duration {
+        Duration::from_secs(self.restart_time.into())
+    }
 }
 
 /// The state of a session. The connection of the driver has to match it.
@@ -126,6 +141,9 @@ pub enum Failure {
     /// The peer has closed the connection without a reason.
     #[error("the peer closed the connection")]
     Closed,
+    /// This host has lost the address that the connection used.
+    #[error("this node no longer has the address {0}")]
+    AddressRemoved(IpAddr),
     /// The peer has ended the session.
     #[error("the peer ended the session: {0}")]
     Received(Notification),
@@ -144,8 +162,8 @@ pub struct Session {
     routes: Routes,
     /// Whether this speaker has restarted and the peer does not know it yet.
     has_restarted: bool,
-    /// Whether packets were forwarded before the next connection.
-    preserves_forwarding: bool,
+    /// Until when the peer can have the routes of a lost connection.
+    stale_until: Option<Instant>,
     retry_at: Option<Instant>,
     retry_delay: Duration,
     failure: Option<Failure>,
@@ -164,6 +182,8 @@ struct Connection {
     keepalive_at: Option<Instant>,
     /// When the first routes are sent.
     routes_at: Option<Instant>,
+    /// When the peer has processed them.
+    settles_at: Option<Instant>,
     /// The routes that the peer has.
     announced: Routes,
     /// The number of routes that the peer has announced.
@@ -171,16 +191,15 @@ struct Connection {
 }
 
 impl Session {
-    /// A session that can start at once. `has_restarted` means that an earlier process had a session with this peer, and that the kernel has
-    /// continued to forward packets.
+    /// A session that can start at once. `has_restarted` means that an earlier process had a session with this peer.
     pub fn new(settings: Settings, has_restarted: bool, now: Instant) -> Self {
         Self {
+            stale_until: has_restarted.then(|| now + settings.restart_period()),
             settings,
             state: State::Idle,
             connection: Connection::default(),
             routes: Routes::new(),
             has_restarted,
-            preserves_forwarding: has_restarted,
             retry_at: Some(now),
             retry_delay: MIN_RETRY_DELAY,
             failure: None,
@@ -200,6 +219,40 @@ impl Session {
     /// The routes that were announced to the peer.
     pub fn announced(&self) -> &Routes {
         &self.connection.announced
+    }
+
+    /// Whether the session is established and has sent its first routes.
+    pub fn has_announced(&self) -> bool {
+        self.state == State::Established && self.connection.routes_at.is_none()
+    }
+
+    /// Whether the end of the connection would remove routes that the peer has kept from the previous one: it keeps them only once unless they
+    /// are announced again (RFC 4724, section 4.2).
+    pub fn is_settling(&self) -> bool {
+        self.state.is_connected() && (!self.has_announced() || self.connection.settles_at.is_some())
+    }
+
+    /// The identifier in the peer's OPEN message.
+    pub fn peer_router_id(&self) -> Option<Ipv4Addr> {
+        self.connection.peer.as_ref().map(|peer| peer.router_id)
+    }
+
+    /// Whether both speakers have offered IPv6 next hops for IPv4 routes.
+    pub fn has_extended_next_hop(&self) -> bool {
+        let peer = self.connection.peer.as_ref();
+        self.settings.has_extended_next_hop && peer.is_some_and(|peer| peer.has_extended_next_hop)
+    }
+
+    /// Whether the next OPEN message has the extended format.
+    pub fn has_extended_parameters(&self) -> bool {
+        self.settings.has_extended_parameters
+    }
+
+    /// The address families whose routes the peer accepts.
+    pub fn families(&self) -> Vec<Family> {
+        let peer = self.connection.peer.as_ref();
+        let accepts = |family: &Family| peer.is_some_and(|peer| peer.families.contains(family));
+        Family::ALL.into_iter().filter(accepts).collect()
     }
 
     /// The number of routes that the peer has announced since the session was established.
@@ -225,6 +278,7 @@ impl Session {
             connection.hold_until,
             connection.keepalive_at,
             connection.routes_at,
+            connection.settles_at,
         ];
         timers.into_iter().flatten().min()
     }
@@ -234,9 +288,11 @@ impl Session {
         let is_due = |timer: Option<Instant>| timer.is_some_and(|timer| timer <= now);
         if is_due(self.retry_at) {
             self.retry_at = None;
-            self.state = match self.settings.is_passive {
-                true => State::Active,
-                false => State::Connect,
+            let is_awaited = self.stale_until.is_some_and(|end| now < end);
+            self.state = if self.settings.is_passive && !is_awaited {
+                State::Active
+            } else {
+                State::Connect
             };
         }
         if is_due(self.connection.hold_until) {
@@ -245,8 +301,12 @@ impl Session {
         if is_due(self.connection.keepalive_at) {
             self.put_keepalive(now);
         }
+        if is_due(self.connection.settles_at) {
+            self.connection.settles_at = None;
+        }
         if is_due(self.connection.routes_at) {
             self.connection.routes_at = None;
+            self.connection.settles_at = Some(now + SETTLING_TIME);
             self.put_routes();
             for family in self.families() {
                 update::put_withdrawals(&mut self.connection.output, family, &[]);
@@ -267,7 +327,8 @@ impl Session {
             router_id: self.settings.router_id,
             restart_time: self.settings.restart_time,
             has_restarted: self.has_restarted,
-            preserves_forwarding: self.preserves_forwarding,
+            has_extended_parameters: self.settings.has_extended_parameters,
+            has_extended_next_hop: self.settings.has_extended_next_hop,
         };
         message::put(&mut self.connection.output, Kind::Open, &open.content());
         self.state = State::OpenSent;
@@ -279,9 +340,21 @@ impl Session {
         self.fail(failure, now);
     }
 
-    /// The path to the peer is lost, according to another protocol such as BFD (RFC 9384).
-    pub fn lose_path(&mut self, now: Instant) {
-        self.end(Notification::PATH_DOWN, now);
+    /// Ends the session with a reason for the peer, which then removes the routes.
+    pub fn end(&mut self, notification: Notification, now: Instant) {
+        let mut output = std::mem::take(&mut self.connection.output);
+        message::put_notification(&mut output, &notification);
+        self.connection = Connection {
+            output,
+            ..Connection::default()
+        };
+        self.fail(Failure::Sent(notification), now);
+    }
+
+    /// Ends the session because this host has lost the address of the connection.
+    pub fn lose_address(&mut self, address: IpAddr, now: Instant) {
+        self.end(Notification::CONFIGURATION_CHANGED, now);
+        self.failure = Some(Failure::AddressRemoved(address));
     }
 
     /// Processes bytes that the peer has sent.
@@ -321,6 +394,13 @@ impl Session {
         match (self.state, kind) {
             (_, Kind::Notification) => {
                 let notification = message::parse_notification(content);
+                // The peer has rejected the format without showing its own.
+                let errors = [
+                    Notification::MALFORMED_OPEN,
+                    Notification::UNSUPPORTED_PARAMETER,
+                ];
+                self.settings.has_extended_parameters ^=
+                    self.state == State::OpenSent && errors.contains(&notification);
                 self.disconnected(Failure::Received(notification), now);
                 return Ok(());
             }
@@ -332,13 +412,14 @@ impl Session {
             (State::OpenConfirm, Kind::Keepalive) => {
                 self.state = State::Established;
                 self.retry_delay = MIN_RETRY_DELAY;
-                // The kernel forwards packets as long as this process can establish further sessions.
-                (self.has_restarted, self.preserves_forwarding) = (false, true);
+                self.has_restarted = false;
                 self.connection.routes_at = Some(now + FIRST_ROUTES_DELAY);
             }
             (State::Established, Kind::Keepalive) => {}
             (State::Established, Kind::Update) => {
                 self.connection.received += update::count_routes(content)?;
+                // The peer has evidently established the session.
+                self.connection.routes_at = self.connection.routes_at.map(|_| now);
             }
             (State::Established, Kind::RouteRefresh) => {
                 if let Some(requested) = message::parse_route_refresh(content) {
@@ -379,6 +460,7 @@ impl Session {
         }
         let hold_time = peer.hold_time.min(settings.hold_time);
         self.connection.hold_time = Duration::from_secs(hold_time.into());
+        self.settings.has_extended_parameters = peer.has_extended_parameters;
         self.connection.peer = Some(peer);
         Ok(())
     }
@@ -389,12 +471,6 @@ impl Session {
         self.connection.keepalive_at = (!hold_time.is_zero()).then(|| now + hold_time / 3);
     }
 
-    fn families(&self) -> Vec<Family> {
-        let peer = self.connection.peer.as_ref();
-        let accepts = |family: &Family| peer.is_some_and(|peer| peer.families.contains(family));
-        Family::ALL.into_iter().filter(accepts).collect()
-    }
-
     /// Announces and withdraws routes, so that the peer has those that it can process.
     fn put_routes(&mut self) {
         if self.connection.routes_at.is_some() {
@@ -402,7 +478,9 @@ impl Session {
         }
         let families = self.families();
         let routes = self.routes.iter().filter(|(prefix, next_hop)| {
-            prefix.is_ipv4() == next_hop.is_ipv4() && families.contains(&Family::of(prefix))
+            let is_extended = prefix.is_ipv4() && self.has_extended_next_hop();
+            (prefix.is_ipv4() == next_hop.is_ipv4() || is_extended)
+                && families.contains(&Family::of(prefix))
         });
         let routes: Routes = routes
             .map(|(prefix, next_hop)| (*prefix, *next_hop))
@@ -417,10 +495,13 @@ impl Session {
                 update::put_withdrawals(&mut connection.output, family, &withdrawn);
             }
         }
-        let mut by_next_hop = BTreeMap::<IpAddr, Vec<IpNetwork>>::new();
+        let mut by_next_hop = BTreeMap::<(Family, IpAddr), Vec<IpNetwork>>::new();
         for (prefix, next_hop) in &routes {
             if connection.announced.get(prefix) != Some(next_hop) {
-                by_next_hop.entry(*next_hop).or_default().push(*prefix);
+                by_next_hop
+                    .entry((Family::of(prefix), *next_hop))
+                    .or_default()
+                    .push(*prefix);
             }
         }
         let settings = &self.settings;
@@ -432,24 +513,23 @@ impl Session {
             med: settings.med,
             communities: &settings.communities,
         };
-        for (next_hop, prefixes) in by_next_hop {
-            update::put_announcements(&mut connection.output, &prefixes, next_hop, attributes);
+        for ((family, next_hop), prefixes) in by_next_hop {
+            update::put_announcements(
+                &mut connection.output,
+                family,
+                &prefixes,
+                next_hop,
+                attributes,
+            );
         }
         connection.announced = routes;
     }
 
-    /// Ends the session with a reason for the peer.
-    fn end(&mut self, notification: Notification, now: Instant) {
-        let mut output = std::mem::take(&mut self.connection.output);
-        message::put_notification(&mut output, &notification);
-        self.connection = Connection {
-            output,
-            ..Connection::default()
-        };
-        self.fail(Failure::Sent(notification), now);
-    }
-
     fn fail(&mut self, failure: Failure, now: Instant) {
+        if self.state == State::Established {
+            let is_graceful = matches!(failure, Failure::Lost(_) | Failure::Closed);
+            self.stale_until = is_graceful.then(|| now + self.settings.restart_period());
+        }
         self.state = State::Idle;
         self.failure = Some(failure);
         self.retry_at = Some(now + self.retry_delay);

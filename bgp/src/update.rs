@@ -8,7 +8,7 @@ use crate::community::Community;
 use crate::message::{self, Kind};
 use crate::notification::Notification;
 use crate::open::AS_TRANS;
-use crate::wire::{Family, Reader, SAFI_UNICAST, put_address, put_prefix};
+use crate::wire::{Family, Reader, SAFI_UNICAST, put_prefix};
 
 /// The maximum number of routes in a message, which then fits into 4096 bytes with [`MAX_COMMUNITIES`].
 const MAX_ROUTES: usize = 100;
@@ -44,9 +44,10 @@ pub(crate) struct Attributes<'a> {
     pub communities: &'a [Community],
 }
 
-/// Appends messages that announce these routes. All have this next hop and its address family.
+/// Appends messages that announce these routes. All have this address family and this next hop.
 pub(crate) fn put_announcements(
     out: &mut Vec<u8>,
+    family: Family,
     prefixes: &[IpNetwork],
     next_hop: IpAddr,
     attributes: Attributes,
@@ -59,10 +60,12 @@ pub(crate) fn put_announcements(
         let mut content = vec![0, 0];
         match next_hop {
             IpAddr::V4(_) => {
-                put_with_length(&mut content, &attributes.encode(next_hop, &[]));
+                put_with_length(&mut content, &attributes.encode(family, next_hop, &[]));
                 content.extend(routes);
             }
-            IpAddr::V6(_) => put_with_length(&mut content, &attributes.encode(next_hop, &routes)),
+            IpAddr::V6(_) => {
+                put_with_length(&mut content, &attributes.encode(family, next_hop, &routes))
+            }
         }
         message::put(out, Kind::Update, &content);
     }
@@ -101,8 +104,8 @@ pub(crate) fn put_withdrawals(out: &mut Vec<u8>, family: Family, prefixes: &[IpN
 }
 
 impl Attributes<'_> {
-    /// The path attributes, in the order of their types (RFC 4271, section 5). `ipv6_routes` are those to a next hop with IPv6.
-    fn encode(&self, next_hop: IpAddr, ipv6_routes: &[u8]) -> Vec<u8> {
+    /// The path attributes, in the order of their types (RFC 4271, section 5). `routes` are those with an IPv6 next hop.
+    fn encode(&self, family: Family, next_hop: IpAddr, routes: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
         put_attribute(&mut out, TRANSITIVE, ORIGIN, &[ORIGIN_IGP]);
         let path = self.external_asn.map_or_else(Vec::new, |asn| {
@@ -139,12 +142,16 @@ impl Attributes<'_> {
         if !standard.is_empty() {
             put_attribute(&mut out, flags, COMMUNITIES, &standard);
         }
-        if next_hop.is_ipv6() {
-            let mut value = Family::Ipv6.afi().to_be_bytes().to_vec();
-            value.extend([SAFI_UNICAST, 16]);
-            put_address(&mut value, next_hop);
+        if let IpAddr::V6(ip) = next_hop {
+            // A link-local address belongs in the second field (RFC 2545, section 3). Without a global one, routers accept it in both.
+            let addresses = ip
+                .octets()
+                .repeat(1 + usize::from(ip.is_unicast_link_local()));
+            let mut value = family.afi().to_be_bytes().to_vec();
+            value.extend([SAFI_UNICAST, addresses.len() as u8]);
+            value.extend(addresses);
             value.push(0);
-            value.extend(ipv6_routes);
+            value.extend(routes);
             put_attribute(&mut out, OPTIONAL, MP_REACH_NLRI, &value);
         }
         // RFC 6793, section 4.2.2: the path for speakers behind one that only knows 16 bits.
@@ -186,11 +193,9 @@ fn put_with_length(out: &mut Vec<u8>, bytes: &[u8]) {
 /// If the lengths or the prefixes are malformed, so that the routes cannot be identified (RFC 7606, sections 3 and 5.3).
 pub(crate) fn count_routes(content: &[u8]) -> Result<u64, Notification> {
     let mut reader = Reader(content);
-    let mut part = || {
-        let length = reader.u16()?;
-        reader.take(length.into())
-    };
-    let parts = part().zip(part());
+    let parts = reader
+        .take_with_long_length()
+        .zip(reader.take_with_long_length());
     let (withdrawn, attributes) = parts.ok_or(Notification::MALFORMED_ATTRIBUTES)?;
     let withdrawn = Reader(withdrawn).count_prefixes(Family::Ipv4);
     withdrawn.ok_or(Notification::INVALID_NETWORK)?;

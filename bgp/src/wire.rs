@@ -1,6 +1,6 @@
 //! Reading and writing of integers and prefixes in messages.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
@@ -81,6 +81,12 @@ impl<'a> Reader<'a> {
         self.take(length.into())
     }
 
+    /// The bytes after a length of two bytes.
+    pub(crate) fn take_with_long_length(&mut self) -> Option<&'a [u8]> {
+        let length = self.u16()?;
+        self.take(length.into())
+    }
+
     pub(crate) fn is_empty(self) -> bool {
         self.0.is_empty()
     }
@@ -104,12 +110,5 @@ pub(crate) fn put_prefix(out: &mut Vec<u8>, prefix: &IpNetwork) {
     match prefix.network() {
         IpAddr::V4(ip) => out.extend(ip.octets().iter().take(length)),
         IpAddr::V6(ip) => out.extend(ip.octets().iter().take(length)),
-    }
-}
-
-pub(crate) fn put_address(out: &mut Vec<u8>, address: IpAddr) {
-    match address {
-        IpAddr::V4(ip) => out.extend(Ipv4Addr::octets(&ip)),
-        IpAddr::V6(ip) => out.extend(Ipv6Addr::octets(&ip)),
     }
 }

@@ -3,8 +3,10 @@
 
 mod announcement;
 mod failures;
+mod lifecycle;
+mod links;
 mod malformed;
-mod router;
+pub mod router;
 mod services;
 
 use lab::overlay::NEEDS;
@@ -38,5 +40,16 @@ pub fn cases() -> Vec<Case> {
         failures::sessions_require_the_password_and_the_ttl: [BIRD[0], NFT],
         malformed::malformed_messages_end_only_the_session: [],
         failures::passive_nodes_connect_while_the_port_is_in_use: BIRD,
+        lifecycle::bird_keeps_routes_through_reboots_and_reloads: BIRD,
+        lifecycle::frr_keeps_routes_through_reboots_and_reloads: FRR,
+        lifecycle::passive_node_returns_after_a_restart_and_a_reboot: FRR,
+        lifecycle::bird_removes_routes_of_nodes_that_leave: BIRD,
+        lifecycle::frr_removes_routes_of_nodes_that_leave: FRR,
+        lifecycle::another_address_of_the_router_keeps_the_routes: BIRD,
+        links::bird_reaches_pods_over_an_unnumbered_link: BIRD,
+        links::frr_reaches_pods_over_an_unnumbered_link: FRR,
+        links::next_hops_and_the_session_follow_the_addresses_of_the_link: BIRD,
+        links::session_without_routes_is_a_problem: BIRD,
+        links::node_without_pods_rejects_packets_to_its_cidrs: BIRD,
     ]
 }

@@ -3,12 +3,13 @@
 mod cluster;
 mod host;
 mod restrictions;
+mod shutdown;
 mod unit;
 
 use lab::{Case, Need, cases, systemd};
 
 pub fn cases() -> Vec<Case> {
-    cases![
+    let mut cases = cases![
         [systemd::NEED, Need::Variable(host::RELEASE), Need::Link("vxlan")];
         cluster::three_nodes_follow_readme,
         unit::broken_daemon_delays_no_boot_and_is_restarted_forever,
@@ -16,5 +17,10 @@ pub fn cases() -> Vec<Case> {
         restrictions::ports_below_1024_and_bgp_options_work,
         restrictions::directories_work_or_have_a_remedy,
         restrictions::credentials_work_or_have_a_remedy,
-    ]
+    ];
+    cases.extend(cases![
+        [systemd::NEED, Need::Variable(host::RELEASE), Need::Link("vxlan"), Need::Program("bird")];
+        shutdown::router_removes_the_routes_at_a_shutdown_only,
+    ]);
+    cases
 }

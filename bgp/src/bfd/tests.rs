@@ -15,6 +15,8 @@ struct Pair {
     /// Whether packets of each session arrive.
     is_connected: [bool; 2],
     sent: usize,
+    /// Whether the second session has left the state `Up`.
+    has_flapped: bool,
 }
 
 impl Pair {
@@ -25,6 +27,7 @@ impl Pair {
             now,
             is_connected: [true; 2],
             sent: 0,
+            has_flapped: false,
         }
     }
 
@@ -41,6 +44,7 @@ impl Pair {
                 if let Some(packet) = self.sessions[from].advance(self.now) {
                     self.pass(from, &packet);
                 }
+                self.has_flapped |= self.sessions[1].state() != BfdState::Up;
             }
         }
     }
@@ -54,6 +58,17 @@ impl Pair {
         }
     }
 
+    /// Suspends the first session for two minutes, and replaces it after `pause`.
+    fn restart(&mut self, pause: Duration, next: impl FnOnce(Instant) -> BfdSession) {
+        if let Some(packet) = self.sessions[0].suspend(Duration::from_secs(120)) {
+            self.pass(0, &packet);
+        }
+        self.is_connected = [false; 2];
+        self.run(pause);
+        self.sessions[0] = next(self.now);
+        self.is_connected = [true; 2];
+    }
+
     fn states(&self) -> [BfdState; 2] {
         self.sessions.each_ref().map(BfdSession::state)
     }
@@ -63,7 +78,7 @@ impl Pair {
 fn lost_path_is_detected_after_three_intervals() {
     for lost in [[false, false], [false, true]] {
         let mut pair = Pair::new();
-        pair.run(Duration::from_secs(4));
+        pair.run(Duration::from_secs(7));
         assert_eq!(pair.states(), [BfdState::Up; 2]);
         assert!(pair.sessions.iter().all(|session| !session.is_polling));
         pair.sent = 0;
@@ -91,8 +106,8 @@ fn lost_path_is_detected_after_three_intervals() {
 #[test]
 fn session_outlives_a_restart_of_the_process() {
     let mut pair = Pair::new();
-    pair.run(Duration::from_secs(4));
-    let packet = pair.sessions[0].suspend(Duration::from_secs(60));
+    pair.run(Duration::from_secs(7));
+    let packet = pair.sessions[0].suspend(Duration::from_secs(60)).unwrap();
     pair.pass(0, &packet);
     pair.is_connected[0] = false;
     pair.sessions[0] = session(1, pair.now);
@@ -107,18 +122,46 @@ fn session_outlives_a_restart_of_the_process() {
     assert_eq!(pair.states()[1], BfdState::Down);
 }
 
-/// After a restart of the host, the discriminator differs.
+/// After a restart of the host, the discriminator differs. A reload can change the interval.
 #[test]
-fn session_of_a_restarted_host_is_replaced() {
+fn session_is_continued_with_any_interval_and_discriminator() {
+    let intervals = [50, 1000, 4000, 60_000].map(Duration::from_millis);
+    for (before, after) in intervals.iter().flat_map(|a| intervals.map(|b| (*a, b))) {
+        for (discriminator, pause) in [(1, 0), (1, 119), (3, 60)] {
+            let mut pair = Pair::new();
+            pair.sessions[0] = BfdSession::new(before, NonZeroU32::MIN, pair.now);
+            pair.run(Duration::from_secs(70));
+            pair.has_flapped = false;
+            let discriminator = NonZeroU32::new(discriminator).unwrap();
+            let next = |now| BfdSession::new(after, discriminator, now);
+            pair.restart(Duration::from_secs(pause), next);
+            // A second restart, before the first packet.
+            pair.restart(Duration::ZERO, next);
+            pair.run(Duration::from_secs(400));
+            assert!(!pair.has_flapped, "{before:?} {after:?} {pause}");
+            assert_eq!(pair.states(), [BfdState::Up; 2]);
+        }
+    }
+}
+
+#[test]
+fn retained_session_lasts_until_the_peer_ends_it() {
     let mut pair = Pair::new();
-    pair.run(Duration::from_secs(4));
-    pair.sessions[0] = session(3, pair.now);
-    pair.run(INTERVAL * 2);
-    assert_eq!(pair.states(), [BfdState::Down, BfdState::Up]);
-    pair.run(Duration::from_secs(3));
-    assert_eq!(pair.states(), [BfdState::Up; 2]);
-    let known = pair.sessions[1].peer.unwrap().own_discriminator;
-    assert_eq!(known, 3);
+    pair.run(Duration::from_secs(7));
+    pair.has_flapped = false;
+    pair.restart(INTERVAL, |now| BfdSession::retained(NonZeroU32::MIN, now));
+    pair.run(Duration::from_secs(1000));
+    pair.is_connected = [false; 2];
+    pair.run(Duration::from_secs(90));
+    assert!(!pair.has_flapped && !pair.sessions[0].has_ended());
+    let end = pair.sessions[1].shut_down();
+    pair.sessions[0].receive(&end, pair.now);
+    assert!(pair.sessions[0].has_ended());
+
+    let mut unanswered = BfdSession::retained(NonZeroU32::MIN, pair.now);
+    assert!(!unanswered.has_ended());
+    assert_eq!(unanswered.advance(pair.now + RETAINED_DETECTION_TIME), None);
+    assert!(unanswered.has_ended());
 }
 
 /// The peer may ask for fewer packets, or for none.
@@ -181,9 +224,13 @@ fn invalid_packets_are_discarded() {
         (with(3, 23), "length below 24"),
         (with(3, 25), "length above that of the datagram"),
         (with(7, 0), "no discriminator"),
-        (with(11, 5), "discriminator of another session"),
     ] {
         assert_eq!(receive(&packet), BfdState::Down, "{reason}");
     }
     assert_eq!(receive(&valid[..23]), BfdState::Down);
+
+    let mut pair = Pair::new();
+    pair.run(Duration::from_secs(7));
+    pair.sessions[0].receive(&with(11, 5), pair.now);
+    assert_eq!(pair.states(), [BfdState::Up; 2], "another session");
 }

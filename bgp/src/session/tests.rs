@@ -156,7 +156,7 @@ fn graceful_restart_is_signalled_after_a_restart_only() {
     };
     let mut first = Session::new(settings(), false, now);
     first.connected(now);
-    assert_eq!(flags(&mut first), (false, false, false));
+    assert_eq!(flags(&mut first), (false, true, true));
     let mut restarted = Session::new(settings(), true, now);
     restarted.connected(now);
     assert_eq!(flags(&mut restarted), (true, true, true));
@@ -166,6 +166,84 @@ fn graceful_restart_is_signalled_after_a_restart_only() {
     session.disconnected(Failure::Closed, now);
     session.connected(now);
     assert_eq!(flags(&mut session), (false, true, true));
+}
+
+#[test]
+fn passive_speaker_connects_only_while_the_peer_keeps_its_routes() {
+    let now = Instant::now();
+    let passive = || Settings {
+        is_passive: true,
+        ..settings()
+    };
+    let state_after = |mut session: Session, seconds| {
+        session.advance(now + Duration::from_secs(seconds));
+        session.state()
+    };
+    let new = |has_restarted| Session::new(passive(), has_restarted, now);
+    assert_eq!(state_after(new(false), 0), State::Active);
+    assert_eq!(state_after(new(true), 119), State::Connect);
+    assert_eq!(state_after(new(true), 120), State::Active);
+    for (failure, expected) in [
+        (Failure::Closed, State::Connect),
+        (Failure::Received(Notification::SHUTDOWN), State::Active),
+    ] {
+        let (mut session, _) = connected(passive(), peer_settings(), now);
+        session.disconnected(failure, now);
+        assert_eq!(state_after(session, 1), expected);
+    }
+}
+
+#[test]
+fn session_settles_after_its_first_routes() {
+    let now = Instant::now();
+    let (mut session, _) = connected(settings(), peer_settings(), now);
+    assert!(session.has_announced() && session.is_settling());
+    session.advance(now + FIRST_ROUTES_DELAY + SETTLING_TIME);
+    assert!(!session.is_settling());
+    session.connected(now);
+    assert!(!session.has_announced() && session.is_settling());
+}
+
+#[test]
+fn ipv4_routes_have_ipv6_next_hops_only_if_both_speakers_offer_it() {
+    let now = Instant::now();
+    let next_hop: std::net::Ipv6Addr = "fe80::11".parse().unwrap();
+    for (own, other) in [(true, true), (true, false), (false, true)] {
+        let with = |has_extended_next_hop, settings| Settings {
+            has_extended_next_hop,
+            ..settings
+        };
+        let (mut session, mut peer) =
+            connected(with(own, settings()), with(other, peer_settings()), now);
+        session.set_routes([(V4.parse().unwrap(), next_hop.into())].into());
+        assert_eq!(session.announced().len(), usize::from(own && other));
+        let reach = [
+            &[0, 1, 1, 32],
+            &next_hop.octets().repeat(2)[..],
+            &[0, 24, 10, 32, 1],
+        ];
+        assert_eq!(session.output().ends_with(&reach.concat()), own && other);
+        exchange(&mut session, &mut peer, now);
+        assert_eq!(peer.received(), 2 + u64::from(own && other));
+    }
+}
+
+#[test]
+fn open_message_gets_the_format_that_the_peer_requires() {
+    let now = Instant::now();
+    let extended = Settings {
+        has_extended_parameters: true,
+        ..peer_settings()
+    };
+    let (mut session, _) = connected(settings(), extended, now);
+    assert_eq!(session.state(), State::Established);
+    let mut rejection = Vec::new();
+    message::put_notification(&mut rejection, &Notification::MALFORMED_OPEN);
+    for is_extended in [true, false, true] {
+        session.connected(now);
+        assert_eq!(sent(&mut session)[0].1[9..11] == [255, 255], is_extended);
+        session.receive(&rejection, now);
+    }
 }
 
 #[test]
@@ -253,7 +331,12 @@ fn invalid_open_messages_are_rejected() {
         );
         content
     };
+    // RFC 9072, with the capability for route refresh.
+    let extended = with(9, &[255, 255, 0, 5, 2, 0, 2, 2, 0]);
+    assert_eq!(respond(&extended).0, State::OpenConfirm);
     for (content, notification) in [
+        (with(9, &[255, 255, 0]), vec![2, 0]),
+        (with(9, &[255, 255, 0, 3, 2, 1, 0]), vec![2, 0]),
         (with(0, &[3]), vec![2, 1, 0, 4]),
         (with(1, &[0, 0]), vec![2, 2]),
         (with(1, &[0xfb, 0xf5]), vec![2, 2]),

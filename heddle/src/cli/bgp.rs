@@ -13,7 +13,11 @@ use super::status::request;
 pub async fn run(config: &Config, format: Format) -> Result<ExitCode> {
     let sessions = request(config).await?.bgp;
     format.print(&sessions[..], text)?;
-    Ok(exit_code(sessions.iter().all(BgpSession::is_established)))
+    let announces_nothing =
+        |session: &BgpSession| session.prefixes.is_empty() && session.missing_routes.is_some();
+    Ok(exit_code(sessions.iter().all(|session| {
+        session.is_established() && !announces_nothing(session)
+    })))
 }
 
 pub fn text(sessions: &[BgpSession], columns: usize) -> String {
@@ -23,7 +27,7 @@ pub fn text(sessions: &[BgpSession], columns: usize) -> String {
     let header = ["PEER", "AS", "STATE", "SINCE", "RECEIVED", "ANNOUNCED"].map(str::to_owned);
     let rows = sessions.iter().map(|session| {
         [
-            session.address.to_string(),
+            session.peer().to_string(),
             session.asn.to_string(),
             session.state.to_string(),
             session.since.strftime("%m-%d %H:%M:%SZ").to_string(),
@@ -37,10 +41,14 @@ pub fn text(sessions: &[BgpSession], columns: usize) -> String {
     let mut text = table(columns, &[header].into_iter().chain(rows).collect_vec());
     for session in sessions {
         if let Some(bfd) = session.bfd {
-            let _ = writeln!(text, "{}: BFD: {bfd}", session.address);
+            let _ = writeln!(text, "{}: BFD: {bfd}", session.peer());
+        }
+        if let Some(missing) = &session.missing_routes {
+            let head = format!("{} ", session.peer());
+            let _ = writeln!(text, "{}", wrapped(columns, &head, missing));
         }
         if let Some(error) = &session.last_error {
-            let head = format!("{}: last error: ", session.address);
+            let head = format!("{}: last error: ", session.peer());
             let _ = writeln!(text, "{}", wrapped(columns, &head, error));
         }
     }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use netlink::{Handle, RejectRoute, RejectType};
-use overlay_daemon::model::names::PROTOCOL;
+use overlay_daemon::model::names::{OWN_CIDR_METRIC, PROTOCOL};
 
 use super::result::Hop;
 
@@ -16,6 +16,10 @@ pub fn find(handle: &mut Handle, place: &str, dst: IpAddr) -> Option<Hop> {
         .filter(|route| route.dst.is_ipv4() == dst.is_ipv4() && route.dst.contains(dst));
     let route = matching.min_by_key(|route| (u8::MAX - route.dst.prefix(), route.priority))?;
     let hop = Hop::new(place, format!("route {}", route.dst), "").owned(route.protocol == PROTOCOL);
+    if route.protocol == PROTOCOL && route.priority == OWN_CIDR_METRIC {
+        let reason = "it is in this node's pod CIDR, but the node has no pods";
+        return Some(hop.lost(reason, "heddle pods shows the addresses in use"));
+    }
     if route.protocol == PROTOCOL {
         let reason = "there is no encrypted path to it, and \"encryption\" is \"required\"";
         let remedy = "heddle peers shows which peers lack a key";

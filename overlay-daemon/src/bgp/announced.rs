@@ -8,6 +8,8 @@ use ipnetwork::IpNetwork;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Announced {
     pub prefixes: Vec<IpNetwork>,
-    /// This node's underlay addresses, the next hops of prefixes whose address family differs from that of the session.
-    pub next_hops: Vec<IpAddr>,
+    /// This node's underlay addresses.
+    pub endpoints: Vec<IpAddr>,
+    /// The name of their interface.
+    pub uplink: Option<String>,
 }

@@ -1,14 +1,13 @@
 //! The sockets of BFD (RFC 5881), which detects a lost path to a BGP peer within a second: one task for each address family.
 
-use std::convert::Infallible;
 use std::io::{self, ErrorKind, IoSliceMut};
-use std::net::{IpAddr, Ipv4Addr, UdpSocket as BlockingSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket as BlockingSocket};
 use std::num::NonZeroU32;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use bgp::{BfdSession, BfdState, Family, bfd};
-use nix::libc::c_int;
+use nix::libc::{c_int, in6_pktinfo};
 use nix::sys::socket::{
     ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, setsockopt, sockopt,
 };
@@ -20,7 +19,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
 
-use super::socket::{MAX_TTL, RETRY_INTERVAL, family, set_max_ttl, unspecified};
+use super::connection::now;
+use super::shutdown::Shutdown;
+use super::socket::{self, MAX_TTL, RETRY_INTERVAL, family, scope, set_max_ttl, with_scope};
 use crate::config::BgpPeer;
 use crate::core::ports::{Alternatives, Port, UnavailablePorts};
 use crate::model::names::bfd_discriminator;
@@ -33,11 +34,15 @@ const PORT: u16 = 3784;
 /// The source port has to be at least this one, and differs for each session.
 const MIN_SOURCE_PORT: u16 = 49_152;
 const MAX_BIND_ATTEMPTS: u32 = 16;
+/// How often the last packet of a process is sent, because no later one makes up for its loss.
+const LAST_PACKET_COPIES: usize = 3;
 
 /// The path to a peer.
 pub(super) struct Path {
     peer: BgpPeer,
     session: BfdSession,
+    /// This node's end of the BGP connection, whose address the peer expects.
+    local: watch::Receiver<Option<SocketAddr>>,
     socket: Option<BlockingSocket>,
     state: watch::Sender<Option<BfdState>>,
 }
@@ -46,11 +51,24 @@ pub(super) struct Path {
 pub(super) struct Detector {
     pub paths: Vec<Path>,
     pub family: Family,
+    pub shutdown: Shutdown,
+}
+
+/// The addresses of a packet that no router has forwarded (RFC 5881, section 5).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Ends {
+    source: IpAddr,
+    /// The interface of a link-local source.
+    scope: u32,
+    destination: IpAddr,
 }
 
 impl Detector {
-    /// Exchanges packets with all peers. Does not return.
-    pub async fn run(mut self, ports: &UnavailablePorts) -> Infallible {
+    /// Exchanges packets with all peers. Returns when no session is left, which releases the port.
+    pub async fn run(mut self, ports: UnavailablePorts) {
+        if self.paths.is_empty() {
+            return;
+        }
         let port = Port {
             key: match self.family {
                 Family::Ipv4 => "bfd_milliseconds (IPv4)",
@@ -62,14 +80,23 @@ impl Detector {
             alternatives: Alternatives::None,
         };
         let family = self.family;
-        let socket = ports.bind(port, async || listen(family, PORT).await).await;
-        loop {
+        let is_configured = |path: &Path| path.peer.bfd_milliseconds.is_some();
+        let socket = if self.paths.iter().any(is_configured) {
+            ports.bind(port, async || listen(family, PORT).await).await
+        } else if let Ok(socket) = listen(family, PORT).await {
+            socket
+        } else {
+            // Another process has taken over the sessions.
+            return;
+        };
+        while !self.paths.is_empty() {
             let timers = self.paths.iter();
             let timer = timers.filter_map(|path| path.session.next_timer()).min();
             let timer = timer.map_or_else(|| Instant::now() + RETRY_INTERVAL, Instant::from);
             tokio::select! {
                 received = receive(&socket) => match received {
-                    Ok((packet, from)) => self.receive(&packet, from),
+                    Ok((packet, Some(ends))) => self.receive(&packet, ends),
+                    Ok((_, None)) => {}
                     Err(error) => {
                         debug!(%error, "cannot receive BFD packets");
                         sleep(RETRY_INTERVAL).await;
@@ -78,15 +105,17 @@ impl Detector {
                 () = sleep_until(timer) => {}
             }
             self.paths.iter_mut().for_each(Path::advance);
+            self.paths.retain(|path| !path.session.has_ended());
         }
     }
 
-    fn receive(&mut self, packet: &[u8], from: Option<IpAddr>) {
-        let mut paths = self.paths.iter_mut();
-        if let Some(path) = paths.find(|path| Some(path.peer.address) == from) {
-            let reply = path.session.receive(packet, Instant::now().into_std());
-            path.send(reply);
-            path.publish();
+    fn receive(&mut self, packet: &[u8], ends: Ends) {
+        for path in &mut self.paths {
+            if path.peer.address.ip == ends.source && path.expected_ends() == Some(ends) {
+                let reply = path.session.receive(packet, now());
+                path.send(reply);
+                path.publish();
+            }
         }
     }
 }
@@ -95,34 +124,45 @@ impl Detector {
 impl Drop for Detector {
     fn drop(&mut self) {
         for path in &mut self.paths {
-            if path.session.state() == BfdState::Up {
-                let period = Duration::from_secs(path.peer.restart_seconds.into());
-                let packet = path.session.suspend(period);
-                path.send(Some(packet));
+            let packet = if self.shutdown.is_under_way() {
+                Some(path.session.shut_down())
+            } else {
+                path.session
+                    .suspend(Duration::from_secs(path.peer.restart_seconds.into()))
+            };
+            for _ in 0..LAST_PACKET_COPIES {
+                path.send(packet);
             }
         }
     }
 }
 
 impl Path {
-    /// `None` if the peer has no BFD.
+    /// If the peer has no `bfd_milliseconds`, the session of an earlier daemon is retained.
     pub fn new(
         peer: &BgpPeer,
         node_name: &str,
+        local: watch::Receiver<Option<SocketAddr>>,
         state: watch::Sender<Option<BfdState>>,
-    ) -> Option<Self> {
-        let interval = Duration::from_millis(peer.bfd_milliseconds?.into());
+    ) -> Self {
         let boot_id = std::fs::read_to_string(BOOT_ID).unwrap_or_default();
-        let discriminator = bfd_discriminator(&boot_id, node_name, peer.address);
+        let discriminator = bfd_discriminator(&boot_id, node_name, &peer.address.to_string());
         let discriminator = NonZeroU32::new(discriminator).unwrap_or(NonZeroU32::MIN);
+        let session = match peer.bfd_milliseconds {
+            Some(interval) => {
+                BfdSession::new(Duration::from_millis(interval.into()), discriminator, now())
+            }
+            None => BfdSession::retained(discriminator, now()),
+        };
         let path = Self {
             peer: peer.clone(),
-            session: BfdSession::new(interval, discriminator, Instant::now().into_std()),
+            session,
+            local,
             socket: None,
             state,
         };
         path.publish();
-        Some(path)
+        path
     }
 
     pub fn family(&self) -> Family {
@@ -130,7 +170,7 @@ impl Path {
     }
 
     fn advance(&mut self) {
-        let packet = self.session.advance(Instant::now().into_std());
+        let packet = self.session.advance(now());
         self.send(packet);
         self.publish();
     }
@@ -140,30 +180,47 @@ impl Path {
         let Some(packet) = packet else {
             return;
         };
-        if self.socket.is_none() {
-            self.socket = connect(&self.peer).ok();
-        }
-        let sent = self.socket.as_ref().map(|socket| socket.send(&packet));
         // The route to the peer, and with it the source address, may have changed.
-        if sent.is_some_and(|sent| sent.is_err()) {
+        if self
+            .socket()
+            .is_some_and(|socket| socket.send(&packet).is_err())
+        {
             self.socket = None;
         }
     }
 
+    /// Those of the peer's packets. It can have further sessions, with other addresses of this node.
+    fn expected_ends(&mut self) -> Option<Ends> {
+        let socket = self.socket()?;
+        let (local, peer) = (socket.local_addr().ok()?, socket.peer_addr().ok()?);
+        Some(Ends {
+            source: peer.ip(),
+            scope: scope(peer),
+            destination: local.ip(),
+        })
+    }
+
+    fn socket(&mut self) -> Option<&BlockingSocket> {
+        if self.socket.is_none() || self.local.borrow().has_changed() {
+            let local = *self.local.borrow_and_update();
+            let source = local.or_else(|| socket::source(&self.peer, None).ok());
+            self.socket = source.and_then(|source| connect(&self.peer, source).ok());
+        }
+        self.socket.as_ref()
+    }
+
     fn publish(&self) {
-        let state = Some(self.session.state());
-        self.state
-            .send_if_modified(|known| std::mem::replace(known, state) != state);
+        let state = (!self.session.has_ended()).then(|| self.session.state());
+        crate::core::publish(&self.state, state);
     }
 }
 
 /// A socket for packets to the peer.
-fn connect(peer: &BgpPeer) -> io::Result<BlockingSocket> {
-    let source = peer.source_address.unwrap_or(unspecified(family(peer)));
+fn connect(peer: &BgpPeer, mut source: SocketAddr) -> io::Result<BlockingSocket> {
     let mut result = Err(ErrorKind::AddrInUse.into());
     for _ in 0..MAX_BIND_ATTEMPTS {
-        let port = MIN_SOURCE_PORT | SysRng.try_next_u32().unwrap_or_default() as u16;
-        result = BlockingSocket::bind((source, port));
+        source.set_port(MIN_SOURCE_PORT | SysRng.try_next_u32().unwrap_or_default() as u16);
+        result = BlockingSocket::bind(source);
         if result.is_ok() {
             break;
         }
@@ -171,7 +228,7 @@ fn connect(peer: &BgpPeer) -> io::Result<BlockingSocket> {
     let socket = result?;
     socket.set_nonblocking(true)?;
     set_max_ttl(&socket, family(peer))?;
-    socket.connect((peer.address, PORT))?;
+    socket.connect(with_scope(peer.address.ip, PORT, scope(source)))?;
     Ok(socket)
 }
 
@@ -179,34 +236,54 @@ async fn listen(family: Family, port: u16) -> io::Result<UdpSocket> {
     if family == Family::Ipv6 {
         let socket = sockets::bind_udp_v6(port)?;
         setsockopt(&socket, sockopt::Ipv6RecvHopLimit, &true)?;
+        setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?;
         return Ok(socket);
     }
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
     setsockopt(&socket, sockopt::Ipv4RecvTtl, &true)?;
+    setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?;
     Ok(socket)
 }
 
-/// The next packet, and its source unless a router has forwarded it (RFC 5881, section 5).
-async fn receive(socket: &UdpSocket) -> io::Result<([u8; bfd::LENGTH], Option<IpAddr>)> {
+/// The next packet, and its addresses unless a router has forwarded it.
+async fn receive(socket: &UdpSocket) -> io::Result<([u8; bfd::LENGTH], Option<Ends>)> {
     let receive = || {
         let mut packet = [0; bfd::LENGTH];
-        let mut control = nix::cmsg_space!(c_int);
+        let mut control = nix::cmsg_space!(c_int, in6_pktinfo);
         let mut parts = [IoSliceMut::new(&mut packet)];
         let flags = MsgFlags::empty();
         let message =
             recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut parts, Some(&mut control), flags)?;
-        let is_direct = message.cmsgs()?.any(|control| {
-            matches!(
-                control,
-                ControlMessageOwned::Ipv4Ttl(MAX_TTL) | ControlMessageOwned::Ipv6HopLimit(MAX_TTL)
-            )
+        let (mut is_direct, mut destination) = (false, None);
+        for control in message.cmsgs()? {
+            match control {
+                ControlMessageOwned::Ipv4Ttl(ttl) | ControlMessageOwned::Ipv6HopLimit(ttl) => {
+                    is_direct = ttl == MAX_TTL
+                }
+                ControlMessageOwned::Ipv4PacketInfo(info) => {
+                    destination = Some(info.ipi_addr.s_addr.to_ne_bytes().into())
+                }
+                ControlMessageOwned::Ipv6PacketInfo(info) => {
+                    destination = Some(info.ipi6_addr.s6_addr.into())
+                }
+                _ => {}
+            }
+        }
+        let source = message.address.filter(|_| is_direct).and_then(|from| {
+            let v4 = from.as_sockaddr_in().map(|from| (from.ip().into(), 0));
+            v4.or_else(|| {
+                from.as_sockaddr_in6()
+                    .map(|from| (from.ip().into(), from.scope_id()))
+            })
         });
-        let address = message.address.filter(|_| is_direct);
-        let from = address.and_then(|from| {
-            let v4 = from.as_sockaddr_in().map(|from| IpAddr::from(from.ip()));
-            v4.or_else(|| from.as_sockaddr_in6().map(|from| from.ip().into()))
-        });
-        Ok((packet, from))
+        let ends = source
+            .zip(destination)
+            .map(|((source, scope), destination)| Ends {
+                source,
+                scope,
+                destination,
+            });
+        Ok((packet, ends))
     };
     socket.async_io(Interest::READABLE, receive).await
 }
@@ -235,7 +312,12 @@ mod tests {
             set_max_ttl(&sender, family).unwrap();
             sender.send_to(&[2; bfd::LENGTH], to).unwrap();
             let direct = receive(&receiver).await.unwrap();
-            assert_eq!(direct, ([2; bfd::LENGTH], Some(loopback)));
+            let ends = Ends {
+                source: loopback,
+                scope: 0,
+                destination: loopback,
+            };
+            assert_eq!(direct, ([2; bfd::LENGTH], Some(ends)));
         }
     }
 }

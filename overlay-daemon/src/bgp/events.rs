@@ -10,7 +10,7 @@ use crate::status::{BgpSession, Status};
 pub(super) fn between(old: &Status, new: &Status) -> Vec<EventDetails> {
     let before = |session: &BgpSession| {
         let mut sessions = old.bgp.iter();
-        sessions.find(|before| before.address == session.address)
+        sessions.find(|before| before.peer() == session.peer())
     };
     let events = new.bgp.iter().filter_map(|session| {
         let before = before(session);
@@ -18,7 +18,11 @@ pub(super) fn between(old: &Status, new: &Status) -> Vec<EventDetails> {
         let error = session.last_error.as_ref();
         let (severity, text) = match (was_established, session.is_established()) {
             (false, true) => {
-                let prefixes = session.prefixes.iter().join(", ");
+                let prefixes = if session.prefixes.is_empty() {
+                    "nothing yet".to_owned()
+                } else {
+                    session.prefixes.iter().join(", ")
+                };
                 (
                     Severity::Ok,
                     format!("BGP session established: announced {prefixes}"),
@@ -36,7 +40,7 @@ pub(super) fn between(old: &Status, new: &Status) -> Vec<EventDetails> {
         Some(EventDetails {
             kind: EventKind::BgpSession,
             severity,
-            object: session.address.to_string(),
+            object: session.peer().to_string(),
             text,
             remedy: session.remedy.clone().filter(|_| severity != Severity::Ok),
         })

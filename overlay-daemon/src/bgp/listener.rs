@@ -1,9 +1,8 @@
 //! Accepts the connections of peers for which the node is passive.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use bgp::Family;
 use tokio::net::{TcpListener, TcpStream};
@@ -15,12 +14,12 @@ use crate::config::BgpPeer;
 use crate::core::ports::{Alternatives, Port, UnavailablePorts};
 use crate::system::port_holder::Protocol;
 
-/// The peers by address, with the tasks of their sessions.
-type Peers = BTreeMap<IpAddr, (BgpPeer, mpsc::Sender<TcpStream>)>;
+/// A peer with the task of its session.
+type PassivePeer = (BgpPeer, mpsc::Sender<TcpStream>);
 
 /// The socket of one address family.
 pub(super) struct Listener {
-    peers: Peers,
+    peers: Vec<PassivePeer>,
     family: Family,
     /// The families whose port is open.
     listening: watch::Sender<Vec<Family>>,
@@ -29,14 +28,14 @@ pub(super) struct Listener {
 impl Listener {
     /// `None` if no peer has this address family.
     pub fn new(
-        peers: &Peers,
+        peers: &[PassivePeer],
         family: Family,
         listening: watch::Sender<Vec<Family>>,
     ) -> Option<Self> {
-        let peers: Peers = peers
+        let peers: Vec<_> = peers
             .iter()
-            .filter(|(_, (peer, _))| socket::family(peer) == family)
-            .map(|(address, peer)| (*address, peer.clone()))
+            .filter(|(peer, _)| socket::family(peer) == family)
+            .cloned()
             .collect();
         (!peers.is_empty()).then_some(Self {
             peers,
@@ -73,11 +72,15 @@ impl Listener {
     }
 
     fn bind(&self) -> io::Result<TcpListener> {
-        socket::listen(self.family, self.peers.values().map(|(peer, _)| peer))
+        socket::listen(self.family, self.peers.iter().map(|(peer, _)| peer))
     }
 
     fn pass(&self, stream: TcpStream, from: SocketAddr) {
-        let Some((peer, session)) = self.peers.get(&from.ip()) else {
+        let Some((peer, session)) = self
+            .peers
+            .iter()
+            .find(|(peer, _)| socket::is_peer(peer, from))
+        else {
             debug!(%from, "rejected a connection: this is not a passive BGP peer");
             return;
         };

@@ -5,22 +5,35 @@
 //! else, so that no other feature can delay a BFD packet. Sessions start when the pod CIDRs are programmed,
 //! because a peer removes the routes that a restarted speaker does not repeat before its End-of-RIB marker (RFC 4724, section 4.2).
 
+mod addresses;
 mod announced;
 mod bfd;
+mod connection;
 mod events;
+mod former_peers;
+mod inputs;
 mod listener;
+mod next_hops;
+mod records;
 mod services;
 mod session;
+mod shutdown;
 mod socket;
 mod speaker;
 mod state;
 
+use std::sync::Arc;
+
 use self::announced::Announced;
+use self::inputs::Inputs;
+use self::records::RecordStore;
+use self::shutdown::Shutdown;
+use self::speaker::Speaker;
 use self::state::BgpState;
+use crate::config::Config;
 use crate::core::conditions::Conditions;
 use crate::core::events::EventDetails;
-use crate::core::{Context, Error, Feature, Metrics, State};
-use crate::membership::Membership;
+use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 use crate::status::Status;
 
 /// The entry point.
@@ -30,23 +43,41 @@ pub struct BgpFeature;
 impl Feature for BgpFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let (config, state) = (context.config.clone(), context.state.clone());
-        let Some(speaker) = config.bgp.clone() else {
+        let peers = config
+            .bgp
+            .as_ref()
+            .map(|bgp| bgp.peers_of(&config.node_name));
+        let peers = peers.unwrap_or_default();
+        let records = Arc::new(RecordStore::load(&config, &state, &peers));
+        let former_peers = former_peers::run(Arc::clone(&records), state.clone());
+        context.spawn(async {
+            former_peers.await;
+            Ok(())
+        });
+        let Some(speaker) = config.bgp.clone().filter(|_| !peers.is_empty()) else {
             return Ok(());
         };
         context.track::<BgpState>();
-        if speaker.has_services() && !speaker.peers_of(&config.node_name).is_empty() {
+        if speaker.has_services() {
             let (state, config, speaker) = (state.clone(), config.clone(), speaker.clone());
             context.spawn_endless(async move {
                 services::run(&state, &config, &speaker, state.output()).await
             });
         }
-        let inputs = speaker::Inputs::new(&config, &state);
-        Ok(context.spawn_thread("bgp", speaker::run(config, speaker, inputs, state))?)
+        let speaker = Speaker {
+            inputs: Inputs::new(&config, &state),
+            shutdown: Shutdown::new(&config, &state),
+            has_restarted: crate::cni::has_restarted(&config),
+            records,
+            config,
+            bgp: speaker,
+            daemon: state,
+        };
+        Ok(context.spawn_thread("bgp", speaker.run())?)
     }
 
     fn conditions(&self, state: &State, conditions: &mut Conditions) {
-        let pod_cidrs = state.watch::<Membership>().borrow().own_cidrs.clone();
-        conditions.warn(state.watch::<BgpState>().borrow().warnings(&pod_cidrs));
+        conditions.warn(state.watch::<BgpState>().borrow().warnings());
     }
 
     fn status(&self, state: &State, status: &mut Status) {
@@ -71,5 +102,9 @@ impl Feature for BgpFeature {
         });
         let help = "Number of BGP peers in the configuration by the state of the session";
         metrics.gauges("bgp_sessions", help, ["state"], sessions);
+    }
+
+    fn cleanup(&self, config: &Config, cleanup: &mut Cleanup) {
+        cleanup.removed.extend(former_peers::cleanup(config));
     }
 }

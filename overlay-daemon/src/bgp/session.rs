@@ -1,47 +1,104 @@
-//! The task that connects one session to its socket.
+//! The task that maintains the session with one peer.
 
-use std::convert::Infallible;
-use std::io::{self, ErrorKind};
-use std::net::IpAddr;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bgp::{BfdState, Failure, Routes, Session, State};
+use bgp::{BfdState, Failure, Notification, Session, Settings, State};
+use netlink::Address;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::timeout;
 
+use super::connection::{self, now};
+use super::next_hops::Link;
+use super::records::{Record, RecordStore};
+use super::shutdown::Shutdown;
+use super::state::missing_routes;
 use super::{Announced, BgpState, socket};
 use crate::config::BgpPeer;
+use crate::core::{ExitGuard, publish};
 
-/// How long the connection remains open until the peer has received the reason for the end of the session.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// In bytes: the maximum length of a message.
-const BUFFER_SIZE: usize = 4096;
+/// How long a session that has just started delays the exit of the daemon.
+const SETTLING_TIMEOUT: Duration = Duration::from_millis(1800);
 
 /// A session and everything that changes it.
 pub(super) struct SessionTask {
     pub session: Session,
     pub peer: BgpPeer,
-    /// The position in [`BgpState::sessions`].
+    /// The AS number of this node, unless the peer has `local_asn`.
+    pub asn: u32,
+    pub router_id: Ipv4Addr,
+    /// The position of the peer in the configuration.
     pub index: usize,
     pub announced: watch::Receiver<Announced>,
+    /// The addresses of this host.
+    pub addresses: watch::Receiver<Vec<Address>>,
     /// Connections that the peer has opened.
     pub incoming: mpsc::Receiver<TcpStream>,
     /// Whether peers can connect to this node, by IPv4 and IPv6.
     pub listening: watch::Receiver<Vec<bgp::Family>>,
     /// The path to the peer; `None` without BFD.
     pub path: watch::Receiver<Option<BfdState>>,
+    /// This node's end of the last connection, without the port.
+    pub local: watch::Sender<Option<SocketAddr>>,
     pub state: watch::Sender<BgpState>,
+    pub records: Arc<RecordStore>,
+}
+
+/// `record` is that of the previous session with the peer.
+pub(super) fn settings(
+    asn: u32,
+    router_id: Ipv4Addr,
+    peer: &BgpPeer,
+    record: Option<&Record>,
+) -> Settings {
+    Settings {
+        asn: peer.local_asn.unwrap_or(asn),
+        peer_asn: peer.asn,
+        router_id,
+        hold_time: peer.hold_seconds,
+        restart_time: peer.restart_seconds,
+        is_passive: peer.passive,
+        has_extended_next_hop: peer.address.ip.is_ipv6(),
+        has_extended_parameters: record.is_some_and(|record| record.has_extended_parameters),
+        local_preference: peer.local_preference,
+        med: peer.med,
+        communities: peer.communities.clone(),
+    }
 }
 
 impl SessionTask {
-    pub async fn run(mut self) -> Infallible {
+    /// Returns when the daemon can exit.
+    pub async fn run(mut self, mut exit: ExitGuard, shutdown: Shutdown) {
+        let mut stream = None;
+        tokio::select! {
+            () = self.maintain(&mut stream) => {}
+            () = exit.requested() => {}
+        }
+        let Some(stream) = stream else { return };
+        let settled = connection::settle(&mut self.session, &stream);
+        let _ = timeout(SETTLING_TIMEOUT, settled).await;
+        self.publish();
+        // Without a NOTIFICATION, the peer keeps the routes.
+        if shutdown.is_under_way() {
+            self.session.end(Notification::SHUTDOWN, now());
+            self.records.set(self.index, None);
+            connection::close(&mut self.session, stream).await;
+        }
+    }
+
+    /// Does not return. `current` keeps the connection open when this is cancelled.
+    async fn maintain(&mut self, current: &mut Option<TcpStream>) {
         loop {
             if let Some(stream) = self.next_connection().await {
-                self.communicate(stream).await;
+                self.communicate(current.insert(stream)).await;
             }
             self.publish();
+            if let Some(stream) = current.take() {
+                connection::close(&mut self.session, stream).await;
+            }
         }
     }
 
@@ -57,119 +114,129 @@ impl SessionTask {
             State::Active => !is_listening,
             _ => false,
         };
-        tokio::select! {
-            Some(stream) = self.incoming.recv() => Some(stream),
-            result = socket::connect(&self.peer), if connects => match result {
-                Ok(stream) => Some(stream),
-                Err(error) => {
-                    self.session.disconnected(Failure::NotConnected(Arc::new(error)), now());
-                    None
+        let (peer, uplink) = (self.peer.clone(), self.announced.borrow().uplink.clone());
+        let mut connecting = pin!(socket::connect(&peer, uplink.as_deref()));
+        loop {
+            tokio::select! {
+                Some(stream) = self.incoming.recv() => return Some(stream),
+                result = &mut connecting, if connects => match result {
+                    Ok(stream) => return Some(stream),
+                    Err(error) => self.session.disconnected(Failure::NotConnected(Arc::new(error)), now()),
+                },
+                () = connection::wait_for_timer(&self.session) => self.session.advance(now()),
+                Ok(()) = self.listening.changed(), if self.session.state() == State::Active => {}
+                Ok(()) = self.path.changed() => {
+                    self.publish();
+                    continue;
                 }
-            },
-            () = wait_for_timer(&self.session) => {
-                self.session.advance(now());
-                None
             }
-            Ok(()) = self.listening.changed() => None,
-            Ok(()) = self.path.changed() => None,
+            return None;
         }
     }
 
     /// Exchanges messages until the session ends.
-    async fn communicate(&mut self, mut stream: TcpStream) {
-        self.session.connected(now());
-        self.set_routes(&stream);
-        let mut path = *self.path.borrow_and_update();
-        let mut buffer = [0; BUFFER_SIZE];
+    async fn communicate(&mut self, stream: &mut TcpStream) {
+        let previous = *self.local.borrow();
+        let mut has_address = self.start(stream);
+        // The BFD session of another address says nothing about this connection.
+        let has_moved = previous.is_some() && previous != *self.local.borrow();
+        let mut path = self.path.borrow_and_update().filter(|_| !has_moved);
         while self.session.state().is_connected() {
             self.publish();
-            // A peer that does not receive must not cause further output.
-            let has_output = !self.session.output().is_empty();
+            let had_extended_next_hop = self.session.has_extended_next_hop();
             tokio::select! {
-                _ = stream.writable(), if has_output => {
-                    let sent = stream.try_write(self.session.output());
-                    self.handle_result(sent, |session, sent| session.record_sent(sent));
+                () = connection::step(&mut self.session, stream) => {
+                    if self.session.has_extended_next_hop() != had_extended_next_hop {
+                        self.set_routes();
+                    }
                 }
-                _ = stream.readable(), if !has_output => {
-                    let received = stream.try_read(&mut buffer);
-                    self.handle_result(received, |session, length| match length {
-                        0 => session.disconnected(Failure::Closed, now()),
-                        _ => session.receive(&buffer[..length], now()),
-                    });
-                }
-                () = wait_for_timer(&self.session) => self.session.advance(now()),
-                Ok(()) = self.announced.changed() => self.set_routes(&stream),
+                Ok(()) = self.announced.changed() => self.set_routes(),
+                Ok(()) = self.addresses.changed() => has_address = self.follow_addresses(stream, has_address),
                 Ok(()) = self.path.changed() => {
                     let previous = std::mem::replace(&mut path, *self.path.borrow_and_update());
-                    if (previous, path) == (Some(BfdState::Up), Some(BfdState::Down)) {
-                        self.session.lose_path(now());
+                    let is_lost = (previous, path) == (Some(BfdState::Up), Some(BfdState::Down));
+                    if is_lost && self.peer.bfd_milliseconds.is_some() {
+                        self.session.end(Notification::PATH_DOWN, now());
                     }
                 }
                 Some(new) = self.incoming.recv() => {
-                    stream = new;
-                    self.session.connected(now());
-                    self.set_routes(&stream);
+                    // If both sides have connected at the same time, the connection of this node stays.
+                    let is_own = stream.local_addr().is_ok_and(|local| local.port() != socket::PORT);
+                    if !(is_own && self.session.is_settling()) {
+                        *stream = new;
+                        has_address = self.start(stream);
+                    }
                 }
             }
         }
-        let _ = timeout(CLOSE_TIMEOUT, self.send_rest(&stream)).await;
     }
 
-    fn handle_result(
-        &mut self,
-        result: io::Result<usize>,
-        handle: impl FnOnce(&mut Session, usize),
-    ) {
-        match result {
-            Ok(length) => handle(&mut self.session, length),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-            Err(error) => self
-                .session
-                .disconnected(Failure::Lost(Arc::new(error)), now()),
-        }
+    /// Starts the session on a new connection. Returns whether its address is in the list of addresses, which can lag.
+    fn start(&mut self, stream: &TcpStream) -> bool {
+        let local = stream.local_addr().ok().map(|mut local| {
+            local.set_port(0);
+            local
+        });
+        publish(&self.local, local);
+        self.session.connected(now());
+        self.follow_addresses(stream, false)
     }
 
-    /// Sends the reason for the end of the session.
-    async fn send_rest(&mut self, stream: &TcpStream) -> io::Result<()> {
-        while !self.session.output().is_empty() {
-            stream.writable().await?;
-            match stream.try_write(self.session.output()) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                result => self.session.record_sent(result?),
+    /// Updates the next hops, or ends the session if its address is gone. Returns whether the address is in the list.
+    fn follow_addresses(&mut self, stream: &TcpStream, had_address: bool) -> bool {
+        let has_address = self.on_link(|link| link.own_address().is_some()) == Some(true);
+        let local = *self.local.borrow();
+        match local {
+            Some(local) if had_address && !has_address => {
+                // Unless the NOTIFICATION arrives, the peer keeps the routes to the old address for the hold time.
+                let _ = socket::allow_foreign_source(stream);
+                self.session.lose_address(local.ip(), now());
             }
+            _ => self.set_routes(),
         }
-        Ok(())
+        has_address
     }
 
-    /// The next hop is the address of this node that the peer knows to be reachable, or else the underlay address.
-    fn set_routes(&mut self, stream: &TcpStream) {
-        let local = stream.local_addr().map(|address| address.ip()).ok();
+    fn set_routes(&mut self) {
         let announced = self.announced.borrow_and_update().clone();
-        let next_hops: Vec<IpAddr> = local.into_iter().chain(announced.next_hops).collect();
-        let route = |prefix: &ipnetwork::IpNetwork| {
-            let mut next_hops = next_hops.iter();
-            let next_hop = next_hops.find(|ip| ip.is_ipv4() == prefix.is_ipv4())?;
-            Some((*prefix, *next_hop))
-        };
-        let routes: Routes = announced.prefixes.iter().filter_map(route).collect();
-        self.session.set_routes(routes);
+        let routes = self.on_link(|link| link.routes(&announced));
+        self.session.set_routes(routes.unwrap_or_default());
+    }
+
+    fn on_link<T>(&self, evaluate: impl FnOnce(Link) -> T) -> Option<T> {
+        Some(evaluate(Link {
+            local: (*self.local.borrow())?,
+            peer: self.peer.address.ip,
+            is_external: self.peer.local_asn.unwrap_or(self.asn) != self.peer.asn,
+            has_extended_next_hop: self.session.has_extended_next_hop(),
+            addresses: &self.addresses.borrow(),
+        }))
     }
 
     fn publish(&self) {
         let path = *self.path.borrow();
+        // A retained BFD session detects nothing.
+        let bfd = path.filter(|_| self.peer.bfd_milliseconds.is_some());
+        let missing = missing_routes(&self.peer, &self.session, &self.announced.borrow().prefixes);
         self.state.send_if_modified(|state| {
-            state.sessions[self.index].update(&self.peer, &self.session, path)
+            state.sessions[self.index].update(&self.peer, &self.session, bfd, missing)
         });
+        if let Some(record) = self.record(path) {
+            self.records.set(self.index, Some(record));
+        }
     }
-}
 
-fn now() -> std::time::Instant {
-    Instant::now().into_std()
-}
-
-async fn wait_for_timer(session: &Session) {
-    match session.next_timer() {
-        Some(timer) => sleep_until(timer.into()).await,
-        None => std::future::pending().await,
+    fn record(&self, path: Option<BfdState>) -> Option<Record> {
+        let peer_router_id = self.session.peer_router_id();
+        let had_bfd = || self.records.watch().borrow().has_bfd(&self.peer);
+        Some(Record {
+            peer_router_id: peer_router_id.filter(|_| self.session.has_announced())?,
+            peer: self.peer.clone(),
+            asn: self.asn,
+            router_id: self.router_id,
+            local: (*self.local.borrow())?,
+            has_extended_parameters: self.session.has_extended_parameters(),
+            has_bfd: path.is_some_and(|state| state == BfdState::Up || had_bfd()),
+        })
     }
 }

@@ -1,12 +1,13 @@
 //! The options of BGP's sockets: MD5 signatures (RFC 2385), TTL security (RFC 5082) and the source address.
 
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
 use bgp::Family;
 use nix::libc;
+use nix::net::if_::if_nametoindex;
 use nix::sys::socket::sockopt::{self, SetStruct};
 use nix::sys::socket::{SetSockOpt, setsockopt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -67,14 +68,42 @@ nix::setsockopt_impl!(
 );
 
 /// Opens a connection to a peer.
-pub(super) async fn connect(peer: &BgpPeer) -> io::Result<TcpStream> {
+pub(super) async fn connect(peer: &BgpPeer, uplink: Option<&str>) -> io::Result<TcpStream> {
+    connect_from(peer, source(peer, uplink)?).await
+}
+
+/// The configured source address. For a link-local peer, it has the scope of the peer's interface, or else of `uplink`.
+pub(super) fn source(peer: &BgpPeer, uplink: Option<&str>) -> io::Result<SocketAddr> {
+    let scope = if peer.address.is_link_local() {
+        let interface = peer
+            .address
+            .interface
+            .as_deref()
+            .or(uplink)
+            .unwrap_or_default();
+        let missing = |_| {
+            io::Error::new(
+                ErrorKind::NotFound,
+                format!("there is no interface {interface}"),
+            )
+        };
+        if_nametoindex(interface).map_err(missing)?
+    } else {
+        0
+    };
+    let ip = peer.source_address.unwrap_or(unspecified(family(peer)));
+    Ok(with_scope(ip, 0, scope))
+}
+
+/// Opens a connection from this address, on the interface of its scope.
+pub(super) async fn connect_from(peer: &BgpPeer, source: SocketAddr) -> io::Result<TcpStream> {
     let socket = new_socket(family(peer))?;
     sign(&socket, peer)?;
     restrict(&socket, peer)?;
-    if let Some(source) = peer.source_address {
-        socket.bind(SocketAddr::new(source, 0))?;
+    if !source.ip().is_unspecified() {
+        socket.bind(source)?;
     }
-    let connecting = socket.connect(SocketAddr::new(peer.address, PORT));
+    let connecting = socket.connect(with_scope(peer.address.ip, PORT, scope(source)));
     let no_reply = |_| io::Error::new(ErrorKind::TimedOut, "no reply");
     timeout(CONNECT_TIMEOUT, connecting)
         .await
@@ -99,16 +128,42 @@ pub(super) fn listen<'a>(
     socket.listen(BACKLOG)
 }
 
+/// Whether a connection from this address is one of the peer.
+pub(super) fn is_peer(peer: &BgpPeer, from: SocketAddr) -> bool {
+    let has_scope = |interface: &str| if_nametoindex(interface) == Ok(scope(from));
+    peer.address.ip == from.ip() && peer.address.interface.as_deref().is_none_or(has_scope)
+}
+
+/// The interface index of a link-local address; 0 for others.
+pub(super) fn scope(address: SocketAddr) -> u32 {
+    match address {
+        SocketAddr::V4(_) => 0,
+        SocketAddr::V6(address) => address.scope_id(),
+    }
+}
+
+pub(super) fn with_scope(ip: IpAddr, port: u16, scope: u32) -> SocketAddr {
+    match ip {
+        IpAddr::V4(_) => SocketAddr::new(ip, port),
+        IpAddr::V6(ip) => SocketAddrV6::new(ip, port, 0, scope).into(),
+    }
+}
+
+/// Lets a connection send although this host has lost its address. Only IPv4 checks the source of each packet.
+pub(super) fn allow_foreign_source(stream: &TcpStream) -> nix::Result<()> {
+    setsockopt(stream, sockopt::IpTransparent, &true)
+}
+
 /// The address family of a peer's session.
 pub(super) fn family(peer: &BgpPeer) -> Family {
-    match peer.address {
+    match peer.address.ip {
         IpAddr::V4(_) => Family::Ipv4,
         IpAddr::V6(_) => Family::Ipv6,
     }
 }
 
 /// The wildcard address.
-pub(super) fn unspecified(family: Family) -> IpAddr {
+fn unspecified(family: Family) -> IpAddr {
     match family {
         Family::Ipv4 => Ipv4Addr::UNSPECIFIED.into(),
         Family::Ipv6 => Ipv6Addr::UNSPECIFIED.into(),
@@ -142,7 +197,7 @@ fn sign(socket: &TcpSocket, peer: &BgpPeer) -> io::Result<()> {
     // The configuration accepts up to 80 bytes.
     signature.key[..password.len()].copy_from_slice(password);
     // `struct sockaddr_in` and `struct sockaddr_in6`. The port is not used.
-    match peer.address {
+    match peer.address.ip {
         IpAddr::V4(ip) => {
             signature.address[..2].copy_from_slice(&(libc::AF_INET as u16).to_ne_bytes());
             signature.address[4..8].copy_from_slice(&ip.octets());
@@ -168,7 +223,7 @@ pub(super) fn restrict(socket: &impl AsFd, peer: &BgpPeer) -> io::Result<()> {
     if !peer.ttl_security {
         return Ok(());
     }
-    match peer.address {
+    match peer.address.ip {
         IpAddr::V4(_) => set_ttl(socket, sockopt::Ipv4Ttl, MinTtl),
         IpAddr::V6(_) => set_ttl(socket, sockopt::Ipv6Ttl, MinHopCount),
     }

@@ -1,235 +1,155 @@
-//! Starts the tasks of all peers, and decides what they announce.
+//! Starts the tasks of all peers.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::future::pending;
 use std::net::{IpAddr, Ipv4Addr};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use bgp::{Family, Session, Settings};
-use ipnetwork::IpNetwork;
+use bgp::{Family, Session};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
+use super::addresses;
 use super::announced::Announced;
 use super::bfd::{Detector, Path};
+use super::connection::now;
+use super::inputs::Inputs;
 use super::listener::Listener;
+use super::records::RecordStore;
 use super::services::ServiceAddresses;
-use super::session::SessionTask;
+use super::session::{SessionTask, settings};
+use super::shutdown::Shutdown;
 use super::state::BgpState;
-use crate::config::{Bgp, BgpPeer, Config};
+use crate::config::{Bgp, Config};
 use crate::core::State;
-use crate::core::health::{Health, Verdict};
-use crate::membership::Membership;
 use crate::model::names::router_id_of;
-use crate::overlay::Report;
 use crate::status::BgpSession;
 
-/// How long sessions wait for the API server to report the Services. It is less than the time for which peers keep the routes of a restarted
-/// speaker.
+/// How long sessions wait for the API server to report the Services, at most.
 const SERVICES_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The state of the daemon on which the announcements depend.
-#[derive(Debug)]
-pub(super) struct Inputs {
-    /// Whether this node carries pod traffic. Otherwise, its routes are withdrawn.
-    health: watch::Receiver<Health>,
-    /// The programmed pod CIDRs and the underlay addresses.
-    report: watch::Receiver<Report>,
-    /// Whether the Node is cordoned.
-    membership: watch::Receiver<Membership>,
-    /// Whether the kernel has forwarded packets of pods before this process was started.
-    has_restarted: bool,
-    /// Whether pods can have addresses of this node's CIDRs: the bridge existed at the start, or the claim has been valid since. Until
-    /// then, the CIDRs may belong to another node.
-    may_have_pods: bool,
+/// The peers of the configuration, and what their tasks share.
+pub(super) struct Speaker {
+    pub config: Config,
+    pub bgp: Bgp,
+    pub daemon: State,
+    pub inputs: Inputs,
+    pub records: Arc<RecordStore>,
+    pub shutdown: Shutdown,
+    /// Whether an earlier daemon has run since the boot.
+    pub has_restarted: bool,
 }
 
-/// Maintains a session with each peer of the configuration.
-pub(super) async fn run(
-    config: Config,
-    speaker: Bgp,
-    mut inputs: Inputs,
-    daemon: State,
-) -> Infallible {
-    let (speaker, unavailable_ports) = (&speaker, daemon.ports());
-    let state = daemon.output::<BgpState>();
-    let peers = speaker.peers_of(&config.node_name);
-    state.send_modify(|state| {
-        state.sessions = peers.iter().map(|peer| BgpSession::new(peer)).collect();
-    });
-    let mut tasks = JoinSet::new();
-    let mut services = daemon.watch::<ServiceAddresses>();
-    let (announced_out, announced) = watch::channel(Announced::default());
-    let mut timeout = pin!(sleep(SERVICES_TIMEOUT));
-    let mut has_services = !speaker.has_services();
-    while announced.borrow().prefixes.is_empty() || !has_services {
-        tokio::select! {
-            () = inputs.changed(&mut services) => {}
-            () = &mut timeout, if !has_services => has_services = true,
-        }
-        has_services |= services.borrow().addresses.is_some();
-        inputs.publish(speaker, &services, &state, &announced_out);
-    }
-    let own_ipv4 = announced.borrow().next_hops.iter().find_map(|ip| match ip {
-        IpAddr::V4(ip) => Some(*ip),
-        IpAddr::V6(_) => None,
-    });
-    let router_id = speaker.router_id.or(own_ipv4);
-    let router_id = router_id.unwrap_or_else(|| router_id_of(&config.node_name));
-
-    let (listening_out, listening) = watch::channel(Vec::new());
-    let mut passive = BTreeMap::new();
-    let mut paths = Vec::new();
-    for (index, peer) in peers.into_iter().enumerate() {
-        let (incoming_out, incoming) = mpsc::channel(1);
-        if peer.passive {
-            passive.insert(peer.address, (peer.clone(), incoming_out));
-        }
-        let (path_out, path) = watch::channel(None);
-        paths.extend(Path::new(peer, &config.node_name, path_out));
-        let settings = settings(speaker.asn, router_id, peer);
-        let task = SessionTask {
-            session: Session::new(settings, inputs.has_restarted, Instant::now().into_std()),
-            peer: peer.clone(),
-            index,
-            announced: announced.clone(),
-            incoming,
-            listening: listening.clone(),
-            path,
-            state: state.clone(),
-        };
-        tasks.spawn(task.run());
-    }
-    for family in Family::ALL {
-        let listener = Listener::new(&passive, family, listening_out.clone());
-        let ports = unavailable_ports.clone();
-        if let Some(listener) = listener {
-            tasks.spawn(async move { listener.run(&ports).await });
-        }
-        let detector = Detector {
-            paths: paths
-                .extract_if(.., |path| path.family() == family)
-                .collect(),
-            family,
-        };
-        if !detector.paths.is_empty() {
-            let ports = unavailable_ports.clone();
-            tasks.spawn(async move { detector.run(&ports).await });
-        }
-    }
-    loop {
-        inputs.changed(&mut services).await;
-        inputs.publish(speaker, &services, &state, &announced_out);
-    }
-}
-
-impl Inputs {
-    pub fn new(config: &Config, state: &State) -> Self {
-        Self {
-            health: state.watch(),
-            report: state.watch(),
-            membership: state.watch(),
-            has_restarted: crate::cni::has_restarted(config),
-            may_have_pods: netlink::Handle::new()
-                .and_then(|mut handle| handle.link(&config.bridge))
-                .is_ok_and(|bridge| bridge.is_some()),
-        }
-    }
-
-    /// Returns after a change.
-    async fn changed(&mut self, services: &mut watch::Receiver<ServiceAddresses>) {
-        tokio::select! {
-            Ok(()) = self.health.changed() => {}
-            Ok(()) = self.report.changed() => {}
-            Ok(()) = self.membership.changed() => {}
-            Ok(()) = services.changed() => {}
-            // The other tasks have ended.
-            else => pending().await,
-        }
-    }
-
-    fn publish(
-        &mut self,
-        speaker: &Bgp,
-        services: &watch::Receiver<ServiceAddresses>,
-        state: &watch::Sender<BgpState>,
-        out: &watch::Sender<Announced>,
-    ) {
-        let services = services.borrow();
-        state.send_if_modified(|state| {
-            let has_changed = state.services_problem != services.problem;
-            state.services_problem.clone_from(&services.problem);
-            has_changed
+impl Speaker {
+    /// Maintains a session with each peer.
+    pub async fn run(mut self) -> Infallible {
+        let (bgp, state) = (self.bgp.clone(), self.daemon.output::<BgpState>());
+        let peers = bgp.peers_of(&self.config.node_name);
+        state.send_modify(|state| {
+            state.sessions = peers.iter().map(|peer| BgpSession::new(peer)).collect();
         });
-        let traffic = self.health.borrow_and_update().traffic.clone();
-        let report = self.report.borrow_and_update();
-        let membership = self.membership.borrow_and_update();
-        self.may_have_pods |= membership.may_assign_addresses;
-        let has_services = !(membership.is_cordoned && speaker.withdraw_if_cordoned);
-        let pod_cidrs = report.programmed_cidrs.as_deref().unwrap_or_default();
-        let new = Announced {
-            prefixes: match traffic {
-                Verdict::Unknown => return,
-                Verdict::Ok if self.may_have_pods && !pod_cidrs.is_empty() => {
-                    let addresses = services.addresses.iter().flatten().filter(|_| has_services);
-                    let addresses = addresses.map(|ip| IpNetwork::from(*ip));
-                    pod_cidrs.iter().copied().chain(addresses).collect()
-                }
-                Verdict::Ok | Verdict::Failing(_) => Vec::new(),
-            },
-            next_hops: match &report.underlay {
-                Some(underlay) => underlay.endpoints.clone(),
-                None => out.borrow().next_hops.clone(),
-            },
-        };
-        crate::core::publish(out, new);
+        let mut tasks = JoinSet::new();
+        let (addresses_out, mut addresses) = watch::channel(Vec::new());
+        tasks.spawn(async { match addresses::run(addresses_out).await {} });
+
+        // BFD starts at once, because the peer may be waiting for it.
+        let (mut paths, mut channels) = (Vec::new(), Vec::new());
+        for peer in &peers {
+            let (path_out, path) = watch::channel(None);
+            let local = watch::Sender::new(None);
+            if peer.bfd_milliseconds.is_some() || self.records.watch().borrow().has_bfd(peer) {
+                let name = &self.config.node_name;
+                paths.push(Path::new(peer, name, local.subscribe(), path_out));
+            }
+            channels.push((path, local));
+        }
+        for family in Family::ALL {
+            let paths = paths
+                .extract_if(.., |path| path.family() == family)
+                .collect();
+            let detector = Detector {
+                paths,
+                family,
+                shutdown: self.shutdown.clone(),
+            };
+            tasks.spawn(detector.run(self.daemon.ports()));
+        }
+
+        let mut services = self.daemon.watch::<ServiceAddresses>();
+        let announced = watch::Sender::default();
+        self.wait_for_routes(&mut services, &announced).await;
+        let _ = addresses.changed().await;
+        let router_id = self.router_id(&announced.borrow());
+        let (listening_out, listening) = watch::channel(Vec::new());
+        let mut passive = Vec::new();
+        for (index, (peer, (path, local))) in peers.into_iter().zip(channels).enumerate() {
+            let (incoming_out, incoming) = mpsc::channel(1);
+            if peer.passive {
+                passive.push((peer.clone(), incoming_out));
+            }
+            let record = self.records.get(index);
+            let settings = settings(bgp.asn, router_id, peer, record.as_ref());
+            let task = SessionTask {
+                session: Session::new(settings, self.has_restarted || record.is_some(), now()),
+                peer: peer.clone(),
+                asn: bgp.asn,
+                router_id,
+                index,
+                announced: announced.subscribe(),
+                addresses: addresses.clone(),
+                incoming,
+                listening: listening.clone(),
+                path,
+                local,
+                state: state.clone(),
+                records: Arc::clone(&self.records),
+            };
+            tasks.spawn(task.run(self.daemon.exit_guard(), self.shutdown.clone()));
+        }
+        for family in Family::ALL {
+            if let Some(listener) = Listener::new(&passive, family, listening_out.clone()) {
+                let ports = self.daemon.ports();
+                tasks.spawn(async move { match listener.run(&ports).await {} });
+            }
+        }
+        state.send_modify(|state| state.has_started = true);
+        loop {
+            self.inputs.changed(&mut services).await;
+            self.inputs.publish(&bgp, &services, &state, &announced);
+        }
     }
-}
 
-fn settings(asn: u32, router_id: Ipv4Addr, peer: &BgpPeer) -> Settings {
-    Settings {
-        asn: peer.local_asn.unwrap_or(asn),
-        peer_asn: peer.asn,
-        router_id,
-        hold_time: peer.hold_seconds,
-        restart_time: peer.restart_seconds,
-        is_passive: peer.passive,
-        local_preference: peer.local_preference,
-        med: peer.med,
-        communities: peer.communities.clone(),
+    /// Returns when all routes are known, or when the peers would soon remove those of the previous daemon.
+    async fn wait_for_routes(
+        &mut self,
+        services: &mut watch::Receiver<ServiceAddresses>,
+        announced: &watch::Sender<Announced>,
+    ) {
+        let peers = self.bgp.peers_of(&self.config.node_name).into_iter();
+        let limits = peers
+            .filter(|peer| peer.restart_seconds > 0)
+            .map(|peer| Duration::from_secs(peer.restart_seconds.into()) / 2);
+        let mut timeout = pin!(sleep(limits.fold(SERVICES_TIMEOUT, Duration::min)));
+        let mut has_services = !self.bgp.has_services();
+        while announced.borrow().prefixes.is_empty() || !has_services {
+            tokio::select! {
+                () = self.inputs.changed(services) => {}
+                () = &mut timeout, if !has_services => has_services = true,
+            }
+            has_services |= services.borrow().addresses.is_some();
+            self.inputs
+                .publish(&self.bgp, services, &self.daemon.output(), announced);
+        }
     }
-}
 
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_unconfirmed_claim_is_announced_only_if_pods_may_use_it() {
-        let config = Config {
-            bridge: "no-such-link".into(),
-            ..Config::default()
-        };
-        let speaker: Bgp = toml::from_str("asn = 1\npeers = []").unwrap();
-        let state = State::new(&config, &[]);
-        let cidrs = vec!["10.32.1.0/24".parse().unwrap()];
-        state.update_health();
-        state
-            .output::<Report>()
-            .send_modify(|report| report.programmed_cidrs = Some(cidrs.clone()));
-        let mut inputs = Inputs::new(&config, &state);
-        let mut announced = |is_confirmed| {
-            let membership = state.output::<Membership>();
-            membership.send_modify(|membership| membership.may_assign_addresses = is_confirmed);
-            inputs.publish(&speaker, &state.watch(), &state.output(), &state.output());
-            state.watch::<Announced>().borrow().prefixes.clone()
-        };
-        assert_eq!(announced(false), []);
-        assert_eq!(announced(true), cidrs);
-        assert_eq!(announced(false), cidrs);
+    fn router_id(&self, announced: &Announced) -> Ipv4Addr {
+        let own = announced.endpoints.iter().find_map(|ip| match ip {
+            IpAddr::V4(ip) => Some(*ip),
+            IpAddr::V6(_) => None,
+        });
+        let router_id = self.bgp.router_id.or(own);
+        router_id.unwrap_or_else(|| router_id_of(&self.config.node_name))
     }
 }

@@ -2,11 +2,11 @@
 
 use std::io::ErrorKind;
 
-use bgp::{BfdState, Failure, Session, State};
+use bgp::{BfdState, Failure, Family, Session, State};
 use ipnetwork::IpNetwork;
 use jiff::Timestamp;
 
-use crate::config::BgpPeer;
+use crate::config::{BgpPeer, PeerAddress};
 use crate::model::{Problem, Severity};
 use crate::status::{About, BgpSession, Warning};
 
@@ -17,19 +17,29 @@ pub struct BgpState {
     pub sessions: Vec<BgpSession>,
     /// Why the addresses of Services are not announced.
     pub services_problem: Option<Problem>,
+    /// Whether the routes are known, so that the sessions have started.
+    pub has_started: bool,
+}
+
+/// Why an established session lacks routes.
+pub(super) struct MissingRoutes {
+    text: String,
+    remedy: String,
 }
 
 impl BgpSession {
     /// A session that has not started.
     pub fn new(peer: &BgpPeer) -> Self {
         Self {
-            address: peer.address,
+            address: peer.address.ip,
+            interface: peer.address.interface.clone(),
             asn: peer.asn,
             state: State::Idle,
             bfd: None,
             since: Timestamp::now(),
             prefixes: Vec::new(),
             received_routes: 0,
+            missing_routes: None,
             last_error: None,
             remedy: None,
         }
@@ -41,10 +51,16 @@ impl BgpSession {
         peer: &BgpPeer,
         session: &Session,
         bfd: Option<BfdState>,
+        missing: Option<MissingRoutes>,
     ) -> bool {
         self.received_routes = session.received();
         let failure = session.failure();
+        let (missing_routes, for_routes) = missing
+            .map(|missing| (missing.text, missing.remedy))
+            .unzip();
         let new = Self {
+            interface: self.interface.clone(),
+            missing_routes,
             state: session.state(),
             bfd,
             since: if self.is_established() == (session.state() == State::Established) {
@@ -54,12 +70,20 @@ impl BgpSession {
             },
             prefixes: session.announced().keys().copied().collect(),
             last_error: failure.map(ToString::to_string),
-            remedy: failure.map(|failure| remedy(failure, peer)),
+            remedy: for_routes.or_else(|| failure.map(|failure| remedy(failure, peer))),
             ..*self
         };
         let has_changed = new != *self;
         *self = new;
         has_changed
+    }
+
+    /// The address as in the configuration.
+    pub fn peer(&self) -> PeerAddress {
+        PeerAddress {
+            ip: self.address,
+            interface: self.interface.clone(),
+        }
     }
 
     /// Whether the peer can have routes.
@@ -68,8 +92,48 @@ impl BgpSession {
     }
 }
 
+/// Compares the routes of a session with the prefixes that all peers should get.
+pub(super) fn missing_routes(
+    peer: &BgpPeer,
+    session: &Session,
+    prefixes: &[IpNetwork],
+) -> Option<MissingRoutes> {
+    if !session.has_announced() {
+        return None;
+    }
+    let address = &peer.address;
+    if prefixes.is_empty() {
+        return Some(MissingRoutes {
+            text: "gets no routes: this node has no pod CIDR, or cannot carry traffic".to_owned(),
+            remedy: "correct the problems that `heddle status` shows".to_owned(),
+        });
+    }
+    let prefix = prefixes
+        .iter()
+        .find(|prefix| !session.announced().contains_key(prefix))?;
+    let family = if prefix.is_ipv4() { "IPv4" } else { "IPv6" };
+    let (cause, remedy) = if session.families().contains(&Family::of(prefix)) {
+        let alternative = if prefix.is_ipv4() {
+            format!("enable extended next hops (RFC 8950) on {address}")
+        } else {
+            "use an IPv6 address of the router, which can be link-local".to_owned()
+        };
+        (
+            format!("this node has no {family} address on the link to it"),
+            format!("add such an address, or {alternative}"),
+        )
+    } else {
+        (
+            format!("it does not accept {family} routes in this session"),
+            format!("enable {family} unicast for this node on {address}"),
+        )
+    };
+    let text = format!("gets no route to {prefix}: {cause}");
+    Some(MissingRoutes { text, remedy })
+}
+
 fn remedy(failure: &Failure, peer: &BgpPeer) -> String {
-    let address = peer.address;
+    let address = &peer.address;
     match failure {
         Failure::NotConnected(error) => match error.kind() {
             ErrorKind::TimedOut if peer.password.is_some() => format!(
@@ -81,12 +145,19 @@ fn remedy(failure: &Failure, peer: &BgpPeer) -> String {
             ErrorKind::ConnectionRefused => {
                 format!("start BGP on {address}, and configure this node as its neighbor")
             }
-            ErrorKind::AddrNotAvailable => {
+            ErrorKind::NotFound => format!(
+                "write the address as {}%NAME, with an interface that `ip link` shows",
+                address.ip
+            ),
+            ErrorKind::AddrNotAvailable if peer.source_address.is_some() => {
                 "set \"source_address\" to an address of this node, or remove it".to_owned()
             }
             _ => format!("check the route to {address}"),
         },
         Failure::Lost(_) => format!("check the connection to {address}"),
+        Failure::AddressRemoved(_) => {
+            format!("restore the address, or configure the new one as a neighbor of {address}")
+        }
         Failure::Closed => {
             format!("check that this node is configured as a neighbor of {address}, and its log")
         }
@@ -97,46 +168,41 @@ fn remedy(failure: &Failure, peer: &BgpPeer) -> String {
 }
 
 impl BgpState {
-    /// Sessions that are not established after an error, and routes that peers do not get.
-    pub fn warnings(&self, pod_cidrs: &[IpNetwork]) -> Vec<Warning> {
+    /// Sessions that are not established, and routes that peers do not get.
+    pub fn warnings(&self) -> Vec<Warning> {
         let warning = |text, remedy| Warning {
             about: About::Bgp,
             verdict: Severity::Error,
             text,
             remedy,
         };
-        let without_bfd = self.sessions.iter();
-        let without_bfd = without_bfd
+        let without_bfd = self
+            .sessions
+            .iter()
             .filter(|session| session.is_established() && session.bfd == Some(BfdState::Down))
-            .map(|BgpSession { address, .. }| {
+            .map(|session| {
+                let peer = session.peer();
                 warning(
-                    format!(
-                        "{address} does not answer BFD packets: a lost connection is detected after the hold time only"
-                    ),
-                    format!(
-                        "enable BFD for this node on {address}, or remove \"bfd_milliseconds\""
-                    ),
+                    format!("{peer} does not answer BFD packets: a lost connection is detected after the hold time only"),
+                    format!("enable BFD for this node on {peer}, or remove \"bfd_milliseconds\""),
                 )
             });
         let warnings = self.sessions.iter().filter_map(|session| {
-        let address = session.address;
-        if !session.is_established() {
-            let (error, remedy) = (session.last_error.as_ref()?, session.remedy.clone()?);
-            let text = format!("no BGP session with {address}: {error}");
-            return Some(warning(text, remedy));
-        }
-        let mut missing = pod_cidrs
-            .iter()
-            .filter(|cidr| !session.prefixes.contains(cidr));
-        // After all prefixes were withdrawn, the node reports another problem.
-        let missing = missing.next().filter(|_| !session.prefixes.is_empty())?;
-        let text = format!(
-            "{address} gets no route to {missing}: it does not accept routes of this address family, or the node has no such underlay address"
-        );
-        let family = if missing.is_ipv4() { "IPv4" } else { "IPv6" };
-        let remedy = format!("enable {family} unicast for this node on {address}");
-        Some(warning(text, remedy))
-    });
+            let peer = session.peer();
+            let text = match &session.last_error {
+                _ if session.is_established() => {
+                    format!("{peer} {}", session.missing_routes.as_ref()?)
+                }
+                Some(error) => format!("no BGP session with {peer}: {error}"),
+                None if session.state == State::Active => {
+                    let text = format!("no BGP session with {peer}: it has not connected");
+                    let remedy = format!("make {peer} connect to this node, or remove \"passive\"");
+                    return Some(warning(text, remedy));
+                }
+                None => return None,
+            };
+            Some(warning(text, session.remedy.clone()?))
+        });
         let services = self.services_problem.iter().map(|problem| {
             let text = format!(
                 "the addresses of Services are not announced or not updated: {}",

@@ -1,5 +1,7 @@
 //! The table `[bgp]`.
 
+mod address;
+
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -8,6 +10,7 @@ use bgp::update::MAX_COMMUNITIES;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
+pub use self::address::PeerAddress;
 use super::validate::invalid;
 use super::{MembershipKind, Secret};
 use crate::model::Problem;
@@ -38,6 +41,9 @@ pub struct Bgp {
     /// `kubernetes`: whether the addresses of Services are withdrawn while the Node is cordoned.
     #[serde(default)]
     pub withdraw_if_cordoned: bool,
+    /// `kubernetes`: whether the addresses of Services are announced although the Node has the label `node.kubernetes.io/exclude-from-external-load-balancers`.
+    #[serde(default)]
+    pub announce_if_excluded: bool,
     /// The routers.
     pub peers: Vec<BgpPeer>,
 }
@@ -46,8 +52,8 @@ pub struct Bgp {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BgpPeer {
-    /// Its address.
-    pub address: IpAddr,
+    /// Its address. A link-local one is on the uplink, unless it names an interface: `fe80::1%eth1`.
+    pub address: PeerAddress,
     /// Its AS number. If it is that of the node, the session is internal (iBGP).
     pub asn: u32,
     /// The names of the nodes that use this peer; `rack1-*` means all names that start with `rack1-`. Default: all nodes.
@@ -62,7 +68,7 @@ pub struct BgpPeer {
     /// Whether only packets of the same network segment are accepted (RFC 5082). The peer has to send them with a TTL of 255.
     #[serde(default)]
     pub ttl_security: bool,
-    /// Whether the node waits until the peer connects.
+    /// Whether the node waits until the peer connects, except while the peer keeps the routes of a lost connection.
     #[serde(default)]
     pub passive: bool,
     /// Time without a message after which the session ends; 0 for no limit, otherwise at least 3.
@@ -122,6 +128,7 @@ impl Bgp {
             ("bgp.services", !self.services.is_empty()),
             ("bgp.external_ips", !self.external_ips.is_empty()),
             ("bgp.withdraw_if_cordoned", self.withdraw_if_cordoned),
+            ("bgp.announce_if_excluded", self.announce_if_excluded),
         ] {
             if is_set && membership != MembershipKind::Kubernetes {
                 let cause =
@@ -140,7 +147,7 @@ impl Bgp {
         self.peers.iter().try_for_each(BgpPeer::validate)?;
         let mut addresses = BTreeSet::new();
         let peers = self.peers_of(node_name);
-        let repeated = peers.iter().find(|peer| !addresses.insert(peer.address));
+        let repeated = peers.iter().find(|peer| !addresses.insert(&peer.address));
         repeated.map_or(Ok(()), |peer| {
             let cause = format!("{} occurs twice", peer.address);
             let remedy = "remove one of them, or select different \"nodes\"";
@@ -153,7 +160,10 @@ impl BgpPeer {
     /// A peer with the default values of all other keys.
     pub fn new(address: IpAddr, asn: u32) -> Self {
         Self {
-            address,
+            address: PeerAddress {
+                ip: address,
+                interface: None,
+            },
             asn,
             nodes: Vec::new(),
             local_asn: None,
@@ -183,8 +193,13 @@ impl BgpPeer {
         if let Some(asn) = self.local_asn {
             validate_asn("bgp.peers.local_asn", asn)?;
         }
-        let address = self.address;
-        if address.is_unspecified() || address.is_multicast() || address.is_loopback() {
+        if let Some(pattern) = self.nodes.iter().find(|pattern| !is_node_pattern(pattern)) {
+            let cause = format!("{pattern:?} matches no node name");
+            let remedy = "write one name in each entry, with \"*\" only at its end";
+            return Err(invalid("bgp.peers.nodes", cause, remedy));
+        }
+        let address = self.address.ip;
+        if !is_host(address) {
             let cause = format!("{address} is not the address of another host");
             let remedy = "use the address of the router";
             return Err(invalid("bgp.peers.address", cause, remedy));
@@ -193,6 +208,14 @@ impl BgpPeer {
         if let Some(source) = source.filter(|source| source.is_ipv4() != address.is_ipv4()) {
             let cause = format!("{source} cannot connect to {address}");
             let remedy = "use addresses of the same family";
+            return Err(invalid("bgp.peers.source_address", cause, remedy));
+        }
+        if let Some(source) = source
+            .filter(|source| *source == address || !(is_host(*source) || source.is_unspecified()))
+        {
+            let cause =
+                format!("{source} cannot be the address of this node in a session with {address}");
+            let remedy = "use an address that `ip address` shows, or remove the key";
             return Err(invalid("bgp.peers.source_address", cause, remedy));
         }
         let length = self.password.as_ref().map(|text| text.reveal().len());
@@ -227,6 +250,22 @@ impl BgpPeer {
     }
 }
 
+fn is_node_pattern(pattern: &str) -> bool {
+    let start = pattern.strip_suffix('*').unwrap_or(pattern);
+    !pattern.is_empty() && !start.contains(|c: char| c.is_whitespace() || "*?,[]".contains(c))
+}
+
+/// Whether another host can connect to this address.
+fn is_host(address: IpAddr) -> bool {
+    let is_broadcast = address == Ipv4Addr::BROADCAST;
+    let is_mapped = address != address.to_canonical();
+    !(address.is_unspecified()
+        || address.is_multicast()
+        || address.is_loopback()
+        || is_broadcast
+        || is_mapped)
+}
+
 fn validate_asn(key: &str, asn: u32) -> Result<(), Problem> {
     if RESERVED_ASNS.contains(&asn) {
         let remedy = "use a private one from 64512 to 65534";
@@ -237,4 +276,37 @@ fn validate_asn(key: &str, asn: u32) -> Result<(), Problem> {
         ));
     }
     Ok(())
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peers_that_cannot_work_are_rejected() {
+        for (address, line, key) in [
+            ("255.255.255.255", "", "address"),
+            ("::ffff:192.0.2.1", "", "address"),
+            (
+                "192.0.2.1",
+                "source_address = '192.0.2.1'",
+                "source_address",
+            ),
+            (
+                "192.0.2.1",
+                "source_address = '127.0.0.1'",
+                "source_address",
+            ),
+            ("192.0.2.1", "nodes = ['a,b']", "nodes"),
+            ("192.0.2.1", "nodes = ['*-1']", "nodes"),
+        ] {
+            let peer: BgpPeer =
+                toml::from_str(&format!("asn = 1\naddress = '{address}'\n{line}")).unwrap();
+            assert_eq!(
+                peer.validate().unwrap_err().subject,
+                format!("\"bgp.peers.{key}\"")
+            );
+        }
+    }
 }

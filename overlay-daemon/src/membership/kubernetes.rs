@@ -219,7 +219,9 @@ impl NodeWatcher<'_> {
                 let evaluation = self.evaluate();
                 self.set_own_cidrs(evaluation.own_cidrs.as_deref(), &mut membership);
                 self.check_own_node(&mut membership);
-                membership.is_cordoned = evaluation.is_cordoned;
+                membership.is_cordoned = evaluation.availability.is_cordoned;
+                membership.is_excluded_from_load_balancers = evaluation.availability.is_excluded;
+                membership.is_shutting_down = evaluation.availability.is_shutting_down;
                 membership.rejected.clone_from(&evaluation.rejected);
                 membership.notes.clone_from(&evaluation.notes);
                 membership.keys = Arc::clone(&evaluation.keys);

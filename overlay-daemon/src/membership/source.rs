@@ -40,6 +40,10 @@ pub struct Membership {
     pub may_assign_addresses: bool,
     /// Whether no new pods are scheduled to this node (`kubectl cordon`).
     pub is_cordoned: bool,
+    /// Whether the Node has the label `node.kubernetes.io/exclude-from-external-load-balancers`.
+    pub is_excluded_from_load_balancers: bool,
+    /// Whether kubelet is stopping the pods for a shutdown of the host.
+    pub is_shutting_down: bool,
     /// Problems that make this node not ready.
     pub problems: Vec<Problem>,
     /// Further information for the operator.

@@ -15,6 +15,10 @@ pub const TUNNEL: &str = "wg.heddle";
 pub const TUNNELS: [&str; 2] = [TUNNEL, "wg.heddle2"];
 /// Protocol number of our routes, nexthops and neighbours; not assigned in iproute2's `rt_protos`.
 pub const PROTOCOL: u8 = 176;
+/// Metric of the unreachable routes to the cluster CIDRs with `encryption = "required"`.
+pub const BARRIER_METRIC: u32 = 1 << 31;
+/// Metric of the unreachable routes to this node's pod CIDRs.
+pub const OWN_CIDR_METRIC: u32 = BARRIER_METRIC + 1;
 /// Alias of a bridge that the plugin `bridge` created.
 pub const BRIDGE_ALIAS: &str = "heddle";
 /// Our nftables table.
@@ -78,8 +82,8 @@ pub fn router_id_of(node_name: &str) -> std::net::Ipv4Addr {
 }
 
 /// Identifies the BFD session of a node with a peer until the host is restarted.
-pub fn bfd_discriminator(boot_id: &str, node_name: &str, peer: std::net::IpAddr) -> u32 {
-    let [a, b, c, d, ..] = digest(&["bfd", boot_id, node_name, &peer.to_string()]);
+pub fn bfd_discriminator(boot_id: &str, node_name: &str, peer: &str) -> u32 {
+    let [a, b, c, d, ..] = digest(&["bfd", boot_id, node_name, peer]);
     u32::from_be_bytes([a | 1, b, c, d])
 }
 

@@ -5,10 +5,10 @@ use netlink::{Handle, link, nft};
 
 use super::firewall::forward;
 use super::observed::Observed;
-use super::{sysctls, wireguard};
+use super::{reject_routes, sysctls, wireguard};
 use crate::config::Config;
 use crate::core::Cleanup;
-use crate::model::names::TABLE;
+use crate::model::names::{OWN_CIDR_METRIC, TABLE};
 use crate::nft::delete_table;
 
 pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
@@ -16,6 +16,12 @@ pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
         Ok(removed) => cleanup.removed.extend(removed),
         Err(error) => cleanup.problems.push(error.into()),
     }
+    let rejecting = Handle::new()
+        .and_then(|mut handle| reject_routes::replace(&mut handle, &[], OWN_CIDR_METRIC));
+    cleanup.record(
+        "unreachable routes to the pod CIDRs",
+        rejecting.map(|count| count > 0),
+    );
     wireguard::cleanup(config, cleanup);
     cleanup.record(
         format!("nftables table inet {}", TABLE.name),

@@ -83,6 +83,9 @@ pub struct PolicyState {
 pub struct BgpSession {
     /// The address of the peer.
     pub address: IpAddr,
+    /// The interface of a link-local peer, if the configuration names one.
+    #[serde(default)]
+    pub interface: Option<String>,
     /// Its AS number.
     pub asn: u32,
     /// The state as RFC 4271 defines it, in lower case.
@@ -100,8 +103,11 @@ pub struct BgpSession {
     pub prefixes: Vec<IpNetwork>,
     /// The number of routes that the peer has announced in this session. They are not used.
     pub received_routes: u64,
+    /// Which routes the peer does not get although the session is established, and why.
+    #[serde(default)]
+    pub missing_routes: Option<String>,
     /// Why the last session ended, or why it could not start.
     pub last_error: Option<String>,
-    /// What to do about the error.
+    /// What to do about the missing routes, or else about the error.
     pub remedy: Option<String>,
 }

@@ -5,14 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use lab::overlay::{Cluster, NODES};
+use lab::overlay::{Cluster, Member, NODES};
 use lab::{Daemon, Result, Space, find, wait};
 
 /// The AS numbers of the nodes and of the router.
 pub const ASN: u32 = 64512;
 pub const ROUTER_ASN: u32 = 64500;
 /// How long a router may take to get the routes of a node that is connected.
-const TIMEOUT: Duration = Duration::from_secs(40);
+pub const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Three nodes with static membership and native routing, each with a BGP session with its router. `options` are further keys of the peer.
 pub fn nodes(options: impl Fn(&str) -> String) -> Result<Cluster> {
@@ -35,10 +35,10 @@ pub fn prepared_nodes(router_asn: u32, options: impl Fn(&str) -> String) -> Resu
 }
 
 /// The example in this section of `docs/bgp.md`, for the addresses of the lab.
-fn documented(heading: &str) -> Result<String> {
+pub fn documented(heading: &str) -> Result<String> {
     let page = fs::read_to_string(find::workspace().join("docs/bgp.md"))?;
     let mut sections = page.split("\n### ");
-    let section = sections.find(|section| section.starts_with(heading));
+    let section = sections.find(|section| section.lines().next() == Some(heading));
     let block = section.and_then(|section| section.split("```").nth(1));
     let block = block.with_context(|| format!("docs/bgp.md has no example for {heading}"))?;
     let block = block.replace("192.0.2.0/24", "192.0.0.0/16");
@@ -81,22 +81,22 @@ impl Bird {
              protocol kernel {{ graceful restart on; ipv6 {{ export where source = RTS_BGP; }}; }}\n{}",
             nodes.collect::<String>()
         );
-        Bird::with(cluster, &config)
+        Bird::with(cluster.fabric.space(), &config)
     }
 
     /// Starts BIRD with the configuration in the documentation.
     pub fn documented(cluster: &Cluster) -> Result<Bird> {
         let config = format!("log stderr all;\n{}", documented("BIRD 2")?);
-        Bird::with(cluster, &config)
+        Bird::with(cluster.fabric.space(), &config)
     }
 
-    fn with(cluster: &Cluster, config: &str) -> Result<Bird> {
+    /// Starts BIRD with this configuration.
+    pub fn with(space: &Space, config: &str) -> Result<Bird> {
         let directory = tempfile::tempdir()?;
         fs::write(directory.path().join("bird.conf"), config)?;
-        let space = cluster.fabric.space().clone();
-        let daemon = Bird::run(&space, directory.path(), &[])?;
+        let daemon = Bird::run(space, directory.path(), &[])?;
         Ok(Bird {
-            space,
+            space: space.clone(),
             directory,
             daemon,
         })
@@ -153,24 +153,36 @@ pub fn wait_for_routes(cluster: &Cluster, nodes: &[u8]) -> Result {
     })
 }
 
+/// Waits until the first session of a node has announced routes. Returns the status.
+pub fn wait_for_announcement(member: &Member) -> Result<serde_json::Value> {
+    member.wait_for("announced routes", |status| {
+        status["bgp"][0]["prefixes"][0].is_string()
+    })
+}
+
 /// FRR: `zebra`, which writes routes to the kernel, `bfdd` and `bgpd`.
 #[derive(Debug)]
 pub struct Frr {
+    space: Space,
     _daemons: [Daemon; 3],
-    _directory: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl Frr {
     /// Starts FRR with the configuration in the documentation.
     pub fn start(cluster: &Cluster) -> Result<Frr> {
+        Frr::with(cluster.fabric.space(), &documented("FRR")?)
+    }
+
+    /// Starts FRR with this configuration of `bgpd`.
+    pub fn with(space: &Space, config: &str) -> Result<Frr> {
         let directory = tempfile::tempdir()?;
         let file = |name: &str| directory.path().join(name).display().to_string();
-        fs::write(file("bgpd.conf"), documented("FRR")?)?;
+        fs::write(file("bgpd.conf"), config)?;
         fs::write(file("zebra.conf"), "")?;
         fs::write(file("bfdd.conf"), "")?;
         // Both programs run as the user frr.
         fs::set_permissions(directory.path(), Permissions::from_mode(0o777))?;
-        let space = cluster.fabric.space();
         let start = |name: &str, options: &str| {
             let program = format!("/usr/lib/frr/{name}");
             let command = format!(
@@ -185,13 +197,21 @@ impl Frr {
             Ok(())
         })?;
         Ok(Frr {
+            space: space.clone(),
             _daemons: [
                 zebra,
                 start("bfdd", "--bfdctl bfdd.socket")?,
                 start("bgpd", "")?,
             ],
-            _directory: directory,
+            directory,
         })
+    }
+
+    /// The output of `vtysh`.
+    pub fn show(&self, words: &str) -> Result<String> {
+        let mut command = self.space.command("vtysh");
+        command.arg("--vty_socket").arg(self.directory.path());
+        command.args(["-c", &format!("show {words}")]).ok()
     }
 }
 

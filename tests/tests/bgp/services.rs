@@ -106,17 +106,23 @@ pub fn address_is_announced_by_nodes_with_ready_endpoints() -> Result {
         loss.sent
     ));
 
-    let cordon = |is_cordoned: bool| {
+    let label = "node.kubernetes.io/exclude-from-external-load-balancers";
+    let shutdown =
+        json!([{"type": "Ready", "status": "False", "message": "node is shutting down"}]);
+    for (section, field, value) in [
+        ("spec", "unschedulable", json!(true)),
+        ("metadata", "labels", json!({label: ""})),
+        ("status", "conditions", shutdown),
+    ] {
         let mut node = nodes["n2"].clone();
-        node["spec"]["unschedulable"] = is_cordoned.into();
+        node[section][field] = value;
         api.update_nodes(vec![("n2".to_owned(), node)]);
-    };
-    cordon(true);
-    wait_for_gateway(&cluster, ADDRESS, None)?;
-    // Pods that are still running need their routes.
-    wait_for_routes(&cluster, &[1, 2, 3])?;
-    cordon(false);
-    wait_for_gateway(&cluster, ADDRESS, Some("192.0.1.12"))?;
+        wait_for_gateway(&cluster, ADDRESS, None)?;
+        // Pods that are still running need their routes.
+        wait_for_routes(&cluster, &[1, 2, 3])?;
+        api.update_nodes(vec![("n2".to_owned(), nodes["n2"].clone())]);
+        wait_for_gateway(&cluster, ADDRESS, Some("192.0.1.12"))?;
+    }
     objects.set("endpointslices", endpoints(&[]));
     wait_for_gateway(&cluster, ADDRESS, None)
 }

@@ -76,7 +76,7 @@ fn describe(source: &str, rust_type: &str) -> Result<String> {
         "u8" | "u16" | "u32" | "u64" => "integer",
         "String" | "Secret" => "string",
         "PathBuf" => "path",
-        "IpAddr" => "address",
+        "IpAddr" | "PeerAddress" => "address",
         "Ipv4Addr" => "IPv4 address",
         "SocketAddr" => "address and port",
         "IpNetwork" => "CIDR",

@@ -18,6 +18,8 @@ pub(super) const PUBLIC_KEY: &str = "heddle.dev/public-key";
 pub(super) const WIREGUARD_KEYS: &str = "heddle.dev/wireguard-keys";
 /// Condition of a Node that tells the scheduler whether the pod network works.
 pub(super) const CONDITION: &str = "NetworkUnavailable";
+/// In the message of the condition `Ready` during a graceful node shutdown. Its reason, `KubeletNotReady`, has other causes too.
+const SHUTTING_DOWN: &str = "node is shutting down";
 
 /// A few hundred bytes of at least 16 KB.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -33,6 +35,28 @@ impl Resource for KubeNode {
     const KIND: Kind = Kind::new("/api/v1/nodes").paged_by(100);
 }
 
+/// The reasons for which a Node should get no new traffic.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Availability {
+    pub is_cordoned: bool,
+    /// From external load balancers.
+    pub is_excluded: bool,
+    pub is_shutting_down: bool,
+}
+
+impl KubeNode {
+    pub fn availability(&self) -> Availability {
+        let mut conditions = self.status.conditions.iter();
+        Availability {
+            is_cordoned: self.spec.unschedulable,
+            is_excluded: self.metadata.labels.exclusion.is_some(),
+            is_shutting_down: conditions.any(|condition| {
+                condition.kind == "Ready" && condition.message.contains(SHUTTING_DOWN)
+            }),
+        }
+    }
+}
+
 /// Used fields of `ObjectMeta`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -42,6 +66,15 @@ pub(super) struct NodeMetadata {
     pub deletion_timestamp: Option<String>,
     #[serde(deserialize_with = "own_annotations")]
     pub annotations: BTreeMap<String, String>,
+    pub labels: Labels,
+}
+
+/// Used labels.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub(super) struct Labels {
+    /// Its value has no meaning.
+    #[serde(rename = "node.kubernetes.io/exclude-from-external-load-balancers")]
+    exclusion: Option<String>,
 }
 
 /// Used fields of `NodeSpec`.

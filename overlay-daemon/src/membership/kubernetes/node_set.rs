@@ -11,7 +11,8 @@ use itertools::Itertools;
 use netlink::Mac;
 
 use super::api::{
-    CAPABILITIES, CONDITION, Condition, ENDPOINTS, KubeNode, PUBLIC_KEY, VTEP_MAC, WIREGUARD_KEYS,
+    Availability, CAPABILITIES, CONDITION, Condition, ENDPOINTS, KubeNode, PUBLIC_KEY, VTEP_MAC,
+    WIREGUARD_KEYS,
 };
 use crate::config::Config;
 use crate::model::names::vtep_mac;
@@ -31,7 +32,7 @@ pub(super) struct NodeEntry {
     invalid: Option<InvalidNode>,
     /// Whether the Node is being deleted, or its kubelet is not running. Then another Node may take over its address or CIDR.
     is_gone: bool,
-    is_cordoned: bool,
+    availability: Availability,
     capabilities: Option<String>,
     key: Option<PublicKey>,
 }
@@ -45,8 +46,8 @@ pub(super) struct NodeSet(BTreeMap<String, NodeEntry>);
 pub(super) struct Evaluation {
     /// This node's CIDRs; `None` if it has no Node object.
     pub own_cidrs: Option<Vec<IpNetwork>>,
-    /// Whether this node is cordoned.
-    pub is_cordoned: bool,
+    /// Why this node should get no new traffic.
+    pub availability: Availability,
     /// The other nodes, sorted by name.
     pub nodes: Vec<Arc<Node>>,
     /// The keys of the other nodes, by name.
@@ -104,7 +105,7 @@ impl NodeEntry {
             addresses,
             invalid,
             is_gone: object.metadata.deletion_timestamp.is_some() || is_silent,
-            is_cordoned: object.spec.unschedulable,
+            availability: object.availability(),
             capabilities: annotation(CAPABILITIES),
             key: annotation(PUBLIC_KEY).and_then(|key| key.parse().ok()),
         }
@@ -224,7 +225,7 @@ impl NodeSet {
                 .filter(|_| entry.is_gone);
             if node.name == config.node_name {
                 evaluation.own_cidrs = Some(node.pod_cidrs.clone());
-                evaluation.is_cordoned = entry.is_cordoned;
+                evaluation.availability = entry.availability;
             } else if let Some(reason) = &entry.invalid {
                 evaluation
                     .rejected

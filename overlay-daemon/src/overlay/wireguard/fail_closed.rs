@@ -4,21 +4,19 @@
 //! There are two independent barriers. Routes reject packets to the cluster CIDRs that have no route to a peer. An nftables table drops
 //! packets on all interfaces except the bridge of the pods and the WireGuard devices. Both stay when the daemon ends.
 
+use netlink::Handle;
 use netlink::nft::{self, Chain, Expr, Hook, Op, Transaction};
-use netlink::route::MAIN_TABLE;
-use netlink::{Handle, RejectRoute, RejectType};
 use tracing::info;
 
 use crate::config::{Config, Encryption};
-use crate::model::names::{ENCRYPTION_TABLE, PROTOCOL, TUNNEL};
+use crate::model::names::{BARRIER_METRIC, ENCRYPTION_TABLE, TUNNEL};
 use crate::nft::{KernelTable, ManagedTable};
+use crate::overlay::reject_routes;
 use crate::overlay::rule_comment::rule_comment;
 
 const SENT: &str = "sent";
 const RECEIVED: &str = "received";
 const LOOPBACK: &str = "lo";
-/// The metric of the routes. Those to peers have a lower one.
-const METRIC: u32 = 1 << 31;
 
 /// As [`apply`], when the daemon starts, or for a node without one.
 ///
@@ -59,27 +57,13 @@ pub fn dropped_packets(nft: &mut nft::Handle) -> netlink::Result<(u64, u64)> {
 }
 
 fn apply_routes(route: &mut Handle, config: &Config) -> netlink::Result<bool> {
-    let mut wanted = Vec::new();
-    if config.encryption == Encryption::Required {
-        wanted.extend(config.cluster_cidrs.iter().map(|cidr| RejectRoute {
-            dst: *cidr,
-            kind: RejectType::Unreachable,
-            table: MAIN_TABLE,
-            protocol: PROTOCOL,
-            priority: METRIC,
-        }));
-    }
-    let mut observed = route.reject_routes()?;
-    observed.retain(|route| route.protocol == PROTOCOL);
-    let missing = wanted.iter().filter(|route| !observed.contains(route));
-    let mut requests: Vec<_> = missing.map(RejectRoute::create).collect();
-    let stale = observed.iter().filter(|route| !wanted.contains(route));
-    requests.extend(stale.map(RejectRoute::delete));
-    let has_changed = !requests.is_empty();
-    if has_changed {
-        route.execute(requests)?;
-    }
-    Ok(has_changed)
+    let is_required = config.encryption == Encryption::Required;
+    let cidrs = if is_required {
+        &config.cluster_cidrs[..]
+    } else {
+        &[]
+    };
+    Ok(reject_routes::replace(route, cidrs, BARRIER_METRIC)? > 0)
 }
 
 fn apply_rules(table: &mut impl ManagedTable, config: &Config) -> netlink::Result<bool> {

@@ -27,6 +27,7 @@ use crate::overlay::diff::{self, Change};
 use crate::overlay::firewall::forward::ForwardRules;
 use crate::overlay::firewall::writer::TableWriter;
 use crate::overlay::observed::Observed;
+use crate::overlay::own_cidrs::OwnCidrRoutes;
 use crate::overlay::plan::{AffectedKeys, Desired, Plan};
 use crate::overlay::stale::StaleObjects;
 use crate::overlay::underlay::Underlay;
@@ -45,6 +46,7 @@ pub(in crate::overlay) struct KernelHost {
     route: Handle,
     table: TableWriter<KernelTable>,
     forward: ForwardRules,
+    own_cidrs: OwnCidrRoutes,
     encryptor: Encryptor,
     vxlan_port: VxlanPort,
     /// The last resync and all writes since; `None` after a problem.
@@ -79,6 +81,7 @@ impl KernelHost {
             table: TableWriter::new(monitor.manage(TABLE, inbox.on_drift())?),
             forward: ForwardRules::new(monitor, inbox.on_forward_change())?,
             vxlan_port: VxlanPort::new(config.vxlan_port),
+            own_cidrs: OwnCidrRoutes::default(),
             cached: None,
             plan: None,
             stale: StaleObjects::Keep,
@@ -314,6 +317,13 @@ impl KernelHost {
             for change in changes {
                 change.record(observed);
             }
+        }
+        // A change of this node's CIDRs affects all objects.
+        if affected.is_none() {
+            let count =
+                self.own_cidrs
+                    .write(&mut self.route, &input.own.pod_cidrs, &self.config)?;
+            self.reporter.count_writes("route", count);
         }
         let firewall = &desired.firewall;
         let count = match affected {

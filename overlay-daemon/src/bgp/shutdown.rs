@@ -1,0 +1,39 @@
+//! Distinguishes a shutdown of the node, after which the peers must remove its routes, from a restart of the daemon. Both are a SIGTERM.
+
+use std::env;
+use std::fs;
+use std::path::PathBuf;
+
+use crate::config::Config;
+use crate::core::State;
+use crate::membership::Membership;
+
+/// `ExecStop` of heddle.service creates this file in its `RuntimeDirectory` if the system is stopping.
+const MARKER: &str = "shutdown";
+
+/// The signs of a shutdown.
+#[derive(Clone, Debug)]
+pub(super) struct Shutdown {
+    marker: PathBuf,
+    daemon: State,
+}
+
+impl Shutdown {
+    /// Removes the marker of an earlier shutdown: `/run` survives `systemctl soft-reboot`.
+    pub fn new(config: &Config, daemon: &State) -> Self {
+        let of_unit = env::var_os("RUNTIME_DIRECTORY");
+        let of_unit = of_unit.and_then(|list| env::split_paths(&list).next());
+        let marker = of_unit.as_ref().unwrap_or(&config.run_dir).join(MARKER);
+        let _ = fs::remove_file(&marker);
+        Self {
+            marker,
+            daemon: daemon.clone(),
+        }
+    }
+
+    /// Whether the daemon exits because the node is shutting down.
+    pub fn is_under_way(&self) -> bool {
+        let membership = self.daemon.watch::<Membership>();
+        self.daemon.is_stopping() && (membership.borrow().is_shutting_down || self.marker.exists())
+    }
+}

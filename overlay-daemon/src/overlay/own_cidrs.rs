@@ -1,0 +1,38 @@
+//! Routes that reject packets to this node's pod CIDRs while the bridge does not exist.
+//!
+//! Routers have a route to these CIDRs as soon as the node owns them, but only the first pod creates the bridge. Until then, the default
+//! route would return each packet to the router until its TTL expires.
+
+use ipnetwork::IpNetwork;
+use netlink::Handle;
+
+use super::reject_routes;
+use crate::config::{Config, Routing};
+use crate::model::names::OWN_CIDR_METRIC;
+
+/// The writer of the routes.
+#[derive(Debug, Default)]
+pub(super) struct OwnCidrRoutes {
+    /// Whether the last write left none, so that there is nothing to repair.
+    are_absent: bool,
+}
+
+impl OwnCidrRoutes {
+    /// Returns the number of changed routes.
+    pub fn write(
+        &mut self,
+        handle: &mut Handle,
+        cidrs: &[IpNetwork],
+        config: &Config,
+    ) -> netlink::Result<usize> {
+        let is_routed = config.bgp.is_some() || config.routing == Routing::Native;
+        let cidrs = if is_routed { cidrs } else { &[] };
+        if cidrs.is_empty() && self.are_absent {
+            return Ok(0);
+        }
+        self.are_absent = false;
+        let count = reject_routes::replace(handle, cidrs, OWN_CIDR_METRIC)?;
+        self.are_absent = cidrs.is_empty();
+        Ok(count)
+    }
+}

@@ -1,0 +1,36 @@
+//! Our unreachable routes. Their metric tells their purpose, and is higher than that of any route that forwards.
+
+use ipnetwork::IpNetwork;
+use netlink::route::MAIN_TABLE;
+use netlink::{Handle, RejectRoute, RejectType};
+
+use crate::model::names::PROTOCOL;
+
+/// Makes `cidrs` the destinations of our routes with this metric. Returns the number of changed routes.
+pub(super) fn replace(
+    handle: &mut Handle,
+    cidrs: &[IpNetwork],
+    metric: u32,
+) -> netlink::Result<usize> {
+    let route = |cidr: &IpNetwork| RejectRoute {
+        dst: *cidr,
+        kind: RejectType::Unreachable,
+        table: MAIN_TABLE,
+        protocol: PROTOCOL,
+        priority: metric,
+    };
+    let wanted: Vec<_> = cidrs.iter().map(route).collect();
+    let mut observed = handle.reject_routes()?;
+    observed.retain(|route| route.protocol == PROTOCOL && route.priority == metric);
+    let stale = observed.iter().filter(|route| !wanted.contains(route));
+    let missing = wanted.iter().filter(|route| !observed.contains(route));
+    let requests: Vec<_> = stale
+        .map(RejectRoute::delete)
+        .chain(missing.map(RejectRoute::create))
+        .collect();
+    let count = requests.len();
+    if count > 0 {
+        handle.execute(requests)?;
+    }
+    Ok(count)
+}
