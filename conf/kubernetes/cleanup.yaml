@@ -1,9 +1,13 @@
 # Removes Heddle from a node: kernel objects, files and conflist of the daemon, then the plugins. Delete the pods that use
 # the network first, then run this Job once for each node:
 #
+#   setting() { kubectl -n heddle get daemonset heddle -o "jsonpath={.spec.template.spec.$1}"; }
+#   image=$(setting 'containers[0].image')
+#   plugins=$(setting 'volumes[?(@.name=="cni-bin")].hostPath.path')
+#   conf=$(setting 'volumes[?(@.name=="cni-conf")].hostPath.path')
 #   kubectl -n heddle delete daemonset heddle
 #   for node in $(kubectl get nodes -o name); do
-#     sed "s|THIS_NODE|${node#node/}|g; s|BIN_DIR|/opt/cni/bin|g; s|CONF_DIR|/etc/cni/net.d|g" conf/kubernetes/cleanup.yaml |
+#     sed "s|THIS_NODE|${node#node/}|g; s|image: .*|image: $image|; s|BIN_DIR|$plugins|g; s|CONF_DIR|$conf|g" conf/kubernetes/cleanup.yaml |
 #       kubectl create -f -
 #   done
 #   kubectl -n heddle wait --for=condition=complete job -l app.kubernetes.io/name=heddle-cleanup
@@ -14,7 +18,7 @@
 #   done
 #   kubectl delete --ignore-not-found -k conf/kubernetes/base
 #
-# BIN_DIR and CONF_DIR are the node's directories, as in the applied overlay.
+# With Helm, the last command is `helm uninstall heddle`.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -35,6 +39,8 @@ spec:
       restartPolicy: Never
       hostNetwork: true
       dnsPolicy: Default
+      # For its imagePullSecrets, and on OpenShift for the right to be privileged.
+      serviceAccountName: heddle
       automountServiceAccountToken: false
       tolerations:
         - operator: Exists

@@ -57,6 +57,32 @@ subjects:
     name: heddle
     namespace: heddle
 ---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: heddle
+  namespace: kube-system
+rules:
+  # get: read the cluster CIDRs, unless config.yaml has them.
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [kubeadm-config, kube-proxy]
+    verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: heddle
+  namespace: kube-system
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: heddle
+subjects:
+  - kind: ServiceAccount
+    name: heddle
+    namespace: heddle
+---
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -66,8 +92,8 @@ data:
   # conf/heddle.toml describes all keys. After a change: kubectl -n heddle rollout restart daemonset heddle
   heddle.toml: |
     membership = "kubernetes"
-    # The value of --cluster-cidr of kube-controller-manager. It contains the pod CIDRs of all nodes.
-    cluster_cidrs = ["10.244.0.0/16"]
+    # The value of --cluster-cidr of kube-controller-manager. The daemon discovers ranges that are missing here (docs/kubernetes.md).
+    cluster_cidrs = []
     # Enforce NetworkPolicies (docs/policy.md).
     network_policy = true
     # For the health checks of the DaemonSet. The port must be free on each node.
@@ -100,6 +126,8 @@ spec:
       enableServiceLinks: false
       securityContext:
         seccompProfile: {type: RuntimeDefault}
+        # SELinux keeps the usual type, container_t, from the node's directories and from BPF. Without SELinux, this has no effect.
+        seLinuxOptions: {type: spc_t, level: s0}
       priorityClassName: system-node-critical
       hostNetwork: true
       dnsPolicy: Default
@@ -145,9 +173,9 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-              # NET_ADMIN for links, routes, neighbours, nftables and network sysctls, BPF for the fast path, and NET_BIND_SERVICE for
-              # ports below 1024, such as that of BGP.
-              add: [NET_ADMIN, BPF, NET_BIND_SERVICE]
+              # NET_ADMIN for links, routes, neighbours, nftables and network sysctls, BPF for the fast path, NET_BIND_SERVICE for
+              # ports below 1024, such as that of BGP, and DAC_OVERRIDE for mounted directories that belong to another user.
+              add: [NET_ADMIN, BPF, NET_BIND_SERVICE, DAC_OVERRIDE]
           startupProbe:
             httpGet: {host: 127.0.0.1, port: 7948, path: /healthz}
             periodSeconds: 1

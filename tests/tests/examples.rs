@@ -43,8 +43,9 @@ pub fn cases() -> Vec<Case> {
         .collect()
 }
 
-/// The lab starts daemons with those of the unit.
+/// The lab starts daemons with those of the unit. A pod has one more, which affects only its mounted directories.
 fn daemonset_has_the_capabilities_of_the_unit() -> Result {
+    let capabilities = [shipped::capabilities(), vec!["DAC_OVERRIDE"]].concat();
     for file in ["base/daemonset.yaml", "heddle.yaml"] {
         let text = fs::read_to_string(find::workspace().join("conf/kubernetes").join(file))?;
         let objects: Vec<Value> = serde_saphyr::from_multiple(&text)?;
@@ -52,7 +53,7 @@ fn daemonset_has_the_capabilities_of_the_unit() -> Result {
         let daemon = &daemonset.context(file)?["spec"]["template"]["spec"]["containers"][0];
         assert_eq!(
             daemon["securityContext"]["capabilities"],
-            json!({"drop": ["ALL"], "add": shipped::capabilities()}),
+            json!({"drop": ["ALL"], "add": capabilities}),
             "{file}"
         );
     }

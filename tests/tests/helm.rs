@@ -1,5 +1,6 @@
 //! The Helm chart in `conf/helm/heddle` renders the same objects as the manifests in `conf/kubernetes`.
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
@@ -8,7 +9,15 @@ use lab::{Case, Need, Node, Output, Result, cases, find};
 use serde_json::{Value, json};
 
 /// An overlay of `conf/kubernetes` and a file of `distributions` in the chart.
-const DISTRIBUTIONS: [&str; 5] = ["debian", "gke", "k3s", "microk8s", "openshift"];
+const DISTRIBUTIONS: [&str; 7] = [
+    "debian",
+    "gke",
+    "k3s",
+    "kind",
+    "microk8s",
+    "openshift",
+    "talos",
+];
 
 /// A helm that was built by `go install` assumes Kubernetes 1.20.
 const TEMPLATE: &str = "template heddle CHART --kube-version 1.30.0";
@@ -20,6 +29,8 @@ pub fn cases() -> Vec<Case> {
         metrics_render_the_component: [Need::Program("kubectl")],
         distributions_render_the_overlays: [Need::Program("kubectl")],
         values_reach_the_objects: [Need::Heddle],
+        usual_values_reach_the_pods,
+        examples_render_valid_configurations: [Need::Heddle],
         directories_of_the_configuration_are_mounted,
         invalid_values_are_rejected,
     ]
@@ -130,19 +141,24 @@ fn kustomized(directory: &Path) -> Result<Vec<Value>> {
     objects(&output.stdout)
 }
 
+/// The output of `heddle config check`.
+fn checked_configuration(objects: &[Value]) -> Result<String> {
+    let config = &find_kind(objects, "ConfigMap")?["data"]["heddle.toml"];
+    let config = config.as_str().context("no text")?;
+    let node = Node::new("config")?;
+    node.run(|| fs::write("/etc/heddle.toml", config))?;
+    let mut check = node.command(find::heddle()?);
+    check
+        .args(["--config", "/etc/heddle.toml", "config", "check"])
+        .ok()
+}
+
 fn values_reach_the_objects() -> Result {
     let options = "--set image=example.org/heddle:1 --set clusterCidrs={10.5.0.0/16,fd05::/48} --set networkPolicy=false \
                    --set fastPath=false --set http.address=0.0.0.0 --set http.port=9000 --set config.vni=7 \
                    --set resources.limits.memory=64Mi --set nodeSelector.pool=a --set tolerations=null";
     let objects = rendered(options)?;
-    let config = &find_kind(&objects, "ConfigMap")?["data"]["heddle.toml"];
-    let config = config.as_str().context("no text")?;
-    let node = Node::new("config")?;
-    node.run(|| fs::write("/etc/heddle.toml", config))?;
-    let mut check = node.command(find::heddle()?);
-    let shown = check
-        .args(["--config", "/etc/heddle.toml", "config", "check"])
-        .ok()?;
+    let shown = checked_configuration(&objects)?;
     for line in [
         "cluster_cidrs = [\"10.5.0.0/16\", \"fd05::/48\"]\n",
         "network_policy = false\n",
@@ -170,13 +186,82 @@ fn values_reach_the_objects() -> Result {
     }
     ensure!(
         daemon["securityContext"]["capabilities"]["add"]
-            == json!(["NET_ADMIN", "NET_BIND_SERVICE"]),
+            == json!(["NET_ADMIN", "NET_BIND_SERVICE", "DAC_OVERRIDE"]),
         "{daemon:#}"
     );
     ensure!(
         daemon["livenessProbe"]["httpGet"]["port"] == 9000,
         "{daemon:#}"
     );
+    Ok(())
+}
+
+/// The objects for a values file.
+fn rendered_with(values: &str) -> Result<Vec<Value>> {
+    let mut file = tempfile::NamedTempFile::new()?;
+    file.write_all(values.as_bytes())?;
+    rendered(&format!("--values {}", file.path().display())).with_context(|| values.to_owned())
+}
+
+fn usual_values_reach_the_pods() -> Result {
+    let objects = rendered_with(
+        "{imagePullSecrets: [{name: registry}], imagePullPolicy: Always, affinity: {nodeAffinity: {}}, priorityClassName: high,
+          commonLabels: {team: a}, commonAnnotations: {note: b}, podLabels: {app.kubernetes.io/name: other, tier: c},
+          podAnnotations: {scrape: 'true'}, env: [{name: HEDDLE_LOG, value: debug}], updateStrategy: {type: OnDelete},
+          admissionPolicy: true, seLinuxOptions: {type: super_t}, config: {vni: 2}}",
+    )?;
+    for object in &objects {
+        assert_eq!(object["metadata"]["labels"]["team"], "a");
+        assert_eq!(object["metadata"]["annotations"]["note"], "b");
+    }
+    let secrets = json!([{"name": "registry"}]);
+    assert_eq!(
+        find_kind(&objects, "ServiceAccount")?["imagePullSecrets"],
+        secrets
+    );
+    find_kind(&objects, "ValidatingAdmissionPolicyBinding")?;
+    let daemonset = &find_kind(&objects, "DaemonSet")?["spec"];
+    assert_eq!(daemonset["updateStrategy"], json!({"type": "OnDelete"}));
+    let template = &daemonset["template"];
+    for (pointer, expected) in [
+        (
+            "/metadata/labels",
+            json!({"app.kubernetes.io/name": "heddle", "team": "a", "tier": "c"}),
+        ),
+        ("/metadata/annotations/scrape", json!("true")),
+        ("/spec/imagePullSecrets", secrets),
+        ("/spec/affinity", json!({"nodeAffinity": {}})),
+        ("/spec/priorityClassName", json!("high")),
+        (
+            "/spec/securityContext/seLinuxOptions",
+            json!({"type": "super_t", "level": "s0"}),
+        ),
+        ("/spec/initContainers/0/imagePullPolicy", json!("Always")),
+        ("/spec/containers/0/imagePullPolicy", json!("Always")),
+        ("/spec/containers/0/env/2/value", json!("debug")),
+    ] {
+        assert_eq!(template.pointer(pointer), Some(&expected), "{pointer}");
+    }
+    assert!(template["metadata"]["annotations"]["heddle.dev/config"].is_string());
+    Ok(())
+}
+
+/// An example is the end of a comment in `values.yaml`, and applies to the next key.
+fn examples_render_valid_configurations() -> Result {
+    let values = fs::read_to_string(find::workspace().join("conf/helm/heddle/values.yaml"))?;
+    let mut examples = vec!["config: {encryption: required}".to_owned()];
+    let mut pending = Vec::new();
+    for line in values.lines() {
+        if let Some((_, example)) = line.split_once("for example ") {
+            pending.push(example.trim_end_matches('.'));
+        } else if let Some((key, _)) = line.split_once(':').filter(|_| !line.starts_with('#')) {
+            examples.extend(pending.drain(..).map(|example| format!("{key}: {example}")));
+        }
+    }
+    assert!(examples.len() > 5, "{examples:?}");
+    for example in examples {
+        checked_configuration(&rendered_with(&example)?).context(example)?;
+    }
     Ok(())
 }
 

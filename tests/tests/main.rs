@@ -13,6 +13,7 @@ mod crash;
 mod delete_matrix;
 mod differential;
 mod encryption;
+mod environments;
 mod etcd;
 mod examples;
 mod fast_path;
@@ -55,6 +56,7 @@ fn main() -> ExitCode {
         ("delete_matrix", delete_matrix::cases()),
         ("differential", differential::cases()),
         ("encryption", encryption::cases()),
+        ("environments", environments::cases()),
         ("etcd", etcd::cases()),
         ("examples", examples::cases()),
         ("fast_path", fast_path::cases()),

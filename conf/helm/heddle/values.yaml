@@ -2,9 +2,13 @@
 
 # The image of the daemon and of the plugins.
 image: localhost/heddle:0.1.0
+imagePullPolicy: IfNotPresent
+# Secrets in the namespace heddle, for example [{name: registry}].
+imagePullSecrets: []
 
-# The value of --cluster-cidr of kube-controller-manager: one range for IPv4, for IPv6, or for each.
-clusterCidrs: [10.244.0.0/16]
+# The value of --cluster-cidr of kube-controller-manager, for example [10.244.0.0/16, "fd00:10:244::/56"].
+# The daemon discovers ranges that are missing. config.encryption=required needs them in advance: an empty list then means 10.244.0.0/16.
+clusterCidrs: []
 
 # Directories of the container runtime on the nodes.
 directories:
@@ -31,7 +35,19 @@ metrics:
   podMonitor: false
 
 # More keys of conf/heddle.toml, for example {vni: 2}.
+# They include further plugins, for example {chained_plugins: [{type: heddle-tuning, txQLen: 2000}]}.
+# Tables are maps, for example {bgp: {asn: 4200000001, peers: [{address: 192.0.2.1, asn: 64500}]}}.
 config: {}
+
+# More environment variables of the daemon, for example [{name: HEDDLE_LOG, value: debug}].
+env: []
+
+# Added to all objects, for example {example.org/team: network}.
+commonLabels: {}
+commonAnnotations: {}
+# Added to the pods, for example {example.org/team: network}.
+podLabels: {}
+podAnnotations: {}
 
 resources:
   requests: {cpu: 20m, memory: 32Mi}
@@ -41,6 +57,25 @@ nodeSelector:
 
 tolerations:
   - operator: Exists
+
+# The nodes that get a daemon, for example {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{matchExpressions: [{key: systemd, operator: DoesNotExist}]}]}}}.
+affinity: {}
+
+priorityClassName: system-node-critical
+# Create the ResourceQuota without which GKE admits no pod of that class.
+priorityQuota: false
+
+# How a change replaces the daemons, for example {type: OnDelete}.
+updateStrategy:
+  type: RollingUpdate
+  rollingUpdate:
+    maxUnavailable: 10%
+
+# Restrict each daemon to its own Node: conf/kubernetes/admission-policy.yaml.
+admissionPolicy: false
+
+# The label of the pods on nodes with SELinux. Bottlerocket has another type, for example {type: super_t}.
+seLinuxOptions: {type: spc_t, level: s0}
 
 # Allow the pods to be privileged, which SELinux requires on OpenShift.
 openshift: false

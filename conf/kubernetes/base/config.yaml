@@ -7,8 +7,8 @@ data:
   # conf/heddle.toml describes all keys. After a change: kubectl -n heddle rollout restart daemonset heddle
   heddle.toml: |
     membership = "kubernetes"
-    # The value of --cluster-cidr of kube-controller-manager. It contains the pod CIDRs of all nodes.
-    cluster_cidrs = ["10.244.0.0/16"]
+    # The value of --cluster-cidr of kube-controller-manager. The daemon discovers ranges that are missing here (docs/kubernetes.md).
+    cluster_cidrs = []
     # Enforce NetworkPolicies (docs/policy.md).
     network_policy = true
     # For the health checks of the DaemonSet. The port must be free on each node.

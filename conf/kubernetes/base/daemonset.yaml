@@ -25,6 +25,8 @@ spec:
       enableServiceLinks: false
       securityContext:
         seccompProfile: {type: RuntimeDefault}
+        # SELinux keeps the usual type, container_t, from the node's directories and from BPF. Without SELinux, this has no effect.
+        seLinuxOptions: {type: spc_t, level: s0}
       priorityClassName: system-node-critical
       hostNetwork: true
       dnsPolicy: Default
@@ -70,9 +72,9 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-              # NET_ADMIN for links, routes, neighbours, nftables and network sysctls, BPF for the fast path, and NET_BIND_SERVICE for
-              # ports below 1024, such as that of BGP.
-              add: [NET_ADMIN, BPF, NET_BIND_SERVICE]
+              # NET_ADMIN for links, routes, neighbours, nftables and network sysctls, BPF for the fast path, NET_BIND_SERVICE for
+              # ports below 1024, such as that of BGP, and DAC_OVERRIDE for mounted directories that belong to another user.
+              add: [NET_ADMIN, BPF, NET_BIND_SERVICE, DAC_OVERRIDE]
           startupProbe:
             httpGet: {host: 127.0.0.1, port: 7948, path: /healthz}
             periodSeconds: 1

@@ -44,3 +44,29 @@ subjects:
   - kind: ServiceAccount
     name: heddle
     namespace: heddle
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: heddle
+  namespace: kube-system
+rules:
+  # get: read the cluster CIDRs, unless config.yaml has them.
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [kubeadm-config, kube-proxy]
+    verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: heddle
+  namespace: kube-system
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: heddle
+subjects:
+  - kind: ServiceAccount
+    name: heddle
+    namespace: heddle

@@ -16,7 +16,7 @@ const METRICS_ADDRESS: &str = "192.0.1.11:7949";
 /// The default address of the status on each node.
 const HTTP_ADDRESS: &str = "127.0.0.1:7948";
 
-/// With default values apart from the cluster's CIDRs, pods use the fast path. Changes of a release lose no packet, and each node has its
+/// With default values, the daemons find kubeadm's CIDRs and pods use the fast path. Changes of a release lose no packet, and each node has its
 /// initial state after the release is removed. Afterwards, Heddle is installed from the manifests again.
 pub fn release_is_installed_changed_and_removed() -> Result {
     shared_cluster::with(|cluster| {
@@ -29,11 +29,22 @@ pub fn release_is_installed_changed_and_removed() -> Result {
 fn release(cluster: &mut SharedCluster) -> Result {
     let chart = find::workspace().join("conf/helm/heddle").canonicalize()?;
     let chart = chart.to_str().context("the path is not UTF-8")?;
-    let cidrs = format!("clusterCidrs={{{}}}", CLUSTER_CIDRS.join(","));
-    // As Kubespray creates it.
-    let n2 = cluster.kubernetes.worker("n2").node().space();
-    inspect::sh(n2, "chown nobody /opt/cni/bin")?;
-    cluster.install_by(|kubectl| helm(kubectl, &["install", "heddle", chart, "--set", &cidrs]))?;
+    let mut kubeadm = cluster
+        .kubectl()
+        .command("-n kube-system create configmap kubeadm-config");
+    let networking = format!("networking:\n  podSubnet: {}\n", CLUSTER_CIDRS.join(","));
+    kubeadm
+        .arg(format!("--from-literal=ClusterConfiguration={networking}"))
+        .ok()?;
+    // As Kubespray creates them.
+    let n2 = cluster.kubernetes.worker("n2").node().space().clone();
+    inspect::sh(&n2, "chown nobody /opt/cni/bin /etc/cni/net.d")?;
+    cluster.install_by(|kubectl| helm(kubectl, &["install", "heddle", chart]))?;
+    let discovered = inspect::sh(&n2, "cat /var/lib/heddle/cluster-cidrs.json")?;
+    assert_eq!(
+        serde_json::from_str::<Vec<String>>(&discovered)?,
+        CLUSTER_CIDRS
+    );
     println!(
         "helm install: all nodes were ready after {:.1} s, the first packet passed after {:.1} s",
         cluster.ready_after.as_secs_f64(),
@@ -42,7 +53,9 @@ fn release(cluster: &mut SharedCluster) -> Result {
     ensure!(metrics(cluster).is_err(), "the metrics are on by default");
     expect_fast_path(cluster)?;
 
-    let values = format!("image={NEXT_IMAGE},metrics.enabled=true,config.grace_seconds=120");
+    let values = format!(
+        "image={NEXT_IMAGE},metrics.enabled=true,config.grace_seconds=120,admissionPolicy=true"
+    );
     let upgrade = [
         "upgrade",
         "heddle",

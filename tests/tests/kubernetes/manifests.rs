@@ -4,21 +4,19 @@ use std::fs;
 use std::net::SocketAddr;
 
 use anyhow::{Context, ensure};
-use lab::kubernetes::{CLUSTER_CIDRS, Kubectl};
+use lab::kubernetes::Kubectl;
 use lab::{Result, find, oci};
 use serde_json::Value;
 
 use crate::shared_cluster::{self, conf};
 
 /// Each overlay with the node's plugin directory and configuration directory. The suite `helm` compares them with the chart.
-const OVERLAYS: [(&str, &str, &str); 5] = [
+const OVERLAYS: [(&str, &str, &str); 7] = [
     ("debian", "/usr/lib/cni", "/etc/cni/net.d"),
     ("gke", "/home/kubernetes/bin", "/etc/cni/net.d"),
-    (
-        "k3s",
-        "/var/lib/rancher/k3s/data/cni",
-        "/var/lib/rancher/k3s/agent/etc/cni/net.d",
-    ),
+    ("k3s", "/opt/cni/bin", "/etc/cni/net.d"),
+    ("kind", "/opt/cni/bin", "/etc/cni/net.d"),
+    ("talos", "/opt/cni/bin", "/etc/cni/net.d"),
     (
         "microk8s",
         "/var/snap/microk8s/current/opt/cni/bin",
@@ -79,10 +77,6 @@ fn matches_programs(base: &[Value]) -> Result {
     let text = find_kind(base, "ConfigMap")?["data"]["heddle.toml"].clone();
     let text = text.as_str().context("no heddle.toml")?.to_owned();
     let config: toml::Table = text.parse()?;
-    ensure!(
-        config["cluster_cidrs"][0].as_str() == Some(CLUSTER_CIDRS[0]),
-        "{config}"
-    );
     let http: SocketAddr = config["http"].as_str().context("no http")?.parse()?;
     for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
         let get = &daemon[probe]["httpGet"];

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use lab::kubernetes::{BUSYBOX, CLUSTER_CIDRS, Cluster, Kubectl, Worker};
+use lab::kubernetes::{BUSYBOX, Cluster, Kubectl, Worker};
 use lab::probe::{TcpEcho, UdpEcho, ping};
 use lab::{Result, Snapshot, Space, find, inspect, oci, wait};
 use serde_json::{Value, json};
@@ -118,7 +118,9 @@ impl SharedCluster {
 
     /// Installs Heddle from `conf/kubernetes/base`.
     pub fn install_heddle(&mut self) -> Result {
-        let manifest = self.manifest()?;
+        let manifest = self
+            .kubectl()
+            .run(&format!("kustomize {}", conf("base").display()))?;
         self.install_by(|kubectl| kubectl.apply(manifest))
     }
 
@@ -137,15 +139,6 @@ impl SharedCluster {
         })?;
         self.connected_after = start.elapsed();
         self.wait_for_rollout()
-    }
-
-    /// `conf/kubernetes/base` with the `cluster_cidrs` of this cluster.
-    fn manifest(&self) -> Result<String> {
-        let args = format!("kustomize {}", conf("base").display());
-        let base = self.kubectl().run(&args)?;
-        let ipv4_only = format!("{:?}", &CLUSTER_CIDRS[..1]);
-        ensure!(base.contains(&ipv4_only), "no {ipv4_only} in {base}");
-        Ok(base.replace(&ipv4_only, &format!("{CLUSTER_CIDRS:?}")))
     }
 
     /// Waits until all pods of the Heddle DaemonSet are updated and available.

@@ -1,10 +1,11 @@
 //! The removal of Heddle with `conf/kubernetes/cleanup.yaml`.
+use std::cell::Cell;
 use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use lab::kubernetes::Kubectl;
-use lab::{Result, Snapshot, inspect};
+use lab::{Result, Snapshot, find, inspect};
 
 use crate::packet_loss::expect_no_loss;
 use crate::shared_cluster::{self, NODES, SharedCluster, TIMEOUT, conf, snapshot};
@@ -32,8 +33,15 @@ pub fn uninstall(
 ) -> Result {
     let kubectl = cluster.kubectl();
     let pods = cluster.web_pods()?;
+    let variables = Cell::default();
     expect_no_loss(&pods[0], &[&pods[1], &pods[2]], || {
-        kubectl.run("-n heddle delete daemonset heddle")?;
+        let print = "echo \"image=$image plugins=$plugins conf=$conf\"";
+        let script = format!(
+            "{}\n{print}",
+            documented("setting()", "kubectl -n heddle delete")?
+        );
+        let output = kubectl.script(&script).ok()?;
+        variables.set(output.lines().last().unwrap_or_default().to_owned());
         Kubectl::retry(TIMEOUT, "end of the daemons", || {
             let remaining = kubectl.list("-n heddle pods")?;
             ensure!(remaining.is_empty(), "{} pods remain", remaining.len());
@@ -56,23 +64,34 @@ pub fn uninstall(
         }
         Ok(())
     })?;
-    let logs = run_cleanup_jobs(&kubectl)?;
+    let logs = run_cleanup_jobs(&kubectl, &variables.take())?;
     clean_nodes(&kubectl)?;
     delete_objects(&kubectl)?;
     expect_initial_state(cluster).with_context(|| logs)
 }
 
-/// Runs one job on each node, and returns their logs.
-fn run_cleanup_jobs(kubectl: &Kubectl) -> Result<String> {
+/// The commands at the top of `cleanup.yaml`, from the line that starts with `first` to the next one that starts with `last`.
+fn documented(first: &str, last: &str) -> Result<String> {
+    let text = fs::read_to_string(conf("cleanup.yaml"))?;
+    let lines: Vec<&str> = text
+        .lines()
+        .filter_map(|line| line.strip_prefix("#   "))
+        .skip_while(|line| !line.starts_with(first))
+        .collect();
+    let end = lines.iter().position(|line| line.starts_with(last));
+    Ok(lines[..=end.with_context(|| format!("no {first} … {last} in cleanup.yaml"))?].join("\n"))
+}
+
+/// Runs one job on each node, and returns their logs. `variables` assigns what the first commands have read from the DaemonSet.
+fn run_cleanup_jobs(kubectl: &Kubectl, variables: &str) -> Result<String> {
     let start = Instant::now();
-    let template = fs::read_to_string(conf("cleanup.yaml"))?;
-    for (node, ..) in NODES {
-        let job = template
-            .replace("THIS_NODE", node)
-            .replace("BIN_DIR", "/opt/cni/bin")
-            .replace("CONF_DIR", "/etc/cni/net.d");
-        kubectl.command("create -f -").stdin(job).ok()?;
-    }
+    let checkout = find::workspace().canonicalize()?;
+    let script = format!(
+        "cd {}\n{variables}\n{}",
+        checkout.display(),
+        documented("for node", "done")?
+    );
+    kubectl.script(&script).ok()?;
     let label = "-l app.kubernetes.io/name=heddle-cleanup";
     let succeeded = kubectl.wait_for(TIMEOUT, &format!("-n heddle jobs {label}"), |jobs| {
         let jobs = jobs["items"].as_array().into_iter().flatten();
@@ -92,18 +111,9 @@ fn run_cleanup_jobs(kubectl: &Kubectl) -> Result<String> {
 
 /// Removes the daemon's annotations and condition from the Nodes.
 fn clean_nodes(kubectl: &Kubectl) -> Result {
-    const CONDITION: &str =
-        r#"{"status":{"conditions":[{"type":"NetworkUnavailable","$patch":"delete"}]}}"#;
-    let documented = fs::read_to_string(conf("cleanup.yaml"))?;
-    let mut lines = documented.lines();
-    let annotate = lines.find_map(|line| line.strip_prefix("#   kubectl annotate "));
-    let arguments = annotate.context("cleanup.yaml does not remove the annotations")?;
-    kubectl.run(&format!("annotate {arguments}"))?;
-    for (node, ..) in NODES {
-        kubectl.run(&format!(
-            "patch node {node} --subresource=status -p {CONDITION}"
-        ))?;
-    }
+    kubectl
+        .script(&documented("kubectl annotate", "done")?)
+        .ok()?;
     let nodes = serde_json::to_string(&kubectl.list("nodes")?)?;
     for remains in ["heddle.dev/", "NetworkUnavailable"] {
         ensure!(!nodes.contains(remains), "{remains} remains: {nodes}");

@@ -1,3 +1,3 @@
 {{- $config := .Files.Get "base/config.yaml" | fromYaml }}
 {{- $_ := set $config.data "heddle.toml" (include "heddle.config" .) }}
-{{- toYaml $config }}
+{{- include "heddle.objects" (list . (toYaml $config)) }}

@@ -4,11 +4,26 @@
 {{- $pod := $template.spec }}
 {{- $install := index $pod.initContainers 0 }}
 {{- $daemon := index $pod.containers 0 }}
-{{- $_ := set $install "image" .Values.image }}
-{{- $_ := set $daemon "image" .Values.image }}
+{{- range $container := list $install $daemon }}
+{{- $_ := set $container "image" $.Values.image }}
+{{- with $.Values.imagePullPolicy }}{{ $_ := set $container "imagePullPolicy" . }}{{ end }}
+{{- end }}
 {{- $_ := set $daemon "resources" .Values.resources }}
 {{- $_ := set $pod "nodeSelector" .Values.nodeSelector }}
 {{- $_ := set $pod "tolerations" .Values.tolerations }}
+{{- range $key := list "imagePullSecrets" "affinity" }}
+{{- with get $.Values $key }}{{ $_ := set $pod $key . }}{{ end }}
+{{- end }}
+{{- /* With --reuse-values, values that an earlier chart did not have are missing. */}}
+{{- if hasKey .Values "priorityClassName" }}{{ $_ := set $pod "priorityClassName" .Values.priorityClassName }}{{ end }}
+{{- with .Values.seLinuxOptions }}{{ $_ := set $pod.securityContext "seLinuxOptions" . }}{{ end }}
+{{- with .Values.updateStrategy }}
+{{- $_ := set $daemonset.spec "updateStrategy" (eq (get . "type") "OnDelete" | ternary (pick . "type") .) }}
+{{- end }}
+{{- /* The label of the selector takes precedence. */}}
+{{- $_ := merge $template.metadata.labels (.Values.podLabels | default dict) (.Values.commonLabels | default dict) }}
+{{- with .Values.podAnnotations }}{{ $_ := set $template.metadata "annotations" (deepCopy .) }}{{ end }}
+{{- with .Values.env }}{{ $_ := set $daemon "env" (concat $daemon.env .) }}{{ end }}
 
 {{- $plugins := .Values.directories.plugins }}
 {{- $_ := set $install "args" (list "install" "--from" "/heddle-cni" "--bin-dir" $plugins) }}
@@ -55,6 +70,6 @@
 {{- /* A changed configuration restarts the daemons. */}}
 {{- $config := include "heddle.config" . }}
 {{- if ne $config (index (.Files.Get "base/config.yaml" | fromYaml).data "heddle.toml") }}
-{{- $_ := set $template.metadata "annotations" (dict "heddle.dev/config" (sha256sum $config)) }}
+{{- $_ := set $template.metadata "annotations" (merge (dict "heddle.dev/config" (sha256sum $config)) ($template.metadata.annotations | default dict)) }}
 {{- end }}
-{{- toYaml $daemonset }}
+{{- include "heddle.objects" (list . (toYaml $daemonset)) }}

@@ -1,1 +1,1 @@
-{{ .Files.Get "base/namespace.yaml" }}
+{{- include "heddle.objects" (list . (.Files.Get "base/namespace.yaml")) }}

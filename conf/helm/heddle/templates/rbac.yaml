@@ -1,17 +1,11 @@
-{{ .Files.Get "base/rbac.yaml" }}
+{{- range regexSplit "(?m)^---$" (.Files.Get "base/rbac.yaml") -1 }}
+{{- $object := fromYaml . }}
+{{- /* For the Job in cleanup.yaml. */}}
+{{- if and (eq $object.kind "ServiceAccount") $.Values.imagePullSecrets }}
+{{- $_ := set $object "imagePullSecrets" $.Values.imagePullSecrets }}
+{{- end }}
+{{- include "heddle.objects" (list $ (toYaml $object)) }}
+{{- end }}
 {{- if .Values.openshift }}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: heddle-privileged
-  namespace: heddle
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: ClusterRole
-  name: system:openshift:scc:privileged
-subjects:
-  - kind: ServiceAccount
-    name: heddle
-    namespace: heddle
+{{- include "heddle.objects" (list . (.Files.Get "openshift-rbac.yaml")) }}
 {{- end }}

@@ -7,7 +7,7 @@ data:
   # conf/heddle.toml describes all keys. After a change: kubectl -n heddle rollout restart daemonset heddle
   heddle.toml: |
     membership = "kubernetes"
-    # The value of --cluster-cidr of kube-controller-manager. It contains the pod CIDRs of all nodes.
+    # The value of --cluster-cidr of kube-controller-manager. The daemon discovers ranges that are missing here (docs/kubernetes.md).
     cluster_cidrs = ["10.42.0.0/16"]
     # Enforce NetworkPolicies (docs/policy.md).
     network_policy = true

@@ -1,0 +1,2 @@
+# kind with networking.disableDefaultCNI: true. It uses the usual directories, and kubeadm has the cluster CIDRs.
+clusterCidrs: []

@@ -1,0 +1,1 @@
+../../kubernetes/overlays/openshift/rbac.yaml

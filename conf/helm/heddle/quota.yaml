@@ -1,0 +1,1 @@
+../../kubernetes/overlays/gke/quota.yaml

@@ -1,0 +1,3 @@
+{{- if .Values.admissionPolicy }}
+{{- include "heddle.objects" (list . (.Files.Get "admission-policy.yaml")) }}
+{{- end }}

@@ -1,0 +1,3 @@
+{{- if .Values.priorityQuota }}
+{{- include "heddle.objects" (list . (.Files.Get "quota.yaml")) }}
+{{- end }}

@@ -1,6 +1,0 @@
-- {op: test, path: /spec/template/spec/volumes/4/name, value: cni-bin}
-- {op: replace, path: /spec/template/spec/volumes/4/hostPath/path, value: /var/lib/rancher/k3s/data/cni}
-- {op: replace, path: /spec/template/spec/initContainers/0/volumeMounts/0/mountPath, value: /var/lib/rancher/k3s/data/cni}
-- {op: replace, path: /spec/template/spec/initContainers/0/args/4, value: /var/lib/rancher/k3s/data/cni}
-- {op: test, path: /spec/template/spec/volumes/3/name, value: cni-conf}
-- {op: replace, path: /spec/template/spec/volumes/3/hostPath/path, value: /var/lib/rancher/k3s/agent/etc/cni/net.d}
