@@ -3,7 +3,7 @@
 use std::env;
 use std::path::Path;
 
-use figment::error::Kind;
+use figment::error::{Actual, Kind};
 use itertools::Itertools;
 use serde_json::Value;
 
@@ -104,6 +104,9 @@ pub(super) fn value_error(
                 known.map(|value| format!("{value:?}")).join(", ")
             )
         }
+        Kind::InvalidType(Actual::Map, _) if path == "bgp.peers" => {
+            "write [[bgp.peers]], with two brackets".to_owned()
+        }
         Kind::InvalidType(_, expected) | Kind::InvalidValue(_, expected) => {
             match (plain_type(expected), example(last)) {
                 (Some(plain), Some(example)) => format!("write {plain}, as in {example}"),
@@ -121,12 +124,13 @@ pub(super) fn value_error(
         Some(value) if !is_secret => value.to_string(),
         _ => "the value".to_owned(),
     };
-    let cause = match &error.kind {
-        // The messages of Heddle's own types quote the value.
-        Kind::Message(message) if message.contains(&shown) => message.clone(),
-        _ => format!("{shown} is not valid here"),
-    };
-    problem(format!("\"{path}\": {cause}")).with_remedy(remedy)
+    match &error.kind {
+        // The messages of Heddle's own types quote the value, and have a remedy.
+        Kind::Message(message) if message.contains(&shown) => {
+            problem(format!("\"{path}\": {message}"))
+        }
+        _ => problem(format!("\"{path}\": {shown} is not valid here")).with_remedy(remedy),
+    }
 }
 
 /// What serde calls a type, as a user writes it.

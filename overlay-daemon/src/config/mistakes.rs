@@ -188,6 +188,14 @@ impl Config {
                     "is not the address of a host",
                     "write the address of a node",
                 ),
+                Host::Address(IpAddr::V6(ip))
+                    if ip.is_unicast_link_local() && !elector.contains('%') =>
+                {
+                    (
+                        "is a link-local address",
+                        "write another address of that node",
+                    )
+                }
                 Host::Address(ip) if self.cluster_cidrs.iter().any(|range| range.contains(ip)) => (
                     "is within \"cluster_cidrs\", the range of the pods",
                     "write the address of a node, or choose another range",

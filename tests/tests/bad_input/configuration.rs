@@ -34,6 +34,7 @@ electors = [""]                                          | is empty
 electors = ["n1:79460"]                                  | port from 1 to 65535
 electors = ["224.0.0.1"]                                 | not the address of a host
 electors = ["0.0.0.0"]                                   | not the address of a host
+electors = ["fe80::1"]                                   | link-local
 electors = ["10.32.0.1"]                                 | within "cluster_cidrs"
 electors = ["n1", "N1:7946", "n2"]                       | occurs twice
 electors = "192.0.2.1"                                   | a list in brackets

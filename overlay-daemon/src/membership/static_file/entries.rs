@@ -100,6 +100,7 @@ fn malformed(error: &toml::de::Error, text: &str, path: &Path) -> Problem {
 
 pub(super) fn invalid_key(path: &Path, node: &str, key: &str, cause: impl ToString) -> Problem {
     let (node, cause) = (printable_name(node), cause.to_string());
+    let node = if node.is_empty() { "\"\"" } else { &node };
     invalid(path, format!("{node}: \"{key}\": {cause}"))
 }
 
