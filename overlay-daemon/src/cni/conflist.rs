@@ -95,17 +95,9 @@ impl Conflist {
     /// bridge would interrupt their connections.
     pub fn write(&self, pod_cidrs: &[IpNetwork], mtu: u32) -> Result<(), Problem> {
         let path = self.path();
-        let old = read(&path)
-            .or_else(|| read(&self.directory.join(DISABLED_FILE)))
-            .unwrap_or_default();
+        let old = self.stored();
         let content = format!("{:#}\n", self.render(pod_cidrs, mtu, &old));
-        let old_cidrs = self.cidrs_of(&old);
-        // Running pods are not affected by a family that is added or removed.
-        let is_replaced =
-            |old: &IpNetwork| same_family(pod_cidrs, *old).is_some_and(|new| new != *old);
-        if old_cidrs.iter().any(is_replaced) {
-            self.delete_bridge(&old_cidrs, pod_cidrs)?;
-        }
+        self.delete_outdated_bridge(pod_cidrs)?;
         let failed = |error: io::Error| {
             Problem::new(
                 path.display(),
@@ -117,6 +109,28 @@ impl Conflist {
         // If this fails, the next call of `disable` replaces the file.
         let _ = fs::remove_file(self.directory.join(DISABLED_FILE));
         Ok(())
+    }
+
+    /// Deletes the bridge if the conflist has other pod CIDRs than these.
+    ///
+    /// # Errors
+    /// If it still has pods.
+    pub(super) fn delete_outdated_bridge(&self, pod_cidrs: &[IpNetwork]) -> Result<(), Problem> {
+        let old_cidrs = self.cidrs_of(&self.stored());
+        // Running pods are not affected by a family that is added or removed.
+        let is_replaced =
+            |old: &IpNetwork| same_family(pod_cidrs, *old).is_some_and(|new| new != *old);
+        if old_cidrs.iter().any(is_replaced) {
+            self.delete_bridge(&old_cidrs, pod_cidrs)?;
+        }
+        Ok(())
+    }
+
+    /// The content of the file, also if it is disabled.
+    fn stored(&self) -> Value {
+        read(&self.path())
+            .or_else(|| read(&self.directory.join(DISABLED_FILE)))
+            .unwrap_or_default()
     }
 
     /// Runtimes discard the warnings of plugins, so the daemon logs this one. The probe blocks for an RCU grace period.

@@ -154,6 +154,13 @@ impl FileWriter {
             }
             return missing(cause);
         }
+        if inputs.mtu.is_none() {
+            // The kernel state stays incomplete while the bridge has the route to a CIDR that now belongs to a peer.
+            let (conflist, cidrs) = (self.conflist.clone(), cidrs.clone());
+            spawn_blocking(move || conflist.delete_outdated_bridge(&cidrs))
+                .await
+                .map_err(|panic| Problem::new("conflist", panic))??;
+        }
         match inputs.mtu {
             Some(mtu) if !self.conflist.is_current(&cidrs, mtu) => {
                 let conflist = self.conflist.clone();
