@@ -202,7 +202,11 @@ fn interval_depends_on_the_peer() {
 #[test]
 fn invalid_packets_are_discarded() {
     let now = Instant::now();
-    let valid = session(7, now).packet(false).encode();
+    let valid = Packet {
+        own_discriminator: 7,
+        ..session(7, now).packet(false)
+    }
+    .encode();
     let receive = |bytes: &[u8]| {
         let mut session = session(1, now);
         session.receive(bytes, now);

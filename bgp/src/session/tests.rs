@@ -255,6 +255,7 @@ fn silent_peer_loses_the_session() {
     };
     let (mut session, _) = connected(settings(), peer, now);
     let seconds = |seconds| now + Duration::from_secs(seconds);
+    session.advance(seconds(1));
     assert_eq!(session.next_timer(), Some(seconds(3)));
     session.advance(seconds(3));
     assert_eq!(sent(&mut session), [(Kind::Keepalive, vec![])]);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bgp::{Failure, Session};
+use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -43,6 +44,8 @@ pub(super) async fn close(session: &mut Session, stream: TcpStream) {
     if session.output().is_empty() {
         return;
     }
+    // Otherwise the kernel would deliver the reason when a lost path works again, and the peer would remove the routes then.
+    let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(CLOSE_TIMEOUT));
     let closed = async {
         while !session.output().is_empty() {
             stream.writable().await?;

@@ -38,8 +38,12 @@ pub fn pods_are_reached_natively_with_bird() -> Result {
 
 pub fn pods_are_reached_natively_with_frr() -> Result {
     let cluster = nodes(|_| String::new())?;
-    let _frr = Frr::start(&cluster)?;
-    expect_native_paths(&cluster)
+    let frr = Frr::start(&cluster)?;
+    expect_native_paths(&cluster)?;
+    // By default, FRR accepts 100 nodes.
+    let summary = frr.show("bgp summary")?;
+    ensure!(summary.contains("limit 5000"), "{summary}");
+    Ok(())
 }
 
 pub fn gobgp_accepts_all_routes() -> Result {
@@ -108,7 +112,8 @@ pub fn reflector_passes_routes_to_its_clients() -> Result {
     ensure!(route.contains("BGP.local_pref: 150"), "{route}");
     for member in &cluster.members {
         member.wait_for("routes of the other clients", |status| {
-            status["bgp"][0]["received_routes"] == 4
+            // BIRD repeats a route that arrives while it sends its table.
+            status["bgp"][0]["received_routes"].as_u64() >= Some(4)
         })?;
     }
     Ok(())

@@ -1,13 +1,16 @@
 //! The unit lets BGP distinguish a shutdown of the system from a restart of the daemon.
 use anyhow::ensure;
 use lab::inspect::{monitor, sh};
-use lab::{Result, wait};
+use lab::{Node, Result, wait};
 
 use crate::bgp::router::{ASN, Bird, ROUTER_ASN, documented};
 use crate::systemd::host::{CONFIG, DEB, Host, TIMEOUT};
 
 pub fn router_removes_the_routes_at_a_shutdown_only() -> Result {
     let (mut host, fabric) = Host::single("shutdown", DEB)?;
+    // Without another port, the switch would lose its carrier, and the router its routes.
+    let other = Node::new("other")?;
+    fabric.join(&other, 1, 12)?;
     let router = fabric.space();
     let _bird = Bird::with(router, &documented("BIRD 2")?)?;
     let expect_route = |is_expected: bool| {

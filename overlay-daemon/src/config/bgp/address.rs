@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
@@ -23,35 +22,39 @@ impl PeerAddress {
     }
 }
 
-impl FromStr for PeerAddress {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (ip, interface) = match text.split_once('%') {
-            Some((ip, interface)) => (ip, Some(interface.to_owned())),
-            None => (text, None),
-        };
-        let ip = ip.parse().map_err(|_| {
-            format!("{text:?} is not an IP address: write it as 192.0.2.1 or fe80::1%eth1")
-        })?;
-        let address = Self { ip, interface };
-        match &address.interface {
-            Some(_) if !address.is_link_local() => Err(format!(
-                "{text:?} has an interface, but is not link-local: write {ip}"
-            )),
-            Some(name) if cni::check_interface_name(name).is_err() => Err(format!(
-                "{text:?} has no valid interface name: write it as {ip}%eth1"
-            )),
-            _ => Ok(address),
-        }
-    }
+/// Why a text is not the address of a peer.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidAddress {
+    /// The part before the interface is invalid.
+    #[error("{0:?} is not an IP address: write it as 192.0.2.1 or fe80::1%eth1")]
+    Syntax(String),
+    /// The address needs no interface.
+    #[error("{0:?} has an interface, but is not link-local: write {1}")]
+    NotLinkLocal(String, IpAddr),
+    /// No interface can have this name.
+    #[error("{0:?} has no valid interface name: write it as {1}%eth1")]
+    Interface(String, IpAddr),
 }
 
 impl TryFrom<String> for PeerAddress {
-    type Error = String;
+    type Error = InvalidAddress;
 
-    fn try_from(text: String) -> Result<Self, String> {
-        text.parse()
+    fn try_from(text: String) -> Result<Self, InvalidAddress> {
+        let (ip, interface) = match text.split_once('%') {
+            Some((ip, interface)) => (ip, Some(interface.to_owned())),
+            None => (text.as_str(), None),
+        };
+        let Ok(ip) = ip.parse() else {
+            return Err(InvalidAddress::Syntax(text));
+        };
+        let address = Self { ip, interface };
+        match &address.interface {
+            Some(_) if !address.is_link_local() => Err(InvalidAddress::NotLinkLocal(text, ip)),
+            Some(name) if cni::check_interface_name(name).is_err() => {
+                Err(InvalidAddress::Interface(text, ip))
+            }
+            _ => Ok(address),
+        }
     }
 }
 
@@ -78,7 +81,10 @@ mod tests {
     #[test]
     fn only_link_local_addresses_have_an_interface() {
         for text in ["192.0.2.1", "fd00::1", "fe80::1", "fe80::1%eth1.100"] {
-            assert_eq!(text.parse::<PeerAddress>().unwrap().to_string(), text);
+            assert_eq!(
+                PeerAddress::try_from(text.to_owned()).unwrap().to_string(),
+                text
+            );
         }
         for (text, expected) in [
             ("router", "is not an IP address"),
@@ -87,7 +93,9 @@ mod tests {
             ("fe80::1%", "has no valid interface name"),
             ("fe80::1%name-is-too-long", "has no valid interface name"),
         ] {
-            let error = text.parse::<PeerAddress>().unwrap_err();
+            let error = PeerAddress::try_from(text.to_owned())
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(expected), "{error}");
         }
     }
