@@ -35,6 +35,21 @@ impl Cleanup {
 }
 
 fn remove_directory(directory: &Path) -> io::Result<bool> {
+    // Heddle creates no subdirectories, so this one is shared with other programs, as /var/lib would be.
+    let is_foreign = |entry: &fs::DirEntry| {
+        entry.file_type().is_ok_and(|kind| kind.is_dir()) && entry.file_name() != "lost+found"
+    };
+    if let Some(entry) = fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .find(is_foreign)
+    {
+        let name = entry.file_name();
+        return Err(io::Error::other(format!(
+            "it contains the directory {name:?} of another program: delete Heddle's files yourself"
+        )));
+    }
     match fs::remove_dir_all(directory) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -45,5 +60,21 @@ fn remove_directory(directory: &Path) -> io::Result<bool> {
             }
         }
         Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directory_that_other_programs_use_stays() {
+        let shared = tempfile::tempdir().unwrap();
+        let own = shared.path().join("heddle");
+        fs::create_dir(&own).unwrap();
+        fs::write(own.join("gossip.json"), "").unwrap();
+        assert!(remove_directory(shared.path()).is_err() && own.exists());
+        assert!(remove_directory(&own).unwrap() && !own.exists());
     }
 }
