@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use overlay_daemon::config::{Config, MembershipKind, new_configuration};
-use overlay_daemon::kube::Client;
+use overlay_daemon::kube::check_kubeconfig;
 use overlay_daemon::membership::{etcd, static_file};
 use overlay_daemon::model::Problem;
 
@@ -27,7 +27,7 @@ fn check_files(config: &Config) -> std::result::Result<(), Problem> {
     match (config.membership, &config.kubeconfig) {
         (MembershipKind::Static, _) => static_file::check(config),
         (MembershipKind::Etcd, _) => etcd::check_tls(config),
-        (MembershipKind::Kubernetes, Some(file)) => Client::check_kubeconfig(file),
+        (MembershipKind::Kubernetes, Some(file)) => check_kubeconfig(file),
         (MembershipKind::Kubernetes | MembershipKind::Gossip, _) => Ok(()),
     }
 }

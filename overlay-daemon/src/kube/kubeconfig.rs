@@ -6,9 +6,9 @@ use std::path::Path;
 use ::kube::config::{Cluster, KubeConfigOptions, Kubeconfig};
 use cni::files;
 
+use super::dialer;
 use super::proxy::Proxy;
 use super::transport::Transport;
-use super::{Client, dialer};
 use crate::model::{Problem, error_chain};
 use crate::system::access;
 
@@ -37,22 +37,20 @@ pub(super) async fn load(path: Option<&Path>) -> Result<(Transport, String), Pro
         .map_err(|problem| unreadable.unwrap_or(problem))
 }
 
-impl Client {
-    /// Checks a kubeconfig for `heddle config check`, without contact to the server or to an exec plugin.
-    ///
-    /// # Errors
-    /// If it is malformed or names no server, or if it or a file that it names is too large.
-    pub fn check_kubeconfig(path: &Path) -> Result<(), Problem> {
-        match current_cluster(&mut read(path)?) {
-            Some(Cluster {
-                server: Some(_), ..
-            }) => Ok(()),
-            _ => Err(Problem::new(
-                KEY,
-                format!("{} has no current context with a server", path.display()),
-            )
-            .with_remedy("select one with `kubectl config use-context`")),
-        }
+/// Checks a kubeconfig for `heddle config check`, without contact to the server or to an exec plugin.
+///
+/// # Errors
+/// If it is malformed or names no server, or if it or a file that it names is too large.
+pub fn check_kubeconfig(path: &Path) -> Result<(), Problem> {
+    match current_cluster(&mut read(path)?) {
+        Some(Cluster {
+            server: Some(_), ..
+        }) => Ok(()),
+        _ => Err(Problem::new(
+            KEY,
+            format!("{} has no current context with a server", path.display()),
+        )
+        .with_remedy("select one with `kubectl config use-context`")),
     }
 }
 

@@ -30,4 +30,5 @@ pub use backoff::Backoff;
 pub use client::Client;
 pub use error::{ApiError, ErrorKind, Failure};
 pub use kind::{Identity, Key, Kind, Resource, Scope};
+pub use kubeconfig::check_kubeconfig;
 pub use subscription::{Event, Subscription};
