@@ -82,7 +82,7 @@ fn describe(source: &str, rust_type: &str) -> Result<String> {
         "IpNetwork" => "CIDR",
         "Community" => "`\"ASN:N\"`, or `\"ASN:N:N\"` for a large community",
         "FastPath" => "`\"auto\"` or boolean",
-        "Bgp" | "BgpPeer" | "SourceExemption" => "table",
+        "Bgp" | "BgpPeer" | "SourceExemption" | "ChainedPlugin" => "table",
         _ => return values(source, rust_type),
     };
     Ok(words.into())
