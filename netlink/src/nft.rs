@@ -30,6 +30,7 @@ mod transaction;
 
 pub use self::chain::{Chain, ChainInfo, Hook};
 pub use self::element::{Element, Value};
+pub use self::expr::concatenation::{Concatenation, KeyPart};
 pub use self::expr::frame::FrameSource;
 pub use self::expr::service::ServiceKey;
 pub use self::expr::{Expr, Op};
@@ -38,9 +39,9 @@ pub use self::filter::{
 };
 pub use self::fingerprint::Fingerprint;
 pub use self::handle::Handle;
-pub use self::message::{Family, Table};
+pub use self::message::{Family, IpFamily, Table};
 pub use self::nat_rule::NatRule;
 pub use self::notifications::{Notification, Notifications, TablePart};
 pub use self::rule::{RuleHandle, RuleInfo};
-pub use self::set::{DataMap, DynamicSet, Key, NetworkSet, Set, Type};
+pub use self::set::{DataMap, DynamicMap, DynamicSet, Key, NetworkSet, Set, Type};
 pub use self::transaction::{SetChange, Transaction};

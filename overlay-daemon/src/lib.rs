@@ -27,5 +27,6 @@ pub mod model;
 pub mod nft;
 pub mod overlay;
 pub mod policy;
+pub mod services;
 pub mod status;
 pub mod system;

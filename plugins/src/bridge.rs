@@ -152,7 +152,7 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
             netns: &netns,
             name: &call.attachment.ifname,
             duplicate_address_detection: conf.duplicate_address_detection,
-            subnet_via_gateway: conf.policy_socket.is_some(),
+            subnet_via_gateway: conf.subnet_via_gateway,
             ignore_router_advertisements: conf.source_check.is_some(),
             // The bridge would drop it: it does not know yet that the port has a carrier (net/core/link_watch.c).
             announce: false,

@@ -7,6 +7,7 @@
 mod certificates;
 mod control_plane;
 mod fake_api_server;
+mod fake_cluster;
 mod fake_objects;
 pub mod flannel;
 mod image;
@@ -17,7 +18,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub use control_plane::ControlPlane;
-pub use fake_api_server::{ApiResponse, FakeApiServer, RequestCounts, node};
+pub use fake_api_server::{ApiResponse, FakeApiServer, RequestCounts, new_node, node};
 pub use fake_objects::{FakeObjects, ObjectRequest};
 pub use image::BUSYBOX;
 pub use kubectl::Kubectl;

@@ -5,13 +5,10 @@ mod cluster_cidrs;
 mod node_address;
 
 use std::fs;
-use std::net::SocketAddr;
 
 use anyhow::ensure;
-use lab::kubernetes::{FakeApiServer, FakeObjects, node};
-use lab::overlay::{Cluster, Member, NEEDS, NODES};
+use lab::overlay::{Member, NEEDS};
 use lab::{Case, Need, Result, cases};
-use serde_json::{Value, json};
 
 pub fn cases() -> Vec<Case> {
     cases![
@@ -25,42 +22,6 @@ pub fn cases() -> Vec<Case> {
         cluster_cidrs::family_without_a_range_is_not_used,
         chained_plugins::appended_plugins_stay_and_configured_ones_follow_the_key,
     ]
-}
-
-/// The Node of a member of the lab before its daemon has run, with a pod CIDR of each family.
-fn new_node(name: &str, addresses: &str, number: u8) -> (String, Value) {
-    let cidrs = [
-        format!("10.32.{number}.0/24"),
-        format!("fd32:0:0:{number:x}::/64"),
-    ];
-    let (name, mut node) = node(name, addresses, &cidrs[0]);
-    node["spec"]["podCIDRs"] = json!(cidrs);
-    node["metadata"]["annotations"] = json!({});
-    (name, node)
-}
-
-/// Three nodes with membership from a fake API server, whose Nodes `change` adapts. The daemons are not started.
-fn kubernetes(change: impl Fn(&mut Value)) -> Result<(Cluster, FakeApiServer)> {
-    let cluster =
-        Cluster::new("membership = \"kubernetes\"\nkubeconfig = \"/etc/heddle/kubeconfig\"")?;
-    let nodes = NODES.map(|(name, endpoints, number)| {
-        let (name, mut node) = new_node(name, &endpoints.join(","), number);
-        change(&mut node);
-        (name, node)
-    });
-    let address: SocketAddr = "192.0.1.1:8000".parse()?;
-    let server = FakeApiServer::start_with(
-        cluster.fabric.space(),
-        address,
-        nodes.into(),
-        &FakeObjects::default(),
-    )?;
-    for member in &cluster.members {
-        member
-            .node
-            .run(|| fs::write("/etc/heddle/kubeconfig", FakeApiServer::kubeconfig(address)))?;
-    }
-    Ok((cluster, server))
 }
 
 /// Replaces a text in the configuration of a member.

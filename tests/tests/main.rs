@@ -36,6 +36,7 @@ mod probes;
 mod reference_defects;
 mod replay;
 mod runtimes;
+mod services;
 mod symlinks;
 mod systemd;
 mod tuning;
@@ -79,6 +80,7 @@ fn main() -> ExitCode {
         ("reference_defects", reference_defects::cases()),
         ("replay", replay::cases()),
         ("runtimes", runtimes::cases()),
+        ("services", services::cases()),
         ("symlinks", symlinks::cases()),
         ("systemd", systemd::cases()),
         ("tuning", tuning::cases()),

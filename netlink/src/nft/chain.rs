@@ -125,6 +125,15 @@ impl Hook {
         priority: -300,
         kind: "filter",
     };
+
+    /// The same hook at a later priority, or with a negative offset at an earlier one.
+    #[must_use]
+    pub const fn shifted(self, offset: i32) -> Self {
+        Self {
+            priority: self.priority + offset,
+            ..self
+        }
+    }
 }
 
 impl Chain<'_> {

@@ -1,6 +1,7 @@
 //! Matches and statements of a rule. The documentation of each function shows the syntax of the `nft` program.
 
 mod access;
+pub(super) mod concatenation;
 mod datagrams;
 pub(super) mod frame;
 mod rate;
@@ -79,6 +80,7 @@ impl Step {
             b"masq" => Some("nft_masq"),
             b"match" => Some("nft_compat xt_conntrack"),
             b"nat" => Some("nft_nat"),
+            b"numgen" => Some("nft_numgen"),
             _ => None,
         }
     }

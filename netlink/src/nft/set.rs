@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use netlink_packet_netfilter::nftables::{SetAttribute, SetDescription, SetFlags};
 
-use super::message::Table;
+use super::message::{IpFamily, Table};
 use crate::mac::Mac;
 
 /// `NFT_DATA_VERDICT`.
@@ -54,6 +54,14 @@ pub enum Type {
     Ipv4ServiceNumbered,
     /// `ipv6_addr . inet_proto . inet_service . mark`.
     Ipv6ServiceNumbered,
+    /// `ipv4_addr . inet_proto . inet_service . ipv4_addr`.
+    Ipv4ServiceClient,
+    /// `ipv6_addr . inet_proto . inet_service . ipv6_addr`.
+    Ipv6ServiceClient,
+    /// `ipv4_addr . inet_proto . inet_service . ipv4_addr . mark`.
+    Ipv4ServiceClientNumbered,
+    /// `ipv6_addr . inet_proto . inet_service . ipv6_addr . mark`.
+    Ipv6ServiceClientNumbered,
 }
 
 /// A new set or verdict map.
@@ -91,6 +99,15 @@ pub struct DataMap<'a> {
     pub value: Type,
 }
 
+/// A new map to which rules add elements, each with its own timeout.
+#[derive(Debug)]
+pub struct DynamicMap<'a> {
+    /// Name and types.
+    pub map: DataMap<'a>,
+    /// Maximum number of elements.
+    pub size: u32,
+}
+
 /// The key of an element, in the kernel's encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Key(pub(super) Vec<u8>);
@@ -124,6 +141,10 @@ impl Type {
             Self::Ipv6Numbered => (8 << 6) | MARK,
             Self::Ipv4ServiceNumbered => (7 << 18) | (SERVICE << 6) | MARK,
             Self::Ipv6ServiceNumbered => (8 << 18) | (SERVICE << 6) | MARK,
+            Self::Ipv4ServiceClient => (Self::Ipv4Service.number() << 6) | 7,
+            Self::Ipv6ServiceClient => (Self::Ipv6Service.number() << 6) | 8,
+            Self::Ipv4ServiceClientNumbered => (Self::Ipv4ServiceClient.number() << 6) | MARK,
+            Self::Ipv6ServiceClientNumbered => (Self::Ipv6ServiceClient.number() << 6) | MARK,
         }
     }
 
@@ -145,12 +166,13 @@ impl Type {
             Self::Ipv6Address | Self::InterfaceName => 16,
             Self::Service | Self::Ipv4AddressPort | Self::Ipv4Pair | Self::Ipv4Numbered => 8,
             Self::Ipv4Service => 12,
-            Self::Ipv4ServiceNumbered => 16,
-            Self::Ipv6AddressPort | Self::Ipv6Numbered => 20,
+            Self::Ipv4ServiceNumbered | Self::Ipv4ServiceClient => 16,
+            Self::Ipv6AddressPort | Self::Ipv6Numbered | Self::Ipv4ServiceClientNumbered => 20,
             Self::Ipv6Service | Self::ServiceInterface | Self::InterfaceMac => 24,
             Self::Ipv4ServiceInterface | Self::InterfaceMacIpv4 | Self::Ipv6ServiceNumbered => 28,
             Self::Ipv6Pair => 32,
-            Self::Ipv6ServiceInterface | Self::InterfaceMacIpv6 => 40,
+            Self::Ipv6ServiceInterface | Self::InterfaceMacIpv6 | Self::Ipv6ServiceClient => 40,
+            Self::Ipv6ServiceClientNumbered => 44,
         }
     }
 }
@@ -221,11 +243,23 @@ impl DynamicSet<'_> {
 }
 
 impl DataMap<'_> {
-    pub(super) fn attributes(&self, table: Table, id: u32) -> Vec<SetAttribute> {
+    pub(super) fn attributes(&self, table: Table, id: u32, flags: SetFlags) -> Vec<SetAttribute> {
         let mut attributes = Set::plain(self.name, self.key).attributes(table, id);
-        attributes.push(SetAttribute::Flags(SetFlags::Map));
+        attributes.push(SetAttribute::Flags(SetFlags::Map | flags));
         attributes.push(SetAttribute::DataType(self.value.number()));
         attributes.push(SetAttribute::DataLen(self.value.length()));
+        attributes
+    }
+}
+
+impl DynamicMap<'_> {
+    pub(super) fn attributes(&self, table: Table, id: u32) -> Vec<SetAttribute> {
+        let mut attributes = self
+            .map
+            .attributes(table, id, SetFlags::Eval | SetFlags::Timeout);
+        attributes.push(SetAttribute::Description(vec![SetDescription::Size(
+            self.size,
+        )]));
         attributes
     }
 }
@@ -272,6 +306,21 @@ impl Key {
         self
     }
 
+    /// Appends an address to the key.
+    #[must_use]
+    pub fn with_address(mut self, address: IpAddr) -> Self {
+        self.0.extend(Self::from(address).0);
+        self
+    }
+
+    /// Reverts [`Key::with_address`].
+    pub fn split_address(&self, family: IpFamily) -> Option<(Self, IpAddr)> {
+        let (key, address) = self
+            .0
+            .split_at_checked(self.0.len().checked_sub(family.choose(4, 16))?)?;
+        Some((Self(key.to_vec()), Self(address.to_vec()).address()?))
+    }
+
     /// The key of an interface and a MAC address.
     pub fn interface_mac(interface: &str, mac: Mac) -> Self {
         let mut key = Self::interface(interface);
@@ -282,9 +331,7 @@ impl Key {
 
     /// The key of an interface, a MAC address and an IP address.
     pub fn interface_source(interface: &str, mac: Mac, address: IpAddr) -> Self {
-        let mut key = Self::interface_mac(interface, mac);
-        key.0.extend(Self::from(address).0);
-        key
+        Self::interface_mac(interface, mac).with_address(address)
     }
 
     /// Appends the name of an interface to the key.

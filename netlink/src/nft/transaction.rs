@@ -5,7 +5,7 @@ use netlink_packet_core::{
     DefaultNla, NLA_F_NESTED, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REQUEST, Nla,
 };
 use netlink_packet_netfilter::nftables::{
-    ChainAttribute, RuleAttribute, SetAttribute, TableAttribute,
+    ChainAttribute, RuleAttribute, SetAttribute, SetFlags, TableAttribute,
 };
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterProtoFamily};
 use nix::errno::Errno;
@@ -17,7 +17,7 @@ use super::message::{
     Attributes, DELETE_CHAIN, DELETE_ELEMENT, DELETE_RULE, DELETE_SET, DELETE_TABLE, NEW_CHAIN,
     NEW_ELEMENT, NEW_RULE, NEW_SET, NEW_TABLE, SUBSYSTEM, Table, comment, message, names,
 };
-use super::set::{DataMap, DynamicSet, Key, NetworkSet, Set};
+use super::set::{DataMap, DynamicMap, DynamicSet, Key, NetworkSet, Set};
 use super::{chain, element};
 use crate::error::{Error, Result};
 use crate::request::emit;
@@ -213,8 +213,15 @@ impl Transaction {
     /// Adds a data map if it does not exist. Equals `nft add map`.
     pub fn add_map(&mut self, map: &DataMap) {
         self.sets += 1;
-        let attributes = map.attributes(self.table, self.sets);
+        let attributes = map.attributes(self.table, self.sets, SetFlags::empty());
         self.push_set(NEW_SET, &attributes, "create", map.name);
+    }
+
+    /// Adds a map for rules that add elements, if it does not exist. Equals `nft add map` with `flags dynamic,timeout`.
+    pub fn add_dynamic_map(&mut self, dynamic: &DynamicMap) {
+        self.sets += 1;
+        let attributes = dynamic.attributes(self.table, self.sets);
+        self.push_set(NEW_SET, &attributes, "create", dynamic.map.name);
     }
 
     /// Deletes a set or map and its elements; fails with `EBUSY` if a rule uses it. Equals `nft delete set`,

@@ -2,7 +2,7 @@
 //! `/healthz`, `/readyz`, `/metrics`, and on the socket only the routes of the features. `metrics_port`
 //! serves `/metrics` to other hosts.
 
-mod connections;
+mod host_header;
 mod metrics_port;
 
 use std::convert::Infallible;
@@ -21,7 +21,7 @@ use axum::{Json, Router};
 use itertools::Itertools;
 use tokio::net::{TcpListener, UnixListener};
 
-use self::connections::for_this_host;
+use self::host_header::for_this_host;
 use crate::api::page;
 use crate::config::{Config, SOCKET};
 use crate::core::State as DaemonState;
@@ -29,6 +29,7 @@ use crate::core::events::Event;
 use crate::core::ports::{Alternatives, Port};
 use crate::model::Problem;
 use crate::status::Status;
+use crate::system::http_connections;
 use crate::system::port_holder::Protocol;
 
 /// Serves the API. Does not return unless there is an error.
@@ -41,7 +42,7 @@ use crate::system::port_holder::Protocol;
 pub async fn serve(config: Config, state: DaemonState) -> Result<(), Problem> {
     let socket = bind_socket(&config.run_dir.join(SOCKET))?;
     tokio::select! {
-        never = connections::serve(socket, root_routes(state.clone())) => match never {},
+        never = http_connections::serve(socket, root_routes(state.clone())) => match never {},
         never = serve_status_port(config.http, &state) => match never {},
         never = metrics_port::serve(config.metrics_port, &state) => match never {},
     }
@@ -69,7 +70,7 @@ async fn serve_status_port(address: Option<SocketAddr>, state: &DaemonState) -> 
     if address.ip().is_loopback() {
         routes = for_this_host(routes);
     }
-    connections::serve(listener, routes).await
+    http_connections::serve(listener, routes).await
 }
 
 fn read_only_routes() -> Router<DaemonState> {
@@ -98,7 +99,7 @@ async fn reject_browsers(request: Request, next: Next) -> Response {
 /// Serves one connection with the routes of the Unix socket.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) async fn serve_connection(stream: tokio::net::UnixStream, state: DaemonState) {
-    connections::serve_connection(stream, root_routes(state)).await;
+    http_connections::serve_connection(stream, root_routes(state)).await;
 }
 
 /// The socket gets its final name after its permissions are set. This replaces the socket of an earlier daemon, which no

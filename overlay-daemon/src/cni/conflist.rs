@@ -38,6 +38,7 @@ pub struct Conflist {
     /// UDP and TCP ports of the daemon, as `portmap` expects them.
     reserved_ports: Vec<String>,
     has_fast_path: bool,
+    has_services: bool,
     source_check: bool,
     /// The key because of which no pod starts without the source check.
     source_check_required_by: Option<&'static str>,
@@ -58,6 +59,7 @@ impl Conflist {
             policy_socket: config.network_policy.then(|| config.run_dir.join(SOCKET)),
             reserved_ports: reserved_ports(config),
             has_fast_path: config.fast_path != FastPath::Off,
+            has_services: config.services,
             source_check: config.source_check,
             source_check_required_by: config.source_check_required_by(),
             source_exemptions: config.source_exemptions.clone(),
@@ -234,6 +236,9 @@ impl Conflist {
         }
         if let Some(socket) = &self.policy_socket {
             plugins[0]["policySocket"] = json!(socket);
+        } else if self.has_services {
+            // Replies from an endpoint on the same bridge have to pass NAT.
+            plugins[0]["subnetViaGateway"] = json!(true);
         }
         plugins.extend(self.ingress_policy.map(|policy| {
             json!({

@@ -12,6 +12,7 @@ mod new;
 mod prefix_lengths;
 mod reload;
 mod secret;
+mod services;
 mod source_check;
 mod validate;
 
@@ -140,6 +141,8 @@ pub struct Config {
     pub chained_plugins: Vec<ChainedPlugin>,
     /// `kubernetes`: whether NetworkPolicies are enforced.
     pub network_policy: bool,
+    /// `kubernetes`: whether the daemon implements Services, in place of kube-proxy.
+    pub services: bool,
     /// Directory for writing sysctls. Differs from `/proc/sys` in a container, where that is read-only.
     pub sysctl_dir: PathBuf,
     /// Format of the log. `HEDDLE_LOG` selects its content.
@@ -266,6 +269,7 @@ impl Default for Config {
             ingress_policy: None,
             chained_plugins: Vec::new(),
             network_policy: false,
+            services: false,
             sysctl_dir: "/proc/sys".into(),
             log_format: LogFormat::Text,
             bgp: None,

@@ -84,6 +84,8 @@ pub enum EventKind {
     PeerPath,
     /// A session with a BGP peer was established or has ended.
     BgpSession,
+    /// A part of a Service cannot be served.
+    Service,
 }
 
 /// The last events, and the number of events by kind. Clones share their content.

@@ -11,6 +11,7 @@ mod metrics;
 pub mod ports;
 mod state;
 pub mod state_files;
+pub mod sysctls;
 
 use axum::Router;
 

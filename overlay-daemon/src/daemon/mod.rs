@@ -26,6 +26,7 @@ pub(crate) const FEATURES: &[&dyn Feature] = &[
     &crate::overlay::Overlay,
     &crate::cni::Cni,
     &crate::policy::Policy,
+    &crate::services::Services,
     &crate::bgp::BgpFeature,
     &crate::diagnostics::Diagnostics,
     &crate::api::Api,

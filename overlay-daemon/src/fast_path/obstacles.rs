@@ -9,11 +9,16 @@ use nix::net::if_::if_indextoname;
 use nix::time::ClockId;
 
 use super::maps::{End, Ends, Flow};
-use crate::model::names::{POLICY_TABLE, TABLE};
+use crate::model::names::{POLICY_TABLE, SERVICES_TABLE, TABLE};
 use crate::system::source_check;
 
 /// Their rules treat all packets of a connection alike. The plugins use the same name in each family.
-const OWN_TABLES: [&str; 3] = [TABLE.name, POLICY_TABLE.name, source_check::TABLE.name];
+const OWN_TABLES: [&str; 4] = [
+    TABLE.name,
+    POLICY_TABLE.name,
+    SERVICES_TABLE.name,
+    source_check::TABLE.name,
+];
 /// The minimum time between two reads of what the kernel reports no changes of.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After a read, the next one waits for this multiple of its CPU time, so that large rulesets do not occupy the CPU.

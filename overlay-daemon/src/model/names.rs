@@ -31,6 +31,11 @@ pub const POLICY_TABLE: Table = Table {
     family: Family::Inet,
     name: "heddle_policy",
 };
+/// Our nftables table that translates the addresses of Services.
+pub const SERVICES_TABLE: Table = Table {
+    family: Family::Inet,
+    name: "heddle_services",
+};
 /// Our nftables table that drops unencrypted packets.
 pub const ENCRYPTION_TABLE: Table = Table {
     family: Family::Inet,

@@ -5,9 +5,9 @@ use netlink::{Handle, link, nft};
 
 use super::firewall::forward;
 use super::observed::Observed;
-use super::{reject_routes, sysctls, wireguard};
+use super::{reject_routes, wireguard};
 use crate::config::Config;
-use crate::core::Cleanup;
+use crate::core::{Cleanup, sysctls};
 use crate::model::names::{OWN_CIDR_METRIC, TABLE};
 use crate::nft::delete_table;
 

@@ -41,4 +41,6 @@ pub enum About {
     Bgp,
     /// The addresses of this node and the ranges of its pods.
     Addresses,
+    /// Services and their external addresses.
+    Services,
 }

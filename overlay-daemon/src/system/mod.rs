@@ -4,6 +4,7 @@
 pub mod access;
 pub mod clocks;
 pub mod forwarding;
+pub(crate) mod http_connections;
 pub mod identity;
 pub mod leases;
 pub mod name_conflict;

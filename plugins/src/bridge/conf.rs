@@ -38,9 +38,10 @@ pub struct BridgeConf {
     pub promisc: bool,
     /// Do not forward frames between this port and other isolated ports.
     pub isolated: bool,
-    /// The socket of the daemon that enforces NetworkPolicies; `None` without policies. Pods of the node then reach each other through
-    /// the gateway, so that netfilter sees all of their packets.
+    /// The socket of the daemon that enforces NetworkPolicies; `None` without policies.
     pub policy_socket: Option<PathBuf>,
+    /// Pods of the node reach each other through the gateway, so that netfilter sees all of their packets.
+    pub subnet_via_gateway: bool,
     /// Drop frames whose source is not the pod's MAC.
     pub mac_spoof_check: bool,
     /// Drop frames whose source is not an address of the pod, and router advertisements.
@@ -115,6 +116,7 @@ struct Raw {
     dns: Option<RawDns>,
     status_file: Option<PathBuf>,
     policy_socket: Option<PathBuf>,
+    subnet_via_gateway: bool,
     runtime_config: RawMac,
     args: RawArgs,
 }
@@ -166,10 +168,17 @@ impl BridgeConf {
                 "\"sourceCheck\" is true, but the pod has no addresses to compare with: add \"ipam\", or use \"macspoofchk\"",
             ));
         }
-        if raw.policy_socket.is_some() && !(raw.is_gateway || raw.is_default_gateway) {
-            return Err(invalid(
-                "\"policySocket\" is set, but the bridge is not the gateway through which pods reach each other: add \"isDefaultGateway\": true",
-            ));
+        let routing_keys = [
+            ("policySocket", raw.policy_socket.is_some()),
+            ("subnetViaGateway", raw.subnet_via_gateway),
+        ];
+        let routing_key = routing_keys
+            .into_iter()
+            .find_map(|(key, is_set)| is_set.then_some(key));
+        if let Some(key) = routing_key.filter(|_| !(raw.is_gateway || raw.is_default_gateway)) {
+            return Err(invalid(format!(
+                "\"{key}\" is set, but the bridge is not the gateway through which pods reach each other: add \"isDefaultGateway\": true"
+            )));
         }
         keys::check_masquerade_backend(raw.ip_masq_backend.as_deref())?;
         let enforcement = if raw.source_check_optional {
@@ -193,6 +202,7 @@ impl BridgeConf {
             promisc: raw.promisc_mode,
             isolated: raw.port_isolation
                 || raw.policy_socket.is_some() && new_pod::needs_isolated_port(),
+            subnet_via_gateway: routing_key.is_some(),
             policy_socket: raw.policy_socket,
             mac_spoof_check: raw.mac_spoof_check,
             source_check: raw.source_check.then_some(enforcement),

@@ -84,6 +84,18 @@ pub fn node(name: &str, endpoint: &str, cidr: &str) -> (String, Value) {
     (name.to_owned(), node)
 }
 
+/// The Node of a member of the lab before its daemon has run, with a pod CIDR of each family.
+pub fn new_node(name: &str, addresses: &str, number: u8) -> (String, Value) {
+    let cidrs = [
+        format!("10.32.{number}.0/24"),
+        format!("fd32:0:0:{number:x}::/64"),
+    ];
+    let (name, mut node) = node(name, addresses, &cidrs[0]);
+    node["spec"]["podCIDRs"] = json!(cidrs);
+    node["metadata"]["annotations"] = json!({});
+    (name, node)
+}
+
 impl FakeApiServer {
     /// Starts a server on the fabric's router, and creates a member, as host `host` of switch 1, that is configured to
     /// use it.

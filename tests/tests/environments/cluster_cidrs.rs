@@ -2,11 +2,12 @@
 use std::net::SocketAddr;
 
 use anyhow::ensure;
+use lab::kubernetes::{FakeObjects, new_node};
 use lab::overlay::{CLUSTER, Cluster, Placed};
 use lab::probe::{TcpEcho, exchange, ping};
 use lab::{Result, wait};
 
-use super::{kubernetes, new_node, reconfigure};
+use super::reconfigure;
 
 /// Each address of the server sees the client's own address.
 fn expect_no_masquerading(client: &Placed, server: &Placed) -> Result {
@@ -25,7 +26,7 @@ fn expect_no_masquerading(client: &Placed, server: &Placed) -> Result {
 
 /// n1 has no range, and the others that of one family.
 pub fn missing_ranges_are_discovered_and_grow() -> Result {
-    let (mut cluster, server) = kubernetes(|_| {})?;
+    let (mut cluster, server) = Cluster::on_kubernetes("", &FakeObjects::default(), |_| {})?;
     for (member, ranges) in cluster
         .members
         .iter()

@@ -2,11 +2,12 @@
 use anyhow::ensure;
 use lab::Result;
 use lab::inspect::sh;
+use lab::kubernetes::{FakeObjects, new_node};
 use lab::overlay::{Cluster, Member, NODES, gossip_config};
 use lab::probe::ping;
 use serde_json::json;
 
-use super::{kubernetes, new_node, reconfigure};
+use super::reconfigure;
 
 /// As with Vagrant, it has the same address on all nodes, and leads to none of them.
 fn add_public_interface(member: &Member) -> Result {
@@ -57,7 +58,7 @@ pub fn electors_select_the_uplink() -> Result {
 
 /// Neither the first daemon nor a restarted one publishes the other address for a moment.
 pub fn internal_ip_selects_the_uplink() -> Result {
-    let (mut cluster, _server) = kubernetes(|node| {
+    let (mut cluster, _server) = Cluster::on_kubernetes("", &FakeObjects::default(), |node| {
         let external = json!({"type": "ExternalIP", "address": "10.0.2.15"});
         node["status"]["addresses"]
             .as_array_mut()
@@ -95,7 +96,7 @@ pub fn address_on_the_loopback_interface_is_used() -> Result {
 }
 
 pub fn node_that_its_peers_reject_is_not_ready() -> Result {
-    let (mut cluster, server) = kubernetes(|_| {})?;
+    let (mut cluster, server) = Cluster::on_kubernetes("", &FakeObjects::default(), |_| {})?;
     let first = &mut cluster.members[0];
     add_public_interface(first)?;
     reconfigure(first, "membership", "underlay = \"public\"\nmembership")?;

@@ -7,7 +7,7 @@ use lab::find::workspace;
 use crate::{expect_none, modules, tokens, tree};
 
 /// The crates of the product, with the crates of this workspace that each may use.
-const CRATES: [(&str, &[&str]); 10] = [
+const CRATES: [(&str, &[&str]); 11] = [
     ("cni", &[]),
     ("netlink", &[]),
     ("gossip", &[]),
@@ -15,10 +15,13 @@ const CRATES: [(&str, &[&str]); 10] = [
     ("plugins", &["cni", "ipam", "netlink"]),
     ("installer", &["cni", "netlink"]),
     ("policy", &[]),
+    ("services", &[]),
     ("bgp", &[]),
     (
         "overlay-daemon",
-        &["bgp", "cni", "gossip", "ipam", "netlink", "policy"],
+        &[
+            "bgp", "cni", "gossip", "ipam", "netlink", "policy", "services",
+        ],
     ),
     (
         "heddle",

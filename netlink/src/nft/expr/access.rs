@@ -18,6 +18,8 @@ const DIRECTION: u32 = 1;
 /// `IPPROTO_ICMP` and `IPPROTO_ICMPV6`.
 const ICMP: u8 = 1;
 const ICMPV6: u8 = 58;
+/// `NFT_REJECT_ICMPX_UNREACH`.
+const ICMPX: u32 = 2;
 
 impl Expr {
     /// `ct direction reply`.
@@ -161,10 +163,16 @@ impl Expr {
 
     /// `reject with icmpx admin-prohibited`.
     pub fn reject_prohibited() -> Self {
-        /// `NFT_REJECT_ICMPX_UNREACH`, `NFT_REJECT_ICMPX_ADMIN_PROHIBITED`.
-        const ICMPX: u32 = 2;
+        /// `NFT_REJECT_ICMPX_ADMIN_PROHIBITED`.
         const PROHIBITED: u8 = 3;
         Self::reject(ICMPX, PROHIBITED)
+    }
+
+    /// `reject`, which is `reject with icmpx port-unreachable`.
+    pub fn reject_port_unreachable() -> Self {
+        /// `NFT_REJECT_ICMPX_PORT_UNREACH`.
+        const PORT_UNREACHABLE: u8 = 1;
+        Self::reject(ICMPX, PORT_UNREACHABLE)
     }
 
     fn reject(kind: u32, code: u8) -> Self {

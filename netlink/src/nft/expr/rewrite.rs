@@ -60,9 +60,9 @@ impl Expr {
             Self(vec![
                 load_meta(MetaKey::L4Proto),
                 compare(vec![TCP]),
-                load_original(key),
+                load_original(key, Register::Reg1.into()),
                 address.store(),
-                load_original(PORT),
+                load_original(PORT, Register::Reg1.into()),
                 TCP_DESTINATION.store(),
             ])
         };
@@ -95,12 +95,12 @@ impl HeaderField {
 }
 
 /// `ct original KEY`.
-fn load_original(key: u32) -> Step {
+pub(super) fn load_original(key: u32, register: u32) -> Step {
     /// `NFTA_CT_DREG`, `NFTA_CT_KEY`, `NFTA_CT_DIRECTION`; `IP_CT_DIR_ORIGINAL`.
     const FIELDS: [u16; 3] = [1, 2, 3];
     const ORIGINAL: u8 = 0;
     let fields = [
-        attribute(FIELDS[0], &u32::from(Register::Reg1).to_be_bytes()),
+        attribute(FIELDS[0], &register.to_be_bytes()),
         attribute(FIELDS[1], &key.to_be_bytes()),
         attribute(FIELDS[2], &[ORIGINAL]),
     ];

@@ -4,6 +4,7 @@
 use netlink_packet_netfilter::nftables::{Expressions, Lookup, Meta, MetaKey, Payload, Register};
 
 use super::{Expr, NETWORK_HEADER, Step, TRANSPORT_HEADER, member, untyped};
+use crate::nft::message::IpFamily;
 
 /// The key of a service map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,19 +37,25 @@ impl Expr {
 
     /// `dnat ip to meta l4proto . th dport map @MAP`.
     pub fn service_dnat(service: ServiceKey, map: &str) -> Self {
+        let family = if service.v6 {
+            IpFamily::Ipv6
+        } else {
+            IpFamily::Ipv4
+        };
+        Self::family(service.v6)
+            .then(Self(service.load()))
+            .then(Self::dnat_by_map(family, map))
+    }
+
+    /// Translates to the address and port that a map has for the loaded key.
+    pub(super) fn dnat_by_map(family: IpFamily, map: &str) -> Self {
         /// `NFTA_NAT_TYPE`, `_FAMILY`, `_REG_ADDR_MIN`, `_REG_PROTO_MIN`; `NFT_NAT_DNAT`.
         const FIELDS: [u16; 4] = [1, 2, 3, 5];
         const DNAT: u32 = 1;
-        let (family, port) = match service.v6 {
-            false => (2, Register::Reg32_01),
-            true => (10, Register::Reg2),
-        };
+        let (family, port) = family.choose((2, Register::Reg32_01), (10, Register::Reg2));
         let values = [DNAT, family, Register::Reg1.into(), port.into()];
         let fields: Vec<_> = FIELDS.into_iter().zip(values).collect();
-        Self::family(service.v6)
-            .then(Self(service.load()))
-            .then(look_up(map, Register::Reg1))
-            .then(Self(vec![untyped("nat", &fields)]))
+        look_up(map, Register::Reg1).then(Self(vec![untyped("nat", &fields)]))
     }
 }
 

@@ -134,6 +134,13 @@ impl Expr {
         Self::connection(STATE, ESTABLISHED)
     }
 
+    /// `ct state invalid`.
+    pub fn ct_state_invalid() -> Self {
+        /// `NF_CT_STATE_INVALID_BIT`.
+        const INVALID: u32 = 1;
+        Self::connection(STATE, INVALID)
+    }
+
     /// `ct state untracked`.
     pub fn ct_state_untracked() -> Self {
         /// `NF_CT_STATE_UNTRACKED_BIT`.

@@ -20,10 +20,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
-use super::connections::{self, Listener};
 use crate::core::State as DaemonState;
 use crate::core::ports::{Alternatives, Port};
 use crate::overlay::Report;
+use crate::system::http_connections::{self, Listener};
 use crate::system::port_holder::Protocol;
 
 /// Clients get metrics that are at most this old.
@@ -76,7 +76,7 @@ async fn serve_addresses(
     let listeners = state.ports().bind(port, bind).await;
     let servers = listeners
         .into_iter()
-        .map(|listener| connections::serve(SlowListener(listener), routes.clone()));
+        .map(|listener| http_connections::serve(SlowListener(listener), routes.clone()));
     join_all(servers).await;
     // There is no address.
     pending().await

@@ -1,0 +1,180 @@
+//! Lookups with keys that consist of several parts, as load balancing needs them.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use netlink_packet_core::NLA_F_NESTED;
+use netlink_packet_netfilter::nftables::{MetaKey, Register};
+
+use super::{Expr, NETWORK_HEADER, Step, TRANSPORT_HEADER, attribute, bytes, untyped};
+use crate::nft::message::IpFamily;
+
+/// A part of a key. Each one is padded to a multiple of four bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyPart {
+    /// `ip saddr`.
+    Source,
+    /// `ip saddr & MASK`.
+    MaskedSource(IpAddr),
+    /// `ip daddr`.
+    Destination,
+    /// `meta l4proto`.
+    Protocol,
+    /// `th dport`.
+    Port,
+    /// `ct original ip saddr`.
+    OriginalSource,
+    /// `ct original ip daddr`.
+    OriginalDestination,
+    /// `ct original proto-dst`.
+    OriginalPort,
+    /// `numgen random mod N`.
+    Random(u32),
+    /// `numgen random mod 1 offset N`, because `nft` cannot list an immediate value in a concatenation.
+    Number(u32),
+}
+
+/// A key of at most 44 bytes, for packets of one address family.
+#[derive(Clone, Debug)]
+pub struct Concatenation {
+    family: IpFamily,
+    parts: Vec<KeyPart>,
+}
+
+/// The index of a register of four bytes.
+#[derive(Clone, Copy)]
+struct Position(u32);
+
+impl Concatenation {
+    /// The key with these parts.
+    pub fn new(family: IpFamily, parts: &[KeyPart]) -> Self {
+        Self {
+            family,
+            parts: parts.to_vec(),
+        }
+    }
+
+    /// `KEY . PART`.
+    #[must_use]
+    pub fn and(&self, part: KeyPart) -> Self {
+        Self::new(self.family, &[&self.parts[..], &[part]].concat())
+    }
+
+    /// `KEY @SET`.
+    pub fn in_set(&self, set: &str) -> Expr {
+        self.loaded().0.then(Expr(vec![super::member(set)]))
+    }
+
+    /// `dnat ip to KEY map @MAP`. The next rule applies if the map lacks the key.
+    pub fn dnat(&self, map: &str) -> Expr {
+        self.loaded().0.then(Expr::dnat_by_map(self.family, map))
+    }
+
+    /// `update @MAP { KEY timeout TIMEOUT : ip daddr . th dport }`. An existing element keeps its value.
+    pub fn record_destination(&self, map: &str, timeout: Duration) -> Expr {
+        /// `NFTA_DYNSET_SET_NAME`, `_OP`, `_SREG_KEY`, `_SREG_DATA`, `_TIMEOUT`; `NFT_DYNSET_OP_UPDATE`.
+        const FIELDS: [u16; 5] = [1, 3, 4, 5, 6];
+        const UPDATE: u32 = 1;
+        let (mut rule, value) = self.loaded();
+        self.load(&[KeyPart::Destination, KeyPart::Port], value, &mut rule.0);
+        let milliseconds = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+        let fields = [
+            attribute(FIELDS[0], &[map.as_bytes(), &[0]].concat()),
+            attribute(FIELDS[1], &UPDATE.to_be_bytes()),
+            attribute(FIELDS[2], &u32::from(Register::Reg1).to_be_bytes()),
+            attribute(FIELDS[3], &value.register().to_be_bytes()),
+            attribute(FIELDS[4], &milliseconds.to_be_bytes()),
+        ];
+        rule.then(Expr(vec![Step::new("dynset", fields.concat())]))
+    }
+
+    /// The expressions that load the key, and the first free register.
+    fn loaded(&self) -> (Expr, Position) {
+        let mut rule = Expr::family(self.family == IpFamily::Ipv6);
+        let end = self.load(&self.parts, Position(0), &mut rule.0);
+        (rule, end)
+    }
+
+    fn load(&self, parts: &[KeyPart], mut at: Position, steps: &mut Vec<Step>) -> Position {
+        /// `NFT_CT_PROTO_DST`.
+        const CT_PORT: u32 = 12;
+        // The offset of the source in the header, the length of an address, and `NFT_CT_SRC_IP` or `NFT_CT_SRC_IP6`.
+        let (source, length, ct_source) = match self.family {
+            IpFamily::Ipv4 => (12, 4, 19),
+            IpFamily::Ipv6 => (8, 16, 21),
+        };
+        for part in parts {
+            let (step, size) = match *part {
+                KeyPart::Source | KeyPart::MaskedSource(_) => {
+                    (at.payload(NETWORK_HEADER, source, length), length)
+                }
+                KeyPart::Destination => {
+                    (at.payload(NETWORK_HEADER, source + length, length), length)
+                }
+                KeyPart::Protocol => (
+                    untyped("meta", &[(1, at.register()), (2, MetaKey::L4Proto.into())]),
+                    4,
+                ),
+                KeyPart::Port => (at.payload(TRANSPORT_HEADER, 2, 2), 4),
+                KeyPart::OriginalSource => (at.original(ct_source), length),
+                KeyPart::OriginalDestination => (at.original(ct_source + 1), length),
+                KeyPart::OriginalPort => (at.original(CT_PORT), 4),
+                KeyPart::Random(modulus) => (at.random(modulus, 0), 4),
+                KeyPart::Number(number) => (at.random(1, number), 4),
+            };
+            steps.push(step);
+            if let KeyPart::MaskedSource(mask) = *part {
+                steps.push(at.masked(&bytes(mask)));
+            }
+            at.0 += size / 4;
+        }
+        at
+    }
+}
+
+impl Position {
+    /// As the kernel reports it: each fourth register has the number of one with 16 bytes (`nft_dump_register`).
+    fn register(self) -> u32 {
+        /// `NFT_REG_1`, `NFT_REG32_00`.
+        const WIDE: u32 = 1;
+        const NARROW: u32 = 8;
+        if self.0.is_multiple_of(4) {
+            WIDE + self.0 / 4
+        } else {
+            NARROW + self.0
+        }
+    }
+
+    /// `NFTA_PAYLOAD_DREG`, `_BASE`, `_OFFSET`, `_LEN`.
+    fn payload(self, base: u32, offset: u32, length: u32) -> Step {
+        untyped(
+            "payload",
+            &[(1, self.register()), (2, base), (3, offset), (4, length)],
+        )
+    }
+
+    fn original(self, key: u32) -> Step {
+        super::rewrite::load_original(key, self.register())
+    }
+
+    /// `NFTA_NG_DREG`, `_MODULUS`, `_TYPE` with `NFT_NG_RANDOM`, `_OFFSET`.
+    fn random(self, modulus: u32, offset: u32) -> Step {
+        untyped(
+            "numgen",
+            &[(1, self.register()), (2, modulus), (3, 1), (4, offset)],
+        )
+    }
+
+    /// `NFTA_BITWISE_SREG`, `_DREG`, `_LEN`, `_MASK` and `_XOR`, the last two with `NFTA_DATA_VALUE`.
+    fn masked(self, mask: &[u8]) -> Step {
+        let length = u32::try_from(mask.len()).unwrap_or_default();
+        let fields = [
+            attribute(1, &self.register().to_be_bytes()),
+            attribute(2, &self.register().to_be_bytes()),
+            attribute(3, &length.to_be_bytes()),
+            attribute(4 | NLA_F_NESTED, &attribute(1, mask)),
+            attribute(5 | NLA_F_NESTED, &attribute(1, &vec![0; mask.len()])),
+        ];
+        Step::new("bitwise", fields.concat())
+    }
+}

@@ -1,0 +1,98 @@
+//! Services without kube-proxy: translates their addresses to those of their endpoints, in one nftables table.
+//!
+//! ```text
+//! API server ──▶ inputs ──▶ Compiler ──▶ writer ──▶ sets, rules ──▶ kernel
+//!      proxy.json ◀─┘          │           └──▶ stale UDP flows and affinities
+//!                              └──▶ health
+//! ```
+//!
+//! `event_loop` runs all but `health` on its own thread. The compiler is the crate `services`.
+
+mod conntrack_limits;
+mod event_loop;
+mod health;
+mod inputs;
+mod objects;
+mod outputs;
+mod rules;
+mod sets;
+mod stale;
+mod writer;
+
+use tokio::sync::oneshot;
+
+use self::inputs::Watches;
+use self::outputs::{BlockedPorts, Progress, SharedCompiler};
+use crate::config::Config;
+use crate::core::conditions::{Conditions, Impact};
+use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
+use crate::kube::Client;
+use crate::model::names::SERVICES_TABLE;
+use crate::model::{Problem, Severity};
+use crate::nft::delete_table;
+use crate::status::{About, Status, Warning};
+
+/// The entry point.
+#[derive(Debug)]
+pub struct Services;
+
+impl Feature for Services {
+    fn start(&self, context: &mut Context) -> Result<(), Error> {
+        let (config, state) = (context.config.clone(), context.state.clone());
+        if !config.services {
+            delete_table(SERVICES_TABLE).map_err(Problem::from)?;
+            return Ok(());
+        }
+        state.output().send_replace(Progress {
+            is_enabled: true,
+            ..Progress::default()
+        });
+        context.track::<Progress>();
+        context.track::<BlockedPorts>();
+        let (sender, watches) = oneshot::channel();
+        context.spawn_thread("services", event_loop::start(&config, &state, watches)?)?;
+        context.spawn_endless(health::run(state.clone()));
+        context.spawn(async move {
+            // The thread ends only with the daemon.
+            let _ = sender.send(Watches::new(&Client::shared(&state, &config).await?));
+            Ok(())
+        });
+        Ok(())
+    }
+
+    fn conditions(&self, state: &State, conditions: &mut Conditions) {
+        let progress = state.watch::<Progress>().borrow().clone();
+        let is_waiting = progress.is_enabled && !progress.is_written;
+        if is_waiting {
+            conditions.wait(Impact::NoNewPods);
+        }
+        conditions.fail(Impact::NoNewPods, progress.write_problem);
+        if is_waiting {
+            conditions.fail(Impact::NoNewPods, progress.watch_problem);
+        } else {
+            conditions.warn(progress.watch_problem.map(|problem| {
+                Warning {
+                    about: About::Services,
+                    verdict: Severity::Error,
+                    text: format!("changes of Services are not applied: {}", problem.cause),
+                    remedy: problem
+                        .remedy
+                        .unwrap_or_else(|| "check the API server".into()),
+                }
+            }));
+        }
+        conditions.warn(state.watch::<BlockedPorts>().borrow().warning());
+    }
+
+    fn metrics(&self, state: &State, _: &Status, metrics: &mut Metrics) {
+        let count = state.shared::<SharedCompiler>().lock().services().len();
+        metrics.gauge("services", "Number of Services with a ClusterIP", count);
+    }
+
+    fn cleanup(&self, _: &Config, cleanup: &mut Cleanup) {
+        cleanup.record(
+            format!("nftables table inet {}", SERVICES_TABLE.name),
+            delete_table(SERVICES_TABLE),
+        );
+    }
+}

@@ -1,0 +1,62 @@
+//! What the thread of the Services shares with the other tasks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use itertools::Itertools;
+use jiff::Timestamp;
+use services::{Compiler, HealthCheck};
+
+use crate::model::{Problem, Severity};
+use crate::status::{About, Warning};
+
+/// The number of ports that a warning lists.
+const LISTED_PORTS: usize = 5;
+
+/// Whether the table is in force.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Progress {
+    pub is_enabled: bool,
+    /// Whether this daemon has written or verified the table.
+    pub is_written: bool,
+    pub write_problem: Option<Problem>,
+    pub watch_problem: Option<Problem>,
+}
+
+/// What the health ports answer besides the [`Progress`].
+#[derive(Clone, Debug, Default)]
+pub(super) struct HealthAnswers {
+    pub last_update: Timestamp,
+    /// Whether load balancers should stop using this node, because it is being deleted.
+    pub is_node_leaving: bool,
+    pub checks: BTreeMap<u16, HealthCheck>,
+}
+
+/// The health ports that cannot be opened.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct BlockedPorts(pub BTreeSet<u16>);
+
+impl BlockedPorts {
+    pub fn warning(&self) -> Option<Warning> {
+        let first = self.0.first()?;
+        Some(Warning {
+            about: About::Services,
+            verdict: Severity::Warning,
+            text: format!(
+                "another process, such as kube-proxy, answers health checks at TCP port {}",
+                self.0.iter().take(LISTED_PORTS).join(", ")
+            ),
+            remedy: format!("stop it; `ss -ltnp sport = {first}` shows its name"),
+        })
+    }
+}
+
+/// The compiler. While it is locked, no change reaches the kernel.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SharedCompiler(Arc<Mutex<Compiler>>);
+
+impl SharedCompiler {
+    pub fn lock(&self) -> MutexGuard<'_, Compiler> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

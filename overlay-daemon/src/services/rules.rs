@@ -1,0 +1,339 @@
+//! The rules of the table. They contain no Service: all that differs between Services is in the sets.
+//!
+//! nftables takes the modulus of a random number only from the rule, and validates all elements of a verdict map whenever one is added. So
+//! there is no chain for each number of endpoints. Instead, a frontend has its number rounded up to a power of two, and the chain for that
+//! size draws slots until one is occupied. More than half of them are.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ipnetwork::{IpNetwork, ip_mask_to_prefix};
+use netlink::nft::KeyPart::{
+    Destination, MaskedSource, Number, OriginalDestination, OriginalPort, OriginalSource, Port,
+    Protocol, Random, Source,
+};
+use netlink::nft::{Chain, Concatenation, Expr, Hook, IpFamily, Op, Transaction};
+use services::{Compiler, Group, MAX_ENDPOINTS, Parameter};
+
+use super::sets::Set;
+
+/// After this many empty slots, the lower half is used. So an endpoint in the upper half gets at most 1/256 less than its share.
+const DRAWS: usize = 8;
+
+const SERVICES: &str = "services";
+const FRONTEND: &str = "frontend";
+const SOURCES: &str = "sources";
+const LOCAL_POLICY: &str = "local-policy";
+const UNSERVED: &str = "unserved";
+const REFUSE: &str = "refuse";
+const UNALLOCATED: &str = "unallocated";
+const TRANSLATED: &str = "translated";
+const AFFINITY: &str = "affinity";
+const MASQUERADE: &str = "source-nat";
+const INPUT: &str = "input";
+const INVALID: &str = "invalid";
+const REDIRECTS: &str = "redirects";
+
+/// The first translation wins, so these precede those of kube-proxy. The kernel skips the late ones if another proxy has translated.
+const ENTRIES: [(&str, Hook, &str); 4] = [
+    ("prerouting", Hook::DNAT_PREROUTING.shifted(-5), SERVICES),
+    ("output", Hook::DNAT_OUTPUT.shifted(-5), SERVICES),
+    (
+        "late-prerouting",
+        Hook::DNAT_PREROUTING.shifted(10),
+        UNALLOCATED,
+    ),
+    ("late-output", Hook::DNAT_OUTPUT.shifted(10), UNALLOCATED),
+];
+/// The chains that [`Layout::rewrite`] fills.
+const CHAINS: [(&str, Option<Hook>); 13] = [
+    (SERVICES, None),
+    (FRONTEND, None),
+    (SOURCES, None),
+    (LOCAL_POLICY, None),
+    (UNSERVED, None),
+    (REFUSE, None),
+    (UNALLOCATED, None),
+    (AFFINITY, None),
+    (MASQUERADE, None),
+    (TRANSLATED, Some(Hook::EARLY_SNAT_POSTROUTING)),
+    (INPUT, Some(Hook::FIRST_SNAT_INPUT)),
+    // After connection tracking.
+    (INVALID, Some(Hook::RAW_PREROUTING.shifted(150))),
+    (REDIRECTS, Some(Hook::OUTPUT)),
+];
+
+type Rules = Vec<(&'static str, Expr)>;
+
+/// What the rules depend on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Layout {
+    bridge: String,
+    pod_cidrs: Vec<IpNetwork>,
+    cluster_cidrs: Vec<IpNetwork>,
+    service_cidrs: Vec<IpNetwork>,
+    parameters: Vec<Parameter>,
+}
+
+impl Layout {
+    pub fn new(bridge: &str, compiler: &Compiler) -> Self {
+        let environment = compiler.environment();
+        Self {
+            bridge: bridge.to_owned(),
+            pod_cidrs: environment.pod_cidrs.clone(),
+            cluster_cidrs: environment.cluster_cidrs.clone(),
+            service_cidrs: environment.service_cidrs.clone(),
+            parameters: compiler.parameters().collect(),
+        }
+    }
+
+    /// Adds all chains and rules to a table that has the sets.
+    pub fn fill(&self, transaction: &mut Transaction) {
+        for (name, hook) in CHAINS {
+            transaction.add_chain(&Chain { name, hook });
+        }
+        for (name, hook, target) in ENTRIES {
+            transaction.add_chain(&Chain {
+                name,
+                hook: Some(hook),
+            });
+            transaction.add_rule(name, Expr::goto(target), None);
+        }
+        for group in [Group::Main, Group::Local] {
+            add_choice(transaction, group);
+        }
+        self.add_rules(transaction);
+    }
+
+    /// Replaces the rules of another layout.
+    pub fn rewrite(&self, transaction: &mut Transaction) {
+        for (name, _) in CHAINS {
+            transaction.flush_chain(name);
+        }
+        self.add_rules(transaction);
+    }
+
+    fn add_rules(&self, transaction: &mut Transaction) {
+        for (chain, rule) in [
+            self.destination_rules(),
+            self.source_rules(),
+            self.filter_rules(),
+        ]
+        .concat()
+        {
+            transaction.add_rule(chain, rule, None);
+        }
+    }
+
+    /// For the first packet of a connection, before routing.
+    fn destination_rules(&self) -> Rules {
+        let mut rules = Rules::new();
+        for family in IpFamily::ALL {
+            let key = requested(family);
+            let is_in = |set: Set| key.in_set(&set.name(family));
+            let has_address =
+                Concatenation::new(family, &[Destination]).in_set(&Set::Addresses.name(family));
+            rules.extend([
+                (SERVICES, is_in(Set::Frontends).then(Expr::goto(FRONTEND))),
+                (SERVICES, has_address.then(Expr::goto(REFUSE))),
+                (FRONTEND, is_in(Set::Restricted).then(Expr::jump(SOURCES))),
+                (
+                    FRONTEND,
+                    is_in(Set::Sticky).then(key.and(Source).dnat(&Set::Affinity.name(family))),
+                ),
+                (
+                    FRONTEND,
+                    is_in(Set::LocalPolicy).then(Expr::jump(LOCAL_POLICY)),
+                ),
+                (UNSERVED, is_in(Set::Rejected).then(Expr::goto(REFUSE))),
+            ]);
+        }
+        for parameter in &self.parameters {
+            if let Parameter::Mask(mask) = *parameter {
+                rules.push((
+                    SOURCES,
+                    allowed_source(mask).then(Expr::return_from_chain()),
+                ));
+            }
+        }
+        for inside in self.inside_clients() {
+            rules.push((LOCAL_POLICY, inside.then(Expr::return_from_chain())));
+        }
+        for range in &self.service_cidrs {
+            // IPVS makes its addresses local ones.
+            let unallocated =
+                Expr::destination(*range, Op::Equal).then(Expr::destination_is_remote(Op::Equal));
+            rules.push((UNALLOCATED, unallocated.then(Expr::drop_packet())));
+        }
+        rules.extend([
+            (FRONTEND, Expr::goto(choice_chain(Group::Main))),
+            (LOCAL_POLICY, Expr::goto(choice_chain(Group::Local))),
+            (SOURCES, Expr::drop_packet()),
+            (UNSERVED, Expr::drop_packet()),
+            // The kernel limits the rate of ICMP errors, but not that of resets.
+            (REFUSE, Expr::reject_tcp()),
+            (REFUSE, Expr::reject_port_unreachable()),
+        ]);
+        rules
+    }
+
+    /// For the same packet after its translation. They need no mark, because they look up the original destination again.
+    fn source_rules(&self) -> Rules {
+        let mut rules = Rules::new();
+        for family in IpFamily::ALL {
+            let key = Concatenation::new(family, &[OriginalDestination, Protocol, OriginalPort]);
+            let is_in = |set: Set| key.in_set(&set.name(family));
+            let is_hairpin = Concatenation::new(family, &[Source, Destination])
+                .in_set(&Set::Hairpins.name(family));
+            rules.extend([
+                (
+                    TRANSLATED,
+                    Expr::ct_status_dnat()
+                        .then(is_in(Set::Frontends))
+                        .then(Expr::goto(MASQUERADE)),
+                ),
+                (
+                    INPUT,
+                    Expr::ct_status_dnat()
+                        .then(is_in(Set::Sticky))
+                        .then(Expr::goto(AFFINITY)),
+                ),
+                (MASQUERADE, is_in(Set::Sticky).then(Expr::jump(AFFINITY))),
+                (MASQUERADE, is_hairpin.then(Expr::masquerade_randomly())),
+                (
+                    MASQUERADE,
+                    is_in(Set::Masqueraded).then(Expr::masquerade_randomly()),
+                ),
+            ]);
+            for parameter in &self.parameters {
+                if let Parameter::Timeout(seconds) = *parameter {
+                    let has_timeout = key.and(Number(seconds)).in_set(&Set::Timeouts.name(family));
+                    let record = key.and(OriginalSource).record_destination(
+                        &Set::Affinity.name(family),
+                        Duration::from_secs(seconds.into()),
+                    );
+                    rules.push((
+                        AFFINITY,
+                        has_timeout.then(record).then(Expr::return_from_chain()),
+                    ));
+                }
+            }
+        }
+        // Replies to these clients pass this node in any case.
+        for cidr in &self.pod_cidrs {
+            rules.push((
+                MASQUERADE,
+                Expr::source(*cidr, Op::Equal).then(Expr::return_from_chain()),
+            ));
+        }
+        for inside in self.inside_clients() {
+            rules.push((MASQUERADE, inside.then(Expr::masquerade_randomly())));
+        }
+        for family in IpFamily::ALL {
+            let key = Concatenation::new(family, &[OriginalDestination, Protocol, OriginalPort]);
+            rules.push((
+                MASQUERADE,
+                key.in_set(&Set::LocalPolicy.name(family))
+                    .then(Expr::return_from_chain()),
+            ));
+        }
+        rules.push((MASQUERADE, Expr::masquerade_randomly()));
+        rules
+    }
+
+    fn filter_rules(&self) -> Rules {
+        // Such a reply is not translated, and its receiver would reset the connection.
+        let invalid = self.cluster_cidrs.iter().map(|cidr| {
+            let tcp = Expr::destination_ports(services::Protocol::Tcp as u8, 0, u16::MAX);
+            (
+                INVALID,
+                Expr::ct_state_invalid()
+                    .then(tcp)
+                    .then(Expr::source(*cidr, Op::Equal)),
+            )
+        });
+        // Without br_netfilter, replies are translated only if the pods of a node reach each other through the gateway.
+        let redirects = IpFamily::ALL.map(|family| {
+            (
+                REDIRECTS,
+                Expr::output_interface(&self.bridge, Op::Equal)
+                    .then(Expr::redirect(family == IpFamily::Ipv4)),
+            )
+        });
+        invalid
+            .chain(redirects)
+            .map(|(chain, packets)| (chain, packets.then(Expr::drop_packet())))
+            .collect()
+    }
+
+    /// Pods and this node.
+    fn inside_clients(&self) -> impl Iterator<Item = Expr> {
+        let pods = self
+            .cluster_cidrs
+            .iter()
+            .map(|cidr| Expr::source(*cidr, Op::Equal));
+        pods.chain([Expr::source_is_local(Op::Equal)])
+    }
+}
+
+fn requested(family: IpFamily) -> Concatenation {
+    Concatenation::new(family, &[Destination, Protocol, Port])
+}
+
+fn allowed_source(mask: IpAddr) -> Expr {
+    let (family, prefix) = (
+        IpFamily::of(mask),
+        ip_mask_to_prefix(mask).unwrap_or_default(),
+    );
+    requested(family)
+        .and(MaskedSource(mask))
+        .and(Number(prefix.into()))
+        .in_set(&Set::Sources.name(family))
+}
+
+fn choice_chain(group: Group) -> &'static str {
+    match group {
+        Group::Main => "choose",
+        Group::Local => "choose-local",
+    }
+}
+
+/// The chains that translate to an endpoint of a group. Slot 0 serves a packet that meets a transaction between two lookups.
+fn add_choice(transaction: &mut Transaction, group: Group) {
+    let entry = choice_chain(group);
+    let translate = |family, slot| {
+        requested(family)
+            .and(slot)
+            .dnat(&Set::Slots(group).name(family))
+    };
+    transaction.add_chain(&Chain {
+        name: entry,
+        hook: None,
+    });
+    for size in (0..=MAX_ENDPOINTS.ilog2()).map(|exponent| 1 << exponent) {
+        let name = format!("{entry}-{size}");
+        transaction.add_chain(&Chain {
+            name: &name,
+            hook: None,
+        });
+        for family in IpFamily::ALL {
+            // Only the larger sizes have empty slots.
+            let moduli = if size > 2 {
+                [vec![size; DRAWS], vec![size / 2]].concat()
+            } else {
+                vec![size]
+            };
+            for modulus in moduli {
+                transaction.add_rule(&name, translate(family, Random(modulus)), None);
+            }
+            let has_size = requested(family)
+                .and(Number(size))
+                .in_set(&Set::Sizes(group).name(family));
+            transaction.add_rule(entry, has_size.then(Expr::jump(&name)), None);
+        }
+    }
+    for family in IpFamily::ALL {
+        transaction.add_rule(entry, translate(family, Number(0)), None);
+    }
+    transaction.add_rule(entry, Expr::goto(UNSERVED), None);
+}

@@ -1,0 +1,89 @@
+//! Decides which Service a frontend belongs to.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use crate::model::Key;
+use crate::route::{Frontend, Route};
+
+#[derive(Clone, Debug)]
+pub(crate) struct Claim {
+    pub service: Key,
+    pub route: Route,
+    /// Whether the loss of the frontend has been reported.
+    is_reported: bool,
+}
+
+/// All claims of each frontend. After [`Claims::settle`], the first one is that of the owner.
+#[derive(Debug, Default)]
+pub(crate) struct Claims(BTreeMap<Frontend, Vec<Claim>>);
+
+impl Claims {
+    pub fn owner(&self, frontend: &Frontend) -> Option<&Claim> {
+        self.0.get(frontend)?.first()
+    }
+
+    pub fn owners(&self) -> impl Iterator<Item = (Frontend, &Claim)> {
+        self.0
+            .iter()
+            .filter_map(|(frontend, claims)| Some((*frontend, claims.first()?)))
+    }
+
+    /// The frontends with several claims, and their owners.
+    pub fn contested(&self) -> impl Iterator<Item = (Frontend, Key)> {
+        self.0
+            .iter()
+            .filter(|(_, claims)| claims.len() > 1)
+            .map(|(frontend, claims)| (*frontend, claims[0].service.clone()))
+    }
+
+    /// Adds, replaces or removes the claim of a Service.
+    pub fn set(&mut self, frontend: Frontend, service: &Key, route: Option<Route>) {
+        let mut entry = match self.0.entry(frontend) {
+            Entry::Occupied(entry) => entry,
+            Entry::Vacant(entry) => entry.insert_entry(Vec::with_capacity(1)),
+        };
+        let claims = entry.get_mut();
+        match (
+            claims.iter().position(|claim| claim.service == *service),
+            route,
+        ) {
+            (Some(index), Some(route)) => claims[index].route = route,
+            (Some(index), None) => drop(claims.remove(index)),
+            (None, route) => claims.extend(route.map(|route| Claim {
+                service: service.clone(),
+                route,
+                is_reported: false,
+            })),
+        }
+        if claims.is_empty() {
+            entry.remove();
+        }
+    }
+
+    /// Chooses the owner by the kind of its claim, then the incumbent, then the oldest. Returns the Services that have newly lost.
+    pub fn settle<'a>(
+        &mut self,
+        frontend: &Frontend,
+        incumbent: Option<&Key>,
+        created: impl Fn(&Key) -> &'a str,
+    ) -> Vec<Key> {
+        let Some(claims) = self.0.get_mut(frontend) else {
+            return Vec::new();
+        };
+        claims.sort_by_cached_key(|claim| {
+            (
+                claim.route.kind,
+                Some(&claim.service) != incumbent,
+                created(&claim.service),
+                claim.service.clone(),
+            )
+        });
+        let mut losers = Vec::new();
+        for (index, claim) in claims.iter_mut().enumerate() {
+            let was_reported = std::mem::replace(&mut claim.is_reported, index > 0);
+            losers.extend((index > 0 && !was_reported).then(|| claim.service.clone()));
+        }
+        losers
+    }
+}

@@ -1,0 +1,36 @@
+//! Compiles Services and EndpointSlices to the elements of nftables sets. It does no I/O.
+//!
+//! ```text
+//! API objects ──▶ Service, Slice ──▶ Compiler ──▶ a Route for each Frontend ──▶ Elements
+//!                   Environment ───────┘
+//! ```
+//!
+//! A change costs time in proportion to the Service that it affects. The elements depend on the current objects only, except that a
+//! frontend that two Services claim stays with the first one.
+//!
+//! # Layout
+//! - [`api`], `model`: the objects as the API server sends them, and what is kept of them
+//! - `endpoints`: which endpoints a port uses
+//! - `frontends`: the addresses and ports of a Service, with their routes
+//! - `compiler`, `claims`: incremental updates, and the owner of each frontend
+//! - `route`, `element`: the results
+
+pub mod api;
+mod claims;
+mod compiler;
+mod element;
+mod endpoints;
+mod frontends;
+mod model;
+mod problem;
+mod route;
+#[cfg(test)]
+mod tests;
+
+pub use compiler::{Changes, Compiler, HealthCheck, Snapshot};
+pub use element::{Element, Group, MAX_ENDPOINTS, Parameter};
+pub use model::{
+    Endpoint, Environment, Key, Port, Protocol, Service, ServicePort, Slice, TrafficPolicy,
+};
+pub use problem::ServiceProblem;
+pub use route::{Frontend, FrontendKind, Route};

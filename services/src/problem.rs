@@ -1,0 +1,58 @@
+//! Parts of a Service that cannot be served. The rest of it works.
+
+use std::net::IpAddr;
+
+use crate::model::Key;
+use crate::route::Frontend;
+
+/// What is left out, and why.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ServiceProblem {
+    /// Another Service has the same address, protocol and port.
+    #[error("{frontend} is not served, because it belongs to the Service {owner}")]
+    FrontendInUse {
+        /// The frontend of both.
+        frontend: Frontend,
+        /// The Service that keeps it.
+        owner: Key,
+    },
+    /// An external address would capture other traffic.
+    #[error("the external address {0} is not served, because it is {1}")]
+    ReservedAddress(IpAddr, &'static str),
+    /// Endpoints exist only for the families of the ClusterIPs.
+    #[error(
+        "the external address {0} is not served, because the Service has no ClusterIP of that family"
+    )]
+    MissingFamily(IpAddr),
+    /// An endpoint is left out.
+    #[error(
+        "the endpoint {address:?} of the EndpointSlice {slice} is not a host address of the slice's family"
+    )]
+    InvalidEndpoint {
+        /// The slice.
+        slice: Key,
+        /// The address as the slice has it.
+        address: Box<str>,
+    },
+    /// No frontend can use a slice.
+    #[error(
+        "the EndpointSlice {0} is not used, because the Service has no ClusterIP of its family"
+    )]
+    ForeignSlice(Key),
+    /// The number of elements is bounded.
+    #[error("it is too large, so only its first {1} {0} are used")]
+    TooMany(&'static str, usize),
+}
+
+impl ServiceProblem {
+    /// What the owner of the Service can do.
+    pub fn remedy(&self) -> &'static str {
+        match self {
+            Self::FrontendInUse { .. } => "give one of them another address or port",
+            Self::ReservedAddress(..) => "use an address outside the cluster, or a NodePort",
+            Self::MissingFamily(_) | Self::ForeignSlice(_) => "add the family to its ipFamilies",
+            Self::InvalidEndpoint { .. } => "correct the EndpointSlice",
+            Self::TooMany(..) => "split it into several Services",
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! What happens to new connections to one address, protocol and port.
+
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use ipnetwork::IpNetwork;
+use serde::{Deserialize, Serialize};
+
+use crate::model::{Protocol, TrafficPolicy};
+
+/// Where clients reach a port of a Service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Frontend {
+    /// The destination address.
+    pub address: IpAddr,
+    /// The transport protocol.
+    pub protocol: Protocol,
+    /// The destination port.
+    pub port: u16,
+}
+
+impl fmt::Display for Frontend {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        write!(
+            f,
+            "{}/{}",
+            SocketAddr::new(self.address, self.port),
+            self.protocol
+        )
+    }
+}
+
+/// The origin of a frontend's address. In a conflict an earlier kind wins, because users can choose only the last one freely.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FrontendKind {
+    /// `spec.clusterIPs`.
+    ClusterIp,
+    /// An address of this node.
+    NodePort,
+    /// `status.loadBalancer`.
+    LoadBalancer,
+    /// `spec.externalIPs`.
+    ExternalIp,
+}
+
+/// The treatment of a frontend. Its lists are sorted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Route {
+    /// The origin of the address.
+    pub kind: FrontendKind,
+    /// The traffic policy for that kind.
+    pub policy: TrafficPolicy,
+    /// The endpoints for pods and for this node, and for all other clients unless `local` is set.
+    pub endpoints: Arc<[SocketAddr]>,
+    /// With `externalTrafficPolicy: Local`, the endpoints for clients outside the cluster.
+    pub local: Option<Arc<[SocketAddr]>>,
+    /// The endpoints of all nodes that still answer, and may keep their UDP flows. Without any, clients are rejected and not dropped.
+    pub serving: Arc<[SocketAddr]>,
+    /// The seconds for which a client stays with its endpoint.
+    pub affinity: Option<u32>,
+    /// The allowed clients; `None` for all.
+    pub sources: Option<Arc<[IpNetwork]>>,
+    /// Whether other ports of the address are refused.
+    pub owns_address: bool,
+}
+
+impl Route {
+    /// The endpoints among which a new connection chooses. `is_inside`: see [`Environment::is_inside`](crate::Environment::is_inside).
+    pub fn choices(&self, is_inside: bool) -> &[SocketAddr] {
+        self.local
+            .as_ref()
+            .filter(|_| !is_inside)
+            .unwrap_or(&self.endpoints)
+    }
+
+    /// Whether a flow or a client that already has this endpoint may keep it.
+    pub fn is_serving(&self, endpoint: SocketAddr) -> bool {
+        self.serving.binary_search(&endpoint).is_ok()
+    }
+}
