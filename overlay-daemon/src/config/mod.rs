@@ -1,5 +1,6 @@
 //! The daemon's configuration: a TOML file, overridden by environment variables, overridden by command line flags.
 
+mod api_servers;
 mod bgp;
 mod chained_plugins;
 mod discovered;
@@ -122,6 +123,8 @@ pub struct Config {
     pub etcd_password: Option<Secret>,
     /// `kubernetes`: credentials for the API server. Default: the pod's service account.
     pub kubeconfig: Option<PathBuf>,
+    /// `kubernetes`: URLs of the API servers, in place of the one in `kubeconfig` or of the ClusterIP. If one fails, the next is used.
+    pub api_servers: Vec<String>,
     /// UDP port of the probes through the overlay, the same on all nodes.
     pub probe_port: u16,
     /// TCP address of the status page, `/status`, `/events`, `/healthz`, `/readyz` and `/metrics`, in addition to the socket in
@@ -260,6 +263,7 @@ impl Default for Config {
             etcd_user: None,
             etcd_password: None,
             kubeconfig: None,
+            api_servers: Vec::new(),
             probe_port: 7947,
             http: None,
             metrics_port: None,

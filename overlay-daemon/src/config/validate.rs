@@ -44,6 +44,7 @@ impl Config {
             bgp.validate(self.membership, &self.node_name)?;
         }
         self.validate_network_policy()?;
+        self.validate_api_servers()?;
         self.validate_services()?;
         self.validate_chained_plugins()?;
         self.validate_source_check()

@@ -36,8 +36,12 @@ impl Client {
     /// `kubeconfig`, the service account or a proxy variable is invalid.
     pub async fn shared(state: &State, config: &Config) -> Result<Self, Problem> {
         let create = async || {
-            let (transport, server) = kubeconfig::load(config.kubeconfig.as_deref()).await?;
-            Ok(Self::new(transport, &server))
+            let access = kubeconfig::load(config).await?;
+            let client = Self::new(access.transport, &access.server);
+            if let Some(endpoints) = access.endpoints {
+                tokio::spawn(endpoints.follow(state, config, client.subscribe_unscoped()));
+            }
+            Ok(client)
         };
         let client = state.shared::<Arc<OnceCell<Self>>>();
         client.get_or_try_init(create).await.cloned()

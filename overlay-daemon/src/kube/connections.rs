@@ -9,12 +9,13 @@ use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::{http1, http2};
 use hyper::header::{HOST, HeaderValue, PROXY_AUTHORIZATION};
-use hyper::{Request, Response, Uri};
+use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout};
 use tower::BoxError;
 
+use super::turn::Turn;
 use crate::model::error_chain;
 
 /// The time limit for TCP, a proxy and TLS together.
@@ -34,6 +35,18 @@ pub(super) type Dial = Box<dyn Fn() -> BoxFuture<'static, Result<Link, BoxError>
 pub(super) struct Link {
     pub stream: Box<dyn Stream>,
     pub protocol: Protocol,
+    /// Set if there can be several servers.
+    pub turn: Option<Turn>,
+}
+
+impl Link {
+    pub fn new(stream: Box<dyn Stream>, protocol: Protocol) -> Self {
+        Self {
+            stream,
+            protocol,
+            turn: None,
+        }
+    }
 }
 
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -48,11 +61,61 @@ pub(super) enum Protocol {
     Http1Proxy(Option<HeaderValue>),
 }
 
-type Multiplexed = http2::SendRequest<Full<Bytes>>;
+/// The last connection.
+#[derive(Clone, Default)]
+struct Current {
+    /// Only with HTTP/2.
+    sender: Option<http2::SendRequest<Full<Bytes>>>,
+    turn: Option<Turn>,
+}
+
+impl Current {
+    fn is_over(&self) -> bool {
+        self.turn.as_ref().is_some_and(Turn::is_over)
+    }
+
+    fn is_open(&self) -> bool {
+        !self.is_over()
+            && self
+                .sender
+                .as_ref()
+                .is_some_and(|sender| !sender.is_closed())
+    }
+
+    fn fail(&self) {
+        if let Some(turn) = &self.turn {
+            turn.fail();
+        }
+    }
+
+    /// Uses `link` for HTTP/1.1, and otherwise the shared connection.
+    async fn send(
+        &mut self,
+        link: Option<Link>,
+        mut request: Request<Full<Bytes>>,
+    ) -> Result<Response<Incoming>, BoxError> {
+        if let Some(turn) = &self.turn {
+            turn.redirect(request.uri_mut());
+        }
+        let is_read = request.method() == Method::GET;
+        let response = match (link, &mut self.sender) {
+            (Some(link), _) => send_http1(link, request).await?,
+            (None, Some(sender)) => sender.send_request(request).await?,
+            (None, None) => return Err("no connection".into()),
+        };
+        // A write can fail because of an admission webhook, which all servers share.
+        if (is_read && response.status().is_server_error())
+            || response.status() == StatusCode::UNAUTHORIZED
+        {
+            self.fail();
+        }
+        Ok(response)
+    }
+}
 
 pub(super) struct Connections {
     dial: Dial,
-    shared: Mutex<Option<Multiplexed>>,
+    current: Mutex<Current>,
     /// Held while dialling, so that concurrent requests share the connection or the error. It contains the last error.
     dialling: tokio::sync::Mutex<Option<(Instant, String)>>,
 }
@@ -69,18 +132,18 @@ impl Connections {
     pub fn new(dial: Dial) -> Self {
         Self {
             dial,
-            shared: Mutex::default(),
+            current: Mutex::default(),
             dialling: tokio::sync::Mutex::default(),
         }
     }
 
     pub fn is_multiplexed(&self) -> bool {
-        self.shared().is_some()
+        self.current().sender.is_some()
     }
 
-    /// Makes the next request open a new connection. Open watches stay on the old one.
+    /// Makes the next request open a new connection, to another server if there is one. Otherwise, open watches stay on the old one.
     pub fn discard(&self) {
-        *self.shared() = None;
+        std::mem::take(&mut *self.current()).fail();
     }
 
     /// `request` must be idempotent and have an absolute URI.
@@ -88,36 +151,48 @@ impl Connections {
         &self,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, BoxError> {
-        if let Some(mut sender) = self.open_sender() {
+        if let Some(mut current) = self.open_connection() {
             // A GOAWAY or a dead peer may only show now.
-            match sender.send_request(request.clone()).await {
+            match current.send(None, request.clone()).await {
                 Ok(response) => return Ok(response),
-                Err(_) if sender.is_closed() => {}
-                Err(_) => self.discard(),
+                // The rest of this request's time limit would count against the next server.
+                Err(error) if current.is_over() => return Err(error),
+                Err(_) if !current.is_open() => {}
+                Err(_) => self.current().sender = None,
             }
         }
+        let (mut current, link) = self.connect().await?;
+        current
+            .send(link, request)
+            .await
+            .inspect_err(|_| current.fail())
+    }
+
+    /// Also returns the link if it uses HTTP/1.1.
+    async fn connect(&self) -> Result<(Current, Option<Link>), BoxError> {
         let start = Instant::now();
         let mut last_error = self.dialling.lock().await;
         if let Some((_, error)) = last_error.as_ref().filter(|(time, _)| *time > start) {
             return Err(error.as_str().into());
         }
-        let mut sender = if let Some(sender) = self.open_sender() {
-            sender
-        } else {
-            let link = self.open_link().await.inspect_err(|error| {
-                *last_error = Some((Instant::now(), error_chain(&**error)));
-            })?;
-            if link.protocol != Protocol::Http2 {
-                self.discard();
-                drop(last_error);
-                return send_http1(link, request).await;
-            }
-            let sender = start_http2(link).await?;
-            *self.shared() = Some(sender.clone());
-            sender
+        if let Some(current) = self.open_connection() {
+            return Ok((current, None));
+        }
+        let mut link = self.open_link().await.inspect_err(|error| {
+            *last_error = Some((Instant::now(), error_chain(&**error)));
+        })?;
+        let mut current = Current {
+            sender: None,
+            turn: link.turn.take(),
         };
-        drop(last_error);
-        Ok(sender.send_request(request).await?)
+        let link = if link.protocol == Protocol::Http2 {
+            current.sender = Some(start_http2(link).await.inspect_err(|_| current.fail())?);
+            None
+        } else {
+            Some(link)
+        };
+        *self.current() = current.clone();
+        Ok((current, link))
     }
 
     async fn open_link(&self) -> Result<Link, BoxError> {
@@ -126,16 +201,16 @@ impl Connections {
             .map_err(|_| format!("no connection within {} seconds", DIAL_TIMEOUT.as_secs()))?
     }
 
-    fn open_sender(&self) -> Option<Multiplexed> {
-        self.shared().clone().filter(|sender| !sender.is_closed())
+    fn open_connection(&self) -> Option<Current> {
+        Some(self.current().clone()).filter(Current::is_open)
     }
 
-    fn shared(&self) -> MutexGuard<'_, Option<Multiplexed>> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    fn current(&self) -> MutexGuard<'_, Current> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-async fn start_http2(link: Link) -> hyper::Result<Multiplexed> {
+async fn start_http2(link: Link) -> hyper::Result<http2::SendRequest<Full<Bytes>>> {
     let (sender, connection) = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_INTERVAL)

@@ -61,10 +61,7 @@ impl Dialer {
                 let address = proxy.address.authority().map_or("", |name| name.as_str());
                 format!("proxy {address}: {}", error_chain(&*error))
             })?,
-            None => Link {
-                stream: connect(&self.server).await?,
-                protocol: Protocol::Http1,
-            },
+            None => Link::new(connect(&self.server).await?, Protocol::Http1),
         };
         match &self.server_tls {
             Some(tls) => tls.handshake(link.stream).await,
@@ -79,13 +76,10 @@ impl Dialer {
         }
         if proxy.protocol != ProxyProtocol::Socks5 && self.server_tls.is_none() {
             let protocol = Protocol::Http1Proxy(proxy.authorization());
-            return Ok(Link { stream, protocol });
+            return Ok(Link::new(stream, protocol));
         }
         let stream = tunnel(proxy, stream, self.server.clone()).await?;
-        Ok(Link {
-            stream: stream.into_inner(),
-            protocol: Protocol::Http1,
-        })
+        Ok(Link::new(stream.into_inner(), Protocol::Http1))
     }
 }
 
@@ -146,9 +140,6 @@ impl Tls {
         } else {
             Protocol::Http1
         };
-        Ok(Link {
-            stream: Box::new(stream),
-            protocol,
-        })
+        Ok(Link::new(Box::new(stream), protocol))
     }
 }

@@ -1,27 +1,40 @@
-//! Reads the address of the API server and the credentials from `kubeconfig`, or from the pod's service account.
+//! Reads the address of the API server and the credentials from `kubeconfig`, or from the pod's service account. `api_servers` replaces
+//! the address.
 
 use std::io::ErrorKind;
 use std::path::Path;
 
 use ::kube::config::{Cluster, KubeConfigOptions, Kubeconfig};
 use cni::files;
+use hyper::Uri;
 
 use super::dialer;
+use super::endpoints::Endpoints;
 use super::proxy::Proxy;
+use super::servers::{Server, Servers};
 use super::transport::Transport;
+use crate::config::Config;
 use crate::model::{Problem, error_chain};
 use crate::system::access;
 
 const KEY: &str = "\"kubeconfig\"";
 
-/// Returns the transport and the URL of the server.
-pub(super) async fn load(path: Option<&Path>) -> Result<(Transport, String), Problem> {
-    let Some(path) = path else {
+/// The way to the API servers.
+pub(super) struct Access {
+    pub transport: Transport,
+    /// The URL of the first server.
+    pub server: String,
+    /// With `services`, if the credentials are for the API servers themselves.
+    pub endpoints: Option<Endpoints>,
+}
+
+pub(super) async fn load(keys: &Config) -> Result<Access, Problem> {
+    let Some(path) = keys.kubeconfig.as_deref() else {
         let config = ::kube::Config::incluster().map_err(|error| {
             Problem::new("service account", error_chain(&error))
                 .with_remedy("run in a pod with a service account, or set \"kubeconfig\"")
         })?;
-        return transport(config, None);
+        return access_by(config, None, keys);
     };
     let mut file = read(path)?;
     let unreadable = named_files(&file)
@@ -33,7 +46,7 @@ pub(super) async fn load(path: Option<&Path>) -> Result<(Transport, String), Pro
     ::kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default())
         .await
         .map_err(|error| invalid(&error))
-        .and_then(|config| transport(config, proxy_url.as_deref()))
+        .and_then(|config| access_by(config, proxy_url.as_deref(), keys))
         .map_err(|problem| unreadable.unwrap_or(problem))
 }
 
@@ -77,10 +90,20 @@ fn read(path: &Path) -> Result<Kubeconfig, Problem> {
     Ok(file)
 }
 
-fn transport(
-    config: ::kube::Config,
+pub(super) fn access_by(
+    mut config: ::kube::Config,
     proxy_url: Option<&str>,
-) -> Result<(Transport, String), Problem> {
+    keys: &Config,
+) -> Result<Access, Problem> {
+    let mut urls: Vec<Uri> = keys
+        .api_servers
+        .iter()
+        .filter_map(|url| url.parse().ok())
+        .collect();
+    match urls.first() {
+        Some(first) => config.cluster_url = first.clone(),
+        None => urls.push(config.cluster_url.clone()),
+    }
     let url = &config.cluster_url;
     if !matches!(url.scheme_str(), Some("http" | "https")) {
         return Err(
@@ -88,11 +111,37 @@ fn transport(
                 .with_remedy("use https://HOST:PORT"),
         );
     }
-    let server = url.to_string();
-    let proxy = Proxy::choose(url, proxy_url, |name| std::env::var(name).ok())?;
-    let dial = dialer::new(&config, proxy).map_err(|error| invalid(&*error))?;
-    let transport = Transport::new(config, dial).map_err(|error| invalid(&error))?;
-    Ok((transport, server))
+    let proxy_for = |url: &Uri| Proxy::choose(url, proxy_url, |name| std::env::var(name).ok());
+    let dial_to = |url: &Uri| {
+        let mut config = config.clone();
+        config.cluster_url = url.clone();
+        dialer::new(&config, proxy_for(url)?).map_err(|error| invalid(&*error))
+    };
+    let server_at = |url: &Uri| Ok(Server::new(url.clone(), dial_to(url)?));
+    // Plain HTTP or a path means a gateway, such as `kubectl proxy` or Rancher.
+    let uses_endpoints = keys.services && url.scheme_str() == Some("https") && url.path() == "/";
+    let servers = if uses_endpoints && keys.api_servers.is_empty() && keys.kubeconfig.is_none() {
+        Some(Servers::behind_cluster_ip(server_at(url)?))
+    } else if uses_endpoints || urls.len() > 1 {
+        Some(Servers::configured(
+            urls.iter().map(server_at).collect::<Result<_, Problem>>()?,
+        ))
+    } else {
+        None
+    };
+    let dial = servers
+        .as_ref()
+        .map_or_else(|| dial_to(url), |servers| Ok(servers.dial()))?;
+    let proxy = proxy_for(url)?;
+    Ok(Access {
+        server: url.to_string(),
+        endpoints: servers.filter(|_| uses_endpoints).map(|servers| Endpoints {
+            servers,
+            config: config.clone(),
+            proxy,
+        }),
+        transport: Transport::new(config, dial).map_err(|error| invalid(&error))?,
+    })
 }
 
 fn current_context(file: &Kubeconfig) -> Option<&::kube::config::Context> {

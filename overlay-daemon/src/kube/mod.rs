@@ -8,23 +8,27 @@
 //! - `reflector`, `subscribers`, `messages`: the list and watch of one kind
 //! - `transport`, `connections`, `dialer`: requests with time limits, HTTP/2 or HTTP/1.1, TCP and TLS
 //! - `kubeconfig`, `proxy`, `token_file`: the address of the server and the credentials
+//! - `servers`, `turn`, `endpoints`: failover between several servers, and the endpoints of `default/kubernetes`
 
 mod backoff;
 mod client;
 mod connections;
 mod dialer;
+mod endpoints;
 mod error;
 mod kind;
 mod kubeconfig;
 pub(crate) mod messages;
 mod proxy;
 mod reflector;
+mod servers;
 mod subscribers;
 mod subscription;
 #[cfg(test)]
 pub(crate) mod tests;
 mod token_file;
 mod transport;
+mod turn;
 
 pub use backoff::Backoff;
 pub use client::Client;

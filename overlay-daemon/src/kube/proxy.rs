@@ -12,6 +12,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::model::Problem;
 
+#[derive(Clone)]
 pub(super) struct Proxy {
     pub protocol: ProxyProtocol,
     /// `http://HOST:PORT`, whatever the protocol is.

@@ -11,6 +11,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::Pod;
 use super::server::Server;
+use crate::config::Config;
 use crate::kube::connections::Protocol;
 use crate::kube::{Client, kubeconfig};
 
@@ -23,8 +24,12 @@ async fn client_for(cluster: &Value) -> Client {
         "users": [{"name": "u", "user": {"token": "secret"}}],
     });
     fs::write(file.path(), content.to_string()).unwrap();
-    let (transport, server) = kubeconfig::load(Some(file.path())).await.unwrap();
-    Client::new(transport, &server)
+    let config = Config {
+        kubeconfig: Some(file.path().into()),
+        ..Config::default()
+    };
+    let access = kubeconfig::load(&config).await.unwrap();
+    Client::new(access.transport, &access.server)
 }
 
 async fn read_head(stream: &mut TcpStream) -> String {

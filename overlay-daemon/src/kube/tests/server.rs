@@ -84,10 +84,10 @@ impl Server {
             Box::new(move || {
                 let (near, far) = duplex(BUFFER_SIZE);
                 acceptor.serve(far, &protocol);
-                Box::pin(std::future::ready(Ok(Link {
-                    stream: Box::new(near),
-                    protocol: protocol.clone(),
-                })))
+                Box::pin(std::future::ready(Ok(Link::new(
+                    Box::new(near),
+                    protocol.clone(),
+                ))))
             }),
         );
         (server, Client::new(transport.unwrap(), "http://api.test/"))

@@ -1,0 +1,122 @@
+//! The time for which one of several API servers is used. At its end, all connections to the server break, so that the watches move, too.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Fuse, FusedFuture};
+use hyper::Uri;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::connections::Stream;
+
+/// When a server has last failed. A notification ends its turn.
+#[derive(Clone, Default)]
+pub(super) struct Standing(watch::Sender<Option<Instant>>);
+
+impl Standing {
+    pub fn last_failure(&self) -> Option<Instant> {
+        *self.0.borrow()
+    }
+
+    /// Leaves open connections alone.
+    pub fn note_failure(&self) {
+        self.0.send_if_modified(|time| {
+            *time = Some(Instant::now());
+            false
+        });
+    }
+
+    pub fn end_turn(&self) {
+        self.0.send_replace(Some(Instant::now()));
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Turn {
+    url: Uri,
+    standing: Standing,
+    end: watch::Receiver<Option<Instant>>,
+    has_successor: bool,
+}
+
+impl Turn {
+    pub fn begin(url: Uri, standing: &Standing, has_successor: bool) -> Self {
+        Self {
+            url,
+            standing: standing.clone(),
+            end: standing.0.subscribe(),
+            has_successor,
+        }
+    }
+
+    pub fn is_over(&self) -> bool {
+        self.end.has_changed().unwrap_or(true)
+    }
+
+    /// Ends the turn if there is another server.
+    pub fn fail(&self) {
+        if self.has_successor && !self.is_over() {
+            tracing::info!("the API server {} has failed: trying the others", self.url);
+            self.standing.end_turn();
+        }
+    }
+
+    /// Replaces the scheme and the authority by those of this server.
+    pub fn redirect(&self, uri: &mut Uri) {
+        let mut parts = self.url.clone().into_parts();
+        parts.path_and_query = uri.path_and_query().cloned();
+        if let Ok(redirected) = Uri::from_parts(parts) {
+            *uri = redirected;
+        }
+    }
+
+    /// A stream that breaks at the end of the turn.
+    pub fn limit(&self, stream: Box<dyn Stream>) -> Box<dyn Stream> {
+        let mut end = self.end.clone();
+        let end = async move { drop(end.changed().await) }.boxed().fuse();
+        Box::new(LimitedStream { stream, end })
+    }
+}
+
+/// hyper has no call that closes an HTTP/2 connection with open streams, but it always reads.
+struct LimitedStream {
+    stream: Box<dyn Stream>,
+    end: Fuse<BoxFuture<'static, ()>>,
+}
+
+impl AsyncRead for LimitedStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.end.is_terminated() || self.end.poll_unpin(context).is_ready() {
+            return Poll::Ready(Err(io::Error::other(
+                "the daemon changes to another API server",
+            )));
+        }
+        Pin::new(&mut self.stream).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for LimitedStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, data)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
