@@ -18,6 +18,26 @@ directories:
 # Enforce NetworkPolicies.
 networkPolicy: true
 
+# Implement Services in place of kube-proxy: docs/howto/replace-kube-proxy.md.
+services:
+  enabled: false
+
+# The URLs of the API servers, for example ["https://192.0.2.10:6443", "https://192.0.2.11:6443"].
+# A node without kube-proxy needs them, because it cannot reach their ClusterIP before the daemon works.
+apiServers: []
+
+# Addresses for Services of the type LoadBalancer: docs/load-balancer.md.
+loadBalancer:
+  enabled: false
+  # Such as [{name: lan, addresses: [192.0.2.200-192.0.2.219]}].
+  pools: []
+  # Serve the Services with this loadBalancerClass, instead of those without one.
+  class: ""
+  # Let nodes with the label node.kubernetes.io/exclude-from-external-load-balancers answer ARP and NDP, too.
+  announceIfExcluded: false
+  # The number of controllers, of which one is active.
+  replicas: 1
+
 # Forward established connections by eBPF programs: auto, true or false. Requires Linux 5.11.
 fastPath: auto
 

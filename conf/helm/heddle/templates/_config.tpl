@@ -13,6 +13,14 @@
 {{- $text = regexReplaceAllLiteral (printf "(?m)^%s = .*$" $key) $text (printf "%s = %s" $key $value) }}
 {{- end }}
 {{- if ne (toString .Values.fastPath) "auto" }}{{ $text = printf "%sfast_path = %t\n" $text .Values.fastPath }}{{ end }}
+{{- with .Values.apiServers }}{{ $text = printf "%sapi_servers = %s\n" $text (toJson .) }}{{ end }}
+{{- $balancer := .Values.loadBalancer | default dict }}
+{{- if $balancer.enabled }}
+{{- $table := dict "pools" ($balancer.pools | default list) }}
+{{- with $balancer.class }}{{ $_ := set $table "class" . }}{{ end }}
+{{- with $balancer.announceIfExcluded }}{{ $_ := set $table "announce_if_excluded" . }}{{ end }}
+{{- $text = printf "%sload_balancer = %s\n" $text (include "heddle.toml" $table) }}
+{{- end }}
 {{- range $key, $value := .Values.config }}
 {{- if not (kindIs "invalid" $value) }}{{ $text = printf "%s%s = %s\n" $text $key (include "heddle.toml" $value) }}{{ end }}
 {{- end }}

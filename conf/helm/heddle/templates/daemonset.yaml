@@ -50,6 +50,11 @@
 {{- $_ := set .httpGet "port" (int $.Values.http.port) }}
 {{- end }}
 
+{{- if (.Values.services | default dict).enabled }}
+{{- $services := .Files.Get "services/daemonset.yaml" | fromYaml }}
+{{- $_ := set $daemon "env" (concat (index $services.spec.template.spec.containers 0).env $daemon.env) }}
+{{- end }}
+
 {{- if .Values.metrics.enabled }}
 {{- $metrics := .Files.Get "metrics/daemonset.yaml" | fromYaml }}
 {{- $container := index $metrics.spec.template.spec.containers 0 }}
@@ -60,7 +65,7 @@
 {{- $_ := set $daemon "ports" $container.ports }}
 {{- end }}
 
-{{- if not .Values.fastPath }}
+{{- if not (or .Values.fastPath (.Values.loadBalancer | default dict).enabled) }}
 {{- $_ := set $daemon.securityContext.capabilities "add" (without $daemon.securityContext.capabilities.add "BPF") }}
 {{- end }}
 {{- if .Values.openshift }}

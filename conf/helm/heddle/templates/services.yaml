@@ -1,0 +1,3 @@
+{{- if (.Values.services | default dict).enabled }}
+{{- include "heddle.objects" (list . (.Files.Get "services/rbac.yaml")) }}
+{{- end }}
