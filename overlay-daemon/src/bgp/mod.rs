@@ -54,7 +54,7 @@ impl Feature for BgpFeature {
             former_peers.await;
             Ok(())
         });
-        let Some(speaker) = config.bgp.clone().filter(|_| !peers.is_empty()) else {
+        let Some(speaker) = config.bgp_with_pools().filter(|_| !peers.is_empty()) else {
             return Ok(());
         };
         context.track::<BgpState>();

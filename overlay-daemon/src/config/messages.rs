@@ -104,8 +104,10 @@ pub(super) fn value_error(
                 known.map(|value| format!("{value:?}")).join(", ")
             )
         }
-        Kind::InvalidType(Actual::Map, _) if path == "bgp.peers" => {
-            "write [[bgp.peers]], with two brackets".to_owned()
+        Kind::InvalidType(Actual::Map, _)
+            if ["bgp.peers", "load_balancer.pools"].contains(&path.as_str()) =>
+        {
+            format!("write [[{path}]], with two brackets")
         }
         Kind::InvalidType(_, expected) | Kind::InvalidValue(_, expected) => {
             match (plain_type(expected), example(last)) {

@@ -7,6 +7,7 @@ mod discovered;
 mod fast_path;
 mod former_names;
 mod host;
+mod load_balancer;
 mod messages;
 mod mistakes;
 mod new;
@@ -31,6 +32,7 @@ use serde::{Deserialize, Serialize};
 pub use self::bgp::{Bgp, BgpPeer, PeerAddress};
 pub use chained_plugins::{ChainedPlugin, MANAGED_PLUGINS};
 pub use fast_path::FastPath;
+pub use load_balancer::{AddressRange, Announce, LoadBalancer, Pool};
 pub use new::new_configuration;
 pub use reload::block_reload_signal;
 pub use secret::{REDACTED, Secret};
@@ -152,6 +154,8 @@ pub struct Config {
     pub log_format: LogFormat,
     /// The routers to which the node's pod CIDRs are announced by BGP.
     pub bgp: Option<Bgp>,
+    /// `kubernetes`: the addresses for Services of the type LoadBalancer.
+    pub load_balancer: Option<LoadBalancer>,
     /// The configuration file, if it contains secrets and users other than root can access it.
     #[serde(skip)]
     pub exposed: Option<PathBuf>,
@@ -277,6 +281,7 @@ impl Default for Config {
             sysctl_dir: "/proc/sys".into(),
             log_format: LogFormat::Text,
             bgp: None,
+            load_balancer: None,
             exposed: None,
             discovered_cidrs: Vec::new(),
         }

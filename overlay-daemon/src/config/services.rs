@@ -3,17 +3,17 @@
 use ipnetwork::IpNetwork;
 
 use super::validate::invalid;
-use super::{Config, MembershipKind};
+use super::{Announce, Config, MembershipKind};
 use crate::model::Problem;
 
 impl Config {
     /// The ranges of the external addresses of Services that the nodes attract.
     pub fn announced_ranges(&self) -> Vec<IpNetwork> {
-        self.bgp
-            .iter()
-            .flat_map(|bgp| [&bgp.services, &bgp.external_ips])
+        self.bgp_with_pools()
+            .into_iter()
+            .flat_map(|bgp| [bgp.services, bgp.external_ips])
             .flatten()
-            .copied()
+            .chain(self.pool_networks(Announce::Layer2))
             .collect()
     }
 

@@ -46,6 +46,7 @@ impl Config {
         self.validate_network_policy()?;
         self.validate_api_servers()?;
         self.validate_services()?;
+        self.validate_load_balancer()?;
         self.validate_chained_plugins()?;
         self.validate_source_check()
     }

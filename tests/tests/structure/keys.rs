@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use anyhow::{Context, ensure};
 use lab::Result;
-use overlay_daemon::config::{Bgp, BgpPeer, Config, SourceExemption};
+use overlay_daemon::config::{Bgp, BgpPeer, Config, LoadBalancer, Pool, SourceExemption};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -21,11 +21,14 @@ struct Member<'a> {
 pub fn sections() -> Result<String> {
     let source = tree::read_all("overlay-daemon/src", "rs");
     let peer = json!({"address": "192.0.2.1", "asn": 1});
+    let pool = json!({"name": "", "addresses": []});
     Ok([
         section::<Config>(&source, "Top level", &json!({}))?,
         section::<SourceExemption>(&source, "`[[source_exemptions]]`", &json!({}))?,
         section::<Bgp>(&source, "`[bgp]`", &json!({"asn": 1, "peers": []}))?,
         section::<BgpPeer>(&source, "`[[bgp.peers]]`", &peer)?,
+        section::<LoadBalancer>(&source, "`[load_balancer]`", &json!({"pools": []}))?,
+        section::<Pool>(&source, "`[[load_balancer.pools]]`", &pool)?,
     ]
     .concat())
 }
@@ -80,9 +83,12 @@ fn describe(source: &str, rust_type: &str) -> Result<String> {
         "Ipv4Addr" => "IPv4 address",
         "SocketAddr" => "address and port",
         "IpNetwork" => "CIDR",
+        "AddressRange" => "CIDR, or `\"FIRST-LAST\"`",
         "Community" => "`\"ASN:N\"`, or `\"ASN:N:N\"` for a large community",
         "FastPath" => "`\"auto\"` or boolean",
-        "Bgp" | "BgpPeer" | "SourceExemption" | "ChainedPlugin" => "table",
+        "Bgp" | "BgpPeer" | "ChainedPlugin" | "LoadBalancer" | "Pool" | "SourceExemption" => {
+            "table"
+        }
         _ => return values(source, rust_type),
     };
     Ok(words.into())

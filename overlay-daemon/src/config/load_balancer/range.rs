@@ -1,0 +1,156 @@
+//! Consecutive addresses, written as a CIDR or as `FIRST-LAST`.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::{fmt, iter};
+
+use ipnetwork::IpNetwork;
+use serde::{Deserialize, Serialize};
+
+/// At least one address, all of one family.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct AddressRange {
+    first: IpAddr,
+    last: IpAddr,
+    /// The prefix length, if it was written as a CIDR.
+    prefix: Option<u8>,
+}
+
+impl AddressRange {
+    /// The lowest address.
+    pub fn first(&self) -> IpAddr {
+        self.first
+    }
+
+    /// The highest address.
+    pub fn last(&self) -> IpAddr {
+        self.last
+    }
+
+    /// Whether an address is in the range.
+    pub fn contains(&self, address: IpAddr) -> bool {
+        (self.first..=self.last).contains(&address)
+    }
+
+    /// The address after `address`, if that is in the range.
+    pub fn after(&self, address: IpAddr) -> Option<IpAddr> {
+        (self.first..self.last)
+            .contains(&address)
+            .then(|| with_bits(address, bits(address) + 1))
+    }
+
+    pub(super) fn overlaps(&self, other: &Self) -> bool {
+        self.first <= other.last && other.first <= self.last
+    }
+
+    /// The fewest CIDRs that contain exactly these addresses.
+    pub fn networks(&self) -> impl Iterator<Item = IpNetwork> {
+        let largest_at = |start: IpAddr| {
+            (0..=IpNetwork::from(start).prefix())
+                .filter_map(|prefix| IpNetwork::new(start, prefix).ok())
+                .find(|network| network.network() == start && last_of(*network) <= self.last)
+        };
+        iter::successors(largest_at(self.first), move |previous| {
+            largest_at(self.after(last_of(*previous))?)
+        })
+    }
+}
+
+fn last_of(network: IpNetwork) -> IpAddr {
+    let first = network.network();
+    with_bits(first, bits(first) | !bits(network.mask()))
+}
+
+fn bits(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => address.to_bits().into(),
+        IpAddr::V6(address) => address.to_bits(),
+    }
+}
+
+/// The address of the family of `model` with the lowest bits of `bits`.
+fn with_bits(model: IpAddr, bits: u128) -> IpAddr {
+    match model {
+        IpAddr::V4(_) => Ipv4Addr::from_bits(bits as u32).into(),
+        IpAddr::V6(_) => Ipv6Addr::from_bits(bits).into(),
+    }
+}
+
+/// Why a text is not a range.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidRange {
+    /// It has neither form.
+    #[error(
+        "{0:?} is not a range of addresses: write it as 192.0.2.16/28, 192.0.2.7/32 or 192.0.2.10-192.0.2.19"
+    )]
+    Syntax(String),
+    /// The address of a CIDR is not its first one.
+    #[error("{0:?} has host bits: write {1}/{2}, or FIRST-LAST")]
+    HostBits(String, IpAddr, u8),
+    /// One end is an IPv4 address, the other an IPv6 address.
+    #[error("{0:?} has addresses of both families: write one range for each")]
+    MixedFamilies(String),
+    /// The first address is the higher one.
+    #[error("{0:?} ends before it begins: write {1}-{2}")]
+    Reversed(String, IpAddr, IpAddr),
+}
+
+impl TryFrom<String> for AddressRange {
+    type Error = InvalidRange;
+
+    fn try_from(text: String) -> Result<Self, InvalidRange> {
+        let Some((first, last)) = text.split_once('-') else {
+            return match text.trim().parse::<IpNetwork>() {
+                Ok(network) if network.ip() != network.network() => Err(InvalidRange::HostBits(
+                    text,
+                    network.network(),
+                    network.prefix(),
+                )),
+                Ok(network) if text.contains('/') => Ok(network.into()),
+                _ => Err(InvalidRange::Syntax(text)),
+            };
+        };
+        let (Ok(first), Ok(last)) = (
+            first.trim().parse::<IpAddr>(),
+            last.trim().parse::<IpAddr>(),
+        ) else {
+            return Err(InvalidRange::Syntax(text));
+        };
+        if first.is_ipv4() != last.is_ipv4() {
+            Err(InvalidRange::MixedFamilies(text))
+        } else if first > last {
+            Err(InvalidRange::Reversed(text, last, first))
+        } else {
+            Ok(Self {
+                first,
+                last,
+                prefix: None,
+            })
+        }
+    }
+}
+
+impl From<IpNetwork> for AddressRange {
+    fn from(network: IpNetwork) -> Self {
+        Self {
+            first: network.network(),
+            last: last_of(network),
+            prefix: Some(network.prefix()),
+        }
+    }
+}
+
+impl From<AddressRange> for String {
+    fn from(range: AddressRange) -> Self {
+        range.to_string()
+    }
+}
+
+impl fmt::Display for AddressRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.prefix {
+            Some(prefix) => write!(f, "{}/{prefix}", self.first),
+            None => write!(f, "{}-{}", self.first, self.last),
+        }
+    }
+}
