@@ -5,6 +5,7 @@ mod check;
 mod cluster;
 mod cnitool;
 mod config;
+mod controller;
 mod daemon;
 mod doctor;
 mod documents;
@@ -79,6 +80,8 @@ struct Settings {
 enum Command {
     /// Run the node daemon until SIGTERM; pods keep their connectivity after it ends
     Daemon,
+    /// Assign addresses to Kubernetes Services of the type LoadBalancer, until SIGTERM
+    Controller(controller::Controller),
     /// Show the state of this node; exit code 0 if it is ready, otherwise 1
     Status {
         /// Wait until the node is ready, for at most this number of seconds [default: 60]
@@ -321,6 +324,7 @@ impl Command {
     async fn run(self, settings: &Settings) -> Result {
         match self {
             Self::Daemon => daemon::run(settings).await,
+            Self::Controller(controller) => controller.run(&settings.load()?).await,
             Self::Status {
                 wait,
                 watch,

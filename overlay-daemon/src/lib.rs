@@ -4,6 +4,7 @@
 //! A module uses only those of its own and of later lines. `docs/architecture.md` describes each.
 //!
 //! - [`daemon`]: starts the features, and waits for a signal.
+//! - [`controller`]: a separate process, which assigns the addresses of load balancers.
 //! - The features, each with one [`core::Feature`]: [`api`], [`diagnostics`], [`bgp`], [`policy`], [`cni`], [`fast_path`], [`overlay`],
 //!   [`membership`].
 //! - The shared parts: [`kube`] (the API server), [`nft`] (managed tables), [`core`] (context, conditions, events, ports, state files).
@@ -15,6 +16,7 @@ pub mod api;
 pub mod bgp;
 pub mod cni;
 pub mod config;
+pub mod controller;
 pub mod core;
 pub mod daemon;
 pub mod diagnostics;

@@ -31,7 +31,7 @@ pub async fn run(settings: &Settings) -> Result {
     }
 }
 
-fn start_log(format: LogFormat) {
+pub fn start_log(format: LogFormat) {
     let filter = EnvFilter::try_from_env("HEDDLE_LOG").unwrap_or_else(|_| "info".into());
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)

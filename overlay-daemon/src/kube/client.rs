@@ -1,5 +1,7 @@
 //! The daemon's only client of the API server.
 
+mod namespaced;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -9,8 +11,8 @@ use tokio::sync::{OnceCell, watch};
 use super::error::Action;
 use super::messages::Metadata;
 use super::reflector::{self, ReflectorHandle};
-use super::transport::{ANSWER_TIMEOUT, Transport};
-use super::{ApiError, Resource, Scope, Subscription, kubeconfig};
+use super::transport::Transport;
+use super::{ApiError, Kind, Resource, Scope, Subscription, kubeconfig};
 use crate::config::Config;
 use crate::core::State;
 use crate::model::Problem;
@@ -92,14 +94,8 @@ impl Client {
         name: &str,
         key: &str,
     ) -> Result<Option<String>, ApiError> {
-        let action = Action {
-            verb: "get",
-            resource: "configmaps",
-        };
-        let target = format!("/api/v1/namespaces/{namespace}/configmaps/{name}");
-        let body = self.transport.get(action, &target, ANSWER_TIMEOUT).await?;
-        let object: Value =
-            serde_json::from_slice(&body).map_err(|error| action.unreachable(error))?;
+        let kind = Kind::new("/api/v1/configmaps");
+        let object: Value = self.get(kind, namespace, name).await?;
         Ok(object["data"][key].as_str().map(str::to_owned))
     }
 

@@ -33,7 +33,7 @@ pub struct ApiError {
 /// Why a request has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// No connection, no answer, an invalid answer, status 408, 409 or 429, or an error of the server.
+    /// No connection, no answer, an invalid answer, status 408 or 429, or an error of the server.
     Unreachable,
     /// Status 401.
     Unauthorized,
@@ -41,6 +41,8 @@ pub enum ErrorKind {
     Forbidden,
     /// Status 404.
     NotFound,
+    /// Status 409: the object exists already, or has another resource version.
+    Conflict,
     /// Status 410: the resource version or `continue` token is too old.
     Expired,
     /// Another status 4xx.
@@ -50,7 +52,10 @@ pub enum ErrorKind {
 impl ApiError {
     /// Whether the API server rejects the request until the operator changes something.
     pub fn is_rejection(&self) -> bool {
-        !matches!(self.kind, ErrorKind::Unreachable | ErrorKind::Expired)
+        !matches!(
+            self.kind,
+            ErrorKind::Unreachable | ErrorKind::Conflict | ErrorKind::Expired
+        )
     }
 }
 
@@ -80,8 +85,9 @@ impl Action<'_> {
             401 => ErrorKind::Unauthorized,
             403 => ErrorKind::Forbidden,
             404 => ErrorKind::NotFound,
+            409 => ErrorKind::Conflict,
             410 => ErrorKind::Expired,
-            400..500 if ![408, 409, 429].contains(&status) => ErrorKind::Invalid,
+            400..500 if ![408, 429].contains(&status) => ErrorKind::Invalid,
             _ => ErrorKind::Unreachable,
         };
         error.problem.remedy = match error.kind {

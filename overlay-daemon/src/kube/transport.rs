@@ -109,6 +109,18 @@ impl Transport {
         self.read(action, response, MAX_LINE).await
     }
 
+    /// Creates an object; returns it.
+    pub async fn post(
+        &self,
+        action: Action<'_>,
+        target: &str,
+        object: Bytes,
+    ) -> Result<Bytes, ApiError> {
+        let request = Request::post(target).header(CONTENT_TYPE, "application/json");
+        let response = self.send(action, request, object, ANSWER_TIMEOUT).await?;
+        self.read(action, response, MAX_LINE).await
+    }
+
     /// Opens a watch that the server is asked to end after `duration`.
     pub async fn watch(
         &self,

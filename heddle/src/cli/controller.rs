@@ -1,0 +1,33 @@
+//! `heddle controller`.
+
+use std::net::SocketAddr;
+use std::process::ExitCode;
+
+use clap::Args;
+use overlay_daemon::config::Config;
+use overlay_daemon::controller;
+use overlay_daemon::core::Error;
+
+use super::daemon::start_log;
+use super::output::{Failure, Result};
+
+#[derive(Debug, Args)]
+pub struct Controller {
+    /// The namespace of the Lease by which the replicas elect their leader
+    #[arg(long, default_value = "heddle")]
+    namespace: String,
+    /// Serve /healthz and /readyz at this TCP address
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    http: Option<SocketAddr>,
+}
+
+impl Controller {
+    pub async fn run(self, config: &Config) -> Result {
+        start_log(config.log_format);
+        match controller::run(config, &self.namespace, self.http).await {
+            Ok(()) => Ok(ExitCode::SUCCESS),
+            Err(Error::Configuration(error)) => Err(Failure::configuration(error)),
+            Err(Error::Host(error)) => Err(Failure::unavailable(error)),
+        }
+    }
+}
