@@ -27,6 +27,8 @@ pub fn cases() -> Vec<Case> {
         [Need::Program("helm")];
         default_values_render_the_base,
         metrics_render_the_component: [Need::Program("kubectl")],
+        services_render_the_component: [Need::Program("kubectl")],
+        values_of_an_earlier_chart_are_accepted,
         distributions_render_the_overlays: [Need::Program("kubectl")],
         values_reach_the_objects: [Need::Heddle],
         usual_values_reach_the_pods,
@@ -108,16 +110,34 @@ fn distributions_render_the_overlays() -> Result {
     Ok(())
 }
 
-fn metrics_render_the_component() -> Result {
+/// The objects of the base with a component.
+fn with_component(name: &str) -> Result<Vec<Value>> {
     let directory = tempfile::tempdir()?;
     let manifests = find::workspace().join("conf/kubernetes").canonicalize()?;
     symlink(manifests, directory.path().join("kubernetes"))?;
     fs::write(
         directory.path().join("kustomization.yaml"),
-        "resources: [kubernetes/base]\ncomponents: [kubernetes/components/metrics]\n",
+        format!("resources: [kubernetes/base]\ncomponents: [kubernetes/components/{name}]\n"),
     )?;
+    kustomized(directory.path())
+}
+
+fn services_render_the_component() -> Result {
+    expect_equal(
+        &rendered("--set services.enabled=true")?,
+        &with_component("services")?,
+    )
+}
+
+/// With `--reuse-values`, Helm does not add the defaults of later keys.
+fn values_of_an_earlier_chart_are_accepted() -> Result {
+    let objects = rendered("--set services=null,apiServers=null,loadBalancer=null")?;
+    expect_equal(&objects, &rendered("")?)
+}
+
+fn metrics_render_the_component() -> Result {
     let options = "--set metrics.enabled=true --set metrics.podMonitor=true";
-    expect_equal(&rendered(options)?, &kustomized(directory.path())?)?;
+    expect_equal(&rendered(options)?, &with_component("metrics")?)?;
 
     let objects = rendered("--set metrics.enabled=true --set metrics.port=9100")?;
     ensure!(find_kind(&objects, "PodMonitor").is_err(), "{objects:#?}");
@@ -156,7 +176,8 @@ fn checked_configuration(objects: &[Value]) -> Result<String> {
 fn values_reach_the_objects() -> Result {
     let options = "--set image=example.org/heddle:1 --set clusterCidrs={10.5.0.0/16,fd05::/48} --set networkPolicy=false \
                    --set fastPath=false --set http.address=0.0.0.0 --set http.port=9000 --set config.vni=7 \
-                   --set resources.limits.memory=64Mi --set nodeSelector.pool=a --set tolerations=null";
+                   --set resources.limits.memory=64Mi --set nodeSelector.pool=a --set tolerations=null \
+                   --set apiServers={https://[fd05::1]:6443}";
     let objects = rendered(options)?;
     let shown = checked_configuration(&objects)?;
     for line in [
@@ -165,6 +186,7 @@ fn values_reach_the_objects() -> Result {
         "fast_path = false\n",
         "http = \"0.0.0.0:9000\"\n",
         "vni = 7\n",
+        "api_servers = [\"https://[fd05::1]:6443\"]\n",
     ] {
         ensure!(shown.contains(line), "no {line:?} in {shown}");
     }
@@ -287,6 +309,8 @@ fn invalid_values_are_rejected() -> Result {
         ("clusterCIDRs={10.5.0.0/16}", "clusterCIDRs"),
         ("directories.plugins=opt", "plugins"),
         ("http.port=0", "port"),
+        ("apiServers={192.0.2.1:6443}", "apiServers"),
+        ("services.enable=true", "enable"),
         ("config.membership=gossip", "membership"),
     ] {
         let output = helm(&format!("{TEMPLATE} --set {option}"))?;

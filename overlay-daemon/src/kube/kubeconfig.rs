@@ -90,7 +90,7 @@ fn read(path: &Path) -> Result<Kubeconfig, Problem> {
     Ok(file)
 }
 
-pub(super) fn access_by(
+fn access_by(
     mut config: ::kube::Config,
     proxy_url: Option<&str>,
     keys: &Config,

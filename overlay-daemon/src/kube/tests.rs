@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod dialling;
+mod failover;
 mod failures;
 mod lists;
 pub(crate) mod server;

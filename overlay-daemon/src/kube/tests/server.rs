@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use crate::kube::Client;
-use crate::kube::connections::{Link, Protocol, Stream};
+use crate::kube::connections::{Dial, Link, Protocol, Stream};
 use crate::kube::transport::Transport;
 
 const BUFFER_SIZE: usize = 64 << 10;
@@ -79,17 +79,7 @@ impl Server {
         let (server, acceptor) = Self::new();
         let mut config = ::kube::Config::new("http://api.test".parse().unwrap());
         configure(&mut config);
-        let transport = Transport::new(
-            config,
-            Box::new(move || {
-                let (near, far) = duplex(BUFFER_SIZE);
-                acceptor.serve(far, &protocol);
-                Box::pin(std::future::ready(Ok(Link::new(
-                    Box::new(near),
-                    protocol.clone(),
-                ))))
-            }),
-        );
+        let transport = Transport::new(config, acceptor.dial(protocol));
         (server, Client::new(transport.unwrap(), "http://api.test/"))
     }
 
@@ -130,6 +120,17 @@ impl Server {
 }
 
 impl Acceptor {
+    pub fn dial(self, protocol: Protocol) -> Dial {
+        Box::new(move || {
+            let (near, far) = duplex(BUFFER_SIZE);
+            self.serve(far, &protocol);
+            Box::pin(std::future::ready(Ok(Link::new(
+                Box::new(near),
+                protocol.clone(),
+            ))))
+        })
+    }
+
     pub fn serve(&self, mut stream: impl Stream + 'static, protocol: &Protocol) {
         let connection = self.connections.fetch_add(1, Ordering::Relaxed);
         let (mut near, far) = duplex(BUFFER_SIZE);
