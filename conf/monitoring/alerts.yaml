@@ -69,6 +69,21 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the guard {{ $labels.reason }} drops packets of pods"
           description: "Run `heddle doctor` on the node to see the remedy. docs/guards.md describes the guards."
+      - alert: HeddleServiceProblems
+        expr: max(heddle_service_problems) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} parts of Services cannot be served"
+          description: "Run `heddle services` on a node to see the Services and the remedies."
+      - alert: HeddleServiceUpdatesSlow
+        expr: >-
+          histogram_quantile(0.9, sum by (instance, le) (rate(heddle_service_update_seconds_bucket[10m]))) > 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: 10 % of the changes of Services take longer than a second"
+          description: "The node may lack CPU time, or another program changes the table. Run `heddle doctor` on the node."
       - alert: HeddleCallsFail
         expr: sum by (instance, plugin, command) (rate(heddle_cni_call_seconds_count{result!="ok"}[10m])) > 0.1
         for: 10m

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use itertools::Itertools;
 use overlay_daemon::config::Config;
+use overlay_daemon::services::ServiceNames;
 use overlay_daemon::status::Status;
 use serde::Serialize;
 
@@ -175,6 +176,7 @@ impl Tester<'_> {
                 let trace = trace::trace(
                     self.config,
                     Some(self.status),
+                    &ServiceNames::default(),
                     ends,
                     trace::Packet::default(),
                 );

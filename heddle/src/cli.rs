@@ -19,6 +19,7 @@ mod pods;
 mod policy;
 mod removal;
 mod report;
+mod services;
 #[cfg(test)]
 mod snapshots;
 mod status;
@@ -119,6 +120,14 @@ enum Command {
     },
     /// Show the sessions with BGP peers; exit code 0 if all are established, otherwise 1
     Bgp {
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Show the Services that this node implements, or the frontends and endpoints of one
+    Services {
+        /// Only the Services of a namespace, or one Service
+        #[arg(value_name = "NAMESPACE[/NAME]")]
+        scope: Option<String>,
         #[command(flatten)]
         format: Format,
     },
@@ -338,6 +347,9 @@ impl Command {
             Self::Pods { format } => pods::run(&settings.load_optional()?, format),
             Self::Peers { format } => status::peers(&settings.load_optional()?, format).await,
             Self::Bgp { format } => bgp::run(&settings.load_optional()?, format).await,
+            Self::Services { scope, format } => {
+                services::run(&settings.load_optional()?, scope, format).await
+            }
             Self::Events { follow, format } => {
                 events::run(&settings.load_optional()?, follow, format).await
             }
@@ -402,7 +414,6 @@ impl ClusterCommand {
         }
     }
 }
-
 
 fn completion(shell: Shell) -> Result {
     let script = documents::completion_script(shell);

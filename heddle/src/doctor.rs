@@ -13,6 +13,7 @@ mod encryption;
 mod forwarding;
 mod host;
 mod kernel;
+mod kube_proxy;
 mod leases;
 mod managers;
 mod masquerade;

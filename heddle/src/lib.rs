@@ -6,6 +6,7 @@
 //! - [`trace`]: the path of a packet, hop by hop
 //! - [`check`]: connections between two temporary pods, the node and its peers
 //! - [`pods`]: the pods of this node with their addresses
+//! - [`services`]: the Services that this node implements
 //! - [`cluster`]: the state of all nodes, and the connections between them
 //! - [`gc`]: removal of what deleted pods left
 //! - [`report`]: an archive for bug reports
@@ -29,4 +30,5 @@ pub mod report;
 mod runtime;
 #[cfg(test)]
 mod schemas;
+pub mod services;
 pub mod trace;

@@ -14,12 +14,12 @@ use overlay_daemon::cni::conflist::Conflist;
 use overlay_daemon::config::{Config, REDACTED};
 use overlay_daemon::core::events::Event;
 use overlay_daemon::model::escape;
-use overlay_daemon::status::Status;
+use overlay_daemon::status::{ListedService, Status};
 use serde::Serialize;
 use tar::{Builder, Header};
 
 use crate::cluster::{self, Node};
-use crate::{client, doctor, gc};
+use crate::{client, doctor, gc, services};
 
 /// File names and the commands whose output they contain.
 const COMMANDS: [(&str, &str); 14] = [
@@ -57,6 +57,8 @@ pub struct Responses {
     pub status: Result<Status, client::Error>,
     /// The events of this node.
     pub events: Result<Vec<Event>, client::Error>,
+    /// The Services that it implements.
+    pub services: Result<Vec<ListedService>, services::Error>,
     /// All nodes, if the archive is to contain them.
     pub nodes: Option<io::Result<Vec<Node>>>,
 }
@@ -96,6 +98,7 @@ fn write(
     let Responses {
         status,
         events,
+        services,
         nodes,
     } = responses;
     archive.add("status.json", &json(&status))?;
@@ -107,6 +110,9 @@ fn write(
         }
     }
     archive.add("events.json", &json(&events))?;
+    if !matches!(services, Err(services::Error::Disabled)) {
+        archive.add("services.json", &json(&services))?;
+    }
     archive.add("doctor.json", &json(&doctor::examine(config, status)))?;
     archive.add("leftovers.json", &json(&gc::gc(config, true)))?;
     archive.add("config.toml", &text(toml::to_string(config)))?;

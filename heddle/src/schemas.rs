@@ -35,6 +35,7 @@ fn json_output_is_documented() {
     expect_documented::<Vec<check::Connection>>("check");
     expect_documented::<Vec<gc::Leftover>>("gc");
     expect_documented::<Vec<pods::Pod>>("pods");
+    expect_documented::<Vec<status::ListedService>>("services");
     expect_documented::<Vec<cluster::Node>>("cluster");
     expect_documented::<cluster::Connectivity>("cluster-check");
 }

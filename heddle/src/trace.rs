@@ -1,7 +1,7 @@
 //! `heddle trace`: the path of a packet, hop by hop, derived from the current state of the kernel.
 //!
-//! [`tracer`] keeps the hops. The steps of a packet from a pod are in `pod` (out of the pod), `bridge`, `service` (kube-proxy's
-//! rules), `guards`, `node` (routing), `underlay` (VXLAN and uplink) and `peer` (the destination's node). [`result`] has the output.
+//! [`tracer`] keeps the hops. The steps of a packet from a pod are in `pod` (out of the pod), `bridge`, `service` (our table and
+//! kube-proxy's rules), `guards`, `node` (routing), `underlay` (VXLAN and uplink) and `peer` (the destination's node). [`result`] has the output.
 
 mod bridge;
 mod guards;
@@ -22,8 +22,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use netlink::{Handle, Link};
 use overlay_daemon::config::Config;
+use overlay_daemon::services::ServiceNames;
 use overlay_daemon::status::Status;
 
+pub(crate) use self::bridge::bridge_netfilter;
 pub use self::live::live;
 use self::lookup::{NODE, Pod};
 use self::node::NextStep;
@@ -63,6 +65,7 @@ pub enum Error {
 pub fn trace(
     config: &Config,
     status: Option<&Status>,
+    names: &ServiceNames,
     [from, to]: [&str; 2],
     packet: Packet,
 ) -> Result<Trace, Error> {
@@ -84,6 +87,7 @@ pub fn trace(
     let mut tracer = Tracer {
         config,
         status,
+        names,
         route,
         links,
         src,
@@ -176,9 +180,8 @@ impl Tracer<'_> {
         let ProxiedService {
             mut service,
             masquerades_all,
+            selection,
         } = proxied;
-        // If kube-proxy masquerades, responses return to the node and need no further check.
-        let bridge = bridge.filter(|_| !masquerades_all);
         let before = std::mem::take(&mut self.hops);
         let mut kept: Option<(Vec<Hop>, Step)> = None;
         for backend in service.backends.iter_mut().take(MAX_TRACED_BACKENDS) {
@@ -186,7 +189,19 @@ impl Tracer<'_> {
                 port: Some(backend.address.port()),
                 protocol: Some(service.protocol),
             };
-            let step = self.trace_backend(backend.address, bridge, src);
+            let to = backend.address;
+            let is_own = service.mode == ProxyMode::Heddle;
+            let is_masqueraded = masquerades_all || is_own && to.ip() == src;
+            let effect = if is_own && is_masqueraded {
+                format!("{selection}; the client is masqueraded")
+            } else {
+                selection.clone()
+            };
+            self.hops
+                .push(Hop::new("node", format!("backend {to}"), effect).owned(is_own));
+            // Responses to a masqueraded client return to the node and need no further check.
+            let step =
+                self.trace_backend(to, bridge.filter(|_| !is_masqueraded), src, service.mode);
             let hops = std::mem::take(&mut self.hops);
             let arrives = step.is_continue() && hops.iter().all(|hop| hop.problem.is_none());
             backend.arrives = Some(arrives);
@@ -203,17 +218,27 @@ impl Tracer<'_> {
         step
     }
 
-    fn trace_backend(&mut self, to: SocketAddr, bridge: Option<&Link>, src: IpAddr) -> Step {
-        let effect = "selected by kube-proxy's rules";
-        self.pass(Hop::new("node", format!("backend {to}"), effect))?;
+    fn trace_backend(
+        &mut self,
+        to: SocketAddr,
+        bridge: Option<&Link>,
+        src: IpAddr,
+        mode: ProxyMode,
+    ) -> Step {
         let pod = lookup::pod(&self.config.network, &to.ip().to_string()).ok();
         let pod = pod.filter(|pod| pod.netns.is_some());
         let port = pod.as_ref().and_then(|pod| self.host_link(pod));
         if let (Some(bridge), Some(port)) = (bridge, port)
             && port.master == Some(bridge.index)
+            && !pod.as_ref().is_some_and(|pod| pod.uses_gateway_for(src))
         {
-            self.response_passes_iptables(bridge, to.ip())?;
+            self.response_is_translated(bridge, to.ip(), mode)?;
         }
-        self.route([src, to.ip()], pod)
+        // The node does not forward its own packets, whichever source their route prefers.
+        let route = self.route.route_to(to.ip()).unwrap_or_default();
+        let own = route
+            .and_then(|route| route.src)
+            .filter(|_| self.input.is_none());
+        self.route([own.unwrap_or(src), to.ip()], pod)
     }
 }

@@ -16,34 +16,43 @@ pub(crate) struct Claim {
 
 /// All claims of each frontend. After [`Claims::settle`], the first one is that of the owner.
 #[derive(Debug, Default)]
-pub(crate) struct Claims(BTreeMap<Frontend, Vec<Claim>>);
+pub(crate) struct Claims {
+    by_frontend: BTreeMap<Frontend, Vec<Claim>>,
+    count: usize,
+}
 
 impl Claims {
     pub fn owner(&self, frontend: &Frontend) -> Option<&Claim> {
-        self.0.get(frontend)?.first()
+        self.by_frontend.get(frontend)?.first()
     }
 
     pub fn owners(&self) -> impl Iterator<Item = (Frontend, &Claim)> {
-        self.0
+        self.by_frontend
             .iter()
             .filter_map(|(frontend, claims)| Some((*frontend, claims.first()?)))
     }
 
     /// The frontends with several claims, and their owners.
     pub fn contested(&self) -> impl Iterator<Item = (Frontend, Key)> {
-        self.0
+        self.by_frontend
             .iter()
             .filter(|(_, claims)| claims.len() > 1)
             .map(|(frontend, claims)| (*frontend, claims[0].service.clone()))
     }
 
+    /// The number of claims that do not own their frontend.
+    pub fn losers(&self) -> usize {
+        self.count - self.by_frontend.len()
+    }
+
     /// Adds, replaces or removes the claim of a Service.
     pub fn set(&mut self, frontend: Frontend, service: &Key, route: Option<Route>) {
-        let mut entry = match self.0.entry(frontend) {
+        let mut entry = match self.by_frontend.entry(frontend) {
             Entry::Occupied(entry) => entry,
             Entry::Vacant(entry) => entry.insert_entry(Vec::with_capacity(1)),
         };
         let claims = entry.get_mut();
+        self.count -= claims.len();
         match (
             claims.iter().position(|claim| claim.service == *service),
             route,
@@ -56,6 +65,7 @@ impl Claims {
                 is_reported: false,
             })),
         }
+        self.count += claims.len();
         if claims.is_empty() {
             entry.remove();
         }
@@ -68,7 +78,7 @@ impl Claims {
         incumbent: Option<&Key>,
         created: impl Fn(&Key) -> &'a str,
     ) -> Vec<Key> {
-        let Some(claims) = self.0.get_mut(frontend) else {
+        let Some(claims) = self.by_frontend.get_mut(frontend) else {
             return Vec::new();
         };
         claims.sort_by_cached_key(|claim| {

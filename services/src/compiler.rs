@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::claims::Claims;
 use crate::element::{Element, Parameter};
+use crate::extract::Extract;
 use crate::frontends;
 use crate::model::{Environment, Key, Service, Slice};
 use crate::problem::ServiceProblem;
@@ -24,6 +25,8 @@ pub struct Compiler {
     members: BTreeSet<(Key, Key)>,
     changed: BTreeSet<Key>,
     results: BTreeMap<Key, ServiceResult>,
+    /// The number of problems in `results`.
+    problem_count: usize,
     claims: Claims,
     /// The owners of contested frontends before a restart.
     former_owners: BTreeMap<Frontend, Key>,
@@ -209,6 +212,7 @@ impl Compiler {
         });
         let health_check_port = new.as_ref().and_then(|new| new.health_check_port);
         let old = replace(&mut self.results, key.clone(), new).unwrap_or_default();
+        self.problem_count = self.problem_count + compiled.problems.len() - old.problems.len();
         compiled
             .problems
             .retain(|problem| !old.problems.contains(problem));
@@ -301,6 +305,28 @@ impl Compiler {
             })
         });
         result.problems.iter().cloned().chain(lost).collect()
+    }
+
+    /// The number of current problems of all Services.
+    pub fn problem_count(&self) -> usize {
+        self.problem_count + self.claims.losers()
+    }
+
+    /// A copy of a Service with its results.
+    pub fn extract(&self, key: &Key) -> Option<Extract> {
+        let frontends = self.results.get(key).map(|result| &*result.frontends);
+        let routes = frontends.into_iter().flatten().filter_map(|frontend| {
+            let (_, route) = self.route(frontend).filter(|(owner, _)| *owner == key)?;
+            Some((*frontend, route.clone()))
+        });
+        let slices = self.slices_of(key).map(|(name, _)| &self.slices[name]);
+        Some(Extract {
+            service: Arc::clone(self.services.get(key)?),
+            problems: self.problems_of(key),
+            node: self.applied.node.clone(),
+            slices: slices.cloned().collect(),
+            routes: routes.collect(),
+        })
     }
 
     /// All elements.

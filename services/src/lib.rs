@@ -14,12 +14,14 @@
 //! - `frontends`: the addresses and ports of a Service, with their routes
 //! - `compiler`, `claims`: incremental updates, and the owner of each frontend
 //! - `route`, `element`: the results
+//! - `extract`: one Service for a listing, with the reasons for unused endpoints
 
 pub mod api;
 mod claims;
 mod compiler;
 mod element;
 mod endpoints;
+mod extract;
 mod frontends;
 mod model;
 mod problem;
@@ -29,6 +31,7 @@ mod tests;
 
 pub use compiler::{Changes, Compiler, HealthCheck, Snapshot};
 pub use element::{Element, Group, MAX_ENDPOINTS, Parameter};
+pub use extract::{Extract, PortUse, Unused};
 pub use model::{
     Endpoint, Environment, Key, Port, Protocol, Service, ServicePort, Slice, TrafficPolicy,
 };

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use heddle::report::{Responses, report};
-use heddle::{client, cluster};
+use heddle::{client, cluster, services};
 use overlay_daemon::config::Config;
 
 use super::output::{Result, print};
@@ -22,6 +22,7 @@ pub async fn run(config: &Config, directory: &Path, has_all_nodes: bool) -> Resu
     let responses = Responses {
         status,
         events,
+        services: services::list(config, None).await,
         nodes,
     };
     let path = report(config, responses, directory)?;

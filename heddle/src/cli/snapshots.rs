@@ -16,9 +16,10 @@ use overlay_daemon::model::Severity;
 use overlay_daemon::status::BgpSession;
 use overlay_daemon::status::Received;
 use overlay_daemon::status::{About, Warning};
-use overlay_daemon::status::{Peer, PeerPath, PeerState, Status};
+use overlay_daemon::status::{ListedService, Peer, PeerPath, PeerState, Status};
+use serde_json::json;
 
-use super::{bgp, check, cluster, doctor, events, gc, pods, status};
+use super::{bgp, check, cluster, doctor, events, gc, pods, services, status};
 
 const TERMINAL_WIDTH: usize = 80;
 const ACCEPT_PODS: &str =
@@ -280,6 +281,37 @@ fn bgp_sessions() {
         ..session(2)
     };
     expect_documented("bgp", &bgp::text(&[established, lost], TERMINAL_WIDTH));
+}
+
+#[test]
+fn services_of_a_node() {
+    let frontend = |address, kind, external: Option<u8>| json!({"address": address, "kind": kind, "endpoints": 2, "external_endpoints": external});
+    let endpoint = |address, node, state, unused: Option<&str>| json!({"address": address, "node": node, "state": state, "unused": unused});
+    let web = json!({
+        "name": "shop/web", "internal_policy": "Cluster", "external_policy": "Local", "affinity_s": 10_800, "health_check_port": 31_000,
+        "external_addresses": [{"address": "192.0.2.200", "bgp_peers": [], "holder": "n2", "node": "n2"}],
+        "ports": [{
+            "name": "http", "port": 80, "protocol": "TCP",
+            "frontends": [frontend("10.96.0.7:80", "ClusterIP", None), frontend("192.0.2.200:80", "LoadBalancer", Some(1))],
+            "endpoints": [
+                endpoint("10.32.1.5:8080", "n1", "ready", None),
+                endpoint("10.32.2.5:8080", "n2", "ready", None),
+                endpoint("10.32.3.5:8080", "n3", "terminating", Some("other endpoints are ready")),
+            ],
+        }],
+        "is_truncated": false, "problems": [],
+    });
+    let mail = json!({
+        "name": "shop/mail", "internal_policy": "Cluster", "external_policy": "Cluster", "external_addresses": [], "is_truncated": false,
+        "ports": [{"name": "", "port": 25, "protocol": "TCP", "frontends": [frontend("10.96.0.8:25", "ClusterIP", None)], "endpoints": []}],
+        "problems": [{
+            "text": "the external address 192.0.2.1 is not served, because it is that of a node",
+            "remedy": "use an address outside the cluster, or a NodePort",
+        }],
+    });
+    let all: Vec<ListedService> = serde_json::from_value(json!([mail, web])).unwrap();
+    expect_documented("services", &services::text(&all, TERMINAL_WIDTH));
+    expect_documented("services-one", &services::details(&all[1], TERMINAL_WIDTH));
 }
 
 #[test]

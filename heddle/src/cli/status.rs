@@ -118,6 +118,9 @@ pub fn status_text(status: &Status, columns: usize) -> String {
         let pods = policy.isolated_pods;
         line("policies", &format!("in force for {pods} pods"));
     }
+    if let Some(services) = &status.services {
+        line("services", &services.to_string());
+    }
     let (passes, writes) = (status.passes, status.writes);
     line(
         "kernel",

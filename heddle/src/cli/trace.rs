@@ -2,8 +2,8 @@
 
 use std::fmt::Write;
 
-use heddle::client;
 use heddle::trace::{self, Counters, Hop, Packet, Trace};
+use heddle::{client, services};
 use overlay_daemon::config::Config;
 
 use super::output::{Format, Result, exit_code, print_error, wrapped};
@@ -16,7 +16,8 @@ pub async fn run(
     format: Format,
 ) -> Result {
     let status = client::get(&config.run_dir, "/status").await;
-    let mut trace = trace::trace(config, status.as_ref().ok(), ends, packet)?;
+    let names = services::names(config, ends[1]).await;
+    let mut trace = trace::trace(config, status.as_ref().ok(), &names, ends, packet)?;
     if live {
         trace::live(&config.network, &mut trace, ends[0], packet)?;
     }

@@ -6,7 +6,7 @@ use overlay_daemon::config::Config;
 use overlay_daemon::overlay::underlay::Underlay;
 use overlay_daemon::status::Status;
 
-use crate::client;
+use crate::{client, services};
 
 pub struct Context<'a> {
     pub config: &'a Config,
@@ -31,6 +31,14 @@ impl<'a> Context<'a> {
             uplink: local.ok().map(|local| local.name),
             route,
         })
+    }
+
+    /// Whether the daemon replaces kube-proxy.
+    pub fn implements_services(&self) -> bool {
+        match &self.status {
+            Ok(status) => status.services.is_some(),
+            Err(_) => services::are_expected(self.config),
+        }
     }
 
     /// The value of a sysctl, by its path below `/proc/sys`.

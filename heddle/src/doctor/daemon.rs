@@ -71,7 +71,8 @@ fn source_warnings(
     (context.config.membership == source).then(|| warnings(context, "membership", about))?
 }
 
-fn warnings(context: &Context, subject: &str, about: About) -> Option<Vec<Problem>> {
+/// `None` if the daemon does not answer.
+pub fn warnings(context: &Context, subject: &str, about: About) -> Option<Vec<Problem>> {
     let status = context.status.as_ref().ok()?;
     let warnings = status
         .warnings

@@ -29,6 +29,15 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     Some(problems)
 }
 
+/// The addresses of pods that have a direct route to the other pods of this node, each with the name of its interface.
+pub fn bypassing_gateway(context: &mut Context) -> Vec<(String, IpAddr)> {
+    let (_, interfaces) = interfaces(context).unwrap_or_default();
+    interfaces
+        .iter()
+        .flat_map(|it| it.on_link.iter().map(|address| (it.name.clone(), *address)))
+        .collect()
+}
+
 /// The container end of a veth pair.
 struct Interface {
     /// Interface name and container.
@@ -36,6 +45,8 @@ struct Interface {
     netns: String,
     is_up: bool,
     addresses: Vec<IpAddr>,
+    /// Those with a route to their subnet that has no gateway.
+    on_link: Vec<IpAddr>,
     /// A family of which it has an address, but no default route.
     unrouted: Option<&'static str>,
 }
@@ -95,7 +106,12 @@ fn interfaces_in(
         let unrouted = families
             .into_iter()
             .find(|(family, _)| is_unrouted(*family));
+        let is_on_link = |ip: &IpAddr| {
+            let mut direct = routes.iter().filter(|route| route.gw.is_none());
+            direct.any(|route| route.dst.contains(*ip) && route.dst != (*ip).into())
+        };
         interfaces.push(Interface {
+            on_link: addresses.iter().copied().filter(is_on_link).collect(),
             name: port.name.clone(),
             netns: path.to_owned(),
             is_up: link.up,

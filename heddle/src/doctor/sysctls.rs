@@ -82,6 +82,9 @@ fn proxy_arp(context: &Context) -> Option<Problem> {
 
 /// kube-proxy's iptables rules apply to bridged packets only with br_netfilter.
 fn bridge_netfilter(context: &mut Context) -> Option<Problem> {
+    if context.implements_services() {
+        return None;
+    }
     let nat = Table {
         family: Family::Ipv4,
         name: "nat",

@@ -6,7 +6,7 @@ use netlink::Link;
 use netlink::sysctl::Tree;
 
 use super::lookup::Pod;
-use super::result::Hop;
+use super::result::{Hop, ProxyMode};
 use super::tracer::{Step, Tracer};
 
 impl Tracer<'_> {
@@ -82,15 +82,20 @@ impl Tracer<'_> {
         Step::Continue(true)
     }
 
-    /// If the backend of a Service is on the bridge of the source, its response is bridged. kube-proxy's NAT rules translate it
-    /// back only with br_netfilter.
-    pub fn response_passes_iptables(&mut self, bridge: &Link, dst: IpAddr) -> Step {
+    /// If the backend of a Service is on the bridge of the source, and has a direct route to it, its response is bridged. NAT
+    /// translates it back only with br_netfilter.
+    pub fn response_is_translated(&mut self, bridge: &Link, dst: IpAddr, mode: ProxyMode) -> Step {
+        let proxy = if mode == ProxyMode::Heddle {
+            "Heddle"
+        } else {
+            "kube-proxy"
+        };
         let key = bridge_netfilter(dst);
         if self.sysctl(key).is_some_and(|value| value != "0") {
             return Step::Continue(());
         }
         let hop = Hop::new("node", format!("sysctl {key}"), "").lost(
-            format!("the response of a pod on {} bypasses kube-proxy's rules, so it has the wrong source address", bridge.name),
+            format!("the response of a pod on {} bypasses {proxy}'s rules, so it has the wrong source address", bridge.name),
             format!("modprobe br_netfilter; sysctl -w {}=1", key.replace('/', ".")),
         );
         self.pass(hop)
@@ -102,7 +107,7 @@ impl Tracer<'_> {
 }
 
 /// The sysctl that applies iptables rules to bridged packets.
-fn bridge_netfilter(dst: IpAddr) -> &'static str {
+pub(crate) fn bridge_netfilter(dst: IpAddr) -> &'static str {
     match dst {
         IpAddr::V4(_) => "net/bridge/bridge-nf-call-iptables",
         IpAddr::V6(_) => "net/bridge/bridge-nf-call-ip6tables",

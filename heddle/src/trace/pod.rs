@@ -21,6 +21,15 @@ pub struct PodExit {
 
 const CREATE_AGAIN: &str = "delete the pod, so that it is created again";
 
+impl Pod {
+    /// Whether its packets to an address pass the node's routing.
+    pub fn uses_gateway_for(&self, dst: IpAddr) -> bool {
+        let route = |netns| Handle::in_netns(netns).ok()?.route_to(dst).ok()?;
+        let route = self.netns.as_ref().and_then(route);
+        route.is_some_and(|route| route.gw.is_some())
+    }
+}
+
 impl Tracer<'_> {
     /// From the pod to the host end of its veth pair. `None` if the packet does not leave the pod.
     pub fn leave_pod(&mut self, pod: &Pod, dst: IpAddr) -> Step<Option<PodExit>> {

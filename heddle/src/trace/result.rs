@@ -117,11 +117,11 @@ pub struct Problem {
     pub remedy: String,
 }
 
-/// A port of a Service in kube-proxy's rules.
+/// A port of a Service in Heddle's table or in kube-proxy's rules.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Service {
-    /// `NAMESPACE/NAME:PORT`, as far as the rules contain it.
+    /// `NAMESPACE/NAME:PORT`, as far as it is known.
     pub name: String,
     /// The address of the Service.
     pub address: IpAddr,
@@ -129,10 +129,10 @@ pub struct Service {
     pub port: u16,
     /// The protocol.
     pub protocol: Protocol,
-    /// How kube-proxy implements the Service.
+    /// What implements the Service.
     #[serde(rename = "form")]
     pub mode: ProxyMode,
-    /// The backends of the Service.
+    /// The backends among which this client's connection chooses.
     pub backends: Vec<Backend>,
 }
 
@@ -191,7 +191,7 @@ impl From<Protocol> for policy::Protocol {
     }
 }
 
-/// The modes of kube-proxy.
+/// The modes of kube-proxy, and its replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub enum ProxyMode {
@@ -207,6 +207,9 @@ pub enum ProxyMode {
     /// IPVS.
     #[serde(rename = "IPVS")]
     Ipvs,
+    /// Heddle's own table.
+    #[serde(rename = "heddle")]
+    Heddle,
 }
 
 impl ProxyMode {
@@ -217,6 +220,7 @@ impl ProxyMode {
             Self::LegacyIptables => "legacy iptables",
             Self::Nftables => "nftables",
             Self::Ipvs => "IPVS",
+            Self::Heddle => "heddle",
         }
     }
 }

@@ -1,26 +1,32 @@
-//! Services: the backends that kube-proxy's rules select for an address.
+//! Services: the backends that our table, or else kube-proxy's rules, select for an address.
 
 mod chains;
 mod iptables;
 mod ipvs;
 mod nftables;
+mod port;
 mod rules;
 mod saved;
+mod table;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
 
 use netlink::nft::{self, Family, Table};
+use overlay_daemon::services::{Origin, ServiceNames};
 
 use self::chains::Chains;
-pub use self::rules::{Backends, Port};
-use self::rules::{CHAIN, Match, Rules};
-use super::result::{Backend, Hop, Packet, ProxyMode, Service};
+pub(super) use self::port::ProxiedService;
+pub use self::port::{Client, ClientPort};
+use self::port::{backends, count_backends};
+use self::rules::{CHAIN, Match, Port, Rules};
+use super::result::{Hop, Packet, ProxyMode, Service};
 use super::tracer::{Step, Tracer};
 use crate::packet_filter::has_legacy_table;
 use crate::packet_filter::save::{self, save};
 
-/// Why kube-proxy's rules cannot be read.
+/// Why the rules of the Services cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The kernel does not provide them.
@@ -34,20 +40,39 @@ pub enum Error {
 /// The ports of Services at an address: a cluster IP, an external address, or one of `node_addresses` with the node ports.
 ///
 /// # Errors
-/// If kube-proxy's rules cannot be read.
-pub fn ports_at(address: IpAddr, node_addresses: &[IpAddr]) -> Result<Vec<Port>, Error> {
-    let ports = read(address)?.map(|rules| rules.into_ports(address, node_addresses));
-    Ok(ports.unwrap_or_default())
-}
-
-pub(super) struct ProxiedService {
-    pub service: Service,
-    /// Whether kube-proxy masquerades all packets, so that responses return to the node.
-    pub masquerades_all: bool,
+/// If the rules cannot be read.
+pub fn ports_at(
+    address: IpAddr,
+    client: Client,
+    node_addresses: &[IpAddr],
+    names: &ServiceNames,
+) -> Result<Vec<ClientPort>, Error> {
+    let (mut ports, passes_others) = table::ports_at(address, client, names)?;
+    let rules = if passes_others { read(address)? } else { None };
+    let own: BTreeSet<_> = ports
+        .iter()
+        .map(|it| (it.port, it.protocol.as_str()))
+        .collect();
+    let others = rules
+        .into_iter()
+        .flat_map(|rules| rules.into_ports(address, node_addresses))
+        .filter(|it| !own.contains(&(it.port, it.protocol.as_str())));
+    ports.extend(others.map(|port| ClientPort {
+        name: port.name,
+        port: port.port,
+        protocol: port.protocol,
+        endpoints: if client.origin == Origin::Outside {
+            port.backends.external
+        } else {
+            port.backends.all
+        },
+        remark: None,
+    }));
+    Ok(ports)
 }
 
 impl Tracer<'_> {
-    /// The Service with this address, if any. The packet is lost if kube-proxy's rules for it are missing.
+    /// The Service with this address, if any. The packet is lost if the rules for it are missing, or refuse it.
     pub(super) fn service(
         &mut self,
         dst: IpAddr,
@@ -59,52 +84,57 @@ impl Tracer<'_> {
         if self.is_in_cluster(dst) || own_cidrs.any(|cidr| cidr.contains(dst)) {
             return Step::Continue(None);
         }
+        if let Some(service) = self.own_service(dst)? {
+            return Step::Continue(Some(service));
+        }
         let rules = match read(dst) {
-            Ok(Some(rules)) => rules,
-            Ok(None) => return Step::Continue(None),
+            Ok(rules) => rules,
             Err(error) => {
                 self.pass(Hop::new("node", "kube-proxy", error.to_string()))?;
-                return Step::Continue(None);
+                None
             }
         };
-        let mode = rules.mode.as_str();
-        let port = match rules.find(dst, packet, is_from_pod) {
-            Match::None => return Step::Continue(None),
-            Match::Port(port) => port,
-            Match::Lost(problem) => {
-                let hop = Hop::new(
-                    "node",
-                    format!("Service {dst}"),
-                    format!("kube-proxy, {mode}"),
-                );
-                self.pass(hop.lost(problem.reason, problem.remedy))?;
-                return Step::Break(());
+        let found = rules
+            .as_ref()
+            .map(|rules| (rules, rules.find(dst, packet, is_from_pod)));
+        if !matches!(found, Some((_, Match::Port(_)))) {
+            self.require_no_service(dst)?;
+        }
+        match found {
+            None | Some((_, Match::None)) => Step::Continue(None),
+            Some((rules, Match::Port(port))) => self.proxied(rules, port, dst).map_continue(Some),
+            Some((rules, Match::Lost(problem))) => {
+                let effect = format!("kube-proxy, {}", rules.mode.as_str());
+                self.lose(Hop::new("node", format!("Service {dst}"), effect), problem)
             }
-        };
-        let backends = match port.backends.all.len() {
-            1 => "1 backend".to_owned(),
-            count => format!("{count} backends"),
-        };
+        }
+    }
+
+    fn proxied(&mut self, rules: &Rules, port: &Port, dst: IpAddr) -> Step<ProxiedService> {
+        let count = count_backends(&port.backends.all);
         self.pass(Hop::new(
             "node",
             format!("Service {dst}:{}/{}", port.port, port.protocol.as_str()),
-            format!("{}, {backends}, {mode}", port.name),
+            format!("{}, {count}, {}", port.name, rules.mode.as_str()),
         ))?;
-        let backends = port.backends.all.iter().map(|address| Backend {
-            address: *address,
-            arrives: None,
-        });
-        Step::Continue(Some(ProxiedService {
+        let is_replaced = self.status.is_some_and(|status| status.services.is_some());
+        let selection = if is_replaced {
+            "selected by kube-proxy's rules, which may be leftovers: see heddle doctor"
+        } else {
+            "selected by kube-proxy's rules"
+        };
+        Step::Continue(ProxiedService {
             service: Service {
                 name: port.name.clone(),
                 address: dst,
                 port: port.port,
                 protocol: port.protocol,
                 mode: rules.mode,
-                backends: backends.collect(),
+                backends: backends(&port.backends.all),
             },
             masquerades_all: rules.masquerades_all,
-        }))
+            selection: selection.into(),
+        })
     }
 }
 

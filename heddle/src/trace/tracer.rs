@@ -6,9 +6,10 @@ use std::ops::ControlFlow;
 use netlink::{Handle, Link};
 use overlay_daemon::config::Config;
 use overlay_daemon::diagnostics::packet_filter::{TCP, UDP};
+use overlay_daemon::services::ServiceNames;
 use overlay_daemon::status::Status;
 
-use super::result::{Hop, Packet, Protocol, Service};
+use super::result::{Hop, Packet, Problem, Protocol, Service};
 
 /// Whether the packet continues, with the input of the next step.
 pub type Step<T = ()> = ControlFlow<(), T>;
@@ -20,6 +21,8 @@ pub struct Tracer<'a> {
     pub config: &'a Config,
     /// The status of the daemon, if it runs.
     pub status: Option<&'a Status>,
+    /// The Services at the destination, with `services`.
+    pub names: &'a ServiceNames,
     pub route: Handle,
     /// The links of this node.
     pub links: Vec<Link>,
@@ -56,6 +59,12 @@ impl Tracer<'_> {
             true => Step::Break(()),
             false => Step::Continue(()),
         }
+    }
+
+    /// Appends a hop at which the packet is lost, and ends the trace.
+    pub fn lose<T>(&mut self, hop: Hop, problem: Problem) -> Step<T> {
+        self.hops.push(hop.lost(problem.reason, problem.remedy));
+        Step::Break(())
     }
 
     /// Unwraps what was read from the kernel. The trace ends if that failed.

@@ -13,13 +13,16 @@ use crate::core::events::{EventDetails, EventKind};
 use crate::membership::RequestCounts;
 use crate::model::Severity;
 use crate::overlay::Report;
-use crate::status::{BgpSession, EncryptionState, FastPathState, Peer, PolicyState, Status};
+use crate::status::{
+    BgpSession, EncryptionState, FastPathState, Peer, PolicyState, ServicesState, Status,
+};
 
 /// The metrics of a node on which every series has a value.
 fn complete_text() -> String {
     let status = Status {
         peers: [("n2".to_owned(), Peer::default())].into(),
         network_policy: Some(PolicyState::default()),
+        services: Some(ServicesState::default()),
         fast_path: Some(FastPathState::default()),
         bgp: vec![BgpSession::new(&BgpPeer::new([192, 0, 2, 1].into(), 64500))],
         encryption: Some(EncryptionState {

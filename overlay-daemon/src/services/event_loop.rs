@@ -16,6 +16,7 @@ use super::conntrack_limits;
 use super::inputs::{Inputs, Watches};
 use super::outputs::{HealthAnswers, Progress, SharedCompiler};
 use super::stale::StaleState;
+use super::statistics::Statistics;
 use super::writer::{Writer, Written};
 use crate::config::Config;
 use crate::core::events::{EventDetails, EventKind};
@@ -41,6 +42,7 @@ struct EventLoop {
     stale: StaleState,
     drift: Arc<Notify>,
     answers: watch::Sender<HealthAnswers>,
+    statistics: watch::Sender<Statistics>,
     progress: Progress,
     /// When a failed write is repeated.
     retry_at: Option<Instant>,
@@ -66,6 +68,7 @@ pub(super) fn start(
         stale: StaleState::new()?,
         drift,
         answers: state.output(),
+        statistics: state.output(),
         progress: state.watch::<Progress>().borrow().clone(),
         retry_at: None,
         earliest_search: Instant::now(),
@@ -120,6 +123,8 @@ impl EventLoop {
             Ok(Written::Everything(removed)) => self.stale.note_everything(&compiler, removed),
             Err(_) => self.retry_at = Some(Instant::now() + RETRY_DELAY),
         }
+        self.statistics
+            .send_modify(|statistics| statistics.record(&compiler, &changes, start.elapsed()));
         if changes.has_new_inputs {
             debug!(frontends = changes.routes.len(), duration = ?start.elapsed(), "Services updated");
             inputs.store();
@@ -148,7 +153,11 @@ impl EventLoop {
             return;
         }
         let pause = match self.stale.delete(compiler) {
-            Ok(()) => start.elapsed() * SEARCH_PAUSE,
+            Ok(count) => {
+                self.statistics
+                    .send_modify(|statistics| statistics.deleted_flows += count);
+                start.elapsed() * SEARCH_PAUSE
+            }
             Err(error) => {
                 warn!(%error, "cannot delete the flows and affinities of former endpoints");
                 RETRY_DELAY

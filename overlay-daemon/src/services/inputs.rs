@@ -15,6 +15,10 @@ use crate::core::cache::Cache;
 use crate::kube::{Client, Event, Key, Subscription};
 use crate::model::Problem;
 
+/// In `state_dir`.
+pub(super) const OBJECTS_FILE: &str = "proxy.json";
+pub(super) const OWNERS_FILE: &str = "proxy-owners.json";
+
 #[derive(Debug)]
 pub(super) struct Watches {
     services: Subscription<ApiService>,
@@ -80,18 +84,14 @@ impl Inputs {
         environment.announced = config.announced_ranges();
         let consequence =
             "after a restart, an address that two Services claim can change its owner";
-        let owners = Cache::new(
-            state,
-            config.state_dir.join("proxy-owners.json"),
-            consequence,
-        );
+        let owners = Cache::new(state, config.state_dir.join(OWNERS_FILE), consequence);
         locked.prefer_owners(owners.load().unwrap_or_default());
         drop(locked);
         let consequence = "after a reboot, Services do not work until the API server is reachable";
         Self {
             watches,
             compiler,
-            cache: Cache::new(state, config.state_dir.join("proxy.json"), consequence),
+            cache: Cache::new(state, config.state_dir.join(OBJECTS_FILE), consequence),
             owners,
             services: WatchState::default(),
             slices: WatchState::default(),

@@ -7,22 +7,35 @@
 //! ```
 //!
 //! `event_loop` runs all but `health` on its own thread. The compiler is the crate `services`.
+//!
+//! For diagnosis, `routes` serves `listing` and `names`, `statistics` has the figures, and `installed` reads the kernel's table.
 
 mod conntrack_limits;
 mod event_loop;
 mod health;
 mod inputs;
+mod installed;
+mod listing;
+mod names;
 mod objects;
 mod outputs;
+mod routes;
 mod rules;
 mod sets;
 mod stale;
+mod statistics;
 mod writer;
 
+use axum::Router;
+pub use services::{Frontend, Protocol};
 use tokio::sync::oneshot;
 
 use self::inputs::Watches;
-use self::outputs::{BlockedPorts, Progress, SharedCompiler};
+pub use self::installed::{Choice, InstalledTable, Origin, Treatment};
+pub use self::listing::Selection;
+pub use self::names::ServiceNames;
+use self::outputs::{BlockedPorts, Progress};
+use self::statistics::Statistics;
 use crate::config::Config;
 use crate::core::conditions::{Conditions, Impact};
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
@@ -30,7 +43,7 @@ use crate::kube::Client;
 use crate::model::names::SERVICES_TABLE;
 use crate::model::{Problem, Severity};
 use crate::nft::delete_table;
-use crate::status::{About, Status, Warning};
+use crate::status::{About, ServicesState, Status, Warning};
 
 /// The entry point.
 #[derive(Debug)]
@@ -84,9 +97,22 @@ impl Feature for Services {
         conditions.warn(state.watch::<BlockedPorts>().borrow().warning());
     }
 
-    fn metrics(&self, state: &State, _: &Status, metrics: &mut Metrics) {
-        let count = state.shared::<SharedCompiler>().lock().services().len();
-        metrics.gauge("services", "Number of Services with a ClusterIP", count);
+    fn status(&self, state: &State, status: &mut Status) {
+        let progress = state.watch::<Progress>().borrow().clone();
+        status.services = progress.is_enabled.then(|| ServicesState {
+            in_force: progress.is_written && progress.write_problem.is_none(),
+            ..state.watch::<Statistics>().borrow().counts.clone()
+        });
+    }
+
+    fn metrics(&self, state: &State, status: &Status, metrics: &mut Metrics) {
+        if status.services.is_some() {
+            state.watch::<Statistics>().borrow().add_metrics(metrics);
+        }
+    }
+
+    fn routes(&self) -> Router<State> {
+        routes::router()
     }
 
     fn cleanup(&self, _: &Config, cleanup: &mut Cleanup) {

@@ -63,6 +63,15 @@ const CHAINS: [(&str, Option<Hook>); 13] = [
     (REDIRECTS, Some(Hook::OUTPUT)),
 ];
 
+/// While one of these chains is empty, no Service works.
+pub(super) const REQUIRED_CHAINS: [&str; 5] = [
+    ENTRIES[0].0,
+    ENTRIES[1].0,
+    SERVICES,
+    FRONTEND,
+    choice_chain(Group::Main),
+];
+
 type Rules = Vec<(&'static str, Expr)>;
 
 /// What the rules depend on.
@@ -291,7 +300,7 @@ fn allowed_source(mask: IpAddr) -> Expr {
         .in_set(&Set::Sources.name(family))
 }
 
-fn choice_chain(group: Group) -> &'static str {
+const fn choice_chain(group: Group) -> &'static str {
     match group {
         Group::Main => "choose",
         Group::Local => "choose-local",

@@ -58,8 +58,10 @@ impl StaleState {
         self.affinities.extend(IpFamily::ALL);
     }
 
-    /// What fails stays pending. Affinities come first, because they would lead a flow back to its endpoint.
-    pub fn delete(&mut self, compiler: &Compiler) -> netlink::Result<()> {
+    /// Returns the number of deleted flows. What fails stays pending.
+    /// Affinities come first, because they would lead a flow back to its endpoint.
+    pub fn delete(&mut self, compiler: &Compiler) -> netlink::Result<u64> {
+        let mut count = 0;
         while let Some(family) = self.affinities.first().copied() {
             self.delete_affinities(compiler, family)?;
             self.affinities.remove(&family);
@@ -77,10 +79,11 @@ impl StaleState {
                 )?;
                 flows.retain(|flow| self.is_stale(compiler, flow));
                 self.conntrack.delete(&flows)?;
+                count += flows.len() as u64;
             }
         }
         self.flows.clear();
-        Ok(())
+        Ok(count)
     }
 
     /// A flow from before its Service is not translated, so its replies are expected from the frontend, which is no endpoint either.

@@ -4,6 +4,7 @@
 
 mod peer;
 mod sections;
+mod services;
 mod warning;
 
 use std::collections::BTreeMap;
@@ -14,6 +15,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::peer::{Peer, PeerPath, PeerState, Received, Tunnel};
 pub use self::sections::{BgpSession, EncryptionState, FastPathState, PolicyState};
+pub use self::services::{
+    EndpointState, ExternalAddress, ListedEndpoint, ListedFrontend, ListedPort, ListedProblem,
+    ListedService, ServicePage, ServicesState,
+};
 pub use self::warning::{About, Warning};
 use crate::model::Problem;
 
@@ -60,6 +65,9 @@ pub struct Status {
     /// Whether NetworkPolicies are in force, if `network_policy` is on.
     #[serde(default)]
     pub network_policy: Option<PolicyState>,
+    /// The Services, if `services` is on.
+    #[serde(default)]
+    pub services: Option<ServicesState>,
     /// The sessions with BGP peers.
     #[serde(default)]
     pub bgp: Vec<BgpSession>,

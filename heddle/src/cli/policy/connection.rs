@@ -1,11 +1,14 @@
-//! `heddle policy trace`: what the policies of this node decide about a connection. They see it after kube-proxy has chosen an endpoint.
+//! `heddle policy trace`: what the policies of this node decide about a connection. They see it after the endpoint of a Service is chosen.
 
 use std::net::IpAddr;
 
-use heddle::trace::service::{self, Port};
+use heddle::services;
+use heddle::trace::service::{self, Client, ClientPort};
 use itertools::Itertools;
 use overlay_daemon::config::Config;
+use overlay_daemon::model::escape;
 use overlay_daemon::policy::Description;
+use overlay_daemon::services::{Origin, ServiceNames};
 use policy::{Decision, Direction, Protocol, Rule};
 
 use super::request;
@@ -41,6 +44,7 @@ pub async fn trace(
         description,
         addresses,
         dns_cache,
+        names: services::names(config, to).await,
     };
     let mut is_allowed = true;
     for (source, destination) in pairs {
@@ -54,6 +58,7 @@ struct Node<'a> {
     description: Description,
     addresses: Vec<IpAddr>,
     dns_cache: Vec<IpAddr>,
+    names: ServiceNames,
 }
 
 /// Each method that prints verdicts returns whether all of them allow the connection.
@@ -64,10 +69,10 @@ impl Node<'_> {
         destination: IpAddr,
         port: Option<(Protocol, u16)>,
     ) -> Result<bool> {
-        let mut ports = self.service_ports(destination);
+        let mut ports = self.service_ports(source, destination);
         ports.retain(|port| port.port != DNS_PORT || !self.dns_cache.contains(&destination));
         let is_node = self.addresses.contains(&destination);
-        let is_wanted = |found: &&Port| match port {
+        let is_wanted = |found: &&ClientPort| match port {
             Some(port) => (found.protocol.into(), found.port) == port,
             None => !is_node,
         };
@@ -76,6 +81,11 @@ impl Node<'_> {
             let existing = ports.iter().map(port_name).join(", ");
             return Err(Failure::new(format!(
                 "the Service at {destination} has no such port: use one of {existing}"
+            )));
+        }
+        if wanted.is_empty() && !is_node && self.names.is_in_service_cidr {
+            return Err(Failure::new(format!(
+                "no Service has the address {destination}: heddle services shows the addresses"
             )));
         }
         if wanted.is_empty() {
@@ -94,11 +104,22 @@ impl Node<'_> {
         Ok(is_allowed)
     }
 
-    fn service_ports(&self, address: IpAddr) -> Vec<Port> {
+    fn service_ports(&self, source: IpAddr, address: IpAddr) -> Vec<ClientPort> {
         if self.is_pod(address) {
             return Vec::new();
         }
-        service::ports_at(address, &self.addresses).unwrap_or_else(|error| {
+        let origin = if self.description.pods.values().flatten().contains(&source) {
+            Origin::LocalPod
+        } else if self.is_pod(source) || self.addresses.contains(&source) {
+            Origin::Cluster
+        } else {
+            Origin::Outside
+        };
+        let client = Client {
+            address: source,
+            origin,
+        };
+        service::ports_at(address, client, &self.addresses, &self.names).unwrap_or_else(|error| {
             print_error(&format!(
                 "the verdict is wrong if {address} belongs to a Service; run the command on the node itself, or with the address of an endpoint: {error}"
             ));
@@ -106,21 +127,18 @@ impl Node<'_> {
         })
     }
 
-    fn trace_service(&self, source: IpAddr, address: IpAddr, port: &Port) -> Result<bool> {
-        let endpoints = if self.is_pod(source) || self.addresses.contains(&source) {
-            &port.backends.all
-        } else {
-            &port.backends.external
-        };
+    fn trace_service(&self, source: IpAddr, address: IpAddr, port: &ClientPort) -> Result<bool> {
+        let endpoints = &port.endpoints;
         let count = match endpoints.len() {
             0 => "no endpoints for this client".to_owned(),
             1 => "1 endpoint".to_owned(),
             count => format!("{count} endpoints"),
         };
         let (name, number) = (&port.name, port_name(port));
-        print(&format!(
-            "{address} port {number} is the Service {name}, with {count}"
-        ))?;
+        let remark = port.remark.iter().map(|text| format!(": {text}")).join("");
+        print(&escape(&format!(
+            "{address} port {number} is the Service {name}, with {count}{remark}"
+        )))?;
         let mut are_allowed = !endpoints.is_empty();
         for endpoint in endpoints {
             let target = Some((port.protocol.into(), endpoint.port()));
@@ -189,7 +207,7 @@ fn local_addresses() -> Result<(Vec<IpAddr>, Vec<IpAddr>)> {
     Ok((all, dns_cache))
 }
 
-fn port_name(port: &Port) -> String {
+fn port_name(port: &ClientPort) -> String {
     format!("{}/{}", port.port, port.protocol.as_str())
 }
 

@@ -1,0 +1,101 @@
+//! The rules of kube-proxy in each of its modes and address families.
+
+use netlink::nft::{Family, Table};
+
+use super::context::Context;
+use crate::packet_filter::has_legacy_table;
+use crate::packet_filter::save::save;
+use crate::trace::ProxyMode;
+
+/// The chain of the mode `iptables` with the rules of all Services. The mode `ipvs` has it too.
+pub const CHAIN: &str = "KUBE-SERVICES";
+const IPVS_INTERFACE: &str = "kube-ipvs0";
+/// With the names that `nft` and iptables have for them.
+const FAMILIES: [(Family, &str, &str); 2] = [
+    (Family::Ipv4, "ip", "iptables"),
+    (Family::Ipv6, "ip6", "ip6tables"),
+];
+
+/// Objects of kube-proxy in the kernel.
+pub struct Objects {
+    pub mode: ProxyMode,
+    /// `Inet` for both.
+    pub family: Family,
+    /// What they are.
+    pub name: String,
+    /// The command that removes them.
+    pub removal: String,
+    /// Whether their chain or table has no content.
+    pub is_empty: bool,
+}
+
+/// What exists on this node.
+#[derive(Default)]
+pub struct Found {
+    pub objects: Vec<Objects>,
+    /// The legacy variants of iptables with a table `nat` that cannot be read.
+    pub unreadable: Vec<String>,
+}
+
+pub fn find(context: &mut Context) -> Found {
+    let mut found = Found::default();
+    for (family, nft_family, program) in FAMILIES {
+        let table = |name| Table { family, name };
+        if let Ok(Some(_)) = context.nft.chain(table("nat"), CHAIN) {
+            let rules = context.nft.rule_handles(table("nat"), CHAIN);
+            let is_empty = rules.is_ok_and(|rules| rules.is_empty());
+            let objects = chains(
+                ProxyMode::Iptables,
+                family,
+                &format!("{program}-nft"),
+                is_empty,
+            );
+            found.objects.push(objects);
+        }
+        if context.nft.has_table(table("kube-proxy")).unwrap_or(false) {
+            let chains = context.nft.chains(table("kube-proxy"));
+            found.objects.push(Objects {
+                mode: ProxyMode::Nftables,
+                family,
+                name: format!("the table {nft_family} kube-proxy"),
+                removal: format!("nft delete table {nft_family} kube-proxy"),
+                is_empty: chains.is_ok_and(|chains| chains.is_empty()),
+            });
+        }
+        // iptables-legacy creates its tables when it is called, so it is called only if they exist.
+        if has_legacy_table(program, "nat") {
+            let legacy = format!("{program}-legacy");
+            match save(program, "legacy") {
+                Ok(text) if text.contains(CHAIN) => {
+                    let is_empty = !text.contains(&format!("-A {CHAIN} "));
+                    let objects = chains(ProxyMode::LegacyIptables, family, &legacy, is_empty);
+                    found.objects.push(objects);
+                }
+                Ok(_) => {}
+                Err(_) => found.unreadable.push(legacy),
+            }
+        }
+    }
+    if let Ok(Some(_)) = context.route.link(IPVS_INTERFACE) {
+        found.objects.push(Objects {
+            mode: ProxyMode::Ipvs,
+            family: Family::Inet,
+            name: format!("the interface {IPVS_INTERFACE} and the virtual servers"),
+            removal: format!("ip link delete {IPVS_INTERFACE}; ipvsadm --clear"),
+            is_empty: false,
+        });
+    }
+    found
+}
+
+/// The kubelet's own chains are kept.
+fn chains(mode: ProxyMode, family: Family, program: &str, is_empty: bool) -> Objects {
+    let filter = "awk '!/KUBE-/ || /KUBE-(FIREWALL|KUBELET|IPTABLES)/'";
+    Objects {
+        mode,
+        family,
+        name: format!("the chains of {program}"),
+        removal: format!("{program}-save | {filter} | {program}-restore"),
+        is_empty,
+    }
+}

@@ -1,0 +1,69 @@
+//! Requests the Services that this node implements.
+
+use std::net::IpAddr;
+
+use hyper::{Method, StatusCode};
+use netlink::nft;
+use overlay_daemon::config::Config;
+use overlay_daemon::model::names::SERVICES_TABLE;
+use overlay_daemon::services::{Selection, ServiceNames};
+use overlay_daemon::status::{ListedService, ServicePage};
+
+use crate::client;
+
+/// Why there is no listing.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The daemon does not answer.
+    #[error(transparent)]
+    Client(#[from] client::Error),
+    /// The feature is off.
+    #[error("this node does not implement Services: set \"services\" to true")]
+    Disabled,
+    /// The daemon waits for the API server.
+    #[error("the daemon has not listed the Services yet: heddle status shows why")]
+    Incomplete,
+}
+
+/// All Services, or those of a `NAMESPACE`, or the one with `NAMESPACE/NAME`.
+///
+/// # Errors
+/// If the daemon does not provide them.
+pub async fn list(config: &Config, scope: Option<String>) -> Result<Vec<ListedService>, Error> {
+    let mut selection = Selection { scope, after: None };
+    let mut services = Vec::new();
+    loop {
+        let (status, body) =
+            client::request(&config.run_dir, Method::GET, &selection.path()).await?;
+        let page: ServicePage = match status {
+            StatusCode::NOT_FOUND => return Err(Error::Disabled),
+            StatusCode::SERVICE_UNAVAILABLE => return Err(Error::Incomplete),
+            _ => serde_json::from_slice(&body).map_err(client::Error::from)?,
+        };
+        services.extend(page.services);
+        selection.after = page.next;
+        if selection.after.is_none() {
+            return Ok(services);
+        }
+    }
+}
+
+/// The names for a destination of a trace: from the daemon, or else from its copy on disk. There are none unless it is an address.
+pub async fn names(config: &Config, destination: &str) -> ServiceNames {
+    let Ok(address) = destination.parse::<IpAddr>() else {
+        return ServiceNames::default();
+    };
+    let path = format!("/services/at/{address}");
+    match client::request(&config.run_dir, Method::GET, &path).await {
+        Ok((StatusCode::OK, body)) => serde_json::from_slice(&body).unwrap_or_default(),
+        Ok((StatusCode::NOT_FOUND, _)) => ServiceNames::default(),
+        _ if are_expected(config) => ServiceNames::stored(config, address),
+        _ => ServiceNames::default(),
+    }
+}
+
+/// Whether a daemon that does not answer implements Services. The key can come from its environment, which a command lacks.
+pub(crate) fn are_expected(config: &Config) -> bool {
+    let has_table = nft::Handle::new().and_then(|mut nft| nft.has_table(SERVICES_TABLE));
+    config.services || has_table.unwrap_or(false)
+}

@@ -1,0 +1,214 @@
+//! The listing of the Services, in pages of bounded size. The compiler is locked only while one Service is copied.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::ops::Bound;
+
+use services::{Compiler, Endpoint, Extract, FrontendKind, Key, PortUse};
+
+use super::outputs::SharedCompiler;
+use crate::load_balancer::holders::{Holder, Holders};
+use crate::status::{
+    BgpSession, EndpointState, ExternalAddress, ListedEndpoint, ListedFrontend, ListedPort,
+    ListedProblem, ListedService, ServicePage,
+};
+
+/// A page ends with the Service that reaches this number of items: Services, ports, addresses, endpoints, ranges and problems.
+const PAGE_ITEMS: usize = 5_000;
+/// The same for the ports and endpoints of one Service.
+const SERVICE_ITEMS: usize = 50_000;
+
+/// The parameters of `GET /services`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Selection {
+    /// `NAMESPACE` or `NAMESPACE/NAME`; `None` for all.
+    pub scope: Option<String>,
+    /// [`ServicePage::next`] of the previous page.
+    pub after: Option<String>,
+}
+
+impl Selection {
+    /// The path of the request.
+    pub fn path(&self) -> String {
+        let pairs = [("scope", &self.scope), ("after", &self.after)]
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value.as_ref()?)));
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        format!("/services?{}", query.extend_pairs(pairs).finish())
+    }
+
+    pub(super) fn parse(query: &str) -> Self {
+        let value = |name: &str| {
+            form_urlencoded::parse(query.as_bytes())
+                .find(|(key, _)| key == name)
+                .map(|(_, value)| value.into_owned())
+        };
+        Self {
+            scope: value("scope"),
+            after: value("after"),
+        }
+    }
+
+    fn first(&self, compiler: &Compiler) -> Option<(Key, Extract)> {
+        let (prefix, is_exact) = match &self.scope {
+            Some(name) if name.contains('/') => (name.clone(), true),
+            Some(namespace) => (format!("{namespace}/"), false),
+            None => (String::new(), false),
+        };
+        let start = match self.after.as_deref() {
+            Some(after) if after >= prefix.as_str() => Bound::Excluded(after),
+            _ => Bound::Included(prefix.as_str()),
+        };
+        let (key, _) = compiler
+            .services()
+            .range::<str, _>((start, Bound::Unbounded))
+            .next()?;
+        let rest = key.strip_prefix(&prefix)?;
+        let key = Some(key).filter(|_| !is_exact || rest.is_empty())?;
+        Some((key.clone(), compiler.extract(key)?))
+    }
+}
+
+/// Who announces the external addresses.
+#[derive(Debug, Default)]
+pub(super) struct Announcers {
+    bgp_peers: BTreeMap<IpAddr, Vec<IpAddr>>,
+    holders: Holders,
+}
+
+impl Announcers {
+    pub fn new(sessions: &[BgpSession], holders: Holders) -> Self {
+        let mut bgp_peers = BTreeMap::<_, Vec<_>>::new();
+        for session in sessions {
+            for prefix in &session.prefixes {
+                let peers = bgp_peers.entry(prefix.ip()).or_default();
+                peers.push(session.address);
+            }
+        }
+        Self { bgp_peers, holders }
+    }
+
+    fn of(&self, address: IpAddr) -> ExternalAddress {
+        let holder = self.holders.0.get(&address);
+        ExternalAddress {
+            address,
+            bgp_peers: self.bgp_peers.get(&address).cloned().unwrap_or_default(),
+            holder: holder.map(ToString::to_string),
+            node: match holder {
+                Some(Holder::Node(name)) => Some(name.clone()),
+                _ => None,
+            },
+        }
+    }
+}
+
+pub(super) fn page(
+    compiler: &SharedCompiler,
+    mut selection: Selection,
+    announcers: &Announcers,
+) -> ServicePage {
+    let (mut services, mut items) = (Vec::new(), 0);
+    while items < PAGE_ITEMS {
+        let found = selection.first(&compiler.lock());
+        selection.after = found.as_ref().map(|(key, _)| key.to_string());
+        let Some((key, extract)) = found else { break };
+        let service = service(&key, &extract, announcers);
+        items += 1
+            + service.ports.iter().map(port_items).sum::<usize>()
+            + service.external_addresses.len()
+            + service.source_ranges.as_ref().map_or(0, Vec::len)
+            + service.problems.len();
+        services.push(service);
+    }
+    ServicePage {
+        services,
+        next: selection.after,
+    }
+}
+
+fn service(name: &str, extract: &Extract, announcers: &Announcers) -> ListedService {
+    let service = &extract.service;
+    let (mut ports, mut room, mut is_truncated) = (Vec::new(), SERVICE_ITEMS, false);
+    for mut used in extract.ports() {
+        is_truncated = room <= used.endpoints.len();
+        used.endpoints.truncate(room);
+        let port = port(&used);
+        room = room.saturating_sub(port_items(&port));
+        ports.push(port);
+        if is_truncated {
+            break;
+        }
+    }
+    let external = service
+        .load_balancer_ips
+        .iter()
+        .chain(&service.external_ips);
+    let problems = extract.problems.iter().map(|problem| ListedProblem {
+        text: problem.to_string(),
+        remedy: problem.remedy().to_owned(),
+    });
+    ListedService {
+        name: name.to_owned(),
+        internal_policy: service.internal_policy,
+        external_policy: service.external_policy,
+        affinity_s: service.affinity,
+        source_ranges: service.source_ranges.as_deref().map(Vec::from),
+        health_check_port: service.health_check_port,
+        external_addresses: external.map(|address| announcers.of(*address)).collect(),
+        ports,
+        is_truncated,
+        problems: problems.collect(),
+    }
+}
+
+fn port(used: &PortUse) -> ListedPort {
+    let frontends = used.routes.iter().map(|(frontend, route)| ListedFrontend {
+        address: SocketAddr::new(frontend.address, frontend.port),
+        kind: kind_name(route.kind).to_owned(),
+        endpoints: route.endpoints.len(),
+        external_endpoints: route.local.as_deref().map(<[_]>::len),
+    });
+    let endpoints = used
+        .endpoints
+        .iter()
+        .map(|(address, endpoint, unused)| ListedEndpoint {
+            address: *address,
+            node: endpoint.node.as_deref().map(str::to_owned),
+            state: state(endpoint),
+            unused: unused.map(|reason| reason.to_string()),
+        });
+    let port = &used.port.port;
+    ListedPort {
+        name: port.name.to_string(),
+        port: port.number,
+        protocol: port.protocol,
+        frontends: frontends.collect(),
+        endpoints: endpoints.collect(),
+    }
+}
+
+fn port_items(port: &ListedPort) -> usize {
+    1 + port.frontends.len() + port.endpoints.len()
+}
+
+fn kind_name(kind: FrontendKind) -> &'static str {
+    match kind {
+        FrontendKind::ClusterIp => "ClusterIP",
+        FrontendKind::NodePort => "NodePort",
+        FrontendKind::LoadBalancer => "LoadBalancer",
+        FrontendKind::ExternalIp => "ExternalIP",
+    }
+}
+
+fn state(endpoint: &Endpoint) -> EndpointState {
+    if endpoint.is_ready {
+        EndpointState::Ready
+    } else if endpoint.is_terminating {
+        EndpointState::Terminating
+    } else {
+        EndpointState::NotReady
+    }
+}
+
+#[cfg(test)]
+mod tests;

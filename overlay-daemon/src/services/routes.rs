@@ -1,0 +1,63 @@
+//! The HTTP routes for `heddle services` and `heddle trace`. They wait for the compiler's lock on a thread of their own.
+
+use std::net::IpAddr;
+
+use axum::extract::{self, Path, RawQuery};
+use axum::http::StatusCode;
+use axum::routing::get;
+use axum::{Json, Router};
+use tokio::task::spawn_blocking;
+
+use super::listing::{self, Announcers, Selection};
+use super::names::ServiceNames;
+use super::outputs::{Progress, SharedCompiler};
+use crate::core::State;
+use crate::load_balancer::holders::Holders;
+use crate::status::ServicePage;
+
+pub(super) fn router() -> Router<State> {
+    Router::new()
+        .route("/services", get(list))
+        .route("/services/at/{address}", get(names))
+}
+
+async fn list(
+    extract::State(state): extract::State<State>,
+    RawQuery(query): RawQuery,
+) -> Result<Json<ServicePage>, StatusCode> {
+    let selection = Selection::parse(&query.unwrap_or_default());
+    let holders = state.watch::<Holders>().borrow().clone();
+    let announcers = Announcers::new(&state.status().bgp, holders);
+    respond(&state, move |compiler| {
+        listing::page(compiler, selection, &announcers)
+    })
+    .await
+}
+
+async fn names(
+    extract::State(state): extract::State<State>,
+    Path(address): Path<IpAddr>,
+) -> Result<Json<ServiceNames>, StatusCode> {
+    respond(&state, move |compiler| {
+        ServiceNames::of(compiler.lock(), address)
+    })
+    .await
+}
+
+/// Fails with 404 if the feature is off, and with 503 until the objects are complete.
+async fn respond<T: Send + 'static>(
+    state: &State,
+    read: impl FnOnce(&SharedCompiler) -> T + Send + 'static,
+) -> Result<Json<T>, StatusCode> {
+    let progress = state.watch::<Progress>().borrow().clone();
+    if !progress.is_enabled {
+        return Err(StatusCode::NOT_FOUND);
+    }
+    if !progress.is_written && progress.write_problem.is_none() {
+        return Err(StatusCode::SERVICE_UNAVAILABLE);
+    }
+    let compiler = state.shared::<SharedCompiler>();
+    spawn_blocking(move || Json(read(&compiler)))
+        .await
+        .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
+}
