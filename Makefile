@@ -35,6 +35,8 @@ export HEDDLE_PATH := $(TOOLS):$(PATH):/usr/local/bin:/usr/sbin:/sbin
 WITH_TOOLS := $(CURDIR)/scripts/with-tools.sh
 FAST_PATH := overlay-daemon/bpf/fast_path
 FAST_PATH_OBJECT ?= $(FAST_PATH).o
+SEND_FRAME := overlay-daemon/bpf/send_frame
+SEND_FRAME_OBJECT ?= $(SEND_FRAME).o
 # With `--workspace`, all commands use the same features of the dependencies, which are then compiled once.
 # The tests find the programs that cargo builds for debugging; these variables select the shipped ones.
 SHIPPED := HEDDLE_CNI="$(CURDIR)/dist/heddle-cni" HEDDLE="$(CURDIR)/dist/heddle"
@@ -171,7 +173,7 @@ endif
 test-k8s: kubernetes ## The Kubernetes suite (CASE=name: one case; HEDDLE_K8S_BIN=dir: with these programs of Kubernetes)
 	$(SHIPPED) HEDDLE_K8S_BIN="$(K8S_BIN)" $(CARGO_TEST) --test kubernetes -- $(CASE)
 
-conformance: kubernetes ## The network tests of Kubernetes, with reports in target/conformance (FOCUS=regex: only those; PROXY=nftables)
+conformance: kubernetes ## The network tests of Kubernetes, with reports in target/conformance (FOCUS=regex: only those; PROXY=nftables or none)
 	$(SHIPPED) $(LONG) HEDDLE_K8S_BIN="$(K8S_BIN)" HEDDLE_CONFORMANCE="$(or $(FOCUS),1)" $(PROXY:%=HEDDLE_PROXY_MODE=%) \
 	$(CARGO_TEST) --test kubernetes -- conformance::network
 
@@ -221,16 +223,18 @@ bench-peers: ## The latest reference plugins and flannel, for `make bench` and t
 	rm -rf $(FLANNEL_SOURCE)
 	GOBIN=$(PEERS) CGO_ENABLED=0 go install $(FLANNEL_PLUGIN)
 
-fast-path: ## The committed object of the fast path's eBPF programs (requires clang and llvm 14, libbpf-dev)
+fast-path: ## The committed objects of the eBPF programs (requires clang and llvm 14, libbpf-dev)
 	clang -O2 -g -fno-strict-aliasing -ffile-prefix-map=$(CURDIR)=. -target bpf -Wall -I/usr/include/$(shell uname -m)-linux-gnu -c $(FAST_PATH).c -o $(FAST_PATH_OBJECT)
 	llvm-strip -g --remove-section=.BTF.ext $(FAST_PATH_OBJECT)
+	clang -O2 -target bpf -Wall -I/usr/include/$(shell uname -m)-linux-gnu -c $(SEND_FRAME).c -o $(SEND_FRAME_OBJECT)
 
 # The fuzz targets are only checked, so libFuzzer is not compiled.
 lint: compiler ## What a change must pass besides the tests; `make lint-deps` installs the programs for all steps
 	cargo fmt --all --check
 	CUSTOM_LIBFUZZER_PATH=/dev/null cargo clippy --locked --workspace --all-targets --all-features -- -D warnings
 	@if clang --version 2>/dev/null | grep -q 'version 14'; then \
-	 $(MAKE) fast-path FAST_PATH_OBJECT=$(OUTPUT)/fast_path.o && cmp $(OUTPUT)/fast_path.o $(FAST_PATH).o; \
+	 $(MAKE) fast-path FAST_PATH_OBJECT=$(OUTPUT)/fast_path.o SEND_FRAME_OBJECT=$(OUTPUT)/send_frame.o && \
+	 cmp $(OUTPUT)/fast_path.o $(FAST_PATH).o && cmp $(OUTPUT)/send_frame.o $(SEND_FRAME).o; \
 	 else echo "skipped: the comparison of the fast path's object with its source: clang 14 is not installed"; fi
 	@if $(WITH_TOOLS) which cargo-deny >/dev/null; then $(WITH_TOOLS) cargo deny --log-level error check bans licenses sources; \
 	 else echo "skipped: the check of the dependencies: cargo-deny is not installed"; fi

@@ -1,5 +1,7 @@
 //! Addresses of links.
 
+mod leased;
+
 use std::net::Ipv4Addr;
 
 use ipnetwork::IpNetwork;
@@ -7,6 +9,7 @@ use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressScope};
 
+pub use self::leased::LeasedAddress;
 use crate::attributes::{each, ip, number, split};
 use crate::error::Result;
 use crate::request::{Request, emit};

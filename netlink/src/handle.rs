@@ -3,12 +3,12 @@
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
-use crate::address::{self, Address};
+use crate::address::{self, Address, LeasedAddress};
 use crate::error::Result;
 use crate::fdb::{self, FdbEntry};
 use crate::link::{self, Counters, Link, LinkSettings, PortVlan};
 use crate::mac::Mac;
-use crate::neighbour::{self, Neighbour};
+use crate::neighbour::{self, Neighbour, Reachability};
 use crate::netns::{self, Netns};
 use crate::nexthop::{self, Nexthop};
 use crate::request::Request;
@@ -192,6 +192,14 @@ impl Handle {
         address::list(&mut self.0, index)
     }
 
+    /// The leased addresses of all links that have this mark.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn leased_addresses(&mut self, mark: u32) -> Result<Vec<LeasedAddress>> {
+        LeasedAddress::list(&mut self.0, mark)
+    }
+
     /// The unicast routes of all tables except `local` that match `filter`. A route with several equal-cost paths is
     /// returned once for each path. Equals `ip route show table all`.
     ///
@@ -232,6 +240,14 @@ impl Handle {
     /// The kernel's error. Linux before 5.0 cannot query a single neighbour.
     pub fn neighbour_mac(&mut self, dev: u32, ip: IpAddr) -> Result<Option<Mac>> {
         neighbour::mac(&mut self.0, dev, ip)
+    }
+
+    /// The state of a neighbour. Equals `ip neighbour get IP dev NAME`.
+    ///
+    /// # Errors
+    /// The kernel's error. Linux before 5.0 cannot query a single neighbour.
+    pub fn reachability(&mut self, dev: u32, ip: IpAddr) -> Result<Reachability> {
+        Reachability::read(&mut self.0, dev, ip)
     }
 
     /// The FDB entries of a VXLAN device that have a destination. Equals `bridge fdb show dev NAME`.

@@ -50,14 +50,14 @@ pub mod tc;
 mod wait;
 pub mod wireguard;
 
-pub use address::Address;
+pub use address::{Address, LeasedAddress};
 pub use error::{Error, Result};
 pub use fdb::FdbEntry;
 pub use handle::Handle;
 pub use link::{Link, LinkSettings};
 pub use mac::Mac;
 pub use monitor::{Event, Monitor};
-pub use neighbour::Neighbour;
+pub use neighbour::{Neighbour, Reachability, Solicitation};
 pub use nexthop::Nexthop;
 pub use request::Request;
 pub use route::{RejectRoute, RejectType, ResolvedRoute, Route, RouteFilter};

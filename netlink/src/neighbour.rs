@@ -1,5 +1,7 @@
 //! Permanent neighbours: configured MAC addresses, for which the kernel sends no ARP or NDP requests.
 
+mod solicitation;
+
 use std::net::IpAddr;
 
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE, Parseable};
@@ -9,6 +11,7 @@ use netlink_packet_route::neighbour::{
 };
 use netlink_packet_route::route::RouteProtocol;
 
+pub use self::solicitation::{Reachability, Solicitation};
 use crate::error::{Error, Result};
 use crate::mac::Mac;
 use crate::request::{Request, emit};
@@ -65,27 +68,29 @@ impl Neighbour {
         message: &NeighbourMessage,
         verb: &'static str,
     ) -> Request {
-        Request::new(
-            kind,
-            flags,
-            message,
-            verb,
-            format!("neighbour {} on link {}", self.ip, self.dev),
-        )
+        Request::new(kind, flags, message, verb, object(self.dev, self.ip))
     }
 
     fn message(&self) -> NeighbourMessage {
-        let mut message = NeighbourMessage::default();
-        message.header.ifindex = self.dev;
-        message.header.state = NeighbourState::Permanent;
-        let (family, address) = match self.ip {
-            IpAddr::V4(v4) => (AddressFamily::Inet, NeighbourAddress::Inet(v4)),
-            IpAddr::V6(v6) => (AddressFamily::Inet6, NeighbourAddress::Inet6(v6)),
-        };
-        message.header.family = family;
-        message.attributes = vec![NeighbourAttribute::Destination(address)];
-        message
+        message(self.dev, self.ip, NeighbourState::Permanent)
     }
+}
+
+fn object(dev: u32, ip: IpAddr) -> String {
+    format!("neighbour {ip} on link {dev}")
+}
+
+fn message(dev: u32, ip: IpAddr, state: NeighbourState) -> NeighbourMessage {
+    let mut message = NeighbourMessage::default();
+    message.header.ifindex = dev;
+    message.header.state = state;
+    let (family, address) = match ip {
+        IpAddr::V4(v4) => (AddressFamily::Inet, NeighbourAddress::Inet(v4)),
+        IpAddr::V6(v6) => (AddressFamily::Inet6, NeighbourAddress::Inet6(v6)),
+    };
+    message.header.family = family;
+    message.attributes = vec![NeighbourAttribute::Destination(address)];
+    message
 }
 
 /// The permanent neighbours of `dev`, IPv4 and IPv6.
@@ -100,29 +105,25 @@ pub(crate) fn list(socket: &mut Socket, dev: u32) -> Result<Vec<Neighbour>> {
 
 /// The MAC of a neighbour in any state; `None` if it is unknown.
 pub(crate) fn mac(socket: &mut Socket, dev: u32, ip: IpAddr) -> Result<Option<Mac>> {
-    let query = Neighbour {
-        dev,
-        ip,
-        mac: Mac::default(),
-        protocol: None,
-    };
-    let mut message = query.message();
-    message.header.state = NeighbourState::None;
-    let object = || format!("neighbour {ip} on link {dev}");
-    let found = socket.get(RTM_GETNEIGH, &emit(&message), object, |payload| {
-        let message = NeighbourMessage::parse(payload).map_err(Error::decode("a neighbour"))?;
-        let mac = message
-            .attributes
-            .iter()
-            .find_map(|attribute| match attribute {
-                NeighbourAttribute::LinkLayerAddress(bytes) => {
-                    <[u8; 6]>::try_from(bytes.as_slice()).ok()
-                }
-                _ => None,
-            });
-        Ok(mac.map(Mac::from))
-    })?;
-    Ok(found.flatten())
+    let mut attributes = get(socket, dev, ip)?
+        .into_iter()
+        .flat_map(|message| message.attributes);
+    Ok(attributes.find_map(|attribute| match attribute {
+        NeighbourAttribute::LinkLayerAddress(bytes) => {
+            <[u8; 6]>::try_from(bytes).ok().map(Mac::from)
+        }
+        _ => None,
+    }))
+}
+
+fn get(socket: &mut Socket, dev: u32, ip: IpAddr) -> Result<Option<NeighbourMessage>> {
+    let query = emit(&message(dev, ip, NeighbourState::None));
+    socket.get(
+        RTM_GETNEIGH,
+        &query,
+        || object(dev, ip),
+        |payload| NeighbourMessage::parse(payload).map_err(Error::decode("a neighbour")),
+    )
 }
 
 pub(crate) fn parse(payload: &[u8]) -> Result<Option<Neighbour>> {

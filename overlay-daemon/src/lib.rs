@@ -5,7 +5,7 @@
 //!
 //! - [`daemon`]: starts the features, and waits for a signal.
 //! - [`controller`]: a separate process, which assigns the addresses of load balancers.
-//! - The features, each with one [`core::Feature`]: [`api`], [`diagnostics`], [`bgp`], [`policy`], [`cni`], [`fast_path`], [`overlay`],
+//! - The features, each with one [`core::Feature`]: [`api`], [`diagnostics`], [`bgp`], [`load_balancer`], [`policy`], [`cni`], [`fast_path`], [`overlay`],
 //!   [`membership`].
 //! - The shared parts: [`kube`] (the API server), [`nft`] (managed tables), [`core`] (context, conditions, events, ports, state files).
 //! - Types and helpers: [`status`], [`config`], [`system`], [`model`].
@@ -24,6 +24,7 @@ pub mod fast_path;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod kube;
+pub mod load_balancer;
 pub mod membership;
 pub mod model;
 pub mod nft;

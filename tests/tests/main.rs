@@ -24,6 +24,7 @@ mod helm;
 mod install;
 mod isolation;
 mod links;
+mod load_balancer;
 mod migration;
 mod missing_modules;
 mod network_policy;
@@ -68,6 +69,7 @@ fn main() -> ExitCode {
         ("install", install::cases()),
         ("isolation", isolation::cases()),
         ("links", links::cases()),
+        ("load_balancer", load_balancer::cases()),
         ("migration", migration::cases()),
         ("missing_modules", missing_modules::cases()),
         ("network_policy", network_policy::cases()),

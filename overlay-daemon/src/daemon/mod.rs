@@ -20,8 +20,9 @@ use crate::model::{Problem, Severity};
 
 /// In the order of their start, and of their problems in the status: causes before effects. Cleanup uses the reverse order.
 pub(crate) const FEATURES: &[&dyn Feature] = &[
-    // It must start before there is a second thread.
+    // These two must start before there is a second thread.
     &crate::fast_path::FastPathFeature,
+    &crate::load_balancer::LoadBalancerFeature,
     &crate::membership::MembershipFeature,
     &crate::overlay::Overlay,
     &crate::cni::Cni,

@@ -29,6 +29,7 @@ use crate::core::{Context, Error, Feature, Metrics, State};
 use crate::model::Problem;
 use crate::overlay::Report;
 use crate::status::{FastPathState, Status};
+use crate::system::ebpf;
 
 /// The entry point. Its outputs are the [`Availability`] and the [`RecordedPaths`].
 #[derive(Debug)]
@@ -42,7 +43,7 @@ impl Feature for FastPathFeature {
             state.output().send_replace(Availability::Off);
             return Ok(());
         }
-        let loader = programs::loader();
+        let loader = ebpf::loader();
         context.spawn(async move {
             // The verifier needs more CPU time than the rest of the start, so the overlay goes first.
             let mut report = state.watch::<Report>();

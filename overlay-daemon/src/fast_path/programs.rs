@@ -9,11 +9,11 @@ use aya::programs::{LinkOrder, Program, ProgramError};
 use aya::{Ebpf, EbpfLoader, include_bytes_aligned};
 use ipnetwork::IpNetwork;
 use nix::errno::Errno;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tracing::debug;
 
 use super::maps::{self, RecordedPaths};
 use crate::model::{Problem, error_chain};
+use crate::system::ebpf;
 
 /// `make fast-path` compiles it from `bpf/fast_path.c`.
 static OBJECT: &[u8] = include_bytes_aligned!("../../bpf/fast_path.o");
@@ -190,21 +190,6 @@ pub fn prepare(link: &str) -> Result<(), Problem> {
     }
 }
 
-/// The constructor reads the description of all kernel types, which our programs do not use. That takes 37 MB, which the allocator does not
-/// return to the kernel. It reads nothing if it cannot open the file, hence the limit for open files. That limit applies to the
-/// whole process, so no other thread may run yet.
-pub fn loader() -> EbpfLoader<'static> {
-    let limit = getrlimit(Resource::RLIMIT_NOFILE);
-    if let Ok((_, hard)) = limit {
-        let _ = setrlimit(Resource::RLIMIT_NOFILE, 0, hard);
-    }
-    let loader = EbpfLoader::new();
-    if let Ok((soft, hard)) = limit {
-        let _ = setrlimit(Resource::RLIMIT_NOFILE, soft, hard);
-    }
-    loader
-}
-
 fn classifier(program: Option<&mut Program>) -> Result<&mut SchedClassifier, ProgramError> {
     program
         .ok_or(ProgramError::UnexpectedProgramType)?
@@ -226,9 +211,7 @@ fn load_problem(error: &(dyn std::error::Error + 'static)) -> Problem {
         error = error_chain(error),
         "cannot load the programs of the fast path"
     );
-    let mut causes = std::iter::successors(Some(error), |error| error.source());
-    let errno = causes.find_map(|cause| cause.downcast_ref::<std::io::Error>()?.raw_os_error());
-    let cause = match errno.map(Errno::from_raw) {
+    let cause = match ebpf::errno(error) {
         Some(errno @ Errno::EPERM) => format!(
             "the daemon may not load eBPF programs ({}), which requires CAP_BPF and Linux 5.11",
             errno.desc()

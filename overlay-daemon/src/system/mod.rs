@@ -3,6 +3,7 @@
 
 pub mod access;
 pub mod clocks;
+pub mod ebpf;
 pub mod forwarding;
 pub(crate) mod http_connections;
 pub mod identity;

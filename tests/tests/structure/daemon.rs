@@ -9,7 +9,9 @@ use crate::{expect_none, modules};
 const SHARED: [&str; 7] = ["model", "system", "config", "status", "core", "nft", "kube"];
 
 /// The modules with the outputs of a feature and their types, which other features may use.
-const PUBLISHED: [&str; 9] = [
+const PUBLISHED: [&str; 11] = [
+    "load_balancer::holders",
+    "load_balancer::service_watch",
     "membership::source",
     "overlay::report",
     "overlay::plan::peers",

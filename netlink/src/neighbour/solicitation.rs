@@ -1,0 +1,91 @@
+//! Has the kernel send an ARP request or a neighbour solicitation at once, and reads the result.
+
+use std::net::IpAddr;
+
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
+use netlink_packet_route::neighbour::{NeighbourFlags, NeighbourState};
+
+use super::{RTM_DELNEIGH, RTM_NEWNEIGH, get, message, object};
+use crate::error::Result;
+use crate::request::Request;
+use crate::socket::Socket;
+
+/// The state of a neighbour.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reachability {
+    /// It has answered since the last solicitation.
+    Confirmed,
+    /// Its MAC is known from an earlier time.
+    Cached,
+    /// Its MAC is configured.
+    Static,
+    /// Its MAC is not known.
+    Unknown,
+}
+
+/// A neighbour whose presence is in question.
+#[derive(Clone, Copy, Debug)]
+pub struct Solicitation {
+    /// Index of the link.
+    pub dev: u32,
+    /// IP address.
+    pub ip: IpAddr,
+}
+
+impl Solicitation {
+    /// Asks the whole segment. The first request fails if there is no entry. Equals [`Self::forget`] and `ip neighbour replace IP dev NAME use`.
+    pub fn broadcast(&self) -> [Request; 2] {
+        let mut message = message(self.dev, self.ip, NeighbourState::None);
+        message.header.flags = NeighbourFlags::Use;
+        [
+            self.forget(),
+            Request::new(
+                RTM_NEWNEIGH,
+                NLM_F_CREATE | NLM_F_REPLACE,
+                &message,
+                "resolve",
+                object(self.dev, self.ip),
+            ),
+        ]
+    }
+
+    /// Asks the known MAC, which stays in use. Equals `ip neighbour change IP dev NAME nud stale`, then `nud probe`: the kernel sends only
+    /// when the state changes.
+    pub fn unicast(&self) -> [Request; 2] {
+        [NeighbourState::Stale, NeighbourState::Probe].map(|state| {
+            Request::new(
+                RTM_NEWNEIGH,
+                NLM_F_REPLACE,
+                &message(self.dev, self.ip, state),
+                "probe",
+                object(self.dev, self.ip),
+            )
+        })
+    }
+
+    /// Deletes the entry. Equals `ip neighbour delete IP dev NAME`.
+    pub fn forget(&self) -> Request {
+        Request::new(
+            RTM_DELNEIGH,
+            0,
+            &message(self.dev, self.ip, NeighbourState::None),
+            "delete",
+            object(self.dev, self.ip),
+        )
+    }
+}
+
+impl Reachability {
+    pub(crate) fn read(socket: &mut Socket, dev: u32, ip: IpAddr) -> Result<Self> {
+        Ok(
+            match get(socket, dev, ip)?.map(|message| message.header.state) {
+                Some(NeighbourState::Reachable) => Self::Confirmed,
+                Some(NeighbourState::Stale | NeighbourState::Delay | NeighbourState::Probe) => {
+                    Self::Cached
+                }
+                Some(NeighbourState::Permanent | NeighbourState::Noarp) => Self::Static,
+                _ => Self::Unknown,
+            },
+        )
+    }
+}

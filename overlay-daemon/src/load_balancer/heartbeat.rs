@@ -1,0 +1,133 @@
+//! The datagrams in which nodes tell their segment about their claims.
+//!
+//! They go to the group of all hosts, which switches always flood and no router forwards. The socket is bound to that group and to the
+//! interface, so it receives nothing from pods or from other segments. A process without privileges cannot send from the port.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
+use std::num::NonZeroU32;
+
+use nix::sys::socket::{setsockopt, sockopt};
+use serde::{Deserialize, Serialize};
+use socket2::{Domain, Socket, Type};
+use tracing::debug;
+
+use super::election::Claim;
+
+/// Below the ports that masqueraded pods and RPC clients use.
+pub(super) const PORT: u16 = 596;
+/// Identifies the protocol and its version.
+const MAGIC: [u8; 4] = *b"hdL1";
+/// With the longest name of a node, a datagram fits the minimum MTU of IPv6.
+const CLAIMS_PER_DATAGRAM: usize = 40;
+const MAX_LENGTH: usize = 1232;
+/// Four times what 1,000 holders send in a tick.
+const MAX_DATAGRAMS: usize = 2000;
+const BUFFER_BYTES: usize = 2 << 20;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Heartbeat<'a> {
+    magic: [u8; 4],
+    node: &'a str,
+    claims: Vec<Claim>,
+}
+
+/// The socket for one address family of one interface.
+#[derive(Debug)]
+pub(super) struct HeartbeatSocket {
+    socket: UdpSocket,
+    group: SocketAddr,
+    node: String,
+}
+
+impl HeartbeatSocket {
+    /// `own` is an address of the link.
+    pub fn open(node: &str, link: u32, own: IpAddr) -> io::Result<Self> {
+        let group: SocketAddr = match own {
+            IpAddr::V4(_) => (Ipv4Addr::new(224, 0, 0, 1), PORT).into(),
+            IpAddr::V6(_) => {
+                SocketAddrV6::new(Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1), PORT, 0, link).into()
+            }
+        };
+        let socket = Socket::new(Domain::for_address(group), Type::DGRAM.nonblocking(), None)?;
+        if let IpAddr::V4(own) = own {
+            socket.bind_device_by_index_v4(NonZeroU32::new(link))?;
+            // Otherwise the source could be a held address, which a second holder would drop as its own.
+            socket.set_multicast_if_v4(&own)?;
+            socket.set_multicast_loop_v4(false)?;
+        } else {
+            socket.set_multicast_loop_v6(false)?;
+        }
+        // This fails in a user namespace. The default suffices for hundreds of holders.
+        let _ = setsockopt(&socket, sockopt::RcvBufForce, &BUFFER_BYTES);
+        socket.bind(&group.into())?;
+        Ok(Self {
+            socket: socket.into(),
+            group,
+            node: node.to_owned(),
+        })
+    }
+
+    /// A failure is like a lost datagram.
+    pub fn send(&self, claims: &[Claim]) {
+        for claims in claims.chunks(CLAIMS_PER_DATAGRAM) {
+            let sent = encode(&self.node, claims)
+                .and_then(|bytes| self.socket.send_to(&bytes, self.group));
+            if let Err(error) = sent {
+                debug!(%error, "cannot send a heartbeat");
+            }
+        }
+    }
+
+    /// Calls `each` with the claims that other nodes have sent, without blocking.
+    pub fn receive(&self, mut each: impl FnMut(&str, Claim)) {
+        let mut buffer = [0; MAX_LENGTH];
+        for _ in 0..MAX_DATAGRAMS {
+            let Ok((length, sender)) = self.socket.recv_from(&mut buffer) else {
+                return;
+            };
+            let heartbeat = decode(&buffer[..length])
+                .filter(|heartbeat| sender.port() == PORT && heartbeat.node != self.node);
+            if let Some(Heartbeat { node, claims, .. }) = heartbeat {
+                claims.into_iter().for_each(|claim| each(node, claim));
+            }
+        }
+    }
+}
+
+fn encode(node: &str, claims: &[Claim]) -> io::Result<Vec<u8>> {
+    postcard::to_allocvec(&Heartbeat {
+        magic: MAGIC,
+        node,
+        claims: claims.to_vec(),
+    })
+    .map_err(io::Error::other)
+}
+
+fn decode(bytes: &[u8]) -> Option<Heartbeat<'_>> {
+    let heartbeat: Heartbeat = postcard::from_bytes(bytes).ok()?;
+    let is_name =
+        !heartbeat.node.is_empty() && heartbeat.node.bytes().all(|byte| byte.is_ascii_graphic());
+    (heartbeat.magic == MAGIC && is_name).then_some(heartbeat)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::super::election::Phase;
+    use super::*;
+
+    #[test]
+    fn longest_heartbeat_fits_and_damaged_ones_are_ignored() {
+        let claims = [Claim {
+            address: Ipv6Addr::LOCALHOST.into(),
+            phase: Phase::Holding,
+            term: u32::MAX,
+        }; CLAIMS_PER_DATAGRAM];
+        let bytes = encode(&"n".repeat(253), &claims).unwrap();
+        assert!(bytes.len() <= MAX_LENGTH);
+        assert_eq!(decode(&bytes).unwrap().claims, claims);
+        assert!((0..bytes.len()).all(|length| decode(&bytes[..length]).is_none()));
+        assert!(decode(&encode("n\x1b[2J", &claims).unwrap()).is_none());
+    }
+}

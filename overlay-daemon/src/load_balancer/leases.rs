@@ -1,0 +1,167 @@
+//! The held addresses in the kernel, which answers ARP and NDP for them, also while the daemon restarts.
+//!
+//! They have a lifetime, so a node whose daemon is dead stops answering by itself. They are local addresses, so a table keeps clients from
+//! reaching the node's own ports through them.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use netlink::nft::{self, Chain, Expr, Family, Hook, Table, Transaction};
+use netlink::{Handle, LeasedAddress};
+use tracing::warn;
+
+use crate::core::State;
+use crate::model::names::PROTOCOL;
+use crate::nft::{KernelTable, ManagedTable, Monitor, delete_table};
+
+/// How long the addresses outlive a daemon that crashes or hangs.
+pub(super) const LIFETIME: Duration = Duration::from_secs(20);
+/// The same in a cluster of one node, where no successor can appear.
+pub(super) const SOLE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+/// How long they outlive a daemon that exits, as for an upgrade.
+const EXIT_LIFETIME: Duration = Duration::from_secs(60);
+const MARK: u32 = PROTOCOL as u32;
+
+const TABLE: Table = Table {
+    family: Family::Inet,
+    name: "heddle_load_balancer",
+};
+const INPUT: &str = "input";
+const UNSERVED: &str = "unserved";
+const HELD_V4: &str = "held4";
+const HELD_V6: &str = "held6";
+
+/// The writer of addresses and table. Dropping it extends their lifetime.
+#[derive(Debug)]
+pub(super) struct Leases {
+    table: KernelTable,
+    held: BTreeSet<LeasedAddress>,
+    pub lifetime: Duration,
+}
+
+impl Leases {
+    pub fn new(state: &State) -> netlink::Result<Self> {
+        Ok(Self {
+            // `is_current` is polled.
+            table: state.shared::<Monitor>().manage(TABLE, || {})?,
+            held: BTreeSet::new(),
+            lifetime: LIFETIME,
+        })
+    }
+
+    /// Whether these addresses were written last, and the table is intact.
+    pub fn is_current(&self, held: &BTreeSet<LeasedAddress>) -> bool {
+        self.held == *held && self.table.is_intact()
+    }
+
+    /// Makes these the only leased addresses.
+    pub fn write(
+        &mut self,
+        handle: &mut Handle,
+        held: BTreeSet<LeasedAddress>,
+    ) -> netlink::Result<()> {
+        let existing = existing(handle)?;
+        let is_table_current = self.is_current(&held);
+        self.held = held;
+        let deleted = handle.execute(
+            existing
+                .difference(&self.held)
+                .map(LeasedAddress::delete)
+                .collect(),
+        );
+        // No address is added before the table protects it.
+        if !is_table_current
+            && !self
+                .table
+                .verify(|transaction| fill(transaction, &self.held))?
+        {
+            self.table
+                .replace(|transaction| fill(transaction, &self.held))?;
+        }
+        let added = self
+            .held
+            .difference(&existing)
+            .map(|lease| lease.replace(MARK, self.lifetime));
+        handle.execute(added.collect()).and(deleted)
+    }
+
+    /// Restarts the lifetimes.
+    pub fn renew(&self, handle: &mut Handle) -> netlink::Result<()> {
+        let existing = existing(handle)?;
+        handle.execute(
+            self.held
+                .intersection(&existing)
+                .map(|lease| lease.replace(MARK, self.lifetime))
+                .collect(),
+        )
+    }
+}
+
+impl Drop for Leases {
+    fn drop(&mut self) {
+        self.lifetime = self.lifetime.max(EXIT_LIFETIME);
+        if let Err(error) = Handle::new().and_then(|mut handle| self.renew(&mut handle)) {
+            warn!(%error, "cannot extend the lifetime of the addresses of load balancers");
+        }
+    }
+}
+
+/// The leased addresses in the kernel.
+pub(super) fn existing(handle: &mut Handle) -> netlink::Result<BTreeSet<LeasedAddress>> {
+    Ok(handle.leased_addresses(MARK)?.into_iter().collect())
+}
+
+/// Deletes the addresses and the table. Returns whether there were any.
+pub(super) fn remove() -> netlink::Result<bool> {
+    let mut handle = Handle::new()?;
+    let existing = existing(&mut handle)?;
+    handle.execute(existing.iter().map(LeasedAddress::delete).collect())?;
+    Ok(delete_table(TABLE)? || !existing.is_empty())
+}
+
+/// The packets of Services do not match: they have been translated, or taken by IPVS.
+fn fill(transaction: &mut Transaction, held: &BTreeSet<LeasedAddress>) {
+    transaction.add_chain(&Chain {
+        name: UNSERVED,
+        hook: None,
+    });
+    for allowed in Expr::neighbour_discovery()
+        .into_iter()
+        .chain([Expr::ct_state_established_related()])
+    {
+        transaction.add_rule(UNSERVED, allowed.then(Expr::accept()), None);
+    }
+    transaction.add_rule(UNSERVED, Expr::drop_packet(), None);
+    transaction.add_chain(&Chain {
+        name: INPUT,
+        hook: Some(Hook::LATE_INPUT),
+    });
+    let (v4, v6): (Vec<_>, Vec<_>) = held.iter().map(|lease| lease.ip).partition(IpAddr::is_ipv4);
+    for (name, key, addresses, packets) in [
+        (
+            HELD_V4,
+            nft::Type::Ipv4Address,
+            v4,
+            Expr::destination_v4_in_set(HELD_V4),
+        ),
+        (
+            HELD_V6,
+            nft::Type::Ipv6Address,
+            v6,
+            Expr::destination_v6_in_set(HELD_V6),
+        ),
+    ] {
+        transaction.add_set(&nft::Set {
+            name,
+            key,
+            verdicts: false,
+        });
+        let elements: Vec<_> = addresses
+            .into_iter()
+            .map(|ip| nft::Key::from(ip).into())
+            .collect();
+        transaction.add_elements(name, &elements);
+        transaction.add_rule(INPUT, packets.then(Expr::goto(UNSERVED)), None);
+    }
+}

@@ -1,0 +1,70 @@
+//! Announces each address of a load balancer in a pool with `announce = "layer2"` from one node of its segment, by ARP or NDP.
+//!
+//! ```text
+//! API server ──▶ service_watch ──▶ wanted ──▶ event_loop ──▶ leases: the kernel answers
+//!                  announced.json ◀──┘         ▲   │   └──▶ holders, report
+//!                                    interfaces    ▼
+//!                                               segment ◀──▶ election
+//!                                                  └──▶ heartbeat, announcement, probes
+//! ```
+
+mod announcement;
+mod election;
+mod event_loop;
+mod heartbeat;
+pub mod holders;
+mod interfaces;
+mod leases;
+mod report;
+mod segment;
+pub(crate) mod service_watch;
+mod wanted;
+
+use self::event_loop::EventLoop;
+use self::report::Report;
+use crate::config::{Announce, Config};
+use crate::core::conditions::Conditions;
+use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
+use crate::model::Problem;
+use crate::status::Status;
+use crate::system::ebpf;
+
+/// The entry point. Its output is the [`holders::Holders`].
+#[derive(Debug)]
+pub struct LoadBalancerFeature;
+
+impl Feature for LoadBalancerFeature {
+    fn start(&self, context: &mut Context) -> Result<(), Error> {
+        let (config, state) = (context.config.clone(), context.state.clone());
+        let pools = config.pool_networks(Announce::Layer2);
+        if pools.is_empty() {
+            leases::remove().map_err(Problem::from)?;
+            return Ok(());
+        }
+        let loader = ebpf::loader();
+        let event_loop = EventLoop::new(&config, &state, pools.clone()).map_err(Problem::from)?;
+        context.track::<Report>();
+        context.spawn_endless(wanted::run(state, config, pools));
+        Ok(context.spawn_thread("load-balancer", event_loop.run(loader))?)
+    }
+
+    fn conditions(&self, state: &State, conditions: &mut Conditions) {
+        conditions.warn(state.watch::<Report>().borrow().warnings.clone());
+    }
+
+    fn metrics(&self, state: &State, _: &Status, metrics: &mut Metrics) {
+        let held = state.watch::<Report>().borrow().held;
+        metrics.gauge(
+            "announced_addresses",
+            "Number of addresses of load balancers for which this node answers ARP or NDP",
+            held,
+        );
+    }
+
+    fn cleanup(&self, _: &Config, cleanup: &mut Cleanup) {
+        cleanup.record(
+            "addresses of load balancers, and nftables table inet heddle_load_balancer",
+            leases::remove(),
+        );
+    }
+}
