@@ -19,8 +19,9 @@ use itertools::Itertools;
 
 use self::free::{FreeAddresses, Reserved};
 use self::holders::Holders;
+use super::family::IpFamily;
 use super::problem::AllocationProblem;
-use super::service::{IpFamily, Request, Service};
+use super::service::{Request, Service};
 use crate::config::{LoadBalancer, Pool};
 use crate::kube::Key;
 
@@ -50,7 +51,7 @@ pub fn plan<'a>(
 ) -> Vec<Decision> {
     let services = services
         .into_iter()
-        .sorted_by_key(|(key, service)| (&service.created, *key))
+        .sorted_by_key(|(key, service)| (service.has_new_terms, &service.created, *key))
         .collect_vec();
     let reserved = Reserved::new(nodes);
     let mut allocator = Allocator {

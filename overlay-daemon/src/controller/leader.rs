@@ -3,7 +3,7 @@
 //! Each write requires the version of the Service for which it was planned. Until the watch shows a later version, the outcome is open,
 //! whatever the answer was, and the addresses count as assigned ([`Service::promised`]).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -80,6 +80,18 @@ struct Entry {
     retry_at: Option<Instant>,
 }
 
+impl Entry {
+    fn new(service: Service) -> Self {
+        Self {
+            service,
+            is_changing: false,
+            reported: None,
+            backoff: Backoff::default(),
+            retry_at: None,
+        }
+    }
+}
+
 impl Leader {
     fn new() -> Self {
         Self {
@@ -111,16 +123,18 @@ impl Leader {
         if old.is_some() || new.is_some() {
             self.plan_by(Instant::now());
         }
-        let Some(service) = new else { return };
+        let Some(mut service) = new else { return };
         let entry = match old.filter(|old| old.service.uid == service.uid) {
             Some(old) if old.service.version == service.version => old,
-            old => Entry {
-                service,
-                is_changing: false,
-                reported: old.and_then(|old| old.reported),
-                backoff: Backoff::default(),
-                retry_at: None,
-            },
+            Some(old) => {
+                service.has_new_terms = !service.assigned.is_empty()
+                    && (old.service.has_new_terms || old.service.sharing() != service.sharing());
+                Entry {
+                    reported: old.reported,
+                    ..Entry::new(service)
+                }
+            }
+            None => Entry::new(service),
         };
         self.services.insert(key, entry);
     }
@@ -147,6 +161,7 @@ impl Leader {
             .iter()
             .map(|(key, entry)| (key, &entry.service));
         let decisions = allocator::plan(config, self.nodes.values().flatten().copied(), services);
+        self.forget_settled(&decisions);
         self.plan_at = start + REMINDER_INTERVAL / 4;
         let mut writes: Vec<Write> = decisions
             .into_iter()
@@ -156,6 +171,19 @@ impl Leader {
         writes.sort_by_key(|write| write.decision.change.is_none());
         self.queue = writes.into();
         self.rest_until = Instant::now() + start.elapsed() * PAUSE_AFTER_PLAN;
+    }
+
+    /// A Service without a decision has valid addresses, and no problem.
+    fn forget_settled(&mut self, decisions: &[Decision]) {
+        let open: BTreeSet<&Key> = decisions.iter().map(|decision| &decision.key).collect();
+        for (_, entry) in self
+            .services
+            .iter_mut()
+            .filter(|(key, _)| !open.contains(key))
+        {
+            entry.service.has_new_terms = false;
+            entry.reported = None;
+        }
     }
 
     /// The part of a decision that is to be sent now.

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::service::IpFamily;
+use super::family::IpFamily;
 use crate::kube::Key;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 use serde::Deserialize;
 
+use super::family::IpFamily;
 use super::problem::AllocationProblem;
 use crate::kube::{Kind, Resource};
 
@@ -17,23 +18,6 @@ pub const RECORD: &str = "heddle.dev/load-balancer-addresses";
 const METALLB_PREFIXES: [&str; 2] = ["metallb.io", "metallb.universe.tf"];
 /// Of a value in a message, in characters.
 const MAX_QUOTED_LENGTH: usize = 100;
-
-/// An address family, as in `spec.ipFamilies`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-pub enum IpFamily {
-    IPv4,
-    IPv6,
-}
-
-impl IpFamily {
-    pub fn of(address: IpAddr) -> Self {
-        if address.is_ipv4() {
-            Self::IPv4
-        } else {
-            Self::IPv6
-        }
-    }
-}
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Service {
@@ -52,8 +36,16 @@ pub struct Service {
     pub recorded: Option<Vec<IpAddr>>,
     /// The addresses of writes that were sent for this version. They may have taken effect, or may still do so.
     pub promised: Vec<IpAddr>,
+    /// Whether its terms of sharing have changed since its addresses were last found valid. It then yields to the others, whatever its age.
+    pub has_new_terms: bool,
     pub has_finalizer: bool,
     pub external_ips: Vec<IpAddr>,
+}
+
+impl Service {
+    pub fn sharing(&self) -> Option<&Sharing> {
+        self.request.as_ref()?.sharing.as_ref()
+    }
 }
 
 /// Which addresses a Service accepts.
@@ -178,6 +170,7 @@ impl ApiService {
             assigned,
             recorded,
             promised: Vec::new(),
+            has_new_terms: false,
             has_finalizer: metadata.finalizers.iter().any(|name| name == FINALIZER),
             external_ips: addresses(spec.external_ips.iter().map(String::as_str)),
         })

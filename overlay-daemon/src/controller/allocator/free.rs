@@ -8,7 +8,7 @@ use ipnetwork::IpNetwork;
 use itertools::Itertools;
 
 use crate::config::{AddressRange, Pool};
-use crate::controller::service::IpFamily;
+use crate::controller::family::IpFamily;
 
 /// The addresses of Nodes and their pods: disjoint ranges in ascending order.
 pub struct Reserved(Vec<AddressRange>);

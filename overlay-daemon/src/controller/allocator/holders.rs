@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use crate::controller::family::IpFamily;
 use crate::controller::problem::{AllocationProblem, Obstacle};
-use crate::controller::service::{IpFamily, Port, Request, Sharing};
+use crate::controller::service::{Port, Request, Sharing};
 use crate::kube::Key;
 
 /// The number of addresses with its sharing key that a Service tries before it takes a free one.

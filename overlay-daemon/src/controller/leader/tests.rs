@@ -1,8 +1,9 @@
 #![allow(clippy::unwrap_used)]
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::*;
+use crate::controller::service::{FINALIZER, RECORD};
 
 fn config() -> LoadBalancer {
     toml::from_str("pools = [{name = 'lan', addresses = ['192.0.2.1/32']}]").unwrap()
@@ -11,6 +12,10 @@ fn config() -> LoadBalancer {
 /// Reports a LoadBalancer without an address. The first names in the alphabet count as the oldest.
 fn set(leader: &mut Leader, key: &str, version: &str) {
     let object = json!({"metadata": {"resourceVersion": version}, "spec": {"type": "LoadBalancer", "ipFamilies": ["IPv4"]}});
+    report(leader, key, object);
+}
+
+fn report(leader: &mut Leader, key: &str, object: Value) {
     let object = serde_json::from_value(object).unwrap();
     leader.apply_service(Event::Set {
         key: key.into(),
@@ -61,4 +66,22 @@ async fn warning_is_repeated_before_its_event_expires() {
     assert!(send_all(&mut leader).is_empty());
     sleep(REMINDER_INTERVAL).await;
     assert_eq!(send_all(&mut leader), ["warn b"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn service_that_breaks_the_terms_of_sharing_yields_even_if_it_is_older() {
+    let mut leader = Leader::new();
+    for (key, version, port) in [("a", "1", 80), ("b", "2", 443), ("a", "3", 443)] {
+        let annotations = json!({"metallb.io/allow-shared-ip": "web", RECORD: "192.0.2.1"});
+        let object = json!({
+            "metadata": {"resourceVersion": version, "annotations": annotations, "finalizers": [FINALIZER]},
+            "spec": {"type": "LoadBalancer", "ipFamilies": ["IPv4"], "ports": [{"port": port}]},
+            "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}},
+        });
+        report(&mut leader, key, object);
+    }
+    leader.plan(&config());
+    let Decision { key, change, .. } = leader.next_write().unwrap().decision;
+    assert_eq!((&*key, change), ("a", Some(Change::Release)));
+    assert!(leader.next_write().is_none());
 }

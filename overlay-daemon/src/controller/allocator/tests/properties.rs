@@ -35,7 +35,7 @@ fn step() -> impl Strategy<Value = Step> {
         });
     let spec = (
         select(&["LoadBalancer", "LoadBalancer", "LoadBalancer", "ClusterIP"][..]),
-        select(&[&["IPv4"][..], &["IPv6"], &["IPv6", "IPv4"]][..]),
+        select(vec![vec!["IPv4"], vec!["IPv6"], vec!["IPv6", "IPv4"]]),
         text(0.5, &["PreferDualStack"]),
         text(0.3, &["Local"]),
         (1..4, 0..2),
@@ -55,12 +55,13 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn may_share(one: &Service, other: &Service) -> bool {
-    let terms = |service: &Service| service.request.clone()?.sharing;
-    terms(one).zip(terms(other)).is_some_and(|(one, other)| {
-        one.key == other.key
-            && one.ports.is_disjoint(&other.ports)
-            && one.local_selector == other.local_selector
-    })
+    one.sharing()
+        .zip(other.sharing())
+        .is_some_and(|(one, other)| {
+            one.key == other.key
+                && one.ports.is_disjoint(&other.ports)
+                && one.local_selector == other.local_selector
+        })
 }
 
 /// The other Services with this address that the Service `key` cannot share it with.
@@ -84,15 +85,8 @@ fn write(world: &mut World, key: &Key, change: Change, edited: &BTreeSet<Key>) {
     {
         assert_ne!(address.to_string(), NODE);
         // The owner of a Service can break the terms of sharing at any time.
-        let is_excused = |rival: &&Key| {
-            edited.contains(*rival)
-                && world.services[key]
-                    .request
-                    .as_ref()
-                    .unwrap()
-                    .sharing
-                    .is_some()
-        };
+        let is_excused =
+            |rival: &&Key| edited.contains(*rival) && world.services[key].sharing().is_some();
         assert_eq!(
             rivals(world, key, *address).find(|rival| !is_excused(rival)),
             None,
