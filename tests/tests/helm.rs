@@ -28,6 +28,7 @@ pub fn cases() -> Vec<Case> {
         default_values_render_the_base,
         metrics_render_the_component: [Need::Program("kubectl")],
         services_render_the_component: [Need::Program("kubectl")],
+        load_balancer_renders_the_component: [Need::Program("kubectl"), Need::Heddle],
         values_of_an_earlier_chart_are_accepted,
         distributions_render_the_overlays: [Need::Program("kubectl")],
         values_reach_the_objects: [Need::Heddle],
@@ -127,6 +128,29 @@ fn services_render_the_component() -> Result {
         &rendered("--set services.enabled=true")?,
         &with_component("services")?,
     )
+}
+
+fn load_balancer_renders_the_component() -> Result {
+    let mut chart = rendered(
+        "--set loadBalancer.enabled=true,loadBalancer.class=example.org/lan,loadBalancer.pools[0].name=lan \
+         --set loadBalancer.pools[0].addresses={192.0.2.8-192.0.2.9,fd00::/120}",
+    )?;
+    let config = checked_configuration(&chart)?;
+    for value in ["example.org/lan", "192.0.2.8-192.0.2.9", "fd00::/120"] {
+        ensure!(config.contains(value), "{config}");
+    }
+    // Changed pools restart daemons and controller.
+    for object in &mut chart {
+        if let Some(Value::Object(metadata)) = object.pointer_mut("/spec/template/metadata") {
+            let annotations = metadata.remove("annotations").unwrap_or_default();
+            ensure!(annotations["heddle.dev/config"].is_string(), "{object:#}");
+        }
+    }
+    let mut component = with_component("load-balancer")?;
+    for objects in [&mut chart, &mut component] {
+        objects.retain(|object| object["kind"] != "ConfigMap");
+    }
+    expect_equal(&chart, &component)
 }
 
 /// With `--reuse-values`, Helm does not add the defaults of later keys.
@@ -311,6 +335,7 @@ fn invalid_values_are_rejected() -> Result {
         ("http.port=0", "port"),
         ("apiServers={192.0.2.1:6443}", "apiServers"),
         ("services.enable=true", "enable"),
+        ("loadBalancer.enabled=true", "loadBalancer.pools"),
         ("config.membership=gossip", "membership"),
     ] {
         let output = helm(&format!("{TEMPLATE} --set {option}"))?;
