@@ -1,26 +1,20 @@
 //! The bytes that one daemon receives from a real API server until it is ready, in a cluster with many pods on other nodes.
 mod objects;
-mod session;
 
-use std::fs;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
-use lab::kubernetes::ControlPlane;
+use anyhow::Context;
 use lab::overlay::Member;
-use lab::{Fabric, Result, find, inspect};
+use lab::{Result, find, inspect};
 
-use self::session::Session;
+use crate::api_server::{ApiServer, Session};
 use crate::progress;
 use crate::release::{self, RELEASE};
 use crate::row::{Findings, Row};
 
 /// The default of the environment variable `API_PODS`.
 const PODS: usize = 10_000;
-/// The number of connections that create pods.
-const WRITERS: usize = 8;
-const SOCKET: &str = "/run/bench-api.sock";
 /// The daemon has received everything if it is ready and nothing arrives for this time.
 const QUIET: Duration = Duration::from_secs(2);
 /// Less than this within [`QUIET`] is background traffic, such as neighbour discovery.
@@ -40,41 +34,23 @@ pub fn run() -> Result<Findings> {
         .map_or(Ok(PODS), |count| count.parse())
         .context("API_PODS")?;
 
-    let fabric = Fabric::new()?;
-    fabric.switch(1)?;
-    let control_plane = ControlPlane::without_controllers(&fabric)?;
-    let _proxy = control_plane.kubectl().proxy("", SOCKET)?;
-    let connect = || Session::connect(control_plane.node(), SOCKET);
+    let server = ApiServer::start()?;
     progress(&format!("api: creating {pods} pods"));
-    connect()?.create(
+    server.connect()?.create(
         "/api/v1/namespaces/default/serviceaccounts",
         &objects::service_account(),
     )?;
-    thread::scope(|scope| -> Result {
-        let mut writers = Vec::new();
-        for first in 0..WRITERS {
-            let mut session = connect()?;
-            writers.push(scope.spawn(move || {
-                (first..pods).step_by(WRITERS).try_for_each(|number| {
-                    create_pod(&mut session, number, &format!("worker-{}", number / 100))
-                })
-            }));
-        }
-        writers.into_iter().try_for_each(|writer| {
-            writer
-                .join()
-                .map_err(|_| anyhow!("a writer has panicked"))?
-        })
+    server.create_all(0..pods, |session, number| {
+        create_pod(session, number, &format!("worker-{}", number / 100))
     })?;
 
-    let mut session = connect()?;
+    let mut session = server.connect()?;
     let mut host = 20;
     let mut measure = |program: Option<&[u8]>| -> Result<f64> {
         host += 1;
-        let name = format!("node{host}");
-        session.create("/api/v1/nodes", &objects::node(&name, host))?;
-        create_pod(&mut session, pods + usize::from(host), &name)?;
-        received_kilobytes(&fabric, &control_plane, &name, host, program)
+        let member = server.add_member(host, "network_policy = true")?;
+        create_pod(&mut session, pods + usize::from(host), member.node.name())?;
+        received_kilobytes(member, program)
     };
     for (id, what, policy) in [
         ("unused", "without a policy", None),
@@ -86,7 +62,7 @@ pub fn run() -> Result<Findings> {
     ] {
         progress(&format!("api: {what}"));
         if let Some(policy) = policy {
-            connect()?.create(
+            server.connect()?.create(
                 "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies",
                 &policy,
             )?;
@@ -112,23 +88,7 @@ fn create_pod(session: &mut Session, number: usize, node: &str) -> Result {
 }
 
 /// Starts a daemon without a cache, from `program` or else from this build. The result includes the headers of all protocols.
-fn received_kilobytes(
-    fabric: &Fabric,
-    control_plane: &ControlPlane,
-    name: &str,
-    host: u8,
-    program: Option<&[u8]>,
-) -> Result<f64> {
-    let config = "membership = \"kubernetes\"\nkubeconfig = \"/etc/heddle/kubeconfig\"\nnetwork_policy = true";
-    let mut member = Member::new(fabric, name, 1, host, config)?;
-    let kubeconfig = control_plane
-        .node()
-        .run(|| fs::read("/etc/kubernetes/admin.kubeconfig"))?;
-    let authority = control_plane.ca_certificate()?;
-    member.node.run(|| {
-        fs::write("/etc/heddle/kubeconfig", kubeconfig)?;
-        fs::write("/etc/heddle/ca.crt", authority)
-    })?;
+fn received_kilobytes(mut member: Member, program: Option<&[u8]>) -> Result<f64> {
     if let Some(program) = program {
         member.replace_program(program)?;
     }

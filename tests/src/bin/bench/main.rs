@@ -6,13 +6,14 @@
 //! # Layout
 //!
 //! - `comparison`, `side`, `times`, `row`: measure several sides in turn, and compute the figures
-//! - `floor`, `flanneld`: the kernel's minimum, and another daemon
+//! - `floor`, `flanneld`, `api_server`: the kernel's minimum, another daemon, and Kubernetes
 //! - `output`, `plot`: the table, `latest.json`, and the plots
 //! - all others: one section each
 
 #![allow(clippy::print_stdout)]
 
 mod api;
+mod api_server;
 mod chain;
 mod changes;
 mod comparison;
@@ -32,6 +33,7 @@ mod policy;
 mod release;
 mod row;
 mod served;
+mod services;
 mod side;
 mod start;
 mod times;
@@ -49,7 +51,7 @@ use crate::side::Side;
 type Section = fn(&[Side]) -> Result<Findings>;
 
 /// The sections, in the order of the table.
-const SECTIONS: [(&str, Section); 18] = [
+const SECTIONS: [(&str, Section); 19] = [
     ("start", start::run),
     ("pod", pod::run),
     ("leases", leases::run),
@@ -67,6 +69,7 @@ const SECTIONS: [(&str, Section); 18] = [
     ("checks", |_| packet::checks::run()),
     ("encryption", |_| packet::encrypted::run()),
     ("policy", |_| policy::run()),
+    ("services", |_| services::run()),
     ("release", |_| release::run()),
 ];
 

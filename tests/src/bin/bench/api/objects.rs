@@ -11,15 +11,6 @@ pub fn service_account() -> Value {
     json!({"metadata": {"name": "default"}})
 }
 
-/// The Node of host `host` on switch 1.
-pub fn node(name: &str, host: u8) -> Value {
-    json!({
-        "metadata": {"name": name},
-        "spec": {"podCIDRs": [format!("10.32.{host}.0/24")]},
-        "status": {"addresses": [{"type": "InternalIP", "address": format!("192.0.1.{host}")}]},
-    })
-}
-
 /// All pods accept connections from the pods of one Deployment.
 pub fn policy() -> Value {
     json!({
