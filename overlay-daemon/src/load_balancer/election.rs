@@ -276,10 +276,14 @@ impl Seat {
                 if claim.phase == Phase::Standby {
                     self.note_answer(now);
                 }
-                if self.is_bidding() && sender_rank() > self.rank {
+                // The rank decides, not who is first, so that the addresses spread over the nodes.
+                let is_better = sender_rank() > self.rank;
+                if is_better && self.is_bidding() {
                     self.phase = None;
                 }
-                self.vacant_from = now + SILENCE;
+                if is_better || claim.phase == Phase::Standby {
+                    self.vacant_from = now + SILENCE;
+                }
             }
             (Phase::Yielding, _) => {}
         }

@@ -3,7 +3,7 @@ use std::fs;
 
 use anyhow::ensure;
 use lab::Result;
-use lab::inspect::{ruleset, sh};
+use lab::inspect::{ip_one, ruleset, sh};
 use lab::kubernetes::new_node;
 use lab::probe::{TcpEcho, exchange};
 use serde_json::json;
@@ -58,6 +58,13 @@ pub fn drift_is_repaired_and_everything_is_removed() -> Result {
     })?;
     assert_eq!(segment.holder()?, holder);
 
+    for router in ["192.0.1.1", "fd00:1::1"] {
+        let route = ip_one(&node, &format!("route get {router}"))?;
+        ensure!(
+            ADDRESSES.iter().all(|address| route["prefsrc"] != *address),
+            "{route}"
+        );
+    }
     let _server = TcpEcho::start(&node, at("0.0.0.0", 2222))?;
     exchange(
         segment.client(),
@@ -84,6 +91,11 @@ pub fn drift_is_repaired_and_everything_is_removed() -> Result {
     let other = 1 - holder;
     segment.wait_for_answering(&[other])?;
     let member = &mut segment.0.cluster.members[other];
+    member.stop(false)?;
+    member.start_with_capabilities(&["NET_ADMIN", "NET_BIND_SERVICE"])?;
+    member.wait_for("the missing capability", |status| {
+        status["warnings"].to_string().contains("gratuitous ARP")
+    })?;
     member.stop(false)?;
     member.delete_pod(&segment.0.pods[other].pod)?;
     member.heddle("cleanup").ok()?;

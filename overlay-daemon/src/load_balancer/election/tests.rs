@@ -235,6 +235,11 @@ proptest! {
         segment.start(0, Role::Candidate);
         let has_dead_daemon = segment.nodes.iter().any(|node| node.election.is_none());
         segment.run(if has_dead_daemon { LIFETIME + 40 } else { 40 });
+        for address in &segment.addresses {
+            prop_assert_eq!(segment.answering(*address).len(), 1);
+        }
+        // A holder may never have heard of the node that the router knows.
+        segment.run(ANNOUNCEMENT_PERIOD);
         let later = repeat_with(|| { segment.run(5); segment.holders() });
         let holders: Vec<_> = later.take(5).dedup().collect();
         prop_assert_eq!(holders.len(), 1);
