@@ -26,6 +26,7 @@ pub(crate) mod nat_rule;
 pub(crate) mod notifications;
 pub(crate) mod rule;
 mod set;
+mod set_typeof;
 mod transaction;
 
 pub use self::chain::{Chain, ChainInfo, Hook};

@@ -6,6 +6,7 @@ use std::time::Duration;
 use netlink_packet_netfilter::nftables::{SetAttribute, SetDescription, SetFlags};
 
 use super::message::{IpFamily, Table};
+use super::set_typeof::slot_map;
 use crate::mac::Mac;
 
 /// `NFT_DATA_VERDICT`.
@@ -54,6 +55,10 @@ pub enum Type {
     Ipv4ServiceNumbered,
     /// `ipv6_addr . inet_proto . inet_service . mark`.
     Ipv6ServiceNumbered,
+    /// `typeof ip daddr . meta l4proto . th dport . numgen random mod 1`, only for maps to an address and a port.
+    Ipv4ServiceSlot,
+    /// The same with `ip6 daddr`.
+    Ipv6ServiceSlot,
     /// `ipv4_addr . inet_proto . inet_service . ipv4_addr`.
     Ipv4ServiceClient,
     /// `ipv6_addr . inet_proto . inet_service . ipv6_addr`.
@@ -139,8 +144,8 @@ impl Type {
             Self::Ipv6Pair => (8 << 6) | 8,
             Self::Ipv4Numbered => (7 << 6) | MARK,
             Self::Ipv6Numbered => (8 << 6) | MARK,
-            Self::Ipv4ServiceNumbered => (7 << 18) | (SERVICE << 6) | MARK,
-            Self::Ipv6ServiceNumbered => (8 << 18) | (SERVICE << 6) | MARK,
+            Self::Ipv4ServiceNumbered | Self::Ipv4ServiceSlot => (7 << 18) | (SERVICE << 6) | MARK,
+            Self::Ipv6ServiceNumbered | Self::Ipv6ServiceSlot => (8 << 18) | (SERVICE << 6) | MARK,
             Self::Ipv4ServiceClient => (Self::Ipv4Service.number() << 6) | 7,
             Self::Ipv6ServiceClient => (Self::Ipv6Service.number() << 6) | 8,
             Self::Ipv4ServiceClientNumbered => (Self::Ipv4ServiceClient.number() << 6) | MARK,
@@ -149,14 +154,19 @@ impl Type {
     }
 
     /// User data from which the `nft` program takes the byte order of the keys: type 0 (`NFTNL_UDATA_SET_KEYBYTEORDER`
-    /// in libnftnl), four bytes, 1 for host order and 2 for network order.
-    fn byte_order(self) -> Vec<u8> {
+    /// in libnftnl), four bytes, 1 for host order and 2 for network order. A `typeof` follows.
+    fn user_data(self) -> Vec<u8> {
         let order: u32 = match self {
             Self::InterfaceName => 1,
             _ => 2,
         };
         let mut bytes = vec![0, 4];
         bytes.extend(order.to_ne_bytes());
+        match self {
+            Self::Ipv4ServiceSlot => bytes.extend(slot_map(IpFamily::Ipv4)),
+            Self::Ipv6ServiceSlot => bytes.extend(slot_map(IpFamily::Ipv6)),
+            _ => {}
+        }
         bytes
     }
 
@@ -166,10 +176,13 @@ impl Type {
             Self::Ipv6Address | Self::InterfaceName => 16,
             Self::Service | Self::Ipv4AddressPort | Self::Ipv4Pair | Self::Ipv4Numbered => 8,
             Self::Ipv4Service => 12,
-            Self::Ipv4ServiceNumbered | Self::Ipv4ServiceClient => 16,
+            Self::Ipv4ServiceNumbered | Self::Ipv4ServiceSlot | Self::Ipv4ServiceClient => 16,
             Self::Ipv6AddressPort | Self::Ipv6Numbered | Self::Ipv4ServiceClientNumbered => 20,
             Self::Ipv6Service | Self::ServiceInterface | Self::InterfaceMac => 24,
-            Self::Ipv4ServiceInterface | Self::InterfaceMacIpv4 | Self::Ipv6ServiceNumbered => 28,
+            Self::Ipv4ServiceInterface
+            | Self::InterfaceMacIpv4
+            | Self::Ipv6ServiceNumbered
+            | Self::Ipv6ServiceSlot => 28,
             Self::Ipv6Pair => 32,
             Self::Ipv6ServiceInterface | Self::InterfaceMacIpv6 | Self::Ipv6ServiceClient => 40,
             Self::Ipv6ServiceClientNumbered => 44,
@@ -194,7 +207,7 @@ impl<'a> Set<'a> {
             SetAttribute::KeyType(self.key.number()),
             SetAttribute::KeyLen(self.key.length()),
             SetAttribute::Id(id),
-            SetAttribute::UserData(self.key.byte_order()),
+            SetAttribute::UserData(self.key.user_data()),
         ];
         if self.verdicts {
             attributes.push(SetAttribute::Flags(SetFlags::Map));

@@ -189,26 +189,20 @@ impl Layout {
     /// For the same packet after its translation. They need no mark, because they look up the original destination again.
     fn source_rules(&self) -> Rules {
         let mut rules = Rules::new();
-        for family in IpFamily::ALL {
-            let key = Concatenation::new(family, &[OriginalDestination, Protocol, OriginalPort]);
-            let is_in = |set: Set| key.in_set(&set.name(family));
-            let is_hairpin = Concatenation::new(family, &[Source, Destination])
-                .in_set(&Set::Hairpins.name(family));
+        for (family, protocol) in families_and_protocols() {
+            let is_in = |set: Set| {
+                protocol
+                    .clone()
+                    .then(original(family).in_set(&set.name(family)))
+            };
+            let is_translated = |set| Expr::ct_status_dnat().then(is_in(set));
             rules.extend([
                 (
                     TRANSLATED,
-                    Expr::ct_status_dnat()
-                        .then(is_in(Set::Frontends))
-                        .then(Expr::goto(MASQUERADE)),
+                    is_translated(Set::Frontends).then(Expr::goto(MASQUERADE)),
                 ),
-                (
-                    INPUT,
-                    Expr::ct_status_dnat()
-                        .then(is_in(Set::Sticky))
-                        .then(Expr::goto(AFFINITY)),
-                ),
+                (INPUT, is_translated(Set::Sticky).then(Expr::goto(AFFINITY))),
                 (MASQUERADE, is_in(Set::Sticky).then(Expr::jump(AFFINITY))),
-                (MASQUERADE, is_hairpin.then(Expr::masquerade_randomly())),
                 (
                     MASQUERADE,
                     is_in(Set::Masqueraded).then(Expr::masquerade_randomly()),
@@ -216,17 +210,21 @@ impl Layout {
             ]);
             for parameter in &self.parameters {
                 if let Parameter::Timeout(seconds) = *parameter {
+                    let key = original(family);
                     let has_timeout = key.and(Number(seconds)).in_set(&Set::Timeouts.name(family));
                     let record = key.and(OriginalSource).record_destination(
                         &Set::Affinity.name(family),
                         Duration::from_secs(seconds.into()),
                     );
-                    rules.push((
-                        AFFINITY,
-                        has_timeout.then(record).then(Expr::return_from_chain()),
-                    ));
+                    let rule = protocol.clone().then(has_timeout).then(record);
+                    rules.push((AFFINITY, rule.then(Expr::return_from_chain())));
                 }
             }
+        }
+        for family in IpFamily::ALL {
+            let is_hairpin = Concatenation::new(family, &[Source, Destination])
+                .in_set(&Set::Hairpins.name(family));
+            rules.push((MASQUERADE, is_hairpin.then(Expr::masquerade_randomly())));
         }
         // Replies to these clients pass this node in any case.
         for cidr in &self.pod_cidrs {
@@ -238,13 +236,9 @@ impl Layout {
         for inside in self.inside_clients() {
             rules.push((MASQUERADE, inside.then(Expr::masquerade_randomly())));
         }
-        for family in IpFamily::ALL {
-            let key = Concatenation::new(family, &[OriginalDestination, Protocol, OriginalPort]);
-            rules.push((
-                MASQUERADE,
-                key.in_set(&Set::LocalPolicy.name(family))
-                    .then(Expr::return_from_chain()),
-            ));
+        for (family, protocol) in families_and_protocols() {
+            let is_local = protocol.then(original(family).in_set(&Set::LocalPolicy.name(family)));
+            rules.push((MASQUERADE, is_local.then(Expr::return_from_chain())));
         }
         rules.push((MASQUERADE, Expr::masquerade_randomly()));
         rules
@@ -253,7 +247,7 @@ impl Layout {
     fn filter_rules(&self) -> Rules {
         // Such a reply is not translated, and its receiver would reset the connection.
         let invalid = self.cluster_cidrs.iter().map(|cidr| {
-            let tcp = Expr::destination_ports(services::Protocol::Tcp as u8, 0, u16::MAX);
+            let tcp = has_protocol(services::Protocol::Tcp);
             (
                 INVALID,
                 Expr::ct_state_invalid()
@@ -287,6 +281,22 @@ impl Layout {
 
 fn requested(family: IpFamily) -> Concatenation {
     Concatenation::new(family, &[Destination, Protocol, Port])
+}
+
+fn original(family: IpFamily) -> Concatenation {
+    Concatenation::new(family, &[OriginalDestination, Protocol, OriginalPort])
+}
+
+/// A rule with [`original`] exists for each protocol, because otherwise `nft` could not load its listing of the ruleset again.
+fn families_and_protocols() -> impl Iterator<Item = (IpFamily, Expr)> {
+    use services::Protocol::{Sctp, Tcp, Udp};
+    [Tcp, Udp, Sctp]
+        .into_iter()
+        .flat_map(|protocol| IpFamily::ALL.map(|family| (family, has_protocol(protocol))))
+}
+
+fn has_protocol(protocol: services::Protocol) -> Expr {
+    Expr::destination_ports(protocol as u8, 0, u16::MAX)
 }
 
 fn allowed_source(mask: IpAddr) -> Expr {
@@ -342,7 +352,7 @@ fn add_choice(transaction: &mut Transaction, group: Group) {
         }
     }
     for family in IpFamily::ALL {
-        transaction.add_rule(entry, translate(family, Number(0)), None);
+        transaction.add_rule(entry, translate(family, Random(1)), None);
     }
     transaction.add_rule(entry, Expr::goto(UNSERVED), None);
 }

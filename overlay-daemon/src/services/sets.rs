@@ -79,7 +79,8 @@ impl Set {
 
     fn key(self, family: IpFamily) -> Type {
         match self {
-            Self::Slots(_) | Self::Sizes(_) | Self::Timeouts => {
+            Self::Slots(_) => family.choose(Type::Ipv4ServiceSlot, Type::Ipv6ServiceSlot),
+            Self::Sizes(_) | Self::Timeouts => {
                 family.choose(Type::Ipv4ServiceNumbered, Type::Ipv6ServiceNumbered)
             }
             Self::Sources => family.choose(

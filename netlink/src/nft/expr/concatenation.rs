@@ -6,6 +6,7 @@ use std::time::Duration;
 use netlink_packet_core::NLA_F_NESTED;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
+use super::rewrite::{load_original, load_reply};
 use super::{Expr, NETWORK_HEADER, Step, TRANSPORT_HEADER, attribute, bytes, untyped};
 use crate::nft::message::IpFamily;
 
@@ -26,11 +27,15 @@ pub enum KeyPart {
     OriginalSource,
     /// `ct original ip daddr`.
     OriginalDestination,
-    /// `ct original proto-dst`.
+    /// `ct original proto-dst`. `nft` can load it only after a match of one protocol.
     OriginalPort,
-    /// `numgen random mod N`.
+    /// `ct reply ip saddr`.
+    ReplySource,
+    /// `ct reply proto-src`.
+    ReplySourcePort,
+    /// `numgen random mod N`, for the maps with the type `Ipv4ServiceSlot` or `Ipv6ServiceSlot`.
     Random(u32),
-    /// `numgen random mod 1 offset N`, because `nft` cannot list an immediate value in a concatenation.
+    /// `meta mark & 0 | N`, because `nft` cannot list an immediate value in a concatenation. It can load this one only for sets.
     Number(u32),
 }
 
@@ -70,13 +75,19 @@ impl Concatenation {
         self.loaded().0.then(Expr::dnat_by_map(self.family, map))
     }
 
-    /// `update @MAP { KEY timeout TIMEOUT : ip daddr . th dport }`. An existing element keeps its value.
+    /// `update @MAP { KEY timeout TIMEOUT : ct reply ip saddr . ct reply proto-src }`. An existing element keeps its value.
+    ///
+    /// With `th dport` as the value, `nft` would omit the match of the protocol from its listing, which it needs to load the key.
     pub fn record_destination(&self, map: &str, timeout: Duration) -> Expr {
         /// `NFTA_DYNSET_SET_NAME`, `_OP`, `_SREG_KEY`, `_SREG_DATA`, `_TIMEOUT`; `NFT_DYNSET_OP_UPDATE`.
         const FIELDS: [u16; 5] = [1, 3, 4, 5, 6];
         const UPDATE: u32 = 1;
         let (mut rule, value) = self.loaded();
-        self.load(&[KeyPart::Destination, KeyPart::Port], value, &mut rule.0);
+        self.load(
+            &[KeyPart::ReplySource, KeyPart::ReplySourcePort],
+            value,
+            &mut rule.0,
+        );
         let milliseconds = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         let fields = [
             attribute(FIELDS[0], &[map.as_bytes(), &[0]].concat()),
@@ -96,7 +107,8 @@ impl Concatenation {
     }
 
     fn load(&self, parts: &[KeyPart], mut at: Position, steps: &mut Vec<Step>) -> Position {
-        /// `NFT_CT_PROTO_DST`.
+        /// `NFT_CT_PROTO_SRC`, `NFT_CT_PROTO_DST`.
+        const CT_SOURCE_PORT: u32 = 11;
         const CT_PORT: u32 = 12;
         // The offset of the source in the header, the length of an address, and `NFT_CT_SRC_IP` or `NFT_CT_SRC_IP6`.
         let (source, length, ct_source) = match self.family {
@@ -111,20 +123,24 @@ impl Concatenation {
                 KeyPart::Destination => {
                     (at.payload(NETWORK_HEADER, source + length, length), length)
                 }
-                KeyPart::Protocol => (
-                    untyped("meta", &[(1, at.register()), (2, MetaKey::L4Proto.into())]),
-                    4,
-                ),
+                KeyPart::Protocol => (at.meta(MetaKey::L4Proto), 4),
                 KeyPart::Port => (at.payload(TRANSPORT_HEADER, 2, 2), 4),
                 KeyPart::OriginalSource => (at.original(ct_source), length),
                 KeyPart::OriginalDestination => (at.original(ct_source + 1), length),
                 KeyPart::OriginalPort => (at.original(CT_PORT), 4),
-                KeyPart::Random(modulus) => (at.random(modulus, 0), 4),
-                KeyPart::Number(number) => (at.random(1, number), 4),
+                KeyPart::ReplySource => (load_reply(ct_source, at.register()), length),
+                KeyPart::ReplySourcePort => (load_reply(CT_SOURCE_PORT, at.register()), 4),
+                KeyPart::Random(modulus) => (at.random(modulus), 4),
+                KeyPart::Number(_) => (at.meta(MetaKey::Mark), 4),
             };
             steps.push(step);
-            if let KeyPart::MaskedSource(mask) = *part {
-                steps.push(at.masked(&bytes(mask)));
+            match *part {
+                KeyPart::MaskedSource(mask) => {
+                    let mask = bytes(mask);
+                    steps.push(at.bitwise(&mask, &vec![0; mask.len()]));
+                }
+                KeyPart::Number(number) => steps.push(at.bitwise(&[0; 4], &number.to_ne_bytes())),
+                _ => {}
             }
             at.0 += size / 4;
         }
@@ -153,27 +169,32 @@ impl Position {
         )
     }
 
+    /// `NFTA_META_DREG`, `_KEY`.
+    fn meta(self, key: MetaKey) -> Step {
+        untyped("meta", &[(1, self.register()), (2, key.into())])
+    }
+
     fn original(self, key: u32) -> Step {
-        super::rewrite::load_original(key, self.register())
+        load_original(key, self.register())
     }
 
     /// `NFTA_NG_DREG`, `_MODULUS`, `_TYPE` with `NFT_NG_RANDOM`, `_OFFSET`.
-    fn random(self, modulus: u32, offset: u32) -> Step {
+    fn random(self, modulus: u32) -> Step {
         untyped(
             "numgen",
-            &[(1, self.register()), (2, modulus), (3, 1), (4, offset)],
+            &[(1, self.register()), (2, modulus), (3, 1), (4, 0)],
         )
     }
 
     /// `NFTA_BITWISE_SREG`, `_DREG`, `_LEN`, `_MASK` and `_XOR`, the last two with `NFTA_DATA_VALUE`.
-    fn masked(self, mask: &[u8]) -> Step {
+    fn bitwise(self, mask: &[u8], xor: &[u8]) -> Step {
         let length = u32::try_from(mask.len()).unwrap_or_default();
         let fields = [
             attribute(1, &self.register().to_be_bytes()),
             attribute(2, &self.register().to_be_bytes()),
             attribute(3, &length.to_be_bytes()),
             attribute(4 | NLA_F_NESTED, &attribute(1, mask)),
-            attribute(5 | NLA_F_NESTED, &attribute(1, &vec![0; mask.len()])),
+            attribute(5 | NLA_F_NESTED, &attribute(1, xor)),
         ];
         Step::new("bitwise", fields.concat())
     }

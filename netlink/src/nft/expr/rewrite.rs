@@ -96,13 +96,25 @@ impl HeaderField {
 
 /// `ct original KEY`.
 pub(super) fn load_original(key: u32, register: u32) -> Step {
-    /// `NFTA_CT_DREG`, `NFTA_CT_KEY`, `NFTA_CT_DIRECTION`; `IP_CT_DIR_ORIGINAL`.
-    const FIELDS: [u16; 3] = [1, 2, 3];
+    /// `IP_CT_DIR_ORIGINAL`.
     const ORIGINAL: u8 = 0;
+    load_directed(key, ORIGINAL, register)
+}
+
+/// `ct reply KEY`.
+pub(super) fn load_reply(key: u32, register: u32) -> Step {
+    /// `IP_CT_DIR_REPLY`.
+    const REPLY: u8 = 1;
+    load_directed(key, REPLY, register)
+}
+
+fn load_directed(key: u32, direction: u8, register: u32) -> Step {
+    /// `NFTA_CT_DREG`, `NFTA_CT_KEY`, `NFTA_CT_DIRECTION`.
+    const FIELDS: [u16; 3] = [1, 2, 3];
     let fields = [
         attribute(FIELDS[0], &register.to_be_bytes()),
         attribute(FIELDS[1], &key.to_be_bytes()),
-        attribute(FIELDS[2], &[ORIGINAL]),
+        attribute(FIELDS[2], &[direction]),
     ];
     Step::new("ct", fields.concat())
 }
