@@ -25,7 +25,6 @@ use overlay_daemon::config::Config;
 use overlay_daemon::services::ServiceNames;
 use overlay_daemon::status::Status;
 
-pub(crate) use self::bridge::bridge_netfilter;
 pub use self::live::live;
 use self::lookup::{NODE, Pod};
 use self::node::NextStep;

@@ -5,7 +5,6 @@ use netlink::nft::{Family, Table};
 use super::context::Context;
 use crate::packet_filter::has_legacy_table;
 use crate::packet_filter::save::save;
-use crate::trace::ProxyMode;
 
 /// The chain of the mode `iptables` with the rules of all Services. The mode `ipvs` has it too.
 pub const CHAIN: &str = "KUBE-SERVICES";
@@ -18,7 +17,7 @@ const FAMILIES: [(Family, &str, &str); 2] = [
 
 /// Objects of kube-proxy in the kernel.
 pub struct Objects {
-    pub mode: ProxyMode,
+    pub mode: &'static str,
     /// `Inet` for both.
     pub family: Family,
     /// What they are.
@@ -44,18 +43,13 @@ pub fn find(context: &mut Context) -> Found {
         if let Ok(Some(_)) = context.nft.chain(table("nat"), CHAIN) {
             let rules = context.nft.rule_handles(table("nat"), CHAIN);
             let is_empty = rules.is_ok_and(|rules| rules.is_empty());
-            let objects = chains(
-                ProxyMode::Iptables,
-                family,
-                &format!("{program}-nft"),
-                is_empty,
-            );
+            let objects = chains(family, &format!("{program}-nft"), is_empty);
             found.objects.push(objects);
         }
         if context.nft.has_table(table("kube-proxy")).unwrap_or(false) {
             let chains = context.nft.chains(table("kube-proxy"));
             found.objects.push(Objects {
-                mode: ProxyMode::Nftables,
+                mode: "nftables",
                 family,
                 name: format!("the table {nft_family} kube-proxy"),
                 removal: format!("nft delete table {nft_family} kube-proxy"),
@@ -68,7 +62,7 @@ pub fn find(context: &mut Context) -> Found {
             match save(program, "legacy") {
                 Ok(text) if text.contains(CHAIN) => {
                     let is_empty = !text.contains(&format!("-A {CHAIN} "));
-                    let objects = chains(ProxyMode::LegacyIptables, family, &legacy, is_empty);
+                    let objects = chains(family, &legacy, is_empty);
                     found.objects.push(objects);
                 }
                 Ok(_) => {}
@@ -78,7 +72,7 @@ pub fn find(context: &mut Context) -> Found {
     }
     if let Ok(Some(_)) = context.route.link(IPVS_INTERFACE) {
         found.objects.push(Objects {
-            mode: ProxyMode::Ipvs,
+            mode: "ipvs",
             family: Family::Inet,
             name: format!("the interface {IPVS_INTERFACE} and the virtual servers"),
             removal: format!("ip link delete {IPVS_INTERFACE}; ipvsadm --clear"),
@@ -89,10 +83,10 @@ pub fn find(context: &mut Context) -> Found {
 }
 
 /// The kubelet's own chains are kept.
-fn chains(mode: ProxyMode, family: Family, program: &str, is_empty: bool) -> Objects {
+fn chains(family: Family, program: &str, is_empty: bool) -> Objects {
     let filter = "awk '!/KUBE-/ || /KUBE-(FIREWALL|KUBELET|IPTABLES)/'";
     Objects {
-        mode,
+        mode: "iptables",
         family,
         name: format!("the chains of {program}"),
         removal: format!("{program}-save | {filter} | {program}-restore"),

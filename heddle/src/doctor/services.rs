@@ -11,7 +11,7 @@ use super::context::Context;
 use super::kube_proxy::{self, CHAIN, Found};
 use super::problem::Problem;
 use super::{daemon, pods};
-use crate::trace::bridge_netfilter;
+use crate::packet_filter::bridge_netfilter;
 
 const UNREACHABLE: &str = "so Services are unreachable from this node";
 
@@ -92,7 +92,7 @@ fn leftovers(found: &Found) -> impl Iterator<Item = Problem> {
             "kube-proxy",
             format!(
                 "leftovers of its mode {}: {}; Heddle's rules come first, but these keep the addresses of deleted Services working",
-                objects.mode.as_str(),
+                objects.mode,
                 objects.name
             ),
             format!(

@@ -8,6 +8,7 @@ use netlink::sysctl::Tree;
 use super::lookup::Pod;
 use super::result::{Hop, ProxyMode};
 use super::tracer::{Step, Tracer};
+use crate::packet_filter::bridge_netfilter;
 
 impl Tracer<'_> {
     /// From a port to the bridge itself (`false`) or to the port of the destination (`true`). `next` is the next hop in the pod's
@@ -103,13 +104,5 @@ impl Tracer<'_> {
 
     pub fn sysctl(&self, key: &str) -> Option<String> {
         Tree::new(&self.config.sysctl_dir).get(key).ok()
-    }
-}
-
-/// The sysctl that applies iptables rules to bridged packets.
-pub(crate) fn bridge_netfilter(dst: IpAddr) -> &'static str {
-    match dst {
-        IpAddr::V4(_) => "net/bridge/bridge-nf-call-iptables",
-        IpAddr::V6(_) => "net/bridge/bridge-nf-call-ip6tables",
     }
 }
