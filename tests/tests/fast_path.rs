@@ -8,7 +8,7 @@ mod history;
 mod host_rules;
 mod loading;
 mod tracking;
-mod traffic;
+pub mod traffic;
 
 use lab::overlay::NEEDS;
 use lab::{Case, Need, cases};

@@ -2,7 +2,7 @@
 //! suite.
 #![allow(clippy::unwrap_used)]
 
-mod attempt;
+pub mod attempt;
 mod cluster_policies;
 mod ipvs;
 mod kube_proxy;

@@ -2,6 +2,11 @@
 
 mod changes;
 mod continuity;
+mod diagnosis;
+mod lifecycle;
+mod paths;
+mod policies;
+mod slices;
 pub mod testbed;
 mod traffic;
 
@@ -18,5 +23,16 @@ pub fn cases() -> Vec<Case> {
         changes::endpoints_get_equal_shares_and_changes_fail_no_connection,
         changes::udp_flows_and_affinities_end_with_their_endpoint,
         continuity::table_survives_restarts_drift_and_a_missing_api_server,
+        lifecycle::daemon_killed_during_updates_loses_nothing,
+        lifecycle::table_can_be_saved_loaded_and_removed,
+        paths::sctp_fragments_and_large_segments_are_translated,
+        paths::endpoints_on_the_host_network_are_reached_and_kept,
+        paths::host_ports_sockets_and_the_fast_path_work_beside_services: [Need::Qdisc("clsact")],
+        paths::services_work_with_native_routing,
+        policies::policies_see_the_endpoint_without_br_netfilter,
+        policies::policies_see_the_endpoint_with_br_netfilter: [Need::BridgeNetfilter],
+        diagnosis::services_are_listed_with_their_endpoints_and_problems,
+        diagnosis::traces_follow_the_table_also_without_the_daemon: [Need::Program("iptables-nft")],
+        diagnosis::doctor_names_leftovers_and_pods_that_need_br_netfilter: [Need::Program("iptables-nft")],
     ]
 }

@@ -152,7 +152,7 @@ fn expect_reaction_to_input(node: &Node, url: &str) -> Result {
         "owned": false, "images": 0, "scripts": 2, "nodes": PEERS + 1,
         "selectedByKey": "w002", "selectedByClick": "w150", "selectedInTable": "w001",
         "selectedMaliciousName": "__proto__", "filteredRows": 10, "filteredConnections": 10,
-        "filteredByState": true, "reportsStaleData": true, "ownDetails": true,
+        "filteredByState": true, "reportsStaleData": true, "ownDetails": true, "services": true,
         "chart": "RTT of the last 1 min: at most 3.10 ms; probes were lost in of samples",
     });
     ensure!(results == expected, "{results:#} instead of {expected:#}");
@@ -227,6 +227,7 @@ fn serve(listener: &TcpListener, page: &str) {
             Some("/status") => json(&status),
             Some("/events") => json(&events),
             Some("/pods") => json(&pods),
+            Some("/services") => json(&services().to_string()),
             Some("/break") => {
                 is_broken = true;
                 json("{}")
@@ -289,7 +290,19 @@ fn status() -> Value {
         "changes": {"route": 200}, "drops": {MALICIOUS_NAMES[2]: 7},
         "bgp": [{"address": "192.0.2.1", "state": "established", "bfd": "up", "prefixes": ["10.32.1.0/24"]}],
         "network_policy": {"isolated_pods": 3, "sets": 1, "invalid": [], "problem": null},
+        "services": {"in_force": true, "services": 3, "frontends": 4, "frontends_without_endpoints": 0, "endpoints": 5, "problems": 1},
     })
+}
+
+/// The first page of the listing.
+fn services() -> Value {
+    let name = MALICIOUS_NAMES[0];
+    let service = json!({
+        "name": name, "problems": [{"text": name}],
+        "external_addresses": [{"address": "192.0.2.9", "holder": name, "bgp_peers": ["192.0.2.1"]}],
+        "ports": [{"port": 80, "protocol": "TCP", "endpoints": [{"unused": null}, {"unused": "it is not serving"}]}],
+    });
+    json!({"services": [service], "next": name})
 }
 
 /// One event for each malicious name. The first one explains the next two.

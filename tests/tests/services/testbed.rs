@@ -58,10 +58,16 @@ pub fn service(more: &Value) -> Value {
 impl Testbed {
     /// With further keys for the daemons.
     pub fn new(config: &str) -> Result<Self> {
+        Self::with_fabric(config, |_| Ok(()))
+    }
+
+    /// The same after a change of the fabric's router.
+    pub fn with_fabric(config: &str, prepare: impl FnOnce(&Space) -> Result) -> Result<Self> {
         let objects = FakeObjects::default();
         objects.set("servicecidrs", json!({"metadata": {"name": "kubernetes"}, "spec": {"cidrs": ["10.96.0.0/16", "fd96::/112"]}}));
         let (mut cluster, server) =
             Cluster::on_kubernetes(&format!("services = true\n{config}"), &objects, |_| {})?;
+        prepare(cluster.fabric.space())?;
         cluster.start()?;
         cluster.ready()?;
         let pods = cluster.pods()?;
