@@ -1,7 +1,6 @@
 //! Decides which Service a frontend belongs to.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 use crate::model::Key;
 use crate::route::{Frontend, Route};
@@ -47,11 +46,10 @@ impl Claims {
 
     /// Adds, replaces or removes the claim of a Service.
     pub fn set(&mut self, frontend: Frontend, service: &Key, route: Option<Route>) {
-        let mut entry = match self.by_frontend.entry(frontend) {
-            Entry::Occupied(entry) => entry,
-            Entry::Vacant(entry) => entry.insert_entry(Vec::with_capacity(1)),
-        };
-        let claims = entry.get_mut();
+        let claims = self
+            .by_frontend
+            .entry(frontend)
+            .or_insert_with(|| Vec::with_capacity(1));
         self.count -= claims.len();
         match (
             claims.iter().position(|claim| claim.service == *service),
@@ -67,7 +65,7 @@ impl Claims {
         }
         self.count += claims.len();
         if claims.is_empty() {
-            entry.remove();
+            self.by_frontend.remove(&frontend);
         }
     }
 

@@ -16,9 +16,9 @@ use crate::route::{Frontend, Route};
 /// The setters only record changes. The results are those of the last [`Compiler::update`].
 #[derive(Debug, Default)]
 pub struct Compiler {
+    /// That of the current results, and that of the next update.
     environment: Environment,
-    /// The environment of the current results.
-    applied: Environment,
+    next_environment: Environment,
     services: BTreeMap<Key, Arc<Service>>,
     slices: BTreeMap<Key, Arc<Slice>>,
     /// Pairs of a Service and one of its slices.
@@ -105,7 +105,7 @@ impl Compiler {
 
     /// The environment, which the next update compares with the previous one.
     pub fn environment_mut(&mut self) -> &mut Environment {
-        &mut self.environment
+        &mut self.next_environment
     }
 
     /// Lets these Services keep contested frontends in the next update.
@@ -146,8 +146,8 @@ impl Compiler {
             }
             let routes = [old, new.map(|claim| claim.route)];
             let environments = [
-                previous_environment.as_ref().unwrap_or(&self.applied),
-                &self.applied,
+                previous_environment.as_ref().unwrap_or(&self.environment),
+                &self.environment,
             ];
             for ((route, environment), step) in routes.iter().zip(environments).zip([-1, 1]) {
                 for element in route
@@ -177,15 +177,15 @@ impl Compiler {
 
     /// Marks the Services that a new environment affects, and returns the previous one.
     fn apply_environment(&mut self) -> Option<Environment> {
-        if self.environment == self.applied {
+        if self.next_environment == self.environment {
             return None;
         }
-        let previous = std::mem::replace(&mut self.applied, self.environment.clone());
+        let previous = std::mem::replace(&mut self.environment, self.next_environment.clone());
         let with_new_nodes = Environment {
-            all_node_addresses: self.applied.all_node_addresses.clone(),
+            all_node_addresses: self.environment.all_node_addresses.clone(),
             ..previous.clone()
         };
-        let affects_all = with_new_nodes != self.applied;
+        let affects_all = with_new_nodes != self.environment;
         let affected = self.services.iter().filter(|(_, service)| {
             affects_all || !service.external_ips.is_empty() || !service.load_balancer_ips.is_empty()
         });
@@ -203,7 +203,7 @@ impl Compiler {
         let service = self.services.get(key);
         let slices: Vec<_> = self.slices_of(key).collect();
         let mut compiled = service
-            .map(|service| frontends::compile(service, &slices, &self.applied))
+            .map(|service| frontends::compile(service, &slices, &self.environment))
             .unwrap_or_default();
         let new = service.map(|service| ServiceResult {
             frontends: compiled.routes.keys().copied().collect(),
@@ -255,7 +255,7 @@ impl Compiler {
 
     /// The environment of the results.
     pub fn environment(&self) -> &Environment {
-        &self.applied
+        &self.environment
     }
 
     /// All Services.
@@ -323,7 +323,7 @@ impl Compiler {
         Some(Extract {
             service: Arc::clone(self.services.get(key)?),
             problems: self.problems_of(key),
-            node: self.applied.node.clone(),
+            node: self.environment.node.clone(),
             slices: slices.cloned().collect(),
             routes: routes.collect(),
         })
@@ -370,7 +370,7 @@ impl Compiler {
     /// The current inputs.
     pub fn snapshot(&self) -> Snapshot {
         Snapshot {
-            environment: self.environment.clone(),
+            environment: self.next_environment.clone(),
             services: self.services.clone(),
             slices: self.slices.clone(),
         }

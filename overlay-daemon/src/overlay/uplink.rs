@@ -31,7 +31,7 @@ pub(super) fn select(
     for address in &candidates {
         match handle.link_by_index(address.index)? {
             Some(link) if link.index == LOOPBACK_INDEX || link.kind.as_deref() == Some("dummy") => {
-                addresses.push(address.clone());
+                addresses.push(*address);
             }
             link => links.extend(link),
         }
@@ -105,7 +105,7 @@ fn local_candidates(
     local.retain(is_usable);
     let find = |ip: &IpAddr| local.iter().find(|address| address.network.ip() == *ip);
     for group in [&known.preferred, &known.other, &electors] {
-        let found: Vec<_> = group.iter().filter_map(find).cloned().collect();
+        let found: Vec<_> = group.iter().filter_map(find).copied().collect();
         if !found.is_empty() {
             return Ok(found);
         }

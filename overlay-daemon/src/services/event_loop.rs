@@ -85,11 +85,12 @@ pub(super) fn start(
 impl EventLoop {
     async fn run(mut self, watches: Watches) -> Infallible {
         let mut inputs = Inputs::new(&self.config, &self.state, watches);
-        let output = self.state.output();
+        let (output, mut exit) = (self.state.output(), self.state.exit_guard());
         loop {
             let search_at = (self.stale.is_pending() && self.retry_at.is_none())
                 .then_some(self.earliest_search);
             tokio::select! {
+                () = exit.requested() => break,
                 () = inputs.next() => {}
                 () = self.drift.notified() => {}
                 () = ticks::until(self.retry_at.or(search_at)) => {}
@@ -101,14 +102,17 @@ impl EventLoop {
             }
             self.retry_at.take_if(|time| *time <= Instant::now());
             if self.retry_at.is_none() && inputs.prepare() {
-                self.update(&inputs);
+                self.update(&mut inputs);
             }
             self.progress.watch_problem = inputs.problem();
             publish(&output, self.progress.clone());
         }
+        inputs.store();
+        drop(exit);
+        pending().await
     }
 
-    fn update(&mut self, inputs: &Inputs) {
+    fn update(&mut self, inputs: &mut Inputs) {
         let (start, shared) = (Instant::now(), self.compiler.clone());
         let mut compiler = shared.lock();
         let changes = compiler.update();
@@ -127,7 +131,7 @@ impl EventLoop {
             .send_modify(|statistics| statistics.record(&compiler, &changes, start.elapsed()));
         if changes.has_new_inputs {
             debug!(frontends = changes.routes.len(), duration = ?start.elapsed(), "Services updated");
-            inputs.store();
+            inputs.schedule_store(compiler.services().len());
         }
         self.answers.send_if_modified(|answers| {
             answers.last_update = Timestamp::now();

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use itertools::Itertools;
 use services::api::{ApiService, ApiSlice};
 use services::{Compiler, Frontend, Snapshot};
+use tokio::time::Instant;
 
 use super::objects::{ApiNode, ApiServiceCidr};
 use super::outputs::SharedCompiler;
@@ -14,10 +16,21 @@ use crate::core::State;
 use crate::core::cache::Cache;
 use crate::kube::{Client, Event, Key, Subscription};
 use crate::model::Problem;
+use crate::system::ticks;
 
 /// In `state_dir`.
 pub(super) const OBJECTS_FILE: &str = "proxy.json";
 pub(super) const OWNERS_FILE: &str = "proxy-owners.json";
+/// A Service takes about a kilobyte, so constant changes write less than half a megabyte per second.
+const STORE_DELAY_PER_SERVICE: Duration = Duration::from_millis(3);
+
+/// Deletes the copy on disk, which would be outdated when the feature is enabled again.
+pub(super) fn forget(config: &Config) {
+    for file in [OBJECTS_FILE, OWNERS_FILE] {
+        // Usually it does not exist.
+        let _ = std::fs::remove_file(config.state_dir.join(file));
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct Watches {
@@ -44,6 +57,7 @@ pub(super) struct Inputs {
     cache: Cache<Snapshot>,
     /// In a file of their own, because every start reads them.
     owners: Cache<Vec<(Frontend, Key)>>,
+    store_at: Option<Instant>,
     services: WatchState,
     slices: WatchState,
     nodes: SmallKind<ApiNode>,
@@ -93,6 +107,7 @@ impl Inputs {
             compiler,
             cache: Cache::new(state, config.state_dir.join(OBJECTS_FILE), consequence),
             owners,
+            store_at: None,
             services: WatchState::default(),
             slices: WatchState::default(),
             nodes: SmallKind::default(),
@@ -103,6 +118,7 @@ impl Inputs {
     /// Applies the next event of any kind. Cancel-safe.
     pub async fn next(&mut self) {
         tokio::select! {
+            () = ticks::until(self.store_at) => self.store(),
             event = self.watches.services.next() => match self.services.apply(event) {
                 Effect::Set(key, object) => self.compiler.lock().set_service(key, object.and_then(ApiService::into_model).map(Arc::new)),
                 Effect::Restore => self.restore(),
@@ -161,8 +177,18 @@ impl Inputs {
         self.states().iter().find_map(|state| state.problem.clone())
     }
 
-    /// Has the objects written to disk soon.
-    pub fn store(&self) {
+    /// Has the objects written to disk, the later the more there are: the file is always written as a whole.
+    pub fn schedule_store(&mut self, services: usize) {
+        self.store_at.get_or_insert_with(|| {
+            Instant::now() + STORE_DELAY_PER_SERVICE.mul_f64(services as f64)
+        });
+    }
+
+    /// Starts a scheduled write.
+    pub fn store(&mut self) {
+        if self.store_at.take().is_none() {
+            return;
+        }
         let compiler = self.compiler.clone();
         self.cache
             .store_with(move || Some(compiler.lock().snapshot()));

@@ -54,6 +54,7 @@ impl Feature for Services {
         let (config, state) = (context.config.clone(), context.state.clone());
         if !config.services {
             delete_table(SERVICES_TABLE).map_err(Problem::from)?;
+            inputs::forget(&config);
             return Ok(());
         }
         state.output().send_replace(Progress {
