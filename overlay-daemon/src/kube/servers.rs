@@ -25,7 +25,7 @@ const HEAD_START: Duration = Duration::from_secs(1);
 /// All attempts begin within this time, so that they end before the time limit of the connection.
 const MAX_SPREAD: Duration = Duration::from_secs(4);
 
-const NO_PROXY_HINT: &str = "this ClusterIP works only with kube-proxy, so set \"api_servers\" (Helm: apiServers) to the URLs of the API servers";
+const BOOTSTRAP_HINT: &str = "this ClusterIP works only with kube-proxy, so set \"api_servers\" (Helm: apiServers) to the URLs of the API servers";
 
 /// One address of the API.
 pub(super) struct Server {
@@ -114,7 +114,7 @@ impl Servers {
         candidates.extend(self.cluster_ip.clone());
         let (index, mut link) = race(&candidates).await.map_err(|errors| {
             if direct == 0 {
-                format!("{errors}; {NO_PROXY_HINT}")
+                format!("{errors}; {BOOTSTRAP_HINT}").into()
             } else {
                 errors
             }
@@ -133,7 +133,7 @@ impl Servers {
         self.is_on_cluster_ip.store(!is_direct, Ordering::Relaxed);
         let has_successor = direct > usize::from(is_direct);
         let turn = Turn::begin(winner.url.clone(), &winner.standing, has_successor);
-        link.stream = turn.limit(link.stream);
+        link.stream = Box::new(turn.limit(link.stream));
         link.turn = Some(turn);
         Ok(link)
     }
@@ -159,7 +159,7 @@ impl Servers {
 }
 
 /// The first link that opens, with the index of its server; otherwise all errors.
-async fn race(servers: &[Arc<Server>]) -> Result<(usize, Link), String> {
+async fn race(servers: &[Arc<Server>]) -> Result<(usize, Link), BoxError> {
     let head_start = HEAD_START.min(MAX_SPREAD.div_f64(servers.len().max(1) as f64));
     let (mut attempts, mut errors) = (FuturesUnordered::new(), Vec::new());
     for index in 0.. {
@@ -178,5 +178,5 @@ async fn race(servers: &[Arc<Server>]) -> Result<(usize, Link), String> {
         }
     }
     // In a fixed order, because only a changed message is logged.
-    Err(errors.iter().sorted().join("; "))
+    Err(errors.iter().sorted().join("; ").into())
 }

@@ -11,8 +11,6 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::connections::Stream;
-
 /// When a server has last failed. A notification ends its turn.
 #[derive(Clone, Default)]
 pub(super) struct Standing(watch::Sender<Option<Instant>>);
@@ -75,20 +73,20 @@ impl Turn {
     }
 
     /// A stream that breaks at the end of the turn.
-    pub fn limit(&self, stream: Box<dyn Stream>) -> Box<dyn Stream> {
+    pub fn limit<S>(&self, stream: S) -> LimitedStream<S> {
         let mut end = self.end.clone();
         let end = async move { drop(end.changed().await) }.boxed().fuse();
-        Box::new(LimitedStream { stream, end })
+        LimitedStream { stream, end }
     }
 }
 
 /// hyper has no call that closes an HTTP/2 connection with open streams, but it always reads.
-struct LimitedStream {
-    stream: Box<dyn Stream>,
+pub(super) struct LimitedStream<S> {
+    stream: S,
     end: Fuse<BoxFuture<'static, ()>>,
 }
 
-impl AsyncRead for LimitedStream {
+impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -103,7 +101,7 @@ impl AsyncRead for LimitedStream {
     }
 }
 
-impl AsyncWrite for LimitedStream {
+impl<S: AsyncWrite + Unpin> AsyncWrite for LimitedStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
