@@ -27,9 +27,9 @@ pub use worker::Worker;
 use crate::{Daemon, Fabric, Need, Result, find};
 
 /// The address of the API server, which listens on port 6443.
-const API_SERVER_IP: &str = "192.0.1.10";
+pub const API_SERVER_IP: &str = "192.0.1.10";
 /// The cluster IP of the Service `kubernetes`: the first address of the service range.
-const API_SERVICE_IP: &str = "10.96.0.1";
+pub const API_SERVICE_IP: &str = "10.96.0.1";
 /// The directory of certificates, kubeconfigs and component configurations on every node.
 const CONFIG_DIR: &str = "/etc/kubernetes";
 /// The ranges of the pods' addresses.
@@ -65,6 +65,14 @@ impl Cluster {
     /// Starts a cluster with these nodes, given as (name, switch, host number on that switch), and waits until all of
     /// them are registered. They are not ready: they have no pod network.
     pub fn start(nodes: &[(&str, u8, u8)]) -> Result<Cluster> {
+        Self::start_prepared(nodes, |_| Ok(()))
+    }
+
+    /// As [`Cluster::start`]; `prepare` changes each node before its first boot.
+    pub fn start_prepared(
+        nodes: &[(&str, u8, u8)],
+        prepare: impl Fn(&mut Worker) -> Result,
+    ) -> Result<Cluster> {
         let programs = Programs {
             dir: find::kubernetes()?,
         };
@@ -76,6 +84,7 @@ impl Cluster {
         let ca = control_plane.ca_certificate()?;
         let workers = nodes.iter().map(|(name, switch, host)| {
             let mut worker = Worker::new(&fabric, &programs, name, (*switch, *host), &ca)?;
+            prepare(&mut worker)?;
             worker.boot()?;
             Ok(worker)
         });

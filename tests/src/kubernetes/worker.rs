@@ -93,13 +93,14 @@ pub struct Worker {
     fabric: Fabric,
     programs: Programs,
     disk: Disk,
+    has_kube_proxy: bool,
     running: Option<Running>,
 }
 
 /// The parts of a node that exist while it is powered on. They are dropped in this order.
 #[derive(Debug)]
 struct Running {
-    kube_proxy: Daemon,
+    kube_proxy: Option<Daemon>,
     kubelet: Daemon,
     containerd: Daemon,
     processes: Processes,
@@ -142,6 +143,7 @@ impl Worker {
             fabric: fabric.clone(),
             programs: programs.clone(),
             disk,
+            has_kube_proxy: true,
             running: None,
         })
     }
@@ -167,7 +169,10 @@ impl Worker {
         }
         let containerd = start_containerd(&self.programs, &processes)?;
         let kubelet = self.launch_kubelet(&processes)?;
-        let kube_proxy = self.launch_kube_proxy(&processes)?;
+        let kube_proxy = self
+            .has_kube_proxy
+            .then(|| self.launch_kube_proxy(&processes))
+            .transpose()?;
         self.running = Some(Running {
             kube_proxy,
             kubelet,
@@ -239,13 +244,29 @@ impl Worker {
     /// Restarts kube-proxy in this mode, `iptables` or `nftables`. It removes the rules of the other mode.
     pub fn set_proxy_mode(&mut self, mode: &str) -> Result {
         // First, because it ends by itself when its file changes.
-        kill(&mut self.running_mut()?.kube_proxy)?;
+        self.disable_kube_proxy()?;
         let config = KUBE_PROXY_CONFIG.replace("mode: iptables", &format!("mode: {mode}"));
         self.node()
             .run(|| fs::write(format!("{CONFIG_DIR}/proxy.yaml"), config))?;
         let kube_proxy = self.launch_kube_proxy(self.processes())?;
-        self.running_mut()?.kube_proxy = kube_proxy;
+        self.running_mut()?.kube_proxy = Some(kube_proxy);
+        self.has_kube_proxy = true;
         Ok(())
+    }
+
+    /// Kills kube-proxy, which also stays off after a reboot. Its rules remain.
+    pub fn disable_kube_proxy(&mut self) -> Result {
+        self.has_kube_proxy = false;
+        let running = self
+            .running
+            .as_mut()
+            .and_then(|running| running.kube_proxy.take());
+        running.map_or(Ok(()), |mut kube_proxy| kill(&mut kube_proxy))
+    }
+
+    /// Whether kube-proxy runs as a service of the node.
+    pub fn has_kube_proxy(&self) -> bool {
+        self.has_kube_proxy
     }
 
     /// Runs `ctr`, containerd's command line client, with these arguments.
@@ -277,6 +298,14 @@ impl Worker {
         found
             .next()
             .with_context(|| format!("no container {name} runs on {}: {ids}", self.name))
+    }
+
+    /// Whether containerd has an image with this name.
+    pub fn has_image(&self, name: &str) -> Result<bool> {
+        Ok(self
+            .ctr("image list --quiet")?
+            .lines()
+            .any(|line| line == name))
     }
 
     /// Imports an image into containerd from an archive on the host.
@@ -319,8 +348,10 @@ impl Worker {
         let Some(running) = &self.running else {
             return format!("\n{} is powered off", self.name);
         };
-        let all = [&running.containerd, &running.kubelet, &running.kube_proxy];
-        all.map(|daemon| super::log_tail(daemon, 3)).concat()
+        let all = [&running.containerd, &running.kubelet]
+            .into_iter()
+            .chain(&running.kube_proxy);
+        all.map(|daemon| super::log_tail(daemon, 3)).collect()
     }
 
     /// The log of containerd since its start.

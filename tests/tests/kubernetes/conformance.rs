@@ -15,7 +15,7 @@ use lab::{Command, Need, Node, Result, find};
 
 use crate::dns;
 use crate::services::set_proxy_mode;
-use crate::shared_cluster::{self, SharedCluster};
+use crate::shared_cluster::{self, NO_PROXY, PROXY_MODE, SharedCluster};
 
 /// The requirements of the tests besides those of the cluster.
 pub const NEEDS: [Need; 7] = [
@@ -39,38 +39,45 @@ const ALL: &str = r"\[sig-network\]";
 const SELECTED: &str = r"\[sig-network\] (Networking|HostPort|DNS should resolve|Services should (serve|be able to create)).*\[Conformance\]";
 /// Expressions for excluded tests, each with the reason in the line before.
 const EXCLUDED: &str = include_str!("conformance/excluded.txt");
+/// Further ones, unless Heddle implements Services and load balancers from the start.
+const EXCLUDED_WITH_KUBE_PROXY: &str = include_str!("conformance/excluded-with-kube-proxy.txt");
 
 /// `HEDDLE_CONFORMANCE=1` runs all tests, another value those that it matches. The logs, which can be followed, and the reports
-/// are in `target/conformance`. `HEDDLE_PROXY_MODE` is the mode of kube-proxy, `iptables` by default.
+/// are in `target/conformance`. `HEDDLE_PROXY_MODE` is the mode of kube-proxy, `iptables` by default, or `none`.
 pub fn network_tests_pass() -> Result {
-    let proxy_mode = env::var("HEDDLE_PROXY_MODE");
-    if let Ok(mode) = &proxy_mode {
-        set_proxy_mode(mode)?;
-    }
-    let result = shared_cluster::with(|cluster| {
-        images::import(cluster)?;
-        dns::import_image(cluster)?;
-        cluster.with_objects(&dns::objects("kube-system"), || {
-            connect_control_plane(cluster)?;
-            let result = run_tests(cluster.kubernetes.control_plane.node());
-            disconnect_control_plane(cluster)?;
-            result
-        })
-    });
-    if proxy_mode.is_ok() {
-        set_proxy_mode("iptables")?;
-    }
-    result
-}
-
-fn run_tests(node: &Node) -> Result {
-    println!("excluded:\n{EXCLUDED}");
     let focus = env::var("HEDDLE_CONFORMANCE");
     let focus = match focus.as_deref() {
         Err(_) => SELECTED,
         Ok("1") => ALL,
         Ok(expression) => expression,
     };
+    let proxy_mode = env::var(PROXY_MODE).ok().filter(|mode| mode != NO_PROXY);
+    if let Some(mode) = &proxy_mode {
+        set_proxy_mode(mode)?;
+    }
+    let result = expect_passed(focus);
+    if proxy_mode.is_some() {
+        set_proxy_mode("iptables")?;
+    }
+    result
+}
+
+/// Runs the tests that match an expression.
+pub fn expect_passed(focus: &str) -> Result {
+    shared_cluster::with(|cluster| {
+        images::import(cluster)?;
+        dns::import_image(cluster)?;
+        cluster.with_objects(&dns::objects("kube-system"), || {
+            connect_control_plane(cluster)?;
+            let result = run_tests(cluster.kubernetes.control_plane.node(), focus);
+            disconnect_control_plane(cluster)?;
+            result
+        })
+    })
+}
+
+fn run_tests(node: &Node, focus: &str) -> Result {
+    println!("excluded:\n{}", exclusions());
     let results = find::workspace().canonicalize()?.join("target/conformance");
     fs::remove_dir_all(&results).ok();
     fs::create_dir_all(&results)?;
@@ -175,8 +182,17 @@ fn logged(node: &Node, directory: &Path, complete: impl FnOnce(&mut Command)) ->
     fs::read_to_string(&log).with_context(|| format!("{}", log.display()))
 }
 
+fn exclusions() -> String {
+    if env::var(PROXY_MODE).is_ok_and(|mode| mode == NO_PROXY) {
+        EXCLUDED.to_owned()
+    } else {
+        format!("{EXCLUDED}{EXCLUDED_WITH_KUBE_PROXY}")
+    }
+}
+
 fn excluded() -> String {
-    let lines = EXCLUDED.lines();
+    let exclusions = exclusions();
+    let lines = exclusions.lines();
     let expressions = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
     expressions.collect::<Vec<_>>().join("|")
 }

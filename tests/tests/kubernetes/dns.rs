@@ -83,11 +83,15 @@ pub fn names_resolve_on_every_node() -> Result {
 
 /// Imports the image of CoreDNS into the node of the server.
 pub fn import_image(cluster: &SharedCluster) -> Result {
+    let worker = cluster.kubernetes.worker("n3");
+    if worker.has_image(IMAGE)? {
+        return Ok(());
+    }
     let directory = tempfile::tempdir()?;
     let file = directory.path().join("coredns.tar");
     let program = find::kubernetes()?.join("coredns");
     oci::archive(&file, IMAGE, &program, &["coredns"])?;
-    cluster.kubernetes.worker("n3").import_image(&file)
+    worker.import_image(&file)
 }
 
 /// The server with its account, permissions, configuration and Service.

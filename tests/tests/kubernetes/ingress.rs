@@ -67,11 +67,15 @@ pub fn rules_select_the_service() -> Result {
 }
 
 fn import_image(cluster: &SharedCluster) -> Result {
+    let worker = cluster.kubernetes.worker("n2");
+    if worker.has_image(IMAGE)? {
+        return Ok(());
+    }
     let directory = tempfile::tempdir()?;
     let file = directory.path().join("traefik.tar");
     let program = find::kubernetes()?.join("traefik");
     oci::archive(&file, IMAGE, &program, &["traefik"])?;
-    cluster.kubernetes.worker("n2").import_image(&file)
+    worker.import_image(&file)
 }
 
 /// The controller with its permissions, two Services behind it, and the rules.

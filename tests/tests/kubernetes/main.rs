@@ -5,6 +5,7 @@
     reason = "the cases report measured times and rates"
 )]
 
+mod allocation;
 mod api_server;
 mod bandwidth;
 mod cluster_policies;
@@ -22,8 +23,10 @@ mod pod_churn;
 mod rbac;
 mod services;
 mod shared_cluster;
+mod takeover;
 mod uninstall;
 mod upgrade;
+mod without_kube_proxy;
 
 use std::process::ExitCode;
 
@@ -33,6 +36,7 @@ use lab::{Need, cases};
 fn main() -> ExitCode {
     let own_cluster = cases![
         NEEDS;
+        allocation::addresses_stay_unique_while_the_leader_changes,
         flannel::pods_stay_connected_during_the_migration_and_the_return: flannel::NEEDS,
     ];
     // In this order: later cases delete pods, reboot nodes, remove Heddle, or restart the controllers, which then assign released pod
@@ -75,7 +79,18 @@ fn main() -> ExitCode {
         nodes::node_can_return_with_another_cidr_and_address,
         api_server::changes_are_followed_after_a_new_certificate_and_a_restored_backup,
     ];
-    let exit_code = lab::main_in_order(own_cluster.into_iter().chain(cases));
+    // The first one replaces kube-proxy, and the last one brings it back as a DaemonSet.
+    let replacement = cases![
+        NEEDS.into_iter().chain(takeover::NEEDS);
+        takeover::nodes_take_over_without_loss,
+        without_kube_proxy::rebooted_node_needs_no_translation,
+        without_kube_proxy::services_work,
+        without_kube_proxy::names_resolve: [Need::KubernetesProgram("coredns")],
+        without_kube_proxy::ingress_works: [Need::KubernetesProgram("traefik")],
+        takeover::rolling_update_of_heddle_loses_nothing,
+        takeover::nodes_return_to_kube_proxy_without_loss,
+    ];
+    let exit_code = lab::main_in_order(own_cluster.into_iter().chain(cases).chain(replacement));
     shared_cluster::stop();
     exit_code
 }

@@ -140,15 +140,17 @@ pub fn external_traffic_policies_are_respected() -> Result {
 /// All cases above with kube-proxy in nftables mode.
 pub fn nftables_mode_is_supported() -> Result {
     set_proxy_mode("nftables")?;
-    let cases = [
-        all_pods_respond,
-        session_affinity_selects_one_pod,
-        cluster_ips_work_over_tcp_and_udp,
-        external_traffic_policies_are_respected,
-    ];
-    let result = cases.into_iter().try_for_each(|case| case());
+    let result = all_types_work();
     set_proxy_mode("iptables")?;
     result
+}
+
+/// The cases above that apply to any implementation of Services.
+pub fn all_types_work() -> Result {
+    all_pods_respond()?;
+    session_affinity_selects_one_pod()?;
+    cluster_ips_work_over_tcp_and_udp()?;
+    external_traffic_policies_are_respected()
 }
 
 /// Restarts kube-proxy on every node in this mode, `iptables` or `nftables`.
@@ -216,14 +218,14 @@ fn with_backend(policy: &str, body: impl FnOnce(&SharedCluster, &Pod, &Value) ->
 }
 
 /// Waits until a datagram and a connection reach an echo server.
-fn connect(from: &Space, to: SocketAddr) -> Result<Exchange> {
+pub fn connect(from: &Space, to: SocketAddr) -> Result<Exchange> {
     wait::until(TIMEOUT, "connection to the Service", || {
         exchange_datagram(from, to, b"hello")?;
         exchange(from, to, b"hello")
     })
 }
 
-/// `heddle trace` from a pod, given by its name, follows the rules of kube-proxy to every backend of the Service `web`.
+/// `heddle trace` from a pod, given by its name, follows the rules to every backend of the Service `web`.
 fn expect_trace(cluster: &SharedCluster, from: &Pod, to: SocketAddr, backends: usize) -> Result {
     let worker = cluster.kubernetes.worker(&from.node);
     wait::until(TIMEOUT, "trace to every backend", || {

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use lab::kubernetes::{BUSYBOX, Cluster, Kubectl, Worker};
+use lab::kubernetes::{API_SERVER_IP, BUSYBOX, Cluster, Kubectl, Worker};
 use lab::probe::{TcpEcho, UdpEcho, ping};
 use lab::{Result, Snapshot, Space, find, inspect, oci, wait};
 use serde_json::{Value, json};
@@ -15,6 +15,9 @@ use serde_json::{Value, json};
 pub const NODES: [(&str, u8, u8); 3] = [("n1", 1, 11), ("n2", 1, 12), ("n3", 2, 13)];
 /// A second version of the Heddle image, which differs only in a label.
 pub const NEXT_IMAGE: &str = "localhost/heddle:next";
+/// The variable with the mode of kube-proxy for `make conformance`, and its value for a cluster that never has one.
+pub const PROXY_MODE: &str = "HEDDLE_PROXY_MODE";
+pub const NO_PROXY: &str = "none";
 /// The upper bound for everything that Kubernetes does asynchronously. Usually this takes a few seconds; on a machine
 /// with other load it can take a minute.
 pub const TIMEOUT: Duration = Duration::from_secs(180);
@@ -93,6 +96,9 @@ pub fn conf(name: &str) -> PathBuf {
 
 impl SharedCluster {
     fn start() -> Result<SharedCluster> {
+        if std::env::var(PROXY_MODE).is_ok_and(|mode| mode == NO_PROXY) {
+            return Self::start_without_kube_proxy();
+        }
         let kubernetes = Cluster::start(&NODES)?;
         import_heddle_images(&kubernetes)?;
         // The snapshots must contain the rules of kube-proxy.
@@ -103,6 +109,33 @@ impl SharedCluster {
                 Ok(())
             })?;
         }
+        Self::install_on(kubernetes, Self::install_heddle)
+    }
+
+    /// All nodes are in the segment of the pool, so that each can announce an address with the policy `Local`.
+    fn start_without_kube_proxy() -> Result<SharedCluster> {
+        let nodes = NODES.map(|(name, _, host)| (name, 1, host));
+        let kubernetes = Cluster::start_prepared(&nodes, Worker::disable_kube_proxy)?;
+        import_heddle_images(&kubernetes)?;
+        let pool = json!({"name": "lab", "addresses": ["192.0.1.200-192.0.1.239", "fd00:1::200-fd00:1::239"]});
+        let values = json!({
+            "services": {"enabled": true}, "apiServers": [format!("https://{API_SERVER_IP}:6443")],
+            "loadBalancer": {"enabled": true, "pools": [pool]}, "config": {"routing": "vxlan"},
+        });
+        Self::install_on(kubernetes, |cluster| {
+            cluster.install_by(|kubectl| {
+                let mut helm = kubectl.helm();
+                helm.args(["install", "heddle", "--values", "-"])
+                    .arg(conf("../helm/heddle"));
+                helm.stdin(values.to_string()).ok().map(drop)
+            })
+        })
+    }
+
+    fn install_on(
+        kubernetes: Cluster,
+        install: impl FnOnce(&mut Self) -> Result,
+    ) -> Result<SharedCluster> {
         let initial_state = kubernetes.workers.iter().map(snapshot);
         let mut cluster = SharedCluster {
             initial_state: initial_state.collect::<Result<_>>()?,
@@ -110,9 +143,7 @@ impl SharedCluster {
             ready_after: Duration::ZERO,
             connected_after: Duration::ZERO,
         };
-        cluster
-            .install_heddle()
-            .with_context(|| cluster.diagnostics())?;
+        install(&mut cluster).with_context(|| cluster.diagnostics())?;
         Ok(cluster)
     }
 

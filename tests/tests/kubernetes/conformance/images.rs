@@ -44,8 +44,11 @@ done
 exec curl -gsSf --max-time "$t" -o "$o" "$u"
 "#;
 
-/// Imports all images into every node.
+/// Imports all images into every node, once.
 pub fn import(cluster: &SharedCluster) -> Result {
+    if cluster.kubernetes.workers[0].has_image(&format!("{REGISTRY}/{}", SHELL[0]))? {
+        return Ok(());
+    }
     let directory = tempfile::tempdir()?;
     let agnhost = agnhost(cluster)?;
     let web_server = oci::Image {
