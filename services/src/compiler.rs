@@ -103,8 +103,8 @@ impl Compiler {
         }
     }
 
-    /// The environment, which the next update compares with the previous one.
-    pub fn environment_mut(&mut self) -> &mut Environment {
+    /// The environment that the next update applies.
+    pub fn next_environment_mut(&mut self) -> &mut Environment {
         &mut self.next_environment
     }
 

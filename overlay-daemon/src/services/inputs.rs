@@ -92,7 +92,7 @@ impl Inputs {
     pub fn new(config: &Config, state: &State, watches: Watches) -> Self {
         let compiler = state.shared::<SharedCompiler>();
         let mut locked = compiler.lock();
-        let environment = locked.environment_mut();
+        let environment = locked.next_environment_mut();
         environment.node.clone_from(&config.node_name);
         environment.cluster_cidrs.clone_from(&config.cluster_cidrs);
         environment.announced = config.announced_ranges();
@@ -144,7 +144,7 @@ impl Inputs {
             return false;
         }
         let mut compiler = self.compiler.lock();
-        let environment = compiler.environment_mut();
+        let environment = compiler.next_environment_mut();
         if let Some(nodes) = self.nodes.take_change() {
             environment.all_node_addresses = nodes.values().flat_map(ApiNode::addresses).collect();
             // The pods of a deleted Node keep running.
@@ -235,7 +235,7 @@ impl Inputs {
                 }
             }
         }
-        let (environment, stored) = (compiler.environment_mut(), snapshot.environment);
+        let (environment, stored) = (compiler.next_environment_mut(), snapshot.environment);
         if self.nodes.state.restore() {
             environment.zone = stored.zone;
             environment.node_addresses = stored.node_addresses;

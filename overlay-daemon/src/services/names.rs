@@ -26,7 +26,7 @@ impl ServiceNames {
     pub fn stored(config: &Config, address: IpAddr) -> Self {
         let snapshot: Snapshot = read(&config.state_dir.join(OBJECTS_FILE));
         let mut compiler = Compiler::default();
-        *compiler.environment_mut() = snapshot.environment;
+        *compiler.next_environment_mut() = snapshot.environment;
         compiler.prefer_owners(read(&config.state_dir.join(OWNERS_FILE)));
         for (key, service) in snapshot.services {
             compiler.set_service(key, Some(service));

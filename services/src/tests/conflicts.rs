@@ -75,7 +75,7 @@ fn external_ip_cannot_take_the_address_of_a_load_balancer() {
             .elements
             .contains(&Element::Address(ip("203.0.113.1")))
     );
-    world.compiler.environment_mut().announced = vec!["203.0.113.0/24".parse().unwrap()];
+    world.compiler.next_environment_mut().announced = vec!["203.0.113.0/24".parse().unwrap()];
     world.update();
     assert!(
         world

@@ -114,7 +114,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn apply(world: &mut World, step: Step) {
-    let environment = world.compiler.environment_mut();
+    let environment = world.compiler.next_environment_mut();
     match step {
         Step::Service(number, object) => world.set_service(&number.to_string(), object),
         Step::Slice(number, object) => world.set_slice(&number.to_string(), object),
@@ -152,7 +152,7 @@ proptest! {
 
         let snapshot: Snapshot = serde_json::from_value(json!(world.compiler.snapshot())).unwrap();
         let mut restored = Compiler::default();
-        *restored.environment_mut() = snapshot.environment;
+        *restored.next_environment_mut() = snapshot.environment;
         snapshot.slices.into_iter().for_each(|(key, slice)| restored.set_slice(key, Some(slice)));
         snapshot.services.into_iter().for_each(|(key, service)| restored.set_service(key, Some(service)));
         restored.update();

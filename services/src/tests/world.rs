@@ -60,7 +60,7 @@ pub fn slice(service: &str, addresses: impl IntoIterator<Item = String>) -> Valu
 impl World {
     pub fn new() -> Self {
         let mut compiler = Compiler::default();
-        *compiler.environment_mut() = environment();
+        *compiler.next_environment_mut() = environment();
         Self {
             services: BTreeMap::new(),
             slices: BTreeMap::new(),

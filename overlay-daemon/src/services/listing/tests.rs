@@ -33,8 +33,8 @@ impl Node {
         let service: ApiService = serde_json::from_value(object).unwrap();
         let slice: ApiSlice = serde_json::from_value(slice).unwrap();
         let mut compiler = self.compiler.lock();
-        compiler.environment_mut().node = "n1".into();
-        compiler.environment_mut().zone = Some("a".into());
+        compiler.next_environment_mut().node = "n1".into();
+        compiler.next_environment_mut().zone = Some("a".into());
         compiler.set_service(name.into(), service.into_model().map(Arc::new));
         compiler.set_slice(name.into(), slice.into_model().map(Arc::new));
         let changes = compiler.update();
