@@ -10,6 +10,8 @@ pub mod fuzzing;
 mod index;
 mod lease;
 mod lock;
+mod name_sources;
+mod names;
 mod range;
 mod resolv_conf;
 mod store;
@@ -20,6 +22,7 @@ use std::net::IpAddr;
 use cni::{AddResult, Attachment, Call, Code, Error, IpConfig, Plugin, Result};
 
 pub use self::lease::{Lease, Owner, read_all as read_leases};
+pub use self::names::NameStore;
 
 use self::conf::{Conf, DataDir};
 use self::store::Store;
@@ -37,6 +40,10 @@ impl Plugin for HostLocal {
         let conf = Conf::new(call)?;
         let mut store = Store::create(&conf.data_dir)?;
         let ips = allocate::allocate(&mut store, &conf, &call.attachment)?;
+        if conf.data_dir.stores_names {
+            let addresses = ips.iter().map(|(address, _)| address.ip());
+            store.name(&call.attachment, addresses, &name_sources::of_call(call));
+        }
         Ok(AddResult {
             ips: ips
                 .into_iter()

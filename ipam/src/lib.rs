@@ -10,6 +10,7 @@
 //!   - `allocate`: selection of the addresses for an attachment
 //!   - `store`: the leases of a network, protected by a lock
 //!   - `lease`, `lock`, `index`: the files of the store
+//!   - `names`, `name_sources`: the DNS names of leases, and where runtimes pass them
 //! - `static_addresses`: the plugin [`Static`]
 //! - `requests`: keys of the configuration that both plugins use
 
@@ -19,5 +20,5 @@ mod static_addresses;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub use host_local::fuzzing;
-pub use host_local::{HostLocal, Lease, Owner, leased_addresses, read_leases};
+pub use host_local::{HostLocal, Lease, NameStore, Owner, leased_addresses, read_leases};
 pub use static_addresses::Static;

@@ -14,11 +14,17 @@ use crate::requests::{KNOWN_ARGS, RawRange, Requests};
 /// The default of `dataDir`, as in the reference plugin.
 const DEFAULT_DATA_DIR: &str = "/var/lib/cni/networks";
 
+/// The subdirectory of `dataDir` for files that the reference plugin does not have. Its name cannot be that of a network, which
+/// must not begin with a dot.
+const PRIVATE_DIRECTORY: &str = ".heddle";
+
 /// The directory `dataDir` and its subdirectories for one network.
 #[derive(Clone, Debug)]
 pub struct DataDir {
     path: PathBuf,
     network: String,
+    /// `storeNames`.
+    pub stores_names: bool,
 }
 
 /// The validated configuration.
@@ -53,7 +59,7 @@ struct RawIpam {
 }
 
 impl DataDir {
-    /// Reads `dataDir` and ignores the rest of the configuration; code 7 if it is not a string.
+    /// Reads `dataDir` and `storeNames`, and ignores the rest of the configuration; code 7 if they have the wrong type.
     pub fn new(call: &Call) -> Result<Self> {
         let path: String = call.conf.parse_key(&["ipam", "dataDir"])?;
         let path = if path.is_empty() {
@@ -64,6 +70,7 @@ impl DataDir {
         Ok(Self {
             path: path.into(),
             network: call.conf.name.clone(),
+            stores_names: call.conf.parse_key(&["ipam", "storeNames"])?,
         })
     }
 
@@ -72,10 +79,9 @@ impl DataDir {
         self.path.join(&self.network)
     }
 
-    /// The directory of the index. The reference plugin does not read it, and its name cannot be that of a network, which
-    /// must not begin with a dot.
+    /// The directory of the index.
     pub fn index(&self) -> PathBuf {
-        self.path.join(".heddle").join(&self.network)
+        self.path.join(PRIVATE_DIRECTORY).join(&self.network)
     }
 
     /// Fails with code 7 if a path contains a symbolic link of another user. The default directory is not checked, because only
@@ -85,8 +91,9 @@ impl DataDir {
             return Ok(());
         }
         [self.leases(), self.index()]
-            .iter()
-            .try_for_each(|path| files::reject_foreign_links(path))
+            .into_iter()
+            .chain(self.stores_names.then(|| names_directory(&self.leases())))
+            .try_for_each(|path| files::reject_foreign_links(&path))
             .map_err(|error| Error::invalid_config(format!("\"dataDir\": {error}")))
     }
 
@@ -118,6 +125,12 @@ impl DataDir {
             )
         })
     }
+}
+
+/// The directory of the names that belong to the directory `leases`.
+pub fn names_directory(leases: &Path) -> PathBuf {
+    let all_networks = leases.with_file_name(PRIVATE_DIRECTORY).join(".names");
+    all_networks.join(leases.file_name().unwrap_or_default())
 }
 
 impl Conf {

@@ -7,12 +7,17 @@ use std::path::Path;
 
 use super::index::Entry;
 use super::lease::Owner;
+use super::name_sources::normalise;
+use super::names::Record;
 use super::resolv_conf;
 
-/// Parses the bytes as a lease, as an entry of the index and as resolv.conf(5).
+/// Parses the bytes as a lease, as an entry of the index, as names and as resolv.conf(5).
 pub fn file(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let _ = resolv_conf::parse(&text);
+    let _ = Record::parse(&text);
+    let names = normalise(text.split(','));
+    assert_eq!(normalise(names.join(" ").split(' ')), names, "{text:?}");
     if let Some(owner) = Owner::parse(&text) {
         let serialized = String::from_utf8_lossy(&owner.content()).into_owned();
         let parsed = Owner::parse(&serialized);

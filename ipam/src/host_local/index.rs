@@ -176,7 +176,7 @@ impl Index {
 }
 
 /// Reads the boot id with one system call; `fs::read_to_string` needs three.
-fn read_boot_id() -> io::Result<String> {
+pub fn read_boot_id() -> io::Result<String> {
     let mut text = [0; 64];
     let length = File::open(BOOT_ID)?.read(&mut text)?;
     Ok(String::from_utf8_lossy(&text[..length]).trim().to_owned())

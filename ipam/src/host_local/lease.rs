@@ -70,7 +70,7 @@ impl Owner {
 }
 
 /// The file of a lease. IPv4-mapped IPv6 addresses have the name of the IPv4 address.
-fn path(leases: &Path, address: IpAddr) -> PathBuf {
+pub fn path(leases: &Path, address: IpAddr) -> PathBuf {
     leases.join(address.to_canonical().to_string())
 }
 

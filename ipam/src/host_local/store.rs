@@ -13,6 +13,7 @@ use super::conf::DataDir;
 use super::index::Index;
 use super::lease::{self, Lease, Owner, PendingLease};
 use super::lock;
+use super::names::NameStore;
 use super::range::RangeSet;
 
 /// Mode of the lease directory, as in the reference plugin.
@@ -25,6 +26,8 @@ pub struct Store {
     path: PathBuf,
     directory: File,
     index: Index,
+    /// `None` without `storeNames`.
+    names: Option<NameStore>,
     _lock: File,
 }
 
@@ -66,6 +69,7 @@ impl Store {
                 directory: File::open(&path)?,
                 path: path.clone(),
                 index,
+                names: data_dir.stores_names.then(|| NameStore::new(&path)),
                 _lock: lock,
             };
             if !store.index.is_valid(&store.directory)? {
@@ -133,6 +137,25 @@ impl Store {
         let _ = update_index();
     }
 
+    /// Stores the names of the attachment's addresses. A failure is only a warning: a container works without names.
+    pub fn name(
+        &self,
+        attachment: &Attachment,
+        mut addresses: impl Iterator<Item = IpAddr>,
+        names: &[String],
+    ) {
+        let owner = Owner(attachment.clone());
+        if let Some(store) = &self.names
+            && let Err(error) =
+                addresses.try_for_each(|address| store.write(address, &owner, names))
+        {
+            cni::warn(format!(
+                "the container has no DNS name: cannot write to {}: {error}",
+                store.directory().display()
+            ));
+        }
+    }
+
     /// Removes leases of an ADD that failed before [`Store::commit`].
     pub fn revert(&mut self, addresses: &[IpAddr]) -> Result<()> {
         addresses
@@ -177,7 +200,12 @@ impl Store {
                 .as_ref()
                 .is_none_or(|owner| !owner.is_among(valid))
         });
-        self.release_all(stale)
+        self.release_all(stale)?;
+        // These remain after DEL by a plugin without `storeNames`. Readers ignore them, so a failure does no harm.
+        if let Some(names) = &self.names {
+            let _ = names.remove_invalid();
+        }
+        Ok(())
     }
 
     /// Removes the [reclaimable](Store::reclaimable) leases of `set`, and all leases of the same owners in other sets. Returns
@@ -261,6 +289,10 @@ impl Store {
             // Only remove the file if it still has the expected owner.
             if lease::read(&self.path, lease.address)?.is_some_and(|found| found == lease) {
                 lease::remove(&self.path, lease.address)?;
+                // Names are invalid without their lease, so a failure does no harm.
+                if let Some(names) = &self.names {
+                    let _ = names.remove(lease.address);
+                }
             }
             match &lease.owner {
                 Some(owner) => self.index.remove(owner),

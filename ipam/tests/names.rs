@@ -1,0 +1,111 @@
+//! `host-local` with `storeNames`: the names of each runtime, and their lifetime.
+#![allow(clippy::unwrap_used)]
+
+mod common;
+
+use std::fs;
+use std::net::IpAddr;
+
+use common::{DataDir, addresses, call, call_with, env};
+use ipam::{HostLocal, NameStore, read_leases};
+use serde_json::{Value, json};
+
+fn network() -> (DataDir, Value, NameStore) {
+    let data_dir = DataDir::new();
+    let conf = data_dir.conf(json!({"subnet": "10.0.0.0/24", "storeNames": true}));
+    let names = NameStore::new(&data_dir.leases());
+    (data_dir, conf, names)
+}
+
+fn add(id: &str, args: &str, conf: &Value) -> IpAddr {
+    let env = env("ADD", id, "eth0", &format!("IgnoreUnknown=1;{args}"));
+    let addresses = addresses(&call_with(&HostLocal, &env, conf));
+    addresses[0].parse().unwrap()
+}
+
+fn file_count(names: &NameStore) -> usize {
+    fs::read_dir(names.directory()).unwrap().count()
+}
+
+#[test]
+fn each_runtime_gives_its_names() {
+    let (data_dir, mut conf, names) = network();
+    for (id, args, expected) in [
+        ("podman", "K8S_POD_NAME=Web_1", "web_1"),
+        (
+            "cri",
+            "K8S_POD_NAMESPACE=shop;K8S_POD_NAME=db",
+            "db db.shop",
+        ),
+        ("nerdctl", "NERDCTL_CNI_DHCP_HOSTNAME=cache", "cache"),
+        (
+            "nomad",
+            "NOMAD_JOB_ID=a/b;NOMAD_GROUP_NAME=api;NOMAD_NAMESPACE=prod",
+            "api.a-b api.a-b.prod a-b a-b.prod",
+        ),
+        ("invalid", "K8S_POD_NAME=../..", ""),
+    ] {
+        let address = add(id, args, &conf);
+        assert_eq!(names.read(address).unwrap().join(" "), expected);
+    }
+    conf["runtimeConfig"] = json!({"aliases": {"net": ["api", 1, "web"], "other": ["x"]}});
+    let address = add("aliases", "K8S_POD_NAME=web", &conf);
+    assert_eq!(names.read(address).unwrap(), ["web", "api"]);
+    conf["runtimeConfig"] = json!({"aliases": "of another type"});
+    add("type", "K8S_POD_NAME=", &conf);
+    assert_eq!(names.read_all().unwrap().len(), 5);
+    assert_eq!(data_dir.addresses().len(), 7);
+    assert_eq!(data_dir.read("10.0.0.2"), "podman\r\neth0");
+}
+
+#[test]
+fn names_end_with_their_lease() {
+    let (data_dir, mut conf, names) = network();
+    let [_, _, foreign, kept] =
+        ["del", "gc", "foreign", "kept"].map(|id| add(id, &format!("K8S_POD_NAME={id}"), &conf));
+    call("DEL", "del", &conf).unwrap();
+    assert_eq!(file_count(&names), 3);
+    // Another plugin gives the address to another container.
+    data_dir.write(&foreign.to_string(), "next\r\neth0");
+    assert!(names.read(foreign).unwrap().is_empty());
+    let valid = ["kept", "next"].map(|id| json!({"containerID": id, "ifname": "eth0"}));
+    conf["cni.dev/valid-attachments"] = json!(valid);
+    call("GC", "", &conf).unwrap();
+    assert_eq!(file_count(&names), 1);
+    assert_eq!(names.read(kept).unwrap(), ["kept"]);
+
+    let file = names.directory().join(kept.to_string());
+    let content = fs::read_to_string(&file).unwrap();
+    fs::write(file, format!("earlier-boot-{content}")).unwrap();
+    assert!(names.read_all().unwrap().is_empty());
+}
+
+#[test]
+fn names_can_be_set_while_the_lease_exists() {
+    let (data_dir, conf, names) = network();
+    let address = add("k1", "A=b", &conf);
+    let lease = read_leases(&data_dir.leases()).unwrap().remove(0);
+    names.set(&lease, &["/Web".into()]).unwrap();
+    assert_eq!(names.read(address).unwrap(), ["web"]);
+    call("DEL", "k1", &conf).unwrap();
+    names.set(&lease, &["web".into()]).unwrap();
+    assert_eq!(file_count(&names), 0);
+}
+
+#[test]
+fn add_and_del_succeed_if_names_cannot_be_stored() {
+    let (data_dir, conf, names) = network();
+    fs::create_dir_all(names.directory().parent().unwrap()).unwrap();
+    fs::write(names.directory(), "no directory").unwrap();
+    add("k1", "K8S_POD_NAME=web", &conf);
+    call("DEL", "k1", &conf).unwrap();
+    assert!(data_dir.addresses().is_empty());
+}
+
+#[test]
+fn nothing_is_stored_without_the_key() {
+    let (_data_dir, mut conf, names) = network();
+    conf["ipam"]["storeNames"] = Value::Null;
+    add("k1", "K8S_POD_NAME=web", &conf);
+    assert!(!names.directory().exists());
+}
