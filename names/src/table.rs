@@ -1,0 +1,153 @@
+//! The records of one node. A table is immutable, and has the same bytes in memory, on the wire and on disk.
+
+use std::iter;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::record::{Record, is_valid_name};
+
+/// The maximum size of a table in bytes: about 10,000 records with names of 15 characters.
+pub const MAX_TABLE_SIZE: usize = 256 * 1024;
+
+/// The hash of a table. It detects damage and divergence, and authenticates nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Hash([u8; 8]);
+
+/// Sorted records with valid names, one for each pair of name and address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Table {
+    bytes: Box<[u8]>,
+    /// Where each record begins.
+    offsets: Box<[u32]>,
+    hash: Hash,
+}
+
+impl Default for Table {
+    fn default() -> Self {
+        Self::from_parts(Vec::new(), Vec::new())
+    }
+}
+
+impl Table {
+    /// Sorts the records, and leaves out those with invalid names. Of two with the same name and address, the preferred origin stays.
+    /// Also returns the number of records that exceed [`MAX_TABLE_SIZE`]; aliases and manual records are left out first.
+    pub fn new<'a>(records: impl IntoIterator<Item = Record<'a>>) -> (Self, usize) {
+        let mut records: Vec<_> = records.into_iter().collect();
+        records.retain(|record| is_valid_name(record.name));
+        records.sort_unstable();
+        records.dedup_by_key(|record| record.key());
+        let count = records.len();
+        records.sort_by_key(|record| record.origin);
+        let mut bytes = Vec::new();
+        records.retain(|record| {
+            record.encode(&mut bytes);
+            bytes.len() <= MAX_TABLE_SIZE
+        });
+        records.sort_unstable();
+        let excess = count - records.len();
+        (Self::from_sorted(records), excess)
+    }
+
+    /// The table with these [bytes](Self::bytes). `None` if they are malformed, unsorted or too many.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        if bytes.len() > MAX_TABLE_SIZE {
+            return None;
+        }
+        let (mut rest, mut offsets, mut previous) = (bytes, Vec::new(), None);
+        while !rest.is_empty() {
+            offsets.push((bytes.len() - rest.len()) as u32);
+            let (record, after) = Record::decode(rest)?;
+            if !is_valid_name(record.name) || previous >= Some(record.key()) {
+                return None;
+            }
+            (rest, previous) = (after, Some(record.key()));
+        }
+        Some(Self::from_parts(bytes.to_vec(), offsets))
+    }
+
+    /// The encoded records.
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// Equal for equal tables.
+    pub fn hash(&self) -> Hash {
+        self.hash
+    }
+
+    /// All records, sorted.
+    pub fn records(&self) -> impl Iterator<Item = Record<'_>> {
+        self.records_from(0)
+    }
+
+    /// The records of a name.
+    pub(crate) fn find<'a>(&'a self, name: &'a str) -> impl Iterator<Item = Record<'a>> {
+        let is_before = |offset: &u32| {
+            let record = self.records_from(*offset).next();
+            record.is_some_and(|record| record.name < name)
+        };
+        let first = self.offsets.get(self.offsets.partition_point(is_before));
+        let records = first
+            .into_iter()
+            .flat_map(|first| self.records_from(*first));
+        records.take_while(move |record| record.name == name)
+    }
+
+    /// The records that only one of the tables contains, as the bytes for [`Self::apply`]: the removed ones and the added ones.
+    pub(crate) fn difference(&self, new: &Self) -> [Vec<u8>; 2] {
+        [(self, new), (new, self)].map(|(one, other)| {
+            let mut bytes = Vec::new();
+            let mut others = other.records().peekable();
+            for record in one.records() {
+                while others.next_if(|other| *other < record).is_some() {}
+                if others.peek() != Some(&record) {
+                    record.encode(&mut bytes);
+                }
+            }
+            bytes
+        })
+    }
+
+    /// The table after a [difference](Self::difference). `None` if that is malformed, or the result is not a valid table.
+    pub(crate) fn apply(&self, removed: &[u8], added: &[u8]) -> Option<Self> {
+        let (removed, added) = (Self::decode(removed)?, Self::decode(added)?);
+        let mut removed = removed.records().peekable();
+        let kept = self
+            .records()
+            .filter(|kept| removed.next_if_eq(kept).is_none());
+        let mut records: Vec<_> = kept.chain(added.records()).collect();
+        // The stable sort merges sorted runs in linear time.
+        records.sort();
+        let is_unique = records.is_sorted_by(|one, next| one.key() < next.key());
+        let table = Self::from_sorted(records);
+        (is_unique && table.bytes.len() <= MAX_TABLE_SIZE).then_some(table)
+    }
+
+    fn records_from(&self, offset: u32) -> impl Iterator<Item = Record<'_>> {
+        let mut rest = self.bytes.get(offset as usize..).unwrap_or_default();
+        iter::from_fn(move || {
+            let (record, after) = Record::decode(rest)?;
+            rest = after;
+            Some(record)
+        })
+    }
+
+    fn from_sorted(records: Vec<Record>) -> Self {
+        let (mut bytes, mut offsets) = (Vec::new(), Vec::with_capacity(records.len()));
+        for record in records {
+            offsets.push(bytes.len() as u32);
+            record.encode(&mut bytes);
+        }
+        Self::from_parts(bytes, offsets)
+    }
+
+    fn from_parts(bytes: Vec<u8>, offsets: Vec<u32>) -> Self {
+        let digest = Sha256::digest(&bytes);
+        Self {
+            hash: Hash(std::array::from_fn(|index| digest[index])),
+            bytes: bytes.into(),
+            offsets: offsets.into(),
+        }
+    }
+}
