@@ -143,3 +143,60 @@ impl Index {
         self.hasher.hash_one(key) as u32
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::Origin::{self, Alias, Container};
+
+    fn address(node: u8) -> IpAddr {
+        [10, 32, node, 2].into()
+    }
+
+    /// The entry of `node`, whose records have the addresses of the given nodes.
+    fn entry(node: u8, records: &[(&str, u8, Origin)]) -> Entry {
+        let records = records.iter().map(|&(name, node, origin)| Record {
+            name,
+            address: address(node),
+            origin,
+        });
+        Entry {
+            cidrs: vec![format!("10.32.{node}.0/24").parse().unwrap()],
+            is_hidden: false,
+            table: Arc::new(Table::new(records).0),
+        }
+    }
+
+    #[test]
+    fn lookups_follow_the_tables() {
+        let mut index = Index::default();
+        let first = entry(1, &[("web", 1, Container), ("api.prod", 1, Alias)]);
+        index.insert("n1", first.clone());
+        index.insert("n2", entry(2, &[("web", 2, Container)]));
+        assert_eq!(index.addresses("web"), [address(1), address(2)]);
+        assert_eq!(index.names(address(1)), ["web", "api.prod"]);
+        assert!(index.has_descendants("prod") && !index.has_descendants("api.prod"));
+        assert!(index.addresses("prod").is_empty() && index.addresses(".prod").is_empty());
+
+        index.insert(
+            "n1",
+            Entry {
+                is_hidden: true,
+                ..first
+            },
+        );
+        assert_eq!(index.addresses("web"), [address(2)]);
+        assert!(index.names(address(1)).is_empty() && !index.has_descendants("prod"));
+        index.remove("n1");
+        index.insert("n2", entry(2, &[]));
+        assert!(index.keys.is_empty());
+    }
+
+    #[test]
+    fn a_node_speaks_only_for_its_own_addresses() {
+        let mut index = Index::default();
+        index.insert("n1", entry(1, &[("db.prod", 2, Container)]));
+        assert!(index.addresses("db.prod").is_empty() && !index.has_descendants("prod"));
+        assert!(index.names(address(2)).is_empty());
+    }
+}

@@ -1,9 +1,18 @@
-//! The names of containers, and their replication between nodes.
+//! The names of containers, and their replication between nodes. This crate performs no I/O and reads no clock.
+//!
+//! Each node writes one [`Table`]. Its [`Replica`] sends the changes to all peers and keeps a copy of their tables, and an [`Index`]
+//! answers lookups. `docs/decisions/0039-one-table-of-names-for-each-node.md` has the reasons.
 
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod index;
+mod message;
 mod record;
+mod replica;
 mod table;
 
 pub use self::index::{Entry, Index};
+pub use self::message::{MAGIC, MAX_DATAGRAM};
 pub use self::record::{Origin, Record, is_valid_name};
-pub use self::table::{Hash, MAX_TABLE_SIZE, Table};
+pub use self::replica::{Counters, Output, PeerTable, Replica};
+pub use self::table::{MAX_TABLE_SIZE, Table};

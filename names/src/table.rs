@@ -151,3 +151,49 @@ impl Table {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::record::Origin;
+
+    fn record(name: &str, host: u8, origin: Origin) -> Record<'_> {
+        Record {
+            name,
+            address: [10, 32, 1, host].into(),
+            origin,
+        }
+    }
+
+    fn tables() -> impl Strategy<Value = Table> {
+        let name = prop::sample::select(&["a", "a.b", "b", "B", ""][..]);
+        let origin = prop::sample::select(&[Origin::Container, Origin::Manual][..]);
+        let records =
+            (name, 0..3_u8, origin).prop_map(|(name, host, origin)| record(name, host, origin));
+        prop::collection::vec(records, 0..12).prop_map(|records| Table::new(records).0)
+    }
+
+    proptest! {
+        #[test]
+        fn a_difference_turns_one_table_into_the_other(old in tables(), new in tables()) {
+            let [removed, added] = old.difference(&new);
+            assert_eq!(old.apply(&removed, &added), Table::decode(new.bytes()));
+            assert_eq!(Table::decode(new.bytes()), Some(new));
+        }
+    }
+
+    #[test]
+    fn a_full_table_keeps_the_first_names_of_containers() {
+        let aliases: Vec<_> = (0..4000).map(|number| format!("{number:063}")).collect();
+        let aliases = aliases.iter().map(|name| record(name, 2, Origin::Alias));
+        let (table, excess) = Table::new(aliases.chain([record("web", 2, Origin::Container)]));
+        assert_eq!(table.records().count() + excess, 4001);
+        assert!(excess > 0 && table.find("web").count() == 1);
+
+        let mut larger = table.bytes().to_vec();
+        record(&"z".repeat(63), 2, Origin::Alias).encode(&mut larger);
+        assert_eq!(Table::decode(&larger), None);
+    }
+}

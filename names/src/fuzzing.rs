@@ -1,0 +1,95 @@
+//! Properties that must hold for arbitrary input, for the tests of this crate and for `fuzz/`.
+
+#[cfg(test)]
+mod tests;
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::message::{Body, Message};
+use crate::{MAX_DATAGRAM, Output, PeerTable, Replica, Table};
+
+const PEER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 32, 1, 0));
+
+/// A datagram of a peer: unchanged, with the right echo, and as the records of a delta and of a chunk.
+pub fn datagram(bytes: &[u8]) {
+    let now = Duration::ZERO;
+    let mut replica = Replica::new(Arc::default(), [0; 32], now);
+    replica.set_peer(PEER, true, now);
+    replica.restore(
+        PEER,
+        PeerTable {
+            table: Arc::default(),
+            is_hidden: false,
+        },
+    );
+    replica.advance(now);
+    let Some(Output::Send(_, query)) = replica.next_output() else {
+        unreachable!("a new peer is queried");
+    };
+    let Some(query) = Message::decode(&query) else {
+        unreachable!("a query is valid");
+    };
+    let empty = query.hash;
+    receive(&mut replica, bytes);
+    let echo = query.token;
+    if let Some(message) = Message::decode(bytes) {
+        for body in [Body::Query, message.body.clone()] {
+            receive(
+                &mut replica,
+                &Message {
+                    echo,
+                    body,
+                    ..message
+                }
+                .encode(),
+            );
+        }
+    }
+    let hash = Table::decode(bytes).map_or(empty, |table| table.hash());
+    let bodies = [
+        Body::Query,
+        Body::Chunk {
+            table: hash,
+            offset: 0,
+            bytes,
+        },
+        Body::Delta {
+            base: hash,
+            removed: bytes,
+            added: bytes,
+        },
+        Body::Delta {
+            base: empty,
+            removed: &[],
+            added: bytes,
+        },
+    ];
+    for body in bodies {
+        receive(
+            &mut replica,
+            &Message {
+                echo,
+                hash,
+                body,
+                ..query
+            }
+            .encode(),
+        );
+    }
+}
+
+/// The node sends only valid datagrams, and holds only valid tables.
+fn receive(replica: &mut Replica, bytes: &[u8]) {
+    replica.receive(PEER, bytes, Duration::ZERO);
+    replica.advance(Duration::ZERO);
+    while let Some(output) = replica.next_output() {
+        if let Output::Send(_, datagram) = output {
+            assert!(datagram.len() <= MAX_DATAGRAM && Message::decode(&datagram).is_some());
+        }
+    }
+    if let Some(PeerTable { table, .. }) = replica.copy(PEER) {
+        assert_eq!(Table::decode(table.bytes()).as_ref(), Some(&**table));
+    }
+}

@@ -1,0 +1,251 @@
+//! The replication of tables between one node and all its peers.
+//!
+//! ```text
+//! owner                                  peer
+//!   ├── Delta ───────────────────────────▶│   from the table that the peer has acknowledged to the current one
+//!   │◀────────────────────────── Status ──┤
+//!   │                                     │
+//!   ├── Query ───────────────────────────▶│   if the peer's copy is unknown, the delta is too large, or both are idle
+//!   │◀────────────────────────── Status ──┤
+//!   │◀─────────────────────────── Fetch ──┤   if the hashes differ; one chunk at a time
+//!   ├── Chunk ───────────────────────────▶│
+//! ```
+//!
+//! The owner repeats its request until the peer has acknowledged version and hash. It has one request for each peer in flight, so changes
+//! are batched only while it waits. A message changes nothing unless it echoes the recipient's token.
+
+mod peer;
+mod schedule;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+pub use self::peer::PeerTable;
+use self::peer::{Own, Peer};
+use self::schedule::{Schedule, Task};
+use crate::message::{Body, Message};
+use crate::table::Table;
+
+/// One peer is queried in each such interval, which finds those that have stopped replicating.
+const IDLE_INTERVAL: Duration = Duration::from_secs(2);
+/// Missing tables are overdue if no part of any has arrived for this time: their nodes may not have the feature.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+/// What the caller has to do.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Output {
+    /// Send a datagram to a peer.
+    Send(IpAddr, Vec<u8>),
+    /// Read the [copy](Replica::copy) of this peer's table again.
+    Changed(IpAddr),
+}
+
+/// Totals since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counters {
+    /// Sent datagrams.
+    pub sent: u64,
+    /// Received datagrams of peers.
+    pub received: u64,
+    /// Datagrams that were malformed or not from a peer.
+    pub rejected: u64,
+    /// Whole tables that were received.
+    pub fetched: u64,
+}
+
+/// The state machine of one node. Peers are identified by an address, and times are those of a monotonic clock.
+#[derive(Debug)]
+pub struct Replica {
+    own: Own,
+    peers: BTreeMap<IpAddr, Peer>,
+    schedule: Schedule,
+    next_idle_query: Duration,
+    last_queried: Option<IpAddr>,
+    /// When a peer was added, or a part of a missing table arrived.
+    last_progress: Duration,
+    rng: StdRng,
+    outputs: VecDeque<Output>,
+    counters: Counters,
+}
+
+impl Replica {
+    /// A node without peers. The seed must be unpredictable, and new at each start.
+    pub fn new(table: Arc<Table>, seed: [u8; 32], now: Duration) -> Self {
+        Self {
+            own: Own::new(table, 1),
+            peers: BTreeMap::new(),
+            schedule: Schedule::default(),
+            next_idle_query: now + IDLE_INTERVAL,
+            last_queried: None,
+            last_progress: now,
+            rng: StdRng::from_seed(seed),
+            outputs: VecDeque::new(),
+            counters: Counters::default(),
+        }
+    }
+
+    /// Replaces the table of this node.
+    pub fn publish(&mut self, table: Arc<Table>, now: Duration) {
+        if table.hash() == self.own.table.hash() {
+            return;
+        }
+        self.own = Own::new(table, self.own.version + 1);
+        for (address, peer) in &mut self.peers {
+            if peer.invalidate() {
+                self.schedule.start(*address, Task::Push, now);
+            }
+        }
+    }
+
+    /// Adds a peer, or changes whether membership reports it as up. Requests are sent only to peers that are up.
+    pub fn set_peer(&mut self, address: IpAddr, is_up: bool, now: Duration) {
+        let peer = self.peers.entry(address).or_insert_with(|| {
+            self.last_progress = now;
+            Peer::new(self.rng.random())
+        });
+        if peer.is_up == is_up {
+            return;
+        }
+        peer.set_up(is_up);
+        if is_up {
+            self.schedule.start(address, Task::Push, now);
+        } else {
+            self.schedule.forget(address);
+            self.outputs.push_back(Output::Changed(address));
+        }
+    }
+
+    /// Gives a known peer a stored copy, which is used until the peer replaces it.
+    pub fn restore(&mut self, address: IpAddr, mut copy: PeerTable) {
+        if let Some(peer) = self.peers.get_mut(&address) {
+            copy.is_hidden |= !peer.is_up;
+            peer.copy = Some(copy);
+        }
+    }
+
+    /// Forgets a peer and its table.
+    pub fn remove_peer(&mut self, address: IpAddr) {
+        self.peers.remove(&address);
+        self.schedule.forget(address);
+    }
+
+    /// Processes a datagram.
+    pub fn receive(&mut self, from: IpAddr, datagram: &[u8], now: Duration) {
+        let (Some(peer), Some(message)) = (self.peers.get_mut(&from), Message::decode(datagram))
+        else {
+            self.counters.rejected += 1;
+            return;
+        };
+        self.counters.received += 1;
+        if message.echo != peer.token {
+            if message.body.is_request() {
+                let reply = Message {
+                    echo: message.token,
+                    seen: 0,
+                    ..peer.message(&self.own, Body::Status)
+                };
+                self.send(from, reply.encode());
+            }
+            return;
+        }
+        let is_missing = peer.copy.is_none();
+        let effects = peer.receive(&self.own, &message);
+        if is_missing && effects.continues_transfer {
+            self.last_progress = now;
+        }
+        let tasks = [
+            (Task::Push, peer.needs_push(), effects.continues_push),
+            (Task::Fetch, peer.needs_fetch(), effects.continues_transfer),
+        ];
+        for (task, is_needed, is_due) in tasks {
+            if !is_needed {
+                self.schedule.stop(from, task);
+            } else if is_due {
+                self.schedule.start(from, task, now);
+            }
+        }
+        self.counters.fetched += u64::from(effects.has_fetched);
+        if effects.has_changed {
+            self.outputs.push_back(Output::Changed(from));
+        }
+        if let Some(reply) = effects.reply {
+            self.send(from, reply);
+        }
+    }
+
+    /// Sends the requests that are due. It should follow each other call.
+    pub fn advance(&mut self, now: Duration) {
+        if now >= self.next_idle_query {
+            self.next_idle_query = now + IDLE_INTERVAL;
+            self.query_next_peer(now);
+        }
+        while let Some((address, task)) = self.schedule.next(now, self.peers.len(), &mut self.rng) {
+            let Some(peer) = self.peers.get_mut(&address) else {
+                continue;
+            };
+            if peer.hide_if_silent(now) {
+                self.outputs.push_back(Output::Changed(address));
+            }
+            let request = match task {
+                Task::Push => Some(peer.push(&mut self.own)),
+                Task::Fetch => peer.fetch(&self.own),
+            };
+            if let Some(request) = request {
+                self.send(address, request);
+            }
+        }
+    }
+
+    /// When [`Self::advance`] is due.
+    pub fn next_timer(&self) -> Duration {
+        let request = self.schedule.next_timer().unwrap_or(Duration::MAX);
+        request.min(self.next_idle_query)
+    }
+
+    /// Takes the oldest output.
+    pub fn next_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    /// The copy of a peer's table; `None` until one has arrived.
+    pub fn copy(&self, address: IpAddr) -> Option<&PeerTable> {
+        self.peers.get(&address)?.copy.as_ref()
+    }
+
+    /// Whether the tables of all peers that are up have arrived or are overdue.
+    pub fn is_complete(&self, now: Duration) -> bool {
+        let mut peers = self.peers.values();
+        now >= self.last_progress + PATIENCE || peers.all(|peer| !peer.is_up || peer.copy.is_some())
+    }
+
+    /// The current totals.
+    pub fn counters(&self) -> Counters {
+        self.counters
+    }
+
+    fn query_next_peer(&mut self, now: Duration) {
+        let after = self.last_queried.map_or(Unbounded, Excluded);
+        let next = self.peers.range((after, Unbounded)).next();
+        self.last_queried = next
+            .or(self.peers.first_key_value())
+            .map(|(address, _)| *address);
+        if let Some(address) = self.last_queried
+            && self.peers.get_mut(&address).is_some_and(Peer::invalidate)
+        {
+            self.schedule.start(address, Task::Push, now);
+        }
+    }
+
+    fn send(&mut self, to: IpAddr, datagram: Vec<u8>) {
+        self.counters.sent += 1;
+        self.outputs.push_back(Output::Send(to, datagram));
+    }
+}
