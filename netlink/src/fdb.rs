@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE, Parseable};
+use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_REPLACE, Parseable};
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
@@ -19,7 +19,7 @@ use crate::socket::Socket;
 pub struct FdbEntry {
     /// Index of the VXLAN device.
     pub dev: u32,
-    /// MAC address; each one has one entry.
+    /// MAC address. A unicast address has one entry.
     pub mac: Mac,
     /// Underlay address of the peer.
     pub dst: IpAddr,
@@ -30,6 +30,11 @@ impl FdbEntry {
     /// `bridge fdb replace MAC dev NAME dst IP self permanent`.
     pub fn replace(&self) -> Request {
         self.request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, "replace")
+    }
+
+    /// Adds a destination to the all-zero MAC, which stands for all others. Equals `bridge fdb append MAC dev NAME dst IP self permanent`.
+    pub fn append(&self) -> Request {
+        self.request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_APPEND, "append")
     }
 
     /// Deletes the entry. Equals `bridge fdb delete MAC dev NAME dst IP self`.

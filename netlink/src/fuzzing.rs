@@ -32,6 +32,7 @@ fn payload(bytes: &[u8]) {
     let _ = conntrack::parse(bytes);
     let _ = conntrack::parse_entry(bytes, &mut |_| true);
     let _ = fdb::parse(bytes);
+    let _ = link::mdb::parse(bytes);
     let _ = link::read::link(bytes);
     let _ = link::settings::parse(bytes);
     let _ = neighbour::parse(bytes);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::address::{self, Address, LeasedAddress};
 use crate::error::Result;
 use crate::fdb::{self, FdbEntry};
-use crate::link::{self, Counters, Link, LinkSettings, PortVlan};
+use crate::link::{self, Counters, Link, LinkSettings, MdbEntry, PortVlan};
 use crate::mac::Mac;
 use crate::neighbour::{self, Neighbour, Reachability};
 use crate::netns::{self, Netns};
@@ -256,6 +256,14 @@ impl Handle {
     /// The kernel's error.
     pub fn fdb(&mut self, dev: u32) -> Result<Vec<FdbEntry>> {
         fdb::list(&mut self.0, dev)
+    }
+
+    /// The MDB entries of all bridges and VXLAN devices. Equals `bridge mdb show`.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn mdb(&mut self) -> Result<Vec<MdbEntry>> {
+        link::mdb::list(&mut self.0)
     }
 
     /// The nexthops of a route protocol. Equals `ip nexthop show protocol P`.

@@ -7,6 +7,7 @@ mod dummy;
 mod ifb;
 mod ipvlan;
 mod macvlan;
+pub(crate) mod mdb;
 pub(crate) mod message;
 mod moving;
 mod new;
@@ -21,7 +22,10 @@ mod vrf;
 mod vxlan;
 mod wireguard;
 
-pub use self::bridge::{Bridge, BridgeInfo, set_multicast_snooping, set_vlan_filtering};
+pub use self::bridge::{
+    Bridge, BridgeInfo, QueryIntervals, set_multicast_querier, set_multicast_snooping,
+    set_vlan_filtering,
+};
 pub use self::change::{
     delete, disable_address_generation, enable_arp_notify, set_alias, set_alias_by_name, set_down,
     set_mac, set_mtu, set_promisc, set_up, set_up_by_name,
@@ -31,9 +35,10 @@ pub use self::dummy::Dummy;
 pub use self::ifb::Ifb;
 pub use self::ipvlan::{Ipvlan, IpvlanMode};
 pub use self::macvlan::{Macvlan, MacvlanMode};
+pub use self::mdb::MdbEntry;
 pub use self::moving::{add_alternative_name, delete_alternative_name, move_to_netns, rename};
 pub use self::new::NewLink;
-pub use self::port::{BridgePort, PortInfo};
+pub use self::port::{BridgePort, PortInfo, set_multicast_only};
 pub use self::port_vlan::PortVlan;
 pub use self::read::Link;
 pub use self::settings::{LinkSettings, set_all_multicast, set_tx_queue_length};

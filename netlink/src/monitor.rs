@@ -8,6 +8,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::attributes;
 use crate::error::{Error, Result};
+use crate::link::mdb::{RTM_DELMDB, RTM_NEWMDB};
 use crate::link::message::{RTM_DELLINK, RTM_NEWLINK, RTM_SETLINK};
 use crate::route::read::output_link;
 use crate::socket::{Incoming, Socket};
@@ -20,6 +21,8 @@ const ADDRESSES: [u32; 2] = [5, 9];
 const LINKS: [u32; 1] = [1];
 /// `RTNLGRP_LINK`, `RTNLGRP_TC`.
 const LINKS_AND_QDISCS: [u32; 2] = [1, 4];
+/// `RTNLGRP_LINK`, `RTNLGRP_NEIGH`, `RTNLGRP_MDB`.
+const MULTICAST: [u32; 3] = [1, 3, 26];
 /// `RTNLGRP_IPV4_NETCONF`, `RTNLGRP_IPV6_NETCONF`.
 const SETTINGS: [u32; 2] = [24, 25];
 
@@ -32,6 +35,8 @@ pub enum Event {
     Address(u32),
     /// A neighbour or FDB entry of the link with this index.
     Neighbour(u32),
+    /// An MDB entry of the link with this index.
+    Group(u32),
     /// A route.
     Route {
         /// Its protocol number.
@@ -95,6 +100,14 @@ impl Monitor {
     /// If no socket can be opened.
     pub fn links_and_qdiscs() -> Result<Self> {
         Self::route_groups(&LINKS_AND_QDISCS, link_event)
+    }
+
+    /// Subscribes to links, and to neighbours and FDB and MDB entries, in the network namespace of the calling thread.
+    ///
+    /// # Errors
+    /// If no socket can be opened.
+    pub fn multicast() -> Result<Self> {
+        Self::route_groups(&MULTICAST, any_event)
     }
 
     fn route_groups(groups: &[u32], parse: Parser) -> Result<Self> {
@@ -174,6 +187,8 @@ fn any_event(message: &Incoming) -> Option<Event> {
         28..=30 => link_index(message).map(Event::Neighbour),
         // struct netconfmsg
         80 => is_forwarding_off(payload.get(4..)?).then_some(Event::ForwardingOff),
+        // struct br_port_msg
+        RTM_NEWMDB | RTM_DELMDB => link_index(message).map(Event::Group),
         // struct nhmsg: the third byte is the protocol
         104..=106 => payload.get(2).copied().map(Event::Nexthop),
         _ => link_event(message),

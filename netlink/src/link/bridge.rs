@@ -1,5 +1,7 @@
 //! Bridges.
 
+use std::time::Duration;
+
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::link::{InfoBridge, InfoData, InfoKind, LinkAttribute, LinkMessage};
 
@@ -24,6 +26,17 @@ pub struct BridgeInfo {
     pub vlan_filtering: bool,
     /// Whether IGMP and MLD snooping is enabled.
     pub multicast_snooping: bool,
+    /// Whether it sends IGMP and MLD queries.
+    pub multicast_querier: bool,
+}
+
+/// Times of a bridge's IGMP and MLD queries (RFC 2236, section 8).
+#[derive(Clone, Copy, Debug)]
+pub struct QueryIntervals {
+    /// The time within which listeners answer.
+    pub response: Duration,
+    /// The time between the first two queries of a port.
+    pub startup: Duration,
 }
 
 impl Bridge<'_> {
@@ -54,7 +67,27 @@ impl BridgeInfo {
         Self {
             vlan_filtering: settings.contains(&InfoBridge::VlanFiltering(true)),
             multicast_snooping: settings.contains(&InfoBridge::MulticastSnooping(true)),
+            multicast_querier: settings.contains(&InfoBridge::MulticastQuerier(true)),
         }
+    }
+}
+
+impl QueryIntervals {
+    /// Those of a new bridge.
+    pub const DEFAULT: Self = Self {
+        response: Duration::from_secs(10),
+        startup: Duration::from_millis(31_250),
+    };
+
+    /// Equals `ip link set dev NAME type bridge mcast_query_response_interval R mcast_startup_query_interval S`.
+    pub fn request(&self, index: u32) -> Request {
+        let centiseconds =
+            |time: Duration| u64::try_from(time.as_millis() / 10).unwrap_or(u64::MAX);
+        let settings = vec![
+            InfoBridge::MulticastQueryResponseInterval(centiseconds(self.response)),
+            InfoBridge::MulticastStartupQueryInterval(centiseconds(self.startup)),
+        ];
+        set(index, settings, "set the query intervals of")
     }
 }
 
@@ -63,7 +96,7 @@ impl BridgeInfo {
 pub fn set_vlan_filtering(index: u32, on: bool) -> Request {
     set(
         index,
-        InfoBridge::VlanFiltering(on),
+        vec![InfoBridge::VlanFiltering(on)],
         "set VLAN filtering of",
     )
 }
@@ -72,14 +105,20 @@ pub fn set_vlan_filtering(index: u32, on: bool) -> Request {
 pub fn set_multicast_snooping(index: u32, on: bool) -> Request {
     set(
         index,
-        InfoBridge::MulticastSnooping(on),
+        vec![InfoBridge::MulticastSnooping(on)],
         "set multicast snooping of",
     )
 }
 
-fn set(index: u32, setting: InfoBridge, verb: &'static str) -> Request {
+/// Enables or disables IGMP and MLD queries, without which snooped groups expire. Equals `ip link set dev NAME type bridge mcast_querier 0|1`.
+pub fn set_multicast_querier(index: u32, on: bool) -> Request {
+    let settings = vec![InfoBridge::MulticastQuerier(on)];
+    set(index, settings, "set the multicast querier of")
+}
+
+fn set(index: u32, settings: Vec<InfoBridge>, verb: &'static str) -> Request {
     let mut message = by_index(index);
-    let data = InfoData::Bridge(vec![setting]);
+    let data = InfoData::Bridge(settings);
     message.attributes.push(info(InfoKind::Bridge, Some(data)));
     Request::new(RTM_NEWLINK, 0, &message, verb, format!("bridge {index}"))
 }

@@ -1,11 +1,21 @@
 //! Settings of a bridge port.
 
 use netlink_packet_route::link::{
-    BridgePortState, InfoBridgePort, InfoPortData, InfoPortKind, LinkAttribute, LinkInfo,
+    BridgeMulticastRouterType, BridgePortState, InfoBridgePort, InfoPortData, InfoPortKind,
+    LinkAttribute, LinkInfo,
 };
 
 use super::message::{RTM_NEWLINK, alias_attribute, by_name};
 use crate::request::Request;
+
+const MULTICAST_ONLY: [InfoBridgePort; 6] = [
+    InfoBridgePort::Learning(false),
+    InfoBridgePort::HairpinMode(false),
+    InfoBridgePort::UnicastFlood(false),
+    InfoBridgePort::BroadcastFlood(false),
+    InfoBridgePort::MulticastFlood(true),
+    InfoBridgePort::MulticastRouter(BridgeMulticastRouterType::Permanent),
+];
 
 /// New settings of a port; `None` keeps the current value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,6 +37,8 @@ pub struct PortInfo {
     pub hairpin: bool,
     /// Whether frames between this port and other isolated ports are dropped.
     pub isolated: bool,
+    /// Whether it has the settings of [`set_multicast_only`].
+    pub multicast_only: bool,
 }
 
 impl BridgePort<'_> {
@@ -35,21 +47,26 @@ impl BridgePort<'_> {
         let mut settings = Vec::new();
         settings.extend(self.hairpin.map(InfoBridgePort::HairpinMode));
         settings.extend(self.isolated.map(InfoBridgePort::Isolated));
-        let mut message = by_name(port);
-        message.attributes.extend(self.alias.map(alias_attribute));
-        message.attributes.push(LinkAttribute::LinkInfo(vec![
-            LinkInfo::PortKind(InfoPortKind::Bridge),
-            LinkInfo::PortData(InfoPortData::BridgePort(settings)),
-        ]));
-        // Not RTM_SETLINK, which ignores port settings (net/core/rtnetlink.c, rtnl_setlink).
-        Request::new(
-            RTM_NEWLINK,
-            0,
-            &message,
-            "set up",
-            format!("bridge port {port}"),
-        )
+        set(port, self.alias, settings)
     }
+}
+
+/// Makes a port get all multicast frames and no others, and learn no addresses. Equals
+/// `bridge link set dev NAME learning off hairpin off flood off bcast_flood off mcast_flood on mcast_router 2`.
+pub fn set_multicast_only(port: &str) -> Request {
+    set(port, None, MULTICAST_ONLY.into())
+}
+
+fn set(port: &str, alias: Option<&str>, settings: Vec<InfoBridgePort>) -> Request {
+    let mut message = by_name(port);
+    message.attributes.extend(alias.map(alias_attribute));
+    message.attributes.push(LinkAttribute::LinkInfo(vec![
+        LinkInfo::PortKind(InfoPortKind::Bridge),
+        LinkInfo::PortData(InfoPortData::BridgePort(settings)),
+    ]));
+    // Not RTM_SETLINK, which ignores port settings (net/core/rtnetlink.c, rtnl_setlink).
+    let object = format!("bridge port {port}");
+    Request::new(RTM_NEWLINK, 0, &message, "set up", object)
 }
 
 impl PortInfo {
@@ -58,6 +75,9 @@ impl PortInfo {
             forwarding: settings.contains(&InfoBridgePort::State(BridgePortState::Forwarding)),
             hairpin: settings.contains(&InfoBridgePort::HairpinMode(true)),
             isolated: settings.contains(&InfoBridgePort::Isolated(true)),
+            multicast_only: MULTICAST_ONLY
+                .iter()
+                .all(|setting| settings.contains(setting)),
         }
     }
 }

@@ -25,6 +25,17 @@ impl Expr {
         Self(vec![load_meta(MetaKey::L4Proto), compare(vec![UDP])])
     }
 
+    /// `udp dport PORT vxlan vni & ~IGNORED == VNI & ~IGNORED`: matches the VNIs that differ from `vni` in the bits of `ignored` only.
+    pub fn vxlan_ignoring(port: u16, vni: u32, ignored: u32) -> Self {
+        // The VNI and a reserved byte end the VXLAN header, which follows the UDP header (RFC 7348, section 5).
+        let field = |vni: u32| (vni << 8).to_be_bytes().to_vec();
+        Self::udp_destination_port(port).then(Self(vec![
+            payload(TRANSPORT_HEADER, 8 + 4, 4),
+            mask(field(!ignored)),
+            compare(field(vni & !ignored)),
+        ]))
+    }
+
     /// `th sport FIRST-LAST`, or `!= FIRST-LAST`.
     pub fn source_ports(ports: &RangeInclusive<u16>, op: Op) -> Self {
         /// `NFTA_RANGE_SREG`, `NFTA_RANGE_OP`, `NFTA_RANGE_FROM_DATA`, `NFTA_RANGE_TO_DATA`; `NFTA_DATA_VALUE`.

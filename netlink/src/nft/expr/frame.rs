@@ -9,6 +9,7 @@ use super::{
     Expr, LINK_HEADER, NETWORK_HEADER, Op, Step, TRANSPORT_HEADER, attribute, bytes, compare,
     compared, load_meta, mask, member, payload, untyped,
 };
+use crate::nft::message::IpFamily;
 
 /// The fields of a frame that contain its source, for [`Expr::frame_source_in_set`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,6 +102,22 @@ impl Expr {
             untyped("meta", &FIELDS),
             compared(vec![HOST], Op::NotEqual),
         ])
+    }
+
+    /// `ether daddr & ff:ff:00:00:00:00 == 01:00:00:00:00:00 ip daddr 224.0.0.0/4`, or the same for IPv6: matches IP multicast (RFC 1112,
+    /// section 6.4; RFC 2464, section 7).
+    pub fn frame_is_for_group(family: IpFamily) -> Self {
+        let (ether_type, mac, offset, [bits, first]) = match family {
+            IpFamily::Ipv4 => (0x0800, [0x01, 0x00], 16, [0xf0, 0xe0]),
+            IpFamily::Ipv6 => (0x86dd, [0x33, 0x33], 24, [0xff, 0xff]),
+        };
+        Self::protocol(ether_type).then(Self(vec![
+            payload(LINK_HEADER, 0, 2),
+            compare(mac.to_vec()),
+            payload(NETWORK_HEADER, offset, 4),
+            mask(vec![bits, 0, 0, 0]),
+            compare(vec![first, 0, 0, 0]),
+        ]))
     }
 
     /// `update @SET { iifname counter }`: counts the frame for its interface, and restarts the timeout of that element.

@@ -97,6 +97,7 @@ impl Links {
             }
             Event::Neighbour(index) => self.vxlan.contains(&Some(index)),
             Event::Nexthop(protocol) => protocol == PROTOCOL,
+            Event::Group(_) => false,
             Event::Route { .. } | Event::ForwardingOff | Event::Overrun => true,
         }
     }
