@@ -1,15 +1,86 @@
-//! The names of the containers of all nodes.
+//! The names of the containers of all nodes. The crate `names` has the protocol.
+//!
+//! ```text
+//! files of host-local ─▶ leases ─▶ own ─▶ replication ◀─▶ peers, through the probe port
+//!        heddle names ─▶ routes ─▶ ┘│        │
+//!                                   ▼        ▼
+//!                                   directory ◀─▶ stored
+//! ```
 
 pub mod directory;
+mod leases;
+pub mod listing;
+mod manual;
+mod own;
+mod peers;
+mod replication;
+mod routes;
+mod stored;
 
-use crate::core::{Context, Error, Feature};
+use axum::Router;
+use names::Counters;
 
-/// The entry point.
+use self::directory::Directory;
+use self::own::{OwnNames, OwnReport};
+use self::replication::{RefusedRecords, Replication};
+use self::stored::Stored;
+use crate::core::conditions::Conditions;
+use crate::core::{Context, Error, Feature, Metrics, State};
+use crate::status::Status;
+
+/// The entry point. Its output is the [`Directory`], which has the stored names before any task runs.
 #[derive(Debug)]
 pub struct NamesFeature;
 
 impl Feature for NamesFeature {
-    fn start(&self, _: &mut Context) -> Result<(), Error> {
+    fn start(&self, context: &mut Context) -> Result<(), Error> {
+        let (config, state) = (context.config.clone(), context.state.clone());
+        if !config.names {
+            stored::remove(&config);
+            return Ok(());
+        }
+        let stored = Stored::new(&config, &state);
+        stored.load();
+        let own = OwnNames::new(&config, &state);
+        let replication = Replication::new(&config, &state, stored)?;
+        context.track::<OwnReport>();
+        context.track::<RefusedRecords>();
+        context.spawn_endless(own.run());
+        context.spawn_endless(replication.run());
+        context.at_exit(async move { Stored::new(&config, &state).store() });
         Ok(())
+    }
+
+    fn conditions(&self, state: &State, conditions: &mut Conditions) {
+        conditions.warn(state.watch::<OwnReport>().borrow().warnings.clone());
+        conditions.warn(state.watch::<RefusedRecords>().borrow().warning());
+    }
+
+    fn metrics(&self, state: &State, _: &Status, metrics: &mut Metrics) {
+        let directory = state.shared::<Directory>();
+        let content = directory.read();
+        let counts = content.index.entries().map(|(_, entry)| {
+            let state = if entry.is_hidden { "down" } else { "active" };
+            ([state], entry.records().count())
+        });
+        let refused = state.watch::<OwnReport>().borrow().refused
+            + state.watch::<RefusedRecords>().borrow().count();
+        let others = [(["active"], 0), (["down"], 0), (["refused"], refused)];
+        let help = "Number of records with the names of containers, by state";
+        metrics.gauges("name_records", help, ["state"], counts.chain(others));
+        let help = "1 if the names of all peers have arrived or are overdue, otherwise 0";
+        metrics.gauge("name_directory_complete", help, content.is_complete);
+
+        let counters = *state.watch::<Counters>().borrow();
+        let help = "Datagrams that replicate names";
+        metrics.counters_by_direction("name_datagrams", help, counters.sent, counters.received);
+        let help = "Datagrams with names that were malformed or not from a peer";
+        metrics.counter("name_datagrams_rejected", help, counters.rejected);
+        let help = "Whole tables of names that were fetched from peers";
+        metrics.counter("name_tables_fetched", help, counters.fetched);
+    }
+
+    fn routes(&self) -> Router<State> {
+        routes::router()
     }
 }

@@ -1,0 +1,108 @@
+//! `heddle names`: the names of the containers of all nodes, and changes to those of this node.
+
+use std::net::IpAddr;
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use heddle::client;
+use hyper::Method;
+use hyper::body::Bytes;
+use itertools::Itertools;
+use overlay_daemon::config::Config;
+use overlay_daemon::names::listing::{ListedName, NameOrigin, NameState, PATH, Selection};
+
+use super::Settings;
+use super::output::{Failure, Format, Result, print, table};
+
+#[derive(Debug, Args)]
+pub struct Names {
+    #[command(subcommand)]
+    change: Option<Change>,
+    #[command(flatten)]
+    format: Format,
+}
+
+#[derive(Debug, Subcommand)]
+enum Change {
+    /// Give an address of this node a name until it is removed, or restore a removed name of a container
+    Add {
+        /// The name, with or without the domain
+        name: String,
+        /// An address in a CIDR of this node
+        address: IpAddr,
+    },
+    /// Remove an added name, or withdraw a name of a container that keeps running on this node
+    Remove {
+        /// The name, with or without the domain
+        name: String,
+        /// Only from this address, not from all on this node
+        address: Option<IpAddr>,
+    },
+}
+
+impl Names {
+    pub(super) async fn run(self, settings: &Settings) -> Result {
+        let config = &settings.load_optional()?;
+        match self.change {
+            None => {
+                let body = request(config, Method::GET, PATH).await?;
+                let mut names: Vec<ListedName> =
+                    serde_json::from_slice(&body).map_err(client::Error::from)?;
+                names.sort_unstable();
+                self.format.print(&names[..], text)?;
+            }
+            Some(Change::Add { name, address }) => {
+                let done = format!("added {name} for {address}");
+                let selection = Selection {
+                    name,
+                    address: Some(address),
+                };
+                request(config, Method::PUT, &selection.path()).await?;
+                print(&done)?;
+            }
+            Some(Change::Remove { name, address }) => {
+                let place = address.map_or("this node".to_owned(), |address| address.to_string());
+                let done = format!("removed {name} from {place}");
+                request(config, Method::DELETE, &Selection { name, address }.path()).await?;
+                print(&done)?;
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+async fn request(config: &Config, method: Method, path: &str) -> Result<Bytes> {
+    let response = client::request(&config.run_dir, method, path).await;
+    match response.map_err(Failure::unavailable)? {
+        (status, body) if status.is_success() => Ok(body),
+        (status, body) if body.is_empty() => Err(Failure::new(format!(
+            "the daemon responded {status}: use `heddle` and the daemon of one version"
+        ))),
+        (_, sentence) => Err(Failure::new(String::from_utf8_lossy(&sentence))),
+    }
+}
+
+fn text(names: &[ListedName], columns: usize) -> String {
+    let header = ["NAME", "ADDRESS", "NODE", "ORIGIN", "STATE"].map(str::to_owned);
+    let rows = names.iter().map(|listed| {
+        let origin = match listed.origin {
+            NameOrigin::Container => "container",
+            NameOrigin::Alias => "alias",
+            NameOrigin::Manual => "manual",
+        };
+        let state = match listed.state {
+            NameState::Active => "active",
+            NameState::Down => "down",
+            NameState::Removed => "removed",
+        };
+        [
+            &listed.name,
+            &listed.address.to_string(),
+            &listed.node,
+            origin,
+            state,
+        ]
+        .map(str::to_owned)
+    });
+    table(columns, &[header].into_iter().chain(rows).collect_vec())
+}

@@ -1,0 +1,287 @@
+//! The table of this node: the names of its containers, and the changes of the operator.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use ipnetwork::IpNetwork;
+use itertools::Itertools;
+use names::{Entry, MAX_TABLE_SIZE, Record, Table, is_valid_name};
+use tokio::sync::{mpsc, oneshot};
+use tracing::warn;
+
+use super::directory::Directory;
+use super::leases::{LeaseNames, LeaseWatch};
+use super::listing::{ListedName, NameState, Selection, warning};
+use super::manual::Manual;
+use crate::config::Config;
+use crate::core::cache::Cache;
+use crate::core::{State, publish, state_files};
+use crate::membership::Membership;
+use crate::model::Problem;
+use crate::status::Warning;
+
+const MANUAL_FILE: &str = "manual-names.json";
+const MAX_QUEUED_COMMANDS: usize = 8;
+
+/// The output for the replication.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct OwnTable(pub Arc<Table>);
+
+/// The output for the operator.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct OwnReport {
+    pub removed: Vec<ListedName>,
+    /// The number of records that the table lacks because of their address or its size.
+    pub refused: usize,
+    pub warnings: Vec<Warning>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Action {
+    Add,
+    Remove,
+}
+
+/// A command of the operator. The reply follows when the change is on disk.
+#[derive(Debug)]
+pub(super) struct NameCommand {
+    pub action: Action,
+    pub selection: Selection,
+    pub reply: oneshot::Sender<Result<(), Problem>>,
+}
+
+#[derive(Debug)]
+pub(super) struct OwnNames {
+    state: State,
+    directory: Directory,
+    node: String,
+    domain: String,
+    cidrs: Vec<IpNetwork>,
+    watch: LeaseWatch,
+    leases: LeaseNames,
+    /// Why `leases` may be outdated.
+    read_error: Option<io::Error>,
+    manual: Manual,
+    manual_file: PathBuf,
+    commands: mpsc::Receiver<NameCommand>,
+}
+
+impl OwnNames {
+    /// Replaces the stored table of this node, because containers may have started and ended since.
+    pub fn new(config: &Config, state: &State) -> Self {
+        let directory = state.shared::<Directory>();
+        let cidrs = directory
+            .read()
+            .index
+            .get(&config.node_name)
+            .map(|entry| entry.cidrs.clone());
+        let manual_file = config.state_dir.join(MANUAL_FILE);
+        // Only read as a cache: a command waits for its write.
+        let manual = Cache::new(state, manual_file.clone(), "").load();
+        let mut own = Self {
+            state: state.clone(),
+            directory,
+            node: config.node_name.clone(),
+            domain: config.names_domain.clone(),
+            cidrs: cidrs.unwrap_or_default(),
+            watch: LeaseWatch::new(&config.network),
+            leases: LeaseNames::new(),
+            read_error: None,
+            manual: manual.unwrap_or_default(),
+            manual_file,
+            commands: state.open_queue(MAX_QUEUED_COMMANDS),
+        };
+        own.leases = own.watch.read_blocking().unwrap_or_default();
+        own.publish();
+        own
+    }
+
+    pub async fn run(mut self) -> Infallible {
+        let mut membership = self.state.watch::<Membership>();
+        loop {
+            self.read_leases().await;
+            self.publish();
+            let has_other_cidrs = |membership: &Membership| {
+                // A source that is starting may not know them yet.
+                (membership.is_settled || !membership.own_cidrs.is_empty())
+                    && membership.own_cidrs != self.cidrs
+            };
+            let cidrs = async {
+                Some(
+                    membership
+                        .wait_for(has_other_cidrs)
+                        .await
+                        .ok()?
+                        .own_cidrs
+                        .clone(),
+                )
+            };
+            tokio::select! {
+                () = self.watch.changed() => {}
+                Some(cidrs) = cidrs => self.cidrs = cidrs,
+                Some(command) = self.commands.recv() => {
+                    // The command may be for a container that has just started.
+                    self.read_leases().await;
+                    let result = self.execute(command.action, &command.selection).await;
+                    self.publish();
+                    let _ = command.reply.send(result);
+                }
+            }
+        }
+    }
+
+    async fn read_leases(&mut self) {
+        self.read_error = self
+            .watch
+            .read()
+            .await
+            .map(|leases| self.leases = leases)
+            .err();
+        if self.read_error.is_none()
+            && self.manual.expire(&self.leases)
+            && let Err(problem) = self.save(&self.manual).await
+        {
+            warn!("{problem}");
+        }
+    }
+
+    async fn execute(&mut self, action: Action, selection: &Selection) -> Result<(), Problem> {
+        let name = self.relative_name(&selection.name)?;
+        let mut manual = self.manual.clone();
+        match action {
+            Action::Add => {
+                manual.add(
+                    &name,
+                    self.own_address(&name, selection.address)?,
+                    &self.leases,
+                );
+                if Table::new(manual.records(&self.leases)).1 > 0 {
+                    return Err(
+                        Problem::new(name, table_is_full()).with_remedy("remove other names first")
+                    );
+                }
+            }
+            Action::Remove => {
+                if !manual.remove(&name, selection.address, &self.leases) {
+                    let cause = match selection.address {
+                        Some(address) => format!("this node has no such name for {address}"),
+                        None => "this node has no such name".to_owned(),
+                    };
+                    return Err(Problem::new(name, cause)
+                        .with_remedy("run the command on the node that `heddle names` shows"));
+                }
+            }
+        }
+        self.save(&manual).await?;
+        self.manual = manual;
+        Ok(())
+    }
+
+    /// The operator may type capitals and the domain.
+    fn relative_name(&self, typed: &str) -> Result<String, Problem> {
+        let name = typed
+            .strip_suffix('.')
+            .unwrap_or(typed)
+            .to_ascii_lowercase();
+        let suffix = format!(".{}", self.domain);
+        let name = name.strip_suffix(&suffix).unwrap_or(&name);
+        if is_valid_name(&format!("{name}{suffix}")) {
+            return Ok(name.to_owned());
+        }
+        let remedy = "use labels of 1 to 63 letters, digits, hyphens and underscores, and at most 253 characters with the domain";
+        Err(Problem::new(format!("{typed:?}"), "not a valid name").with_remedy(remedy))
+    }
+
+    fn own_address(&self, name: &str, address: Option<IpAddr>) -> Result<IpAddr, Problem> {
+        let address = address.ok_or_else(|| Problem::new(name, "the address is missing"))?;
+        if self.owns(address) {
+            Ok(address)
+        } else if self.cidrs.is_empty() {
+            Err(Problem::new(address, "this node has no CIDR yet")
+                .with_remedy("see `heddle status`"))
+        } else {
+            let cause = format!(
+                "not in the CIDRs of this node, {}",
+                self.cidrs.iter().join(" and ")
+            );
+            Err(Problem::new(address, cause)
+                .with_remedy("add the name on the node whose CIDR contains the address"))
+        }
+    }
+
+    fn owns(&self, address: IpAddr) -> bool {
+        self.cidrs.iter().any(|cidr| cidr.contains(address))
+    }
+
+    async fn save(&self, manual: &Manual) -> Result<(), Problem> {
+        let write = async {
+            state_files::write(self.manual_file.clone(), serde_json::to_vec(manual)?).await
+        };
+        write.await.map_err(|error| {
+            Problem::new(
+                self.manual_file.display(),
+                format!("cannot write it: {error}"),
+            )
+        })
+    }
+
+    fn publish(&self) {
+        let records = self.manual.records(&self.leases);
+        let (records, mut foreign): (Vec<_>, Vec<_>) =
+            records.partition(|record| self.owns(record.address));
+        if self.cidrs.is_empty() {
+            foreign.clear();
+        }
+        let (table, excess) = Table::new(records);
+        let table = Arc::new(table);
+        let entry = Entry {
+            cidrs: self.cidrs.clone(),
+            is_hidden: false,
+            table: Arc::clone(&table),
+        };
+        self.directory
+            .update(|content| content.index.insert(&self.node, entry));
+        publish(&self.state.output(), OwnTable(table));
+        let removed = self.manual.removed(&self.leases);
+        let report = OwnReport {
+            removed: removed
+                .map(|record| ListedName::new(record, &self.node, NameState::Removed))
+                .collect(),
+            refused: foreign.len() + excess,
+            warnings: self.warnings(foreign.first(), excess),
+        };
+        publish(&self.state.output(), report);
+    }
+
+    fn warnings(&self, foreign: Option<&Record>, excess: usize) -> Vec<Warning> {
+        let foreign = foreign.map(|Record { name, address, .. }| {
+            let text = format!("the name {name} is not published, because {address} is not in the CIDRs of this node");
+            warning(text, &format!("restart its container, or run `heddle names remove {name} {address}`"))
+        });
+        let excess = (excess > 0).then(|| {
+            let text = format!("some names are not published, because {}", table_is_full());
+            warning(text, "use fewer or shorter aliases")
+        });
+        let unreadable = self.read_error.as_ref().map(|error| {
+            let text = format!(
+                "cannot read the names of containers in {}: {error}",
+                self.watch.directory().display()
+            );
+            warning(text, "make it a directory that belongs to root")
+        });
+        [foreign, excess, unreadable]
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+}
+
+fn table_is_full() -> String {
+    format!(
+        "the names of this node exceed {} KiB",
+        MAX_TABLE_SIZE / 1024
+    )
+}

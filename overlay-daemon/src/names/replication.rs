@@ -1,0 +1,245 @@
+//! Connects the [`Replica`] to membership, the probe port and the directory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use names::{Counters, Entry, Output, PeerTable, Replica};
+use rand::TryRng;
+use rand::rngs::SysRng;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep_until};
+
+use super::directory::Directory;
+use super::listing::warning;
+use super::own::OwnTable;
+use super::peers::{NamePeer, peers};
+use super::stored::Stored;
+use crate::config::Config;
+use crate::core::State;
+use crate::diagnostics::probe::{NamesDatagram, OutgoingDatagram};
+use crate::membership::Membership;
+use crate::model::Problem;
+use crate::overlay::Report;
+use crate::status::Warning;
+
+const MAX_QUEUED_DATAGRAMS: usize = 256;
+/// The file grows with the cluster, and a large one changes all the time. With 1,000 peers it is written once per minute.
+const STORE_INTERVAL_PER_PEER: Duration = Duration::from_millis(60);
+
+/// The number of records with foreign addresses, for each peer that has any.
+#[derive(Debug, Default)]
+pub(super) struct RefusedRecords(BTreeMap<String, usize>);
+
+impl RefusedRecords {
+    pub fn count(&self) -> usize {
+        self.0.values().sum()
+    }
+
+    pub fn warning(&self) -> Option<Warning> {
+        let (node, _) = self.0.first_key_value()?;
+        let text =
+            format!("{node} publishes names for addresses outside its CIDRs, which are ignored");
+        Some(warning(
+            text,
+            "compare the CIDRs that `heddle nodes` shows on both nodes",
+        ))
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Replication {
+    state: State,
+    node: String,
+    directory: Directory,
+    replica: Replica,
+    /// The origin of the replica's clock.
+    start: Instant,
+    datagrams: mpsc::Receiver<NamesDatagram>,
+    peers: BTreeMap<IpAddr, NamePeer>,
+    /// Whether `peers` are all peers.
+    is_settled: bool,
+    refused: watch::Sender<RefusedRecords>,
+    stored: Stored,
+    is_stored: bool,
+    next_store: Duration,
+}
+
+impl Replication {
+    pub fn new(config: &Config, state: &State, stored: Stored) -> Result<Self, Problem> {
+        let mut seed = [0; 32];
+        let no_seed = |error| Problem::new("names", format!("no random numbers: {error}"));
+        SysRng.try_fill_bytes(&mut seed).map_err(no_seed)?;
+        Ok(Self {
+            state: state.clone(),
+            node: config.node_name.clone(),
+            directory: state.shared(),
+            replica: Replica::new(
+                Arc::clone(&state.watch::<OwnTable>().borrow().0),
+                seed,
+                Duration::ZERO,
+            ),
+            start: Instant::now(),
+            datagrams: state.open_queue(MAX_QUEUED_DATAGRAMS),
+            peers: BTreeMap::new(),
+            is_settled: false,
+            refused: state.output(),
+            stored,
+            is_stored: true,
+            next_store: Duration::ZERO,
+        })
+    }
+
+    pub async fn run(mut self) -> Infallible {
+        let mut own = self.state.watch::<OwnTable>();
+        let mut membership = self.state.watch::<Membership>();
+        let mut report = self.state.watch::<Report>();
+        let counters = self.state.output::<Counters>();
+        loop {
+            tokio::select! {
+                Some(NamesDatagram(from, bytes)) = self.datagrams.recv() => {
+                    // A peer that has no route yet repeats its request.
+                    if self.peers.get(&from).is_none_or(|peer| peer.is_routed) {
+                        self.replica.receive(from, &bytes, self.start.elapsed());
+                    }
+                }
+                Ok(()) = own.changed() => {
+                    self.replica.publish(Arc::clone(&own.borrow_and_update().0), self.start.elapsed());
+                    self.is_stored = false;
+                }
+                Ok(()) = membership.changed() => self.set_peers(&membership.borrow(), &report.borrow()),
+                Ok(()) = report.changed() => self.set_peers(&membership.borrow(), &report.borrow()),
+                () = sleep_until(self.start + self.replica.next_timer()) => {}
+            }
+            self.replica.advance(self.start.elapsed());
+            self.handle_outputs().await;
+            self.update_completeness();
+            self.store();
+            counters.send_replace(self.replica.counters());
+        }
+    }
+
+    fn set_peers(&mut self, membership: &Membership, report: &Report) {
+        let Some(peers) = peers(membership, report) else {
+            return;
+        };
+        let former = std::mem::replace(&mut self.peers, peers);
+        self.is_settled = membership.is_settled;
+        let is_same = |one: &NamePeer, other: &NamePeer| one.node.name == other.node.name;
+        for (address, peer) in &former {
+            if !self
+                .peers
+                .get(address)
+                .is_some_and(|new| is_same(new, peer))
+            {
+                self.replica.remove_peer(*address);
+            }
+        }
+        let now = self.start.elapsed();
+        for (address, peer) in &self.peers {
+            self.replica.set_peer(*address, peer.is_up, now);
+            if self.replica.copy(*address).is_none()
+                && let Some(entry) = self.directory.read().index.get(&peer.node.name)
+            {
+                let (table, is_hidden) = (Arc::clone(&entry.table), entry.is_hidden);
+                self.replica
+                    .restore(*address, PeerTable { table, is_hidden });
+            }
+        }
+        let is_changed = |(address, peer): &(&IpAddr, &NamePeer)| {
+            former.get(address).is_none_or(|old| old.node != peer.node)
+        };
+        let changed: Vec<_> = self
+            .peers
+            .iter()
+            .filter(is_changed)
+            .map(|(address, _)| *address)
+            .collect();
+        changed
+            .into_iter()
+            .for_each(|address| self.update_entry(address));
+        // Until then, a stored node may only be unknown.
+        if self.is_settled {
+            self.remove_former_nodes();
+        }
+    }
+
+    fn remove_former_nodes(&mut self) {
+        let names = self.peers.values().map(|peer| peer.node.name.as_str());
+        let current: BTreeSet<&str> = names.chain([self.node.as_str()]).collect();
+        let content = self.directory.read();
+        let nodes = content.index.entries().map(|(node, _)| node);
+        let former: Vec<String> = nodes
+            .filter(|node| !current.contains(node))
+            .map(str::to_owned)
+            .collect();
+        drop(content);
+        for node in former {
+            self.directory.update(|content| content.index.remove(&node));
+            self.refused
+                .send_if_modified(|refused| refused.0.remove(&node).is_some());
+            self.is_stored = false;
+        }
+    }
+
+    async fn handle_outputs(&mut self) {
+        while let Some(output) = self.replica.next_output() {
+            match output {
+                Output::Changed(address) => self.update_entry(address),
+                Output::Send(to, bytes) => {
+                    if self.peers.get(&to).is_some_and(|peer| peer.is_routed) {
+                        // Until the probe port is open, this has the same result as a lost packet.
+                        let _ = self.state.queue().send(OutgoingDatagram(to, bytes)).await;
+                    }
+                }
+            }
+        }
+    }
+
+    fn update_entry(&mut self, address: IpAddr) {
+        let (Some(NamePeer { node, .. }), Some(copy)) =
+            (self.peers.get(&address), self.replica.copy(address))
+        else {
+            return;
+        };
+        let entry = Entry {
+            cidrs: node.pod_cidrs.clone(),
+            is_hidden: copy.is_hidden,
+            table: Arc::clone(&copy.table),
+        };
+        let foreign = entry
+            .table
+            .records()
+            .filter(|record| !entry.owns(record.address));
+        self.refused
+            .send_if_modified(|refused| match foreign.count() {
+                0 => refused.0.remove(&node.name).is_some(),
+                count => refused.0.insert(node.name.clone(), count).is_none(),
+            });
+        self.directory
+            .update(|content| content.index.insert(&node.name, entry));
+        self.is_stored = false;
+    }
+
+    /// A complete directory stays so: otherwise each node that joins would fail the lookups of unknown names on all others.
+    fn update_completeness(&mut self) {
+        if self.is_settled
+            && !self.directory.read().is_complete
+            && self.replica.is_complete(self.start.elapsed())
+        {
+            self.directory.update(|content| content.is_complete = true);
+            self.is_stored = false;
+        }
+    }
+
+    fn store(&mut self) {
+        let now = self.start.elapsed();
+        if !self.is_stored && now >= self.next_store {
+            self.stored.store();
+            self.is_stored = true;
+            self.next_store = now + STORE_INTERVAL_PER_PEER * self.peers.len() as u32;
+        }
+    }
+}
