@@ -90,6 +90,11 @@ const CHECKS: &[Check] = &[
         "kube-proxy's rules are present",
     ),
     ("bgp", daemon::bgp, "all sessions are established"),
+    (
+        "multicast",
+        daemon::multicast,
+        "the daemon reports no problem",
+    ),
     ("paths", paths::check, "all peers respond"),
     (
         "attachments",

@@ -10,6 +10,7 @@ use cni::{Attachment, identity};
 use ipam::Lease;
 use netlink::{Handle, Link};
 use overlay_daemon::config::Config;
+use overlay_daemon::model::names::is_pod_port;
 use overlay_daemon::system::leases::{directory, leases};
 
 /// ADD writes the lease of a pod before it creates the link. A younger lease without a link counts as used.
@@ -47,7 +48,7 @@ impl Inventory {
         };
         let mut ports = links
             .iter()
-            .filter(|link| bridge.is_some() && link.master == bridge);
+            .filter(|link| bridge.is_some_and(|bridge| is_pod_port(link, bridge)));
         let has_foreign_pods = ports.any(|port| !is_labelled(port));
         let leases = leases(&config.network).map_err(|error| Error::Leases(error.to_string()))?;
         let labels = links.into_iter();

@@ -6,6 +6,7 @@ use heddle::client;
 use hyper::{Method, StatusCode};
 use overlay_daemon::config::{Config, Encryption};
 use overlay_daemon::model::netlink_problem;
+use overlay_daemon::multicast;
 use overlay_daemon::overlay::wireguard::fail_closed;
 
 use super::output::{Failure, Result, print};
@@ -32,6 +33,7 @@ pub async fn rotate_key(config: &Config) -> Result {
 pub fn block_unencrypted(config: &Config) -> Result {
     if config.encryption == Encryption::Required {
         fail_closed::apply_at_start(config)
+            .and_then(|_| multicast::remove())
             .map_err(|error| Failure::unavailable(netlink_problem(&error)))?;
         print("unencrypted packets of pods are dropped")?;
     } else {

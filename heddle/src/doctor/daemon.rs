@@ -100,6 +100,12 @@ pub fn bgp(context: &mut Context) -> Option<Vec<Problem>> {
     warnings(context, "bgp", About::Bgp)
 }
 
+/// Multicast reaches the other nodes.
+pub fn multicast(context: &mut Context) -> Option<Vec<Problem>> {
+    context.config.multicast.then_some(())?;
+    warnings(context, "multicast", About::Multicast)
+}
+
 /// The fast path is available, and nothing keeps connections from it.
 pub fn fast_path(context: &mut Context) -> Option<Vec<Problem>> {
     let state = context.status.as_ref().ok()?.fast_path.as_ref()?;

@@ -2,7 +2,7 @@
 
 use netlink::{Link, RouteFilter};
 use overlay_daemon::config::IngressPolicy;
-use overlay_daemon::model::names::PROTOCOL;
+use overlay_daemon::model::names::{PROTOCOL, is_pod_port};
 
 use super::context::Context;
 use super::problem::Problem;
@@ -86,10 +86,7 @@ fn bridge(context: &mut Context, links: &[Link]) -> Vec<Problem> {
         let cause = "the bridge is down, so the pods of this node have no connectivity";
         problems.push(Problem::error(&bridge.name, cause, up(bridge)));
     }
-    for port in links
-        .iter()
-        .filter(|link| link.master == Some(bridge.index))
-    {
+    for port in links.iter().filter(|link| is_pod_port(link, bridge.index)) {
         if !isolates && port.port.as_ref().is_some_and(|port| port.isolated) {
             let cause = format!(
                 "this port of {} is isolated, so its pod cannot reach other pods of this node",

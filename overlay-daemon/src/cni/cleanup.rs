@@ -6,7 +6,7 @@ use super::conflist::Conflist;
 use crate::config::Config;
 use crate::core::Cleanup;
 use crate::model::Problem;
-use crate::model::names::BRIDGE_ALIAS;
+use crate::model::names::{BRIDGE_ALIAS, is_pod_port};
 use crate::system::leases;
 
 pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
@@ -37,7 +37,7 @@ pub(super) fn unused_bridge(config: &Config) -> Result<Option<u32>, Problem> {
         return Ok(None);
     };
     let links = handle.links()?;
-    if links.iter().any(|link| link.master == Some(bridge.index)) {
+    if links.iter().any(|link| is_pod_port(link, bridge.index)) {
         let cause = "it still has pods, which the runtime cannot delete without the conflist";
         return Err(Problem::new(&config.bridge, cause)
             .with_remedy("drain the node, then run `heddle cleanup` again"));

@@ -47,16 +47,36 @@ pub const REPLY_MAGIC: &[u8; 4] = b"hdl!";
 const TEST_REPLY: u8 = 1;
 /// The first bytes of a notification about new pods, which [`crate::policy`] processes.
 pub const NOTIFICATION_MAGIC: &[u8; 4] = b"hdl+";
-/// The maximum length of a notification in bytes. It fits into the minimum MTU of IPv6.
-const MAX_NOTIFICATION: usize = 1280 - HEADERS_V6 as usize;
+/// The first bytes of a datagram with the groups of a peer, which [`crate::multicast`] processes.
+pub const GROUPS_MAGIC: &[u8; 4] = b"hdl*";
+/// The maximum length of both in bytes. It fits into the minimum MTU of IPv6.
+pub const MAX_MESSAGE: usize = 1280 - HEADERS_V6 as usize;
 /// Length of the magic number and the id in bytes.
 const HEADER_LENGTH: usize = 12;
+const MAX_QUEUED_OUTGOING: usize = 64;
 /// Payload of a small probe in bytes.
 const SMALL_PAYLOAD: u32 = 64;
 
 /// A received datagram that begins with [`NOTIFICATION_MAGIC`].
 #[derive(Debug)]
 pub struct NotificationDatagram(pub Vec<u8>);
+
+/// A received datagram that begins with [`GROUPS_MAGIC`].
+#[derive(Debug)]
+pub struct GroupsDatagram {
+    /// The source address.
+    pub from: IpAddr,
+    /// The payload.
+    pub bytes: Vec<u8>,
+}
+
+/// A received datagram that begins with [`names::MAGIC`], and its source address.
+#[derive(Debug)]
+pub struct NamesDatagram(pub IpAddr, pub Vec<u8>);
+
+/// A datagram of another feature for the probe port of a peer. It is sent like a probe.
+#[derive(Debug)]
+pub struct OutgoingDatagram(pub IpAddr, pub Vec<u8>);
 
 /// The id of a datagram with this number. It ends with random bits, so that only a host that receives the datagram can reply to it.
 fn random_id(number: u64) -> u64 {
@@ -86,8 +106,8 @@ fn headers(address: IpAddr) -> u32 {
     }
 }
 
-/// Probes all peers, replies to their probes and path queries, and publishes the results. Passes on their notifications and queries for
-/// summaries.
+/// Probes all peers, replies to their probes and path queries, and publishes the results. Passes on their notifications, groups and
+/// queries for summaries.
 pub(super) async fn run(config: Config, state: State) -> Infallible {
     let mut report = state.watch::<Report>();
     let port = config.probe_port;
@@ -117,8 +137,11 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
         budget: MAX_PROBES_PER_SECOND,
         table: state.output(),
         notifications: state.queue(),
+        groups: state.queue(),
+        names: state.queue(),
         summary_queries: state.queue(),
     };
+    let mut outgoing = state.open_queue(MAX_QUEUED_OUTGOING);
     prober.update(|table| (table.vxlan_port, table.wireguard_port) = ports);
     let (mut buffer_v4, mut buffer_v6) = (vec![0; 65_536], vec![0; 65_536]);
     let mut interval = ticks::every(SEND_INTERVAL);
@@ -129,6 +152,9 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
             }
             Ok((length, from)) = receive(prober.v6.as_deref(), &mut buffer_v6) => {
                 prober.handle(&buffer_v6[..length], from).await;
+            }
+            Some(OutgoingDatagram(to, bytes)) = outgoing.recv() => {
+                prober.send(SocketAddr::new(to, port), &bytes).await;
             }
             Ok(()) = report.changed() => {
                 prober.set_peers(&report.borrow_and_update());
@@ -169,6 +195,8 @@ struct Prober {
     /// The table is updated within the channel, to save the memory of a copy.
     table: watch::Sender<ProbeTable>,
     notifications: mpsc::Sender<NotificationDatagram>,
+    groups: mpsc::Sender<GroupsDatagram>,
+    names: mpsc::Sender<NamesDatagram>,
     summary_queries: mpsc::Sender<SummaryQuery>,
 }
 
@@ -228,11 +256,24 @@ impl Prober {
                 let _ = self.summary_queries.try_send(query);
             }
         } else if bytes.starts_with(NOTIFICATION_MAGIC) {
-            if bytes.len() <= MAX_NOTIFICATION {
+            if bytes.len() <= MAX_MESSAGE {
                 // If the queue is full, the API server reports the pods.
                 let _ = self
                     .notifications
                     .try_send(NotificationDatagram(bytes.to_vec()));
+            }
+        } else if bytes.starts_with(GROUPS_MAGIC) {
+            if bytes.len() <= MAX_MESSAGE {
+                let (from, bytes) = (from.ip(), bytes.to_vec());
+                // The queue is closed without multicast. If it is full, the peer repeats the datagram.
+                let _ = self.groups.try_send(GroupsDatagram { from, bytes });
+            }
+        } else if bytes.starts_with(names::MAGIC) {
+            if bytes.len() <= names::MAX_DATAGRAM {
+                // The queue is closed without names. If it is full, the request is repeated.
+                let _ = self
+                    .names
+                    .try_send(NamesDatagram(from.ip(), bytes.to_vec()));
             }
         } else if bytes.starts_with(REPLY_MAGIC) {
             // The id identifies the peer, not the address: on a direct path, the reply has its underlay address.

@@ -9,12 +9,13 @@ use nix::net::if_::if_indextoname;
 use nix::time::ClockId;
 
 use super::maps::{End, Ends, Flow};
-use crate::model::names::{POLICY_TABLE, SERVICES_TABLE, TABLE};
+use crate::model::names::{MULTICAST_TABLE, POLICY_TABLE, SERVICES_TABLE, TABLE};
 use crate::system::source_check;
 
 /// Their rules treat all packets of a connection alike. The plugins use the same name in each family.
-const OWN_TABLES: [&str; 4] = [
+const OWN_TABLES: [&str; 5] = [
     TABLE.name,
+    MULTICAST_TABLE.name,
     POLICY_TABLE.name,
     SERVICES_TABLE.name,
     source_check::TABLE.name,

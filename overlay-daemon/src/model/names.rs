@@ -1,7 +1,7 @@
 //! Names and numbers that identify the overlay's own kernel objects.
 
-use netlink::Mac;
 use netlink::nft::{Family, Table};
+use netlink::{Link, Mac};
 use sha2::{Digest, Sha256};
 
 /// The first VXLAN device. The names of all VXLAN devices start with it.
@@ -9,6 +9,10 @@ pub const DEVICE: &str = "vxlan.heddle";
 /// The VXLAN devices. The outer packets of each one have a single address family: that of the underlay address of this node with the same
 /// position. The second device exists only while a peer can be reached through no other.
 pub const DEVICES: [&str; 2] = [DEVICE, "vxlan.heddle2"];
+/// The VXLAN device for multicast, a port of the pods' bridge.
+pub const MULTICAST_DEVICE: &str = "vxlan.heddle-mc";
+/// Its VNI differs from that of the other devices in this bit only, so that one rule can match both.
+pub const MULTICAST_VNI_BIT: u32 = 1 << 23;
 /// The first WireGuard device. The names of all WireGuard devices start with it.
 pub const TUNNEL: &str = "wg.heddle";
 /// The WireGuard devices. Traffic uses the second one only while the key of the first one is replaced.
@@ -41,9 +45,19 @@ pub const ENCRYPTION_TABLE: Table = Table {
     family: Family::Inet,
     name: "heddle_encryption",
 };
+/// Our nftables table that filters the frames of [`MULTICAST_DEVICE`].
+pub const MULTICAST_TABLE: Table = Table {
+    family: Family::Bridge,
+    name: "heddle_multicast",
+};
 
 /// The first bytes of the datagrams that test whether a direct path carries packets with pod addresses.
 pub const DIRECT_TEST_MAGIC: &[u8; 4] = b"hdl=";
+
+/// Whether a link is a port of the bridge with this index that leads to a pod.
+pub fn is_pod_port(link: &Link, bridge: u32) -> bool {
+    link.master == Some(bridge) && link.name != MULTICAST_DEVICE
+}
 
 /// MAC address of a node's VTEP: a unicast, locally administered address that is derived from the node's name.
 pub fn vtep_mac(node_name: &str) -> [u8; 6] {

@@ -23,7 +23,7 @@ use self::limits::RateLimits;
 pub use self::masquerade::excluded_destinations;
 use self::rules::Rules;
 use crate::config::{Config, Encryption};
-use crate::model::names::{DIRECT_TEST_MAGIC, TABLE};
+use crate::model::names::{DIRECT_TEST_MAGIC, MULTICAST_VNI_BIT, TABLE};
 use crate::model::{Guard, Node};
 use crate::overlay::rule_comment::rule_comment;
 use crate::overlay::underlay::Underlay;
@@ -56,6 +56,8 @@ pub struct Firewall {
     /// The UDP port that the VXLAN devices open. If it differs from `vxlan_port`, nftables rewrites the UDP destination port.
     local_vxlan_port: u16,
     vni: u32,
+    /// Whether the VNI for multicast belongs to the overlay too.
+    has_multicast: bool,
     /// See [`overlay_ports::guarded_ports`].
     ports: Vec<u16>,
     /// The underlay address at which most VXLAN packets arrive.
@@ -94,6 +96,7 @@ impl Firewall {
             vxlan_port: config.vxlan_port,
             local_vxlan_port: underlay.vxlan_port,
             vni: config.vni,
+            has_multicast: config.multicast,
             ports: ports.map(|(_, port)| port).collect(),
             endpoint: underlay.endpoints.first().copied(),
             bridge: config.bridge.clone(),
@@ -188,12 +191,20 @@ impl Firewall {
 
     /// Packets of this overlay.
     fn vxlan(&self) -> Expr {
-        Expr::vxlan(self.vxlan_port, self.vni)
+        self.vxlan_to(self.vxlan_port)
     }
 
     /// The same as a VXLAN device sends and receives them.
     fn local_vxlan(&self) -> Expr {
-        Expr::vxlan(self.local_vxlan_port, self.vni)
+        self.vxlan_to(self.local_vxlan_port)
+    }
+
+    fn vxlan_to(&self, port: u16) -> Expr {
+        if self.has_multicast {
+            Expr::vxlan_ignoring(port, self.vni, MULTICAST_VNI_BIT)
+        } else {
+            Expr::vxlan(port, self.vni)
+        }
     }
 
     /// The tests of direct paths, which have addresses of VXLAN devices but do not use the route to them.

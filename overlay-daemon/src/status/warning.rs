@@ -43,4 +43,6 @@ pub enum About {
     Addresses,
     /// Services and their external addresses.
     Services,
+    /// Multicast between nodes.
+    Multicast,
 }

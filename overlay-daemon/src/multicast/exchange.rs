@@ -1,0 +1,191 @@
+//! The exchange of groups with the peers, without input and output.
+//!
+//! A node sends its groups to all peers after a change, and repeats them at growing intervals, which replaces acknowledgements. Peers
+//! without multicast ignore the datagrams and send none, so they get no packets.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::forwarding::Interests;
+use super::message::{Interest, Message};
+
+const FIRST_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_INTERVAL: Duration = Duration::from_secs(32);
+/// The pods of a node keep listening while its daemon is stopped, so its groups are kept for much longer than a restart takes.
+const LIFETIME: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Default)]
+pub(super) struct Exchange {
+    /// `None` until the bridge has been read.
+    own: Option<Interest>,
+    /// By the first address of a pod CIDR, which their VXLAN device has.
+    peers: BTreeMap<IpAddr, Peer>,
+    interests: Interests,
+    /// When each interest is forgotten.
+    deadlines: BTreeMap<IpAddr, Instant>,
+    /// Whether `interests` has changed since [`Self::take_change`].
+    has_changed: bool,
+}
+
+#[derive(Debug)]
+struct Peer {
+    endpoint: IpAddr,
+    has_answered: bool,
+    next: Instant,
+    interval: Duration,
+}
+
+impl Exchange {
+    pub fn interests(&self) -> &Interests {
+        &self.interests
+    }
+
+    pub fn take_change(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed)
+    }
+
+    /// Continues with what an earlier daemon knew, until the peers have answered.
+    pub fn adopt(&mut self, interests: Interests, now: Instant) {
+        for (endpoint, interest) in interests {
+            self.interests.entry(endpoint).or_insert(interest);
+            self.deadlines.entry(endpoint).or_insert(now + LIFETIME);
+        }
+    }
+
+    pub fn set_own(&mut self, interest: Interest, now: Instant) {
+        if self.own.as_ref() != Some(&interest) {
+            self.own = Some(interest);
+            for peer in self.peers.values_mut() {
+                (peer.next, peer.interval) = (now, FIRST_INTERVAL);
+            }
+        }
+    }
+
+    /// `peers` has the underlay address of each peer, by its address in the overlay.
+    pub fn set_peers(&mut self, peers: &BTreeMap<IpAddr, IpAddr>, now: Instant) {
+        self.peers
+            .retain(|address, peer| peers.get(address) == Some(&peer.endpoint));
+        for (address, endpoint) in peers {
+            self.peers.entry(*address).or_insert(Peer {
+                endpoint: *endpoint,
+                has_answered: false,
+                next: now,
+                interval: FIRST_INTERVAL,
+            });
+        }
+    }
+
+    /// Forgets the groups of nodes that are silent, or whose underlay address is not among `members`, if those are known.
+    pub fn expire(&mut self, members: Option<&BTreeSet<IpAddr>>, now: Instant) {
+        self.deadlines.retain(|endpoint, deadline| {
+            let is_kept = *deadline > now && members.is_none_or(|all| all.contains(endpoint));
+            self.has_changed |= !is_kept && self.interests.remove(endpoint).is_some();
+            is_kept
+        });
+    }
+
+    pub fn receive(&mut self, from: IpAddr, message: Message, now: Instant) {
+        let Some(peer) = self.peers.get_mut(&from) else {
+            return;
+        };
+        peer.has_answered = true;
+        if message.wants_reply {
+            peer.next = now;
+        }
+        self.deadlines.insert(peer.endpoint, now + LIFETIME);
+        if self.interests.get(&peer.endpoint) != Some(&message.interest) {
+            self.interests.insert(peer.endpoint, message.interest);
+            self.has_changed = true;
+        }
+    }
+
+    /// The datagrams that are due, with their destinations.
+    pub fn datagrams(&mut self, now: Instant) -> Vec<(IpAddr, Vec<u8>)> {
+        let Some(own) = &self.own else {
+            return Vec::new();
+        };
+        let due = self.peers.iter_mut().filter(|(_, peer)| peer.next <= now);
+        due.map(|(address, peer)| {
+            peer.next = now + peer.interval;
+            peer.interval = MAX_INTERVAL.min(2 * peer.interval);
+            let message = Message {
+                interest: own.clone(),
+                wants_reply: !peer.has_answered,
+            };
+            (*address, message.encode())
+        })
+        .collect()
+    }
+
+    pub fn next_datagram(&self) -> Option<Instant> {
+        self.own.as_ref()?;
+        self.peers.values().map(|peer| peer.next).min()
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn address(n: u8) -> IpAddr {
+        [10, 32, n, 0].into()
+    }
+
+    fn endpoint(n: u8) -> IpAddr {
+        [192, 0, 2, n].into()
+    }
+
+    fn group(n: u8) -> Interest {
+        Interest::of([[239, 0, 0, n].into()].into())
+    }
+
+    fn node(own: u8, peer: u8, now: Instant) -> Exchange {
+        let mut node = Exchange::default();
+        node.set_peers(&[(address(peer), endpoint(peer))].into(), now);
+        node.set_own(group(own), now);
+        node
+    }
+
+    /// Returns the number of datagrams.
+    fn deliver(from: (&mut Exchange, u8), to: &mut Exchange, now: Instant) -> usize {
+        let datagrams = from.0.datagrams(now);
+        for (_, bytes) in &datagrams {
+            to.receive(address(from.1), Message::decode(bytes).unwrap(), now);
+        }
+        datagrams.len()
+    }
+
+    #[test]
+    fn lost_datagram_is_repeated_and_a_restarted_node_gets_one_reply() {
+        let start = Instant::now();
+        let (mut a, mut b) = (node(1, 2, start), node(2, 1, start));
+        assert_eq!(a.datagrams(start).len(), 1);
+        let now = a.next_datagram().unwrap();
+        deliver((&mut a, 1), &mut b, now);
+        assert_eq!(b.interests()[&endpoint(1)], group(1));
+
+        b = node(2, 1, now);
+        assert_eq!(deliver((&mut b, 2), &mut a, now), 1);
+        assert_eq!(deliver((&mut a, 1), &mut b, now), 1);
+        assert_eq!(deliver((&mut b, 2), &mut a, now), 0);
+        assert_eq!(b.interests()[&endpoint(1)], group(1));
+    }
+
+    #[test]
+    fn only_members_that_are_not_silent_have_groups() {
+        let now = Instant::now();
+        let mut a = node(1, 2, now);
+        a.adopt([2, 3].map(|n| (endpoint(n), group(n))).into(), now);
+        deliver((&mut node(4, 1, now), 4), &mut a, now);
+        a.expire(None, now);
+        assert!(a.interests().len() == 2 && !a.take_change());
+        a.expire(Some(&[endpoint(2)].into()), now);
+        assert!(a.interests().len() == 1 && a.take_change());
+        a.expire(None, now + LIFETIME);
+        assert!(a.interests().is_empty());
+    }
+}

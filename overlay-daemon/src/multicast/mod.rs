@@ -1,0 +1,88 @@
+//! Multicast between the pods of different nodes, without multicast routing: a second VXLAN device is a port of the pods' bridge.
+//!
+//! ```text
+//! pod ── IGMP, MLD ──▶ MDB of the bridge ──▶ exchange ── datagram to the probe port ──▶ peer's exchange ──▶ MDB of its VXLAN device
+//! pod ◀── bridge ◀── filter ◀── port ◀────────────── VXLAN ◀────────────── port ◀── filter ◀── bridge ◀── pod of the peer
+//! ```
+
+mod exchange;
+mod filter;
+mod forwarding;
+mod message;
+mod peers;
+mod port;
+mod report;
+mod worker;
+
+use netlink::Handle;
+use tracing::warn;
+
+#[cfg(any(test, feature = "fuzzing"))]
+pub use self::message::fuzz;
+use self::report::MulticastReport;
+use crate::config::{Config, Encryption};
+use crate::core::conditions::Conditions;
+use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
+use crate::model::names::{MULTICAST_DEVICE, MULTICAST_TABLE};
+use crate::nft::delete_table;
+use crate::status::Status;
+
+/// Peers repeat the datagrams that do not fit.
+const MAX_QUEUED_DATAGRAMS: usize = 1024;
+
+/// The entry point.
+#[derive(Debug)]
+pub struct Multicast;
+
+impl Feature for Multicast {
+    fn start(&self, context: &mut Context) -> Result<(), Error> {
+        if !context.config.multicast {
+            match remove() {
+                Err(error) if context.config.encryption == Encryption::Required => {
+                    return Err(Error::Host(error.into()));
+                }
+                Err(error) => warn!(%error, "cannot remove the port for multicast"),
+                Ok(_) => {}
+            }
+            return Ok(());
+        }
+        let (config, state) = (context.config.clone(), context.state.clone());
+        let datagrams = state.open_queue(MAX_QUEUED_DATAGRAMS);
+        context.track::<MulticastReport>();
+        Ok(context.spawn_thread("multicast", worker::run(config, state, datagrams))?)
+    }
+
+    fn conditions(&self, state: &State, conditions: &mut Conditions) {
+        conditions.warn(state.watch::<MulticastReport>().borrow().warnings());
+    }
+
+    fn status(&self, state: &State, status: &mut Status) {
+        let report = state.watch::<MulticastReport>();
+        status.notes.extend(report.borrow().notes());
+    }
+
+    fn metrics(&self, state: &State, _: &Status, metrics: &mut Metrics) {
+        let report = state.watch::<MulticastReport>();
+        let report = report.borrow();
+        let help = "Number of multicast groups with a listener on this node";
+        metrics.gauge("multicast_groups", help, report.groups);
+        let help = "Number of peers that exchange multicast with this node";
+        metrics.gauge("multicast_peers", help, report.peers);
+    }
+
+    fn cleanup(&self, _: &Config, cleanup: &mut Cleanup) {
+        let table = MULTICAST_TABLE.name;
+        let objects = format!("{MULTICAST_DEVICE}, nftables table bridge {table}");
+        cleanup.record(objects, remove());
+    }
+}
+
+/// Removes the port, whose frames would bypass the barriers for unencrypted packets, and then its filter. Returns whether one of them
+/// existed.
+///
+/// # Errors
+/// The kernel's error.
+pub fn remove() -> netlink::Result<bool> {
+    let had_port = port::delete(&mut Handle::new()?)?;
+    Ok(delete_table(MULTICAST_TABLE)? || had_port)
+}

@@ -1,0 +1,47 @@
+//! Which nodes can take part in multicast.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+
+use crate::membership::Membership;
+use crate::model::same_family;
+use crate::overlay::plan::Peers;
+
+/// The peers that the overlay reaches.
+#[derive(Debug, Default)]
+pub(super) struct Reachable {
+    /// The underlay address of each one, by its address in the overlay.
+    pub endpoints: BTreeMap<IpAddr, IpAddr>,
+    /// The names of those without an underlay address of the device's family.
+    pub other_family: Vec<String>,
+}
+
+impl Reachable {
+    /// For a node with these pod CIDRs, whose device has the underlay address `local`. Both nodes select the first common family of their
+    /// pod CIDRs.
+    pub fn new(peers: &Peers, own_cidrs: &[IpNetwork], local: IpAddr) -> Self {
+        let mut reachable = Self::default();
+        for (name, peer) in peers {
+            let mut cidrs = peer.cidrs();
+            let Some(cidr) = cidrs.find(|cidr| same_family(own_cidrs, **cidr).is_some()) else {
+                continue;
+            };
+            let mut endpoints = peer.endpoint.into_iter().chain(peer.other_endpoint);
+            match endpoints.find(|endpoint| endpoint.is_ipv4() == local.is_ipv4()) {
+                Some(endpoint) => drop(reachable.endpoints.insert(cidr.network(), endpoint)),
+                None => reachable.other_family.push(name.to_string()),
+            }
+        }
+        reachable
+    }
+}
+
+/// The underlay addresses of the nodes that may get unencrypted multicast. `None` until all nodes are known.
+pub(super) fn members(membership: &Membership) -> Option<BTreeSet<IpAddr>> {
+    let nodes = membership.nodes.iter();
+    let unencrypted = nodes.filter(|node| node.tunnel_keys.is_none());
+    let endpoints = unencrypted.flat_map(|node| node.endpoints.iter().copied());
+    membership.is_settled.then(|| endpoints.collect())
+}

@@ -1,0 +1,159 @@
+//! The VXLAN device as a port of the pods' bridge, and the snooping of that bridge.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use netlink::link::{self, QueryIntervals, Vxlan, VxlanInfo};
+use netlink::{Handle, Link, Mac, Request};
+use tracing::info;
+
+use crate::config::Config;
+use crate::model::names::{MULTICAST_DEVICE, MULTICAST_VNI_BIT, vtep_mac};
+use crate::overlay::underlay::Underlay;
+
+/// Shorter than the kernel's, because the groups of running pods are unknown until they have answered. The second query matters too: the
+/// bridge floods the first answers, which suppresses those of other listeners (RFC 2236, section 3).
+///
+/// The queries have the kernel's default versions, IGMPv2 and MLDv1. The source check drops MLDv2 reports of pods that were added without
+/// snooping.
+const INTERVALS: QueryIntervals = QueryIntervals {
+    response: Duration::from_secs(1),
+    startup: Duration::from_secs(2),
+};
+
+/// The desired device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Port {
+    /// The first underlay address. A device has one address family, and a second port would need a spanning tree.
+    pub local: IpAddr,
+    udp_port: u16,
+    mtu: u32,
+}
+
+/// The interface indices.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Links {
+    pub device: u32,
+    /// `None` until the plugin has added the first pod.
+    pub bridge: Option<u32>,
+}
+
+impl Port {
+    pub fn new(underlay: &Underlay) -> Option<Self> {
+        Some(Self {
+            local: *underlay.endpoints.first()?,
+            udp_port: underlay.vxlan_port,
+            mtu: underlay.overlay_mtu(),
+        })
+    }
+
+    /// Creates or corrects the device. It is up only as a port of the bridge, because the filter sees no other frames.
+    pub fn apply(self, handle: &mut Handle, config: &Config) -> netlink::Result<Option<Links>> {
+        let Some(device) = self.device(handle, config)? else {
+            return Ok(None);
+        };
+        let index = device.index;
+        if device.mtu != self.mtu {
+            handle.execute(vec![link::set_mtu(index, self.mtu)])?;
+        }
+        let bridge = handle.link(&config.bridge)?;
+        let bridge = bridge.and_then(|link| Some((link.index, link.bridge?)));
+        match bridge {
+            None if device.up => handle.execute(vec![link::set_down(index)])?,
+            None => {}
+            Some((bridge, settings)) => {
+                let is_ready = device.port.is_some_and(|port| port.multicast_only);
+                if !(is_ready && device.up && device.master == Some(bridge)) {
+                    attach(handle, index, bridge)?;
+                }
+                if !(settings.multicast_snooping && settings.multicast_querier) {
+                    handle.execute(vec![
+                        INTERVALS.request(bridge),
+                        link::set_multicast_snooping(bridge, true),
+                        link::set_multicast_querier(bridge, true),
+                    ])?;
+                }
+            }
+        }
+        Ok(Some(Links {
+            device: index,
+            bridge: bridge.map(|(index, _)| index),
+        }))
+    }
+
+    /// `None` if another program has deleted the new device.
+    fn device(self, handle: &mut Handle, config: &Config) -> netlink::Result<Option<Link>> {
+        let info = VxlanInfo {
+            vni: vni(config),
+            local: Some(self.local),
+            port: self.udp_port,
+            learning: false,
+        };
+        match handle.link(MULTICAST_DEVICE)? {
+            Some(device) if device.vxlan == Some(info) => return Ok(Some(device)),
+            Some(outdated) => handle.execute(vec![link::delete(outdated.index)])?,
+            None => {}
+        }
+        let device = Vxlan {
+            name: MULTICAST_DEVICE,
+            info,
+            mac: Mac::from(vtep_mac(&config.node_name)),
+            mtu: self.mtu,
+        };
+        handle.execute(vec![device.request()])?;
+        handle.link(MULTICAST_DEVICE)
+    }
+}
+
+fn vni(config: &Config) -> u32 {
+    config.vni ^ MULTICAST_VNI_BIT
+}
+
+/// Going down removes the link-local address, with which the device would send frames past the filter.
+fn attach(handle: &mut Handle, device: u32, bridge: u32) -> netlink::Result<()> {
+    handle.execute(vec![
+        link::set_down(device),
+        link::set_master(device, Some(bridge)),
+        link::set_multicast_only(MULTICAST_DEVICE),
+    ])?;
+    match handle.execute(vec![link::disable_address_generation(MULTICAST_DEVICE)]) {
+        Err(error) if !error.is_ipv6_disabled() => return Err(error),
+        _ => handle.execute(vec![link::set_up(device)])?,
+    }
+    info!(
+        device = MULTICAST_DEVICE,
+        "port for multicast added to the bridge"
+    );
+    Ok(())
+}
+
+/// Deletes a device that was created for another `vni`. The guards do not cover it, and the overlay may need its VNI.
+pub(super) fn delete_if_renumbered(handle: &mut Handle, config: &Config) -> netlink::Result<()> {
+    let device = handle.link(MULTICAST_DEVICE)?;
+    if device
+        .and_then(|device| device.vxlan)
+        .is_some_and(|info| info.vni != vni(config))
+    {
+        delete(handle)?;
+    }
+    Ok(())
+}
+
+/// Ends the snooping of the device's bridge, and deletes the device. Returns whether it existed.
+pub(super) fn delete(handle: &mut Handle) -> netlink::Result<bool> {
+    let Some(device) = handle.link(MULTICAST_DEVICE)? else {
+        return Ok(false);
+    };
+    let restore = |bridge| -> [Request; 3] {
+        [
+            link::set_multicast_querier(bridge, false),
+            link::set_multicast_snooping(bridge, false),
+            QueryIntervals::DEFAULT.request(bridge),
+        ]
+    };
+    let requests = device.master.into_iter().flat_map(restore);
+    match handle.execute(requests.chain([link::delete(device.index)]).collect()) {
+        Err(error) if !error.is_not_found() => Err(error),
+        _ => Ok(true),
+    }
+}
