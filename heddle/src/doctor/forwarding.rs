@@ -39,6 +39,9 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
             problems.extend(chains.iter().map(|chain| input_problem(config, chain)));
         }
     }
+    if config.names {
+        problems.extend(name_server_problems(context));
+    }
     // A chain is reported once, with its most severe effect.
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
     let mut reported = BTreeSet::new();
@@ -86,4 +89,41 @@ fn input_problem(config: &Config, chain: &RefusingChain) -> Problem {
         ),
         format!("nft list chain {name}; accept these ports from the other nodes there"),
     )
+}
+
+/// Queries arrive with the port to which they are redirected.
+fn name_server_problems(context: &mut Context) -> Vec<Problem> {
+    let Config {
+        bridge,
+        names_port,
+        cluster_cidrs,
+        ..
+    } = context.config;
+    let chains = cluster_cidrs.iter().flat_map(|range| {
+        let any = if range.is_ipv4() {
+            Ipv4Addr::UNSPECIFIED.into()
+        } else {
+            IpAddr::from(Ipv6Addr::UNSPECIFIED)
+        };
+        let query = FirstPacket {
+            source: any,
+            destination: any,
+            input: Some(bridge.clone()),
+            output: None,
+            protocol: UDP,
+            port: Some(*names_port),
+        };
+        refusing_chains(&mut context.nft, FilterHook::Input, &query)
+    });
+    let problem = |chain| {
+        let name = packet_filter::nft_name(&chain);
+        Problem::warning(
+            "DNS server",
+            format!("the nftables chain {name} may drop or reject the DNS queries of containers"),
+            format!(
+                "nft list chain {name}; accept UDP and TCP port {names_port} from {bridge} there"
+            ),
+        )
+    };
+    chains.map(problem).collect()
 }

@@ -9,6 +9,7 @@ pub(crate) mod http_connections;
 pub mod identity;
 pub mod leases;
 pub mod name_conflict;
+pub mod notify;
 pub mod poll;
 pub mod port_holder;
 pub mod sockets;

@@ -1,0 +1,45 @@
+//! The number of queries by result.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// What became of a query. The order is that of [`LABELS`].
+#[derive(Clone, Copy, Debug)]
+pub enum Outcome {
+    Answered,
+    Missing,
+    Forwarded,
+    /// No server has responded, or the names of the other nodes are not known yet.
+    Failed,
+    /// The client is not part of the cluster.
+    Refused,
+    /// The client has too many connections or pending queries.
+    Limited,
+    Malformed,
+}
+
+const LABELS: [&str; 7] = [
+    "answered",
+    "missing",
+    "forwarded",
+    "failed",
+    "refused",
+    "limited",
+    "malformed",
+];
+
+/// Clones share their values.
+#[derive(Clone, Debug, Default)]
+pub struct QueryCounters(Arc<[AtomicU64; LABELS.len()]>);
+
+impl QueryCounters {
+    pub fn count(&self, outcome: Outcome) {
+        self.0[outcome as usize].fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn values(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        LABELS
+            .into_iter()
+            .zip(self.0.iter().map(|count| count.load(Ordering::Relaxed)))
+    }
+}

@@ -1,0 +1,197 @@
+//! Makes the sockets and the redirection follow this node's CIDRs.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use itertools::Itertools;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use tracing::warn;
+
+use super::redirect;
+use super::server::Server;
+use super::sockets::Listener;
+use super::store::SocketStore;
+use crate::config::Config;
+use crate::core::ports::{Alternatives, Port};
+use crate::core::{ExitGuard, State, publish};
+use crate::membership::source::Membership;
+use crate::model::{Problem, gateway};
+use crate::nft::Monitor;
+use crate::system::port_holder::Protocol;
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Why containers do not reach the server.
+#[derive(Debug, Default, PartialEq)]
+pub struct ServerFailure(pub Option<Problem>);
+
+#[derive(Debug)]
+pub struct EventLoop {
+    pub config: Config,
+    pub state: State,
+    pub server: Arc<Server>,
+    pub store: SocketStore,
+    pub listeners: Vec<Listener>,
+}
+
+impl EventLoop {
+    pub async fn run(mut self, mut guard: ExitGuard) -> Infallible {
+        tokio::select! {
+            biased;
+            () = guard.requested() => {}
+            never = self.follow_cidrs() => match never {},
+        }
+        // They stay open for the program that replaces this one in a reload.
+        std::mem::forget(self.listeners);
+        self.server.finish().await;
+        drop(guard);
+        pending().await
+    }
+
+    async fn follow_cidrs(&mut self) -> Infallible {
+        let mut membership = self.state.watch::<Membership>();
+        // Those of the previous daemon are valid until the source names others.
+        let inherited = self.listeners.iter().map(|listener| listener.address.ip());
+        let mut gateways: Vec<IpAddr> = inherited.sorted().dedup().collect();
+        loop {
+            let change = async {
+                loop {
+                    let cidrs = membership.borrow_and_update().own_cidrs.clone();
+                    let wanted: Vec<_> = cidrs.into_iter().map(gateway).sorted().collect();
+                    if !wanted.is_empty() && wanted != gateways {
+                        return wanted;
+                    }
+                    if membership.changed().await.is_err() {
+                        pending::<()>().await;
+                    }
+                }
+            };
+            gateways = tokio::select! {
+                biased;
+                wanted = change => wanted,
+                never = self.serve(&gateways), if !gateways.is_empty() => match never {},
+            };
+        }
+    }
+
+    async fn serve(&mut self, gateways: &[IpAddr]) -> Infallible {
+        self.bind(gateways).await;
+        // A set of tasks aborts them when it is dropped.
+        let _tasks = loop {
+            let mut tasks = JoinSet::new();
+            let listen = |listener: &Listener| {
+                self.server
+                    .listen(&listener.socket, listener.protocol, &mut tasks)
+            };
+            match self.listeners.iter().try_for_each(listen) {
+                Ok(()) => break tasks,
+                Err(error) => report(&self.state, Some(Problem::new("socket", error))),
+            }
+            sleep(RETRY_DELAY).await;
+        };
+        let store = async {
+            loop {
+                self.store.replace(&self.listeners);
+                self.store.lost().await;
+            }
+        };
+        let redirection = async {
+            loop {
+                let Err(error) =
+                    maintain_table(&self.state, gateways, self.config.names_port).await;
+                report(&self.state, Some(error.into()));
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        tokio::select! {
+            never = store => never,
+            never = redirection => never,
+        }
+    }
+
+    /// Waits until this process has the sockets for these addresses, and no others.
+    async fn bind(&mut self, gateways: &[IpAddr]) {
+        let number = self.config.names_port;
+        let addresses = gateways
+            .iter()
+            .map(|gateway| SocketAddr::new(*gateway, number));
+        let wanted: Vec<_> = addresses
+            .cartesian_product([Protocol::Udp, Protocol::Tcp])
+            .collect();
+        self.listeners
+            .retain(|listener| wanted.contains(&listener.key()));
+        for (address, protocol) in wanted {
+            if self
+                .listeners
+                .iter()
+                .any(|listener| listener.key() == (address, protocol))
+            {
+                continue;
+            }
+            let port = Port {
+                key: "names_port",
+                protocol,
+                number,
+                effect: "containers cannot resolve names",
+                alternatives: Alternatives::Any,
+            };
+            let ports = self.state.ports();
+            let mut bind =
+                pin!(ports.bind(port, || async move { Listener::bind(address, protocol) }));
+            let listener = match bind.as_mut().now_or_never() {
+                Some(listener) => listener,
+                None => {
+                    // The other process must not receive the queries.
+                    report(
+                        &self.state,
+                        redirect::remove(&self.config.cluster_cidrs)
+                            .err()
+                            .map(Problem::from),
+                    );
+                    bind.await
+                }
+            };
+            self.listeners.push(listener);
+        }
+    }
+}
+
+async fn maintain_table(
+    state: &State,
+    gateways: &[IpAddr],
+    port: u16,
+) -> netlink::Result<Infallible> {
+    let drift = Arc::new(Notify::new());
+    let notify = Arc::clone(&drift);
+    let mut table = state
+        .shared::<Monitor>()
+        .manage(redirect::TABLE, move || notify.notify_one())?;
+    loop {
+        let problem = redirect::install(&mut table, gateways, port)
+            .err()
+            .map(Problem::from);
+        let has_failed = problem.is_some();
+        report(state, problem);
+        tokio::select! {
+            () = drift.notified() => {}
+            () = sleep(RETRY_DELAY), if has_failed => {}
+        }
+    }
+}
+
+fn report(state: &State, problem: Option<Problem>) {
+    let output = state.output::<ServerFailure>();
+    if let Some(problem) = &problem
+        && output.borrow().0.as_ref() != Some(problem)
+    {
+        warn!(%problem, "containers cannot resolve names");
+    }
+    publish(&output, ServerFailure(problem));
+}

@@ -1,0 +1,76 @@
+//! The body of the fuzz target `dns`.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use hickory_proto::op::{Message, ResponseCode};
+use names::{Entry, Origin, Record, Table};
+
+use super::host_files::{Hosts, parse_servers};
+use super::message::Query;
+use super::zone::{Lookup, Zone, look_up_in_hosts};
+use crate::names::directory::Directory;
+use crate::system::port_holder::Protocol;
+
+/// A query, a response of a server, and the host's files. Each response of ours is a valid message that the client can receive.
+pub fn dns(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    assert!(!parse_servers(&text).is_empty());
+    let response = match Query::parse(bytes, Protocol::Udp) {
+        Ok(query) => respond(&query, bytes, &Hosts::parse(&text)),
+        Err(Some(response)) => response,
+        Err(None) => return drop(Hosts::parse(&text)),
+    };
+    let message = Message::from_vec(&response);
+    assert!(
+        message.is_ok() && response[..2] == bytes[..2],
+        "{message:?}"
+    );
+}
+
+fn respond(query: &Query, bytes: &[u8], hosts: &Hosts) -> Vec<u8> {
+    let lookup = match zone().look_up(query) {
+        Lookup::Foreign => look_up_in_hosts(query, hosts),
+        lookup => lookup,
+    };
+    let response = match lookup {
+        Lookup::Found(records) => query.answer(&records),
+        _ => query.error(ResponseCode::NXDomain),
+    };
+    assert!(response.len() <= query.payload().into());
+    let id = [bytes[0], bytes[1]];
+    assert!(query.adopt(id, &mut response.clone()).is_some());
+    assert!(query.adopt(id, &mut query.with_id(id)).is_none());
+    for length in 0..response.len().min(bytes.len()) {
+        query.adopt(id, &mut response[..length].to_vec());
+    }
+    response
+}
+
+/// `web` is 10.32.0.2, and `many.prod` has the next 100 addresses.
+pub(super) fn zone() -> Zone {
+    let cidrs: Vec<_> = ["10.32.0.0/16", "fd32::/48"]
+        .iter()
+        .filter_map(|text| text.parse().ok())
+        .collect();
+    let records = (2..=102).map(|host| Record {
+        name: if host == 2 { "web" } else { "many.prod" },
+        address: IpAddr::from([10, 32, 0, host]),
+        origin: Origin::Container,
+    });
+    let entry = Entry {
+        cidrs: cidrs.clone(),
+        is_hidden: false,
+        table: Arc::new(Table::new(records).0),
+    };
+    let directory = Directory::default();
+    directory.update(|content| {
+        content.index.insert("n1", entry);
+        content.is_complete = true;
+    });
+    Zone {
+        domain: "heddle.internal".into(),
+        cluster_cidrs: cidrs,
+        directory,
+    }
+}

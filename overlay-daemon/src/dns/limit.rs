@@ -1,0 +1,98 @@
+//! Shares a resource among clients, so that a few of them cannot use it up.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// While more than half of the total is in use, the limit of a client is divided by this.
+const SCARCITY_DIVISOR: usize = 16;
+
+/// A limit for each client, and one for all. Clones share their counts.
+#[derive(Clone, Debug)]
+pub struct Limit {
+    per_client: usize,
+    total: usize,
+    used: Arc<Mutex<Used>>,
+}
+
+#[derive(Debug, Default)]
+struct Used {
+    by_client: HashMap<IpAddr, usize>,
+    total: usize,
+}
+
+/// One unit of the resource, until it is dropped.
+#[derive(Debug)]
+pub struct Permit {
+    limit: Limit,
+    client: IpAddr,
+}
+
+impl Limit {
+    pub fn new(per_client: usize, total: usize) -> Self {
+        Self {
+            per_client,
+            total,
+            used: Arc::default(),
+        }
+    }
+
+    pub fn acquire(&self, client: IpAddr) -> Option<Permit> {
+        let mut used = self.lock();
+        let divisor = if used.total > self.total / 2 {
+            SCARCITY_DIVISOR
+        } else {
+            1
+        };
+        let own = used.by_client.get(&client).copied().unwrap_or_default();
+        if used.total >= self.total || own >= self.per_client / divisor {
+            return None;
+        }
+        used.by_client.insert(client, own + 1);
+        used.total += 1;
+        Some(Permit {
+            limit: self.clone(),
+            client,
+        })
+    }
+
+    pub fn is_unused(&self) -> bool {
+        self.lock().total == 0
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Used> {
+        self.used.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let mut used = self.limit.lock();
+        used.total -= 1;
+        if let Some(own @ 2..) = used.by_client.remove(&self.client) {
+            used.by_client.insert(self.client, own - 1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn greedy_clients_leave_room_for_others() {
+        let limit = Limit::new(32, 256);
+        let take_all = |host| {
+            Vec::from_iter(std::iter::from_fn(|| {
+                limit.acquire([10, 32, 0, host].into())
+            }))
+        };
+        let permits: Vec<_> = (0..100).map(take_all).collect();
+        assert_eq!(
+            [0, 3, 5, 50, 99].map(|host| permits[host].len()),
+            [32, 32, 2, 2, 0]
+        );
+        drop(permits);
+        assert!(limit.is_unused() && limit.lock().by_client.is_empty());
+    }
+}

@@ -1,0 +1,146 @@
+//! The DNS server for containers, on the gateway addresses and on its own thread.
+//!
+//! - `event_loop`, `sockets`, `redirect`: port 53 of the gateway addresses leads to the server
+//! - `store`, `keeper`: the sockets outlive the daemon, so that a restart only delays responses
+//! - `server`, `stream`, `limit`, `counters`: the clients
+//! - `resolver`, `message`, `zone`, `host_files`, `forward`: the response to a query
+
+mod counters;
+mod event_loop;
+mod forward;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
+mod host_files;
+mod keeper;
+mod limit;
+mod message;
+mod redirect;
+mod resolver;
+mod server;
+mod sockets;
+mod store;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod zone;
+
+use std::sync::Arc;
+
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use rand::SeedableRng;
+use rand::rngs::{StdRng, SysRng};
+use tokio::sync::oneshot;
+use tracing::debug;
+
+use self::counters::QueryCounters;
+use self::event_loop::{EventLoop, ServerFailure};
+pub use self::host_files::parse_servers;
+use self::keeper::Keeper;
+pub use self::keeper::keep_sockets;
+use self::resolver::Resolver;
+use self::server::Server;
+use self::store::SocketStore;
+use crate::config::Config;
+use crate::core::conditions::Conditions;
+use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
+use crate::model::{Problem, Severity};
+use crate::status::{About, Status, Warning};
+
+const DNS_PORT: u16 = 53;
+
+/// The entry point.
+#[derive(Debug)]
+pub struct Dns;
+
+impl Feature for Dns {
+    fn start(&self, context: &mut Context) -> Result<(), Error> {
+        let (config, state) = (context.config.clone(), context.state.clone());
+        let (mut store, listeners) = SocketStore::open(config.run_dir.clone());
+        if !config.names {
+            if let Err(error) = redirect::remove(&config.cluster_cidrs) {
+                debug!(%error, "cannot delete the nftables table for DNS");
+            }
+            if !listeners.is_empty() {
+                store.replace(&[]);
+            }
+            return Ok(());
+        }
+        // Each connection and each forwarded query needs a descriptor, and the usual soft limit is 1,024.
+        if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
+            let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
+        }
+        let random = StdRng::try_from_rng(&mut SysRng)
+            .map_err(|error| Problem::new("random numbers", error))?;
+        let server = Arc::new(Server::new(
+            &config,
+            &state,
+            Resolver::new(&config, &state, random),
+        ));
+        let guard = state.exit_guard();
+        let event_loop = EventLoop {
+            config,
+            state,
+            server,
+            store,
+            listeners,
+        };
+        context.track::<ServerFailure>();
+        // Until the daemon handles SIGTERM, a received query could be lost.
+        let (started, start) = oneshot::channel();
+        context.spawn(async move {
+            let _ = started.send(());
+            Ok(())
+        });
+        context.spawn_thread("dns", async move {
+            let _ = start.await;
+            event_loop.run(guard).await
+        })?;
+        Ok(())
+    }
+
+    fn conditions(&self, state: &State, conditions: &mut Conditions) {
+        let failure = state.watch::<ServerFailure>().borrow().0.clone();
+        conditions.warn(failure.map(|problem| {
+            Warning {
+                about: About::Ports,
+                verdict: Severity::Error,
+                text: format!(
+                    "containers cannot resolve names: {}: {}",
+                    problem.subject, problem.cause
+                ),
+                remedy: problem
+                    .remedy
+                    .unwrap_or_else(|| "correct that; the daemon tries again every second".into()),
+            }
+        }));
+    }
+
+    fn metrics(&self, state: &State, _: &Status, metrics: &mut Metrics) {
+        let counters = state.shared::<QueryCounters>();
+        metrics.counters(
+            "dns_queries",
+            "Number of DNS queries of containers and nodes",
+            "result",
+            counters.values(),
+        );
+    }
+
+    fn cleanup(&self, config: &Config, cleanup: &mut Cleanup) {
+        cleanup.record(
+            "nftables table inet heddle_dns",
+            redirect::remove(&config.cluster_cidrs),
+        );
+        if let Ok(keeper) = Keeper::connect(&config.run_dir) {
+            let failed = |error| {
+                Problem::new(
+                    "heddle keep-sockets",
+                    format!("cannot end the process: {error}"),
+                )
+            };
+            cleanup.record(
+                "process heddle keep-sockets",
+                keeper.dismiss().map(|()| true).map_err(failed),
+            );
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Redirects port 53 of the gateway addresses to `names_port`. The server thus works beside one that holds port 53 of all addresses,
+//! as dnsmasq and BIND do by default.
+
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+use netlink::conntrack;
+use netlink::nft::{
+    Chain, Concatenation, DataMap, Element, Expr, Family, Hook, IpFamily, Key, KeyPart, Op, Table,
+    Transaction, Type, Value,
+};
+use nix::unistd::geteuid;
+use tracing::debug;
+
+use super::DNS_PORT;
+use crate::nft::{ManagedTable, delete_table};
+
+pub const TABLE: Table = Table {
+    family: Family::Inet,
+    name: "heddle_dns",
+};
+/// `IPPROTO_TCP`, `IPPROTO_UDP`.
+const TCP: u8 = 6;
+const UDP: u8 = 17;
+/// Before the port mappings of a container that publishes port 53 on all addresses.
+const NAT_CHAINS: [(&str, Hook); 2] = [
+    ("prerouting", Hook::DNAT_PREROUTING.shifted(-10)),
+    ("output", Hook::DNAT_OUTPUT.shifted(-10)),
+];
+const RESPONSES: &str = "responses";
+
+/// Writes the table, unless the kernel has it.
+pub fn install(
+    table: &mut impl ManagedTable,
+    gateways: &[IpAddr],
+    port: u16,
+) -> netlink::Result<()> {
+    if !table.verify(|transaction| fill(transaction, gateways, port))? {
+        table.replace(|transaction| fill(transaction, gateways, port))?;
+        delete_stale_flows(
+            &gateways
+                .iter()
+                .map(|gateway| (*gateway).into())
+                .collect::<Vec<_>>(),
+            port,
+        );
+    }
+    Ok(())
+}
+
+/// Returns whether the table existed.
+pub fn remove(cluster_cidrs: &[IpNetwork]) -> netlink::Result<bool> {
+    let existed = delete_table(TABLE)?;
+    if existed {
+        delete_stale_flows(cluster_cidrs, DNS_PORT);
+    }
+    Ok(existed)
+}
+
+fn fill(transaction: &mut Transaction, gateways: &[IpAddr], port: u16) {
+    for (name, hook) in NAT_CHAINS.into_iter().chain([(RESPONSES, Hook::OUTPUT)]) {
+        transaction.add_chain(&Chain {
+            name,
+            hook: Some(hook),
+        });
+    }
+    for gateway in gateways {
+        let family = IpFamily::of(*gateway);
+        let (name, key, value) = family.choose(
+            ("servers-v4", Type::Ipv4Service, Type::Ipv4AddressPort),
+            ("servers-v6", Type::Ipv6Service, Type::Ipv6AddressPort),
+        );
+        transaction.add_map(&DataMap { name, key, value });
+        let elements = [TCP, UDP].map(|protocol| Element {
+            value: Some(Value::AddressPort(*gateway, port)),
+            ..Key::service_at(*gateway, protocol, DNS_PORT).into()
+        });
+        transaction.add_elements(name, &elements);
+        let destination = Concatenation::new(
+            family,
+            &[KeyPart::Destination, KeyPart::Protocol, KeyPart::Port],
+        );
+        for (chain, _) in NAT_CHAINS {
+            transaction.add_rule(chain, destination.dnat(name), None);
+        }
+        // The table outlives the daemon, and any user can then bind the port.
+        if geteuid().is_root() {
+            let forged = Expr::source((*gateway).into(), Op::Equal)
+                .then(Expr::source_port(port, Op::Equal))
+                .then(Expr::ct_status_dnat())
+                .then(Expr::sender_is_not_root());
+            transaction.add_rule(RESPONSES, forged.then(Expr::drop_packet()), None);
+        }
+    }
+}
+
+/// A client that keeps its source port would keep its conntrack entry, and thus reach another port than `port`.
+fn delete_stale_flows(servers: &[IpNetwork], port: u16) {
+    let delete = |network: &IpNetwork| {
+        let mut handle = conntrack::Handle::new()?;
+        let mut flows = handle.connections(network.is_ipv6(), UDP, Some(DNS_PORT))?;
+        flows.retain(|flow| {
+            network.contains(flow.original.destination) && flow.reply.source_port != port
+        });
+        handle.delete(&flows)
+    };
+    if let Err(error) = servers.iter().try_for_each(delete) {
+        debug!(%error, "cannot delete the conntrack entries of DNS queries");
+    }
+}

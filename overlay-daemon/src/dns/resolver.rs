@@ -1,0 +1,134 @@
+//! Produces the response to a query: at once, or after waiting for other nodes or for the host's servers.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use hickory_proto::op::ResponseCode;
+use ipnetwork::IpNetwork;
+use rand::RngExt;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+use tokio::time::{Instant, sleep};
+
+use super::counters::{Outcome, QueryCounters};
+use super::forward::forward;
+use super::host_files::{Followed, Hosts, MAX_SERVERS, parse_servers};
+use super::message::Query;
+use super::zone::{Lookup, Zone, look_up_in_hosts};
+use crate::config::Config;
+use crate::core::State;
+use crate::model::gateway;
+
+/// How long a query for an unknown name waits for the names of the other nodes, after the start of the daemon.
+const MAX_WAIT_FOR_NAMES: Duration = Duration::from_secs(2);
+const NAMES_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Debug)]
+pub struct Resolver {
+    zone: Zone,
+    /// The cluster CIDRs with the prefix length of a node CIDR.
+    node_prefixes: Vec<(IpNetwork, u8)>,
+    servers: Mutex<Followed<Vec<SocketAddr>>>,
+    hosts: Mutex<Followed<Hosts>>,
+    random: Mutex<StdRng>,
+    counters: QueryCounters,
+}
+
+/// What a query has to wait for.
+#[derive(Clone, Copy, Debug)]
+pub enum Pending {
+    Names,
+    Servers,
+}
+
+impl Resolver {
+    pub fn new(config: &Config, state: &State, random: StdRng) -> Self {
+        let node_cidrs = config.cidrs_of_slot(0).into_iter();
+        Self {
+            zone: Zone {
+                domain: config.names_domain.clone(),
+                cluster_cidrs: config.cluster_cidrs.clone(),
+                directory: state.shared(),
+            },
+            node_prefixes: config
+                .cluster_cidrs
+                .iter()
+                .copied()
+                .zip(node_cidrs.map(|cidr| cidr.prefix()))
+                .collect(),
+            servers: Mutex::new(Followed::new("/etc/resolv.conf", parse_servers)),
+            hosts: Mutex::new(Followed::new("/etc/hosts", Hosts::parse)),
+            random: Mutex::new(random),
+            counters: state.shared(),
+        }
+    }
+
+    /// The response, if this node knows it.
+    pub fn respond(&self, query: &Query) -> Result<Vec<u8>, Pending> {
+        let lookup = match self.zone.look_up(query) {
+            Lookup::Foreign => look_up_in_hosts(query, &lock(&self.hosts).current()),
+            lookup => lookup,
+        };
+        match lookup {
+            Lookup::Found(mut records) => {
+                records.shuffle(&mut *lock(&self.random));
+                self.counters.count(Outcome::Answered);
+                Ok(query.answer(&records))
+            }
+            Lookup::Missing => {
+                self.counters.count(Outcome::Missing);
+                Ok(query.error(ResponseCode::NXDomain))
+            }
+            Lookup::Undecided => Err(Pending::Names),
+            Lookup::Foreign => Err(Pending::Servers),
+        }
+    }
+
+    /// The response to a query for which [`Self::respond`] had none.
+    pub async fn complete(&self, query: &Query, pending: Pending) -> Vec<u8> {
+        let response = match pending {
+            Pending::Names => self.wait_for_names(query).await,
+            Pending::Servers => self.ask_servers(query).await,
+        };
+        response.unwrap_or_else(|| {
+            self.counters.count(Outcome::Failed);
+            query.error(ResponseCode::ServFail)
+        })
+    }
+
+    async fn wait_for_names(&self, query: &Query) -> Option<Vec<u8>> {
+        let deadline = Instant::now() + MAX_WAIT_FOR_NAMES;
+        while Instant::now() < deadline {
+            sleep(NAMES_POLL_INTERVAL).await;
+            if let Ok(response) = self.respond(query) {
+                return Some(response);
+            }
+        }
+        None
+    }
+
+    async fn ask_servers(&self, query: &Query) -> Option<Vec<u8>> {
+        let listed = lock(&self.servers).current();
+        let others = listed.iter().filter(|server| !self.is_gateway(server.ip()));
+        let servers: Vec<_> = others.take(MAX_SERVERS).copied().collect();
+        let id = lock(&self.random).random();
+        let response = forward(query, id, &servers).await?;
+        self.counters.count(Outcome::Forwarded);
+        Some(response)
+    }
+
+    /// Hosts may list the server of any node, which would forward the query back.
+    fn is_gateway(&self, address: IpAddr) -> bool {
+        let mut prefixes = self.node_prefixes.iter();
+        prefixes.any(|(range, prefix)| {
+            let node_cidr = IpNetwork::new(address, *prefix)
+                .and_then(|cidr| IpNetwork::new(cidr.network(), *prefix));
+            range.contains(address) && node_cidr.is_ok_and(|cidr| gateway(cidr) == address)
+        })
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

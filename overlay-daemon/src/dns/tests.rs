@@ -1,0 +1,105 @@
+//! The decisions of the server that the lab's cases do not reach.
+
+use hickory_proto::op::{self, Message, ResponseCode};
+use hickory_proto::rr::{Name, RecordType};
+
+use super::fuzzing::zone;
+use super::host_files::{Hosts, parse_servers};
+use super::message::Query;
+use super::zone::Zone;
+use crate::system::port_holder::Protocol;
+
+fn encode(name: &str, kind: RecordType) -> Vec<u8> {
+    let mut message = Message::query();
+    message.add_query(op::Query::query(Name::from_ascii(name).unwrap(), kind));
+    message.to_vec().unwrap()
+}
+
+fn look_up(zone: &Zone, name: &str, kind: RecordType) -> String {
+    let query = Query::parse(&encode(name, kind), Protocol::Udp).unwrap();
+    format!("{:?}", zone.look_up(&query))
+}
+
+#[test]
+fn names_of_the_cluster_are_never_forwarded() {
+    let zone = zone();
+    for (name, kind, expected) in [
+        (
+            "WEB.heddle.Internal.",
+            RecordType::A,
+            "Found([Address(10.32.0.2)])",
+        ),
+        ("web.", RecordType::A, "Found([Address(10.32.0.2)])"),
+        ("web.", RecordType::NS, "Foreign"),
+        ("web.heddle.internal.", RecordType::AAAA, "Found([])"),
+        ("prod.heddle.internal.", RecordType::A, "Found([])"),
+        ("heddle.internal.", RecordType::SOA, "Found([])"),
+        (r"many\.prod.heddle.internal.", RecordType::A, "Missing"),
+        ("web.xheddle.internal.", RecordType::A, "Foreign"),
+        (
+            "2.0.32.10.in-addr.arpa.",
+            RecordType::PTR,
+            "Found([Pointer(\"web.heddle.internal\")])",
+        ),
+        ("2.9.32.10.in-addr.arpa.", RecordType::PTR, "Missing"),
+        ("x.2.0.32.10.in-addr.arpa.", RecordType::PTR, "Missing"),
+        ("0.32.10.in-addr.arpa.", RecordType::PTR, "Found([])"),
+        ("10.in-addr.arpa.", RecordType::PTR, "Foreign"),
+        ("2.0.33.10.in-addr.arpa.", RecordType::PTR, "Foreign"),
+        (
+            "zz.0.0.0.0.0.0.0.0.2.3.d.f.ip6.arpa.",
+            RecordType::PTR,
+            "Missing",
+        ),
+    ] {
+        assert_eq!(look_up(&zone, name, kind), expected, "{name}");
+    }
+}
+
+#[test]
+fn incomplete_directory_denies_no_name() {
+    let zone = zone();
+    zone.directory.update(|content| content.is_complete = false);
+    assert_eq!(
+        look_up(&zone, "db.heddle.internal.", RecordType::A),
+        "Undecided"
+    );
+    assert_eq!(
+        look_up(&zone, "2.9.32.10.in-addr.arpa.", RecordType::PTR),
+        "Undecided"
+    );
+    assert!(look_up(&zone, "web.heddle.internal.", RecordType::A).contains("10.32.0.2"));
+}
+
+#[test]
+fn only_the_response_to_the_forwarded_question_is_adopted() {
+    let parse = |bytes: &[u8]| Query::parse(bytes, Protocol::Udp).unwrap();
+    let asked = parse(&encode("Example.test.", RecordType::A));
+    let response = |name, kind, id| parse(&parse(&encode(name, kind)).with_id(id)).answer(&[]);
+    let mut valid = response("example.test.", RecordType::A, [1, 2]);
+    assert_eq!(asked.adopt([1, 2], &mut valid), Some(ResponseCode::NoError));
+    assert_eq!(valid, asked.answer(&[]));
+    for mut other in [
+        response("example.test.", RecordType::A, [1, 3]),
+        response("example.text.", RecordType::A, [1, 2]),
+        response("example.test.", RecordType::MX, [1, 2]),
+    ] {
+        assert_eq!(asked.adopt([1, 2], &mut other), None);
+    }
+}
+
+#[test]
+fn files_of_the_host_are_read_leniently() {
+    let servers = parse_servers(
+        "options retrans:3\nnameserver x\n#nameserver ::2\nnameserver fe80::1%lo\nnameserver 127.0.0.53;stub\n",
+    );
+    assert_eq!(format!("{servers:?}"), "[[fe80::1%1]:53, 127.0.0.53:53]");
+    assert_eq!(format!("{:?}", parse_servers("")), "[127.0.0.1:53]");
+    let hosts = Hosts::parse(
+        "127.0.1.1 n1\n::1 n1\n0.0.0.0 ads\nff02::1 all\n192.0.2.7 Files a..b # old\n",
+    );
+    assert_eq!(
+        format!("{:?}", hosts.addresses),
+        r#"{"files": [192.0.2.7]}"#
+    );
+}
