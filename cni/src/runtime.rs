@@ -62,6 +62,45 @@ impl Runtime {
         Ok(result)
     }
 
+    /// Passes a changed capability argument of an existing attachment to the plugins that declare it: by ADD, or by DEL if `rt` no
+    /// longer has it. This is for runtimes that learn an argument after ADD, and for plugins whose ADD can be repeated.
+    ///
+    /// # Errors
+    /// The first error.
+    pub fn apply_capability(
+        &self,
+        list: &Conflist,
+        rt: &RuntimeConf,
+        capability: &str,
+    ) -> Result<()> {
+        let result = self.cached_result(list, rt)?;
+        let command = if rt.capability_args.contains_key(capability) {
+            Command::Add
+        } else {
+            Command::Del
+        };
+        let declares = |plugin: &&PluginConf| plugin.capabilities.iter().any(|it| it == capability);
+        for plugin in list.plugins.iter().filter(declares) {
+            let conf = plugin.for_attachment(list, result.as_ref(), rt)?;
+            self.invocation(plugin, command, rt, &conf, &args(rt))
+                .run()?;
+        }
+        Ok(())
+    }
+
+    /// Replaces the cached parameters and result of an attachment. No plugin is called.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn update_cache(
+        &self,
+        list: &Conflist,
+        rt: &RuntimeConf,
+        result: &AddResult,
+    ) -> Result<()> {
+        cache::write(&self.cache_dir, list, rt, result)
+    }
+
     /// CHECK of all plugins in order, with the cached result as `prevResult`.
     ///
     /// # Errors

@@ -1,0 +1,33 @@
+//! `heddle docker`.
+
+use std::process::ExitCode;
+
+use clap::Args;
+use heddle::docker;
+
+use super::Settings;
+use super::daemon::start_log;
+use super::output::{Failure, Result, print};
+
+#[derive(Debug, Args)]
+pub struct Docker {
+    /// Remove the network from Docker instead; the driver must be stopped
+    #[arg(long)]
+    remove: bool,
+}
+
+impl Docker {
+    pub(super) async fn run(self, settings: &Settings) -> Result {
+        // The driver may start before `heddle init` has written the configuration.
+        let config = settings.load_optional()?;
+        if !self.remove {
+            start_log(config.log_format);
+            docker::run(&config).await.map_err(Failure::unavailable)?;
+        } else if docker::remove(&config).await? {
+            print("removed Docker's network \"heddle\"")?;
+        } else {
+            print("Docker does not run, or has no network \"heddle\"")?;
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}

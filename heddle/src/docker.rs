@@ -1,0 +1,100 @@
+//! The network and IPAM driver for Docker, which runs the daemon's conflist for each container.
+//!
+//! Docker moves and configures the interface itself, in a namespace that does not exist when it calls the driver. So the plugins add
+//! a scratch namespace, from which the driver moves the container end to the host, where Docker takes it.
+//!
+//! # Layout
+//! - `server`, `protocol`: the plugin socket, and the calls of Docker
+//! - `driver`, `endpoint`, `ports`: what each call does, and the state that it keeps
+//! - `api`, `network`: Docker's API, and the network `heddle` in it
+//! - `upkeep`: what happens between calls: names, and removal of stale endpoints
+//! - `redirect`, `resolv_conf`: how the DNS queries of containers reach the daemon
+
+mod api;
+mod driver;
+mod endpoint;
+mod error;
+mod network;
+mod ports;
+pub(crate) mod protocol;
+mod redirect;
+mod resolv_conf;
+mod server;
+mod upkeep;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use overlay_daemon::config::Config;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{sleep, timeout};
+
+use self::driver::Driver;
+pub use self::error::Error;
+use self::server::Server;
+use self::upkeep::Upkeep;
+
+const NETWORK_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Serves Docker until SIGTERM or SIGINT. Containers keep their connectivity afterwards.
+///
+/// # Errors
+/// If the socket is in use, or the process lacks a privilege.
+pub async fn run(config: &Config) -> Result<(), Error> {
+    let handle = |kind| signal(kind).map_err(Error::io("handle signals"));
+    let mut terminate = handle(SignalKind::terminate())?;
+    let mut interrupt = handle(SignalKind::interrupt())?;
+    let (server, upkeep) = start(config)?;
+    tracing::info!("serving Docker at {}", server::SOCKET);
+    tokio::select! {
+        never = server.serve() => match never {},
+        never = upkeep.run() => match never {},
+        _ = terminate.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+    }
+}
+
+/// Removes the network from Docker, and what the driver has created on this node. Returns whether there was a network, which is
+/// unknown, and so false, if dockerd does not run.
+///
+/// # Errors
+/// If the driver runs, because it would create the network again, or if containers use the network.
+pub async fn remove(config: &Config) -> Result<bool, Error> {
+    let mut has_removed = false;
+    if api::is_running() {
+        // Docker calls the driver while it removes the network.
+        let (server, _) = start(config)?;
+        let removed = tokio::select! {
+            never = server.serve() => match never {},
+            removed = network::remove() => removed,
+        };
+        has_removed = removed?;
+    }
+    server::remove_socket()?;
+    redirect::write(&[], config.names_port)?;
+    Ok(has_removed)
+}
+
+/// Waits until the driver has created the network. Returns at once if dockerd does not run.
+///
+/// # Errors
+/// If there is no network after ten seconds.
+pub async fn wait_for_network() -> Result<(), Error> {
+    let created = async {
+        while api::is_running() && !matches!(network::inspect().await, Ok(Some(_))) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    timeout(NETWORK_TIMEOUT, created)
+        .await
+        .map_err(|_| Error::NoNetwork)
+}
+
+fn start(config: &Config) -> Result<(Server, Upkeep), Error> {
+    // First, because it fails if another driver runs, whose scratch namespace must stay.
+    let listener = server::listen()?;
+    let driver = Arc::new(Driver::new(config)?);
+    let upkeep = Upkeep::new(Arc::clone(&driver));
+    Ok((Server::new(listener, driver, upkeep.clone()), upkeep))
+}

@@ -1,0 +1,307 @@
+//! The life of an endpoint. All functions block, and those that change something run one at a time.
+//!
+//! | call | action |
+//! |---|---|
+//! | RequestAddress | ADD, for all families at the first request |
+//! | CreateEndpoint | records Docker's id |
+//! | Join | redirects the DNS queries |
+//! | ProgramExternalConnectivity, RevokeExternalConnectivity | ADD and DEL of `portmap` |
+//! | DeleteEndpoint; ReleaseAddress without CreateEndpoint | DEL |
+//!
+//! Docker repeats a call whose response was lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use cni::runtime::{Conflist, Runtime, RuntimeConf};
+use cni::{Attachment, identity};
+use ipam::{Lease, NameStore, Owner};
+use ipnetwork::IpNetwork;
+use netlink::netns::Netns;
+use netlink::{Handle, Mac, link};
+use overlay_daemon::cni::conflist;
+use overlay_daemon::config::Config;
+use overlay_daemon::system::leases;
+use tracing::{info, warn};
+
+use super::endpoint::Endpoint;
+use super::error::Error;
+use super::protocol::{Join, NewEndpoint, PortBinding};
+use super::{ports, redirect, resolv_conf};
+use crate::runtime;
+
+const SCRATCH: &str = "/run/heddle-docker/netns";
+const PORT_MAPPINGS: &str = "portMappings";
+/// Docker's API lists an endpoint within this time after the request for its address.
+const CREATION_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub struct Driver {
+    conflist: PathBuf,
+    names_port: u16,
+    runtime: Runtime,
+    scratch: Netns,
+    pub started: Instant,
+    /// The time of the last call for each new endpoint. Also the lock for all changes.
+    recent: Mutex<BTreeMap<Attachment, Instant>>,
+}
+
+impl Driver {
+    pub fn new(config: &Config) -> Result<Self, Error> {
+        Netns::remove(Path::new(SCRATCH))?;
+        Ok(Self {
+            conflist: conflist::Conflist::new(config).path(),
+            names_port: config.names_port,
+            runtime: runtime::local(),
+            scratch: Netns::create(Path::new(SCRATCH))?,
+            started: Instant::now(),
+            recent: Mutex::default(),
+        })
+    }
+
+    /// Runs a function on a thread that may block.
+    pub async fn call<T: Send + 'static>(
+        self: &Arc<Self>,
+        function: impl FnOnce(&Self) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let driver = Arc::clone(self);
+        let task = tokio::task::spawn_blocking(move || function(&driver));
+        task.await
+            .map_err(|error| Error::io("complete the call")(error.into()))?
+    }
+
+    pub fn conflist(&self) -> Result<Conflist, Error> {
+        if !self.conflist.exists() {
+            return Err(Error::NoConflist(self.conflist.clone()));
+        }
+        Ok(Conflist::load(&self.conflist)?)
+    }
+
+    /// Returns the address of the endpoint with this MAC in the family of `pool`.
+    pub fn request_address(
+        &self,
+        mac: Mac,
+        pool: IpNetwork,
+        wanted: Option<IpAddr>,
+    ) -> Result<IpNetwork, Error> {
+        let mut recent = self.lock();
+        let list = self.conflist()?;
+        let is_of_pool = |address: &IpAddr| address.is_ipv4() == pool.is_ipv4();
+        let mut endpoints = self.delete_stale(&list, |_| false)?.into_iter();
+        let endpoint = match endpoints.find(|endpoint| endpoint.has_mac(mac)) {
+            Some(other) if other.details.id.is_some() => return Err(Error::MacInUse(mac)),
+            Some(own) if wanted.is_none_or(|wanted| own.leased().any(|it| it == wanted)) => own,
+            // `--ip6` arrives after the request for IPv4, which has leased both addresses.
+            Some(own) => {
+                self.runtime.del(&list, &own.conf)?;
+                let kept = own.leased().filter(|address| !is_of_pool(address));
+                self.add(
+                    &list,
+                    Endpoint::new(mac, &Vec::from_iter(kept.chain(wanted))),
+                )?
+            }
+            None => self.add(&list, Endpoint::new(mac, wanted.as_slice()))?,
+        };
+        recent.insert(endpoint.conf.attachment, Instant::now());
+        let mut addresses = endpoint.result.ips.iter().map(|ip| ip.address);
+        addresses
+            .find(|address| is_of_pool(&address.ip()))
+            .ok_or(Error::NoFamily(if pool.is_ipv4() {
+                "IPv4"
+            } else {
+                "IPv6"
+            }))
+    }
+
+    /// Reverts [`Driver::request_address`] if Docker has not created the endpoint.
+    pub fn release_address(&self, address: IpAddr) -> Result<(), Error> {
+        self.delete(|it| it.details.id.is_none() && it.leased().any(|leased| leased == address))
+    }
+
+    pub fn create_endpoint(&self, new: NewEndpoint) -> Result<(), Error> {
+        let mut recent = self.lock();
+        let mac = new.interface.mac;
+        let (list, mut endpoint) = self.find(|endpoint| endpoint.has_mac(mac))?;
+        if endpoint.details.id.is_some() && !endpoint.has_id(&new.id) {
+            return Err(Error::MacInUse(mac));
+        }
+        endpoint.details.id = Some(new.id);
+        endpoint.details.has_ipv6 = new.interface.ipv6.is_some();
+        recent.insert(endpoint.conf.attachment.clone(), Instant::now());
+        Ok(endpoint.save(&self.runtime, &list)?)
+    }
+
+    pub fn join(&self, join: Join) -> Result<Endpoint, Error> {
+        let _lock = self.lock();
+        let (list, mut endpoint) = self.find(|endpoint| endpoint.has_id(&join.id))?;
+        endpoint.details.sandbox = Some(join.sandbox);
+        endpoint.details.resolvers = resolv_conf::servers_of_host();
+        endpoint.save(&self.runtime, &list)?;
+        self.redirect(&list);
+        Ok(endpoint)
+    }
+
+    /// Replaces the published ports.
+    pub fn publish(&self, id: &str, bindings: &[PortBinding]) -> Result<(), Error> {
+        let _lock = self.lock();
+        let (list, mut endpoint) = self.find(|endpoint| endpoint.has_id(id))?;
+        let mappings = bindings.iter().map(ports::mapping);
+        let mappings = mappings.collect::<Result<Vec<_>, _>>()?;
+        let arguments = &mut endpoint.conf.capability_args;
+        let had_ports = arguments.remove(PORT_MAPPINGS).is_some();
+        if !mappings.is_empty() {
+            arguments.insert(PORT_MAPPINGS.to_owned(), mappings.into());
+        }
+        if had_ports || !bindings.is_empty() {
+            let conf = in_scratch(&endpoint);
+            self.runtime.apply_capability(&list, &conf, PORT_MAPPINGS)?;
+        }
+        // The default route moves between the container's networks, so that CHECK may no longer apply.
+        endpoint.conf.netns = None;
+        Ok(endpoint.save(&self.runtime, &list)?)
+    }
+
+    /// Sets the DNS names of a started container. The first one is also the name in `heddle pods`.
+    pub fn set_names(&self, id: &str, names: &[String]) -> Result<(), Error> {
+        let _lock = self.lock();
+        let (list, mut endpoint) = self.find(|endpoint| endpoint.has_id(id))?;
+        let store = NameStore::new(&leases::directory(&list.name));
+        for ip in endpoint
+            .ips()
+            .filter(|ip| endpoint.name_server(ip).is_some())
+        {
+            let lease = Lease {
+                address: ip.address.ip(),
+                owner: Some(Owner(endpoint.conf.attachment.clone())),
+            };
+            let stored = store.set(&lease, names);
+            stored.map_err(Error::io("store the names of a container"))?;
+        }
+        endpoint.set_name(names.first().map_or("", String::as_str));
+        // With this path, `heddle doctor` calls CHECK. That cannot succeed if another network has eth0 or the default route.
+        endpoint.conf.netns = endpoint.details.sandbox.clone();
+        if self.runtime.check(&list, &endpoint.conf).is_err() {
+            endpoint.conf.netns = None;
+        }
+        Ok(endpoint.save(&self.runtime, &list)?)
+    }
+
+    pub fn delete_endpoint(&self, id: &str) -> Result<(), Error> {
+        self.delete(|endpoint| endpoint.has_id(id))
+    }
+
+    /// Deletes the endpoints for which Docker's call was missed, given the ids that Docker knows. Returns the others.
+    pub fn collect(&self, known: &BTreeSet<String>) -> Result<Vec<Endpoint>, Error> {
+        let mut recent = self.lock();
+        recent.retain(|_, time| time.elapsed() < CREATION_TIMEOUT);
+        let list = self.conflist()?;
+        let endpoints = self.delete_stale(&list, |endpoint| {
+            let is_unknown = match &endpoint.details.id {
+                Some(id) => !known.contains(id),
+                // The previous driver may have just added it.
+                None => self.started.elapsed() > CREATION_TIMEOUT,
+            };
+            is_unknown && !recent.contains_key(&endpoint.conf.attachment)
+        })?;
+        self.redirect(&list);
+        Ok(endpoints)
+    }
+
+    fn add(&self, list: &Conflist, mut endpoint: Endpoint) -> Result<Endpoint, Error> {
+        let conf = in_scratch(&endpoint);
+        let mut add = || -> Result<(), Error> {
+            endpoint.result = self.runtime.add(list, &conf)?;
+            let mut scratch = Handle::in_netns(&self.scratch)?;
+            let link = scratch.link(&conf.attachment.ifname)?;
+            let index = link.ok_or(Error::UnknownEndpoint)?.index;
+            let (host, name) = (Netns::current()?, endpoint.link_name());
+            scratch.execute(vec![link::move_to_netns(index, &host, &name, "")])?;
+            Ok(endpoint.save(&self.runtime, list)?)
+        };
+        if let Err(error) = add() {
+            if let Err(error) = self.runtime.del(list, &conf) {
+                warn!(%error, "cannot revert a failed ADD");
+            }
+            return Err(error);
+        }
+        Ok(endpoint)
+    }
+
+    fn delete(&self, is_meant: impl Fn(&Endpoint) -> bool) -> Result<(), Error> {
+        let _lock = self.lock();
+        let (list, mut endpoint) = match self.find(is_meant) {
+            Err(Error::UnknownEndpoint) => return Ok(()),
+            found => found?,
+        };
+        self.del(&list, &mut endpoint)?;
+        self.redirect(&list);
+        Ok(())
+    }
+
+    /// Deletes the endpoints without a link, as after a reboot, and the abandoned ones whose interface is in no container. Returns the
+    /// others.
+    fn delete_stale(
+        &self,
+        list: &Conflist,
+        is_abandoned: impl Fn(&Endpoint) -> bool,
+    ) -> Result<Vec<Endpoint>, Error> {
+        let links = Handle::new()?.links()?;
+        let links: BTreeSet<String> = links.into_iter().map(|link| link.name).collect();
+        let (stale, others): (Vec<_>, _) = Endpoint::all(&self.runtime, list)
+            .into_iter()
+            .partition(|endpoint| {
+                !links.contains(&identity::host_link_name(&endpoint.conf.attachment))
+                    || (links.contains(&endpoint.link_name()) && is_abandoned(endpoint))
+            });
+        for mut endpoint in stale {
+            let id = endpoint.conf.attachment.container_id.clone();
+            match self.del(list, &mut endpoint) {
+                Ok(()) => info!(id, name = endpoint.name(), "stale endpoint deleted"),
+                Err(error) => warn!(id, %error, "cannot delete a stale endpoint"),
+            }
+        }
+        Ok(others)
+    }
+
+    fn del(&self, list: &Conflist, endpoint: &mut Endpoint) -> cni::Result<()> {
+        // Without its host end, `bridge` would delete eth0 in this namespace, which can belong to another network by now.
+        endpoint.conf.netns = None;
+        self.runtime.del(list, &endpoint.conf)
+    }
+
+    fn find(&self, is_meant: impl Fn(&Endpoint) -> bool) -> Result<(Conflist, Endpoint), Error> {
+        let list = self.conflist()?;
+        let found = Endpoint::all(&self.runtime, &list)
+            .into_iter()
+            .find(is_meant);
+        Ok((list, found.ok_or(Error::UnknownEndpoint)?))
+    }
+
+    /// Containers work without names, and [`Driver::collect`] tries again.
+    fn redirect(&self, list: &Conflist) {
+        if let Err(error) = redirect::write(&Endpoint::all(&self.runtime, list), self.names_port) {
+            warn!(%error, "cannot redirect the DNS queries of containers");
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Attachment, Instant>> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        // The next driver tries again.
+        let _ = Netns::remove(Path::new(SCRATCH));
+    }
+}
+
+fn in_scratch(endpoint: &Endpoint) -> RuntimeConf {
+    RuntimeConf {
+        netns: Some(SCRATCH.into()),
+        ..endpoint.conf.clone()
+    }
+}

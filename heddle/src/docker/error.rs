@@ -1,0 +1,86 @@
+//! The errors of the driver. Docker shows them to its user.
+
+use std::io;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use netlink::Mac;
+
+/// Why the driver cannot start, or a call has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// Another process serves the plugin socket.
+    #[error("the driver for Docker is running: stop it first, with `systemctl stop heddle-docker`")]
+    Running,
+    /// A file or socket cannot be used.
+    #[error("cannot {doing}: {source}")]
+    Io {
+        /// The operation.
+        doing: String,
+        /// The reason.
+        source: io::Error,
+    },
+    /// The kernel has rejected a request.
+    #[error(transparent)]
+    Kernel(#[from] netlink::Error),
+    /// The daemon has not written the conflist.
+    #[error("the network of this node is not ready, because {} does not exist: see `heddle status`", .0.display())]
+    NoConflist(PathBuf),
+    /// The conflist is invalid, or a plugin has failed.
+    #[error(transparent)]
+    Cni(#[from] cni::Error),
+    /// A call, or a response of Docker's API, is not the expected JSON document.
+    #[error("cannot decode a message of Docker: {0}")]
+    Decode(#[from] serde_json::Error),
+    /// Docker's API has responded with an error.
+    #[error("Docker: {0}")]
+    Docker(String),
+    /// The driver has not created the network in time.
+    #[error("Docker has no network \"heddle\" yet: see `journalctl -u heddle-docker`")]
+    NoNetwork,
+    /// The name of the network is taken.
+    #[error(
+        "Docker's network \"heddle\" has the driver {0:?}: remove it with `docker network rm heddle`"
+    )]
+    ForeignNetwork(String),
+    /// A user has tried to create a network with the driver.
+    #[error(
+        "Heddle has one network, which it creates itself: use `--network heddle`, and in Compose `external: true`"
+    )]
+    OtherNetwork,
+    /// Docker wants an address of a family that the node lacks.
+    #[error(
+        "Docker needs an {0} address, but this node has no such pod CIDR: see \"cluster_cidrs\""
+    )]
+    NoFamily(&'static str),
+    /// Another endpoint has the requested MAC.
+    #[error("another container has the MAC address {0}: change `--mac-address`")]
+    MacInUse(Mac),
+    /// The driver has no state for the endpoint of a call.
+    #[error("the interface of this container has been removed: start the container again")]
+    UnknownEndpoint,
+    /// Docker leaves the choice of a host port to the driver.
+    #[error(
+        "port {0} needs one fixed host port, such as `-p 8080:{0}`: Docker cannot show a port that a network plugin has chosen"
+    )]
+    NoHostPort(u16),
+    /// A process of the host listens on a host port.
+    #[error(
+        "host port {port}/{protocol} on {address} is in use by a program of this host: publish another port"
+    )]
+    PortInUse {
+        /// The host address of the mapping.
+        address: IpAddr,
+        /// The host port.
+        port: u16,
+        /// `tcp` or `udp`.
+        protocol: &'static str,
+    },
+}
+
+impl Error {
+    pub(super) fn io(doing: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
+        let doing = doing.into();
+        |source| Self::Io { doing, source }
+    }
+}

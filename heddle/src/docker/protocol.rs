@@ -1,0 +1,200 @@
+//! The calls of Docker: `docs/remote.md` and `docs/ipam.md` of libnetwork. Fields that the driver does not use are ignored.
+
+use std::fmt::Display;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use ipnetwork::IpNetwork;
+use netlink::Mac;
+use serde::{Deserialize, Deserializer, de};
+use serde_json::from_slice;
+
+/// The name of both drivers, of their address space and of the network.
+pub const NAME: &str = "heddle";
+/// The IPAM option that marks the network which the driver has created.
+pub const MANAGED: &str = "dev.heddle.managed";
+/// The maximum size of a call, and of a response of Docker's API. A call that publishes all ports has 8 MB.
+pub const MAX_MESSAGE: usize = 16 << 20;
+
+/// A call, by its path.
+#[derive(Debug)]
+pub enum Call {
+    Activate,
+    NetworkCapabilities,
+    IpamCapabilities,
+    AddressSpaces,
+    RequestPool(PoolRequest),
+    CreateNetwork(NewNetwork),
+    DeleteNetwork,
+    RequestAddress(AddressRequest),
+    ReleaseAddress(AddressRequest),
+    CreateEndpoint(NewEndpoint),
+    Join(Join),
+    Publish(Publication),
+    Unpublish(EndpointId),
+    DeleteEndpoint(EndpointId),
+    /// A call that needs no action, and whose response is empty.
+    Notice,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct PoolRequest {
+    #[serde(default, deserialize_with = "optional")]
+    pub pool: Option<IpNetwork>,
+    #[serde(default, deserialize_with = "nullable")]
+    pub options: serde_json::Map<String, serde_json::Value>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct NewNetwork {
+    #[serde(rename = "IPv4Data", default, deserialize_with = "nullable")]
+    pub pools: Vec<Pool>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Pool {
+    pub address_space: String,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct AddressRequest {
+    /// The id of a pool is its CIDR.
+    #[serde(rename = "PoolID", deserialize_with = "parsed")]
+    pub pool: IpNetwork,
+    #[serde(default, deserialize_with = "optional")]
+    pub address: Option<IpAddr>,
+    #[serde(default, deserialize_with = "nullable")]
+    pub options: AddressOptions,
+}
+
+#[derive(Debug, Default, Deserialize)]
+pub struct AddressOptions {
+    /// Present if the address is for an endpoint, not for a gateway.
+    #[serde(rename = "com.docker.network.endpoint.macaddress")]
+    #[serde(default, deserialize_with = "optional")]
+    pub mac: Option<Mac>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct EndpointId {
+    #[serde(rename = "EndpointID")]
+    pub id: String,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct NewEndpoint {
+    #[serde(rename = "EndpointID")]
+    pub id: String,
+    pub interface: Interface,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct Interface {
+    #[serde(rename = "MacAddress", deserialize_with = "parsed")]
+    pub mac: Mac,
+    #[serde(rename = "AddressIPv6", default, deserialize_with = "optional")]
+    pub ipv6: Option<IpNetwork>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct Join {
+    #[serde(rename = "EndpointID")]
+    pub id: String,
+    /// The path of the container's network namespace, which need not exist yet.
+    #[serde(rename = "SandboxKey")]
+    pub sandbox: PathBuf,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Publication {
+    #[serde(rename = "EndpointID")]
+    pub id: String,
+    #[serde(default, deserialize_with = "nullable")]
+    pub options: PublicationOptions,
+}
+
+#[derive(Debug, Default, Deserialize)]
+pub struct PublicationOptions {
+    #[serde(rename = "com.docker.network.portmap")]
+    #[serde(default, deserialize_with = "nullable")]
+    pub ports: Vec<PortBinding>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct PortBinding {
+    /// The IP protocol number.
+    pub proto: u8,
+    pub port: u16,
+    #[serde(rename = "HostIP", default, deserialize_with = "optional")]
+    pub host_ip: Option<IpAddr>,
+    /// 0 for any port.
+    pub host_port: u16,
+    /// The end of a range, from which one port is to be chosen.
+    #[serde(default)]
+    pub host_port_end: u16,
+}
+
+impl Call {
+    /// `None` for an unknown path.
+    pub fn parse(path: &str, body: &[u8]) -> serde_json::Result<Option<Self>> {
+        Ok(Some(match path {
+            "/Plugin.Activate" => Self::Activate,
+            "/NetworkDriver.GetCapabilities" => Self::NetworkCapabilities,
+            "/IpamDriver.GetCapabilities" => Self::IpamCapabilities,
+            "/IpamDriver.GetDefaultAddressSpaces" => Self::AddressSpaces,
+            "/IpamDriver.RequestPool" => Self::RequestPool(from_slice(body)?),
+            "/NetworkDriver.CreateNetwork" => Self::CreateNetwork(from_slice(body)?),
+            "/NetworkDriver.DeleteNetwork" => Self::DeleteNetwork,
+            "/IpamDriver.RequestAddress" => Self::RequestAddress(from_slice(body)?),
+            "/IpamDriver.ReleaseAddress" => Self::ReleaseAddress(from_slice(body)?),
+            "/NetworkDriver.CreateEndpoint" => Self::CreateEndpoint(from_slice(body)?),
+            "/NetworkDriver.Join" => Self::Join(from_slice(body)?),
+            "/NetworkDriver.ProgramExternalConnectivity" => Self::Publish(from_slice(body)?),
+            "/NetworkDriver.RevokeExternalConnectivity" => Self::Unpublish(from_slice(body)?),
+            "/NetworkDriver.DeleteEndpoint" => Self::DeleteEndpoint(from_slice(body)?),
+            "/IpamDriver.ReleasePool"
+            | "/NetworkDriver.EndpointOperInfo"
+            | "/NetworkDriver.Leave"
+            | "/NetworkDriver.DiscoverNew"
+            | "/NetworkDriver.DiscoverDelete" => Self::Notice,
+            _ => return Ok(None),
+        }))
+    }
+}
+
+/// Go encodes an empty list or map as `null`.
+pub fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
+}
+
+/// Go encodes a missing address as an empty string.
+fn optional<'de, D: Deserializer<'de>, T: FromStr<Err: Display>>(
+    deserializer: D,
+) -> Result<Option<T>, D::Error> {
+    let text: String = nullable(deserializer)?;
+    let value = (!text.is_empty()).then(|| text.parse());
+    value.transpose().map_err(de::Error::custom)
+}
+
+fn parsed<'de, D: Deserializer<'de>, T: FromStr<Err: Display>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    optional(deserializer)?.ok_or_else(|| de::Error::custom("an address is empty"))
+}
+
+/// Parses a call: its path in the first line, then its body.
+#[cfg(any(test, feature = "fuzzing"))]
+pub fn fuzz(bytes: &[u8]) {
+    let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
+    let path = String::from_utf8_lossy(parts.next().unwrap_or_default());
+    let _ = Call::parse(&path, parts.next().unwrap_or_default());
+}

@@ -1,0 +1,225 @@
+//! The plugin socket, on which Docker finds the driver by its name.
+
+use std::convert::Infallible;
+use std::fs::{self, DirBuilder, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cni::{Code, files};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::{Bytes, Incoming};
+use hyper::service::service_fn;
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use ipnetwork::IpNetwork;
+use overlay_daemon::model::gateway;
+use serde_json::{Value, json};
+use tokio::net::UnixListener;
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::driver::Driver;
+use super::endpoint::Endpoint;
+use super::error::Error;
+use super::protocol::{AddressRequest, Call, MANAGED, MAX_MESSAGE, NAME, PoolRequest};
+use super::upkeep::Upkeep;
+
+const DIRECTORY: &str = "/run/docker/plugins";
+pub const SOCKET: &str = "/run/docker/plugins/heddle.sock";
+const MAX_HEADER: usize = 64 << 10;
+/// Docker tries only once to start a container at boot. For this time after the driver's start, calls wait for a node that is not ready.
+const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+pub fn listen() -> Result<UnixListener, Error> {
+    remove_socket()?;
+    let bind = || {
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(DIRECTORY)?;
+        let listener = UnixListener::bind(SOCKET)?;
+        fs::set_permissions(SOCKET, Permissions::from_mode(0o600))?;
+        Ok(listener)
+    };
+    bind().map_err(Error::io(format!("listen at {SOCKET} (this needs root)")))
+}
+
+/// Removes the socket of an earlier driver.
+pub fn remove_socket() -> Result<(), Error> {
+    if std::os::unix::net::UnixStream::connect(SOCKET).is_ok() {
+        return Err(Error::Running);
+    }
+    files::remove(Path::new(SOCKET))
+        .map_err(Error::io(format!("remove {SOCKET} (this needs root)")))
+}
+
+#[derive(Debug)]
+pub struct Server {
+    listener: UnixListener,
+    handler: Handler,
+}
+
+#[derive(Clone, Debug)]
+struct Handler {
+    driver: Arc<Driver>,
+    upkeep: Upkeep,
+}
+
+impl Server {
+    pub fn new(listener: UnixListener, driver: Arc<Driver>, upkeep: Upkeep) -> Self {
+        let handler = Handler { driver, upkeep };
+        Self { listener, handler }
+    }
+
+    /// Serves connections of root, and closes all others.
+    pub async fn serve(self) -> Infallible {
+        loop {
+            let Ok((stream, _)) = self.listener.accept().await else {
+                // Usually the process is out of file descriptors.
+                sleep(RETRY_DELAY).await;
+                continue;
+            };
+            if stream.peer_cred().is_ok_and(|peer| peer.uid() == 0) {
+                let handler = self.handler.clone();
+                let service = service_fn(move |request| handler.clone().respond(request));
+                let connection = hyper::server::conn::http1::Builder::new()
+                    .max_buf_size(MAX_HEADER)
+                    .serve_connection(TokioIo::new(stream), service);
+                tokio::spawn(connection);
+            }
+        }
+    }
+}
+
+impl Handler {
+    async fn respond(
+        self,
+        request: Request<Incoming>,
+    ) -> hyper::http::Result<Response<Full<Bytes>>> {
+        let path = request.uri().path().to_owned();
+        let handled = async {
+            let body = Limited::new(request.into_body(), MAX_MESSAGE)
+                .collect()
+                .await;
+            let body = body.map_err(|error| Error::io("read the call")(io::Error::other(error)))?;
+            match Call::parse(&path, &body.to_bytes())? {
+                Some(call) => self.handle(call).await.map(Some),
+                None => Ok(None),
+            }
+        };
+        let (status, body) = match handled.await {
+            Ok(Some(body)) => (StatusCode::OK, body),
+            // Docker then treats an optional call as not implemented.
+            Ok(None) => (StatusCode::NOT_FOUND, json!({"Err": "unknown call"})),
+            Err(error) => {
+                warn!(path, %error, "call failed");
+                let body = json!({"Err": error.to_string()});
+                (StatusCode::INTERNAL_SERVER_ERROR, body)
+            }
+        };
+        Response::builder()
+            .status(status)
+            .header("content-type", "application/vnd.docker.plugins.v1.2+json")
+            .body(body.to_string().into())
+    }
+
+    async fn handle(&self, call: Call) -> Result<Value, Error> {
+        let driver = &self.driver;
+        match call {
+            Call::Activate => return Ok(json!({"Implements": ["NetworkDriver", "IpamDriver"]})),
+            Call::NetworkCapabilities => {
+                return Ok(json!({"Scope": "local", "ConnectivityScope": "local"}));
+            }
+            Call::IpamCapabilities => return Ok(json!({"RequiresMACAddress": true})),
+            Call::AddressSpaces => {
+                return Ok(
+                    json!({"LocalDefaultAddressSpace": NAME, "GlobalDefaultAddressSpace": NAME}),
+                );
+            }
+            Call::RequestPool(request) => return pool(&request),
+            Call::RequestAddress(request) => {
+                let address = self.request_address(request).await?;
+                return Ok(json!({"Address": address.to_string()}));
+            }
+            Call::Join(join) => {
+                let endpoint = driver.call(|it| it.join(join)).await?;
+                let response = joined(&endpoint);
+                tokio::spawn(self.upkeep.clone().follow_join(endpoint));
+                return Ok(response);
+            }
+            Call::CreateNetwork(network) => {
+                if !network.pools.iter().all(|pool| pool.address_space == NAME) {
+                    return Err(Error::OtherNetwork);
+                }
+            }
+            Call::ReleaseAddress(request) => {
+                if let Some(address) = request.address {
+                    driver.call(move |it| it.release_address(address)).await?;
+                }
+            }
+            Call::CreateEndpoint(new) => driver.call(|it| it.create_endpoint(new)).await?,
+            Call::Publish(new) => {
+                driver
+                    .call(move |it| it.publish(&new.id, &new.options.ports))
+                    .await?
+            }
+            Call::Unpublish(old) => match driver.call(move |it| it.publish(&old.id, &[])).await {
+                Err(Error::UnknownEndpoint) => {}
+                result => result?,
+            },
+            Call::DeleteEndpoint(old) => driver.call(move |it| it.delete_endpoint(&old.id)).await?,
+            Call::DeleteNetwork => self.upkeep.wake(),
+            Call::Notice => {}
+        }
+        Ok(json!({}))
+    }
+
+    async fn request_address(&self, request: AddressRequest) -> Result<IpNetwork, Error> {
+        let mac = request.options.mac.ok_or(Error::OtherNetwork)?;
+        let add = move |driver: &Driver| driver.request_address(mac, request.pool, request.address);
+        let mut is_first = true;
+        loop {
+            let result = self.driver.call(add).await;
+            let is_transient = match &result {
+                Err(Error::Cni(error)) => error.code == Code::TryAgainLater,
+                other => matches!(other, Err(Error::NoConflist(_))),
+            };
+            if !is_transient || self.driver.started.elapsed() > BOOT_TIMEOUT {
+                return result;
+            }
+            if std::mem::take(&mut is_first) {
+                info!("a container is waiting for the node to become ready");
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// The driver never chooses a pool: Docker would reject it because the host has a route to it, and ask again without end.
+fn pool(request: &PoolRequest) -> Result<Value, Error> {
+    let pool = request
+        .pool
+        .filter(|_| request.options.contains_key(MANAGED));
+    let pool = pool.ok_or(Error::OtherNetwork)?;
+    let gateway = format!("{}/{}", gateway(pool), pool.prefix());
+    let pool = pool.to_string();
+    Ok(json!({"PoolID": pool, "Pool": pool, "Data": {"com.docker.network.gateway": gateway}}))
+}
+
+fn joined(endpoint: &Endpoint) -> Value {
+    let mut response =
+        json!({"InterfaceName": {"SrcName": endpoint.link_name(), "DstPrefix": "eth"}});
+    for gateway in endpoint.ips().filter_map(|ip| ip.gateway) {
+        let key = if gateway.is_ipv4() {
+            "Gateway"
+        } else {
+            "GatewayIPv6"
+        };
+        response[key] = gateway.to_string().into();
+    }
+    response
+}
