@@ -14,7 +14,7 @@ pub mod diff;
 mod events;
 pub mod firewall;
 pub mod observed;
-mod overlap;
+pub mod overlap;
 mod own_cidrs;
 pub mod plan;
 mod reconciler;

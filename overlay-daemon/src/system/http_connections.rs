@@ -57,11 +57,7 @@ impl Connections {
     pub async fn serve(self, listener: impl Listener, routes: Router) -> Infallible {
         loop {
             match listener.accept_stream().await {
-                Ok(stream) => {
-                    self.close_oldest_of(self.limit);
-                    let task = tokio::spawn(serve_connection(stream, routes.clone()));
-                    self.lock().push_back(task.abort_handle());
-                }
+                Ok(stream) => self.spawn(serve_connection(stream, routes.clone())),
                 Err(error) => {
                     tracing::debug!(%error, "cannot accept a connection");
                     // Usually the process is out of file descriptors.
@@ -70,6 +66,13 @@ impl Connections {
                 }
             }
         }
+    }
+
+    /// Runs the task of a new connection, of any protocol.
+    pub fn spawn(&self, connection: impl Future<Output = ()> + Send + 'static) {
+        self.close_oldest_of(self.limit);
+        let task = tokio::spawn(connection);
+        self.lock().push_back(task.abort_handle());
     }
 
     /// Closes one if at least `count` are open.

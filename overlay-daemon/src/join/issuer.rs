@@ -1,0 +1,332 @@
+//! The task that owns the tokens of this node, and listens for new nodes while there is one.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use cni::files;
+use rand::TryRng;
+use rand::rngs::SysRng;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+use tracing::{debug, info, warn};
+
+use super::messages::{self, Admission, Answer, CLUSTER_KEYS, MAX_REQUEST, Refusal, Request};
+use super::store::{Applicant, ListedToken, Store};
+use super::tls;
+use super::token::{self, Token};
+use crate::config::Config;
+use crate::core::{State, state_files};
+use crate::membership::source::{GossipInForce, Membership, OwnNode, PeerLiveness};
+use crate::model::Problem;
+use crate::system::clocks::wall_time;
+use crate::system::http_connections::Connections;
+use crate::system::port_holder::{Protocol, bind_error};
+
+const MAX_TOKENS: usize = 256;
+const MAX_CONNECTIONS: usize = 64;
+/// For the handshake, the request and the answer together.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// While there is a token, the interval at which the expiry is checked, and the port is tried again.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Each has the sender for its result.
+pub(super) enum Command {
+    Create(Limits, oneshot::Sender<Result<Token, Problem>>),
+    List(oneshot::Sender<Vec<ListedToken>>),
+    Revoke(String, oneshot::Sender<Result<(), Problem>>),
+    Admit(Request, IpAddr, oneshot::Sender<Answer>),
+}
+
+/// When a token ends.
+pub(super) struct Limits {
+    pub seconds: u32,
+    /// `None` for any number.
+    pub uses: Option<u16>,
+}
+
+/// Passes a command to the issuer. `None` if there is none.
+pub(super) async fn ask<T>(
+    state: &State,
+    command: impl FnOnce(oneshot::Sender<T>) -> Command,
+) -> Option<T> {
+    let (sender, result) = oneshot::channel();
+    state.queue().send(command(sender)).await.ok()?;
+    result.await.ok()
+}
+
+pub(super) struct Issuer {
+    config: Config,
+    state: State,
+    membership: watch::Receiver<Membership>,
+    store: Store,
+    listener: Option<(TcpListener, TlsAcceptor)>,
+    connections: Connections,
+    /// Why the port could not be opened, as it was logged.
+    problem: Option<Problem>,
+}
+
+impl Issuer {
+    pub fn new(config: Config, state: State) -> Self {
+        let mut issuer = Self {
+            config,
+            membership: state.watch(),
+            state,
+            store: Store::default(),
+            listener: None,
+            connections: Connections::new(MAX_CONNECTIONS),
+            problem: None,
+        };
+        let path = issuer.path();
+        let bytes = files::read_up_to(&path, files::Limit::Large);
+        match bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
+            Ok(store) => issuer.store = store,
+            Err(error) if files::is_missing(&error) => {}
+            Err(error) => {
+                warn!(file = %path.display(), %error, "cannot read the tokens: they are not valid any more")
+            }
+        }
+        issuer
+    }
+
+    pub async fn run(mut self, mut commands: mpsc::Receiver<Command>) -> Infallible {
+        loop {
+            self.prune().await;
+            self.update_listener().await;
+            let has_tokens = self.store.count() > 0;
+            tokio::select! {
+                Some(command) = commands.recv() => self.carry_out(command).await,
+                (stream, from, acceptor) = accept(self.listener.as_ref()) => {
+                    self.connections.spawn(serve(stream, from, acceptor, self.state.clone()));
+                }
+                () = sleep(CHECK_INTERVAL), if has_tokens => {}
+            }
+        }
+    }
+
+    /// A client that has gone needs no result.
+    async fn carry_out(&mut self, command: Command) {
+        self.prune().await;
+        match command {
+            Command::Create(limits, result) => _ = result.send(self.create(limits).await),
+            Command::List(result) => _ = result.send(self.store.list(wall_time().as_secs())),
+            Command::Revoke(id, result) => _ = result.send(self.revoke(&id).await),
+            Command::Admit(request, from, result) => {
+                _ = result.send(self.admit(request, from).await)
+            }
+        }
+    }
+
+    async fn prune(&mut self) {
+        let mut store = self.store.clone();
+        store.prune(wall_time().as_secs(), |name| {
+            self.membership.borrow().states.get(name) == Some(&PeerLiveness::Up)
+        });
+        if store != self.store {
+            self.store = store.clone();
+            if let Err(problem) = self.replace(store).await {
+                warn!("{problem}");
+            }
+        }
+    }
+
+    async fn update_listener(&mut self) {
+        let Some(key) = self.store.private_key.filter(|_| self.store.count() > 0) else {
+            self.listener = None;
+            return;
+        };
+        let problem = self.listen(&key).await.err();
+        if let Some(problem) = problem.as_ref().filter(|_| self.problem.is_none()) {
+            warn!("no node can join: {problem}");
+        }
+        self.problem = problem;
+    }
+
+    async fn listen(&mut self, private_key: &[u8; 32]) -> Result<(), Problem> {
+        if self.listener.is_none() {
+            let (acceptor, _) = tls::acceptor(private_key).map_err(tls_problem)?;
+            self.listener = Some((bind(self.config.gossip_port).await?, acceptor));
+        }
+        Ok(())
+    }
+
+    async fn create(&mut self, limits: Limits) -> Result<Token, Problem> {
+        if self.store.count() >= MAX_TOKENS {
+            return Err(
+                Problem::new("this node", format!("it has {MAX_TOKENS} tokens"))
+                    .with_remedy("remove one with `heddle token revoke`"),
+            );
+        }
+        let addresses = self.state.shared::<OwnNode>().endpoints.borrow().clone();
+        let key = self.in_force().keys.into_iter().next();
+        let key = key.filter(|_| !addresses.is_empty()).ok_or_else(|| {
+            Problem::new("this node", "it is not ready").with_remedy("run `heddle status --wait`")
+        })?;
+        let mut store = self.store.clone();
+        let private_key = *store.private_key.get_or_insert(random()?);
+        let (_, fingerprint) = tls::acceptor(&private_key).map_err(tls_problem)?;
+        self.listen(&private_key).await?;
+        let secret = random()?;
+        let expires = wall_time().as_secs() + u64::from(limits.seconds);
+        store.add(token::secret_hash(&secret), expires, limits.uses);
+        self.replace(store).await?;
+        Ok(Token {
+            addresses,
+            port: self.config.gossip_port,
+            fingerprint,
+            secret,
+            expires,
+            cluster_tag: token::cluster_tag(&secret, key.reveal()),
+        })
+    }
+
+    async fn revoke(&mut self, id: &str) -> Result<(), Problem> {
+        let mut store = self.store.clone();
+        if !store.revoke(id) {
+            return Err(Problem::new("this node", format!("it has no token {id:?}"))
+                .with_remedy("run `heddle token list` on the node that created it"));
+        }
+        self.replace(store).await
+    }
+
+    async fn admit(&mut self, request: Request, address: IpAddr) -> Answer {
+        let (hash, name) = (token::secret_hash(&request.secret), request.node_name);
+        let mut store = self.store.clone();
+        let applicant = Applicant {
+            name: name.clone(),
+            address,
+        };
+        store.admit(&hash, applicant)?;
+        if self.is_name_in_use(&name, address) {
+            return Err(Refusal::NameInUse);
+        }
+        let mut admission = self.admission();
+        if admission.is_ok() && store != self.store {
+            admission = self.replace(store).await.and(admission);
+        }
+        let admission = admission.map_err(|problem| {
+            warn!(node = name, %address, "cannot admit a node: {problem}");
+            Refusal::IssuerFailed
+        })?;
+        info!(node = name, %address, token = token::id(&hash), "a node was admitted");
+        Ok(admission)
+    }
+
+    /// A reinstalled node keeps its name: it has the same address, or its predecessor is down.
+    fn is_name_in_use(&self, name: &str, address: IpAddr) -> bool {
+        let membership = self.membership.borrow();
+        let is_running = membership
+            .states
+            .get(name)
+            .is_some_and(|state| *state != PeerLiveness::Down);
+        let mut nodes = membership.nodes.iter();
+        name == self.config.node_name
+            || is_running
+                && nodes.any(|node| node.name == name && !node.endpoints.contains(&address))
+    }
+
+    fn admission(&self) -> Result<Admission, Problem> {
+        let GossipInForce { electors, keys, .. } = self.in_force();
+        if keys.is_empty() {
+            return Err(Problem::new("this node", "it is not ready"));
+        }
+        let mut settings = toml::Table::try_from(&self.config)
+            .map_err(|error| Problem::new("configuration", error))?;
+        settings.retain(|key, _| CLUSTER_KEYS.contains(&key));
+        let keys: Vec<&str> = keys.iter().map(|key| key.reveal()).collect();
+        settings.insert("keys".into(), keys.into());
+        settings.insert("electors".into(), electors.into());
+        let membership = self.membership.borrow();
+        let peers = membership
+            .states
+            .values()
+            .filter(|state| **state == PeerLiveness::Up);
+        Ok(Admission {
+            settings,
+            nodes: peers.count() + 1,
+        })
+    }
+
+    fn in_force(&self) -> GossipInForce {
+        self.state.watch::<GossipInForce>().borrow().clone()
+    }
+
+    /// A change takes effect when it is on disk.
+    async fn replace(&mut self, store: Store) -> Result<(), Problem> {
+        let bytes = serde_json::to_vec(&store).unwrap_or_default();
+        state_files::write(self.path(), bytes)
+            .await
+            .map_err(|error| {
+                Problem::new(
+                    self.path().display(),
+                    format!("cannot write the tokens: {error}"),
+                )
+            })?;
+        self.store = store;
+        Ok(())
+    }
+
+    fn path(&self) -> PathBuf {
+        self.config.state_dir.join("tokens.json")
+    }
+}
+
+/// For both address families, or for IPv4 only on a host without IPv6.
+async fn bind(port: u16) -> Result<TcpListener, Problem> {
+    let bound = match TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).await {
+        Err(error) if error.raw_os_error() == Some(nix::libc::EAFNOSUPPORT) => {
+            TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await
+        }
+        bound => bound,
+    };
+    bound.map_err(|error| {
+        Problem::new("\"gossip_port\"", bind_error(Protocol::Tcp, port, &error))
+            .with_remedy("stop that process, or create the token on another node")
+    })
+}
+
+async fn accept(
+    listener: Option<&(TcpListener, TlsAcceptor)>,
+) -> (TcpStream, SocketAddr, TlsAcceptor) {
+    if let Some((listener, acceptor)) = listener {
+        match listener.accept().await {
+            Ok((stream, from)) => return (stream, from, acceptor.clone()),
+            Err(error) => debug!(%error, "cannot accept a connection"),
+        }
+    }
+    // After an error, the next attempt follows the check of the tokens.
+    pending().await
+}
+
+async fn serve(stream: TcpStream, from: SocketAddr, acceptor: TlsAcceptor, state: State) {
+    let exchange = async {
+        let mut stream = acceptor.accept(stream).await?;
+        let request = messages::receive(&mut stream, MAX_REQUEST).await?;
+        let answer = ask(&state, |result| {
+            Command::Admit(request, from.ip().to_canonical(), result)
+        });
+        let answer = answer.await.unwrap_or(Err(Refusal::IssuerFailed));
+        messages::send(&mut stream, &answer).await
+    };
+    let result = timeout(CONNECTION_TIMEOUT, exchange).await;
+    if let Err(error) = result.unwrap_or_else(|elapsed| Err(io::Error::from(elapsed))) {
+        debug!(%from, %error, "the exchange with a new node failed");
+    }
+}
+
+fn random<const N: usize>() -> Result<[u8; N], Problem> {
+    let mut bytes = [0; N];
+    SysRng
+        .try_fill_bytes(&mut bytes)
+        .map_err(|error| Problem::new("kernel", format!("cannot read random numbers: {error}")))?;
+    Ok(bytes)
+}
+
+fn tls_problem(error: rustls::Error) -> Problem {
+    Problem::new("TLS", error)
+}

@@ -1,0 +1,97 @@
+//! The exchange inside of TLS: one request and one answer, each as JSON after its length in two bytes.
+
+use std::io::{self, ErrorKind};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use super::token::TokenSecret;
+
+pub(super) const MAX_REQUEST: u16 = 512;
+pub(super) const MAX_ANSWER: u16 = 16 << 10;
+/// The keys of the configuration that a new node takes from the issuer. It accepts no others.
+pub(super) const CLUSTER_KEYS: [&str; 18] = [
+    "cluster_cidrs",
+    "node_prefix_v4",
+    "node_prefix_v6",
+    "network",
+    "vni",
+    "vxlan_port",
+    "routing",
+    "encryption",
+    "wireguard_port",
+    "multicast",
+    "names",
+    "names_domain",
+    "names_port",
+    "electors",
+    "keys",
+    "gossip_port",
+    "quarantine_seconds",
+    "probe_port",
+];
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Request {
+    pub secret: TokenSecret,
+    pub node_name: String,
+}
+
+pub(super) type Answer = Result<Admission, Refusal>;
+
+/// What a new node learns from the issuer.
+#[derive(Serialize, Deserialize)]
+#[allow(missing_debug_implementations, reason = "it contains the gossip keys")]
+pub struct Admission {
+    /// The keys of the configuration that are the same on all nodes.
+    pub settings: toml::Table,
+    /// The number of running nodes.
+    pub nodes: usize,
+}
+
+impl Admission {
+    /// A key of the settings that is not for the issuer to set.
+    pub(super) fn foreign_key(&self) -> Option<&String> {
+        let mut keys = self.settings.keys();
+        keys.find(|key| !CLUSTER_KEYS.contains(&key.as_str()))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Refusal {
+    /// Also a token that has expired or was revoked.
+    UnknownToken,
+    UsedUp,
+    NameInUse,
+    /// The issuer's log has the reason.
+    IssuerFailed,
+}
+
+pub(super) async fn send(
+    stream: &mut (impl AsyncWrite + Unpin),
+    message: &impl Serialize,
+) -> io::Result<()> {
+    let json = serde_json::to_vec(message)?;
+    let length = u16::try_from(json.len()).map_err(io::Error::other)?;
+    stream
+        .write_all(&[&length.to_be_bytes()[..], &json].concat())
+        .await?;
+    stream.flush().await
+}
+
+pub(super) async fn receive<T: DeserializeOwned>(
+    stream: &mut (impl AsyncRead + Unpin),
+    limit: u16,
+) -> io::Result<T> {
+    let length = stream.read_u16().await?;
+    if length > limit {
+        let cause = format!("the message has {length} bytes, the maximum is {limit}");
+        return Err(io::Error::new(ErrorKind::InvalidData, cause));
+    }
+    let mut json = vec![0; length.into()];
+    stream.read_exact(&mut json).await?;
+    // The parser's message could quote a secret.
+    serde_json::from_slice(&json)
+        .map_err(|_| io::Error::new(ErrorKind::InvalidData, "the message is malformed"))
+}

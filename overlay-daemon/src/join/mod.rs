@@ -1,0 +1,56 @@
+//! Admission of new nodes by tokens. `docs/join.md` describes the commands.
+//!
+//! ```text
+//! new node                                        issuer, on TCP `gossip_port` while it has a token
+//!    │──── TLS 1.3 ──────────────────────────────────▶│
+//!    │◀─── public key, with the token's fingerprint ──│
+//!    │──── secret of the token, node name ───────────▶│  compares the hash, counts the use
+//!    │◀─── cluster-wide keys of the configuration ────│
+//! ```
+//!
+//! # Layout
+//! - `routes`: the requests of `heddle token` and `heddle leave` to their own daemon
+//! - `issuer`, `store`: the listener and the tokens of this node
+//! - `client`: the side of the new node
+//! - `messages`, `tls`, `token`: what both sides use
+
+mod client;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
+mod issuer;
+mod messages;
+mod routes;
+mod store;
+mod tls;
+mod token;
+
+use axum::Router;
+
+pub use self::client::fetch;
+use self::issuer::Issuer;
+pub use self::messages::Admission;
+pub use self::store::ListedToken;
+pub use self::token::{InvalidToken, Token};
+use crate::config::MembershipKind;
+use crate::core::{Context, Error, Feature, State};
+
+const MAX_QUEUED_COMMANDS: usize = 8;
+
+/// The entry point.
+#[derive(Debug)]
+pub struct Join;
+
+impl Feature for Join {
+    fn start(&self, context: &mut Context) -> Result<(), Error> {
+        if context.config.membership == MembershipKind::Gossip {
+            let commands = context.state.open_queue(MAX_QUEUED_COMMANDS);
+            let issuer = Issuer::new(context.config.clone(), context.state.clone());
+            context.spawn_endless(issuer.run(commands));
+        }
+        Ok(())
+    }
+
+    fn routes(&self) -> Router<State> {
+        routes::routes()
+    }
+}

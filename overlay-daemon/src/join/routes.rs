@@ -1,0 +1,81 @@
+//! The routes on the Unix socket. A refusal has the status 409, and its reason as text.
+
+use axum::extract::{self, Path};
+use axum::http::StatusCode;
+use axum::routing::{get, post};
+use axum::{Json, Router};
+
+use super::issuer::{Command, Limits, ask};
+use super::store::ListedToken;
+use crate::core::State;
+use crate::membership::source::{self, GossipInForce, Membership};
+use crate::model::Problem;
+
+type Response<T> = Result<Json<T>, (StatusCode, String)>;
+
+pub(super) fn routes() -> Router<State> {
+    Router::new()
+        .route("/tokens", get(list))
+        .route("/create-token/{seconds}/{uses}", post(create))
+        .route("/revoke-token/{id}", post(revoke))
+        .route("/leave", post(leave))
+}
+
+async fn list(extract::State(state): extract::State<State>) -> Response<Vec<ListedToken>> {
+    respond(ask(&state, Command::List).await.map(Ok))
+}
+
+/// 0 uses stand for any number.
+async fn create(
+    extract::State(state): extract::State<State>,
+    Path((seconds, uses)): Path<(u32, u16)>,
+) -> Response<String> {
+    let uses = (uses > 0).then_some(uses);
+    let token = ask(&state, |result| {
+        Command::Create(Limits { seconds, uses }, result)
+    })
+    .await;
+    respond(token.map(|token| token.map(|token| token.encode())))
+}
+
+async fn revoke(
+    extract::State(state): extract::State<State>,
+    Path(id): Path<String>,
+) -> Response<()> {
+    respond(ask(&state, |result| Command::Revoke(id, result)).await)
+}
+
+async fn leave(extract::State(state): extract::State<State>) -> Response<()> {
+    let is_elector = state.watch::<GossipInForce>().borrow().is_elector;
+    let has_peers = !state.watch::<Membership>().borrow().nodes.is_empty();
+    if is_elector && has_peers {
+        let problem = Problem::new(
+            "cannot leave",
+            "this node is an elector, which the others need",
+        )
+        .with_remedy("run `heddle electors set` with other nodes first");
+        return respond(Some(Err(problem)));
+    }
+    respond(
+        state
+            .queue()
+            .send(source::Command::Leave)
+            .await
+            .ok()
+            .map(Ok),
+    )
+}
+
+/// `None` if no task takes the command.
+fn respond<T>(result: Option<Result<T, Problem>>) -> Response<T> {
+    let without_gossip = || {
+        Err(Problem::new(
+            "\"membership\"",
+            "this command requires \"gossip\"",
+        ))
+    };
+    let result = result.unwrap_or_else(without_gossip);
+    result
+        .map(Json)
+        .map_err(|problem| (StatusCode::CONFLICT, problem.to_string()))
+}

@@ -1,0 +1,144 @@
+//! The tokens that this node has issued, and their uses.
+//!
+//! A use is *pending* from the answer until the node is a member. Meanwhile the same address can repeat it, so that a join that failed after
+//! the exchange needs no new token.
+
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::messages::Refusal;
+use super::token::{self, SecretHash};
+
+/// The content of the state file.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Store {
+    /// The private key of TLS, from the first token on.
+    pub private_key: Option<[u8; 32]>,
+    tokens: Vec<Issued>,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct Issued {
+    hash: SecretHash,
+    /// In seconds since the epoch.
+    expires: u64,
+    /// `None` for any number.
+    uses_left: Option<u16>,
+    pending: Vec<Applicant>,
+}
+
+/// A node that presents a token.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Applicant {
+    pub name: String,
+    pub address: IpAddr,
+}
+
+/// A token in `heddle token list`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedToken {
+    /// For `heddle token revoke`.
+    pub id: String,
+    /// The number of seconds until it expires.
+    pub expires_in_s: u64,
+    /// The number of further nodes that can use it; null for any number.
+    pub uses_left: Option<u16>,
+}
+
+impl Store {
+    pub fn count(&self) -> usize {
+        self.tokens.len()
+    }
+
+    pub fn add(&mut self, hash: SecretHash, expires: u64, uses: Option<u16>) {
+        self.tokens.push(Issued {
+            hash,
+            expires,
+            uses_left: uses,
+            pending: Vec::new(),
+        });
+    }
+
+    /// Returns whether there was such a token.
+    pub fn revoke(&mut self, id: &str) -> bool {
+        let before = self.count();
+        self.tokens.retain(|issued| token::id(&issued.hash) != id);
+        self.count() < before
+    }
+
+    pub fn list(&self, now: u64) -> Vec<ListedToken> {
+        let listed = self.tokens.iter().map(|issued| ListedToken {
+            id: token::id(&issued.hash),
+            expires_in_s: issued.expires.saturating_sub(now),
+            uses_left: issued.uses_left,
+        });
+        listed.collect()
+    }
+
+    /// Completes the uses of nodes that are members, and removes the tokens that no node can use any more.
+    pub fn prune(&mut self, now: u64, is_member: impl Fn(&str) -> bool) {
+        self.tokens.retain_mut(|issued| {
+            issued.pending.retain(|node| !is_member(&node.name));
+            now < issued.expires && (issued.uses_left != Some(0) || !issued.pending.is_empty())
+        });
+    }
+
+    /// Counts a use. The store must have been pruned.
+    pub fn admit(&mut self, hash: &SecretHash, node: Applicant) -> Result<(), Refusal> {
+        let issued = self.tokens.iter_mut().find(|issued| issued.hash == *hash);
+        let issued = issued.ok_or(Refusal::UnknownToken)?;
+        let Some(left) = &mut issued.uses_left else {
+            return Ok(());
+        };
+        let mut pending = issued.pending.iter_mut();
+        if let Some(earlier) = pending.find(|earlier| earlier.address == node.address) {
+            *earlier = node;
+        } else {
+            *left = left.checked_sub(1).ok_or(Refusal::UsedUp)?;
+            issued.pending.push(node);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(name: &str, host: u8) -> Applicant {
+        Applicant {
+            name: name.into(),
+            address: [192, 0, 2, host].into(),
+        }
+    }
+
+    #[test]
+    fn use_can_be_repeated_from_its_address_until_the_node_is_a_member() {
+        let mut store = Store::default();
+        store.add([1; 32], 100, Some(1));
+        assert_eq!(
+            store.admit(&[2; 32], node("a", 1)),
+            Err(Refusal::UnknownToken)
+        );
+        assert_eq!(store.admit(&[1; 32], node("a", 1)), Ok(()));
+        store.prune(0, |_| false);
+        assert_eq!(store.admit(&[1; 32], node("a", 2)), Err(Refusal::UsedUp));
+        assert_eq!(store.admit(&[1; 32], node("b", 1)), Ok(()));
+        store.prune(0, |name| name == "b");
+        assert_eq!(store.count(), 0);
+    }
+
+    #[test]
+    fn token_ends_at_its_expiry() {
+        let mut store = Store::default();
+        store.add([1; 32], 100, None);
+        store.prune(99, |_| true);
+        assert_eq!(store.admit(&[1; 32], node("a", 1)), Ok(()));
+        store.prune(100, |_| false);
+        assert_eq!(
+            store.admit(&[1; 32], node("a", 1)),
+            Err(Refusal::UnknownToken)
+        );
+    }
+}

@@ -1,0 +1,165 @@
+//! The text of a token: a prefix that secret scanners can recognise, then its fields and a checksum in base64url.
+
+use std::fmt::{self, Write};
+use std::net::IpAddr;
+use std::str::FromStr;
+
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+/// The number is the version of the format.
+const PREFIX: &str = "heddle1_";
+const MAX_LENGTH: usize = 256;
+/// One of each address family.
+const MAX_ADDRESSES: usize = 2;
+
+/// The first half of the SHA-256 of the issuer's public key.
+pub(super) type Fingerprint = [u8; 16];
+/// Proves that a node has a token.
+pub(super) type TokenSecret = [u8; 16];
+/// What the issuer stores in place of a [`TokenSecret`].
+pub(super) type SecretHash = [u8; 32];
+
+/// The permission to join a cluster.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Token {
+    pub(super) addresses: Vec<IpAddr>,
+    pub(super) port: u16,
+    pub(super) fingerprint: Fingerprint,
+    pub(super) secret: TokenSecret,
+    /// In seconds since the epoch. It only explains a refusal: the issuer's clock decides.
+    pub(super) expires: u64,
+    /// See [`cluster_tag`].
+    pub(super) cluster_tag: [u8; 4],
+}
+
+/// The text is not a token. The message does not repeat it, because most of it may be the secret.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidToken {
+    /// It has another prefix.
+    #[error(
+        "this is not a token, which begins with {PREFIX}: `heddle token create` on a node of the cluster prints one"
+    )]
+    Prefix,
+    /// The rest is wrong.
+    #[error("the token is mistyped or incomplete: copy it again")]
+    Damaged,
+}
+
+impl Token {
+    /// The name in `heddle token list`.
+    pub fn id(&self) -> String {
+        id(&secret_hash(&self.secret))
+    }
+
+    /// Whether the issuer had one of these gossip keys when it created the token.
+    pub fn is_for_cluster_with<'a>(&self, mut keys: impl Iterator<Item = &'a str>) -> bool {
+        keys.any(|key| cluster_tag(&self.secret, key) == self.cluster_tag)
+    }
+
+    /// The text, which contains the secret.
+    pub(super) fn encode(&self) -> String {
+        let mut bytes = postcard::to_allocvec(self).unwrap_or_default();
+        bytes.extend(checksum(&bytes));
+        format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))
+    }
+}
+
+impl FromStr for Token {
+    type Err = InvalidToken;
+
+    fn from_str(text: &str) -> Result<Self, InvalidToken> {
+        let encoded = text.trim().strip_prefix(PREFIX);
+        decode(encoded.ok_or(InvalidToken::Prefix)?).ok_or(InvalidToken::Damaged)
+    }
+}
+
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "token {}", self.id())
+    }
+}
+
+fn decode(encoded: &str) -> Option<Token> {
+    if encoded.len() > MAX_LENGTH {
+        return None;
+    }
+    let bytes = BASE64_URL_SAFE_NO_PAD.decode(encoded).ok()?;
+    let (fields, sum) = bytes.split_last_chunk()?;
+    if *sum != checksum(fields) {
+        return None;
+    }
+    decode_fields(fields)
+}
+
+pub(super) fn decode_fields(fields: &[u8]) -> Option<Token> {
+    let (token, rest) = postcard::take_from_bytes::<Token>(fields).ok()?;
+    (rest.is_empty() && (1..=MAX_ADDRESSES).contains(&token.addresses.len())).then_some(token)
+}
+
+fn checksum(fields: &[u8]) -> [u8; 4] {
+    digest("checksum", &[fields])
+}
+
+pub(super) fn fingerprint(public_key: &[u8]) -> Fingerprint {
+    digest("fingerprint", &[public_key])
+}
+
+pub(super) fn secret_hash(secret: &TokenSecret) -> SecretHash {
+    digest("secret", &[secret])
+}
+
+/// Lets a node that has the gossip key recognise a token of its own cluster without asking the issuer, also after the expiry.
+pub(super) fn cluster_tag(secret: &TokenSecret, key: &str) -> [u8; 4] {
+    digest("cluster", &[secret, key.as_bytes()])
+}
+
+pub(super) fn id(hash: &SecretHash) -> String {
+    hash[..4].iter().fold(String::new(), |mut text, byte| {
+        let _ = write!(text, "{byte:02x}");
+        text
+    })
+}
+
+/// The first `N` bytes of a SHA-256.
+fn digest<const N: usize>(purpose: &str, parts: &[&[u8]]) -> [u8; N] {
+    let mut hasher = Sha256::new_with_prefix(format!("heddle token {purpose}\0"));
+    parts.iter().for_each(|part| hasher.update(part));
+    let hash = hasher.finalize();
+    std::array::from_fn(|index| hash[index])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_mistyped_or_missing_character_is_noticed() {
+        let token = Token {
+            addresses: vec!["192.0.2.1".parse().unwrap(), "2001:db8::1".parse().unwrap()],
+            port: 7946,
+            fingerprint: [1; 16],
+            secret: [2; 16],
+            expires: 1_800_000_000,
+            cluster_tag: [3; 4],
+        };
+        let text = token.encode();
+        assert_eq!(format!(" {text}\r\n").parse(), Ok(token));
+        for at in 0..text.len() {
+            let (before, after) = (&text[..at], &text[at + 1..]);
+            let other = if text[at..].starts_with('A') {
+                'B'
+            } else {
+                'A'
+            };
+            for wrong in [
+                format!("{before}{other}{after}"),
+                format!("{before}{after}"),
+                before.into(),
+            ] {
+                assert!(wrong.parse::<Token>().is_err(), "{wrong}");
+            }
+        }
+    }
+}
