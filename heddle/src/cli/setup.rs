@@ -1,0 +1,56 @@
+//! `heddle init`, `join`, `token` and `leave`.
+
+mod draft;
+mod init;
+mod join;
+mod leave;
+mod service;
+mod token;
+
+use clap::Subcommand;
+use heddle::client;
+use hyper::{Method, StatusCode};
+use overlay_daemon::config::Config;
+use serde::de::DeserializeOwned;
+
+use super::Settings;
+use super::output::{Failure, Result};
+
+#[derive(Debug, Subcommand)]
+pub enum SetupCommand {
+    /// Make this host the first node of a cluster, and print the command for the others
+    Init(init::Init),
+    /// Make this host a node of the cluster that issued a token
+    Join(join::Join),
+    /// Create, list or revoke the tokens with which nodes join
+    #[command(subcommand)]
+    Token(token::TokenCommand),
+    /// Remove this node from its cluster, and release its node CIDRs
+    Leave(leave::Leave),
+}
+
+impl SetupCommand {
+    pub(super) async fn run(self, settings: &Settings) -> Result {
+        if !nix::unistd::geteuid().is_root() {
+            return Err(Failure::new("this command requires root: run it with sudo"));
+        }
+        match self {
+            Self::Init(init) => init.run(settings).await,
+            Self::Join(join) => join.run(settings).await,
+            Self::Token(command) => command.run(&settings.load_optional()?).await,
+            Self::Leave(leave) => leave.run(settings).await,
+        }
+    }
+}
+
+/// Sends a request to the daemon, whose refusal is a sentence for the operator.
+async fn ask_daemon<T: DeserializeOwned>(config: &Config, method: Method, path: &str) -> Result<T> {
+    let response = client::request(&config.run_dir, method, path).await;
+    match response.map_err(Failure::unavailable)? {
+        (StatusCode::OK, body) => Ok(serde_json::from_slice(&body)?),
+        (StatusCode::CONFLICT, reason) => Err(Failure::new(String::from_utf8_lossy(&reason))),
+        (status, _) => Err(Failure::new(format!(
+            "the daemon responded {status}: use `heddle` and the daemon of one version"
+        ))),
+    }
+}

@@ -1,0 +1,83 @@
+//! The configuration of a host that is in no cluster yet, and the checks before it is written.
+
+use std::net::IpAddr;
+
+use netlink::{Handle, features};
+use overlay_daemon::config::{Config, ConfigText, Encryption};
+use overlay_daemon::model::Problem;
+use overlay_daemon::overlay::overlap;
+use overlay_daemon::overlay::underlay::Underlay;
+use overlay_daemon::system::identity::Identity;
+use toml::Table;
+
+use crate::cli::Settings;
+use crate::cli::output::{Failure, Result};
+
+/// A configuration that lacks the keys of the cluster.
+pub struct Draft {
+    text: ConfigText,
+    /// The name that the daemon will use.
+    pub node_name: String,
+    /// The underlay addresses, if the host has an uplink without knowing an elector.
+    pub endpoints: std::result::Result<Vec<IpAddr>, Problem>,
+}
+
+impl Draft {
+    /// The existing text with a new gossip key and the options of the command line.
+    pub fn new(mut text: ConfigText, settings: &Settings) -> Result<Self> {
+        text.forget_cluster()?;
+        text.set(&Table::try_from(settings)?)?;
+        // Only to obtain the local keys from a file without cluster CIDRs.
+        let mut complete = text.clone();
+        complete.set(&Table::from_iter([(
+            "cluster_cidrs".to_owned(),
+            vec!["10.32.0.0/12"].into(),
+        )]))?;
+        let mut local = complete.parse().map_err(Failure::configuration)?;
+        if Identity::load(&local.state_dir).is_some() {
+            return Err(Failure::new(format!(
+                "{} contains the state of a node, but {} names no cluster: restore this file, or run `heddle leave --force`",
+                local.state_dir.display(),
+                settings.config.display()
+            )));
+        }
+        local.electors.clear();
+        Ok(Self {
+            text,
+            endpoints: Underlay::find(&mut Handle::new()?, &local).map(|uplink| uplink.endpoints),
+            node_name: local.node_name,
+        })
+    }
+
+    /// The configuration with the keys of the cluster, if a daemon can run with it on this host. Returns the underlay addresses too.
+    pub fn complete(
+        mut self,
+        values: &Table,
+    ) -> std::result::Result<(ConfigText, Config, Vec<IpAddr>), Problem> {
+        self.text.set(values)?;
+        let config = self.text.parse()?;
+        let mut handle = Handle::new()?;
+        let endpoints = Underlay::find(&mut handle, &config)?.endpoints;
+        config.validate_for_host(&endpoints, &overlap::foreign_routes(&mut handle, &config)?)?;
+        if config.encryption == Encryption::Required && !handle.supports_link_kind("wireguard")? {
+            let problem = Problem::new("\"encryption\"", "this kernel has no WireGuard");
+            return Err(problem.with_remedy(features::WIREGUARD.remedy()));
+        }
+        Ok((self.text, config, endpoints))
+    }
+}
+
+/// For a host that is a node already: fails if an option differs from its configuration. `option` is such an option of the command itself.
+pub fn expect_unchanged(settings: &Settings, option: Option<&str>) -> Result<()> {
+    let file = Config::load(&settings.config, Table::new()).map_err(Failure::configuration)?;
+    let given = settings.load()?;
+    let name = (given.node_name != file.node_name).then_some("--node-name");
+    let underlay = (given.underlay != file.underlay).then_some("--underlay");
+    match option.or(name).or(underlay) {
+        None => Ok(()),
+        Some(option) => Err(Failure::new(format!(
+            "{option} differs from {}, by which this host is a node already: change this file, or run `heddle leave` first",
+            settings.config.display()
+        ))),
+    }
+}

@@ -1,0 +1,90 @@
+//! `heddle leave`: the inverse of `heddle init` and `heddle join`, except that the programs stay installed.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use hyper::Method;
+use overlay_daemon::config::{Config, ConfigText, MembershipKind};
+use overlay_daemon::daemon::cleanup;
+use overlay_daemon::status::PeerState;
+use overlay_daemon::system::identity::Identity;
+use tokio::time::sleep;
+
+use super::{ask_daemon, service};
+use crate::cli::output::{Failure, Result, print, print_error};
+use crate::cli::{Settings, removal, status};
+
+/// The time in which the daemon tells its peers.
+const FAREWELL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Stops and disables the service, removes what `heddle cleanup` removes, and resets \"electors\" and \"keys\" in the configuration. The \
+programs stay installed.")]
+pub struct Leave {
+    /// Also without a running daemon, or as an elector that the others need
+    #[arg(long)]
+    force: bool,
+}
+
+impl Leave {
+    pub async fn run(self, settings: &Settings) -> Result {
+        let mut text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
+        let config = settings.load_optional()?;
+        if !text.names_cluster() && Identity::load(&config.state_dir).is_none() {
+            print("this host is in no cluster")?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        check(&config)?;
+        let is_released = match tell_peers(&config).await {
+            Err(_) if self.force => false,
+            result => result?,
+        };
+        service::stop(settings, &config).await?;
+        if let Err(error) = heddle::docker::remove(&config).await {
+            print_error(&format!("warning: {error}"));
+        }
+        removal::clean_node(&config, false).await?;
+        if settings.config.exists() {
+            text.forget_cluster()?;
+            text.write()?;
+        }
+        let name = &config.node_name;
+        print(&format!("{name} has left the cluster"))?;
+        if !is_released {
+            print(&format!(
+                "next: run `heddle forget {name}` on another node, which releases the node CIDRs"
+            ))?;
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+fn check(config: &Config) -> Result<()> {
+    if config.membership != MembershipKind::Gossip {
+        return Err(Failure::new(
+            "cannot leave: \"membership\" is not \"gossip\": stop the daemon, and run `heddle cleanup`",
+        ));
+    }
+    cleanup::check(config).map_err(|problem| {
+        let problem = problem.with_remedy(
+            "remove the containers that `heddle pods` lists, then repeat this command",
+        );
+        Failure::new(format!("cannot leave: {problem}"))
+    })
+}
+
+/// Returns whether the cluster needs no further command to release the node CIDRs.
+async fn tell_peers(config: &Config) -> Result<bool> {
+    if !service::is_running(config).await {
+        return Err(Failure::unavailable(
+            "cannot leave: the daemon does not run, so the other nodes would not learn of it: start it, or use --force",
+        ));
+    }
+    let peers = status::request(config).await?.peers;
+    ask_daemon::<()>(config, Method::POST, "/leave").await?;
+    sleep(FAREWELL).await;
+    let is_lost = |state| matches!(state, PeerState::Down | PeerState::Unreachable);
+    Ok(peers.is_empty() || peers.values().any(|peer| !is_lost(peer.state)))
+}

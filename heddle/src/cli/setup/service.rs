@@ -1,0 +1,172 @@
+//! Installs, starts and stops the daemon.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use heddle::client;
+use hyper::Method;
+use itertools::Itertools;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use overlay_daemon::config::{Config, ConfigText, SOCKET};
+use overlay_daemon::status::Status;
+use tokio::net::UnixStream;
+use tokio::time::sleep;
+
+use crate::cli::output::{Failure, Result, print, print_error};
+use crate::cli::{Settings, install, status};
+
+/// The file that the unit's daemon reads.
+const UNIT_CONFIG: &str = "/etc/heddle/heddle.toml";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The options that `heddle init` and `heddle join` share.
+#[derive(Debug, Args)]
+pub struct Start {
+    /// Install nothing, because the plugins and the unit are in place
+    #[arg(long)]
+    no_install: bool,
+    /// Wait until the node is ready, for at most this number of seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    wait: u32,
+}
+
+impl Start {
+    /// Installs what is missing, writes a new configuration, and starts the daemon. Returns the status when the node is ready and knows
+    /// this number of peers, or `None` if the operator has to start the daemon.
+    pub async fn run(
+        &self,
+        settings: &Settings,
+        new: Option<&ConfigText>,
+        peers: usize,
+    ) -> Result<Option<Status>> {
+        if !self.no_install {
+            install::install_node(settings)?;
+        }
+        if let Some(text) = new {
+            text.write()?;
+            print(&format!("wrote {}", settings.config.display()))?;
+        }
+        let config = settings.load()?;
+        if has_unit(settings) {
+            systemctl(&["daemon-reload"])?;
+            systemctl(&["enable", "heddle"])?;
+            systemctl(&[if new.is_some() { "restart" } else { "start" }, "heddle"])?;
+        } else if new.is_some() || !is_running(&config).await {
+            let option = if settings.config == Path::new(UNIT_CONFIG) {
+                String::new()
+            } else {
+                format!(" --config {}", settings.config.display())
+            };
+            print(&format!(
+                "next: run `heddle daemon{option}` as a service, which systemd does not do here"
+            ))?;
+            return Ok(None);
+        }
+        let status = self.wait_until_ready(&config, peers).await?;
+        if has_unit(settings)
+            && installer::has_docker()
+            && let Err(error) = heddle::docker::wait_for_network().await
+        {
+            print_error(&format!("warning: {error}"));
+        }
+        let cidrs = status.pod_cidrs.iter().join(", ");
+        print(&format!(
+            "{} is ready: its containers get addresses of {cidrs}",
+            status.node
+        ))?;
+        Ok(Some(status))
+    }
+
+    async fn wait_until_ready(&self, config: &Config, peers: usize) -> Result<Status> {
+        let deadline = Instant::now() + Duration::from_secs(self.wait.into());
+        let status = loop {
+            let known = |status: &Status| {
+                status
+                    .peers
+                    .values()
+                    .filter(|peer| peer.endpoint.is_some())
+                    .count()
+            };
+            match status::request(config).await {
+                Ok(status) if status.ready && known(&status) >= peers => break status,
+                result if Instant::now() >= deadline => break result?,
+                _ => sleep(POLL_INTERVAL).await,
+            }
+        };
+        if status.ready {
+            return Ok(status);
+        }
+        Err(Failure::new(format!(
+            "not ready after {} s: {}; the daemon keeps trying, and `heddle leave --force` undoes this command",
+            self.wait,
+            status
+                .problems
+                .first()
+                .map_or("run `heddle doctor`", String::as_str)
+        )))
+    }
+}
+
+/// Stops the daemon for good, also one that systemd has not started, and Docker's driver.
+pub async fn stop(settings: &Settings, config: &Config) -> Result<()> {
+    if has_unit(settings) {
+        // The unit is missing if Docker was installed after Heddle.
+        if installer::has_docker() {
+            let _ = systemctl(&["stop", "heddle-docker"]);
+        }
+        systemctl(&["disable", "--now", "heddle"])?;
+    }
+    let socket = UnixStream::connect(config.run_dir.join(SOCKET)).await;
+    let process = socket
+        .and_then(|socket| socket.peer_cred())
+        .ok()
+        .and_then(|peer| peer.pid());
+    // It is 0 for a process in another PID namespace.
+    if let Some(process) = process.filter(|process| *process > 0) {
+        kill(Pid::from_raw(process), Signal::SIGTERM)?;
+    }
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    while is_running(config).await {
+        if Instant::now() >= deadline {
+            return Err(Failure::new(
+                "the daemon still runs: stop it, then run `heddle leave --force`",
+            ));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+pub async fn is_running(config: &Config) -> bool {
+    let response = client::request(&config.run_dir, Method::GET, "/healthz").await;
+    !matches!(response, Err(client::Error::Connect { .. }))
+}
+
+/// Whether systemd manages this host (`sd_booted(3)`), and its unit uses this configuration.
+fn has_unit(settings: &Settings) -> bool {
+    Path::new("/run/systemd/system").is_dir() && settings.config == Path::new(UNIT_CONFIG)
+}
+
+#[allow(
+    clippy::disallowed_methods,
+    reason = "systemctl is the interface of systemd that needs no D-Bus daemon"
+)]
+fn systemctl(arguments: &[&str]) -> Result<()> {
+    let cause = match Command::new("systemctl").args(arguments).output() {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => String::from_utf8_lossy(&output.stderr)
+            .lines()
+            .next()
+            .unwrap_or_default()
+            .to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(Failure::new(format!(
+        "`systemctl {}` failed ({cause}): see `journalctl -u heddle`, then repeat this command",
+        arguments.join(" ")
+    )))
+}
