@@ -43,7 +43,7 @@ documented() {
     sh -euxc "$1"
 }
 
-# README's commands for nodes have been executed.
+# The commands that configure a node have been executed.
 stop_daemon() {
     sudo heddle status | grep 'state: ready'
     documented 'sudo systemctl disable --now heddle'
@@ -60,7 +60,7 @@ check_directory() {
     follow 'Install the plugins on a node'
     documented 'sudo ./install.sh --uninstall'
     expect_unchanged "the plugins from the $1"
-    follow 'Connect nodes'
+    follow 'Configure nodes by hand' '' docs/join.md
     stop_daemon
     documented 'sudo ./install.sh --uninstall'
     remove_configuration
@@ -71,7 +71,7 @@ check_directory() {
 check_package() {
     $2
     key=$(grep ^keys /etc/heddle/heddle.toml)
-    follow 'Connect nodes' 'sudo ./install.sh'
+    follow 'Configure nodes by hand' 'sudo ./install.sh' docs/join.md
     $2 # The same version again, as an upgrade.
     grep -qF "$key" /etc/heddle/heddle.toml
     stop_daemon
@@ -83,7 +83,7 @@ check_package() {
 check_cargo() {
     grep -q '^cargo install --locked --git URL heddle heddle-cni$' docs/quick-starts.md
     (HOME=$source/target/tools/user && follow 'Install with cargo' 'cargo install' docs/quick-starts.md)
-    follow 'Connect nodes' 'sudo ./install.sh'
+    follow 'Configure nodes by hand' 'sudo ./install.sh' docs/join.md
     sudo ip netns add web
     sudo heddle cnitool add heddle /run/netns/web
     sudo heddle cnitool del heddle /run/netns/web

@@ -1,4 +1,4 @@
-//! The commands in README after `make build`, run literally.
+//! The commands in README after `make build`, and those for a configuration by hand, run literally.
 use std::env;
 use std::fs;
 
@@ -20,19 +20,19 @@ const SUBSTITUTES: [(&str, &str); 3] = [
         "systemctl",
         "unit=/etc/systemd/system/heddle.service\n\
          case $1 in\n\
-         enable) setsid $(sed -n 's/^ExecStart=//p' $unit) >/run/log 2>&1 & echo $! >/run/daemon ;;\n\
-         disable) kill \"$(cat /run/daemon)\"; while grep -q . \"/proc/$(cat /run/daemon)/cmdline\"; do sleep 0.1; done ;;\n\
+         enable) [ -e /run/daemon ] || { setsid $(sed -n 's/^ExecStart=//p' $unit) >/run/log 2>&1 & echo $! >/run/daemon; } ;;\n\
+         disable) kill \"$(cat /run/daemon)\"; while grep -q . \"/proc/$(cat /run/daemon)/cmdline\"; do sleep 0.1; done; rm /run/daemon ;;\n\
          esac",
     ),
 ];
 
 /// The commands in the `sh` blocks of a section, without `make build`.
-fn commands(heading: &str) -> Result<String> {
-    let readme = fs::read_to_string(find::workspace().join("README.md"))?;
-    let section = readme
+fn commands(file: &str, heading: &str) -> Result<String> {
+    let text = fs::read_to_string(find::workspace().join(file))?;
+    let section = text
         .split("\n## ")
         .find_map(|section| section.strip_prefix(heading))
-        .with_context(|| format!("README has no section {heading:?}"))?;
+        .with_context(|| format!("{file} has no section {heading:?}"))?;
     let blocks = section.split("```sh\n").skip(1);
     let lines = blocks.flat_map(|block| block.lines().take_while(|line| *line != "```"));
     let commands: Vec<_> = lines
@@ -42,8 +42,8 @@ fn commands(heading: &str) -> Result<String> {
     Ok(commands.join("\n"))
 }
 
-/// Runs the commands of a section in the directory of the release.
-fn run_section(node: &Node, processes: &Processes, heading: &str) -> Result<String> {
+/// Runs commands in the directory of the release.
+fn run_commands(node: &Node, processes: &Processes, commands: &str) -> Result<String> {
     for (name, script) in SUBSTITUTES {
         write(
             node,
@@ -52,7 +52,7 @@ fn run_section(node: &Node, processes: &Processes, heading: &str) -> Result<Stri
         )?;
     }
     let path = format!("/run/fake:{}", env::var("PATH")?);
-    let script = format!("cd {ARCHIVE_DIR}\n{}", commands(heading)?);
+    let script = format!("cd {ARCHIVE_DIR}\n{commands}");
     let mut command = processes.command("sh");
     command.args(["-exc", &script]).env("PATH", path).ok()
 }
@@ -72,7 +72,11 @@ pub fn plugins_section_works_with_podman() -> Result {
 fn plugins_section_works(node: &Node, bin: &str) -> Result {
     let before = installed_files(node)?;
     let processes = Processes::new(node)?;
-    let output = run_section(node, &processes, "Install the plugins on a node")?;
+    let output = run_commands(
+        node,
+        &processes,
+        &commands("README.md", "Install the plugins on a node")?,
+    )?;
     ensure!(
         output.starts_with(&format!("plugin directory: {bin} (")) && output.contains("\"ips\": ["),
         "{output}"
@@ -80,6 +84,74 @@ fn plugins_section_works(node: &Node, bin: &str) -> Result {
     run_ok(node, "--uninstall")?;
     let after = installed_files(node)?;
     ensure!(after == before, "before: {before}\nafter: {after}");
+    Ok(())
+}
+
+/// One command on each of three hosts, the first of which has a route into the default range. A node that has left can join again.
+pub fn nodes_section_connects_three_nodes() -> Result {
+    let commands = commands("README.md", "Connect nodes")?;
+    let lines: Vec<&str> = commands.lines().collect();
+    let fabric = Fabric::new()?;
+    fabric.switch(1)?;
+    let hosts = (11..=13).map(|number| {
+        let node = machine_with_empty_prefix()?;
+        // The ports of the switch need different names.
+        fabric
+            .space()
+            .connect(&format!("n{number}"), Some("sw1"), node.space(), "eth0")?;
+        fabric.address(&node, 1, number)?;
+        node.run(|| fs::create_dir_all("/run/systemd/system"))?;
+        Ok((Processes::new(&node)?, node))
+    });
+    let hosts = hosts.collect::<Result<Vec<_>>>()?;
+    // All nodes have the host name of this machine.
+    let run = |index: usize, command: &str| {
+        let (processes, node) = &hosts[index];
+        run_commands(
+            node,
+            processes,
+            &format!("export HEDDLE_NODE_NAME=n{index}\n{command}"),
+        )
+    };
+    run(0, "ip route add 10.42.0.0/16 via 192.0.1.1")?;
+    let output = run(0, lines[0])?;
+    ensure!(
+        output.contains("n0 is ready: its containers get addresses of 10."),
+        "{output}"
+    );
+    let config = read(&hosts[0].1, "/etc/heddle/heddle.toml")?;
+    ensure!(
+        config.contains("cidrs = [\"10.48.0.0/12\"") && config.contains("\nnames = true\n"),
+        "{config}"
+    );
+    let join = lines[1].replace(
+        "TOKEN",
+        output.split_whitespace().last().context("no token")?,
+    );
+    let output = run(1, &join)?;
+    ensure!(
+        output.contains("n1 is ready") && !output.contains("electors"),
+        "{output}"
+    );
+    let output = run(2, &join)?;
+    ensure!(
+        output.contains("heddle electors set 192.0.1.11 192.0.1.12 192.0.1.13\n"),
+        "{output}"
+    );
+
+    // Now with the installed program, and with Heddle's own routes.
+    let output = run(0, "heddle init")?;
+    ensure!(
+        output.starts_with("n0 is ready")
+            && read(&hosts[0].1, "/etc/heddle/heddle.toml")? == config,
+        "{output}"
+    );
+    ensure!(run(2, &join)?.starts_with("n2 is ready"));
+    let output = run(
+        2,
+        &format!("heddle leave; test ! -e /var/lib/heddle\n{join}"),
+    )?;
+    ensure!(output.contains("n2 is ready"), "{output}");
     Ok(())
 }
 
@@ -91,7 +163,11 @@ pub fn nodes_section_starts_a_daemon() -> Result {
     fabric.join(&node, 1, 11)?;
     let before = installed_files(&node)?;
     let processes = Processes::new(&node)?;
-    let output = run_section(&node, &processes, "Connect nodes")?;
+    let output = run_commands(
+        &node,
+        &processes,
+        &commands("docs/join.md", "Configure nodes by hand")?,
+    )?;
     ensure!(output.contains("state: ready"), "{output}");
     let output = run(&node, "--uninstall")?;
     ensure!(
