@@ -1,7 +1,8 @@
 #!/bin/sh
 # Usage: scripts/conda-forge.sh DIRECTORY PACKAGE...
 # Puts the programs of packages from conda-forge into a directory: those that Debian does not have. They need no conda and no library but
-# glibc. CONDA_FORGE selects a mirror.
+# glibc. podman also needs those of Debian's podman, and searches netavark and a newer libseccomp in ../lib: its DIRECTORY must end with
+# /bin. CONDA_FORGE selects a mirror.
 set -eu
 : "${CONDA_FORGE:=https://conda.anaconda.org/conda-forge}"
 
@@ -13,9 +14,23 @@ pin() {
     kubernetes-helm) echo 3.19.0-h519d9b9_0 fe3c66055645592d83f85603ad03392cb1df5fa205786f6b3dd5e8548009a899 ;;
     kubernetes-node) echo 1.34.3-h6950dcc_0 d1f62e267993e810823d9feecd9937b0295115d285a703e345630a9df4131c16 ;;
     kubernetes-server) echo 1.34.3-h6950dcc_0 631a0431adb3dde7c9599b4dc0f8b8b2c53d2c7bb3b1dc558f66adef0024c907 ;;
+    libseccomp) echo 2.6.0-hb03c661_0 5702c323cc6e1b9327f4f2aad32269301a4189944cdc847ee3ac9d6f96694d24 ;;
+    netavark) echo 1.17.2-h37fd7d6_0 240b8d4c252adb6043b24cb5f2651bb3648f3b73647b6f42ffd8fc229c862e5e ;;
     nomad) echo 1.11.3-h7c397b8_0 c74ba7ce3b5a9c420276cadcc49cd996f628b513d950450cf798ddc1852f7dc1 ;;
+    podman) echo 5.8.2-hf8544fe_1 29d903e7f73223ddaca01e91af8e63b7d0afb64415bce25bb9cc9b9726a38f25 ;;
     *) echo "$0 has no version of $1: add one" >&2 && exit 1 ;;
     esac
+}
+
+# Extracts the necessary files of a package from standard input.
+extract() {
+    case $1 in
+    libseccomp) set -- --directory "$directory/.." --wildcards 'lib/libseccomp.so.*' ;;
+    netavark) set -- --directory "$directory/.." lib/podman/netavark ;;
+    podman) set -- --directory "$directory" --strip-components 1 bin/podman ;;
+    *) set -- --directory "$directory" --strip-components 1 bin ;;
+    esac
+    tar --extract --zstd --no-same-owner "$@"
 }
 
 directory=$1
@@ -34,7 +49,7 @@ for package; do
     file=$directory/$name.conda
     curl --fail --silent --show-error --location --retry 3 --output "$file" "$CONDA_FORGE/linux-64/$name.conda"
     echo "${pinned#* }  $file" | sha256sum --check --quiet
-    unzip -p "$file" "pkg-$name.tar.zst" | tar --extract --zstd --no-same-owner --directory "$directory" --strip-components 1 bin
+    unzip -p "$file" "pkg-$name.tar.zst" | extract "$package"
     rm "$file"
     touch "$directory/.$name"
 done

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use serde_json::{Deserializer, Value};
 
+use crate::netavark::{Request, create};
 use crate::runtime::{Conflist, cache};
 use crate::{AddResult, Call, Env, Plugin, Reply, Result, Version, serve};
 
@@ -76,6 +77,25 @@ pub fn cached(bytes: &[u8]) {
         assert_eq!(file.parent(), Some(Path::new("/cache/results")), "{file:?}");
     }
 }
+
+/// A request of netavark, as a network and as a container. A name must not add a key to `CNI_ARGS`, or refer to another directory.
+pub fn netavark(bytes: &[u8]) {
+    let Ok(document) = serde_json::from_slice::<Value>(bytes) else {
+        return;
+    };
+    let request = Request::new(&document, "/run/netns/x");
+    if let Ok(conf) = request.and_then(|request| request.runtime_conf("lab")) {
+        let file = cache::path(Path::new("/cache"), "lab", &conf.attachment);
+        assert_eq!(file.parent(), Some(Path::new("/cache/results")), "{file:?}");
+        assert!(conf.args.iter().all(|(_, value)| !value.contains(';')));
+    }
+    if let Ok(network) = create(document) {
+        assert_eq!(create(network.clone()).ok(), Some(network));
+    }
+}
+
+#[cfg(test)]
+mod targets;
 
 #[cfg(test)]
 mod tests {

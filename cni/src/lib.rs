@@ -23,6 +23,7 @@
 //!
 //! Runtime side:
 //! - [`runtime`]: configuration lists, chains of plugins, and cached results
+//! - [`netavark`]: the network driver for podman 5, which runs such a chain
 //! - `exec`: execution of a plugin, also for delegation
 //!
 //! Shared:
@@ -50,6 +51,7 @@ mod go_json;
 pub mod identity;
 pub mod in_place;
 mod names;
+pub mod netavark;
 mod result;
 pub mod runtime;
 mod serve;

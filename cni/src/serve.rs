@@ -90,7 +90,7 @@ pub fn warn(message: impl fmt::Display) {
 }
 
 /// Writes to stdout without the buffer of the standard library, which ignores errors when it is flushed at exit.
-fn write_stdout(document: &[u8]) -> io::Result<()> {
+pub(crate) fn write_stdout(document: &[u8]) -> io::Result<()> {
     File::from(io::stdout().as_fd().try_clone_to_owned()?).write_all(document)
 }
 

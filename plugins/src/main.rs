@@ -1,4 +1,5 @@
-//! `heddle-cni`: all CNI plugins in one executable. Its file name, or its first argument, selects the plugin.
+//! `heddle-cni`: all CNI plugins in one executable. Its file name, or its first argument, selects the plugin. With the name `heddle`,
+//! it is the network driver for podman 5 ([`cni::netavark`]).
 //!
 //! # Layout
 //!
@@ -72,7 +73,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
-use cni::Plugin;
+use cni::{Plugin, netavark};
 
 // musl's allocator returns every small block to the kernel immediately, which costs a hundred system calls per ADD.
 #[global_allocator]
@@ -105,7 +106,7 @@ const EX_USAGE: u8 = 64;
 fn main() -> ExitCode {
     let mut args = env::args_os().map(|arg| arg.to_string_lossy().into_owned());
     let mut name = plugin_name(&args.next().unwrap_or_default());
-    if name != "cnitool" && find_plugin(&name).is_none() {
+    if !["cnitool", netavark::DRIVER].contains(&name.as_str()) && find_plugin(&name).is_none() {
         name = plugin_name(&args.next().unwrap_or_default());
     }
     if let Some(plugin) = find_plugin(&name) {
@@ -118,6 +119,7 @@ fn main() -> ExitCode {
     }
     match name.as_str() {
         "cnitool" => cnitool::run(&args.collect::<Vec<_>>()),
+        netavark::DRIVER => netavark::run(&args.collect::<Vec<_>>()),
         link_removal::COMMAND => link_removal::run(args.next()),
         "--version" => print(
             &mut io::stdout(),
@@ -151,6 +153,7 @@ fn usage() -> String {
         "heddle-cni: all CNI plugins of Heddle in one executable\n\n\
          As a plugin: link it into a directory of CNI_PATH as NAME or heddle-NAME, or run `heddle-cni NAME`.\n\
          NAME is one of: {}\n\n\
+         As the network driver for podman 5: link it into one of netavark_plugin_dirs as heddle.\n\n\
          From the command line: heddle-cni cnitool add|check|del|gc|status NET NETNS\n                       \
          heddle-cni --list | --version | --help",
         plugin_names(", ")

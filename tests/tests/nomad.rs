@@ -1,10 +1,10 @@
 //! Nomad on two nodes in different subnets, with a job in the daemon's network and one in Nomad's own mode `bridge`.
-mod agent;
+pub mod agent;
 mod pod_names;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
-use lab::overlay::{Cluster, NEEDS};
+use lab::overlay::{Cluster, NEEDS, gossip_config};
 use lab::{Case, Command, Need, Result, cases, wait};
 use serde_json::Value;
 
@@ -26,7 +26,9 @@ pub fn cases() -> Vec<Case> {
 }
 
 fn allocations_are_connected_from_start_to_stop() -> Result {
-    let cluster = Cluster::fixed("")?;
+    let mut cluster = Cluster::new(&gossip_config(&[SERVER], "names = true"))?;
+    cluster.start()?;
+    cluster.ready()?;
     let (near, far) = (&cluster.members[0].node, &cluster.members[2].node);
     let server = Agent::start(near, SERVER)?;
     server.wait_for_log("node registration complete")?;
@@ -52,17 +54,33 @@ fn allocations_are_connected_from_start_to_stop() -> Result {
             .map(str::to_owned)
             .context("no address")
     };
-    let curl_in_allocation = || {
+    let in_allocation = |program| {
         let mut command = server.command("nsenter");
         let id = own["container"].as_str().unwrap_or_default();
-        command.arg(format!("--net=/run/netns/{id}")).arg("curl");
+        command.arg(format!("--net=/run/netns/{id}")).arg(program);
         command
     };
+    let curl_in_allocation = || in_allocation("curl");
     for target in ["127.0.0.1", "[::1]", &address(&own)?] {
         expect_answer(curl_in_allocation, target, "n1")?;
     }
     expect_answer(curl_in_allocation, &address(&other)?, "n3")?;
     ensure!(own["name"] == "default/shop.web", "{own}");
+    // Tasks of the driver `raw_exec` have the resolv.conf of the host.
+    let route = in_allocation("ip")
+        .args(["route", "show", "default"])
+        .ok()?;
+    let gateway = route.split(' ').nth(2).context("no gateway")?;
+    for name in ["shop.heddle.internal", "web.shop.default.heddle.internal"] {
+        wait::until(wait::TIMEOUT, name, || {
+            let query = ["nslookup", "-type=a", name, gateway];
+            let answer = in_allocation("busybox").args(query).ok()?;
+            for pod in [&own, &other] {
+                ensure!(answer.contains(&address(pod)?), "{answer}");
+            }
+            Ok(())
+        })?;
+    }
     let trace = heddle(&server, &format!("trace shop {}", address(&other)?)).output()?;
     ensure!(trace.stdout.contains(&address(&own)?), "{trace:?}");
 

@@ -12,6 +12,9 @@ use lab::probe::{TcpEcho, UdpEcho, exchange};
 use lab::{Case, Need, Node, Plugins, Pod, Result, Snapshot, Space, cases, chain, oci};
 use serde_json::Value;
 
+/// The names of the containers in the network `lab`.
+const NAMES: &str = "/var/lib/cni/networks/.heddle/.names/lab";
+
 pub fn cases() -> Vec<Case> {
     let programs = ["busybox", "runc", "podman", "ip", "nft", "iptables"].map(Need::Program);
     cases![
@@ -70,6 +73,17 @@ impl Testbed {
             "podman generated another network: {generated}"
         );
         Ok(())
+    }
+
+    /// Adds the keys for names to the network `lab`, as the daemon's conflist has them.
+    fn store_names(&self) -> Result {
+        const FILE: &str = "/etc/cni/net.d/lab.conflist";
+        self.node.run(|| {
+            let mut list: Value = serde_json::from_slice(&std::fs::read(FILE)?)?;
+            list["plugins"][0]["ipam"]["storeNames"] = true.into();
+            list["plugins"][0]["capabilities"]["aliases"] = true.into();
+            Ok(std::fs::write(FILE, list.to_string())?)
+        })
     }
 
     /// Starts a container on a network, with more arguments for `podman run`.
@@ -172,13 +186,18 @@ fn requested_addresses_are_assigned() -> Result {
         "02:00:00:00:00:05",
         "--publish",
         "8080:80",
+        "--network-alias",
+        "api",
     ];
+    testbed.store_names()?;
     for round in ["first", "second"] {
         let web = testbed.start("web", "lab", &arguments)?;
         let shown = sh(&web, "ip address show dev eth0")?;
         for part in ["10.99.0.50/24", "fd99::50/64", "02:00:00:00:00:05"] {
             ensure!(shown.contains(part), "{round}: no {part} in {shown}");
         }
+        let names = sh(testbed.node.space(), &format!("cat {NAMES}/fd99::50"))?;
+        ensure!(names.contains("\nweb api "), "{round}: {names}");
         let _server = TcpEcho::start(&web, socket_address("10.99.0.50", 80)?)?;
         exchange(
             testbed.world.space(),
@@ -187,6 +206,7 @@ fn requested_addresses_are_assigned() -> Result {
         )
         .context(round)?;
         testbed.remove(&["web"])?;
+        sh(testbed.node.space(), &format!("rmdir {NAMES}"))?;
     }
     let _web = testbed.start("web", "lab", &arguments)?;
     let refused = testbed.start("late", "lab", &["--publish", "8080:80"]);

@@ -109,9 +109,23 @@ pub(crate) fn configuration(
     network: &str,
     attachment: &Attachment,
 ) -> Option<Value> {
-    let bytes = files::read_own(&path(cache_dir, network, attachment)).ok()?;
-    let entry: Entry = go_json::from_value(&serde_json::from_slice(&bytes).ok()?).ok()?;
+    let entry = read_entry(&path(cache_dir, network, attachment))?;
     serde_json::from_slice(&STANDARD.decode(entry.config).ok()?).ok()
+}
+
+/// As [`configuration`], if the name of the network is unknown.
+pub(crate) fn conflist(cache_dir: &Path, attachment: &Attachment) -> Option<Conflist> {
+    let files = fs::read_dir(cache_dir.join("results")).ok()?.flatten();
+    let mut entries = files.filter_map(|file| read_entry(&file.path()));
+    let entry = entries.find(|entry| {
+        entry.container_id == attachment.container_id && entry.if_name == attachment.ifname
+    })?;
+    Conflist::parse(&STANDARD.decode(entry.config).ok()?).ok()
+}
+
+fn read_entry(file: &Path) -> Option<Entry> {
+    let bytes = files::read_own(file).ok()?;
+    go_json::from_value(&serde_json::from_slice(&bytes).ok()?).ok()
 }
 
 /// The result in a file. Before `cniCacheV1`, files contained only the result.

@@ -23,13 +23,14 @@ const INIT_SYSTEMS: [&str; 11] = [
     "containerd-shim",
 ];
 /// Programs that do not make themselves a subreaper: container runtimes, and what starts them. As process 1, they may leave zombies.
-const CALLERS: [&str; 35] = [
+const CALLERS: [&str; 36] = [
     "containerd",
     "crio",
     "cri-dockerd",
     "dockerd",
     "kubelet",
     "podman",
+    "netavark",
     "nerdctl",
     "nomad",
     "buildkitd",

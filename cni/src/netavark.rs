@@ -1,0 +1,137 @@
+//! A network driver for podman 5, which has no CNI: a plugin of netavark that runs the plugins of a conflist.
+//!
+//! netavark and podman execute it with `info`, `create`, `setup NETNS` or `teardown NETNS`, and exchange JSON on stdin and stdout
+//! (`plugin-API.md` in github.com/containers/netavark). Results are cached as by a CNI runtime, so GC and `heddle pods` see the containers.
+
+mod network;
+mod request;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use serde_json::{Value, json};
+
+pub(crate) use self::network::create;
+pub use self::network::{DRIVER, network_file};
+pub(crate) use self::request::Request;
+
+use crate::files::{self, Limit};
+use crate::runtime::{CACHE_DIR, Conflist, Runtime, RuntimeConf, cache};
+use crate::serve::write_stdout;
+use crate::{AddResult, Code, Error, Result, format_json, warn};
+
+/// Searched for plugins after the directory of this program.
+const PLUGIN_DIRS: [&str; 3] = ["/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni"];
+
+/// Processes the call of this process; `args` are the arguments after the name of the driver.
+pub fn run(args: &[String]) -> ExitCode {
+    let (document, code) = match execute(args) {
+        Ok(None) => return ExitCode::SUCCESS,
+        Ok(Some(document)) => (document, ExitCode::SUCCESS),
+        Err(error) => (json!({"error": error.to_string()}), ExitCode::FAILURE),
+    };
+    write_stdout(&format_json(&document)).map_or(ExitCode::FAILURE, |()| code)
+}
+
+fn execute(args: &[String]) -> Result<Option<Value>> {
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    match args[..] {
+        ["info"] => Ok(Some(
+            json!({"version": env!("CARGO_PKG_VERSION"), "api_version": "1.0.0"}),
+        )),
+        ["create"] => create(read_stdin()?).map(Some),
+        ["setup", netns] => setup(&Request::new(&read_stdin()?, netns)?).map(Some),
+        ["teardown", netns] => teardown(&Request::new(&read_stdin()?, netns)?).map(|()| None),
+        _ => Err(Error::new(
+            Code::InvalidEnvironment,
+            "this is the network driver for podman: its arguments are info, create, setup NETNS or teardown NETNS",
+        )),
+    }
+}
+
+fn read_stdin() -> Result<Value> {
+    let invalid = |why: String| Error::new(Code::Decode, format!("cannot read the request: {why}"));
+    let mut bytes = Vec::new();
+    files::read_stream(io::stdin().lock(), Limit::Call, &mut bytes)
+        .map_err(|error| invalid(error.to_string()))?;
+    serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))
+}
+
+fn setup(request: &Request) -> Result<Value> {
+    let list = load(&request.conflist)?;
+    let (runtime, conf) = (runtime(), request.runtime_conf(&list.name)?);
+    // netavark omits the teardown if the namespace is gone, and podman starts the container again with the same id.
+    if !matches!(runtime.cached_result(&list, &conf), Ok(None)) {
+        let without_netns = RuntimeConf {
+            netns: None,
+            ..conf.clone()
+        };
+        runtime.del(&list, &without_netns)?;
+    }
+    // No teardown follows a failed setup.
+    let result = runtime.add(&list, &conf).inspect_err(|_| {
+        if let Err(error) = runtime.del(&list, &conf) {
+            warn(format_args!("cannot revert the setup: {error}"));
+        }
+    })?;
+    Ok(status(&result))
+}
+
+/// The daemon withdraws the conflist while the node must not assign addresses; the copy in the cache remains.
+fn teardown(request: &Request) -> Result<()> {
+    let runtime = runtime();
+    let list = Conflist::load(&request.conflist).ok();
+    let list = list.or_else(|| cache::conflist(&runtime.cache_dir, &request.attachment));
+    // Without both, no setup has succeeded.
+    list.map_or(Ok(()), |list| {
+        runtime.del(&list, &request.runtime_conf(&list.name)?)
+    })
+}
+
+fn load(conflist: &Path) -> Result<Conflist> {
+    if conflist.exists() {
+        return Conflist::load(conflist);
+    }
+    Err(Error::new(
+        Code::NotAvailable,
+        format!(
+            "this node is not ready, because {} does not exist: run `heddle init` or `heddle join`, or see `heddle status`",
+            conflist.display()
+        ),
+    ))
+}
+
+fn runtime() -> Runtime {
+    let program = std::env::current_exe().ok();
+    let own = program.as_deref().and_then(Path::parent);
+    let dirs = own.into_iter().chain(PLUGIN_DIRS.map(Path::new));
+    Runtime {
+        path: dirs.map(PathBuf::from).collect(),
+        cache_dir: CACHE_DIR.into(),
+    }
+}
+
+/// netavark's `StatusBlock`: the interfaces in the container, and the content of its resolv.conf.
+fn status(result: &AddResult) -> Value {
+    let mut interfaces = json!({});
+    for (index, interface) in result.interfaces.iter().enumerate() {
+        if interface.sandbox.is_none() {
+            continue;
+        }
+        let ips = result.ips.iter().filter(|ip| ip.interface == Some(index));
+        let subnets: Value = ips
+            .map(|ip| {
+                let gateway = ip.gateway.map(|gateway| gateway.to_string());
+                json!({"ipnet": ip.address.to_string(), "gateway": gateway})
+            })
+            .collect();
+        let mac = interface.mac.as_deref().unwrap_or_default();
+        interfaces[&interface.name] = json!({"mac_address": mac, "subnets": subnets});
+    }
+    json!({
+        "dns_search_domains": result.dns.search,
+        "dns_server_ips": result.dns.nameservers,
+        "interfaces": interfaces,
+    })
+}

@@ -1,0 +1,112 @@
+//! A network of podman with this driver. It only refers to a conflist, which determines addresses, routes and DNS.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use crate::{Error, Result, format_json, go_json, identity};
+
+/// The name of the driver, which is that of its file, and of the network that the installer creates.
+pub const DRIVER: &str = "heddle";
+/// The only option of a network.
+const CONFLIST_OPTION: &str = "conflist";
+/// The conflist of the daemon, with its default `cni_conf_dir`.
+const DEFAULT_CONFLIST: &str = "/etc/cni/net.d/10-heddle.conflist";
+/// Keys of a network that would have no effect, with their options of `podman network create`.
+const UNSUPPORTED: [(&str, &str); 5] = [
+    ("subnets", "--subnet"),
+    ("routes", "--route"),
+    ("internal", "--internal"),
+    ("network_dns_servers", "--dns"),
+    ("network_interface", "--interface-name"),
+];
+
+/// The file that `podman network create` would write for the network [`DRIVER`]; with the default conflist for `None`.
+pub fn network_file(conflist: Option<&Path>) -> Vec<u8> {
+    let conflist = conflist.unwrap_or(Path::new(DEFAULT_CONFLIST));
+    format_json(&without_services_of_podman(json!({
+        "name": DRIVER,
+        "id": identity::digest(DRIVER, 64),
+        "driver": DRIVER,
+        "ipv6_enabled": false,
+        "internal": false,
+        "options": {CONFLIST_OPTION: conflist.to_string_lossy()},
+    })))
+}
+
+/// The command `create`: validates a new network, and returns it as podman is to store it.
+pub fn create(network: Value) -> Result<Value> {
+    if !network.is_object() {
+        return Err(Error::invalid_config("a network must be a JSON object"));
+    }
+    for (key, option) in UNSUPPORTED {
+        if ![Value::Null, json!(false), json!(""), json!([])].contains(&network[key]) {
+            return Err(Error::invalid_config(format!(
+                "the driver {DRIVER} does not support {option}, because the conflist configures the network: remove the option"
+            )));
+        }
+    }
+    conflist(&network)?;
+    Ok(without_services_of_podman(network))
+}
+
+/// podman must neither assign addresses nor start aardvark-dns.
+fn without_services_of_podman(mut network: Value) -> Value {
+    network["ipam_options"] = json!({"driver": "none"});
+    network["dns_enabled"] = json!(false);
+    network
+}
+
+/// The path of the network's conflist.
+pub fn conflist(network: &Value) -> Result<PathBuf> {
+    let options = go_json::from_path(network, &["options"]);
+    let mut options: BTreeMap<String, String> = options
+        .map_err(|error| Error::invalid_config(error.to_string()))?
+        .unwrap_or_default();
+    let path = options.remove(CONFLIST_OPTION);
+    if let Some(unknown) = options.keys().next() {
+        return Err(Error::invalid_config(format!(
+            "the driver {DRIVER} has no option {unknown:?}: its only option is {CONFLIST_OPTION:?}"
+        )));
+    }
+    match path {
+        None => Ok(DEFAULT_CONFLIST.into()),
+        Some(path) if path.starts_with('/') => Ok(path.into()),
+        Some(path) => Err(Error::invalid_value(
+            CONFLIST_OPTION,
+            path,
+            "expected an absolute path",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn installed_network_is_a_valid_one() {
+        let path = Path::new("/opt/cni/config/10-heddle.conflist");
+        let network: Value = serde_json::from_slice(&network_file(Some(path))).unwrap();
+        assert_eq!(network["id"].as_str().unwrap().len(), 64);
+        assert_eq!(conflist(&network).unwrap(), path);
+        assert_eq!(create(network.clone()).unwrap(), network);
+    }
+
+    #[test]
+    fn settings_without_effect_are_rejected() {
+        for (network, text) in [
+            (json!({"subnets": [{"subnet": "10.0.0.0/8"}]}), "--subnet"),
+            (json!({"internal": true}), "--internal"),
+            (json!({"options": {"mtu": "1400"}}), "no option \"mtu\""),
+            (json!({"options": {"conflist": "a"}}), "absolute path"),
+            (json!([]), "JSON object"),
+        ] {
+            let error = create(network).unwrap_err();
+            assert!(error.msg.contains(text), "{error}");
+        }
+    }
+}
