@@ -28,6 +28,7 @@ cp -R %{tree}/. %{buildroot}
 %dir /usr/share/zsh/site-functions
 /usr/bin/heddle
 /usr/lib/heddle
+/usr/lib/systemd/system/heddle-docker.service
 /usr/lib/systemd/system/heddle-early.service
 /usr/lib/systemd/system/heddle.service
 /usr/share/bash-completion/completions/heddle

@@ -8,6 +8,7 @@
 //! # Layout
 //! - [`Options`], [`Notice`] and [`Error`]: the interface
 //! - `runtimes`: finds the directories of the runtimes on this machine
+//! - `drivers`: the network drivers for podman 5 and Docker
 //! - `program`: reads `heddle-cni` and its list of plugins
 //! - `plan`, `apply`: what has to change, and doing it
 //! - `remove`: `--uninstall`, and the rollback of a failed installation
@@ -16,6 +17,7 @@
 //! - [`kernel`]: probes for kernel features, also used by `heddle doctor`
 
 mod apply;
+mod drivers;
 mod error;
 mod files;
 pub mod kernel;
@@ -34,6 +36,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use apply::Outcome;
+pub use drivers::has_docker;
 pub use error::Error;
 use error::Result;
 pub use notice::{Action, Change, Files, Notice, Report};
@@ -66,8 +69,16 @@ pub fn run(options: &Options, report: Report) -> Result<()> {
             report_preceding_conf(conf, report);
         }
     }
-    if let Some(dir) = &options.daemon_dir {
-        install_daemon(dir, options, report)?;
+    let daemon_dir = options.daemon_dir.as_deref();
+    let daemon = daemon_dir.map(|dir| install_daemon(dir, options, report));
+    let daemon = daemon.transpose()?;
+    if options.bin_dir.is_none() {
+        drivers::install(&program, options, report)?;
+    }
+    match daemon {
+        Some(Outcome::New) => report(&Notice::ConfigureDaemon),
+        Some(Outcome::Updated) => report(&Notice::RestartDaemon),
+        Some(Outcome::Unchanged) | None => {}
     }
     if !options.dry_run {
         match kernel::missing_features() {
@@ -80,7 +91,7 @@ pub fn run(options: &Options, report: Report) -> Result<()> {
     Ok(())
 }
 
-fn install_daemon(dir: &Path, options: &Options, report: Report) -> Result<()> {
+fn install_daemon(dir: &Path, options: &Options, report: Report) -> Result<Outcome> {
     let directories = Directories {
         bin: resolve(dir)?,
         ..Directories::default()
@@ -89,12 +100,7 @@ fn install_daemon(dir: &Path, options: &Options, report: Report) -> Result<()> {
     let files: Vec<_> = files
         .map(|file| (file.path.clone(), Content::file(&file.bytes, file.mode)))
         .collect();
-    match apply::install(&directories, &files, options, report)? {
-        Outcome::New => report(&Notice::ConfigureDaemon),
-        Outcome::Updated => report(&Notice::RestartDaemon),
-        Outcome::Unchanged => {}
-    }
-    Ok(())
+    apply::install(&directories, &files, options, report)
 }
 
 /// Whether an installation left its manifest in this directory.
@@ -102,18 +108,9 @@ pub fn is_installed(dir: &Path) -> bool {
     dir.join(manifest::NAME).exists()
 }
 
-/// The program, two links for each plugin, and with `--with-conf` the configuration.
+/// The files of the program, and with `--with-conf` the configuration.
 fn files<'a>(directories: &Directories, program: &'a Program) -> Vec<(PathBuf, Content<'a>)> {
-    let bin = &directories.bin;
-    let mut files = vec![(
-        bin.join(program::NAME),
-        Content::file(&program.bytes, 0o755),
-    )];
-    for name in &program.plugins {
-        for name in [format!("heddle-{name}"), name.clone()] {
-            files.push((bin.join(name), Content::Link(program::NAME)));
-        }
-    }
+    let mut files = plan::plugin_files(&directories.bin, program);
     files.extend(directories.conf.as_ref().map(|conf| {
         let content = Content::file(EXAMPLE_CONFLIST.as_bytes(), 0o644);
         (conf.join(CONFLIST_NAME), content)
@@ -136,12 +133,17 @@ fn report_preceding_conf(conf: &Path, report: Report) {
     }
 }
 
-/// Uninstalls from `--bin-dir`; or from all directories in which plugins may be installed and from that of the daemon, and restores the
+/// Uninstalls from `--bin-dir`; or from all directories in which plugins may be installed and from those of drivers and daemon, and restores the
 /// node.
 fn uninstall(options: &Options, report: Report) -> Result<()> {
     let mut found = options.bin_dir.is_none() && node::restore(options.dry_run, report)?;
     let daemon_dir = options.daemon_dir.as_deref().map(resolve).transpose()?;
-    for bin in runtimes::bin_dirs(options)?.into_iter().chain(daemon_dir) {
+    let drivers_dir = options
+        .bin_dir
+        .is_none()
+        .then(|| resolve(drivers::DIR.as_ref()));
+    let dirs = runtimes::bin_dirs(options)?.into_iter();
+    for bin in dirs.chain(drivers_dir.transpose()?).chain(daemon_dir) {
         found |= remove::uninstall(&bin, options.dry_run, report)?;
     }
     if !found {

@@ -25,11 +25,14 @@ const RUN_DIR: &str = "/run/heddle-cni";
 const LEASES: &str = "/var/lib/cni/networks/heddle";
 /// Their index (`ipam/src/host_local/conf.rs`).
 const LEASE_INDEX: &str = "/var/lib/cni/networks/.heddle/heddle";
+/// Their names.
+const LEASE_NAMES: &str = "/var/lib/cni/networks/.heddle/.names/heddle";
 /// Container runtimes and plugins create these directories when they need them.
-const SHARED_DIRS: [&str; 4] = [
+const SHARED_DIRS: [&str; 5] = [
     "/var/lib/cni",
     "/var/lib/cni/networks",
     "/var/lib/cni/networks/.heddle",
+    "/var/lib/cni/networks/.heddle/.names",
     "/var/lib/cni/results",
 ];
 
@@ -75,7 +78,7 @@ pub fn restore(dry_run: bool, report: Report) -> Result<bool> {
     }
     let mut dirs = vec![RUN_DIR];
     if !has_lease(Path::new(LEASES))? {
-        dirs.extend([LEASES, LEASE_INDEX]);
+        dirs.extend([LEASES, LEASE_INDEX, LEASE_NAMES]);
     }
     for dir in dirs.into_iter().filter(|dir| Path::new(dir).exists()) {
         if !dry_run {

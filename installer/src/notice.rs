@@ -18,6 +18,8 @@ pub type Report<'a> = &'a mut dyn FnMut(&Notice);
 pub enum Notice {
     /// The plugin directory, and why it was chosen.
     PluginDir(PathBuf, Vec<&'static str>),
+    /// These runtimes get a network driver.
+    Drivers(Vec<&'static str>),
     /// A change that was made.
     Done(Change),
     /// With `--dry-run`: a change that would have been made.
@@ -128,6 +130,9 @@ impl fmt::Display for Notice {
                     bin.display(),
                     reasons.join(", ")
                 )
+            }
+            Self::Drivers(runtimes) => {
+                write!(f, "network \"heddle\" for {}", runtimes.join(" and "))
             }
             Self::Done(change) => change.fmt(f),
             Self::Planned(change) => write!(f, "would have {change}"),

@@ -7,6 +7,7 @@ use super::error::{Error, Result};
 use super::files::{self, Fingerprint, StagedFile, State};
 use super::manifest::{Entry, Manifest};
 use super::notice::{Action, Change, Notice, Report};
+use super::program::{self, Program};
 
 /// The content of a path after the installation.
 #[derive(Clone, Debug)]
@@ -96,6 +97,20 @@ impl Step<'_> {
             }
         }
     }
+}
+
+/// The program and two links for each plugin, in the directory `bin`.
+pub fn plugin_files<'a>(bin: &Path, program: &'a Program) -> Vec<(PathBuf, Content<'a>)> {
+    let mut files = vec![(
+        bin.join(program::NAME),
+        Content::file(&program.bytes, 0o755),
+    )];
+    for name in &program.plugins {
+        for name in [format!("heddle-{name}"), name.clone()] {
+            files.push((bin.join(name), Content::Link(program::NAME)));
+        }
+    }
+    files
 }
 
 /// The changes of all steps.

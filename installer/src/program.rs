@@ -65,9 +65,9 @@ fn list_plugins(program: &Path) -> Result<Vec<String>, RunError> {
 /// Runs a program with one option and returns its output.
 #[allow(
     clippy::disallowed_methods,
-    reason = "this verifies that the program runs on this machine"
+    reason = "only a program itself shows that it runs on this machine, and which version it is"
 )]
-fn run(program: &Path, option: &'static str) -> Result<String, RunError> {
+pub fn run(program: &Path, option: &'static str) -> Result<String, RunError> {
     let output = Command::new(program)
         .arg(option)
         // `Stdio::null` would need /dev/null, which a container image may not have.

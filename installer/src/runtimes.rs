@@ -202,8 +202,14 @@ fn find() -> Result<Vec<Found>> {
 }
 
 fn is_in_path(program: &str) -> bool {
+    find_in_path(program).is_some()
+}
+
+/// The first file with this name in the directories of `PATH`.
+pub fn find_in_path(program: &str) -> Option<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
-    env::split_paths(&path).any(|dir| dir.join(program).is_file())
+    let mut files = env::split_paths(&path).map(|dir| dir.join(program));
+    files.find(|file| file.is_file())
 }
 
 /// The absolute path of a directory, without symbolic links in its existing part.

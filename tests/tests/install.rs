@@ -4,6 +4,7 @@ mod concurrency;
 mod container;
 mod daemon;
 mod detection;
+mod drivers;
 mod failures;
 mod foreign_files;
 mod machine;
@@ -42,6 +43,7 @@ pub fn cases() -> Vec<Case> {
         readme::plugins_section_works_without_a_runtime: [Need::Program("ip"), Need::Program("nsenter")],
         readme::plugins_section_works_with_podman:
             [Need::Program("ip"), Need::Program("nsenter"), Need::Reference("bridge")],
+        readme::nodes_section_connects_three_nodes: [Need::Program("ip"), Need::Program("nsenter"), Need::Link("vxlan")],
         readme::nodes_section_starts_a_daemon: [Need::Program("ip"), Need::Program("nsenter")],
         restoration::removal_restores_the_network: [Need::Program("ip"), Need::Program("tc"), Need::Program("nft")],
         restoration::forwarding_stays_enabled_for_other_bridges: [Need::Program("ip")],
@@ -57,6 +59,7 @@ pub fn cases() -> Vec<Case> {
         detection::nomad_is_served_beside_another_runtime,
         detection::installation_for_k3s_with_flannel_is_removed,
         detection::podman_without_containerd_uses_its_own_directory: [Need::Reference("bridge")],
+        drivers::drivers_are_installed_for_the_runtimes_that_exist,
         failures::full_or_read_only_disk_leaves_the_old_state,
         failures::damaged_installation_is_repaired,
         failures::file_system_without_exec_is_reported,

@@ -1,12 +1,15 @@
 //! `heddle install`: its options and output.
 
 mod daemon_files;
+mod node;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use installer::Options;
+use heddle::docker;
+use installer::{Notice, Options};
+use overlay_daemon::cni::conflist::Conflist;
 use overlay_daemon::model::escape;
 
 use super::Settings;
@@ -17,7 +20,7 @@ use daemon_files::daemon_files;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Each plugin is installed as heddle-NAME, and as NAME unless another file has this name. DIR/.heddle.manifest lists the \
-installed files. --daemon also installs the systemd unit, /etc/heddle/heddle.toml with a new key, completion scripts and \
+installed files. Without --bin-dir, podman 5 and Docker get the network heddle if they are installed. --daemon also installs the systemd unit, /etc/heddle/heddle.toml with a new key, completion scripts and \
 manual pages. --uninstall keeps files that were changed since, and directories of configurations. Exit code: 1 after an error, \
 2 for invalid arguments.")]
 pub struct Install {
@@ -37,7 +40,7 @@ pub struct Install {
     #[arg(long)]
     daemon: bool,
     /// The directory DIR for --daemon
-    #[arg(long, value_name = "DIR", default_value = "/usr/local")]
+    #[arg(long, value_name = "DIR", default_value = node::DEFAULT_PREFIX)]
     prefix: PathBuf,
     /// Replace plugins of the same name, and keep each as NAME.before-heddle
     #[arg(long)]
@@ -53,28 +56,25 @@ pub struct Install {
 
 impl Install {
     pub async fn run(self, settings: &Settings) -> Result {
-        let options = self.options()?;
+        let options = self.options(settings)?;
         if let Some(dir) = &options.daemon_dir
             && options.uninstall
             && !options.dry_run
             && installer::is_installed(dir)
         {
-            let removed = removal::clean_node(&settings.load_optional()?, false).await?;
+            let config = settings.load_optional()?;
+            if installer::has_docker() && docker::remove(&config).await? {
+                print("removed Docker's network \"heddle\"")?;
+            }
+            let removed = removal::clean_node(&config, false).await?;
             removed
                 .iter()
                 .try_for_each(|removed| print(&format!("removed {removed}")))?;
         }
-        // A failure to print must not interrupt the installation.
-        let mut output = Ok(());
-        installer::run(&options, &mut |notice| {
-            if output.is_ok() {
-                output = print(&escape(&notice.to_string()));
-            }
-        })?;
-        output.map(|()| ExitCode::SUCCESS)
+        run_installer(&options, |_| true).map(|()| ExitCode::SUCCESS)
     }
 
-    fn options(self) -> Result<Options> {
+    fn options(self, settings: &Settings) -> Result<Options> {
         let prefix = installer::resolve(&self.prefix)?;
         let with_daemon = self.daemon || (self.uninstall && self.bin_dir.is_none());
         Ok(Options {
@@ -82,6 +82,7 @@ impl Install {
             bin_dir: self.bin_dir,
             conf_dir: self.conf_dir,
             with_conf: self.with_conf,
+            conflist: conflist(settings),
             daemon_dir: with_daemon.then(|| prefix.join("bin")),
             daemon_files: match self.daemon && !self.uninstall {
                 true => daemon_files(&prefix)?,
@@ -92,4 +93,36 @@ impl Install {
             uninstall: self.uninstall,
         })
     }
+}
+
+/// Installs what this machine lacks to be a node, for `heddle init` and `heddle join`, and prints only changes and problems. The
+/// configuration is theirs to write.
+pub(super) fn install_node(settings: &Settings) -> Result<()> {
+    let options = Options {
+        conflist: conflist(settings),
+        ..node::options()?
+    };
+    run_installer(&options, |notice| {
+        matches!(
+            notice,
+            Notice::Done(_) | Notice::PrecedingConf(_) | Notice::MissingFeature(_)
+        )
+    })
+}
+
+fn run_installer(options: &Options, is_printed: impl Fn(&Notice) -> bool) -> Result<()> {
+    // A failure to print must not interrupt the installation.
+    let mut output = Ok(());
+    installer::run(options, &mut |notice| {
+        if output.is_ok() && is_printed(notice) {
+            output = print(&escape(&notice.to_string()));
+        }
+    })?;
+    output
+}
+
+/// An invalid configuration must not prevent an installation, which can be an upgrade that makes it valid.
+fn conflist(settings: &Settings) -> Option<PathBuf> {
+    let config = settings.load_optional().ok()?;
+    Some(Conflist::new(&config).path())
 }

@@ -21,12 +21,15 @@ pub fn new_machine() -> Result<Node> {
         "/usr/libexec/cni",
         "/usr/local/lib/cni",
         "/usr/lib/cni",
+        "/usr/local/libexec/heddle",
     ] {
         if Path::new(dir).is_dir() {
             mount_tmpfs(&node, dir, "mode=755")?;
         }
     }
-    hide_program(&node, "nomad")?;
+    for runtime in ["nomad", "podman", "dockerd"] {
+        hide_program(&node, runtime)?;
+    }
     let shipped = [
         ("install.sh", find::workspace().join("install.sh")),
         ("dist/heddle-cni", find::heddle_cni()?),

@@ -74,7 +74,11 @@ fn tree(shell: &Shell, architecture: &str, root: &Path, zsh_directory: &str) -> 
         let file = shipped_for(architecture, program)?;
         copy(&file, &usr.join(directory).join(program), 0o755)?;
     }
-    for name in ["heddle.service", "heddle-early.service"] {
+    for name in [
+        "heddle.service",
+        "heddle-early.service",
+        "heddle-docker.service",
+    ] {
         let unit = fs::read_to_string(workspace().join("conf").join(name))?;
         let unit = unit.replace("/usr/local/bin/", "/usr/bin/");
         write(&usr.join("lib/systemd/system").join(name), unit, 0o644)?;

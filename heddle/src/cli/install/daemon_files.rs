@@ -10,7 +10,7 @@ use overlay_daemon::config::new_configuration;
 use crate::cli::documents::{completion_script, manual_pages};
 use crate::cli::output::{Failure, Result};
 
-const CONFIG: &str = "/etc/heddle/heddle.toml";
+pub const CONFIG: &str = "/etc/heddle/heddle.toml";
 const UNIT_DIRECTORY: &str = "/etc/systemd/system";
 const UNITS: [(&str, &str); 2] = [
     (
@@ -22,6 +22,11 @@ const UNITS: [(&str, &str); 2] = [
         include_str!("../../../../conf/heddle-early.service"),
     ),
 ];
+/// Installed only if Docker is.
+const DOCKER_UNIT: (&str, &str) = (
+    "heddle-docker.service",
+    include_str!("../../../../conf/heddle-docker.service"),
+);
 /// The program in these units.
 const UNIT_PROGRAM: &str = "/usr/local/bin/heddle";
 const COMPLETIONS: [(Shell, &str); 3] = [
@@ -44,7 +49,10 @@ pub fn daemon_files(prefix: &Path) -> Result<Vec<NewFile>> {
         mode: 0o755,
         ..file(program.clone(), bytes)
     }];
-    for (name, unit) in UNITS {
+    for (name, unit) in UNITS
+        .into_iter()
+        .chain(installer::has_docker().then_some(DOCKER_UNIT))
+    {
         let unit = unit.replace(UNIT_PROGRAM, &program.to_string_lossy());
         files.push(file(
             Path::new(UNIT_DIRECTORY).join(name),

@@ -1,0 +1,78 @@
+//! The network drivers for runtimes without CNI: podman 5 and Docker. They have their own directory and manifest, so that they do not
+//! depend on the directories of other runtimes.
+
+use std::path::{Path, PathBuf};
+
+use cni::netavark;
+
+use super::apply;
+use super::error::Result;
+use super::notice::{Notice, Report};
+use super::options::Options;
+use super::plan::{Content, plugin_files};
+use super::program::{self, Program};
+use super::runtimes::{Directories, find_in_path, resolve};
+
+/// The directory of the manifest, and of the plugins that the driver for podman runs.
+pub const DIR: &str = "/usr/local/libexec/heddle";
+/// The first of podman's default `netavark_plugin_dirs`. podman lists each file in it as a driver.
+const NETAVARK_DIR: &str = "/usr/local/libexec/netavark";
+const NETAVARK_TARGET: &str = "../heddle/heddle-cni";
+/// The default `network_config_dir` of root.
+const PODMAN_NETWORKS: &str = "/etc/containers/networks";
+/// With this link, systemd starts the driver for Docker whenever it starts the daemon.
+const DOCKER_LINK: &str = "/etc/systemd/system/heddle.service.wants/heddle-docker.service";
+/// The unit of `--daemon`, and that of the packages.
+const DOCKER_UNITS: [&str; 2] = [
+    "/etc/systemd/system/heddle-docker.service",
+    "/usr/lib/systemd/system/heddle-docker.service",
+];
+
+/// Sets up the drivers for the runtimes on this machine. That for Docker is a part of `heddle`, and needs its unit.
+pub fn install(program: &Program, options: &Options, report: Report) -> Result<()> {
+    let mut directories = Directories {
+        bin: resolve(DIR.as_ref())?,
+        ..Directories::default()
+    };
+    let network = netavark::network_file(options.conflist.as_deref());
+    let mut files = Vec::new();
+    if has_podman_5() {
+        directories.reasons.push("podman 5");
+        files = plugin_files(&directories.bin, program);
+        let driver = resolve(NETAVARK_DIR.as_ref())?.join(netavark::DRIVER);
+        files.push((driver, Content::Link(NETAVARK_TARGET)));
+        let file = Path::new(PODMAN_NETWORKS).join(netavark::DRIVER);
+        files.push((file.with_extension("json"), Content::file(&network, 0o644)));
+    }
+    if let Some(unit) = docker_unit(options) {
+        directories.reasons.push("Docker");
+        files.push((PathBuf::from(DOCKER_LINK), Content::Link(unit)));
+    }
+    if files.is_empty() {
+        return Ok(());
+    }
+    report(&Notice::Drivers(directories.reasons.clone()));
+    apply::install(&directories, &files, options, report).map(drop)
+}
+
+/// Whether Docker's daemon is installed. Its client alone does not count.
+pub fn has_docker() -> bool {
+    find_in_path("dockerd").is_some()
+}
+
+fn docker_unit(options: &Options) -> Option<&'static str> {
+    let is_planned = |unit: &Path| options.daemon_files.iter().any(|file| file.path == unit);
+    let mut units = DOCKER_UNITS.into_iter().filter(|_| has_docker());
+    units.find(|unit| Path::new(unit).exists() || is_planned(unit.as_ref()))
+}
+
+fn has_podman_5() -> bool {
+    let output = find_in_path("podman").and_then(|podman| program::run(&podman, "--version").ok());
+    output.and_then(|output| major_version(&output)) >= Some(5)
+}
+
+/// Parses `podman version 5.8.2`.
+fn major_version(output: &str) -> Option<u32> {
+    let version = output.split_whitespace().nth(2)?;
+    version.split('.').next()?.parse().ok()
+}
