@@ -8,7 +8,10 @@
 //!                                      │
 //!                                      └─ quarantine since the owner's last claim is over: claim by another node is granted
 //! ```
+//! After a handover, a slot can be *contested*: the copies name several owners, of which at most one has a majority. None of them is
+//! answered, and all other nodes are denied, until the others have given the slot up or the quarantine is over.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -25,7 +28,7 @@ pub enum Decision {
     Granted,
     /// The slot belongs to another node: answer.
     Denied,
-    /// The claim is older than the last known one of this owner: ignore.
+    /// The claim is older than the last known one of this owner, or its slot is contested: ignore.
     Stale,
 }
 
@@ -33,22 +36,38 @@ pub enum Decision {
 #[derive(Debug)]
 pub struct Elector {
     grants: BTreeMap<u32, (Grant, Duration)>,
+    /// The grants of contested slots, and the start of their quarantine.
+    contested: Vec<Grant>,
+    contested_since: Duration,
     quarantine: Duration,
 }
 
 impl Elector {
-    /// Starts with the stored grants. Their quarantine starts again, because the time of the last claim is not stored.
-    pub fn new(stored: Vec<Grant>, quarantine: Duration, now: Duration) -> Self {
-        let grants = stored
-            .into_iter()
-            .map(|grant| (grant.slot, (grant, now)))
-            .collect();
-        Self { grants, quarantine }
+    /// Starts with stored or copied grants, and keeps the newest one of each owner. Their quarantine starts again, because the time
+    /// of the last claim is unknown.
+    pub fn new(mut grants: Vec<Grant>, quarantine: Duration, now: Duration) -> Self {
+        grants.sort_by_key(|it| {
+            (
+                it.owner.clone(),
+                it.instance,
+                Reverse((it.attempt, it.session)),
+            )
+        });
+        grants.dedup_by(|older, newer| is_owner(older, &newer.owner, newer.instance, newer.key));
+        let mut elector = Self {
+            grants: BTreeMap::new(),
+            contested: grants,
+            contested_since: now,
+            quarantine,
+        };
+        elector.settle();
+        elector
     }
 
     /// All grants, to be stored.
     pub fn grants(&self) -> impl Iterator<Item = &Grant> {
-        self.grants.values().map(|(grant, _)| grant)
+        let grants = self.grants.values().map(|(grant, _)| grant);
+        grants.chain(&self.contested)
     }
 
     /// Decides on a new or repeated claim that is signed with `key`.
@@ -72,13 +91,21 @@ impl Elector {
         now: Duration,
     ) -> (Decision, &'static str) {
         let is_owner = |grant: &Grant| is_owner(grant, &claim.owner, claim.instance, key);
-        let own = self
-            .grants
-            .values()
-            .find(|(grant, _)| is_owner(grant))
-            .map(|(grant, _)| grant);
+        if now.saturating_sub(self.contested_since) > self.quarantine {
+            self.contested.clear();
+        }
+        let own = self.grants().find(|grant| is_owner(grant));
         if own.is_some_and(|own| own.attempt > claim.attempt || own.session > claim.session) {
             return (Decision::Stale, "older than the owner's last claim");
+        }
+        self.contested
+            .retain(|grant| !is_owner(grant) || grant.attempt == claim.attempt);
+        self.settle();
+        let contenders = || self.contested.iter().filter(|it| it.slot == claim.slot);
+        if contenders().any(is_owner) {
+            return (Decision::Stale, "the slot is contested");
+        } else if contenders().next().is_some() {
+            return (Decision::Denied, "the slot is contested");
         }
         let mut reason = "the slot was free";
         if let Some((grant, last_claim)) = self.grants.get_mut(&claim.slot) {
@@ -140,15 +167,33 @@ impl Elector {
 
     /// Moves the grant of a node to its new name; returns whether there was one.
     pub fn rename(&mut self, former: &str, name: &str, key: PublicKey) -> bool {
-        let mut grants = self.grants.values_mut().map(|(grant, _)| grant);
-        let grant = grants.find(|grant| grant.owner == former && grant.key == key);
+        let grants = self.grants.values_mut().map(|(grant, _)| grant);
+        let grant = grants
+            .chain(&mut self.contested)
+            .find(|grant| grant.owner == former && grant.key == key);
         grant.map(|grant| grant.owner = name.to_owned()).is_some()
     }
 
     fn remove(&mut self, matches: impl Fn(&Grant) -> bool) -> bool {
-        let before = self.grants.len();
+        let before = self.grants().count();
         self.grants.retain(|_, (grant, _)| !matches(grant));
-        self.grants.len() != before
+        self.contested.retain(|grant| !matches(grant));
+        self.settle();
+        self.grants().count() != before
+    }
+
+    /// A slot with a single grant is not contested.
+    fn settle(&mut self) {
+        let mut grants = std::mem::take(&mut self.contested);
+        grants.sort_by_key(|grant| grant.slot);
+        for slot in grants.chunk_by(|a, b| a.slot == b.slot) {
+            if let [grant] = slot {
+                let entry = (grant.clone(), self.contested_since);
+                self.grants.insert(grant.slot, entry);
+            } else {
+                self.contested.extend_from_slice(slot);
+            }
+        }
     }
 }
 
@@ -257,6 +302,29 @@ mod tests {
             Decision::Granted
         );
         assert_eq!(elector.grants().count(), 2);
+    }
+
+    #[test]
+    fn contested_slot_is_granted_to_nobody() {
+        let copies = [
+            ("a", 1, 1),
+            ("b", 1, 1),
+            ("a", 1, 1),
+            ("c", 1, 1),
+            ("c", 2, 2),
+        ];
+        let copies = copies.map(|(owner, slot, attempt)| elector(&[claim(owner, slot, attempt)]));
+        let copies: Vec<Grant> = copies.iter().flat_map(Elector::grants).cloned().collect();
+        let contested = || Elector::new(copies.clone(), DAY, Duration::ZERO);
+        let mut elector = contested();
+        assert_eq!(elector.grants().count(), 3);
+        assert_eq!(elector.claimed(&claim("a", 1, 1), DAY), Decision::Stale);
+        assert_eq!(elector.claimed(&claim("b", 1, 1), DAY), Decision::Stale);
+        assert_eq!(elector.claimed(&claim("d", 1, 1), DAY), Decision::Denied);
+        assert_eq!(elector.claimed(&claim("b", 1, 2), DAY), Decision::Denied);
+        assert_eq!(elector.claimed(&claim("a", 1, 1), DAY), Decision::Confirmed);
+        let after_quarantine = contested().claimed(&claim("a", 1, 1), 2 * DAY);
+        assert_eq!(after_quarantine, Decision::Granted);
     }
 
     #[test]

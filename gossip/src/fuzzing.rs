@@ -23,6 +23,7 @@ fn settings() -> Settings {
         pod_cidrs: Vec::new(),
         tunnel_keys: None,
         electors: vec![address(9), address(1), address(2)],
+        written_electors: Vec::new(),
         cluster: "test".into(),
         keys: vec![Key::from_secret(b"the lab's")],
         slots: 256,

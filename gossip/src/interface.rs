@@ -7,6 +7,9 @@ use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 use crate::claim::{Claim, Grant};
+use crate::election::{Election, ElectorList};
+use crate::keyring::Rotation;
+use crate::limits::MAX_ELECTORS;
 use crate::node::{Liveness, Node, TunnelKeys};
 use crate::record::Record;
 use crate::seal::Key;
@@ -28,11 +31,13 @@ pub struct Settings {
     /// The public keys of this node's WireGuard devices, if it encrypts.
     pub tunnel_keys: Option<TunnelKeys>,
     /// The electors: 1, 3 or 5 addresses (2, 4 or 6 during a change), identical on all nodes. A node without peers contacts
-    /// them first.
+    /// them first. A list that a command has set takes precedence, see [`Election::configure`].
     pub electors: Vec<SocketAddr>,
+    /// Their text in the configuration. It tells an edit from a name that resolves to another address.
+    pub written_electors: Vec<String>,
     /// Identifies the cluster: nodes with another value reject each other's datagrams, even if they have the same keys.
     pub cluster: String,
-    /// Encryption keys of the cluster: the first encrypts, all decrypt.
+    /// Configured encryption keys of the cluster: the first encrypts, all decrypt. See [`crate::Keyring::new`].
     pub keys: Vec<Key>,
     /// Number of node CIDRs in the cluster CIDR.
     pub slots: u32,
@@ -75,6 +80,12 @@ pub struct PersistentState {
     pub grants: Vec<Grant>,
     /// Records of other nodes: contacts after a restart.
     pub known: Vec<Record>,
+    /// The list of electors in force, and this node's part in its change.
+    #[serde(default)]
+    pub election: Election,
+    /// The last rotation of the encryption key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<Rotation>,
 }
 
 /// Both clocks at one moment.
@@ -100,9 +111,13 @@ pub enum Input {
     Flush,
     /// The time returned by [`crate::Gossip::next_tick`] has been reached.
     Tick,
-    /// The addresses of the electors changed, because their names resolve to other addresses. Not for a change of the electors
-    /// themselves, see `docs/gossip.md`.
+    /// The addresses of the electors changed, because their names resolve to other addresses. No effect on a list that a
+    /// command has set.
     SetElectors(Vec<SocketAddr>),
+    /// Propose these electors as the next list for the whole cluster. See [`crate::Gossip::check_electors`].
+    ChangeElectors(Vec<SocketAddr>),
+    /// Replace the encryption keys of all nodes by this one, or finish an interrupted rotation. See [`crate::Gossip::check_rotation`].
+    RotateKey(Key, AbsentNodes),
     /// The underlay addresses of this node changed.
     SetEndpoints(Vec<IpAddr>),
     /// The node CIDRs that correspond to the owned slot.
@@ -113,6 +128,70 @@ pub enum Input {
     Forget(String),
     /// The process is about to exit: notify peers. The claim is kept.
     Leave,
+    /// Leave the cluster permanently: give up the claim, let all peers forget this node, and fall silent.
+    Retire,
+}
+
+/// What a rotation of the key does about nodes that are down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AbsentNodes {
+    /// It does not proceed without them.
+    Wait,
+    /// It excludes them from the cluster.
+    Exclude,
+}
+
+/// The state of the last rotation of the key that this process has driven.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RotationProgress {
+    /// There was none.
+    #[default]
+    Idle,
+    /// It is running.
+    Running,
+    /// It has stopped, because these nodes did not confirm a step.
+    Stalled(Vec<String>),
+    /// All nodes have only the new key.
+    Done,
+}
+
+/// Why the electors or the key cannot be changed now.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// These members would not follow the change.
+    #[error(
+        "an older version of Heddle is on {}: upgrade it there, or run `heddle forget` for a node that will never return",
+        listed(.0)
+    )]
+    OlderNodes(Vec<String>),
+    /// These members would not get the new key.
+    #[error(
+        "no gossip from {}: start the daemon there, run `heddle forget` for a node that will never return, or exclude it with --force",
+        listed(.0)
+    )]
+    AbsentNodes(Vec<String>),
+    /// The new list is empty, too long, or has an address twice.
+    #[error("a list has 1 to {MAX_ELECTORS} different electors: name 1, 3 or 5 nodes")]
+    Count,
+    /// The previous change is not complete.
+    #[error(
+        "another change is in progress: wait until `heddle electors` shows that it is complete"
+    )]
+    InProgress,
+    /// Too many of the current electors are missing.
+    #[error(
+        "a majority of the current electors must agree, but there is no gossip from {}: start the daemon there, or edit \"electors\" as in docs/gossip.md",
+        listed(.0)
+    )]
+    NoMajority(Vec<SocketAddr>),
+    /// An added elector, or a majority of the new list, is missing.
+    #[error("no gossip from {}: start the daemon there, or name nodes that run", listed(.0))]
+    AbsentElectors(Vec<SocketAddr>),
+}
+
+fn listed(items: &[impl ToString]) -> String {
+    let items: Vec<String> = items.iter().map(ToString::to_string).collect();
+    items.join(", ")
 }
 
 /// An action for the driver. Actions must be carried out in order, before [`crate::Gossip::may_assign_addresses`] is
@@ -146,21 +225,29 @@ pub enum NameConflict {
     CloneOf(SocketAddr),
 }
 
-/// The availability of the electors.
+/// The electors in force, and their availability.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Electors {
-    /// Their number.
-    pub count: usize,
+    /// The newest list that this node knows.
+    pub list: ElectorList,
     /// Those that are down, or are no members.
     pub missing: Vec<SocketAddr>,
     /// Whether no majority has answered the last claims of this node's slot.
     pub is_confirmation_overdue: bool,
+    /// Whether this node is an elector.
+    pub includes_this_node: bool,
+    /// Whether this node is asking them to accept another list.
+    pub is_proposing: bool,
+    /// Whether no majority of them is known to have the grants of the previous list yet.
+    pub is_handing_over: bool,
+    /// Whether the configuration was edited after a command, by more than one elector.
+    pub is_edit_ignored: bool,
 }
 
 impl Electors {
     /// Whether more than half of them run.
     pub fn have_majority(&self) -> bool {
-        2 * self.missing.len() < self.count
+        2 * self.missing.len() < self.list.addresses.len()
     }
 }
 

@@ -18,17 +18,21 @@
 //! - [`record_store`]: the records of all nodes, spread by updates and digests
 //! - [`storage`]: which part of the state is on disk, and what may be sent before it is
 //! - [`interface`]: settings, inputs, outputs and persistent state
+//! - [`keyring`]: the encryption keys in force, and the steps that replace them
 //! - [`seal`]: encryption, signature and replay protection of datagrams
 //! - [`wire`]: the messages
+//! - [`election`]: the numbered list of electors, the choice of the next one, and the handover of grants
 //! - [`record`], [`node`], [`claim`]: the published data
 //! - [`signature`]: the key pair of a node
 //! - [`limits`]: sizes and ranges of values
 
 pub mod claim;
+pub mod election;
 pub mod elector;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod interface;
+pub mod keyring;
 pub mod limits;
 pub mod machine;
 pub mod node;
@@ -45,8 +49,10 @@ pub mod wire;
 
 pub use claim::{Claim, ClaimState, FenceReason, Grant};
 pub use interface::{
-    Electors, Input, Member, NameConflict, Output, PersistentState, Settings, Time,
+    AbsentNodes, Electors, Input, Member, NameConflict, Output, PersistentState, Refusal,
+    RotationProgress, Settings, Time,
 };
+pub use keyring::Keyring;
 pub use machine::Machine;
 pub use node::{Liveness, Node, TunnelKeys};
 pub use owner::slot_order::SlotOrder;

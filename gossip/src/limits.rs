@@ -12,6 +12,9 @@ pub const UNSIGNED_VERSION: u8 = 1;
 /// rejected, because it would invalidate all later sessions of the same node.
 pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(24 * 3600);
 
+/// The most electors in a list: five, and one more during a change by hand.
+pub const MAX_ELECTORS: usize = 6;
+
 /// Bytes of the random nonce of XChaCha20-Poly1305.
 pub const NONCE_BYTES: usize = 24;
 

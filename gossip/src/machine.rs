@@ -1,7 +1,9 @@
 //! The state machine without encryption: combines failure detection, records, grants and this node's claim.
 
 mod discovery;
+mod elector_change;
 mod electors;
+mod key_rotation;
 mod members;
 mod name_conflicts;
 mod name_owners;
@@ -15,17 +17,21 @@ use rand::rngs::{SmallRng, StdRng};
 use rand::{Rng, RngExt, SeedableRng};
 
 use crate::claim::{Claim, ClaimState, FenceReason};
+use crate::election::Election;
 use crate::elector::{Decision, Elector};
-use crate::interface::{Input, Member, Output, PersistentState, Settings, Time};
+use crate::interface::{Input, Member, Output, PersistentState, RotationProgress, Settings, Time};
+use crate::keyring::Keyring;
 use crate::limits::is_plausible_session;
 use crate::node::{Liveness, Node};
 use crate::owner::{ElectorMessages, OwnedSlots, Owner, OwnerSettings, StoredClaim};
-use crate::record::{Identity, Record, name_hash};
+use crate::record::{FIRST_VERSION, Identity, Record, name_hash};
 use crate::record_store::RecordStore;
 use crate::seal::{Opened, Rejected};
 use crate::signature::{PrivateKey, Signature};
 use crate::swim::{Swim, SwimMessages};
 use crate::wire::{ClaimRequest, Message};
+use elector_change::Change;
+use key_rotation::Coordinator;
 use name_conflicts::{Duplicate, Probation};
 use name_owners::{Check, Sender, is_accepted, is_plausible};
 use renames::Successor;
@@ -45,6 +51,11 @@ pub struct Machine {
     /// Stored records of the previous process that no peer has confirmed yet.
     restored: BTreeMap<String, Record>,
     elector: Elector,
+    election: Election,
+    change: Change,
+    keyring: Keyring,
+    coordinator: Option<Coordinator>,
+    rotation_progress: RotationProgress,
     owner: Owner,
     rng: SmallRng,
     /// Cache of the members for display.
@@ -90,6 +101,8 @@ impl Machine {
                     instance: rng.next_u64(),
                     grants: copy.grants,
                     known: copy.known,
+                    election: copy.election,
+                    rotation: copy.rotation,
                     ..PersistentState::default()
                 }
             }
@@ -99,6 +112,9 @@ impl Machine {
                 ..PersistentState::default()
             },
         };
+        state
+            .election
+            .configure(&settings.written_electors, &settings.electors);
         let previous_address = state.address.filter(|_| state.has_moved(&settings));
         let private_key = state
             .private_key
@@ -122,7 +138,7 @@ impl Machine {
             address,
             instance: state.instance,
             session,
-            version: 0,
+            version: FIRST_VERSION,
             generation: session,
             slot: state.claim.map(|claim| claim.slot),
             forgotten: false,
@@ -137,7 +153,7 @@ impl Machine {
             name: settings.name.clone(),
             instance: state.instance,
             session,
-            electors: settings.electors.clone(),
+            electors: state.election.list.addresses.clone(),
             slots: settings.slots,
             quarantine: settings.quarantine,
         };
@@ -179,6 +195,11 @@ impl Machine {
             private_key,
             restored,
             elector,
+            election: state.election,
+            change: Change::default(),
+            keyring: Keyring::new(&settings.keys, state.rotation),
+            coordinator: None,
+            rotation_progress: RotationProgress::Idle,
             claim: owner.state(now.monotonic),
             owner,
             rng: SmallRng::from_rng(&mut rng),
@@ -236,10 +257,16 @@ impl Machine {
                 }
             }
             Input::SetElectors(electors) => {
-                self.owner.set_electors(electors.clone());
+                if self.election.list.number == 0 {
+                    self.owner.set_electors(electors.clone());
+                    self.election.list.addresses.clone_from(&electors);
+                }
                 self.settings.electors = electors;
                 self.next_discovery = now.monotonic;
             }
+            Input::ChangeElectors(electors) => self.propose(electors, now),
+            Input::RotateKey(key, absent) => self.rotate_key(key, absent, now),
+            Input::Retire => self.retire(now),
             Input::SetEndpoints(endpoints) => self.set_endpoints(endpoints, now),
             Input::SetPodCidrs(cidrs) => {
                 self.change_own(|own| own.node.pod_cidrs = cidrs);
@@ -271,8 +298,14 @@ impl Machine {
             return self.finish(now);
         }
         self.owner_answered(&sender, now);
-        match Message::decode(&datagram.payload) {
-            Ok(message) if !self.has_left => self.process(&sender, message, now),
+        match Message::decode_with_number(&datagram.payload) {
+            Ok((message, number)) if !self.has_left => {
+                let is_digest = matches!(message, Message::Digest { .. });
+                self.process(&sender, message, now);
+                if is_digest {
+                    self.has_same_number(&sender, number);
+                }
+            }
             Ok(_) => {}
             Err(_) => self.malformed += 1,
         }
@@ -305,6 +338,8 @@ impl Machine {
             updates,
             self.next_discovery,
             self.owner.next_tick(),
+            self.next_change_tick(),
+            self.coordinator.as_ref().map_or(Duration::MAX, |it| it.due),
             self.records_store_due.unwrap_or(Duration::MAX),
             self.swim.next_tick().unwrap_or(Duration::MAX),
         ]
@@ -390,13 +425,10 @@ impl Machine {
                 }
             }
             Message::Cloned { original } => self.original_reported(original, now),
-            Message::Claim(claim) => self.claim_received(sender, claim, now),
-            Message::Answer { of, granted } => {
-                let messages = self
-                    .owner
-                    .answered(&sender.name, &of, granted, now.monotonic);
-                self.send_to_electors(messages, now);
-            }
+            Message::Claim(claim) => self.claim_received(sender, 0, claim, now),
+            Message::Answer { of, granted } => self.answer_received(sender, 0, &of, granted, now),
+            Message::List(message) => self.list_message(sender, message, now),
+            Message::Key(message) => self.key_message(sender, &message, now),
             Message::Release {
                 instance,
                 slot,
@@ -413,12 +445,12 @@ impl Machine {
         }
     }
 
-    fn claim_received(&mut self, sender: &Sender, claim: ClaimRequest, now: Time) {
+    fn claim_received(&mut self, sender: &Sender, number: u64, claim: ClaimRequest, now: Time) {
         if sender.name != claim.owner || claim.slot >= self.settings.slots {
             self.malformed += 1;
             return;
         }
-        if !self.is_elector() {
+        if !self.has_same_number(sender, number) || !self.is_serving() {
             return;
         }
         let successor = Successor {
@@ -437,10 +469,30 @@ impl Machine {
                 of: claim,
                 granted: decision != Decision::Denied,
             };
-            let record = self.records.get(&sender.name);
-            let address = record.map_or(sender.address, |record| record.address);
-            self.send(address, &answer);
+            self.send(self.address_of(sender), &answer.under_list(number));
         }
+    }
+
+    fn answer_received(
+        &mut self,
+        sender: &Sender,
+        number: u64,
+        of: &ClaimRequest,
+        granted: bool,
+        now: Time,
+    ) {
+        if number == self.election.list.number {
+            let messages = self
+                .owner
+                .answered(&sender.name, of, granted, now.monotonic);
+            self.send_to_electors(messages, now);
+        }
+    }
+
+    /// Where answers go: to the authenticated address of the sender, if it is known.
+    fn address_of(&self, sender: &Sender) -> SocketAddr {
+        let record = self.records.get(&sender.name);
+        record.map_or(sender.address, |record| record.address)
     }
 
     /// Performs everything that is due.
@@ -462,8 +514,10 @@ impl Machine {
         if self.next_discovery <= at {
             self.discover(now);
         }
+        self.advance_rotation(now);
         // A claim may be sent to this node itself, and its answer may lead to the next claim.
         loop {
+            self.advance_change(now);
             let (records, restored, swim) = (&self.records, &self.restored, &self.swim);
             let messages = self.owner.tick(|| owned_slots(records, restored, swim), at);
             self.send_to_electors(messages, now);
@@ -505,13 +559,6 @@ impl Machine {
         }
     }
 
-    fn is_elector(&self) -> bool {
-        self.settings
-            .electors
-            .iter()
-            .any(|elector| self.is_self(*elector))
-    }
-
     fn is_self(&self, address: SocketAddr) -> bool {
         address.port() == self.settings.listen_port
             && self.settings.endpoints.contains(&address.ip())
@@ -531,15 +578,11 @@ impl Machine {
     fn send(&mut self, to: SocketAddr, message: &Message) {
         if self.is_self(to) {
             self.to_self.push_back(message.clone());
-        } else if let Ok(bytes) = message.encode() {
-            let requires_store = matches!(
-                message,
-                Message::Claim(_) | Message::Answer { .. } | Message::Release { .. }
-            );
+        } else if let Ok(bytes) = message.encode_with(self.election.list.number) {
             self.outputs.push(Output::Send {
                 to,
                 bytes,
-                requires_store,
+                requires_store: message.requires_store(),
             });
         }
     }
@@ -556,7 +599,7 @@ impl Machine {
             self.store(now);
         }
         for (to, message) in messages {
-            self.send(to, &message);
+            self.send(to, &message.under_list(self.election.list.number));
         }
     }
 
@@ -580,9 +623,11 @@ impl Machine {
             claim: self.owner.claim(),
             last_attempt: self.owner.last_attempt(),
             last_majority_wall: confirmed.and_then(|at| u64::try_from(at / 1000).ok()),
-            electors: self.settings.electors.clone(),
+            electors: self.election.list.addresses.clone(),
             grants: self.elector.grants().cloned().collect(),
             known,
+            election: self.election.clone(),
+            rotation: self.keyring.rotation().cloned(),
         })));
     }
 }
@@ -596,7 +641,10 @@ fn confirmation_age(
     if state.former_name(settings).is_some() {
         return Err(FenceReason::Renamed);
     }
-    let (mut before, mut current) = (state.electors.clone(), settings.electors.clone());
+    let (mut before, mut current) = (
+        state.electors.clone(),
+        state.election.list.addresses.clone(),
+    );
     before.sort_unstable();
     current.sort_unstable();
     if before != current {

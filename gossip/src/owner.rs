@@ -104,6 +104,8 @@ pub struct Owner {
     /// [`Owner::confirmed_at`] when the state was last stored.
     last_stored: Option<i64>,
     needs_store: bool,
+    /// When this process learned the current list of electors.
+    electors_since: Duration,
 }
 
 impl Owner {
@@ -135,6 +137,7 @@ impl Owner {
             repetitions: 0,
             last_stored: None,
             needs_store: false,
+            electors_since: Duration::ZERO,
             settings,
         };
         if let Some(stored) = stored.filter(|stored| stored.claim.slot < owner.settings.slots) {
@@ -190,7 +193,7 @@ impl Owner {
 
     /// Whether no majority has answered the last three claims of the held slot.
     pub fn is_confirmation_overdue(&self, now: Duration) -> bool {
-        let silence = now.saturating_sub(self.majority_at().unwrap_or_default());
+        let silence = now.saturating_sub(self.majority_at().unwrap_or(self.electors_since));
         self.claim().is_some() && silence > 4 * self.confirmation_interval()
     }
 
@@ -294,6 +297,25 @@ impl Owner {
     pub fn set_electors(&mut self, electors: Vec<SocketAddr>) {
         self.answers.retain(&electors);
         self.settings.electors = electors;
+    }
+
+    /// Continues with the next list. A confirmation stays valid, because the new electors copy the grants; other answers are void.
+    pub fn change_electors(&mut self, electors: Vec<SocketAddr>, now: Duration) -> ElectorMessages {
+        if self.claim().is_some() {
+            (self.stored_at, self.stored_until) = (self.confirmed_at(), self.usable_until());
+        }
+        (self.settings.electors, self.electors_since) = (electors, now);
+        self.answers.clear();
+        match self.phase {
+            // A copy of this attempt could conflict with the grant of the slot's owner.
+            Phase::Requesting { claim, .. } => self.give_up(claim, "the electors changed", now),
+            _ => ElectorMessages::new(),
+        }
+    }
+
+    /// Sends the claim with the next tick.
+    pub fn repeat_claim(&mut self, now: Duration) {
+        self.next_request = now;
     }
 
     /// The node was forgotten by the cluster: continues with another session. The electors may have granted the slot to another
@@ -416,7 +438,8 @@ impl Owner {
             .collect()
     }
 
-    fn lose(&mut self, reason: &str, now: Duration) {
+    /// Gives up the held slot without a message.
+    pub fn lose(&mut self, reason: &str, now: Duration) {
         tracing::debug!(
             slot = self.claim().map(|claim| claim.slot),
             reason,

@@ -10,6 +10,10 @@ use crate::signature::{PrivateKey, PublicKey, Purpose, Signature};
 /// Number of buckets into which records are hashed for comparison.
 pub const BUCKETS: usize = 64;
 
+/// The first [`Record::version`] of a session. Release 322f57a starts at 0, and rejects a record with further fields because they
+/// would not be signed, so this is how a record shows [`Record::follows_commands`].
+pub const FIRST_VERSION: u32 = 1 << 27;
+
 /// A node's published data with its version. Only the node itself creates and signs new versions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
@@ -47,6 +51,11 @@ impl Record {
             self.version
         };
         (self.session, version)
+    }
+
+    /// Whether the node takes part when a command changes the electors or the key.
+    pub fn follows_commands(&self) -> bool {
+        self.version >= FIRST_VERSION
     }
 
     /// The version that marks the node as permanently removed.

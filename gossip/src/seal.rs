@@ -16,32 +16,53 @@ use std::time::Duration;
 use chacha20poly1305::{AeadInOut, KeyInit, XChaCha20Poly1305, XNonce};
 use rand::TryRng;
 use rand::rngs::SysRng;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::limits::{
     NONCE_BYTES, SIGNATURE_BYTES, TAG_BYTES, UNSIGNED_VERSION, VERSION, is_plausible_session,
 };
-use crate::signature::{PrivateKey, PublicKey, Purpose, Signature};
+use crate::signature::{PrivateKey, PublicKey, Purpose, Signature, hex};
 
 /// Words of the replay window; see [`ReplayWindow`].
 const WINDOW_WORDS: usize = 16;
 /// Counters that the replay window covers.
 const WINDOW: u64 = 64 * WINDOW_WORDS as u64;
 
-/// An encryption key, derived from a configured secret.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Key([u8; 32]);
+/// An encryption key of the cluster: a secret as in the configuration.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Key(String);
 
 impl Key {
-    /// Derives the key. The secret needs 128 bits of entropy, because the derivation is not slowed down as for passwords.
+    /// The secret is a text with 128 bits of entropy, because the derivation is not slowed down as for passwords.
     pub fn from_secret(secret: &[u8]) -> Self {
-        Self(
-            Sha256::new()
-                .chain_update(b"heddle gossip seal 1\0")
-                .chain_update(secret)
-                .finalize()
-                .into(),
-        )
+        Self(String::from_utf8_lossy(secret).into_owned())
+    }
+
+    /// A new key of 64 characters.
+    pub fn from_random(random: [u8; 32]) -> Self {
+        Self(hex::encode(&random))
+    }
+
+    /// The secret in clear text.
+    pub fn reveal(&self) -> &str {
+        &self.0
+    }
+
+    /// Identifies the key without revealing it.
+    pub fn fingerprint(&self) -> u64 {
+        let [a, b, c, d, e, f, g, h, ..] = self.derive(b"heddle gossip fingerprint\0");
+        u64::from_be_bytes([a, b, c, d, e, f, g, h])
+    }
+
+    /// A key for one purpose. No label may be the prefix of another one.
+    pub fn derive(&self, label: &[u8]) -> [u8; 32] {
+        let hash = Sha256::new().chain_update(label).chain_update(&self.0);
+        hash.finalize().into()
+    }
+
+    fn cipher(&self) -> XChaCha20Poly1305 {
+        XChaCha20Poly1305::new(&self.derive(b"heddle gossip seal 1\0").into())
     }
 }
 
@@ -139,12 +160,8 @@ impl fmt::Debug for Seal {
 impl Seal {
     /// The session number is 0 until [`Seal::set_session`] is called.
     pub fn new(keys: &[Key], cluster: &str, name: String, private_key: PrivateKey) -> Self {
-        let ciphers = keys
-            .iter()
-            .map(|key| XChaCha20Poly1305::new(&key.0.into()))
-            .collect();
         Self {
-            ciphers,
+            ciphers: keys.iter().map(Key::cipher).collect(),
             name,
             public_key: private_key.public(),
             private_key,
@@ -153,6 +170,11 @@ impl Seal {
             senders: HashMap::new(),
             cluster: Sha256::digest(cluster).into(),
         }
+    }
+
+    /// Replaces the encryption keys.
+    pub fn set_keys(&mut self, keys: &[Key]) {
+        self.ciphers = keys.iter().map(Key::cipher).collect();
     }
 
     /// Sets the session number, which must be higher than in all earlier processes of this node.

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use ed25519_dalek::{Signer, SigningKey, VerifyingKey};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha512};
 
 use crate::limits::SIGNATURE_BYTES;
 
@@ -49,6 +50,20 @@ impl PrivateKey {
     pub fn sign(&self, purpose: Purpose, content: &[u8]) -> Signature {
         let key = SigningKey::from_bytes(&self.0);
         Signature(key.sign(&purpose.message(content)).to_bytes())
+    }
+
+    /// Encrypts or decrypts a secret of at most 64 bytes that only this node and `peer` may read: XOR with a hash of their X25519
+    /// secret. One `context` must not be used for two secrets. The result is not authenticated.
+    pub fn mask(&self, peer: PublicKey, context: u64, secret: &[u8]) -> Option<Vec<u8>> {
+        let peer = VerifyingKey::from_bytes(&peer.0).ok()?;
+        let own = SigningKey::from_bytes(&self.0).to_scalar_bytes();
+        let pad = Sha512::new()
+            .chain_update(b"heddle gossip mask\0")
+            .chain_update(peer.to_montgomery().mul_clamped(own).as_bytes())
+            .chain_update(context.to_be_bytes())
+            .finalize();
+        (!peer.is_weak() && secret.len() <= pad.len())
+            .then(|| secret.iter().zip(pad).map(|(a, b)| a ^ b).collect())
     }
 }
 
@@ -123,7 +138,7 @@ impl Default for Signature {
 }
 
 /// Encodes bytes as text in the state file, and as bytes in messages.
-mod hex {
+pub(crate) mod hex {
     use std::borrow::Cow;
     use std::fmt::Write;
 
@@ -154,7 +169,7 @@ mod hex {
             .ok_or_else(|| D::Error::custom(format!("expected {} hexadecimal digits", 2 * N)))
     }
 
-    pub(super) fn encode(bytes: &[u8]) -> String {
+    pub(crate) fn encode(bytes: &[u8]) -> String {
         let mut text = String::with_capacity(2 * bytes.len());
         for byte in bytes {
             let _ = write!(text, "{byte:02x}");

@@ -1,6 +1,7 @@
 //! Tests of the whole protocol: nodes that exchange datagrams in memory.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod commands;
 mod hostile_member;
 mod identity;
 mod older_version;
@@ -30,6 +31,7 @@ fn settings(node: u8, keys: &[&str]) -> Settings {
         pod_cidrs: Vec::new(),
         tunnel_keys: None,
         electors: vec![address(0), address(1), address(2)],
+        written_electors: Vec::new(),
         cluster: "test".into(),
         keys: keys
             .iter()

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use crate::claim::ClaimState;
 use crate::interface::{
-    Electors, Input, Member, NameConflict, Output, PersistentState, Settings, Time,
+    AbsentNodes, Electors, Input, Member, NameConflict, Output, PersistentState, Refusal,
+    RotationProgress, Settings, Time,
 };
+use crate::keyring::Keyring;
 use crate::machine::Machine;
 use crate::older_peers::OlderPeers;
 use crate::seal::{Rejected, Seal};
@@ -87,14 +89,11 @@ impl Gossip {
         state: Option<PersistentState>,
         now: Time,
     ) -> (Self, Vec<Output>) {
-        let (keys, cluster, name) = (
-            settings.keys.clone(),
-            settings.cluster.clone(),
-            settings.name.clone(),
-        );
+        let (cluster, name) = (settings.cluster.clone(), settings.name.clone());
         let endpoints = settings.endpoints.clone();
         let (machine, outputs) = Machine::new(settings, state, now);
-        let mut seal = Seal::new(&keys, &cluster, name, machine.private_key().clone());
+        let keys = machine.keyring().keys();
+        let mut seal = Seal::new(keys, &cluster, name, machine.private_key().clone());
         seal.set_session(machine.session());
         let mut gossip = Self {
             machine,
@@ -110,6 +109,7 @@ impl Gossip {
 
     /// Processes an input. The outputs must be carried out in order.
     pub fn handle(&mut self, input: Input, now: Time) -> Vec<Output> {
+        let step = self.keyring().step();
         let outputs = match input {
             Input::Datagram { from, bytes } => self.receive(from, &bytes, now),
             input => {
@@ -119,6 +119,9 @@ impl Gossip {
                 self.machine.handle(input, now)
             }
         };
+        if self.keyring().step() != step {
+            self.seal.set_keys(self.machine.keyring().keys());
+        }
         // The machine starts a new session if this node was forgotten.
         self.seal.set_session(self.machine.session());
         self.encrypt(outputs)
@@ -218,7 +221,33 @@ impl Gossip {
         self.machine.may_be_clone()
     }
 
-    /// The availability of the electors.
+    /// The encryption keys in force.
+    pub fn keyring(&self) -> &Keyring {
+        self.machine.keyring()
+    }
+
+    /// The state of the last [`Input::RotateKey`].
+    pub fn rotation_progress(&self) -> &RotationProgress {
+        self.machine.rotation_progress()
+    }
+
+    /// Checks that all members can take part in an [`Input::RotateKey`].
+    ///
+    /// # Errors
+    /// Which members cannot.
+    pub fn check_rotation(&self, absent: AbsentNodes) -> Result<(), Refusal> {
+        self.machine.check_rotation(absent)
+    }
+
+    /// Checks that an [`Input::ChangeElectors`] can complete, and leaves a cluster that works.
+    ///
+    /// # Errors
+    /// Why not.
+    pub fn check_electors(&self, addresses: &[SocketAddr], now: Time) -> Result<(), Refusal> {
+        self.machine.check_electors(addresses, now)
+    }
+
+    /// The electors in force, and their availability.
     pub fn electors(&self, now: Time) -> Electors {
         self.machine.electors(now)
     }

@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::election::{ElectorList, Reply, Request};
+use crate::keyring::Step;
 use crate::record::{BUCKETS, Identity, Record};
 
 /// A message. The order of the variants is part of the protocol, because postcard encodes their index.
@@ -20,7 +22,7 @@ pub enum Message {
     },
     /// Records that changed recently. Each receiver to which a record is new forwards it.
     Updates(Vec<Record>),
-    /// Hashes of all records that the sender has, for comparison.
+    /// Hashes of all records that the sender has, for comparison. Followed by the number of its list of electors, unless that is 0.
     Digest {
         /// The sender's own record.
         own: Box<Record>,
@@ -36,7 +38,7 @@ pub enum Message {
         /// Whether more buckets differ than were sent: send another digest.
         more: bool,
     },
-    /// Requests or confirms a slot. Idempotent.
+    /// Requests or confirms a slot under list 0. Idempotent.
     Claim(ClaimRequest),
     /// An elector's answer to a claim.
     Answer {
@@ -59,6 +61,64 @@ pub enum Message {
         /// Gossip address of that node.
         original: SocketAddr,
     },
+    /// Concerns a list of electors that a command sets.
+    List(ListMessage),
+    /// The sender's step in a rotation of the key.
+    Key(KeyMessage),
+}
+
+/// A message about a numbered list of electors. The order of the variants is part of the protocol.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ListMessage {
+    /// The newest list that the sender knows, for a node with an older one.
+    Current(ElectorList),
+    /// As [`Message::Claim`], under a later list.
+    Claim {
+        /// Number of the list.
+        number: u64,
+        /// The claim.
+        claim: ClaimRequest,
+    },
+    /// As [`Message::Answer`], under a later list.
+    Answer {
+        /// Number of the list.
+        number: u64,
+        /// The claim.
+        of: ClaimRequest,
+        /// Whether the slot is granted.
+        granted: bool,
+    },
+    /// A request during a change.
+    Request {
+        /// The newest list that the sender knows.
+        list: ElectorList,
+        /// Address of the receiver in that list or the previous one.
+        elector: SocketAddr,
+        /// The request.
+        request: Request,
+    },
+    /// The reply of an elector that has the same list.
+    Reply {
+        /// Number of the list.
+        number: u64,
+        /// As in the request.
+        elector: SocketAddr,
+        /// The reply.
+        reply: Reply,
+    },
+}
+
+/// Takes the receiver to a step of a rotation, or confirms that step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyMessage {
+    /// The highest step that the sender has stored.
+    pub step: Step,
+    /// The new key, hidden from others who have the old one by [`crate::PrivateKey::mask`].
+    pub masked_key: Vec<u8>,
+    /// The number of members that the sender knows.
+    pub members: usize,
+    /// Whether the receiver has to reply with its step.
+    pub wants_reply: bool,
 }
 
 /// A claim, as sent to an elector and returned in its answer.
@@ -119,6 +179,53 @@ mod fixed_width {
 }
 
 impl Message {
+    /// Whether the message must not be sent before the sender's state is on disk.
+    pub fn requires_store(&self) -> bool {
+        matches!(
+            self,
+            Self::Claim(_)
+                | Self::Answer { .. }
+                | Self::Release { .. }
+                | Self::List(_)
+                | Self::Key(_)
+        )
+    }
+
+    /// Expresses a claim or an answer under the list with this number. Other messages are unchanged.
+    #[must_use]
+    pub fn under_list(self, number: u64) -> Self {
+        match self {
+            Self::Claim(claim) if number > 0 => Self::List(ListMessage::Claim { number, claim }),
+            Self::Answer { of, granted } if number > 0 => Self::List(ListMessage::Answer {
+                number,
+                of,
+                granted,
+            }),
+            other => other,
+        }
+    }
+
+    /// Encodes the message of a node whose list of electors has this number.
+    ///
+    /// # Errors
+    /// As [`Message::encode`].
+    pub fn encode_with(&self, number: u64) -> postcard::Result<Vec<u8>> {
+        match self {
+            Self::Digest { .. } if number > 0 => postcard::to_allocvec(&(self, number)),
+            _ => self.encode(),
+        }
+    }
+
+    /// Decodes a message and the number that follows it, or 0.
+    ///
+    /// # Errors
+    /// As [`Message::decode`].
+    pub fn decode_with_number(bytes: &[u8]) -> postcard::Result<(Self, u64)> {
+        let (message, rest) = postcard::take_from_bytes(bytes)?;
+        let number = postcard::take_from_bytes(rest).map_or(0, |(number, _)| number);
+        Ok((message, number))
+    }
+
     /// Encodes the message.
     ///
     /// # Errors

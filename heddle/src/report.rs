@@ -13,6 +13,7 @@ use cni::files;
 use overlay_daemon::cni::conflist::Conflist;
 use overlay_daemon::config::{Config, REDACTED};
 use overlay_daemon::core::events::Event;
+use overlay_daemon::membership::gossip::keys_in_force;
 use overlay_daemon::model::escape;
 use overlay_daemon::status::{ListedService, Status};
 use serde::Serialize;
@@ -88,12 +89,14 @@ fn write(
 ) -> io::Result<()> {
     let mut options = File::options();
     options.write(true).create_new(true).mode(0o600);
-    let secrets = config.keys.iter().map(|key| key.reveal().to_owned());
+    let rotated = keys_in_force(config).unwrap_or_default();
+    let secrets = config.keys.iter().map(|key| key.reveal());
+    let secrets = secrets.chain(rotated.iter().map(|key| key.reveal()));
     let mut archive = Archive {
         builder: Builder::new(options.open(path)?),
         name,
         seconds,
-        secrets: secrets.collect(),
+        secrets: secrets.map(str::to_owned).collect(),
     };
     let Responses {
         status,

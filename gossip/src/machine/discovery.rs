@@ -9,7 +9,7 @@ use super::Machine;
 use super::name_owners::{Sender, is_accepted, is_moderately_ahead};
 use super::renames::Successor;
 use crate::interface::Time;
-use crate::record::{Identity, Record, name_hash};
+use crate::record::{FIRST_VERSION, Identity, Record, name_hash};
 use crate::wire::Message;
 
 /// Interval between two digests, and between two refreshes of the members.
@@ -114,7 +114,11 @@ impl Machine {
 
     fn contacts(&mut self, is_alone: bool) -> Vec<SocketAddr> {
         let own = self.records.own().address;
-        let mut missing: Vec<SocketAddr> = self.settings.electors.clone();
+        let mut missing = self.election.list.addresses.clone();
+        if is_alone {
+            let configured = self.settings.electors.iter();
+            missing.extend(configured.filter(|it| !self.election.list.addresses.contains(it)));
+        }
         missing.retain(|elector| *elector != own && !self.swim.active().contains(elector));
         if is_alone {
             // The electors may be unreachable, or all of them may have been replaced.
@@ -232,7 +236,7 @@ impl Machine {
         let messages = self.swim.change_identity(identity, now.monotonic);
         self.send_swim(messages);
         self.owner.forgotten(session, now.monotonic);
-        self.change_own(|own| (own.session, own.version) = (session, 0));
+        self.change_own(|own| (own.session, own.version) = (session, FIRST_VERSION));
         self.store(now);
     }
 
@@ -249,6 +253,19 @@ impl Machine {
             self.store_record(tombstone, true, now);
             self.records.schedule_update(name.to_owned());
         }
+    }
+
+    /// Sends this node's tombstone to all peers, twice because it cannot be repeated later.
+    pub(super) fn retire(&mut self, now: Time) {
+        self.owner.lose("the node leaves", now.monotonic);
+        self.claim = self.owner.state(now.monotonic);
+        self.store(now);
+        let tombstone = Message::Updates(vec![self.records.own().tombstone()]);
+        let peers = self.members.values().map(|member| member.address);
+        for peer in peers.collect::<Vec<_>>().repeat(2) {
+            self.send(peer, &tombstone);
+        }
+        (self.has_left, self.changed) = (true, true);
     }
 
     pub(super) fn set_endpoints(&mut self, endpoints: Vec<IpAddr>, now: Time) {

@@ -158,7 +158,7 @@ impl Machine {
     pub(super) fn is_authentic(&mut self, record: &Record, sender: &Sender, now: Time) -> bool {
         let name = &record.node.name;
         let is_permitted = if record.forgotten {
-            self.is_gone(name, now)
+            (sender.name == *name && sender.key == record.key) || self.is_gone(name, now)
         } else {
             let process = Header {
                 sender: name,
@@ -177,7 +177,7 @@ impl Machine {
 
     fn is_decided_by(&self, sender: &Sender, now: Time) -> bool {
         now.monotonic < JOIN_TIME
-            && self.settings.electors.contains(&sender.address)
+            && self.election.list.addresses.contains(&sender.address)
             && !self.is_elector()
     }
 }

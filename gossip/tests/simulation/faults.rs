@@ -33,19 +33,7 @@ pub fn run(seed: u64) -> Summary {
         quarantine: Duration::from_micros(QUARANTINE),
     };
     let mut world = World::new(rng.next_u64(), hosts, cluster);
-    for host in 0..hosts {
-        // The fastest clock is less than twice as fast as the slowest.
-        world.hosts[host].rate = if world.rng.random_bool(0.5) {
-            world.rng.random_range(0.7..1.4)
-        } else {
-            [0.7, 1.39][host % 2]
-        };
-        world.hosts[host].offset = world.rng.random_range(-1_000_000_000..1_000_000_000);
-    }
-    let mut faults = Faults {
-        destroyed: vec![false; hosts],
-        min_offset: world.hosts.iter().map(|host| host.offset).collect(),
-    };
+    let mut faults = Faults::new(&mut world);
     for host in 0..hosts {
         if world.rng.random_bool(0.8) {
             world.start(host);
@@ -84,7 +72,8 @@ pub fn run(seed: u64) -> Summary {
     }
 }
 
-struct Faults {
+pub struct Faults {
+    may_destroy: bool,
     /// Hosts that never start again.
     destroyed: Vec<bool>,
     /// Minimum offset of each wall clock.
@@ -92,7 +81,34 @@ struct Faults {
 }
 
 impl Faults {
-    fn inject(&mut self, world: &mut World) {
+    /// Gives each host an inexact clock.
+    pub fn new(world: &mut World) -> Self {
+        let hosts = world.hosts.len();
+        for host in 0..hosts {
+            // The fastest clock is less than twice as fast as the slowest.
+            world.hosts[host].rate = if world.rng.random_bool(0.5) {
+                world.rng.random_range(0.7..1.4)
+            } else {
+                [0.7, 1.39][host % 2]
+            };
+            world.hosts[host].offset = world.rng.random_range(-1_000_000_000..1_000_000_000);
+        }
+        Self {
+            may_destroy: true,
+            destroyed: vec![false; hosts],
+            min_offset: world.hosts.iter().map(|host| host.offset).collect(),
+        }
+    }
+
+    /// For runs in which any node can become an elector.
+    pub fn keeping_disks(self) -> Self {
+        Self {
+            may_destroy: false,
+            ..self
+        }
+    }
+
+    pub fn inject(&mut self, world: &mut World) {
         let hosts = world.hosts.len();
         let victim = world.rng.random_range(0..hosts);
         match world.rng.random_range(0..24) {
@@ -167,7 +183,7 @@ impl Faults {
 
     /// Destroys a node that is not an elector. It may be forgotten, and it may be reinstalled.
     fn destroy(&mut self, world: &mut World, host: usize) {
-        if host < world.cluster.electors {
+        if host < world.cluster.electors || !self.may_destroy {
             return;
         }
         world.crash(host);
@@ -183,7 +199,7 @@ impl Faults {
         self.min_offset[host] = world.hosts[host].offset;
     }
 
-    fn end(&mut self, world: &mut World) {
+    pub fn end(&mut self, world: &mut World) {
         world.network = Network::GOOD;
         for host in 0..world.hosts.len() {
             let state = &mut world.hosts[host];
@@ -197,7 +213,7 @@ impl Faults {
 }
 
 /// Whether every running node owns a slot, if there are enough, and all have the same view of the cluster.
-fn is_complete(world: &World) -> bool {
+pub fn is_complete(world: &World) -> bool {
     let running: Vec<usize> = (0..world.hosts.len())
         .filter(|host| world.hosts[*host].machine.is_some())
         .collect();
@@ -224,7 +240,7 @@ fn is_complete(world: &World) -> bool {
         && views.all(|view| view == first)
 }
 
-fn describe(world: &World) -> String {
+pub fn describe(world: &World) -> String {
     let mut text = format!(
         "{} slots, {} electors\n",
         world.cluster.slots, world.cluster.electors
@@ -234,7 +250,8 @@ fn describe(world: &World) -> String {
         match &host.machine {
             None => text += "down\n",
             Some(machine) => {
-                text += &format!("{:?}", machine.claim());
+                let election = host.disk.as_ref().map(|disk| &disk.election);
+                text += &format!("{:?} {election:?}", machine.claim());
                 for member in machine.nodes() {
                     text += &format!(" {}={:?}/{:?}", member.node.name, member.state, member.slot);
                 }

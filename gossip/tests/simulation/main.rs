@@ -7,6 +7,7 @@
     clippy::print_stdout
 )]
 
+mod commands;
 mod faults;
 mod measurements;
 mod world;
@@ -15,6 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The number of seeds, and that of the long version. `HEDDLE_SEEDS` overrides it; `HEDDLE_SEED` runs a single seed.
 const SEEDS: u64 = 100;
+const COMMAND_SEEDS: u64 = 30;
 const SOAK_SEEDS: u64 = 1000;
 
 /// Whether `make soak` has selected the long versions.
@@ -28,43 +30,41 @@ fn variable(name: &str) -> Option<u64> {
         .and_then(|value| value.parse().ok())
 }
 
-#[test]
-fn slot_never_has_two_owners() {
-    if let Some(seed) = variable("HEDDLE_SEED") {
-        println!("{:?}", faults::run(seed));
-        return;
-    }
-    let seeds = variable("HEDDLE_SEEDS").unwrap_or(if is_soak() { SOAK_SEEDS } else { SEEDS });
-    let next = AtomicU64::new(0);
-    let run = || {
-        let mut all = faults::Summary::default();
-        loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= seeds {
-                return all;
-            }
-            let one = std::panic::catch_unwind(|| faults::run(seed)).unwrap_or_else(|panic| {
-                println!("HEDDLE_SEED={seed} reproduces this failure");
-                std::panic::resume_unwind(panic)
-            });
-            all.events += one.events;
-            all.fenced += one.fenced;
-            all.lost += one.lost;
-            all.recovery = all.recovery.max(one.recovery);
-        }
+/// Runs the seeds on all processors.
+fn run_seeds<T: Send>(default: u64, run: fn(u64) -> T) -> Vec<T> {
+    let count = variable("HEDDLE_SEEDS").unwrap_or(if is_soak() { SOAK_SEEDS } else { default });
+    let seeds = variable("HEDDLE_SEED").map_or(0..count, |seed| seed..seed + 1);
+    let next = AtomicU64::new(seeds.start);
+    let run_one = |seed| {
+        std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|panic| {
+            println!("HEDDLE_SEED={seed} reproduces this failure");
+            std::panic::resume_unwind(panic)
+        })
+    };
+    let work = || -> Vec<T> {
+        std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed))
+            .take_while(|seed| seeds.contains(seed))
+            .map(run_one)
+            .collect()
     };
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let summaries: Vec<faults::Summary> = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..threads).map(|_| scope.spawn(run)).collect();
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
         threads
             .into_iter()
-            .map(|thread| {
+            .flat_map(|thread| {
                 thread
                     .join()
                     .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
             })
             .collect()
-    });
+    })
+}
+
+#[test]
+fn slot_never_has_two_owners() {
+    let summaries = run_seeds(SEEDS, faults::run);
+    let seeds = summaries.len() as u64;
     let events: u64 = summaries.iter().map(|one| one.events).sum();
     let fenced: u64 = summaries.iter().map(|one| one.fenced).sum();
     let lost: u64 = summaries.iter().map(|one| one.lost).sum();
@@ -78,7 +78,22 @@ fn slot_never_has_two_owners() {
         recovery / 1000
     );
     // Checks that the faults had an effect.
-    assert!(fenced > seeds / 4 && lost > seeds / 4);
+    assert!(fenced >= seeds / 4 && lost >= seeds / 4);
+}
+
+#[test]
+fn slot_never_has_two_owners_while_the_electors_change() {
+    let summaries = run_seeds(COMMAND_SEEDS, commands::run);
+    let seeds = summaries.len() as u64;
+    let sum = |field: fn(&commands::Summary) -> u64| summaries.iter().map(field).sum::<u64>();
+    let (changes, with_absent_owner) = (sum(|it| it.changes), sum(|it| it.with_absent_owner));
+    println!(
+        "{seeds} seeds, {} events; {} commands, {changes} changes, {with_absent_owner} with an absent owner; {} keys",
+        sum(|it| it.events),
+        sum(|it| it.commands),
+        sum(|it| it.rotations),
+    );
+    assert!(changes >= seeds / 2 && with_absent_owner >= seeds / 4);
 }
 
 /// The times are simulated, so the results do not depend on the machine.

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use gossip::limits::SEAL_OVERHEAD;
 use gossip::seal::Opened;
-use gossip::wire::Message;
+use gossip::wire::{ListMessage, Message};
 use gossip::{
-    ClaimState, Input, Machine, Output, PersistentState, PublicKey, Settings, StateWriter, Time,
+    ClaimState, Input, Key, Machine, Output, PersistentState, PublicKey, Settings, StateWriter,
+    Time,
 };
 use rand::rngs::SmallRng;
 use rand::{Rng, RngExt, SeedableRng};
@@ -202,8 +203,9 @@ impl World {
             pod_cidrs: Vec::new(),
             tunnel_keys: None,
             electors: (0..self.cluster.electors).map(address).collect(),
+            written_electors: Vec::new(),
             cluster: "simulation".into(),
-            keys: Vec::new(),
+            keys: vec![Key::from_secret(b"not used to encrypt")],
             slots: self.cluster.slots,
             quarantine: self.cluster.quarantine,
             seed: std::array::from_fn(|_| self.rng.next_u32() as u8),
@@ -448,21 +450,26 @@ impl World {
             panic!("malformed message, or sent before any state was stored");
         };
         match message {
-            Message::Answer { of, granted: true } => assert!(disk.grants.iter().any(|grant| {
+            Message::Answer { of, granted: true }
+            | Message::List(ListMessage::Answer {
+                of, granted: true, ..
+            }) => assert!(disk.grants.iter().any(|grant| {
                 (grant.slot, &grant.owner, grant.instance) == (of.slot, &of.owner, of.instance)
                     && grant.attempt == of.attempt
             })),
-            Message::Claim(claim) => assert!(disk.last_attempt >= claim.attempt),
+            Message::Claim(claim) | Message::List(ListMessage::Claim { claim, .. }) => {
+                assert!(disk.last_attempt >= claim.attempt);
+            }
             _ => {}
         }
     }
 }
 
-/// Checks that an elector grants each slot to one owner, and each owner one slot.
+/// Checks that an elector grants each slot to one owner, and each owner one slot. A handover can leave contested slots.
 fn check_grants(stored: &PersistentState) {
     for (n, grant) in stored.grants.iter().enumerate() {
         for other in &stored.grants[n + 1..] {
-            assert_ne!(grant.slot, other.slot);
+            assert!(grant.slot != other.slot || stored.election.serves > 0);
             assert_ne!(
                 (&grant.owner, grant.instance),
                 (&other.owner, other.instance)

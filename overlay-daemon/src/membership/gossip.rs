@@ -1,5 +1,7 @@
 //! `gossip` membership: runs the state machine of the crate [`gossip`] with a UDP socket, the clocks and a state file.
 
+pub mod api;
+mod orders;
 mod report;
 mod state_file;
 mod warnings;
@@ -8,16 +10,18 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use gossip::{Counters, Gossip, Input, Key, Output, PersistentState, Settings, Time};
+pub use gossip::RotationProgress;
+use gossip::{Counters, Gossip, Input, Key, Keyring, Output, PersistentState, Settings, Time};
 use ipnetwork::IpNetwork;
-use rand::TryRng;
-use rand::rngs::SysRng;
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 
+use self::api::Order;
 use self::state_file::{Datagram, RETRY_INTERVAL, StateFile};
 use super::reachability::Reachability;
-use super::source::{Command, Inputs, Membership, publish_problem, wait_for_endpoint};
+use super::source::{
+    Command, GossipInForce, Inputs, Membership, publish_problem, wait_for_endpoint,
+};
 use crate::config::Config;
 use crate::core::{ExitGuard, publish};
 use crate::model::names::vtep_mac;
@@ -33,6 +37,25 @@ const MAX_BATCH: usize = 64;
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum interval between log messages about rejected datagrams.
 const REJECTED_LOG_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_QUEUED_ORDERS: usize = 8;
+/// In `state_dir`.
+const STATE_FILE: &str = "gossip.json";
+
+/// The encryption keys with which the daemon runs or would start. The first one encrypts.
+///
+/// # Errors
+/// If the state cannot be read.
+pub fn keys_in_force(config: &Config) -> Result<Vec<Key>, Problem> {
+    let state = state_file::load(&config.state_dir.join(STATE_FILE))?;
+    let rotation = state.and_then(|state| state.rotation);
+    let keyring = Keyring::new(&configured_keys(config), rotation);
+    Ok(keyring.keys().to_vec())
+}
+
+fn configured_keys(config: &Config) -> Vec<Key> {
+    let secrets = config.keys.iter().map(|key| key.reveal().as_bytes());
+    secrets.map(Key::from_secret).collect()
+}
 
 pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     let Inputs {
@@ -48,10 +71,12 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     } = inputs;
     let own_endpoints = wait_for_endpoint(&mut endpoints).await;
     let socket = bind(config.gossip_port).await?;
+    let path = config.state_dir.join(STATE_FILE);
+    let state = wait_for_state(&path, &out).await;
     // The first record contains the keys: peers delete the routes to a node whose record lacks keys or pod CIDRs.
     let mut settings = loop {
         let keys = *tunnel_keys.borrow();
-        match settings(&config, own_endpoints.clone(), keys).await {
+        match settings(&config, state.as_ref(), own_endpoints.clone(), keys).await {
             Ok(settings) => break settings,
             // The name server may become reachable. Until then the data path stays unchanged.
             Err(problem) => {
@@ -60,8 +85,6 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
             }
         }
     };
-    let path = config.state_dir.join("gossip.json");
-    let state = wait_for_state(&path, &out).await;
     if let Some(claim) = state.as_ref().and_then(|state| state.claim) {
         settings.pod_cidrs = config.cidrs_of_slot(claim.slot);
     }
@@ -78,6 +101,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         started,
         gossip_counters,
         out,
+        in_force: daemon.output(),
         config,
         last_rejected_log: (Instant::now(), 0),
         reachability: Reachability::default(),
@@ -88,6 +112,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         electors,
         reachable,
         commands,
+        orders: daemon.open_queue(MAX_QUEUED_ORDERS),
         exit: daemon.exit_guard(),
     };
     driver.carry_out(outputs).await;
@@ -117,14 +142,16 @@ async fn bind(port: u16) -> Result<UdpSocket, Problem> {
 
 async fn settings(
     config: &Config,
+    state: Option<&PersistentState>,
     endpoints: Vec<IpAddr>,
     tunnel_keys: Option<TunnelKeys>,
 ) -> Result<Settings, Problem> {
-    let electors = resolve_electors(config, &[]).await?;
-    let mut seed = [0; 32];
-    SysRng
-        .try_fill_bytes(&mut seed)
-        .map_err(|error| Problem::new("kernel", format!("cannot read random numbers: {error}")))?;
+    // The names of electors that a command has replaced may not exist any more.
+    let electors = if state.is_none_or(|state| state.election.depends_on(&config.electors)) {
+        resolve_electors(config, &[]).await?
+    } else {
+        Vec::new()
+    };
     Ok(Settings {
         name: config.node_name.clone(),
         listen_port: config.gossip_port,
@@ -133,15 +160,12 @@ async fn settings(
         pod_cidrs: Vec::new(),
         tunnel_keys,
         electors,
+        written_electors: config.electors.clone(),
         cluster: config.cluster_identity(),
-        keys: config
-            .keys
-            .iter()
-            .map(|key| Key::from_secret(key.reveal().as_bytes()))
-            .collect(),
+        keys: configured_keys(config),
         slots: config.slots(),
         quarantine: Duration::from_secs(config.quarantine_seconds),
-        seed,
+        seed: orders::random()?,
     })
 }
 
@@ -228,6 +252,7 @@ struct Driver {
     started: Duration,
     gossip_counters: watch::Sender<Counters>,
     out: watch::Sender<Membership>,
+    in_force: watch::Sender<GossipInForce>,
     config: Config,
     /// When rejected datagrams were last logged, and their number then.
     last_rejected_log: (Instant, u64),
@@ -241,6 +266,7 @@ struct Events {
     electors: watch::Receiver<Vec<SocketAddr>>,
     reachable: watch::Receiver<BTreeSet<String>>,
     commands: mpsc::Receiver<Command>,
+    orders: mpsc::Receiver<Order>,
     exit: ExitGuard,
 }
 
@@ -274,7 +300,13 @@ impl Driver {
                     self.reachability.update(reachable, self.now().monotonic);
                     Input::Tick
                 }
-                Some(Command::Forget(name)) = events.commands.recv() => Input::Forget(name),
+                Some(command) = events.commands.recv() => match command {
+                    Command::Forget(name) => Input::Forget(name),
+                    Command::Leave => Input::Retire,
+                },
+                Some(order) = events.orders.recv() => {
+                    orders::input(order, &self.gossip, self.state_file.problem(), self.now())
+                }
                 datagrams = self.state_file.written() => {
                     self.send(datagrams).await;
                     Input::Tick
@@ -370,6 +402,8 @@ impl Driver {
             &self.reachability,
             self.now(),
         );
+        let in_force = report::in_force(&self.gossip, &self.config, self.now());
+        publish(&self.in_force, in_force);
         publish(&self.out, membership);
     }
 

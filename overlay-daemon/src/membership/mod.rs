@@ -69,7 +69,7 @@ impl Feature for MembershipFeature {
     }
 
     fn routes(&self) -> Router<State> {
-        Router::new().route("/forget/{node}", post(forget))
+        gossip::api::routes().route("/forget/{node}", post(forget))
     }
 }
 

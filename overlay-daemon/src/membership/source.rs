@@ -64,11 +64,25 @@ pub enum PeerLiveness {
     Down,
 }
 
+/// The values of `electors` and `keys` that are in force: commands change them without the file. Empty until the gossip source has
+/// read its state, and with other sources.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GossipInForce {
+    /// The value of `electors` for a new node.
+    pub electors: Vec<String>,
+    /// The first one encrypts, all decrypt.
+    pub keys: Vec<gossip::Key>,
+    /// Whether this node is an elector.
+    pub is_elector: bool,
+}
+
 /// A command of the operator.
 #[derive(Debug)]
 pub enum Command {
     /// Remove a node that never returns, and release its node CIDR.
     Forget(String),
+    /// Leave a cluster with gossip permanently: the peers forget this node, which then sends nothing more.
+    Leave,
 }
 
 /// What other features know about this node. Clones share it.

@@ -1,17 +1,18 @@
 //! Translates the state of the gossip protocol into the membership.
 
 use std::collections::HashSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use gossip::keyring::Phase;
 use gossip::{ClaimState, Gossip, Liveness, Member, NameConflict, Time};
 use ipnetwork::IpNetwork;
 
 use super::state_file::StateFile;
-use super::warnings::{missing_electors, no_gossip, older_version, warnings};
+use super::warnings::{ignored_edit, missing_electors, no_gossip, older_version, warnings};
 use crate::config::Config;
 use crate::membership::reachability::Reachability;
-use crate::membership::source::{Membership, PeerLiveness};
+use crate::membership::source::{GossipInForce, Membership, PeerLiveness};
 use crate::model::view::InvalidNode;
 use crate::model::{Problem, Severity};
 use crate::status::{About, Warning};
@@ -52,13 +53,51 @@ pub(super) fn membership(
         );
         membership.notes.push(note);
     }
+    let electors = gossip.electors(now);
     // Until then, electors that run may be unknown.
     if membership.is_settled && matches!(gossip.claim(), ClaimState::Held { .. }) {
-        let warning = missing_electors(&gossip.electors(now), config);
+        let warning = missing_electors(&electors, config);
         membership.warnings.extend(warning);
+    }
+    membership
+        .warnings
+        .extend(electors.is_edit_ignored.then(ignored_edit));
+    if electors.list.addresses.len() == 1 && gossip.nodes().nth(2).is_some() {
+        let hint = "no node can join while the only elector is down; `heddle electors set` with three nodes avoids that";
+        membership.notes.push(hint.to_owned());
+    }
+    if (gossip.keyring().step()).is_some_and(|step| step.phase != Phase::Complete) {
+        let hint = "the gossip key is being replaced; if this was interrupted, `heddle gossip-key rotate` finishes it";
+        membership.notes.push(hint.to_owned());
     }
     add_peers(gossip, config, reachability, now, &mut membership);
     membership
+}
+
+/// During a handover, a new node gets the previous list. It takes its list for number 0, under which an elector that has not heard of
+/// the change would still grant; a majority of the previous list has heard of it, or is that list.
+pub(super) fn in_force(gossip: &Gossip, config: &Config, now: Time) -> GossipInForce {
+    let electors = gossip.electors(now);
+    let addresses = if electors.is_handing_over {
+        &electors.list.previous
+    } else {
+        &electors.list.addresses
+    };
+    let text = |address: &SocketAddr| {
+        if address.port() == config.gossip_port {
+            address.ip().to_string()
+        } else {
+            address.to_string()
+        }
+    };
+    GossipInForce {
+        electors: match electors.list.number {
+            0 => config.electors.clone(),
+            _ => addresses.iter().map(text).collect(),
+        },
+        keys: gossip.keyring().keys().to_vec(),
+        is_elector: electors.includes_this_node,
+    }
 }
 
 /// Without CIDRs and peers: BGP announcements and WireGuard handshakes would divert the traffic of the other node.

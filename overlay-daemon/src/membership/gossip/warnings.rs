@@ -46,7 +46,7 @@ pub(super) fn missing_electors(electors: &Electors, config: &Config) -> Option<W
     let down = format!(
         "no gossip from {} of {} electors ({})",
         electors.missing.len(),
-        electors.count,
+        electors.list.addresses.len(),
         electors.missing.iter().map(|it| it.ip()).join(", ")
     );
     let limit = config.quarantine_seconds / 2;
@@ -80,6 +80,16 @@ pub(super) fn missing_electors(electors: &Electors, config: &Config) -> Option<W
         text,
         remedy,
     })
+}
+
+/// The configuration was edited after a command, by more than a step of the manual procedure.
+pub(super) fn ignored_edit() -> Warning {
+    Warning {
+        about: About::Gossip,
+        verdict: Severity::Warning,
+        text: "the edit of \"electors\" is ignored: it differs by more than one elector from the list that a command has set".to_owned(),
+        remedy: "write the addresses that `heddle electors` shows, and change them with `heddle electors set`".to_owned(),
+    }
 }
 
 /// Peers answer probes through the overlay, but no gossip is received from them.
@@ -126,7 +136,7 @@ fn unknown_key(gossip: &Gossip, from: IpAddr) -> Warning {
         verdict,
         text: format!("cannot decrypt gossip from {sender}: unknown key"),
         remedy:
-            "set the same \"keys\" and \"cluster_cidrs\" in /etc/heddle/heddle.toml on all nodes, then restart the daemons"
+            "set the same \"keys\" and \"cluster_cidrs\" in /etc/heddle/heddle.toml on all nodes, then restart the daemons; `heddle gossip-key show` prints the keys in force"
                 .to_owned(),
     }
 }

@@ -1,0 +1,229 @@
+//! The list of electors in force, and its change by command.
+//!
+//! ```text
+//!              a majority of list n accepts list n+1 (Paxos)       a majority of list n+1 has copied the grants
+//!   list n ───────────────────────────────────────────────▶ handover ──────────────────────────────────────────▶ list n+1
+//! ```
+//! An elector that knows list n+1 grants nothing under n. `docs/gossip.md` shows why no slot gets two owners.
+
+pub mod handover;
+pub mod proposer;
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::claim::Grant;
+use crate::limits::MAX_ELECTORS;
+
+/// A numbered list of electors.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ElectorList {
+    /// 0 for the list of the configuration; each change by command adds one.
+    pub number: u64,
+    /// Gossip addresses of the electors.
+    pub addresses: Vec<SocketAddr>,
+    /// Those of the list before, which hand over their grants.
+    pub previous: Vec<SocketAddr>,
+}
+
+impl ElectorList {
+    /// The smallest number of electors that is more than half of them.
+    pub fn majority(&self) -> usize {
+        self.addresses.len() / 2 + 1
+    }
+
+    /// The number of addresses that are only in this list or only in `other`.
+    pub fn distance(&self, other: &[SocketAddr]) -> usize {
+        let own: BTreeSet<_> = self.addresses.iter().collect();
+        own.symmetric_difference(&other.iter().collect()).count()
+    }
+}
+
+/// Whether these addresses can be a list: not too many, and none twice.
+pub fn is_valid_list(addresses: &[SocketAddr]) -> bool {
+    let different = addresses.iter().collect::<BTreeSet<_>>().len();
+    (1..=MAX_ELECTORS).contains(&different) && different == addresses.len()
+}
+
+/// Orders the attempts to choose the next list.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Ballot {
+    /// Higher than that of every attempt that the proposer knows.
+    pub round: u64,
+    /// Random, so that no two attempts have the same ballot, also after a restart.
+    pub nonce: u64,
+}
+
+/// A candidate for the next list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proposal {
+    /// The attempt.
+    pub ballot: Ballot,
+    /// The proposed electors.
+    pub addresses: Vec<SocketAddr>,
+}
+
+/// A request to an elector. The order of the variants is part of the protocol.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    /// Promise to accept no lower ballot (phase 1 of Paxos).
+    Prepare(Ballot),
+    /// Accept this proposal (phase 2).
+    Accept(Proposal),
+    /// Send the grants from this slot on.
+    Grants(u32),
+    /// Reply if the handover is complete.
+    Progress,
+    /// Reply in any case: the receiver is proposed as an elector.
+    Presence,
+}
+
+/// An elector's reply. The order of the variants is part of the protocol.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reply {
+    /// It has promised this ballot, and had accepted that proposal before.
+    Promised(Ballot, Option<Proposal>),
+    /// It has accepted the proposal with this ballot.
+    Accepted(Ballot),
+    /// It has promised this higher ballot.
+    Outbid(Ballot),
+    /// A part of its grants.
+    Grants(Page),
+    /// It grants slots under the list.
+    Serving,
+    /// It runs, and its state is on disk.
+    Present,
+}
+
+/// The grants of a range of slots.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Page {
+    /// See [`Election::serves`].
+    pub serves: u64,
+    /// First slot of the range.
+    pub from: u32,
+    /// First slot of the next page, if there is one.
+    pub next: Option<u32>,
+    /// The grants.
+    pub grants: Vec<Grant>,
+}
+
+/// What a node stores about the electors.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Election {
+    /// The newest known list.
+    pub list: ElectorList,
+    /// The text of the configuration that this list has replaced. Another text is an edit.
+    pub written: Vec<String>,
+    /// Number of the last list for which this node has had all grants.
+    pub serves: u64,
+    /// Whether a majority of the list is not yet known to have the grants.
+    pub is_handing_over: bool,
+    /// The highest ballot for the next list that this node has seen as an elector.
+    pub promised: Ballot,
+    /// The last proposal that it has accepted.
+    pub accepted: Option<Proposal>,
+}
+
+impl Election {
+    /// Whether the configured addresses matter: no command has replaced them, or they were edited since.
+    pub fn depends_on(&self, written: &[String]) -> bool {
+        self.list.number == 0 || self.written != written
+    }
+
+    /// Applies the configuration at a start. An edit after a command is a step of the manual procedure, and is ignored if the
+    /// majorities before and after it could be disjoint.
+    pub fn configure(&mut self, written: &[String], addresses: &[SocketAddr]) {
+        if !self.depends_on(written) {
+            return;
+        }
+        match self.list.distance(addresses) {
+            _ if self.list.number == 0 => self.list.addresses = addresses.to_vec(),
+            0 => {}
+            1 => {
+                self.list.addresses = addresses.to_vec();
+                (self.serves, self.is_handing_over) = (self.list.number, false);
+            }
+            _ => return,
+        }
+        self.written = written.to_vec();
+    }
+
+    /// Continues with a newer list; returns whether it was one.
+    pub fn adopt(&mut self, list: &ElectorList, written: &[String]) -> bool {
+        let is_newer = list.number > self.list.number
+            && is_valid_list(&list.addresses)
+            && list.previous.len() <= MAX_ELECTORS;
+        if is_newer {
+            *self = Self {
+                list: list.clone(),
+                written: written.to_vec(),
+                serves: self.serves,
+                is_handing_over: true,
+                ..Self::default()
+            };
+        }
+        is_newer
+    }
+
+    /// Whether this node has all grants that an elector of the list needs.
+    pub fn has_grants(&self) -> bool {
+        self.serves == self.list.number
+    }
+
+    /// Phase 1 at an elector. The state must be stored before the reply is sent.
+    pub fn prepare(&mut self, ballot: Ballot) -> Reply {
+        if ballot < self.promised {
+            return Reply::Outbid(self.promised);
+        }
+        self.promised = ballot;
+        Reply::Promised(ballot, self.accepted.clone())
+    }
+
+    /// Phase 2 at an elector. The state must be stored before the reply is sent.
+    pub fn accept(&mut self, proposal: Proposal) -> Reply {
+        if proposal.ballot < self.promised {
+            return Reply::Outbid(self.promised);
+        }
+        self.promised = proposal.ballot;
+        self.accepted = Some(proposal);
+        Reply::Accepted(self.promised)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn addresses(nodes: &[u8]) -> Vec<SocketAddr> {
+        let address = |node: &u8| SocketAddr::from(([10, 0, 0, *node], 1));
+        nodes.iter().map(address).collect()
+    }
+
+    fn start(election: &mut Election, file: &[u8]) -> Vec<SocketAddr> {
+        election.configure(&[format!("{file:?}")], &addresses(file));
+        election.list.addresses.clone()
+    }
+
+    #[test]
+    fn edit_after_a_command_counts_if_it_is_a_single_step() {
+        let mut election = Election::default();
+        assert_eq!(start(&mut election, &[7, 8]), addresses(&[7, 8]));
+        assert_eq!(start(&mut election, &[1]), addresses(&[1]));
+        let list = ElectorList {
+            number: 1,
+            addresses: addresses(&[1, 2]),
+            previous: addresses(&[1]),
+        };
+        assert!(election.adopt(&list, &election.written.clone()));
+        for unchanged_or_too_far in [&[1][..], &[1, 3], &[2, 1]] {
+            assert_eq!(start(&mut election, unchanged_or_too_far), list.addresses);
+            assert!(!election.has_grants());
+        }
+        assert_eq!(start(&mut election, &[2]), addresses(&[2]));
+        assert!(election.has_grants() && election.list.number == 1);
+    }
+}

@@ -1,0 +1,161 @@
+//! The encryption keys in force: those of the configuration, until a rotation replaces them.
+//!
+//! A rotation has three [`Phase`]s, and each begins when all nodes have stored the one before. A node only ever moves to a higher
+//! [`Step`], so of two concurrent rotations the higher one wins, and no node drops a key with which another one still encrypts.
+
+use serde::{Deserialize, Serialize};
+
+use crate::seal::Key;
+
+/// Each rotation that is overtaken leaves a key. Beyond this number, the oldest one that does not encrypt is dropped.
+const MAX_KEYS: usize = 16;
+
+/// What a node does with the new key. The order of the variants is part of the protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Phase {
+    /// It decrypts with it.
+    Added,
+    /// It also encrypts with it.
+    Used,
+    /// It has dropped all other keys.
+    Complete,
+}
+
+/// A phase of a rotation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Step {
+    /// Higher than that of the last rotation that the initiator knew.
+    pub generation: u64,
+    /// [`Key::fingerprint`] of the new key.
+    pub fingerprint: u64,
+    /// The phase.
+    pub phase: Phase,
+}
+
+/// What a node stores about the last rotation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rotation {
+    /// The highest step that it has seen.
+    pub step: Step,
+    /// The new key of that step.
+    pub key: Key,
+    /// The keys after that step.
+    pub keys: Vec<Key>,
+    /// Fingerprints of the configured keys, which stand for `keys` from then on.
+    pub replaced: Vec<u64>,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Keyring {
+    keys: Vec<Key>,
+    /// Fingerprints of the configured keys.
+    configured: Vec<u64>,
+    rotation: Option<Rotation>,
+}
+
+impl Keyring {
+    /// A configured key that a rotation has replaced stands for its successors. Without such a key, the rotation is forgotten.
+    pub fn new(configured: &[Key], rotation: Option<Rotation>) -> Self {
+        let replaces = |rotation: &Rotation, key: &Key| {
+            rotation.replaced.contains(&key.fingerprint()) && !rotation.keys.is_empty()
+        };
+        let rotation =
+            rotation.filter(|rotation| configured.iter().any(|key| replaces(rotation, key)));
+        let mut keys = Vec::new();
+        for key in configured.iter().flat_map(|key| match &rotation {
+            Some(rotation) if replaces(rotation, key) => rotation.keys.as_slice(),
+            _ => std::slice::from_ref(key),
+        }) {
+            if !keys.contains(key) {
+                keys.push(key.clone());
+            }
+        }
+        Self {
+            keys,
+            configured: configured.iter().map(Key::fingerprint).collect(),
+            rotation,
+        }
+    }
+
+    /// The first one encrypts, all decrypt.
+    pub fn keys(&self) -> &[Key] {
+        &self.keys
+    }
+
+    /// The last rotation, to be stored.
+    pub fn rotation(&self) -> Option<&Rotation> {
+        self.rotation.as_ref()
+    }
+
+    /// The highest step so far.
+    pub fn step(&self) -> Option<Step> {
+        self.rotation.as_ref().map(|rotation| rotation.step)
+    }
+
+    /// Moves to a step with this new key, if it is higher; returns whether it was.
+    pub fn advance(&mut self, step: Step, key: Key) -> bool {
+        if Some(step) <= self.step() || key.fingerprint() != step.fingerprint {
+            return false;
+        }
+        match step.phase {
+            Phase::Added if self.keys.contains(&key) => {}
+            Phase::Added => self.keys.push(key.clone()),
+            Phase::Used => {
+                self.keys.retain(|other| *other != key);
+                self.keys.insert(0, key.clone());
+            }
+            Phase::Complete => self.keys = vec![key.clone()],
+        }
+        if self.keys.len() > MAX_KEYS {
+            self.keys.remove(1);
+        }
+        self.rotation = Some(Rotation {
+            step,
+            key,
+            keys: self.keys.clone(),
+            replaced: self.configured.clone(),
+        });
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn keys(secrets: &str) -> Vec<Key> {
+        let key = |secret: &str| Key::from_secret(secret.as_bytes());
+        secrets.split(' ').map(key).collect()
+    }
+
+    #[test]
+    fn replaced_key_in_the_configuration_stands_for_its_successor() {
+        let mut keyring = Keyring::new(&keys("old"), None);
+        let key = Key::from_secret(b"new");
+        for (phase, expected) in [
+            (Phase::Added, "old new"),
+            (Phase::Used, "new old"),
+            (Phase::Complete, "new"),
+            (Phase::Added, "new"),
+        ] {
+            let step = Step {
+                generation: 1,
+                fingerprint: key.fingerprint(),
+                phase,
+            };
+            keyring.advance(step, key.clone());
+            assert_eq!(keyring.keys(), keys(expected));
+        }
+        for (file, expected) in [
+            ("old", "new"),
+            ("old manual", "new manual"),
+            ("manual old", "manual new"),
+            ("manual", "manual"),
+            ("new old", "new"),
+        ] {
+            let restarted = Keyring::new(&keys(file), keyring.rotation().cloned());
+            assert_eq!(restarted.keys(), keys(expected), "{file}");
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! Replaces the encryption key: the node on which the command runs takes all members through the steps of [`crate::keyring`].
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::Machine;
+use super::name_owners::Sender;
+use crate::interface::{AbsentNodes, Member, Refusal, RotationProgress, Time};
+use crate::keyring::{Keyring, Phase, Step};
+use crate::node::Liveness;
+use crate::seal::Key;
+use crate::signature::PublicKey;
+use crate::wire::{KeyMessage, Message};
+
+/// Interval between two rounds of requests.
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
+/// Requests in one round. Their replies must fit into the socket's buffer.
+const MAX_REQUESTS: usize = 64;
+/// Datagrams that are encrypted with the old key arrive within this time.
+const DRAIN_TIME: Duration = Duration::from_secs(1);
+/// The rotation stops if no further node confirms its step for this time.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A rotation that this node drives.
+#[derive(Debug)]
+pub(super) struct Coordinator {
+    /// The key for a rotation that this node begins.
+    key: Key,
+    absent: AbsentNodes,
+    step: Option<Step>,
+    /// Names of the nodes that have stored `step`.
+    confirmed: BTreeSet<String>,
+    last_progress: Duration,
+    pub due: Duration,
+}
+
+impl Machine {
+    /// See [`crate::Gossip::keyring`].
+    pub fn keyring(&self) -> &Keyring {
+        &self.keyring
+    }
+
+    /// See [`crate::Gossip::rotation_progress`].
+    pub fn rotation_progress(&self) -> &RotationProgress {
+        &self.rotation_progress
+    }
+
+    /// See [`crate::Gossip::check_rotation`].
+    pub fn check_rotation(&self, absent: AbsentNodes) -> Result<(), Refusal> {
+        self.check_versions()?;
+        let down = self.nodes().filter(|member| member.state == Liveness::Down);
+        let down: Vec<String> = down.map(|member| member.node.name.clone()).collect();
+        if absent == AbsentNodes::Wait && !down.is_empty() {
+            return Err(Refusal::AbsentNodes(down));
+        }
+        Ok(())
+    }
+
+    pub(super) fn rotate_key(&mut self, key: Key, absent: AbsentNodes, now: Time) {
+        self.rotation_progress = RotationProgress::Running;
+        if let Some(running) = &mut self.coordinator {
+            running.absent = absent;
+            return;
+        }
+        self.coordinator = Some(Coordinator {
+            key,
+            absent,
+            step: None,
+            confirmed: BTreeSet::new(),
+            last_progress: now.monotonic,
+            due: now.monotonic,
+        });
+    }
+
+    pub(super) fn advance_rotation(&mut self, now: Time) {
+        let at = now.monotonic;
+        let Some(mut coordinator) = self.coordinator.take_if(|it| it.due <= at) else {
+            return;
+        };
+        coordinator.due = at + ROUND_INTERVAL;
+        self.rotation_progress = self.rotation_round(&mut coordinator, now);
+        if self.rotation_progress == RotationProgress::Running {
+            self.coordinator = Some(coordinator);
+        }
+    }
+
+    fn rotation_round(&mut self, coordinator: &mut Coordinator, now: Time) -> RotationProgress {
+        let step = self.follow_highest_step(coordinator, now);
+        let is_awaited = |member: &&Member| {
+            member.node.name != self.settings.name
+                && !coordinator.confirmed.contains(&member.node.name)
+                && (member.state != Liveness::Down || coordinator.absent == AbsentNodes::Wait)
+        };
+        let awaited = self.nodes().filter(is_awaited);
+        let awaited: Vec<String> = awaited.map(|member| member.node.name.clone()).collect();
+        let quiet = now.monotonic.saturating_sub(coordinator.last_progress);
+        if !awaited.is_empty() {
+            if quiet > TIMEOUT {
+                return RotationProgress::Stalled(awaited);
+            }
+            for name in awaited.iter().take(MAX_REQUESTS) {
+                if let Some(record) = self.known_record(name) {
+                    self.send_step(record.address, record.key, Role::Coordinator);
+                }
+            }
+            return RotationProgress::Running;
+        }
+        let phase = match step.phase {
+            Phase::Added => Phase::Used,
+            Phase::Used if quiet < DRAIN_TIME => return RotationProgress::Running,
+            Phase::Used => Phase::Complete,
+            Phase::Complete => return RotationProgress::Done,
+        };
+        if let Some(key) = self.keyring.rotation().map(|it| it.key.clone()) {
+            self.take_step(Step { phase, ..step }, key, now);
+        }
+        coordinator.due = now.monotonic;
+        RotationProgress::Running
+    }
+
+    /// An unfinished rotation is continued, whoever began it. If the highest one was complete before this node took part, it
+    /// begins another one.
+    fn follow_highest_step(&mut self, coordinator: &mut Coordinator, now: Time) -> Step {
+        let is_followed = |step: &Step| {
+            let own = coordinator.step;
+            step.phase != Phase::Complete
+                || own.is_some_and(|own| own.fingerprint == step.fingerprint)
+        };
+        let highest = self.keyring.step();
+        let step = highest.filter(is_followed).unwrap_or_else(|| {
+            let step = Step {
+                generation: highest.map_or(1, |step| step.generation.saturating_add(1)),
+                fingerprint: coordinator.key.fingerprint(),
+                phase: Phase::Added,
+            };
+            self.take_step(step, coordinator.key.clone(), now);
+            step
+        });
+        if coordinator.step.replace(step) != Some(step) {
+            coordinator.confirmed.clear();
+            coordinator.last_progress = now.monotonic;
+        }
+        step
+    }
+
+    fn take_step(&mut self, step: Step, key: Key, now: Time) {
+        if self.keyring.advance(step, key) {
+            tracing::info!(phase = ?step.phase, "the gossip key is being replaced");
+            self.changed = true;
+            self.store(now);
+        }
+    }
+
+    fn send_step(&mut self, to: SocketAddr, receiver: PublicKey, role: Role) {
+        let Some(rotation) = self.keyring.rotation() else {
+            return;
+        };
+        let (step, secret) = (rotation.step, rotation.key.reveal().as_bytes());
+        if let Some(masked_key) = self.private_key.mask(receiver, step.fingerprint, secret) {
+            let message = KeyMessage {
+                step,
+                masked_key,
+                members: self.members.len(),
+                wants_reply: role == Role::Coordinator,
+            };
+            self.send(to, &Message::Key(message));
+        }
+    }
+
+    pub(super) fn key_message(&mut self, sender: &Sender, message: &KeyMessage, now: Time) {
+        let (step, masked) = (message.step, &message.masked_key);
+        if Some(step) > self.keyring.step()
+            && let Some(secret) = self.private_key.mask(sender.key, step.fingerprint, masked)
+        {
+            self.take_step(step, Key::from_secret(&secret), now);
+        }
+        // A node that has just joined must not leave out the members that it does not know yet.
+        if let Some(coordinator) = &mut self.coordinator
+            && coordinator.step == Some(step)
+            && message.members <= self.members.len()
+            && coordinator.confirmed.insert(sender.name.clone())
+        {
+            coordinator.last_progress = now.monotonic;
+        }
+        if message.wants_reply {
+            self.send_step(self.address_of(sender), sender.key, Role::Member);
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Coordinator,
+    Member,
+}

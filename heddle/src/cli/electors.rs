@@ -1,0 +1,185 @@
+//! `heddle electors` and `heddle gossip-key`.
+
+use std::net::SocketAddr;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use clap::Subcommand;
+use heddle::client;
+use hyper::Method;
+use itertools::Itertools;
+use overlay_daemon::config::{Config, MembershipKind};
+use overlay_daemon::membership::gossip::api::{ChangeState, ElectorsStatus, Verb};
+use overlay_daemon::membership::gossip::{RotationProgress, keys_in_force};
+use serde::de::DeserializeOwned;
+use tokio::time::sleep;
+
+use super::Settings;
+use super::output::{Failure, Format, Result, print, table, wrapped};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a command waits for the handover of the grants.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
+const ROTATION: &str = "/gossip-key/rotation";
+
+#[derive(Debug, Subcommand)]
+pub enum GossipCommand {
+    /// Show the nodes that grant node CIDRs, or change them for the whole cluster
+    Electors {
+        #[command(subcommand)]
+        change: Option<Change>,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Show the key that encrypts gossip, or replace it on all nodes
+    #[command(subcommand)]
+    GossipKey(KeyCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Change {
+    /// Make these nodes the electors
+    Set {
+        /// Names or addresses of 1, 3 or 5 nodes
+        #[arg(required = true, value_name = "NODE")]
+        nodes: Vec<String>,
+    },
+    /// Add nodes to the electors
+    Add {
+        /// Names or addresses of running nodes
+        #[arg(required = true, value_name = "NODE")]
+        nodes: Vec<String>,
+    },
+    /// Remove nodes from the electors
+    Remove {
+        /// Names or addresses of electors
+        #[arg(required = true, value_name = "NODE")]
+        nodes: Vec<String>,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum KeyCommand {
+    /// Print the secrets in force on this node, one per line; the first one encrypts
+    Show,
+    /// Replace the key on all nodes, or finish a replacement that was interrupted
+    Rotate {
+        /// Leave out nodes that are down; they cannot return until their configuration has the new key
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+impl GossipCommand {
+    pub(super) async fn run(self, settings: &Settings) -> Result {
+        let config = settings.load()?;
+        if config.membership != MembershipKind::Gossip {
+            return Err(Failure::new(
+                "\"membership\" is not \"gossip\", so this cluster has neither electors nor a gossip key",
+            ));
+        }
+        match self {
+            Self::Electors { change, format } => {
+                let status = match change {
+                    None => call(&config, Method::GET, "/electors").await?,
+                    Some(change) => change_electors(&config, change).await?,
+                };
+                format.print(&status, text)?;
+            }
+            Self::GossipKey(KeyCommand::Show) => {
+                let keys = keys_in_force(&config)?;
+                print(&keys.iter().map(|key| key.reveal()).join("\n"))?;
+            }
+            Self::GossipKey(KeyCommand::Rotate { force }) => rotate(&config, force).await?,
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// Returns when the new electors no longer need the old ones.
+async fn change_electors(config: &Config, change: Change) -> Result<ElectorsStatus> {
+    let path = match change {
+        Change::Set { nodes } => Verb::Set.path(&nodes),
+        Change::Add { nodes } => Verb::Add.path(&nodes),
+        Change::Remove { nodes } => Verb::Remove.path(&nodes),
+    };
+    let before: ElectorsStatus = call(config, Method::GET, "/electors").await?;
+    let wanted: Vec<SocketAddr> = call(config, Method::POST, &path).await?;
+    let started = Instant::now();
+    let status = loop {
+        let status: ElectorsStatus = call(config, Method::GET, "/electors").await?;
+        if status.change == ChangeState::Complete {
+            break status;
+        }
+        if started.elapsed() > HANDOVER_TIMEOUT {
+            return Err(Failure::new(
+                "the change is not complete yet: keep the old and the new electors running until `heddle electors` shows that it is",
+            ));
+        }
+        sleep(POLL_INTERVAL).await;
+    };
+    let addresses = || status.electors.iter().map(|elector| &elector.address);
+    if addresses().sorted().eq(wanted.iter().sorted()) {
+        Ok(status)
+    } else if status.number == before.number {
+        Err(Failure::new(
+            "the electors are unchanged, because a new one or a majority of the current ones has not answered: check that they run and show the same `heddle electors`, and repeat the command",
+        ))
+    } else {
+        Err(Failure::new(format!(
+            "another command has changed the electors to {} first: repeat this one if it still applies",
+            addresses().join(", ")
+        )))
+    }
+}
+
+fn text(status: &ElectorsStatus, columns: usize) -> String {
+    let mut rows = vec![["ELECTOR", "ADDRESS", "STATE"].map(str::to_owned)];
+    rows.extend(status.electors.iter().map(|elector| {
+        let node = elector.node.as_deref().unwrap_or("-");
+        let state = if elector.up { "up" } else { "down" };
+        [node, &elector.address.to_string(), state].map(str::to_owned)
+    }));
+    let state = match status.change {
+        ChangeState::Proposed => "the next list is proposed",
+        ChangeState::Handover => "its electors are copying the grants",
+        ChangeState::Complete if status.number == 0 => "from the configuration",
+        ChangeState::Complete => "the change is complete",
+    };
+    let mut summary = format!("list {}: {state}", status.number);
+    if status.electors.len().is_multiple_of(2) {
+        summary += "; an even number of electors tolerates no more failures than one fewer";
+    }
+    table(columns, &rows) + &wrapped(columns, "", &summary)
+}
+
+async fn rotate(config: &Config, force: bool) -> Result<()> {
+    let query = if force { "?force" } else { "" };
+    call::<()>(config, Method::POST, &format!("{ROTATION}{query}")).await?;
+    let cause = loop {
+        match call(config, Method::GET, ROTATION).await? {
+            RotationProgress::Running => sleep(POLL_INTERVAL).await,
+            RotationProgress::Done => {
+                return print("the gossip key is replaced: `heddle gossip-key show` prints it");
+            }
+            RotationProgress::Stalled(nodes) => {
+                break format!("no confirmation from {}", nodes.join(", "));
+            }
+            RotationProgress::Idle => break "the daemon has restarted".to_owned(),
+        }
+    };
+    Err(Failure::new(format!(
+        "the gossip key is not replaced yet: {cause}: repeat the command when all daemons run"
+    )))
+}
+
+async fn call<T: DeserializeOwned>(config: &Config, method: Method, path: &str) -> Result<T> {
+    let response = client::request(&config.run_dir, method, path).await;
+    match response.map_err(Failure::unavailable)? {
+        (status, body) if status.is_success() => Ok(serde_json::from_slice(&body)?),
+        (status, body) if body.is_empty() => Err(Failure::new(format!(
+            "the daemon responded {status}: restart it, so that it has the version of this command"
+        ))),
+        (_, body) => Err(Failure::new(String::from_utf8_lossy(&body))),
+    }
+}
