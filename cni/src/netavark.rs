@@ -24,6 +24,9 @@ use crate::{AddResult, Code, Error, Result, format_json, warn};
 /// Searched for plugins after the directory of this program.
 const PLUGIN_DIRS: [&str; 3] = ["/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni"];
 
+/// It has an entry for each link of this network namespace, whereas `/sys` may be that of another one.
+const LINKS: &str = "/proc/sys/net/ipv4/conf";
+
 /// Processes the call of this process; `args` are the arguments after the name of the driver.
 pub fn run(args: &[String]) -> ExitCode {
     let (document, code) = match execute(args) {
@@ -69,13 +72,39 @@ fn setup(request: &Request) -> Result<Value> {
         };
         runtime.del(&list, &without_netns)?;
     }
-    // No teardown follows a failed setup.
-    let result = runtime.add(&list, &conf).inspect_err(|_| {
-        if let Err(error) = runtime.del(&list, &conf) {
+    let result = match add(&runtime, &list, &conf) {
+        // A removed container without teardown may have the address or a port.
+        Err(_) if delete_orphans(&runtime, &list) > 0 => add(&runtime, &list, &conf),
+        result => result,
+    };
+    Ok(status(&result?))
+}
+
+/// No teardown follows a failed setup, so this reverts it.
+fn add(runtime: &Runtime, list: &Conflist, conf: &RuntimeConf) -> Result<AddResult> {
+    runtime.add(list, conf).inspect_err(|_| {
+        if let Err(error) = runtime.del(list, conf) {
             warn(format_args!("cannot revert the setup: {error}"));
         }
-    })?;
-    Ok(status(&result))
+    })
+}
+
+/// Deletes the attachments that have lost their namespace and a host link, and returns their number. A missing path alone proves
+/// nothing: it may exist in another mount namespace.
+fn delete_orphans(runtime: &Runtime, list: &Conflist) -> usize {
+    let is_orphan = |conf: &RuntimeConf| {
+        let result = runtime.cached_result(list, conf).unwrap_or_default();
+        let mut interfaces = result.into_iter().flat_map(|result| result.interfaces);
+        conf.netns.as_ref().is_some_and(|netns| !netns.exists())
+            && interfaces.any(|it| it.sandbox.is_none() && !Path::new(LINKS).join(it.name).exists())
+    };
+    let orphans = runtime
+        .attachments(&list.name)
+        .into_iter()
+        .filter(is_orphan);
+    orphans
+        .filter(|conf| runtime.del(list, conf).is_ok())
+        .count()
 }
 
 /// The daemon withdraws the conflist while the node must not assign addresses; the copy in the cache remains.

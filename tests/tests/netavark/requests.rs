@@ -5,7 +5,7 @@ use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, NODES};
 use lab::probe::{TcpEcho, exchange};
-use lab::{Pod, Result};
+use lab::{Pod, Result, wait};
 use serde_json::{Value, json};
 
 use crate::netavark::expect_no_container;
@@ -43,25 +43,29 @@ pub fn failures_leave_nothing_behind() -> Result {
 
     // netavark omits the teardown if the namespace is gone. The container gets its address and its ports again.
     call(member, "setup", &pod, &web)?;
-    drop(pod);
+    sh(node.space(), "ip netns delete first")?;
     let pod = node.pod("second")?;
     let status: Value = serde_json::from_str(&call(member, "setup", &pod, &web)?)?;
     assert_eq!(
         status["interfaces"]["eth0"]["subnets"][0],
         json!({"ipnet": "10.32.1.50/24", "gateway": "10.32.1.1"})
     );
-    let _server = TcpEcho::start(pod.space(), "[::]:80".parse()?)?;
-    let message = error(
-        member,
-        &node.pod("late")?,
-        request("late", 9000).to_string(),
-    )?;
+    let server = TcpEcho::start(pod.space(), "[::]:80".parse()?)?;
+
+    // Another container gets them only when the namespace is gone, not just its path.
+    let (late_pod, late) = (node.pod("late")?, request("late", 8081));
+    sh(node.space(), "ip netns delete second")?;
+    let message = error(member, &late_pod, late.to_string())?;
     ensure!(message.contains("leased to container web"), "{message}");
     exchange(node.space(), "192.0.1.11:8081".parse()?, b"hello")?;
+    drop((server, pod));
+    wait::until(wait::TIMEOUT, "the setup of another container", || {
+        call(member, "setup", &late_pod, &late)
+    })?;
 
     cluster.members[0].stop(false)?;
     sh(node.space(), &format!("rm {CONFLIST}"))?;
-    call(&cluster.members[0], "teardown", &pod, &web)?;
+    call(&cluster.members[0], "teardown", &late_pod, &late)?;
     expect_no_container(&cluster.members[0])
 }
 
