@@ -76,7 +76,7 @@ impl Site {
 
     fn container_is_connected(&self) -> Result {
         let [ipv4, ipv6] = self.fixed_addresses()?;
-        let names = "--name web --hostname www --network-alias shop";
+        let names = "--name web --hostname www.heddle.internal --network-alias shop";
         self.start(&format!(
             "{names} --restart always -p 8080:80 --ip {ipv4} --ip6 {ipv6} --mac-address {MAC}"
         ))?;
@@ -195,6 +195,8 @@ impl Site {
         wait::until(wait::TIMEOUT, "name of the pod", || {
             self.docker.run("exec stub ping -c1 remote")
         })?;
+        let file = self.docker.run("exec stub busybox cat /etc/resolv.conf")?;
+        assert_eq!(file.matches("\nnameserver").count(), 1, "{file}");
         use_resolver(RESOLVER).map(drop)
     }
 
@@ -285,8 +287,16 @@ impl Site {
         let output = self.docker.command(HEDDLE, "docker --remove").output()?;
         assert!(output.stderr.contains("active endpoints"), "{output:?}");
         self.docker.start_driver(HEDDLE)?;
+        // A node that has lost its pod CIDR disables the conflist, and waits for the deletion of its pods.
+        self.cluster.members[0].stop(false)?;
+        let (host, conflist) = (
+            self.local().node.space(),
+            "/etc/cni/net.d/10-heddle.conflist",
+        );
+        sh(host, &format!("mv {conflist} {conflist}.fenced"))?;
         self.docker.run("rm -f web")?;
         self.expect_pods(&[])?;
+        sh(host, &format!("mv {conflist}.fenced {conflist}"))?;
         self.docker.run("network prune -f")?;
         self.docker.wait_for_network()?;
         self.docker.stop_driver(Signal::SIGTERM)?;

@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -40,7 +40,7 @@ const CREATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub struct Driver {
-    conflist: PathBuf,
+    conflist: conflist::Conflist,
     names_port: u16,
     runtime: Runtime,
     scratch: Netns,
@@ -53,7 +53,7 @@ impl Driver {
     pub fn new(config: &Config) -> Result<Self, Error> {
         Netns::remove(Path::new(SCRATCH))?;
         Ok(Self {
-            conflist: conflist::Conflist::new(config).path(),
+            conflist: conflist::Conflist::new(config),
             names_port: config.names_port,
             runtime: runtime::local(),
             scratch: Netns::create(Path::new(SCRATCH))?,
@@ -75,9 +75,15 @@ impl Driver {
 
     pub fn conflist(&self) -> Result<Conflist, Error> {
         if !self.conflist.exists() {
-            return Err(Error::NoConflist(self.conflist.clone()));
+            return Err(Error::NoConflist(self.conflist.path()));
         }
-        Ok(Conflist::load(&self.conflist)?)
+        Ok(Conflist::load(&self.conflist.path())?)
+    }
+
+    /// The conflist, also while the node must not allocate addresses: it may be waiting for the deletion of its pods.
+    fn stored_conflist(&self) -> Result<Conflist, Error> {
+        self.conflist()
+            .or_else(|error| Conflist::load(&self.conflist.disabled_path()).map_err(|_| error))
     }
 
     /// Returns the address of the endpoint with this MAC in the family of `pool`.
@@ -148,8 +154,7 @@ impl Driver {
     pub fn publish(&self, id: &str, bindings: &[PortBinding]) -> Result<(), Error> {
         let _lock = self.lock();
         let (list, mut endpoint) = self.find(|endpoint| endpoint.has_id(id))?;
-        let mappings = bindings.iter().map(ports::mapping);
-        let mappings = mappings.collect::<Result<Vec<_>, _>>()?;
+        let mappings = ports::mappings(bindings)?;
         let arguments = &mut endpoint.conf.capability_args;
         let had_ports = arguments.remove(PORT_MAPPINGS).is_some();
         if !mappings.is_empty() {
@@ -168,6 +173,8 @@ impl Driver {
     pub fn set_names(&self, id: &str, names: &[String]) -> Result<(), Error> {
         let _lock = self.lock();
         let (list, mut endpoint) = self.find(|endpoint| endpoint.has_id(id))?;
+        let relative = names.iter().map(|name| endpoint.without_domain(name));
+        let relative: Vec<_> = relative.map(str::to_owned).collect();
         let store = NameStore::new(&leases::directory(&list.name));
         for ip in endpoint
             .ips()
@@ -177,7 +184,7 @@ impl Driver {
                 address: ip.address.ip(),
                 owner: Some(Owner(endpoint.conf.attachment.clone())),
             };
-            let stored = store.set(&lease, names);
+            let stored = store.set(&lease, &relative);
             stored.map_err(Error::io("store the names of a container"))?;
         }
         endpoint.set_name(names.first().map_or("", String::as_str));
@@ -197,7 +204,7 @@ impl Driver {
     pub fn collect(&self, known: &BTreeSet<String>) -> Result<Vec<Endpoint>, Error> {
         let mut recent = self.lock();
         recent.retain(|_, time| time.elapsed() < CREATION_TIMEOUT);
-        let list = self.conflist()?;
+        let list = self.stored_conflist()?;
         let endpoints = self.delete_stale(&list, |endpoint| {
             let is_unknown = match &endpoint.details.id {
                 Some(id) => !known.contains(id),
@@ -273,7 +280,7 @@ impl Driver {
     }
 
     fn find(&self, is_meant: impl Fn(&Endpoint) -> bool) -> Result<(Conflist, Endpoint), Error> {
-        let list = self.conflist()?;
+        let list = self.stored_conflist()?;
         let found = Endpoint::all(&self.runtime, &list)
             .into_iter()
             .find(is_meant);

@@ -106,6 +106,13 @@ impl Endpoint {
         ip.gateway.filter(|it| servers.contains(&it.to_string()))
     }
 
+    /// A name relative to the cluster's domain. `--hostname` often has that domain.
+    pub fn without_domain<'a>(&self, name: &'a str) -> &'a str {
+        let mut domains = self.result.dns.search.iter();
+        let relative = domains.find_map(|domain| name.strip_suffix(domain)?.strip_suffix('.'));
+        relative.unwrap_or(name)
+    }
+
     /// The name of the container end while it is in the namespace of the host. It has 15 bytes, the maximum.
     pub fn link_name(&self) -> String {
         let id = &self.conf.attachment.container_id;

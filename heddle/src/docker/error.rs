@@ -64,6 +64,9 @@ pub enum Error {
         "port {0} needs one fixed host port, such as `-p 8080:{0}`: Docker cannot show a port that a network plugin has chosen"
     )]
     NoHostPort(u16),
+    /// The container publishes more than this number of ports.
+    #[error("a container can publish at most {0} ports: reduce the ranges of `-p`")]
+    TooManyPorts(usize),
     /// A process of the host listens on a host port.
     #[error(
         "host port {port}/{protocol} on {address} is in use by a program of this host: publish another port"

@@ -9,8 +9,18 @@ use serde_json::{Value, json};
 use super::error::Error;
 use super::protocol::PortBinding;
 
+/// With more mappings, the cached result could exceed the size limit of its file.
+const MAX_PORTS: usize = 8192;
+
 /// The argument for `portmap`, which rejects the ports of other containers.
-pub fn mapping(binding: &PortBinding) -> Result<Value, Error> {
+pub fn mappings(bindings: &[PortBinding]) -> Result<Vec<Value>, Error> {
+    if bindings.len() > MAX_PORTS {
+        return Err(Error::TooManyPorts(MAX_PORTS));
+    }
+    bindings.iter().map(mapping).collect()
+}
+
+fn mapping(binding: &PortBinding) -> Result<Value, Error> {
     let (address, port) = (binding.host_ip, binding.host_port);
     if port == 0 || binding.host_port_end > port {
         return Err(Error::NoHostPort(binding.port));

@@ -20,6 +20,7 @@ use super::endpoint::Endpoint;
 use super::error::Error;
 
 const DOCKER_RESOLVER: &str = "nameserver 127.0.0.11";
+const HEADER: &str = "# Heddle's DNS server replaces those of Docker.";
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -41,18 +42,19 @@ pub async fn adapt(endpoint: &Endpoint, container: &str) -> Result<(), Error> {
     let Some(path) = replaceable_file(container).await? else {
         return Ok(());
     };
-    let own = format!("# Heddle's DNS server replaces that of Docker.\nnameserver {server}");
     let start = Instant::now();
     while start.elapsed() < START_TIMEOUT {
         let Ok(text) = files::read_text(&path) else {
             break;
         };
-        if text.contains(&own) {
+        if text.starts_with(HEADER) {
             break;
         }
         if text.contains(DOCKER_RESOLVER) {
             // The file is mounted in the container, so it is overwritten. The new text is longer, and no reader sees an empty file.
-            let text = text.replacen(DOCKER_RESOLVER, &own, 1);
+            // Docker lists Google's IPv6 servers after its own, and musl would ask all of them.
+            let others = text.replace("nameserver ", "#nameserver ");
+            let text = format!("{HEADER}\nnameserver {server}\n{others}");
             let file = File::options().write(true).open(&path);
             return file
                 .and_then(|mut file| file.write_all(text.as_bytes()))
