@@ -46,24 +46,31 @@ async fn revoke(
 }
 
 async fn leave(extract::State(state): extract::State<State>) -> Response<()> {
-    let is_elector = state.watch::<GossipInForce>().borrow().is_elector;
-    let has_peers = !state.watch::<Membership>().borrow().nodes.is_empty();
-    if is_elector && has_peers {
-        let problem = Problem::new(
-            "cannot leave",
-            "this node is an elector, which the others need",
-        )
-        .with_remedy("run `heddle electors set` with other nodes first");
-        return respond(Some(Err(problem)));
+    if let Some(obstacle) = obstacle_to_leaving(&state) {
+        return respond(Some(Err(obstacle)));
     }
-    respond(
-        state
-            .queue()
-            .send(source::Command::Leave)
-            .await
-            .ok()
-            .map(Ok),
-    )
+    let sent = state.queue().send(source::Command::Leave).await;
+    respond(sent.ok().map(Ok))
+}
+
+fn obstacle_to_leaving(state: &State) -> Option<Problem> {
+    let is_elector = state.watch::<GossipInForce>().borrow().is_elector;
+    let membership = state.watch::<Membership>();
+    let membership = membership.borrow();
+    let (cause, remedy) = if !membership.is_known {
+        (
+            "the daemon does not know the other nodes yet",
+            "see `heddle status`, or use --force",
+        )
+    } else if is_elector && !membership.nodes.is_empty() {
+        (
+            "this node is an elector, which the others need",
+            "run `heddle electors set` with other nodes first",
+        )
+    } else {
+        return None;
+    };
+    Some(Problem::new("cannot leave", cause).with_remedy(remedy))
 }
 
 /// `None` if no task takes the command.

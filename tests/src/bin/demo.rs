@@ -1,26 +1,25 @@
-//! `make demo`: three virtual nodes form an overlay, pods are added through CNI and exchange packets, a daemon is killed
-//! and restarted, and everything is removed. No program besides Heddle's own is executed.
+//! `make demo`: three virtual nodes form a cluster by `heddle init` and `heddle join`, pods are added through CNI, find each other by
+//! name and exchange packets, a daemon is killed and restarted, and everything is removed. No program besides Heddle's own is executed.
 
 #![allow(clippy::print_stdout, reason = "the output is the purpose")]
 
+use std::fs;
+use std::net::{IpAddr, UdpSocket};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use hickory_proto::op::{Message, Query};
+use hickory_proto::rr::{Name, RecordType};
+use ipnetwork::IpNetwork;
 use lab::overlay::{Cluster, Member, Placed};
 use lab::probe::{Capture, LossMeter, TcpEcho, UdpEcho, exchange, ping};
 use lab::report::{Picture, Table, time};
-use lab::{Need, Result, snapshot};
+use lab::{Need, Result, snapshot, wait};
 use netlink::RouteFilter;
 use netlink::nft::{self, Family};
 use serde_json::Value;
 
-/// Every node is an elector.
-const CONFIG: &str = r#"
-    membership = "gossip"
-    electors = ["192.0.1.11", "192.0.1.12", "192.0.2.13"]
-    keys = ["a secret for a demonstration"]
-"#;
 /// The size of a TCP exchange in each direction, in bytes.
 const TCP_BYTES: usize = 256 << 10;
 /// How long the killed daemon stays down.
@@ -49,9 +48,9 @@ fn demo() -> Result {
     let missing: Vec<String> = needs.into_iter().filter_map(Need::missing).collect();
     ensure!(missing.is_empty(), "{}", missing.join("; "));
     let start = Instant::now();
-    let mut cluster = Cluster::new(CONFIG)?;
+    let mut cluster = Cluster::new("")?;
     let before = state(&cluster)?;
-    cluster.start()?;
+    create_cluster(&mut cluster)?;
     cluster.ready()?;
     let ready = start.elapsed();
     let added = Instant::now();
@@ -60,10 +59,11 @@ fn demo() -> Result {
 
     println!("{}", diagram(&cluster, &pods)?);
     println!(
-        "Three nodes discovered each other and were ready after {}. Adding a pod took {}.\n",
+        "Three nodes were ready after {}. Adding a pod took {}.\n",
         time(ready),
         time(add)
     );
+    println!("{}", names(&cluster, &pods)?);
     println!("{}", connectivity(&cluster, &pods)?);
     println!(
         "A packet from n1 to n3, captured behind the router:\n  {}\n",
@@ -83,11 +83,75 @@ fn demo() -> Result {
     Ok(())
 }
 
-/// Two pods on each node.
+/// One command on each node. The lab has installed the plugins, and starts the daemons in place of systemd.
+fn create_cluster(cluster: &mut Cluster) -> Result {
+    let mut command = "init".to_owned();
+    for (index, member) in cluster.members.iter_mut().enumerate() {
+        member.node.run(|| fs::remove_dir_all("/etc/heddle"))?;
+        let name = member.node.name().to_owned();
+        let words = format!("{command} --no-install --node-name {name}");
+        member.heddle(&words).ok()?;
+        member.start()?;
+        member.wait_ready(index)?;
+        // With a running daemon, the command prints what it does under systemd.
+        let output = member.heddle(&words).ok()?;
+        println!("{name}# heddle {command}\n{}\n", output.trim_end());
+        if index == 0 {
+            command = format!(
+                "join {}",
+                output.split_whitespace().last().context("no token")?
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Two pods on each node. All that are called `web` have the same name in DNS.
 fn add_pods(cluster: &Cluster) -> Result<Vec<Vec<Placed>>> {
-    let add = |member: &Member| ["web", "client"].map(|name| member.add_pod(name));
+    let add = |member: &Member| {
+        let client = format!("client-{}", member.node.name());
+        [("web", "web"), ("client", &client)].map(|(pod, name)| {
+            member.add_pod_with_args(pod, &format!("IgnoreUnknown=1;K8S_POD_NAME={name}"))
+        })
+    };
     let pods = cluster.members.iter().map(add);
     pods.map(|pair| pair.into_iter().collect()).collect()
+}
+
+/// Resolves names in a pod of the first node.
+fn names(cluster: &Cluster, pods: &[Vec<Placed>]) -> Result<Table> {
+    let cidr: IpNetwork =
+        serde_json::from_value(cluster.members[0].status()?["pod_cidrs"][0].clone())?;
+    let gateway = cidr.iter().nth(1).context("no gateway")?;
+    let mut table = Table::new(&["name, as resolved by a pod of n1", "addresses"]);
+    for (name, count) in [("client-n3.heddle.internal", 1), ("web.heddle.internal", 3)] {
+        let addresses = wait::until(wait::TIMEOUT, name, || {
+            let addresses = pods[0][1].pod.run(|| resolve(name, gateway))?;
+            ensure!(addresses.len() == count, "{addresses:?}");
+            Ok(addresses)
+        })?;
+        table.row([name, &addresses.join(" ")]);
+    }
+    Ok(table)
+}
+
+/// The IPv4 addresses of a name.
+fn resolve(name: &str, server: IpAddr) -> Result<Vec<String>> {
+    let mut query = Message::query();
+    query.add_query(Query::query(
+        Name::from_ascii(format!("{name}."))?,
+        RecordType::A,
+    ));
+    let socket = UdpSocket::bind("0.0.0.0:0")?;
+    socket.set_read_timeout(Some(Duration::from_secs(1)))?;
+    socket.send_to(&query.to_vec()?, (server, 53))?;
+    let mut buffer = [0; 512];
+    let length = socket.recv(&mut buffer)?;
+    let answers = Message::from_vec(&buffer[..length])?.answers;
+    Ok(answers
+        .iter()
+        .map(|record| record.data.to_string())
+        .collect())
 }
 
 fn remove(cluster: &mut Cluster, pods: &[Vec<Placed>]) -> Result {

@@ -1,8 +1,8 @@
 //! The life of a cluster with default values, from the installation to the removal.
+use std::fs;
 use std::net::SocketAddr;
-use std::{fs, thread};
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
 use lab::probe::{LossMeter, TcpEcho, UdpEcho, exchange, ping_within};
 use lab::systemd::Machine;
 use lab::{Fabric, Result, find, shipped, wait};
@@ -11,7 +11,6 @@ use crate::systemd::host::{CONFIG, DEB, Host, Pod, TIMEOUT};
 
 /// Name, switch and host number. n3 is behind the router, so that its packets use VXLAN.
 const NODES: [(&str, u8, u8); 3] = [("n1", 1, 11), ("n2", 1, 12), ("n3", 2, 13)];
-const ELECTORS: &str = r#"["192.0.1.11", "192.0.1.12", "192.0.2.13"]"#;
 
 pub fn three_nodes_follow_readme() -> Result {
     let fabric = Fabric::new()?;
@@ -34,43 +33,32 @@ pub fn three_nodes_follow_readme() -> Result {
     hosts.iter().try_for_each(Host::remove).context("removal")
 }
 
-/// Runs the commands of README's section on all nodes at the same time, because the last one waits for a majority of the electors.
+/// Runs the commands of README's section, and then the one that the third node suggests.
 fn connect_nodes(hosts: &[Host]) -> Result {
     let readme = fs::read_to_string(find::workspace().join("README.md"))?;
     let block = readme
         .split_once("\n## Connect nodes\n")
         .and_then(|(_, section)| section.split_once("```sh\n")?.1.split_once("```"))
         .context("README has no commands to connect nodes")?;
-    // With a package, README leaves out install.sh.
-    let commands: Vec<_> = block
-        .0
-        .lines()
-        .filter(|line| !line.contains("install.sh"))
-        .collect();
-    let commands = commands.join("\n");
-    let keys = hosts[0].sh(&format!("grep '^keys = ' {CONFIG}"))?;
-    let editor = format!(
-        "#!/bin/sh\nsed -i 's|^electors = .*|electors = {ELECTORS}|; s|^keys = .*|{}|' \"$1\"\n",
-        keys.trim()
+    // The package has installed the program.
+    let commands = block.0.replace("dist/", "");
+    let (init, join) = commands.split_once('\n').context("one command")?;
+    let output = hosts[0].sh(init)?;
+    let join = join.replace(
+        "TOKEN",
+        output.split_whitespace().last().context("no token")?,
     );
-    let follow = |host: &Host| -> Result {
-        host.machine
-            .write("/usr/local/bin/editor", editor.as_str())?;
-        let output = host.sh(&format!("chmod +x /usr/local/bin/editor\n{commands}"))?;
-        ensure!(output.contains("state: ready"), "{output}");
-        let modes = host.sh("stat -c %a /etc/cni/net.d/* /run/heddle/cni-status /run/heddle/heddle.sock /var/lib/heddle/gossip.json")?;
-        ensure!(modes == "644\n644\n600\n600\n", "{modes}");
-        Ok(())
-    };
-    thread::scope(|scope| {
-        let threads: Vec<_> = hosts
-            .iter()
-            .map(|host| scope.spawn(|| follow(host)))
-            .collect();
-        threads
-            .into_iter()
-            .try_for_each(|thread| thread.join().map_err(|_| anyhow!("a thread panicked"))?)
-    })
+    hosts[1].sh(&join)?;
+    let output = hosts[2].sh(&join)?;
+    let suggested = output
+        .lines()
+        .find(|line| line.contains("heddle electors set"));
+    hosts[2].sh(suggested.with_context(|| output.clone())?)?;
+    for host in hosts {
+        let modes = host.sh(&format!("stat -c %a /etc/cni/net.d/* /run/heddle/cni-status /run/heddle/heddle.sock /var/lib/heddle/gossip.json {CONFIG}"))?;
+        ensure!(modes == "644\n644\n600\n600\n600\n", "{modes}");
+    }
+    Ok(())
 }
 
 /// Each pod reaches the pod of the next node in both address families, without NAT and on the fast path.

@@ -62,7 +62,7 @@ impl Start {
                 format!(" --config {}", settings.config.display())
             };
             print(&format!(
-                "next: run `heddle daemon{option}` as a service, which systemd does not do here"
+                "next: run `heddle daemon{option}` under the service manager of this host"
             ))?;
             return Ok(None);
         }
