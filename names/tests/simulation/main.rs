@@ -65,9 +65,14 @@ fn tables_become_equal_after_any_faults() {
 #[test]
 fn a_large_cluster_converges_with_loss_and_a_partition() {
     let nodes = if is_soak() { 1000 } else { 30 };
-    let mut network = Network::new(nodes, 100, 0);
-    network.loss = 0.02;
     println!("{nodes} nodes, {} names, 2 % loss", nodes * 100);
+    let mut network = with_memory("state for the peers", nodes, || Network::new(nodes, 100, 0));
+    let indexes = with_memory("tables and index", nodes / 30, || {
+        (0..nodes / 30).map(|_| network.index()).collect::<Vec<_>>()
+    });
+    assert_eq!(indexes[0].addresses(&name(nodes - 1, 99)).len(), 1);
+    drop(indexes);
+    network.loss = 0.02;
     phase(&mut network, "all nodes start", |network| {
         network.until(MINUTE, Network::has_converged);
     });
@@ -105,13 +110,6 @@ fn a_large_cluster_converges_with_loss_and_a_partition() {
     let received = (network.nodes[1].received_bytes - before) / 1000;
     println!("a node without state: {time:.2?}, it receives {received} kB");
     assert!(network.has_converged() && network.nodes[1].replica.is_complete(network.now()));
-
-    // Several indexes, so that memory which the allocator reuses does not matter.
-    let (count, before) = (if is_soak() { 200 } else { 1 }, resident_bytes());
-    let indexes: Vec<_> = (0..count).map(|node| network.index(node)).collect();
-    let memory = resident_bytes().saturating_sub(before) / count / 1000;
-    println!("tables and index of a node: {memory} kB");
-    assert_eq!(indexes[0].addresses(&name(nodes - 1, 99)).len(), 1);
 }
 
 /// Prints the duration of a phase, and the mean of what a node receives in it. The mean of what it sends is the same, plus the loss.
@@ -145,6 +143,15 @@ fn churn(network: &mut Network, seconds: u32) {
 fn heal(network: &mut Network) {
     network.nodes.iter_mut().for_each(|node| node.side = 0);
     (0..network.nodes.len()).for_each(|node| network.report_membership(node));
+}
+
+/// Prints the memory of a value for several nodes. This must precede the run, whose freed memory the allocator would reuse.
+fn with_memory<T>(title: &str, nodes: usize, create: impl FnOnce() -> T) -> T {
+    let before = resident_bytes();
+    let value = create();
+    let kilobytes = resident_bytes().saturating_sub(before) / nodes / 1000;
+    println!("{title}: {kilobytes} kB for each node");
+    value
 }
 
 fn resident_bytes() -> usize {

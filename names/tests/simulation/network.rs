@@ -144,16 +144,14 @@ impl Network {
         node == owner || copy.is_some_and(|copy| !copy.is_hidden && copy.table.bytes() == bytes)
     }
 
-    /// The index of a node, with private copies of the tables as in a daemon.
-    pub fn index(&self, node: usize) -> Index {
+    /// An index with private copies of all tables, as in a daemon.
+    pub fn index(&self) -> Index {
         let mut index = Index::default();
         for peer in 0..self.nodes.len() {
-            let copy = self.nodes[node].replica.copy(address(peer));
-            let table = copy.map_or(&self.nodes[node].table, |copy| &copy.table);
             let entry = Entry {
                 cidrs: vec![ipnetwork::IpNetwork::new(address(peer), 24).unwrap()],
                 is_hidden: false,
-                table: Arc::new(Table::clone(table)),
+                table: Arc::new(Table::clone(&self.nodes[peer].table)),
             };
             index.insert(&format!("node-{peer}"), entry);
         }
