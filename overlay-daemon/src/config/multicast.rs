@@ -16,7 +16,7 @@ impl Config {
             )
         } else if self.network_policy {
             (
-                "so is \"network_policy\", and NetworkPolicies do not apply to multicast",
+                "\"network_policy\" is true too, and NetworkPolicies do not apply to multicast",
                 "set \"network_policy\" to false",
             )
         } else if self.ingress_policy.is_some() {

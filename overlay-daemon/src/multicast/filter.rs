@@ -7,6 +7,8 @@ use crate::model::names::MULTICAST_DEVICE;
 
 const FRAMES: &str = "frames";
 const PACKETS: &str = "packets";
+/// `NF_BR_PRI_FILTER_BRIDGED`. With `br_netfilter`, forwarded frames skip chains of priority 0 (`br_nf_hook_thresh`).
+const FILTER_PRIORITY: i32 = -200;
 /// The ICMPv6 types of MLD (RFC 2710, RFC 3810), neighbour discovery (RFC 4861) and multicast router discovery (RFC 4286).
 const LINK_CONTROL: [u8; 12] = [130, 131, 132, 133, 134, 135, 136, 137, 143, 151, 152, 153];
 
@@ -34,7 +36,13 @@ pub(super) fn fill(transaction: &mut Transaction) {
     let sent = Expr::output_interface(MULTICAST_DEVICE, Op::Equal);
     for (name, hook, frames) in [
         ("received", Hook::BRIDGE_PREROUTING, received),
-        ("sent", Hook::LAST_POSTROUTING, sent),
+        (
+            "forwarded",
+            Hook::FORWARD.shifted(FILTER_PRIORITY),
+            sent.clone(),
+        ),
+        // The queries of the bridge do not pass the hook `postrouting`.
+        ("sent", Hook::OUTPUT.shifted(FILTER_PRIORITY), sent),
     ] {
         add_chain(name, Some(hook), vec![frames.then(Expr::goto(FRAMES))]);
     }

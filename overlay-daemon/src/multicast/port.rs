@@ -8,16 +8,16 @@ use netlink::{Handle, Link, Mac, Request};
 use tracing::info;
 
 use crate::config::Config;
-use crate::model::names::{MULTICAST_DEVICE, MULTICAST_VNI_BIT, vtep_mac};
-use crate::overlay::underlay::Underlay;
+use crate::core::sysctls;
+use crate::model::names::{DEVICE, MULTICAST_DEVICE, MULTICAST_VNI_BIT, vtep_mac};
 
-/// Shorter than the kernel's, because the groups of running pods are unknown until they have answered. The second query matters too: the
-/// bridge floods the first answers, which suppresses those of other listeners (RFC 2236, section 3).
+/// Shorter than the kernel's. A new pod gets a query at once, and no neighbour solicitation until it has answered. The second query matters
+/// when snooping starts: the bridge floods the first answers, which suppresses those of other listeners (RFC 2236, section 3).
 ///
 /// The queries have the kernel's default versions, IGMPv2 and MLDv1. The source check drops MLDv2 reports of pods that were added without
 /// snooping.
 const INTERVALS: QueryIntervals = QueryIntervals {
-    response: Duration::from_secs(1),
+    response: Duration::from_millis(100),
     startup: Duration::from_secs(2),
 };
 
@@ -39,12 +39,16 @@ pub(super) struct Links {
 }
 
 impl Port {
-    pub fn new(underlay: &Underlay) -> Option<Self> {
-        Some(Self {
-            local: *underlay.endpoints.first()?,
-            udp_port: underlay.vxlan_port,
-            mtu: underlay.overlay_mtu(),
-        })
+    /// The same as the first device of the overlay, whose UDP port differs from the configured one while another process holds that.
+    pub fn read(handle: &mut Handle) -> netlink::Result<Option<Self>> {
+        Ok(handle.link(DEVICE)?.and_then(|link| {
+            let info = link.vxlan?;
+            Some(Self {
+                local: info.local?,
+                udp_port: info.port,
+                mtu: link.mtu,
+            })
+        }))
     }
 
     /// Creates or corrects the device. It is up only as a port of the bridge, because the filter sees no other frames.
@@ -64,7 +68,7 @@ impl Port {
             Some((bridge, settings)) => {
                 let is_ready = device.port.is_some_and(|port| port.multicast_only);
                 if !(is_ready && device.up && device.master == Some(bridge)) {
-                    attach(handle, index, bridge)?;
+                    attach(handle, config, index, bridge)?;
                 }
                 if !(settings.multicast_snooping && settings.multicast_querier) {
                     handle.execute(vec![
@@ -109,17 +113,15 @@ fn vni(config: &Config) -> u32 {
     config.vni ^ MULTICAST_VNI_BIT
 }
 
-/// Going down removes the link-local address, with which the device would send frames past the filter.
-fn attach(handle: &mut Handle, device: u32, bridge: u32) -> netlink::Result<()> {
+fn attach(handle: &mut Handle, config: &Config, device: u32, bridge: u32) -> netlink::Result<()> {
+    // The device itself would send MLD reports past the filter. The filters of the peers drop them, so a failure does no harm.
+    let key = format!("net/ipv6/conf/{MULTICAST_DEVICE}/disable_ipv6");
+    let _ = sysctls::ensure(config, &key, "1");
     handle.execute(vec![
-        link::set_down(device),
         link::set_master(device, Some(bridge)),
         link::set_multicast_only(MULTICAST_DEVICE),
+        link::set_up(device),
     ])?;
-    match handle.execute(vec![link::disable_address_generation(MULTICAST_DEVICE)]) {
-        Err(error) if !error.is_ipv6_disabled() => return Err(error),
-        _ => handle.execute(vec![link::set_up(device)])?,
-    }
     info!(
         device = MULTICAST_DEVICE,
         "port for multicast added to the bridge"

@@ -89,7 +89,7 @@ async fn follow(
         tokio::select! {
             Ok(()) = overlay.changed() => {
                 let report = overlay.borrow_and_update().clone();
-                worker.set_overlay(&report);
+                worker.set_overlay(&report)?;
             }
             Ok(()) = membership.changed() => worker.members = peers::members(&membership.borrow_and_update()),
             Some(datagram) = datagrams.recv() => worker.receive(&datagram),
@@ -141,10 +141,10 @@ struct Worker<'a> {
 }
 
 impl Worker<'_> {
-    fn set_overlay(&mut self, report: &Report) {
-        let port = report.underlay.as_ref().and_then(Port::new);
+    fn set_overlay(&mut self, report: &Report) -> netlink::Result<()> {
+        let port = Port::read(&mut self.handle)?;
         let (Some(port), Some(own_cidrs)) = (port, &report.programmed_cidrs) else {
-            return;
+            return Ok(());
         };
         let reachable = Reachable::new(&report.peers, own_cidrs, port.local);
         self.exchange
@@ -157,6 +157,7 @@ impl Worker<'_> {
             self.own_cidrs.clone_from(own_cidrs);
             self.sockets.clear();
         }
+        Ok(())
     }
 
     fn receive(&mut self, datagram: &GroupsDatagram) {
