@@ -12,7 +12,7 @@ use rand::seq::SliceRandom;
 use tokio::time::{Instant, sleep};
 
 use super::counters::{Outcome, QueryCounters};
-use super::forward::forward;
+use super::forward::Forwarder;
 use super::host_files::{Followed, Hosts, MAX_SERVERS, parse_servers};
 use super::message::Query;
 use super::zone::{Lookup, Zone, look_up_in_hosts};
@@ -31,6 +31,7 @@ pub struct Resolver {
     node_prefixes: Vec<(IpNetwork, u8)>,
     servers: Mutex<Followed<Vec<SocketAddr>>>,
     hosts: Mutex<Followed<Hosts>>,
+    forwarder: Forwarder,
     random: Mutex<StdRng>,
     counters: QueryCounters,
 }
@@ -59,6 +60,7 @@ impl Resolver {
                 .collect(),
             servers: Mutex::new(Followed::new("/etc/resolv.conf", parse_servers)),
             hosts: Mutex::new(Followed::new("/etc/hosts", Hosts::parse)),
+            forwarder: Forwarder::default(),
             random: Mutex::new(random),
             counters: state.shared(),
         }
@@ -113,7 +115,7 @@ impl Resolver {
         let others = listed.iter().filter(|server| !self.is_gateway(server.ip()));
         let servers: Vec<_> = others.take(MAX_SERVERS).copied().collect();
         let id = lock(&self.random).random();
-        let response = forward(query, id, &servers).await?;
+        let response = self.forwarder.forward(query, id, &servers).await?;
         self.counters.count(Outcome::Forwarded);
         Some(response)
     }
