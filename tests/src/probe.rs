@@ -1,5 +1,6 @@
 //! Reachability, latency, packet loss, throughput and packet capture between namespaces, without external programs.
 mod capture;
+pub mod dns;
 mod http;
 mod icmp;
 mod loss;
