@@ -23,6 +23,7 @@ mod floor;
 mod foreign;
 mod leases;
 mod lock;
+mod names;
 mod output;
 mod packet;
 mod parallel;
@@ -51,7 +52,7 @@ use crate::side::Side;
 type Section = fn(&[Side]) -> Result<Findings>;
 
 /// The sections, in the order of the table.
-const SECTIONS: [(&str, Section); 21] = [
+const SECTIONS: [(&str, Section); 22] = [
     ("start", start::run),
     ("pod", pod::run),
     ("leases", leases::run),
@@ -72,6 +73,7 @@ const SECTIONS: [(&str, Section); 21] = [
     ("services", |_| services::run()),
     ("service_limits", |_| services::limits::run()),
     ("failover", |_| services::failover::run()),
+    ("names", |_| names::run()),
     ("release", |_| release::run()),
 ];
 
