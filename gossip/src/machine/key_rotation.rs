@@ -115,7 +115,6 @@ impl Machine {
         if let Some(key) = self.keyring.rotation().map(|it| it.key.clone()) {
             self.take_step(Step { phase, ..step }, key, now);
         }
-        coordinator.due = now.monotonic;
         RotationProgress::Running
     }
 

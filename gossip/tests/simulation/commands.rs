@@ -11,7 +11,7 @@ use rand::seq::SliceRandom;
 use rand::{Rng, RngExt, SeedableRng};
 
 use crate::faults::{Faults, describe, is_complete};
-use crate::world::{Cluster, Instant, SECOND, World, address};
+use crate::world::{Cluster, Host, Instant, Network, SECOND, World, address};
 
 /// Long enough that a node that is cut off still assigns addresses when the others have noticed its absence.
 const QUARANTINE: Instant = 16 * SECOND;
@@ -51,6 +51,12 @@ pub fn run(seed: u64) -> Summary {
     let mut observer = Observer::default();
     observer.wait(&mut world, is_complete);
     (0..hosts).for_each(|host| world.input(host, Input::Flush));
+    // In a fast network, a change is over before anything interferes with it.
+    world.network = Network {
+        loss: 0.1,
+        repeat: 0.1,
+        delay: [SECOND / 100, SECOND / 4][world.rng.random_range(0..2)],
+    };
     let mut commands = 0;
     let end = world.now + 40 * SECOND;
     while world.now < end {
@@ -64,7 +70,11 @@ pub fn run(seed: u64) -> Summary {
             }
             3 => rotate_key(&mut world, host),
             4 => world.hosts[host].side = 99,
-            5 => faults.end(&mut world),
+            5 => {
+                let network = world.network;
+                faults.end(&mut world);
+                world.network = network;
+            }
             _ => faults.inject(&mut world),
         }
         let longest = [SECOND / 200, SECOND / 2, 5 * SECOND][world.rng.random_range(0..3)];
@@ -132,25 +142,37 @@ impl Observer {
         });
     }
 
-    /// Checks that each number has one list, and that every node can decrypt what every other one sends.
+    /// Checks that each number has one list, from the moment at which a majority has accepted it, and that every node can decrypt what
+    /// every other one sends.
     fn check(&mut self, world: &World) {
-        for (host, state) in world.hosts.iter().enumerate() {
-            let Some(list) = state.disk.as_ref().map(|disk| &disk.election.list) else {
-                continue;
-            };
-            let known = self.lists.entry(list.number).or_insert_with(|| {
-                let is_absent_owner = |other: usize| {
-                    world.hosts[other].side != world.hosts[host].side
-                        && world.assigns_from(other).is_some()
-                };
-                self.with_absent_owner += u64::from((0..world.hosts.len()).any(is_absent_owner));
-                list.addresses.clone()
-            });
-            assert_eq!(*known, list.addresses, "list {}", list.number);
+        let elections = || {
+            let hosts = world.hosts.iter();
+            hosts.filter_map(|host| Some((host, &host.disk.as_ref()?.election)))
+        };
+        for (host, election) in elections() {
+            let list = &election.list;
+            self.observe(world, host, list.number, &list.addresses);
+            if let Some(proposal) = &election.accepted {
+                let votes = elections().filter(|(_, other)| other.accepted == election.accepted);
+                if votes.count() >= list.majority() {
+                    self.observe(world, host, list.number + 1, &proposal.addresses);
+                }
+            }
         }
         for sender in machines(world) {
             let key = &sender.keyring().keys()[0];
             assert!(machines(world).all(|receiver| receiver.keyring().keys().contains(key)));
         }
+    }
+
+    fn observe(&mut self, world: &World, host: &Host, number: u64, addresses: &[SocketAddr]) {
+        let known = self.lists.entry(number).or_insert_with(|| {
+            let is_absent_owner = |other: usize| {
+                world.hosts[other].side != host.side && world.assigns_from(other).is_some()
+            };
+            self.with_absent_owner += u64::from((0..world.hosts.len()).any(is_absent_owner));
+            addresses.to_vec()
+        });
+        assert_eq!(known, addresses, "list {number}");
     }
 }

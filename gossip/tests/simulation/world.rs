@@ -444,11 +444,15 @@ impl World {
 }
 
 impl World {
-    /// Checks that grants and attempts are on disk before they are sent.
+    /// Checks that grants, attempts and the handover are on disk before they are sent.
     fn check_written(&self, number: usize, bytes: &[u8]) {
         let (Ok(message), Some(disk)) = (Message::decode(bytes), &self.hosts[number].disk) else {
             panic!("malformed message, or sent before any state was stored");
         };
+        if let Message::List(ListMessage::Answer { number, .. }) = message {
+            let election = &disk.election;
+            assert_eq!((election.list.number, election.serves), (number, number));
+        }
         match message {
             Message::Answer { of, granted: true }
             | Message::List(ListMessage::Answer {
