@@ -4,6 +4,7 @@
 # commands install the rest. Environment: SUITES, the suites that `make test` runs there (empty: all). `make demo` tests the daemon there.
 # `tests/fresh.sh package`, run by `make test-package`, installs and removes the release there.
 # `tests/fresh.sh systemd`, run by `make test-systemd`, creates the system that the machines of the suite `systemd` boot.
+# `tests/fresh.sh runtimes`, run by `make test-runtimes`, creates a copy of that system with Docker, podman 5 and Nomad.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -74,6 +75,19 @@ systemd() {
     mv "$root" "$cache/systemd"
 }
 
+# podman and Nomad are not on the PATH, and no service is enabled: each machine gets one runtime.
+runtimes() {
+    systemd
+    [ ! -d "$cache/runtimes" ] || return 0
+    rm -rf "$root"
+    cp -a "$cache/systemd" "$root"
+    run chroot "scripts/require.sh dockerd:docker.io conmon:conmon busybox:busybox-static /usr/share/doc/libgpgme11:libgpgme11" \
+        >"$cache/apt.log" 2>&1 || { tail -n 20 "$cache/apt.log"; exit 1; }
+    cp -a target/tools/podman5 target/tools/nomad "$root/opt"
+    : >"$root/etc/machine-id"
+    mv "$root" "$cache/runtimes"
+}
+
 # What the lab could change on the host.
 state() {
     ip -o link | cut -d' ' -f 2-
@@ -120,5 +134,6 @@ case "${1:-}" in
 enter) enter "$2" "$3" ;;
 package) package ;;
 systemd) systemd ;;
+runtimes) runtimes ;;
 *) main ;;
 esac

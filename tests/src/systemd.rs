@@ -23,6 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct Machine {
     name: String,
+    /// The directory of the system.
+    system: String,
     fabric: Fabric,
     /// Switch and host number.
     port: (u8, u8),
@@ -44,7 +46,19 @@ struct Running {
 impl Machine {
     /// Boots a machine with host number `host` on switch `switch`. Its name must be unique among the running machines of the test.
     pub fn new(fabric: &Fabric, name: &str, switch: u8, host: u8) -> Result<Machine> {
+        Machine::with_system(SYSTEM, fabric, name, switch, host)
+    }
+
+    /// The same with the system whose directory is in this variable.
+    pub fn with_system(
+        variable: &str,
+        fabric: &Fabric,
+        name: &str,
+        switch: u8,
+        host: u8,
+    ) -> Result<Machine> {
         let mut machine = Machine {
+            system: env::var(variable)?,
             name: name.to_owned(),
             fabric: fabric.clone(),
             port: (switch, host),
@@ -63,12 +77,20 @@ impl Machine {
             self.fabric.join(&node, self.port.0, self.port.1)
         })?;
         let cgroups = Cgroups::unified(&self.name)?;
-        let (variable, system) = (format!("CGROUPS={}", cgroups.list()), env::var(SYSTEM)?);
+        let variable = format!("CGROUPS={}", cgroups.list());
         let joining = ["env", &variable, "sh", "-c", JOIN_CGROUPS, "sh"];
         let unshare = "unshare --cgroup --mount --uts --ipc --pid --fork --kill-child";
         let unshare: Vec<&str> = unshare.split(' ').collect();
         let script = include_str!("systemd/boot.sh");
-        let boot = ["sh", "-c", script, "boot.sh", &system, DISK, &self.name];
+        let boot = [
+            "sh",
+            "-c",
+            script,
+            "boot.sh",
+            &self.system,
+            DISK,
+            &self.name,
+        ];
         let unshare = Daemon::start(node.space(), &[&joining[..], &unshare, &boot].concat())?;
         // Before that, commands would see the files of the host.
         let systemd = wait::until(TIMEOUT, "systemd", || {

@@ -1,0 +1,166 @@
+//! Three machines with one container runtime each, connected by three commands: `make test-runtimes`.
+use std::time::Instant;
+
+use anyhow::{Context, ensure};
+use lab::systemd::Machine;
+use lab::{Case, Fabric, Need, Result, wait};
+
+use crate::nomad::agent::{SERVER, configuration};
+use crate::systemd::host::{DEB, Host, RELEASE, TIMEOUT};
+
+/// The variable with the directory of the system, which `tests/fresh.sh runtimes` creates.
+const SYSTEM: &str = "HEDDLE_RUNTIMES";
+/// The root directory of the containers.
+const IMAGE: &str = "mkdir -p /root/image/bin /root/image/www; cp /bin/busybox /root/image/bin; ln -s busybox /root/image/bin/sh";
+/// A machine's files are on an overlay, and it has neither D-Bus nor cgroup controllers.
+const DOCKER: &str = r#"
+echo '{"storage-driver": "vfs", "exec-opts": ["native.cgroupdriver=cgroupfs"]}' >/etc/docker/daemon.json
+systemctl enable --now docker
+tar -C /root/image -c . | docker import - busybox"#;
+const PODMAN: &str = r#"
+rm /usr/sbin/dockerd
+ln -s /opt/podman5/bin/podman /usr/local/bin
+mkdir -p /etc/containers /opt/podman5/etc/containers
+cat >/etc/containers/storage.conf <<END
+[storage]
+driver = "vfs"
+runroot = "/run/containers/storage"
+graphroot = "/var/lib/containers/storage"
+END
+cat >/opt/podman5/etc/containers/containers.conf <<END
+[engine]
+cgroup_manager = "cgroupfs"
+runtime = "runc"
+[containers]
+pids_limit = 0
+default_ulimits = ["nofile=1024:1024", "nproc=4096:4096"]
+END"#;
+const NOMAD: &str = "rm /usr/sbin/dockerd; ln -s /opt/nomad /usr/local/bin";
+/// The task of the job `shop`. It serves its own name and the pages of the others. `raw_exec` has the host's resolv.conf.
+const TASK: &str = r#"
+cd local
+echo shop >index.html
+set -- $(ip route show default)
+printf 'nameserver %s\nsearch heddle.internal\n' "$3" >resolv.conf
+mount --bind resolv.conf /etc/resolv.conf
+busybox httpd -f &
+for name in web api; do
+    until busybox wget -q -O "$name" "http://$name/"; do sleep 0.1; done
+done
+wait"#;
+const JOB: &str = r#"
+job "shop" {
+  group "front" {
+    network { mode = "cni/heddle" }
+    task "httpd" {
+      driver = "raw_exec"
+      config {
+        command = "unshare"
+        args    = ["--mount", "sh", "/root/task.sh"]
+      }
+    }
+  }
+}
+"#;
+
+pub fn cases() -> Vec<Case> {
+    let body = docker_podman_and_nomad_reach_each_other_by_name;
+    let case = Case::new(
+        "runtimes::docker_podman_and_nomad_reach_each_other_by_name",
+        body,
+    );
+    vec![case.needs([
+        Need::Variable(SYSTEM),
+        Need::Variable(RELEASE),
+        Need::Link("vxlan"),
+    ])]
+}
+
+fn docker_podman_and_nomad_reach_each_other_by_name() -> Result {
+    let fabric = Fabric::new()?;
+    fabric.switch(1)?;
+    fabric.switch(2)?;
+    let host = |name, switch, number, runtime| {
+        let machine = Machine::with_system(SYSTEM, &fabric, name, switch, number)?;
+        machine.sh(IMAGE)?;
+        machine.sh(runtime)?;
+        Host::new(machine, DEB)
+    };
+    let docker = host("docker", 2, 13, DOCKER)?;
+    let podman = host("podman", 1, 12, PODMAN)?;
+    let nomad = host("nomad", 1, 11, NOMAD)?;
+    for (path, content) in [
+        ("/etc/nomad.d/agent.hcl", &*configuration("nomad", SERVER)),
+        ("/root/task.sh", TASK),
+        ("/root/shop.hcl", JOB),
+    ] {
+        nomad.machine.write(path, content)?;
+    }
+    nomad.sh("systemd-run --unit nomad nomad agent -config /etc/nomad.d")?;
+    let in_nomad = format!("CHECKPOINT_DISABLE=1 NOMAD_ADDR=http://{SERVER}:4646 nomad");
+    // A client that registers before its server has a key tries again only after half a minute.
+    wait::until(TIMEOUT, "Nomad's key", || {
+        nomad.sh(&format!(
+            "{in_nomad} operator root keyring list | grep -w active"
+        ))
+    })?;
+
+    let start = Instant::now();
+    let output = docker.sh("heddle init")?;
+    let join = output
+        .lines()
+        .find_map(|line| line.get(line.find("heddle join ")?..));
+    let join = join.with_context(|| output.clone())?;
+    podman.sh(join)?;
+    nomad.sh(join)?;
+    let report = |step| eprintln!("{:5.1} s: {step}", start.elapsed().as_secs_f32());
+    report("the three machines are a cluster");
+
+    let serve = |name| format!("sh -c 'echo {name} >/www/index.html; exec httpd -f -h /www'");
+    let run = "run --detach --network heddle --name";
+    docker.sh(&format!("docker {run} web busybox {}", serve("web")))?;
+    podman.sh(&format!(
+        "podman {run} api --rootfs /root/image {}",
+        serve("api")
+    ))?;
+    report("the containers of Docker and podman run");
+    // It reads the names of the networks when it starts.
+    nomad.sh("systemctl restart nomad")?;
+    wait::until(TIMEOUT, "the job", || {
+        nomad.sh(&format!("{in_nomad} job run -detach /root/shop.hcl"))
+    })?;
+    report("Nomad has accepted the job");
+    for (host, exec, url, page) in [
+        (&docker, "docker exec web", "api", "api"),
+        (&podman, "podman exec api", "web", "web"),
+        (&docker, "docker exec web", "shop.heddle.internal", "shop"),
+        (&podman, "podman exec api", "front.shop", "shop"),
+        // What the job has fetched by name.
+        (&podman, "podman exec api", "shop/web", "web"),
+        (&docker, "docker exec web", "shop/api", "api"),
+    ] {
+        let fetch = format!("{exec} busybox wget -q -O - http://{url}");
+        wait::until(TIMEOUT, &fetch, || {
+            let answer = host.sh(&fetch)?;
+            ensure!(answer.trim() == page, "{answer}");
+            Ok(())
+        })
+        .with_context(|| {
+            nomad
+                .sh("journalctl --unit nomad --lines 30")
+                .unwrap_or_default()
+        })?;
+    }
+    report("all reach each other by name");
+
+    docker.sh("docker rm --force web")?;
+    podman.sh("podman rm --force --time 0 api")?;
+    for (host, runtime) in [(&docker, "docker"), (&podman, "podman")] {
+        host.sh(DEB.remove)?;
+        let remains = host.sh(&format!(
+            "{runtime} network ls | grep heddle || true; find /etc /opt /run /usr /var/lib -name '*heddle*'"
+        ))?;
+        ensure!(remains.is_empty(), "{runtime}: {remains}");
+    }
+    Ok(())
+}
