@@ -1,6 +1,6 @@
 # Heddle's everyday commands. `make demo` and `make test` require root (or sudo) to create namespaces.
 .DEFAULT_GOAL := build
-.PHONY: build other-architecture sbom release packages image demo programs test test-all try fresh test-package test-systemd test-kernels \
+.PHONY: build other-architecture sbom release packages image demo programs test test-all try fresh test-package test-systemd test-runtimes test-kernels \
         kubernetes test-k8s conformance policy-conformance soak bench bench-encryption bench-peers fast-path lint \
         compiler test-deps deps lint-deps machine-deps previous-release previous-dist cargo-install install clean
 
@@ -17,8 +17,8 @@ STATIC   = $(if $(filter %-musl,$(TARGET)),,-C target-feature=+crt-static)
 # The daemon is always position independent. See docs/decisions/0015-fixed-load-address.md.
 PIE     ?=
 RELOCATION := $(if $(PIE),pic,static)
-# The C code of the TLS library uses no C library: without a compiler for musl, any other compiler works.
-export CC_$(subst -,_,$(MUSL)) ?= $(if $(shell command -v musl-gcc),musl-gcc,cc)
+# The C code of the TLS library uses no C library, so it needs no compiler for musl.
+export CC_$(subst -,_,$(MUSL)) ?= cc
 # `make release` also builds for this machine, with Debian's cross compiler.
 OTHER   := $(firstword $(filter-out $(shell uname -m),x86_64 aarch64))
 OTHER_TARGET := $(OTHER)-unknown-linux-musl
@@ -73,9 +73,9 @@ FOR_TEST := ip:iproute2 nft:nftables iptables:iptables conntrack:conntrack sysct
             /usr/lib/cni/bridge:containernetworking-plugins dbus-daemon:dbus-daemon openssl:openssl \
             /etc/ssl/certs/ca-certificates.crt:ca-certificates
 RUNTIME  := containerd:containerd runc:runc etcd:etcd-server
-FOR_ALL  := $(RUNTIME) git:git podman:podman etcdctl:etcd-client chromium:chromium prometheus:prometheus bird:bird2 \
+FOR_ALL  := $(RUNTIME) git:git podman:podman dockerd:docker.io etcdctl:etcd-client chromium:chromium prometheus:prometheus bird:bird2 \
             /usr/lib/frr/bgpd:frr gobgpd:gobgpd rpmbuild:rpm qemu-aarch64-static:qemu-user-static valgrind:valgrind \
-            curl:curl dig:bind9-dnsutils nc:netcat-openbsd ipvsadm:ipvsadm
+            curl:curl dig:bind9-dnsutils musl-gcc:musl-tools nc:netcat-openbsd ipvsadm:ipvsadm
 FOR_LINT := clang:clang llvm-strip:llvm /usr/include/bpf/bpf_helpers.h:libbpf-dev shellcheck:shellcheck
 
 build: compiler ## The static programs, in dist/
@@ -114,6 +114,12 @@ test-systemd: machine-deps packages ## The packages on machines with systemd: a 
 	@$(AS_ROOT) tests/fresh.sh systemd
 	HEDDLE_SYSTEM="$(CURDIR)/target/fresh/systemd" HEDDLE_RELEASE="$(CURDIR)/dist/release" $(CARGO_TEST) --test suites -- systemd::$(CASE)
 
+test-runtimes: machine-deps packages ## Three machines with systemd: Docker, podman 5 and Nomad reach each other by name
+	@scripts/conda-forge.sh $(TOOLS) nomad
+	@scripts/conda-forge.sh $(TOOLS)/podman5/bin libseccomp netavark podman
+	@$(AS_ROOT) tests/fresh.sh runtimes
+	HEDDLE_RUNTIMES="$(CURDIR)/target/fresh/runtimes" HEDDLE_RELEASE="$(CURDIR)/dist/release" $(CARGO_TEST) --test suites -- --nocapture systemd::runtimes
+
 image: build ## The container image for Kubernetes, dist/heddle-image.tar (`ctr image import`, `podman load`)
 	cargo xtask image
 
@@ -146,7 +152,7 @@ cargo-install: compiler # The programs of the last commit, as `cargo install` bu
 	$(call cargo_install,$$(git rev-parse HEAD),$(TOOLS)/user/.cargo)
 
 # The suites whose cases depend on features that some kernels lack.
-KERNEL_SUITES := bridge encryption fast_path links missing_modules network_policy overlay portmap without_ipv6
+KERNEL_SUITES := bridge encryption fast_path links missing_modules multicast network_policy overlay portmap without_ipv6
 # A complete run leaves out these cases. They take minutes in an emulated machine, and `make test` runs them on common kernels.
 SLOW_CASES := gigabytes differential:: diagnosis:: rules_of_every_proxy_mode tap:: macvlan::add_is_undone macvlan::del_ macvlan::concurrent macvlan::check
 
@@ -204,6 +210,7 @@ previous-dist: compiler
 	 env -u CARGO_TARGET_DIR $(MAKE) -C $$source build && install -D -t $(BEFORE_DIST) $$source/dist/heddle && rm -rf $$source; }
 
 bench: kubernetes previous-dist ## Heddle, the reference plugins and the kernel's minimum, into docs/benchmarks (BENCH=pod,chain: only those; BENCH=quick: 3 minutes)
+	-@scripts/unpack-deb.sh $(TOOLS) aardvark-dns /usr/lib/podman/aardvark-dns
 	cargo build --locked --quiet --release -p lab --features bench --bin bench
 	@$(SHIPPED) HEDDLE_BEFORE="$(BEFORE_DIST)" HEDDLE_K8S_BIN="$(K8S_BIN)" $(AS_ROOT) $(OUTPUT)/release/bench
 
@@ -248,11 +255,12 @@ compiler:
 test-deps:
 	@scripts/require.sh --optional $(COMPILER) $(FOR_TEST)
 
-deps: ## The programs for `make test-all`: Debian's packages, cnitool, Helm, kubectl and Nomad
+deps: ## The programs for `make test-all`: Debian's packages, cnitool, Helm, kubectl, Nomad and podman 5
 	@scripts/require.sh --optional $(COMPILER) $(FOR_TEST) $(FOR_ALL)
 	@test -x $(TOOLS)/cnitool || GOBIN=$(TOOLS) go install $(CNITOOL) || echo "cnitool is not installed, which requires Go: its tests are skipped"
 	@scripts/conda-forge.sh $(TOOLS) kubernetes-helm kubernetes-client || echo "helm or kubectl is not installed: their tests are skipped"
 	@scripts/conda-forge.sh $(TOOLS) nomad || echo "nomad is not installed: its tests are skipped"
+	@scripts/conda-forge.sh $(TOOLS)/podman5/bin libseccomp netavark podman || echo "podman 5 is not installed: its tests are skipped"
 
 machine-deps: # For the tests in a new Debian and in virtual machines.
 	@scripts/require.sh debootstrap:debootstrap ip:iproute2 nft:nftables unshare:util-linux git:git rpmbuild:rpm \

@@ -7,19 +7,23 @@ mod cnitool;
 mod config;
 mod controller;
 mod daemon;
+mod docker;
 mod doctor;
 mod documents;
+mod electors;
 mod encryption;
 mod events;
 mod gc;
 mod import;
 mod install;
+mod names;
 mod output;
 mod pods;
 mod policy;
 mod removal;
 mod report;
 mod services;
+mod setup;
 #[cfg(test)]
 mod snapshots;
 mod status;
@@ -79,10 +83,17 @@ struct Settings {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    #[command(flatten)]
+    Setup(setup::SetupCommand),
     /// Run the node daemon until SIGTERM; pods keep their connectivity after it ends
     Daemon,
+    /// Hold the sockets of the DNS server between two daemons; the daemon starts it
+    #[command(hide = true)]
+    KeepSockets,
     /// Assign addresses to Kubernetes Services of the type LoadBalancer, until SIGTERM
     Controller(controller::Controller),
+    /// Serve Docker as network and IPAM driver, until SIGTERM
+    Docker(docker::Docker),
     /// Show the state of this node; exit code 0 if it is ready, otherwise 1
     Status {
         /// Wait until the node is ready, for at most this number of seconds [default: 60]
@@ -113,6 +124,8 @@ enum Command {
         #[command(flatten)]
         format: Format,
     },
+    /// Show the names of the containers of all nodes, or add and remove a name
+    Names(names::Names),
     /// Show the path to each peer; exit code 0 if all are established, otherwise 1
     Peers {
         #[command(flatten)]
@@ -202,6 +215,8 @@ enum Command {
         #[arg(long)]
         force: bool,
     },
+    #[command(flatten)]
+    Gossip(electors::GossipCommand),
     /// Take over the node CIDRs of another network plugin
     #[command(subcommand)]
     Import(ImportCommand),
@@ -332,7 +347,15 @@ impl Settings {
 impl Command {
     async fn run(self, settings: &Settings) -> Result {
         match self {
+            Self::Setup(command) => command.run(settings).await,
+            Self::Gossip(command) => command.run(settings).await,
+            Self::Docker(docker) => docker.run(settings).await,
+            Self::Names(names) => names.run(settings).await,
             Self::Daemon => daemon::run(settings).await,
+            Self::KeepSockets => {
+                overlay_daemon::dns::keep_sockets()?;
+                Ok(ExitCode::SUCCESS)
+            }
             Self::Controller(controller) => controller.run(&settings.load()?).await,
             Self::Status {
                 wait,

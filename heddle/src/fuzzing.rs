@@ -5,6 +5,11 @@ mod tests;
 
 use crate::trace;
 
+/// A call of Docker.
+pub fn docker(bytes: &[u8]) {
+    crate::docker::protocol::fuzz(bytes);
+}
+
 /// kube-proxy's rules, in each format.
 pub fn services(bytes: &[u8]) {
     trace::parse_as_all(&String::from_utf8_lossy(bytes));

@@ -8,6 +8,7 @@
 //! - [`pods`]: the pods of this node with their addresses
 //! - [`services`]: the Services that this node implements
 //! - [`cluster`]: the state of all nodes, and the connections between them
+//! - [`docker`]: the network and IPAM driver for Docker
 //! - [`gc`]: removal of what deleted pods left
 //! - [`report`]: an archive for bug reports
 //! - `inventory`, `namespaces`, `packet_filter`, `runtime`: leases, network namespaces, foreign packet filters and the CNI runtime of
@@ -16,6 +17,7 @@
 pub mod check;
 pub mod client;
 pub mod cluster;
+pub mod docker;
 pub mod doctor;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;

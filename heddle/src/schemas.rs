@@ -35,7 +35,9 @@ fn json_output_is_documented() {
     expect_documented::<Vec<check::Connection>>("check");
     expect_documented::<Vec<gc::Leftover>>("gc");
     expect_documented::<Vec<pods::Pod>>("pods");
+    expect_documented::<Vec<overlay_daemon::names::listing::ListedName>>("names");
     expect_documented::<Vec<status::ListedService>>("services");
+    expect_documented::<overlay_daemon::membership::gossip::api::ElectorsStatus>("electors");
     expect_documented::<Vec<cluster::Node>>("cluster");
     expect_documented::<cluster::Connectivity>("cluster-check");
 }

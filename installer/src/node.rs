@@ -51,8 +51,9 @@ pub fn restore(dry_run: bool, report: Report) -> Result<bool> {
         .partition(|link| link.alias.as_deref() == Some(BRIDGE_ALIAS));
     let is_of_a_pod = |link: &&Link| {
         let alias = link.alias.as_deref().unwrap_or_default();
-        alias.starts_with(POD_ALIAS_PREFIX)
-            || own.iter().any(|bridge| link.master == Some(bridge.index))
+        let is_port = own.iter().any(|bridge| link.master == Some(bridge.index));
+        // The daemon's port for multicast is a VXLAN device.
+        alias.starts_with(POD_ALIAS_PREFIX) || (is_port && link.vxlan.is_none())
     };
     let links_of_pods = links.iter().filter(is_of_a_pod).count();
     if links_of_pods > 0 {

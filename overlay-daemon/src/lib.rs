@@ -5,8 +5,8 @@
 //!
 //! - [`daemon`]: starts the features, and waits for a signal.
 //! - [`controller`]: a separate process, which assigns the addresses of load balancers.
-//! - The features, each with one [`core::Feature`]: [`api`], [`diagnostics`], [`bgp`], [`load_balancer`], [`policy`], [`cni`], [`fast_path`], [`overlay`],
-//!   [`membership`].
+//! - The features, each with one [`core::Feature`]: [`api`], [`join`], [`dns`], [`names`], [`diagnostics`], [`bgp`], [`load_balancer`],
+//!   [`services`], [`policy`], [`cni`], [`fast_path`], [`overlay`], [`multicast`], [`membership`].
 //! - The shared parts: [`kube`] (the API server), [`nft`] (managed tables), [`core`] (context, conditions, events, ports, state files).
 //! - Types and helpers: [`status`], [`config`], [`system`], [`model`].
 //!
@@ -20,13 +20,17 @@ pub mod controller;
 pub mod core;
 pub mod daemon;
 pub mod diagnostics;
+pub mod dns;
 pub mod fast_path;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+pub mod join;
 pub mod kube;
 pub mod load_balancer;
 pub mod membership;
 pub mod model;
+pub mod multicast;
+pub mod names;
 pub mod nft;
 pub mod overlay;
 pub mod policy;

@@ -47,6 +47,7 @@ mod cgroups;
 pub mod chain;
 pub mod conf;
 mod daemon;
+pub mod docker;
 pub mod drill;
 mod fabric;
 pub mod find;

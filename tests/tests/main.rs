@@ -12,6 +12,9 @@ mod compatibility;
 mod crash;
 mod delete_matrix;
 mod differential;
+mod dns;
+mod docker;
+mod electors;
 mod encryption;
 mod environments;
 mod etcd;
@@ -23,10 +26,14 @@ mod gates;
 mod helm;
 mod install;
 mod isolation;
+mod join;
 mod links;
 mod load_balancer;
 mod migration;
 mod missing_modules;
+mod multicast;
+mod names;
+mod netavark;
 mod network_policy;
 mod nomad;
 mod overlay;
@@ -57,6 +64,9 @@ fn main() -> ExitCode {
         ("crash", crash::cases()),
         ("delete_matrix", delete_matrix::cases()),
         ("differential", differential::cases()),
+        ("dns", dns::cases()),
+        ("docker", docker::cases()),
+        ("electors", electors::cases()),
         ("encryption", encryption::cases()),
         ("environments", environments::cases()),
         ("etcd", etcd::cases()),
@@ -68,10 +78,14 @@ fn main() -> ExitCode {
         ("helm", helm::cases()),
         ("install", install::cases()),
         ("isolation", isolation::cases()),
+        ("join", join::cases()),
         ("links", links::cases()),
         ("load_balancer", load_balancer::cases()),
         ("migration", migration::cases()),
         ("missing_modules", missing_modules::cases()),
+        ("multicast", multicast::cases()),
+        ("names", names::cases()),
+        ("netavark", netavark::cases()),
         ("network_policy", network_policy::cases()),
         ("nomad", nomad::cases()),
         ("overlay", overlay::cases()),

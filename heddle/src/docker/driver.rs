@@ -303,6 +303,7 @@ impl Drop for Driver {
     fn drop(&mut self) {
         // The next driver tries again.
         let _ = Netns::remove(Path::new(SCRATCH));
+        let _ = Path::new(SCRATCH).parent().map(std::fs::remove_dir);
     }
 }
 

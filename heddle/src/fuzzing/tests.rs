@@ -9,6 +9,7 @@ use self::runner::{Change, changed, corpus, targets};
 use super::*;
 
 targets! {
+    docker docker, 256;
     services services, 256;
 }
 

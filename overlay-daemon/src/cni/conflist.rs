@@ -15,7 +15,8 @@ use tracing::warn;
 use super::foreign_plugins;
 use super::status_file::StatusFile;
 use crate::config::{Config, FastPath, IngressPolicy, SOCKET, SourceExemption};
-use crate::model::{Problem, same_family};
+use crate::model::names::is_pod_port;
+use crate::model::{Problem, gateway, same_family};
 
 const FILE: &str = "10-heddle.conflist";
 /// The name of the file while the node must not allocate addresses. Runtimes ignore this extension.
@@ -39,6 +40,9 @@ pub struct Conflist {
     reserved_ports: Vec<String>,
     has_fast_path: bool,
     has_services: bool,
+    has_multicast: bool,
+    /// The domain of the names of containers, if the daemon resolves them.
+    names_domain: Option<String>,
     source_check: bool,
     /// The key because of which no pod starts without the source check.
     source_check_required_by: Option<&'static str>,
@@ -60,6 +64,8 @@ impl Conflist {
             reserved_ports: reserved_ports(config),
             has_fast_path: config.fast_path != FastPath::Off,
             has_services: config.services,
+            has_multicast: config.multicast,
+            names_domain: config.names.then(|| config.names_domain.clone()),
             source_check: config.source_check,
             source_check_required_by: config.source_check_required_by(),
             source_exemptions: config.source_exemptions.clone(),
@@ -75,6 +81,11 @@ impl Conflist {
     /// Its path.
     pub fn path(&self) -> PathBuf {
         self.directory.join(FILE)
+    }
+
+    /// Its path while it is [disabled](Self::disable).
+    pub fn disabled_path(&self) -> PathBuf {
+        self.directory.join(DISABLED_FILE)
     }
 
     /// Whether the file exists.
@@ -207,7 +218,7 @@ impl Conflist {
                 "hairpinMode": true,
                 "sourceCheck": self.source_check,
                 "macFromAddress": true,
-                "multicastSnooping": false,
+                "multicastSnooping": self.has_multicast,
                 // Without it, frames between pods of this node bypass netfilter.
                 "portIsolation": self.ingress_policy == Some(IngressPolicy::Isolated),
                 "mtu": mtu,
@@ -226,6 +237,12 @@ impl Conflist {
             // Adding it to the link of a running pod would drop packets.
             plugins[0]["clsact"] = json!(true);
             plugins[0]["capabilities"]["bandwidth"] = json!(true);
+        }
+        if let Some(domain) = &self.names_domain {
+            let gateways = pod_cidrs.iter().map(|cidr| gateway(*cidr)).collect_vec();
+            plugins[0]["dns"] = json!({"nameservers": gateways, "search": [domain]});
+            plugins[0]["ipam"]["storeNames"] = json!(true);
+            plugins[0]["capabilities"]["aliases"] = json!(true);
         }
         if self.source_check && self.source_check_required_by.is_none() {
             plugins[0]["sourceCheckOptional"] = json!(true);
@@ -279,9 +296,7 @@ impl Conflist {
             return Ok(());
         };
         let links = handle.links()?;
-        let ports = links
-            .iter()
-            .filter(|link| link.master == Some(bridge.index));
+        let ports = links.iter().filter(|link| is_pod_port(link, bridge.index));
         let pods: Vec<_> = ports
             .map(|port| {
                 let label = port.alias.as_deref().and_then(identity::parse_label);

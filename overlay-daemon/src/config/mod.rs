@@ -10,12 +10,15 @@ mod host;
 mod load_balancer;
 mod messages;
 mod mistakes;
+mod multicast;
+mod names;
 mod new;
 mod prefix_lengths;
 mod reload;
 mod secret;
 mod services;
 mod source_check;
+mod text;
 mod validate;
 
 use std::net::SocketAddr;
@@ -37,6 +40,7 @@ pub use new::new_configuration;
 pub use reload::block_reload_signal;
 pub use secret::{REDACTED, Secret};
 pub use source_check::SourceExemption;
+pub use text::ConfigText;
 
 use self::former_names::ALIASES;
 pub(crate) use self::messages::{locate, plain_type, shorten};
@@ -95,11 +99,19 @@ pub struct Config {
     pub forward_rules: bool,
     /// Whether eBPF programs forward busy connections between pods past the bridge and netfilter.
     pub fast_path: FastPath,
+    /// Whether multicast of pods reaches the pods of other nodes.
+    pub multicast: bool,
+    /// `gossip` and `etcd`: whether a DNS server on the gateway address resolves the names of the containers of all nodes.
+    pub names: bool,
+    /// The domain of these names, the same on all nodes.
+    pub names_domain: String,
+    /// UDP and TCP port of the DNS server, to which port 53 of the gateway address is redirected.
+    pub names_port: u16,
     /// Membership source.
     pub membership: MembershipKind,
     /// `static`: the file with all nodes. Changes are applied immediately.
     pub nodes_file: PathBuf,
-    /// `gossip`: 1, 3 or 5 electors as `ADDRESS`, `ADDRESS:PORT`, `NAME` or `NAME:PORT`; the same list on all nodes.
+    /// `gossip`: 1, 3 or 5 electors as `ADDRESS`, `ADDRESS:PORT`, `NAME` or `NAME:PORT`; the same list on all nodes. `heddle electors set` replaces it.
     pub electors: Vec<String>,
     /// `gossip`: secrets. The first one encrypts, all decrypt.
     pub keys: Vec<Secret>,
@@ -252,6 +264,10 @@ impl Default for Config {
             source_exemptions: Vec::new(),
             forward_rules: true,
             fast_path: FastPath::Auto,
+            multicast: false,
+            names: false,
+            names_domain: "heddle.internal".into(),
+            names_port: 7954,
             membership: MembershipKind::Gossip,
             nodes_file: "/etc/heddle/nodes.toml".into(),
             electors: Vec::new(),

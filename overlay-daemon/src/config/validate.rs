@@ -18,8 +18,6 @@ const MIN_SECRET_LENGTH: usize = 16;
 const MIN_DIFFERENT_CHARACTERS: usize = 8;
 /// The secret in conf/heddle.toml, which is public.
 pub(super) const EXAMPLE_SECRET: &str = "replace this secret by one of your own";
-/// Five, and one more while one is replaced. Each step of a change adds or removes one elector, so even numbers are valid.
-const MAX_ELECTORS: usize = 6;
 /// Minimum quarantine: failure detection needs up to 20 seconds in large clusters.
 const MIN_QUARANTINE_SECONDS: u64 = 60;
 
@@ -47,6 +45,8 @@ impl Config {
         self.validate_api_servers()?;
         self.validate_services()?;
         self.validate_load_balancer()?;
+        self.validate_multicast()?;
+        self.validate_name_server()?;
         self.validate_chained_plugins()?;
         self.validate_source_check()
     }
@@ -211,7 +211,7 @@ impl Config {
     }
 
     fn validate_gossip(&self) -> Result<(), Problem> {
-        if !(1..=MAX_ELECTORS).contains(&self.electors.len()) {
+        if !(1..=gossip::limits::MAX_ELECTORS).contains(&self.electors.len()) {
             let cause = format!("there are {} electors", self.electors.len());
             let remedy = "name 1, 3 or 5 nodes, the same on all nodes";
             return Err(invalid("electors", cause, remedy));

@@ -24,12 +24,16 @@ pub(crate) const FEATURES: &[&dyn Feature] = &[
     &crate::fast_path::FastPathFeature,
     &crate::load_balancer::LoadBalancerFeature,
     &crate::membership::MembershipFeature,
+    &crate::multicast::Multicast,
     &crate::overlay::Overlay,
     &crate::cni::Cni,
     &crate::policy::Policy,
     &crate::services::Services,
     &crate::bgp::BgpFeature,
     &crate::diagnostics::Diagnostics,
+    &crate::names::NamesFeature,
+    &crate::dns::Dns,
+    &crate::join::Join,
     &crate::api::Api,
 ];
 

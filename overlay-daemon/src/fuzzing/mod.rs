@@ -21,6 +21,7 @@ use crate::core::State;
 use crate::core::events::Event;
 use crate::daemon::FEATURES;
 use crate::diagnostics::path_query::{PathQuery, PathReply};
+pub use crate::dns::fuzzing::dns;
 use crate::membership::{kubernetes, static_file};
 
 /// Secret in the corpus of the configuration.

@@ -16,11 +16,15 @@ use crate::model::Node;
 
 targets! {
     config config, 256;
+    dns dns, 500;
     far far, 1000;
+    groups crate::multicast::fuzz, 1000;
     http http, 128;
+    join crate::join::fuzzing::exchange, 128;
     lines lines, 256;
     node_list node_list, 256;
     nodes_file nodes_file, 256;
+    token crate::join::fuzzing::token, 1000;
 }
 
 #[test]

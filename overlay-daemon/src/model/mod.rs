@@ -15,6 +15,6 @@ pub use escape::escape;
 pub use gossip::{Node, TunnelKeys};
 pub use guard::Guard;
 pub use known_addresses::KnownAddresses;
-pub use networks::{contains, node_addresses, overlap, same_family};
+pub use networks::{contains, gateway, node_addresses, overlap, same_family};
 pub use problem::{Problem, error_chain, netlink_problem};
 pub use severity::Severity;

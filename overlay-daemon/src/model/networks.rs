@@ -22,6 +22,11 @@ pub fn same_family(networks: &[IpNetwork], other: IpNetwork) -> Option<IpNetwork
         .find(|network| network.is_ipv4() == other.is_ipv4())
 }
 
+/// The address of the bridge in a pod CIDR.
+pub fn gateway(cidr: IpNetwork) -> IpAddr {
+    cidr.iter().nth(1).unwrap_or_else(|| cidr.network())
+}
+
 /// The addresses of a pod CIDR at which its node receives packets: those of the VXLAN device and the gateway, and the broadcast address.
 pub fn node_addresses(cidr: IpNetwork) -> Vec<IpAddr> {
     let broadcast = cidr.is_ipv4().then(|| cidr.broadcast());

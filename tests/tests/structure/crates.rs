@@ -7,10 +7,11 @@ use lab::find::workspace;
 use crate::{expect_none, modules, tokens, tree};
 
 /// The crates of the product, with the crates of this workspace that each may use.
-const CRATES: [(&str, &[&str]); 11] = [
+const CRATES: [(&str, &[&str]); 12] = [
     ("cni", &[]),
     ("netlink", &[]),
     ("gossip", &[]),
+    ("names", &["gossip"]),
     ("ipam", &["cni"]),
     ("plugins", &["cni", "ipam", "netlink"]),
     ("installer", &["cni", "netlink"]),
@@ -20,7 +21,7 @@ const CRATES: [(&str, &[&str]); 11] = [
     (
         "overlay-daemon",
         &[
-            "bgp", "cni", "gossip", "ipam", "netlink", "policy", "services",
+            "bgp", "cni", "gossip", "ipam", "names", "netlink", "policy", "services",
         ],
     ),
     (
