@@ -120,7 +120,12 @@ fn node_that_leaves_releases_its_cidr() -> Result {
     };
     expect_refusal(n1, "init --no-install --encrypt", "--encrypt differs")?;
     let first = token(n1, "")?;
-    n2.heddle(&join(&first, "n2")).ok()?;
+    // A proxy for the internet is not for the issuer.
+    let mut command = n2.heddle(&join(&first, "n2"));
+    for variable in ["https_proxy", "HTTPS_PROXY", "ALL_PROXY"] {
+        command.env(variable, "http://127.0.0.1:9");
+    }
+    command.ok()?;
     n2.start()?;
     let cidrs = n2.wait_ready(1)?["pod_cidrs"].clone();
     n1.wait_ready(1)?;

@@ -209,6 +209,11 @@ fn key_is_switched_with_running_pods() -> Result {
     for listener in &listeners {
         listener.wait_for(&sender)?;
     }
+    let plan = n1.heddle("install --uninstall --dry-run").output()?;
+    ensure!(
+        format!("{plan:?}").contains("pods use them (1 links)"),
+        "the port counts as a pod: {plan:?}"
+    );
     // The key is off on n3.
     wait_for_copies(n1, &sender, IpAddr::from([224, 0, 0, 251]), &[N2])?;
     // Neighbour discovery needs the reports of a pod that was added without snooping.
