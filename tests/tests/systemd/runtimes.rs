@@ -86,8 +86,8 @@ fn docker_podman_and_nomad_reach_each_other_by_name() -> Result {
         machine.sh(runtime)?;
         Host::new(machine, DEB)
     };
-    let docker = host("docker", 2, 13, DOCKER)?;
-    let podman = host("podman", 1, 12, PODMAN)?;
+    let mut docker = host("docker", 2, 13, DOCKER)?;
+    let mut podman = host("podman", 1, 12, PODMAN)?;
     let nomad = host("nomad", 1, 11, NOMAD)?;
     for (path, content) in [
         ("/etc/nomad.d/agent.hcl", &*configuration("nomad", SERVER)),
@@ -116,8 +116,10 @@ fn docker_podman_and_nomad_reach_each_other_by_name() -> Result {
     let report = |step| eprintln!("{:5.1} s: {step}", start.elapsed().as_secs_f32());
     report("the three machines are a cluster");
 
-    let serve = |name| format!("sh -c 'echo {name} >/www/index.html; exec httpd -f -h /www'");
-    let run = "run --detach --network heddle --name";
+    let serve = |name| {
+        format!("sh -c 'echo {name} >/www/index.html; trap exit TERM; httpd -f -h /www & wait'")
+    };
+    let run = "run --detach --network heddle --publish 8080:80 --restart always --name";
     docker.sh(&format!("docker {run} web busybox {}", serve("web")))?;
     podman.sh(&format!(
         "podman {run} api --rootfs /root/image {}",
@@ -130,14 +132,42 @@ fn docker_podman_and_nomad_reach_each_other_by_name() -> Result {
         nomad.sh(&format!("{in_nomad} job run -detach /root/shop.hcl"))
     })?;
     report("Nomad has accepted the job");
+    expect_pages(&docker, &podman, &nomad)?;
+    report("all reach each other by name");
+
+    docker.sh("systemctl restart heddle heddle-docker; systemctl restart docker")?;
+    expect_pages(&docker, &podman, &nomad).context("restarts")?;
+    for host in [&mut docker, &mut podman] {
+        host.machine.power_off()?;
+        host.machine.boot()?;
+    }
+    podman.sh("podman start api")?;
+    expect_pages(&docker, &podman, &nomad).context("reboot")?;
+
+    docker.sh("docker rm --force web")?;
+    podman.sh("podman rm --force --time 0 api")?;
+    for (host, runtime) in [(&docker, "docker"), (&podman, "podman")] {
+        host.sh(DEB.remove)?;
+        let remains = host.sh(&format!(
+            "{runtime} network ls | grep heddle || true; find /etc /opt /run /usr /var/lib -name '*heddle*'"
+        ))?;
+        ensure!(remains.is_empty(), "{runtime}: {remains}");
+    }
+    Ok(())
+}
+
+fn expect_pages(docker: &Host, podman: &Host, nomad: &Host) -> Result {
     for (host, exec, url, page) in [
-        (&docker, "docker exec web", "api", "api"),
-        (&podman, "podman exec api", "web", "web"),
-        (&docker, "docker exec web", "shop.heddle.internal", "shop"),
-        (&podman, "podman exec api", "front.shop", "shop"),
+        (docker, "docker exec web", "api", "api"),
+        (podman, "podman exec api", "web", "web"),
+        (docker, "docker exec web", "shop.heddle.internal", "shop"),
+        (podman, "podman exec api", "front.shop", "shop"),
         // What the job has fetched by name.
-        (&podman, "podman exec api", "shop/web", "web"),
-        (&docker, "docker exec web", "shop/api", "api"),
+        (podman, "podman exec api", "shop/web", "web"),
+        (docker, "docker exec web", "shop/api", "api"),
+        // The published ports.
+        (nomad, "", "192.0.2.13:8080", "web"),
+        (nomad, "", "192.0.1.12:8080", "api"),
     ] {
         let fetch = format!("{exec} busybox wget -q -O - http://{url}");
         wait::until(TIMEOUT, &fetch, || {
@@ -150,17 +180,6 @@ fn docker_podman_and_nomad_reach_each_other_by_name() -> Result {
                 .sh("journalctl --unit nomad --lines 30")
                 .unwrap_or_default()
         })?;
-    }
-    report("all reach each other by name");
-
-    docker.sh("docker rm --force web")?;
-    podman.sh("podman rm --force --time 0 api")?;
-    for (host, runtime) in [(&docker, "docker"), (&podman, "podman")] {
-        host.sh(DEB.remove)?;
-        let remains = host.sh(&format!(
-            "{runtime} network ls | grep heddle || true; find /etc /opt /run /usr /var/lib -name '*heddle*'"
-        ))?;
-        ensure!(remains.is_empty(), "{runtime}: {remains}");
     }
     Ok(())
 }
