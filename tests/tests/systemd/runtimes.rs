@@ -161,7 +161,12 @@ fn expect_pages(docker: &Host, podman: &Host, nomad: &Host) -> Result {
         (docker, "docker exec web", "api", "api"),
         (podman, "podman exec api", "web", "web"),
         (docker, "docker exec web", "shop.heddle.internal", "shop"),
-        (podman, "podman exec api", "front.shop", "shop"),
+        (
+            podman,
+            "podman exec api",
+            "front.shop.heddle.internal",
+            "shop",
+        ),
         // What the job has fetched by name.
         (podman, "podman exec api", "shop/web", "web"),
         (docker, "docker exec web", "shop/api", "api"),
