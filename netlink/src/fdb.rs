@@ -23,6 +23,8 @@ pub struct FdbEntry {
     pub mac: Mac,
     /// Underlay address of the peer.
     pub dst: IpAddr,
+    /// UDP port of the peer, unless it is that of the device.
+    pub port: Option<u16>,
 }
 
 impl FdbEntry {
@@ -57,6 +59,8 @@ impl FdbEntry {
             NeighbourAttribute::LinkLayerAddress(self.mac.bytes().to_vec()),
             NeighbourAttribute::Destination(dst),
         ];
+        let port = self.port.map(NeighbourAttribute::Port);
+        message.attributes.extend(port);
         let object = format!("FDB entry {} of link {}", self.mac, self.dev);
         Request::new(kind, flags, &message, verb, object)
     }
@@ -79,13 +83,14 @@ pub(crate) fn list(socket: &mut Socket, dev: u32) -> Result<Vec<FdbEntry>> {
 
 pub(crate) fn parse(payload: &[u8]) -> Result<Option<FdbEntry>> {
     let message = NeighbourMessage::parse(payload).map_err(Error::decode("an FDB entry"))?;
-    let (mut mac, mut dst) = (None, None);
+    let (mut mac, mut dst, mut port) = (None, None, None);
     for attribute in message.attributes {
         match attribute {
             NeighbourAttribute::LinkLayerAddress(bytes) => {
                 mac = <[u8; 6]>::try_from(bytes).ok().map(Mac::from)
             }
             NeighbourAttribute::Destination(address) => dst = ip(address),
+            NeighbourAttribute::Port(number) => port = Some(number),
             _ => {}
         }
     }
@@ -93,6 +98,7 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Option<FdbEntry>> {
         dev: message.header.ifindex,
         mac,
         dst,
+        port,
     }))
 }
 

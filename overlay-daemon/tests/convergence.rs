@@ -196,17 +196,17 @@ fn apply(kernel: &mut Observed, desired: &Desired, change: &Change) {
         Change::ReplaceFdb(row) => {
             // Other destinations of the MAC address are kept.
             let all = device(kernel, row.dev).fdb.entry(row.mac).or_default();
-            assert!(!all.contains(&row.dst), "unnecessary");
+            assert!(!all.contains(row), "unnecessary");
             match all.first_mut() {
-                Some(first) => *first = row.dst,
-                None => all.push(row.dst),
+                Some(first) => *first = *row,
+                None => all.push(*row),
             }
         }
         Change::DeleteFdb(row) => {
             let fdb = &mut device(kernel, row.dev).fdb;
             let left = fdb.get_mut(&row.mac).unwrap();
-            assert!(left.contains(&row.dst), "ENOENT");
-            left.retain(|dst| *dst != row.dst);
+            assert!(left.contains(row), "ENOENT");
+            left.retain(|other| other != row);
             if left.is_empty() {
                 fdb.remove(&row.mac);
             }

@@ -23,9 +23,11 @@ const ENTRY: usize = 28;
 const MDB_PERMANENT: u8 = 1;
 const MDBA_MDB: u16 = 1;
 const MDBA_MDB_EATTR_DST: u16 = 6;
+const MDBA_MDB_EATTR_DST_PORT: u16 = 7;
 const MDBA_SET_ENTRY: u16 = 1;
 const MDBA_SET_ENTRY_ATTRS: u16 = 2;
 const MDBE_ATTR_DST: u16 = 5;
+const MDBE_ATTR_DST_PORT: u16 = 6;
 /// `ETH_P_IP` and `ETH_P_IPV6` in network byte order.
 const IPV4: [u8; 2] = [0x08, 0x00];
 const IPV6: [u8; 2] = [0x86, 0xdd];
@@ -39,6 +41,8 @@ pub struct MdbEntry {
     pub group: IpAddr,
     /// For a VXLAN device, the underlay address of a peer. Packets to the unspecified address are dropped.
     pub dst: Option<IpAddr>,
+    /// UDP port of the peer, unless it is that of the device.
+    pub port: Option<u16>,
 }
 
 impl MdbEntry {
@@ -62,7 +66,11 @@ impl MdbEntry {
         let mut message = header(self.dev);
         message.extend(emit(&DefaultNla::new(MDBA_SET_ENTRY, entry)));
         if let Some(dst) = self.dst {
-            let dst = emit(&DefaultNla::new(MDBE_ATTR_DST, octets(dst)));
+            let mut dst = emit(&DefaultNla::new(MDBE_ATTR_DST, octets(dst)));
+            if let Some(port) = self.port {
+                let port = DefaultNla::new(MDBE_ATTR_DST_PORT, port.to_ne_bytes().into());
+                dst.extend(emit(&port));
+            }
             let attributes = DefaultNla::new(MDBA_SET_ENTRY_ATTRS | NLA_F_NESTED, dst);
             message.extend(emit(&attributes));
         }
@@ -109,14 +117,21 @@ fn parse_member(dev: u32, member: &[u8]) -> Result<Option<MdbEntry>> {
         IPV6 => ip(&entry[8..24]),
         _ => None,
     };
-    let mut dst = None;
+    let (mut dst, mut port) = (None, None);
     each(ABOUT, attributes, &mut |kind, value| {
-        if kind == MDBA_MDB_EATTR_DST {
-            dst = ip(value);
+        match kind {
+            MDBA_MDB_EATTR_DST => dst = ip(value),
+            MDBA_MDB_EATTR_DST_PORT => port = value.try_into().ok().map(u16::from_ne_bytes),
+            _ => {}
         }
         Ok(())
     })?;
-    Ok(group.map(|group| MdbEntry { dev, group, dst }))
+    Ok(group.map(|group| MdbEntry {
+        dev,
+        group,
+        dst,
+        port,
+    }))
 }
 
 fn header(dev: u32) -> Vec<u8> {

@@ -10,6 +10,7 @@ fn row(dev: u32, last: u8, dst: &str) -> FdbEntry {
         dev,
         mac: mac(last),
         dst: addr(dst),
+        port: None,
     }
 }
 
@@ -116,6 +117,7 @@ pub fn five_thousand_fdb_entries_are_created_and_listed() {
                 dev,
                 mac,
                 dst: [10, 0, a, b].into(),
+                port: None,
             }
         })
         .collect();

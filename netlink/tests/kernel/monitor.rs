@@ -63,6 +63,7 @@ pub fn each_kind_of_change_sends_an_event() {
         dev: vxlan,
         mac: mac(8),
         dst: addr("192.0.2.8"),
+        port: None,
     };
     let nexthop = Nexthop {
         id: 5,

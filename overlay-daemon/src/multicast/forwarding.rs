@@ -11,6 +11,7 @@ use netlink::link::MdbEntry;
 use netlink::{FdbEntry, Handle, Mac};
 
 use super::message::Interest;
+use super::port::Port;
 
 const OTHER_GROUPS: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -43,10 +44,19 @@ pub(super) struct Forwarding {
 }
 
 impl Forwarding {
-    pub fn read(handle: &mut Handle, dev: u32, mdb: &[MdbEntry]) -> netlink::Result<Self> {
+    /// The entries that have the peers' UDP port.
+    pub fn read(
+        handle: &mut Handle,
+        dev: u32,
+        port: Port,
+        mdb: &[MdbEntry],
+    ) -> netlink::Result<Self> {
         let fdb = handle.fdb(dev)?.into_iter();
-        let flooded = fdb.filter(|entry| entry.mac == Mac::default());
-        let own = mdb.iter().filter(|entry| entry.dev == dev);
+        let flooded =
+            fdb.filter(|entry| entry.mac == Mac::default() && entry.port == port.peer_port);
+        let own = mdb
+            .iter()
+            .filter(|entry| entry.dev == dev && entry.port == port.peer_port);
         Ok(Self {
             peers: flooded.map(|entry| entry.dst).collect(),
             groups: own
@@ -69,25 +79,27 @@ impl Forwarding {
         interests
     }
 
-    /// Replaces these entries of a device with the underlay address `local`. New entries come first, so that no listener loses a packet.
+    /// Replaces these entries of a device. New entries come first, so that no listener loses a packet.
     pub fn update(
         &self,
         handle: &mut Handle,
         dev: u32,
-        local: IpAddr,
+        port: Port,
         interests: &Interests,
     ) -> netlink::Result<Delivery> {
         let fdb = |&dst: &IpAddr| FdbEntry {
             dev,
             mac: Mac::default(),
             dst,
+            port: port.peer_port,
         };
         let mdb = |&(group, dst): &(IpAddr, IpAddr)| MdbEntry {
             dev,
             group,
             dst: Some(dst),
+            port: port.peer_port,
         };
-        let nowhere = OTHER_GROUPS[usize::from(local.is_ipv6())];
+        let nowhere = OTHER_GROUPS[usize::from(port.local.is_ipv6())];
         let (mut wanted, mut delivery) = Self::plan(interests, nowhere);
         if self.groups.is_empty() {
             match handle.execute(vec![mdb(&(nowhere, nowhere)).replace()]) {

@@ -27,6 +27,8 @@ pub(super) struct Port {
     /// The first underlay address. A device has one address family, and a second port would need a spanning tree.
     pub local: IpAddr,
     udp_port: u16,
+    /// The UDP port of the peers, unless it is that of the device.
+    pub peer_port: Option<u16>,
     mtu: u32,
 }
 
@@ -40,12 +42,13 @@ pub(super) struct Links {
 
 impl Port {
     /// The same as the first device of the overlay, whose UDP port differs from the configured one while another process holds that.
-    pub fn read(handle: &mut Handle) -> netlink::Result<Option<Self>> {
+    pub fn read(handle: &mut Handle, config: &Config) -> netlink::Result<Option<Self>> {
         Ok(handle.link(DEVICE)?.and_then(|link| {
             let info = link.vxlan?;
             Some(Self {
                 local: info.local?,
                 udp_port: info.port,
+                peer_port: Some(config.vxlan_port).filter(|port| *port != info.port),
                 mtu: link.mtu,
             })
         }))

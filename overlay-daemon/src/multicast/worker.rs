@@ -142,7 +142,7 @@ struct Worker<'a> {
 
 impl Worker<'_> {
     fn set_overlay(&mut self, report: &Report) -> netlink::Result<()> {
-        let port = Port::read(&mut self.handle)?;
+        let port = Port::read(&mut self.handle, self.config)?;
         let (Some(port), Some(own_cidrs)) = (port, &report.programmed_cidrs) else {
             return Ok(());
         };
@@ -221,7 +221,7 @@ impl Worker<'_> {
         let wants_all = own == Interest::All;
         self.exchange.set_own(own, Instant::now());
 
-        let observed = Forwarding::read(&mut self.handle, device, &mdb)?;
+        let observed = Forwarding::read(&mut self.handle, device, port, &mdb)?;
         if !std::mem::replace(&mut self.has_adopted, true) {
             self.exchange.adopt(observed.interests(), Instant::now());
             self.exchange.expire(self.members.as_ref(), Instant::now());
@@ -231,7 +231,7 @@ impl Worker<'_> {
             groups: count,
             wants_all,
             peers: interests.len(),
-            delivery: observed.update(&mut self.handle, device, port.local, interests)?,
+            delivery: observed.update(&mut self.handle, device, port, interests)?,
             other_family: self.other_family.clone(),
             problem: None,
         })

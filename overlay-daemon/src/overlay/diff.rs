@@ -186,18 +186,23 @@ fn missing_on_device(
 
     let keys = affected.map(|affected| &affected.fdb);
     for (mac, dst, found) in join(&wanted.fdb, &found.fdb, keys) {
-        let entry = |dst: &IpAddr| fdb_entry(index, *mac, *dst);
+        let entry = FdbEntry {
+            dev: index,
+            mac: *mac,
+            dst: *dst,
+            port: wanted.peer_port,
+        };
         let found = found.map(Vec::as_slice).unwrap_or_default();
-        let is_present = found.contains(dst);
+        let is_present = found.contains(&entry);
         if !is_present {
-            changes.push(Change::ReplaceFdb(entry(dst)));
+            changes.push(Change::ReplaceFdb(entry));
         }
         // VXLAN sends a copy to each destination of a MAC address. The replacement above has removed the first one.
         let wrong = found
             .iter()
-            .filter(|found| *found != dst)
+            .filter(|found| **found != entry)
             .skip(usize::from(!is_present));
-        changes.extend(wrong.map(|dst| Change::DeleteFdb(entry(dst))));
+        changes.extend(wrong.copied().map(Change::DeleteFdb));
     }
 
     let keys = affected.map(|affected| &affected.neighbours);
@@ -256,10 +261,8 @@ fn stale_on_device(
     changes.extend(neighbours.map(Change::DeleteNeighbour));
 
     let keys = affected.map(|affected| &affected.fdb);
-    for (mac, destinations) in undesired(&found.fdb, &wanted.fdb, keys) {
-        let entries = destinations.iter().map(|dst| fdb_entry(index, *mac, *dst));
-        changes.extend(entries.map(Change::DeleteFdb));
-    }
+    let entries = undesired(&found.fdb, &wanted.fdb, keys).flat_map(|(_, entries)| entries);
+    changes.extend(entries.copied().map(Change::DeleteFdb));
 }
 
 /// Each desired value with the observed one. Both maps are iterated in parallel, which is faster than a lookup of each key,
@@ -287,10 +290,6 @@ fn undesired<'a, K: Ord, A, B>(
 ) -> impl Iterator<Item = (&'a K, &'a A)> {
     join(observed, desired, keys)
         .filter_map(|(key, observed, desired)| desired.is_none().then_some((key, observed)))
-}
-
-fn fdb_entry(dev: u32, mac: Mac, dst: IpAddr) -> FdbEntry {
-    FdbEntry { dev, mac, dst }
 }
 
 fn neighbour(dev: u32, ip: IpAddr, mac: Mac) -> Neighbour {
@@ -355,8 +354,8 @@ impl Change {
             Change::ReplaceFdb(new) => {
                 if let Some(device) = observed.device_mut(new.dev) {
                     match device.fdb.entry(new.mac).or_default().first_mut() {
-                        Some(first) => *first = new.dst,
-                        None => drop(device.fdb.insert(new.mac, vec![new.dst])),
+                        Some(first) => *first = new,
+                        None => drop(device.fdb.insert(new.mac, vec![new])),
                     }
                 }
             }
@@ -364,7 +363,7 @@ impl Change {
                 if let Some(device) = observed.device_mut(old.dev)
                     && let Entry::Occupied(mut destinations) = device.fdb.entry(old.mac)
                 {
-                    destinations.get_mut().retain(|dst| *dst != old.dst);
+                    destinations.get_mut().retain(|entry| *entry != old);
                     if destinations.get().is_empty() {
                         destinations.remove();
                     }

@@ -53,7 +53,7 @@ pub struct Firewall {
     cluster_cidrs: Vec<IpNetwork>,
     /// The UDP port of VXLAN packets on the underlay.
     vxlan_port: u16,
-    /// The UDP port that the VXLAN devices open. If it differs from `vxlan_port`, nftables rewrites the UDP destination port.
+    /// The UDP port that the VXLAN devices open. If it differs from `vxlan_port`, nftables rewrites the port of received packets.
     local_vxlan_port: u16,
     vni: u32,
     /// Whether the VNI for multicast belongs to the overlay too.
@@ -194,7 +194,7 @@ impl Firewall {
         self.vxlan_to(self.vxlan_port)
     }
 
-    /// The same as a VXLAN device sends and receives them.
+    /// The same as a VXLAN device receives them.
     fn local_vxlan(&self) -> Expr {
         self.vxlan_to(self.local_vxlan_port)
     }

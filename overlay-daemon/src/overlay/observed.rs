@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
-use netlink::{Handle, Link, Mac, Nexthop, Route, RouteFilter};
+use netlink::{FdbEntry, Handle, Link, Mac, Nexthop, Route, RouteFilter};
 
 use crate::model::names::{DEVICES, PROTOCOL};
 
@@ -30,7 +30,7 @@ pub struct ObservedDevice {
     /// The addresses, without link-local ones.
     pub addresses: BTreeSet<IpNetwork>,
     /// The FDB entries. The kernel allows several destinations for a MAC address.
-    pub fdb: BTreeMap<Mac, Vec<IpAddr>>,
+    pub fdb: BTreeMap<Mac, Vec<FdbEntry>>,
     /// The permanent neighbours.
     pub neighbours: BTreeMap<IpAddr, Mac>,
 }
@@ -121,7 +121,7 @@ impl ObservedDevice {
             return Ok(false);
         }
         let fdb = handle.fdb(index)?.into_iter();
-        self.fdb = group_by_key(fdb.map(|entry| (entry.mac, entry.dst)));
+        self.fdb = group_by_key(fdb.map(|entry| (entry.mac, entry)));
         if !continues() {
             return Ok(false);
         }

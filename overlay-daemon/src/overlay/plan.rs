@@ -62,6 +62,8 @@ pub struct Device {
     pub addresses: BTreeSet<IpNetwork>,
     /// FDB entries: the VTEP MAC address of a peer and its underlay address.
     pub fdb: BTreeMap<Mac, IpAddr>,
+    /// The UDP port of the peers, unless it is that of the device.
+    pub peer_port: Option<u16>,
     /// Permanent neighbours: the gateway address of a peer and its VTEP MAC address.
     pub neighbours: BTreeMap<IpAddr, Mac>,
 }
@@ -147,6 +149,7 @@ fn device(number: usize, own: &Node, underlay: &Underlay, config: &Config) -> De
             .filter_map(first_address)
             .collect(),
         fdb: BTreeMap::new(),
+        peer_port: Some(config.vxlan_port).filter(|port| *port != underlay.vxlan_port),
         neighbours: BTreeMap::new(),
     }
 }

@@ -147,6 +147,7 @@ pub fn has_mdb() -> Result<bool> {
         };
         handle.execute(vec![device.request()])?;
         let entry = MdbEntry {
+            port: None,
             dev: handle.link("probe")?.context("no device")?.index,
             group: [239, 0, 0, 1].into(),
             dst: Some([192, 0, 2, 1].into()),

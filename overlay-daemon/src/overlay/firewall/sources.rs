@@ -31,11 +31,7 @@ impl Firewall {
         self.add_uplink_check(rules);
         self.add_vxlan_check(rules);
         // Connection tracking is useless for VXLAN packets: the ports of both directions differ.
-        let mut sent = self.local_vxlan().then(Expr::notrack());
-        if self.is_port_replaced() {
-            sent = sent.then(Expr::set_udp_destination_port(self.vxlan_port));
-        }
-        rules.add(OUTPUT, sent, Expr::accept());
+        rules.add(OUTPUT, self.vxlan().then(Expr::notrack()), Expr::accept());
     }
 
     /// The base chain. Its first rule accepts nearly all VXLAN packets.

@@ -1,5 +1,6 @@
-//! The UDP port that the VXLAN devices open. Any user can hold the configured one. The devices then use another port, and nftables
-//! rewrites the UDP destination port, so that peers do not notice it.
+//! The UDP port that the VXLAN devices open. Any user can hold the configured one. The devices then use another port, so that
+//! peers do not notice it: nftables rewrites the port of received packets, and the FDB entries name that of the peers. Rewriting sent
+//! packets would leave them with a wrong checksum.
 
 use tracing::warn;
 

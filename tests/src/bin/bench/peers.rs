@@ -346,6 +346,7 @@ fn program_as_flannel(size: u16, concurrent: usize) -> Result<Duration> {
                 dev,
                 mac,
                 dst: endpoint.into(),
+                port: None,
             };
             for request in [neighbour.replace(), fdb.replace(), route.replace()] {
                 batch.push(request);
