@@ -158,9 +158,9 @@ SLOW_CASES := gigabytes differential:: diagnosis:: rules_of_every_proxy_mode tap
 
 # The shipped programs need a third of the time in an emulated processor.
 test-kernels: RUNNER = $(AS_ROOT) $(CURDIR)/tests/kernels/boot.sh
-test-kernels: machine-deps build test-deps ## Suites in virtual machines with Debian's kernels (KERNEL=6.12, SUITES="links", FOCUS=case: only those)
+test-kernels: machine-deps build test-deps ## Suites in virtual machines with Debian's kernels (KERNEL=6.12, SUITES="links", FOCUS=case: only those; SKIP=case: not those)
 	@KERNEL="$(KERNEL)" SUITES="$(or $(SUITES),$(KERNEL_SUITES))" FOCUS="$(FOCUS)" tests/kernels/run.sh $(if $(SUITES)$(FOCUS),,--features) \
-	$(WITH_TOOLS) $(SHIPPED) $(CARGO_TEST) --test suites -- $(if $(SUITES)$(FOCUS),,$(SLOW_CASES:%=--skip %))
+	$(WITH_TOOLS) $(SHIPPED) $(CARGO_TEST) --test suites -- $(if $(SUITES)$(FOCUS),,$(SLOW_CASES:%=--skip %)) $(SKIP:%=--skip %)
 
 fresh: machine-deps ## README's first commands in a bare Debian 12; SUITES= runs all of `make test` there
 	@$(AS_ROOT) tests/fresh.sh
