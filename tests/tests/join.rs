@@ -231,17 +231,30 @@ fn cluster_from_files_admits_nodes_with_its_settings() -> Result {
     n1.wait_ready(1).map(drop)
 }
 
-/// The daemon would not start without WireGuard.
+/// The daemon would not start without WireGuard. With it, a new node gets the setting, and names spread through the tunnel.
 fn encryption_is_required_or_refused() -> Result {
     const INIT: &str = "init --no-install --node-name n1 --encrypt";
-    let cluster = unconfigured()?;
-    let n1 = &cluster.members[0];
     if Need::Link("wireguard").missing().is_some() {
-        return expect_refusal(n1, INIT, "this kernel has no WireGuard");
+        let cluster = unconfigured()?;
+        return expect_refusal(&cluster.members[0], INIT, "this kernel has no WireGuard");
     }
-    n1.heddle(INIT).ok()?;
-    ensure!(config(n1)?.contains("\nencryption = \"required\"\n"));
-    Ok(())
+    let mut cluster = initialised("--encrypt")?;
+    let [n1, _, n3] = &mut cluster.members[..] else {
+        unreachable!()
+    };
+    n3.heddle(&join(&token(n1, "")?, "n3")).ok()?;
+    n3.start()?;
+    for member in [&*n1, &*n3] {
+        ensure!(config(member)?.contains("\nencryption = \"required\"\n"));
+        member.wait_ready(1)?;
+    }
+    let web = n3.add_pod_with_args("web", "IgnoreUnknown=1;K8S_POD_NAME=web")?;
+    ping(n1.add_pod("client")?.pod.space(), web.addresses[0])?;
+    wait::until(wait::TIMEOUT, "the name", || {
+        let names = n1.heddle("names").ok()?;
+        ensure!(names.contains("web "), "{names}");
+        Ok(())
+    })
 }
 
 /// Three hosts without a configuration.
