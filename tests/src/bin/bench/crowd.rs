@@ -30,6 +30,7 @@ pub fn run(sides: &[Side]) -> Result<Findings> {
         sleep(PAUSE);
     }
     let (mut findings, mut lines) = (Findings::default(), Vec::<Line>::new());
+    let mut del_lines = Vec::new();
     for (pods, comparison) in steps {
         for verb in ["ADD", "DEL"] {
             let id = format!("crowd.{}.{pods}", verb.to_lowercase());
@@ -39,10 +40,15 @@ pub fn run(sides: &[Side]) -> Result<Findings> {
                 .extend(comparison.rows(&id, &what, verb, MEDIAN));
         }
         comparison.points(&mut lines, "ADD", f64::from(pods.max(1)));
+        comparison.points(&mut del_lines, "DEL", f64::from(pods.max(1)));
     }
-    let what = "ADD beside 1,000 pods ÷ ADD beside none";
-    let growth = growth("crowd.growth", what, &lines, 1.0, 1_000.0);
-    findings.rows.extend(growth);
+    for (id, verb, lines) in [
+        ("crowd.growth", "ADD", &lines),
+        ("crowd.del.growth", "DEL", &del_lines),
+    ] {
+        let what = format!("{verb} beside 1,000 pods ÷ {verb} beside none");
+        findings.rows.extend(growth(id, &what, lines, 1.0, 1_000.0));
+    }
     findings.plots.push(Plot {
         file: "crowd",
         title: "ADD beside other pods on the bridge",

@@ -5,6 +5,8 @@ pub mod checks;
 pub mod encrypted;
 mod many_pods;
 mod paths;
+mod services;
+mod streams;
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -12,12 +14,13 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use lab::{Result, Space};
+use lab::{Result, Space, find};
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::unistd::Pid;
 
 use self::paths::Paths;
 pub use self::paths::cable;
+use self::streams::Transfer;
 use crate::row::{Findings, Row};
 use crate::times::{MEDIAN, Times};
 use crate::{flanneld, progress};
@@ -28,12 +31,8 @@ const ROUNDS: usize = 31;
 const TURNS: usize = 500;
 /// Connections in a round.
 const CONNECTIONS: usize = 100;
-/// The duration of a stream in a round, after the same time for warming up.
-const STREAM: Duration = Duration::from_millis(60);
 /// The number of concurrent streams.
 const STREAMS: usize = 8;
-/// The size of a write or read on a stream, in bytes.
-const CHUNK: usize = 128 << 10;
 /// After this time, a packet is considered lost.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -43,6 +42,8 @@ pub struct TestPath {
     pub from: Space,
     pub to: Space,
     pub address: IpAddr,
+    /// The ClusterIP to which the client connects instead.
+    pub service: Option<IpAddr>,
 }
 
 /// Selects a figure.
@@ -54,12 +55,12 @@ struct Figures {
     udp: Times,
     tcp: Times,
     connect: Times,
-    gigabits: Vec<f64>,
-    concurrent: Vec<f64>,
+    stream: Vec<Transfer>,
+    streams: Vec<Transfer>,
 }
 
 /// A path of Heddle, the prefix of its ids, its description, and the paths that it is compared with.
-const SIDES: [(&str, &str, &str, &[&str]); 5] = [
+const SIDES: [(&str, &str, &str, &[&str]); 8] = [
     (
         paths::SLOW,
         "packet",
@@ -90,6 +91,24 @@ const SIDES: [(&str, &str, &str, &[&str]); 5] = [
         "between pods of one node",
         &[paths::NEAR_FLANNEL],
     ),
+    (
+        services::OWN,
+        "packet.service",
+        "to a ClusterIP through VXLAN",
+        &[services::FLANNEL],
+    ),
+    (
+        services::OWN_SLOW,
+        "packet.service.slow",
+        "to a ClusterIP through VXLAN, without eBPF",
+        &[services::FLANNEL],
+    ),
+    (
+        services::KUBE_PROXY,
+        "packet.service.kube_proxy",
+        "to a ClusterIP of kube-proxy through VXLAN",
+        &[services::FLANNEL],
+    ),
 ];
 
 pub fn run() -> Result<Findings> {
@@ -117,8 +136,12 @@ pub fn run() -> Result<Findings> {
         );
         findings.skipped.push(why);
     }
+    if let Err(missing) = find::kubernetes() {
+        let why = format!("packets through kube-proxy's rules: {missing}");
+        findings.skipped.push(why);
+    }
     for (ours, id, what, peers) in SIDES {
-        let measures: [(&str, &str, &str, Figure); 7] = [
+        let measures: [(&str, &str, &str, Figure); 8] = [
             ("udp.p50", "UDP round trip", "µs", |of| {
                 of.udp.micros(MEDIAN)
             }),
@@ -138,10 +161,13 @@ pub fn run() -> Result<Findings> {
                 |of| of.connect.micros(MEDIAN),
             ),
             ("stream", "one TCP stream", "Gbit/s", |of| {
-                median(&of.gigabits)
+                median(of.stream.iter().map(Transfer::gigabits))
             }),
             ("streams", "eight TCP streams", "Gbit/s", |of| {
-                median(&of.concurrent)
+                median(of.streams.iter().map(Transfer::gigabits))
+            }),
+            ("cpu", "CPU time of one TCP stream", "ms/GB", |of| {
+                median(of.stream.iter().map(Transfer::cpu_per_gigabyte))
             }),
         ];
         for (measure, title, unit, figure) in measures {
@@ -149,15 +175,18 @@ pub fn run() -> Result<Findings> {
                 let found = named.iter().find(|(name, _)| *name == wanted);
                 found.map(|(_, figures)| figure(figures))
             };
+            let Some(our_figure) = of(ours) else {
+                continue;
+            };
             let peers = peers.iter().filter_map(|name| Some((*name, of(name)?)));
             let mut row = Row::new(
                 format!("{id}.{measure}"),
                 format!("{title} {what}"),
                 unit,
-                of(ours).context(ours)?,
+                our_figure,
             )
             .runs(ROUNDS);
-            if let Some(floor) = of(paths::HOSTS) {
+            if let Some(floor) = of(paths::BARE) {
                 row = row.floor(floor);
             }
             findings.rows.extend(row.beside(peers));
@@ -172,15 +201,15 @@ impl TestPath {
         self.udp(&mut figures.udp)?;
         self.tcp(&mut figures.tcp)?;
         self.connections(&mut figures.connect)?;
-        figures.gigabits.push(self.streams(1)?);
-        figures.concurrent.push(self.streams(STREAMS)?);
+        figures.stream.push(self.streams(1)?);
+        figures.streams.push(self.streams(STREAMS)?);
         Ok(())
     }
 
     /// Round trips of 64 bytes.
     pub fn udp(&self, times: &mut Times) -> Result {
-        let echo = self.to.run(|| UdpSocket::bind((self.address, 0)))?;
-        let address = echo.local_addr()?;
+        let echo = self.to.run(|| UdpSocket::bind(self.listening()))?;
+        let address = self.destination(echo.local_addr()?);
         let echoing = self.far_end(move || -> std::io::Result<()> {
             let mut bytes = [0; 64];
             loop {
@@ -240,43 +269,12 @@ impl TestPath {
         joined(echoing)
     }
 
-    /// The total rate of `count` streams, in Gbit/s.
-    fn streams(&self, count: usize) -> Result<f64> {
-        let listener = self.to.run(|| TcpListener::bind((self.address, 0)))?;
-        let address = listener.local_addr()?;
-        let sending: Vec<_> = (0..count)
-            .map(|_| {
-                self.from.spawn(move || -> Result {
-                    pin()?;
-                    let mut stream = connect(address)?;
-                    let bytes = vec![0; CHUNK];
-                    // Until the other end closes the connection.
-                    while stream.write_all(&bytes).is_ok() {}
-                    Ok(())
-                })
-            })
-            .collect();
-        let receiving = (0..count).map(|_| {
-            let (stream, _) = listener.accept()?;
-            Ok(self.far_end(move || received(stream)))
-        });
-        let receiving: Vec<_> = receiving.collect::<Result<_>>()?;
-        let rates = receiving.into_iter().map(joined);
-        let rate = rates.sum::<Result<f64>>()?;
-        for thread in sending {
-            thread
-                .join()
-                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-        }
-        Ok(rate)
-    }
-
     fn echo_connections(
         &self,
         count: usize,
     ) -> Result<(SocketAddr, JoinHandle<std::io::Result<()>>)> {
-        let listener = self.to.run(|| TcpListener::bind((self.address, 0)))?;
-        let address = listener.local_addr()?;
+        let listener = self.to.run(|| TcpListener::bind(self.listening()))?;
+        let address = self.destination(listener.local_addr()?);
         let echoing = self.far_end(move || {
             for _ in 0..count {
                 let (mut stream, _) = listener.accept()?;
@@ -289,6 +287,18 @@ impl TestPath {
             Ok(())
         });
         Ok((address, echoing))
+    }
+
+    /// The address to which a server binds.
+    fn listening(&self) -> SocketAddr {
+        let port = self.service.map_or(0, |_| services::TARGET_PORT);
+        SocketAddr::new(self.address, port)
+    }
+
+    /// The address at which the client reaches a server.
+    fn destination(&self, server: SocketAddr) -> SocketAddr {
+        self.service
+            .map_or(server, |address| SocketAddr::new(address, services::PORT))
     }
 
     fn near_end<T: Send>(&self, f: impl FnOnce() -> Result<T> + Send) -> Result<T> {
@@ -306,23 +316,6 @@ impl TestPath {
             pin()?;
             f()
         })
-    }
-}
-
-/// The rate of one stream after warming up, in Gbit/s.
-fn received(mut stream: TcpStream) -> std::io::Result<f64> {
-    let (mut bytes, mut received, start) = (vec![0; CHUNK], 0, Instant::now());
-    let mut begun = None;
-    loop {
-        let length = stream.read(&mut bytes)?;
-        match begun {
-            None if start.elapsed() > STREAM => begun = Some(Instant::now()),
-            Some(begun) if length == 0 || begun.elapsed() > STREAM => {
-                return Ok(received as f64 * 8.0 / 1e9 / begun.elapsed().as_secs_f64());
-            }
-            Some(_) => received += length,
-            None => {}
-        }
     }
 }
 
@@ -354,8 +347,8 @@ fn joined<T>(thread: JoinHandle<std::io::Result<T>>) -> Result<T> {
     Ok(ended?)
 }
 
-fn median(values: &[f64]) -> f64 {
-    let mut sorted = values.to_vec();
+fn median(values: impl Iterator<Item = f64>) -> f64 {
+    let mut sorted: Vec<f64> = values.collect();
     sorted.sort_by(f64::total_cmp);
     sorted[sorted.len() / 2]
 }

@@ -59,7 +59,7 @@ fn packets() -> Result<Vec<Row>> {
         progress(&format!("encryption: round {round} of {ROUNDS}"));
         for (path, (times, rates)) in all.iter().zip(&mut figures) {
             path.udp(times).context(path.name)?;
-            rates.push(path.streams(1).context(path.name)?);
+            rates.push(path.streams(1).context(path.name)?.gigabits());
         }
     }
     let rows = |id: &str, what: &str, unit, figures: Vec<f64>| {
@@ -74,7 +74,7 @@ fn packets() -> Result<Vec<Row>> {
     };
     let (times, rates) = figures
         .iter()
-        .map(|(times, rates)| (times.micros(MEDIAN), median(rates)))
+        .map(|(times, rates)| (times.micros(MEDIAN), median(rates.iter().copied())))
         .unzip();
     Ok([
         rows("udp.p50", "UDP round trip", "µs", times),

@@ -8,17 +8,18 @@ use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::kubernetes::{ApiResponse, FakeApiServer};
 use lab::overlay::{Cluster, Member, gossip_config};
-use lab::{Fabric, Node, Pod, Result, wait};
+use lab::{Fabric, Node, Pod, Result, Space, wait};
 use netlink::link::{self, Veth};
 use netlink::netns::Netns;
 use netlink::{Handle, Mac, sysctl, tc};
 use serde_json::Value;
 
 use super::TestPath;
+use super::services::ServiceNodes;
 use crate::flanneld::{self, Backend, Flanneld};
 use crate::peers::TIMEOUT;
 
-pub const HOSTS: &str = "host to host";
+pub const BARE: &str = "two pods on a bare link";
 pub const SLOW: &str = "Heddle";
 pub const FAST: &str = "Heddle, fast path";
 pub const DIRECT: &str = "Heddle, direct";
@@ -36,7 +37,6 @@ const NEAR_POD: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 99, 1, 3));
 const ATTACHED: Duration = Duration::from_secs(30);
 /// The pod on the second node without Heddle.
 const FAR_POD: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 99, 2, 2));
-const FAR_NODE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 1, 12));
 
 /// All paths, and the nodes that they use.
 pub struct Paths {
@@ -44,22 +44,13 @@ pub struct Paths {
     clusters: Vec<Cluster>,
     by_hand: [[(Node, Pod); 2]; 2],
     _near: Pod,
+    services: ServiceNodes,
 }
 
 impl Paths {
     pub fn new() -> Result<Paths> {
-        let (plain, flannel) = (pair()?, pair()?);
+        let (plain, flannel) = (pair()?, flannel()?);
         tunnel(&plain)?;
-        match flanneld::name() {
-            Some(_) => configure_by_flanneld(&flannel, Backend::Vxlan)?,
-            None => {
-                tunnel(&flannel)?;
-                for (node, own) in flannel.iter().map(|(node, _)| node).zip([1, 2]) {
-                    add_flannel_rules(node, own)?;
-                }
-            }
-        }
-        enable_br_netfilter(&flannel)?;
         let near = flannel[0].0.pod("near")?;
         plug(&flannel[0].0, &near, 1, 3)?;
         let clusters = vec![
@@ -68,21 +59,17 @@ impl Paths {
             heddle("")?,
             heddle("fast_path = false")?,
         ];
-        let mut all = vec![TestPath {
-            name: HOSTS,
-            from: plain[0].0.space().clone(),
-            to: plain[1].0.space().clone(),
-            address: FAR_NODE,
-        }];
-        all.extend([
+        let mut all = vec![
+            bare_link()?,
             between_pair(BY_HAND, &plain),
             between_pair(FLANNEL, &flannel),
-        ]);
+        ];
         all.push(TestPath {
             name: NEAR_FLANNEL,
             from: flannel[0].1.space().clone(),
             to: near.space().clone(),
             address: NEAR_POD,
+            service: None,
         });
         for (name, cluster) in [SLOW, FAST, DIRECT, DIRECT_SLOW].into_iter().zip(&clusters) {
             all.push(between_pods(name, cluster)?);
@@ -96,12 +83,15 @@ impl Paths {
             from: from?.pod.space().clone(),
             to: to.pod.space().clone(),
             address: to.addresses[0],
+            service: None,
         });
+        let services = ServiceNodes::add_paths(&mut all)?;
         Ok(Paths {
             all,
             clusters,
             by_hand: [plain, flannel],
             _near: near,
+            services,
         })
     }
 
@@ -128,6 +118,7 @@ impl Paths {
         let mut members = self
             .clusters
             .iter_mut()
+            .chain(&mut self.services.clusters)
             .flat_map(|cluster| &mut cluster.members);
         members.try_for_each(|member| member.stop(false))
     }
@@ -146,6 +137,7 @@ pub fn between_pods(name: &'static str, cluster: &Cluster) -> Result<TestPath> {
         from: pods[0].pod.space().clone(),
         to: pods[1].pod.space().clone(),
         address: pods[1].addresses[0],
+        service: None,
     })
 }
 
@@ -156,6 +148,7 @@ pub fn between_pair(name: &'static str, pair: &[(Node, Pod); 2]) -> TestPath {
         from: pair[0].1.space().clone(),
         to: pair[1].1.space().clone(),
         address: FAR_POD,
+        service: None,
     }
 }
 
@@ -189,16 +182,51 @@ pub fn cable(fabric: &Fabric, nodes: [&Node; 2]) -> Result {
 
 /// Two nodes with the daemon.
 pub fn heddle(config: &str) -> Result<Cluster> {
-    let fabric = Fabric::new()?;
-    fabric.switch(1)?;
-    let config = gossip_config(&["192.0.1.11"], config);
-    let member = |name, host| Member::new(&fabric, name, 1, host, &config);
-    let members = vec![member("n1", 11)?, member("n2", 12)?];
-    cable(&fabric, [&members[0].node, &members[1].node])?;
-    let mut cluster = Cluster { fabric, members };
+    let mut cluster = not_started(&gossip_config(&["192.0.1.11"], config))?;
     cluster.start()?;
     cluster.ready()?;
     Ok(cluster)
+}
+
+/// Two nodes whose daemons have this configuration, and are not started.
+pub fn not_started(config: &str) -> Result<Cluster> {
+    let fabric = Fabric::new()?;
+    fabric.switch(1)?;
+    let member = |name, host| Member::new(&fabric, name, 1, host, config);
+    let members = vec![member("n1", 11)?, member("n2", 12)?];
+    cable(&fabric, [&members[0].node, &members[1].node])?;
+    Ok(Cluster { fabric, members })
+}
+
+/// Two nodes with flannel's data path.
+pub fn flannel() -> Result<[(Node, Pod); 2]> {
+    let pair = pair()?;
+    match flanneld::name() {
+        Some(_) => configure_by_flanneld(&pair, Backend::Vxlan)?,
+        None => {
+            tunnel(&pair)?;
+            for (node, own) in pair.iter().map(|(node, _)| node).zip([1, 2]) {
+                add_flannel_rules(node, own)?;
+            }
+        }
+    }
+    enable_br_netfilter(&pair)?;
+    Ok(pair)
+}
+
+/// The floor: two pods at the ends of one veth pair, without a node, a bridge or rules.
+fn bare_link() -> Result<TestPath> {
+    let (from, to) = (Space::bare("from")?, Space::bare("to")?);
+    from.connect("eth0", None, &to, "eth0")?;
+    from.configure("eth0", &["10.99.2.1/24"])?;
+    to.configure("eth0", &[&format!("{FAR_POD}/24")])?;
+    Ok(TestPath {
+        name: BARE,
+        from,
+        to,
+        address: FAR_POD,
+        service: None,
+    })
 }
 
 /// Two nodes with a bridge and a pod each.

@@ -91,6 +91,7 @@ impl Pair {
             from: client.pod.space().clone(),
             to: server.pod.space().clone(),
             address: server.addresses[0],
+            service: None,
         };
         Ok(Self {
             members,
