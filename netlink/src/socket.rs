@@ -203,6 +203,25 @@ impl Socket {
         dumped.map(drop)
     }
 
+    /// Starts a dump and parses its first message; `None` if there are no objects or the kernel refuses. The socket can start no other
+    /// dump afterwards.
+    pub(crate) fn start_of_dump<T>(
+        &mut self,
+        kind: u16,
+        payload: &[u8],
+        parse: impl Fn(&[u8]) -> Result<T>,
+    ) -> Result<Option<T>> {
+        self.ask(kind, NLM_F_DUMP, payload)?;
+        let mut first = None;
+        self.receive(|message| {
+            if first.is_none() && !matches!(message.kind, NLMSG_DONE | NLMSG_ERROR) {
+                first = Some(parse(message.payload)?);
+            }
+            Ok(())
+        })?;
+        Ok(first)
+    }
+
     /// Returns whether the dump was interrupted or truncated.
     fn dump_once(
         &mut self,

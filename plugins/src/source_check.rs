@@ -8,6 +8,7 @@
 //! all ports. They are dropped for quiet ports.
 
 mod exemption;
+mod note;
 mod table;
 
 use std::net::{IpAddr, Ipv6Addr};
@@ -15,9 +16,10 @@ use std::net::{IpAddr, Ipv6Addr};
 use cni::{Call, Code, Error, Result, identity};
 use netlink::Mac;
 use netlink::features::{self, BRIDGE_FILTER};
-use netlink::nft::{Element, Handle, Key, Value};
+use netlink::nft::{Element, Handle, Key, Transaction, Value};
 
 pub use self::exemption::Exemption;
+use self::note::Note;
 use self::table::{
     BASE_CHAIN, IPV4, IPV6, MACS, OWNED_SETS, PORTS, QUIET_PORTS, RANGES, STRICT_PORTS, TABLE,
 };
@@ -71,20 +73,10 @@ pub fn add(
         return remove(nft, call);
     }
     let port = identity::host_link_name(&call.attachment);
-    let mut keys = sources.keys(&port);
-    let macs = sources.macs().into_iter();
-    keys.extend(macs.map(|mac| (MACS, Key::interface_mac(&port, mac))));
-    keys.extend(
-        options
-            .is_quiet
-            .then(|| (QUIET_PORTS, Key::interface(&port))),
-    );
-    keys.extend(
-        options
-            .is_strict
-            .then(|| (STRICT_PORTS, Key::interface(&port))),
-    );
-    let commit = |nft: &mut Handle| commit(nft, call, &port, &keys, sources.exemption);
+    let keys = sources.all_keys(&port, options);
+    let note = Note::encode(sources, options);
+    let commit =
+        |nft: &mut Handle| commit(nft, call, &port, &keys, note.as_deref(), sources.exemption);
     match commit(nft) {
         Err(error) if error.is_already_exists() => {
             remove(nft, call)?;
@@ -102,6 +94,7 @@ fn commit(
     call: &Call,
     port: &str,
     keys: &[(&str, Key)],
+    note: Option<&[u8]>,
     exemption: &Exemption,
 ) -> netlink::Result<()> {
     let owner = rules::owner_comment(call);
@@ -123,7 +116,8 @@ fn commit(
             }
         }
         for (set, key) in keys {
-            transaction.add_elements(set, &[element(key.clone(), None)]);
+            let note = note.filter(|_| *set == PORTS);
+            transaction.add_element_with_note(set, &element(key.clone(), None), note);
         }
         if !exemption.ranges.is_empty() {
             let chain = table::create_range_chain(transaction, port, &exemption.ranges);
@@ -164,6 +158,17 @@ impl Sources<'_> {
         macs
     }
 
+    /// The elements that ADD creates, except for that of the ranges: set and key.
+    fn all_keys(&self, port: &str, options: PortOptions) -> Vec<(&'static str, Key)> {
+        let mut keys = self.keys(port);
+        let macs = self.macs().into_iter();
+        keys.extend(macs.map(|mac| (MACS, Key::interface_mac(port, mac))));
+        let of_port = |set| (set, Key::interface(port));
+        keys.extend(options.is_quiet.then(|| of_port(QUIET_PORTS)));
+        keys.extend(options.is_strict.then(|| of_port(STRICT_PORTS)));
+        keys
+    }
+
     /// The elements that the attachments of all releases have: set and key.
     fn keys(&self, port: &str) -> Vec<(&'static str, Key)> {
         let mut keys = vec![(PORTS, Key::interface(port))];
@@ -192,7 +197,39 @@ fn link_local(mac: Mac) -> Ipv6Addr {
 /// The kernel's error.
 pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
     let owner = rules::owner_comment(call);
+    if nft.chain(TABLE, BASE_CHAIN).map_err(kernel)?.is_none()
+        || remove_noted(nft, call, &owner).map_err(kernel)?
+    {
+        return Ok(());
+    }
     remove_owned(nft, |label| label == owner)
+}
+
+/// Removes the elements that the attachment's [`Note`] names, or all objects if it is the last one. The cost does not depend on the number of
+/// pods. Returns false without a change if there is no note, if an element is missing, or after a conflict with another call.
+fn remove_noted(nft: &mut Handle, call: &Call, owner: &str) -> netlink::Result<bool> {
+    let port = identity::host_link_name(&call.attachment);
+    let port_key = Key::interface(&port);
+    let found = nft.comment_and_note(TABLE, PORTS, &port_key)?;
+    let own = found.filter(|(comment, _)| comment == owner);
+    let Some(note) = own.and_then(|(_, bytes)| Note::decode(&bytes)) else {
+        return Ok(false);
+    };
+    let generation = nft.generation()?;
+    let some_ports = Handle::new()?.into_first_elements(TABLE, PORTS)?;
+    let mut transaction = Transaction::new(TABLE);
+    if matches!(&some_ports[..], [only] if only.key == port_key) {
+        transaction.require_generation(generation);
+        table::delete(&mut transaction, &nft.chains(TABLE)?);
+    } else {
+        for (set, key) in note.keys(&port) {
+            transaction.delete_elements(set, &[key.into()]);
+        }
+    }
+    match nft.commit(&transaction) {
+        Err(error) if error.is_not_found() || error.is_busy() => Ok(false),
+        outcome => outcome.map(|()| true),
+    }
 }
 
 /// Removes the elements of removed attachments to the call's network.

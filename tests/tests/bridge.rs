@@ -55,6 +55,7 @@ pub fn cases() -> Vec<Case> {
         sources::new_pod_sends_no_frames_to_others_without_snooping,
         sources::router_advertisements_are_dropped,
         sources::check_detects_and_del_removes_the_source_check,
+        sources::del_does_not_read_the_elements_of_all_pods: [Need::Program("strace")],
         frames::protocols_work_without_opening_spoofing,
         frames::opaque_link_local_addresses_are_dropped_if_a_router_has_one,
         exemptions::pod_uses_the_sources_that_it_has_requested,

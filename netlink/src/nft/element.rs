@@ -11,7 +11,9 @@ use netlink_packet_netfilter::nftables::{
     VerdictAttribute,
 };
 
-use super::message::{Attributes, GET_ELEMENT, Table, body, comment, message, read_comment};
+use super::message::{
+    Attributes, GET_ELEMENT, Table, body, comment, find_user_data, message, read_comment,
+};
 use super::rule::find;
 use super::set::Key;
 use crate::error::{Error, Result};
@@ -20,6 +22,10 @@ use crate::socket::Socket;
 
 /// `NFTA_SET_ELEM_LIST_ELEMENTS`.
 const ELEMENTS: u16 = 3;
+/// The type of a note in an element's user data. libnftnl does not define it, so `nft` ignores it.
+const NOTE: u8 = 0x80;
+/// What remains of `NFT_USERDATA_MAXLEN` beside the longest comment.
+const MAX_NOTE: u8 = 120;
 
 /// An element of a set or map.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,8 +100,12 @@ fn address_behind(network: IpNetwork) -> Option<IpAddr> {
     }
 }
 
-/// Encodes each nesting level once. The packet crate computes the lengths of all inner attributes again at each level.
 pub(super) fn encode(element: &Element) -> Vec<u8> {
+    encode_with_note(element, None)
+}
+
+/// Encodes each nesting level once. The packet crate computes the lengths of all inner attributes again at each level.
+pub(super) fn encode_with_note(element: &Element, note: Option<&[u8]>) -> Vec<u8> {
     let mut attributes = vec![SetElementAttribute::Key(DataAttribute::Value(
         element.key.0.clone(),
     ))];
@@ -113,13 +123,15 @@ pub(super) fn encode(element: &Element) -> Vec<u8> {
         Value::Packets(_) => None,
     });
     attributes.extend(value.map(SetElementAttribute::Data));
-    attributes.extend(
-        element
-            .comment
-            .as_deref()
-            .map(comment)
-            .map(SetElementAttribute::UserData),
-    );
+    let mut user_data = element.comment.as_deref().map(comment);
+    if let Some(note) = note
+        && let Ok(length @ ..=MAX_NOTE) = u8::try_from(note.len())
+    {
+        let bytes = user_data.get_or_insert_default();
+        bytes.extend([NOTE, length]);
+        bytes.extend(note);
+    }
+    attributes.extend(user_data.map(SetElementAttribute::UserData));
     emit(&ListAttribute::Element(attributes))
 }
 
@@ -129,30 +141,58 @@ pub(super) fn get(
     set: &str,
     key: &Key,
 ) -> Result<Option<Element>> {
-    let wanted = Element {
-        key: key.clone(),
-        value: None,
-        comment: None,
-    };
-    let query = message(
-        table.family,
-        &Attributes(&attributes(table, set, &[encode(&wanted)])),
-    );
-    let found = socket.get(
-        GET_ELEMENT,
-        &query,
-        || format!("an element of {set}"),
-        parse,
-    )?;
+    let found = get_with(socket, table, set, key, parse)?;
     Ok(found.and_then(|elements| elements.into_iter().next()))
 }
 
-pub(super) fn list(socket: &mut Socket, table: Table, set: &str) -> Result<Vec<Element>> {
+pub(super) fn comment_and_note(
+    socket: &mut Socket,
+    table: Table,
+    set: &str,
+    key: &Key,
+) -> Result<Option<(String, Vec<u8>)>> {
+    /// `NFTA_LIST_ELEM`, and in it `NFTA_SET_ELEM_USERDATA`.
+    const ELEMENT: u16 = 1;
+    const USER_DATA: u16 = 6;
+    let user_data = get_with(socket, table, set, key, |payload| {
+        let element = find(&find(body(payload), ELEMENTS), ELEMENT);
+        Ok(find(&element, USER_DATA))
+    })?
+    .unwrap_or_default();
+    Ok(read_comment(&user_data).zip(find_user_data(&user_data, NOTE).map(<[u8]>::to_vec)))
+}
+
+fn get_with<T>(
+    socket: &mut Socket,
+    table: Table,
+    set: &str,
+    key: &Key,
+    parse: fn(&[u8]) -> Result<T>,
+) -> Result<Option<T>> {
+    let wanted = encode(&key.clone().into());
+    let query = message(
+        table.family,
+        &Attributes(&attributes(table, set, &[wanted])),
+    );
+    let object = || format!("an element of {set}");
+    socket.get(GET_ELEMENT, &query, object, parse)
+}
+
+pub(super) fn first(socket: &mut Socket, table: Table, set: &str) -> Result<Vec<Element>> {
+    let found = socket.start_of_dump(GET_ELEMENT, &list_query(table, set), parse)?;
+    Ok(found.unwrap_or_default())
+}
+
+fn list_query(table: Table, set: &str) -> Vec<u8> {
     let of_set = [
         SetElementList::Table(table.name.to_owned()),
         SetElementList::Set(set.to_owned()),
     ];
-    let query = message(table.family, &Attributes(&of_set));
+    message(table.family, &Attributes(&of_set))
+}
+
+pub(super) fn list(socket: &mut Socket, table: Table, set: &str) -> Result<Vec<Element>> {
+    let query = list_query(table, set);
     let found = socket.dump(GET_ELEMENT, &query, "elements", |_, payload| {
         parse(payload).map(Some)
     });

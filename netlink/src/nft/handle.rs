@@ -200,6 +200,27 @@ impl Handle {
         element::get(&mut self.0, table, set, key)
     }
 
+    /// The comment and the [note](Transaction::add_element_with_note) of an element; `None` unless it exists and has both.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn comment_and_note(
+        &mut self,
+        table: Table,
+        set: &str,
+        key: &Key,
+    ) -> Result<Option<(String, Vec<u8>)>> {
+        element::comment_and_note(&mut self.0, table, set, key)
+    }
+
+    /// The elements of a set that fit into one message; empty if the kernel does not list it. Only closing the socket ends a dump early.
+    ///
+    /// # Errors
+    /// If the socket fails.
+    pub fn into_first_elements(mut self, table: Table, set: &str) -> Result<Vec<Element>> {
+        element::first(&mut self.0, table, set)
+    }
+
     /// All elements of a set; empty if it does not exist. Equals `nft list set`.
     ///
     /// # Errors

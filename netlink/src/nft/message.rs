@@ -199,15 +199,17 @@ pub(super) fn comment(text: &str) -> Vec<u8> {
 }
 
 /// The comment in user data; `None` if there is none.
-pub(super) fn read_comment(mut user_data: &[u8]) -> Option<String> {
+pub(super) fn read_comment(user_data: &[u8]) -> Option<String> {
+    let text = String::from_utf8_lossy(find_user_data(user_data, 0)?);
+    Some(text.trim_end_matches('\0').to_owned())
+}
+
+/// The value of this type in user data.
+pub(super) fn find_user_data(mut user_data: &[u8], wanted: u8) -> Option<&[u8]> {
     while let [kind, length, rest @ ..] = user_data {
         let (value, behind) = rest.split_at_checked(usize::from(*length))?;
-        if *kind == 0 {
-            return Some(
-                String::from_utf8_lossy(value)
-                    .trim_end_matches('\0')
-                    .to_owned(),
-            );
+        if *kind == wanted {
+            return Some(value);
         }
         user_data = behind;
     }

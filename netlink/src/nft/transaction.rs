@@ -240,6 +240,12 @@ impl Transaction {
         self.push_elements(set, &encoded, NEW_ELEMENT, "create");
     }
 
+    /// Adds an element with a note: bytes that only [`super::Handle::comment_and_note`] reads. A note of more than 120 bytes is not stored.
+    pub fn add_element_with_note(&mut self, set: &str, element: &Element, note: Option<&[u8]>) {
+        let encoded = element::encode_with_note(element, note);
+        self.push_elements(set, &[encoded], NEW_ELEMENT, "create");
+    }
+
     /// Deletes elements by their keys; fails with `ENOENT` if one does not exist. Equals `nft delete element`.
     pub fn delete_elements(&mut self, set: &str, elements: &[Element]) {
         let encoded: Vec<_> = elements.iter().map(element::encode).collect();

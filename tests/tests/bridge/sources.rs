@@ -178,3 +178,42 @@ pub fn check_detects_and_del_removes_the_source_check() -> Result {
     testbed.plugins.del(&checked(), &pod)?.done()?;
     snapshot()?.same_as(&before)
 }
+
+/// The pod's elements are removed without `prevResult`, also if one of them is missing.
+pub fn del_does_not_read_the_elements_of_all_pods() -> Result {
+    let testbed = Testbed::new()?;
+    let node = testbed.node.space();
+    let quiet = json!({"multicastSnooping": false, "macFromAddress": true});
+    let conf = conf::with(checked(), quiet);
+    testbed.add(&conf, "other")?;
+    let elements = || {
+        sh(
+            node,
+            "for set in source_ports quiet_ports strict_ports source_macs sources4 sources6; do nft list set bridge heddle_cni $set; done",
+        )
+    };
+    let bytes_read_by_del = |name: &str, damage: &str| -> Result<usize> {
+        let before = elements()?;
+        let (pod, _) = testbed.add(&conf, name)?;
+        sh(node, damage)?;
+        let call = testbed.plugins.call("DEL", &conf).pod(&pod);
+        let reply = call.traced().send()?;
+        reply.done()?;
+        assert_eq!(elements()?, before);
+        let lines = reply.trace.lines().iter();
+        let reads = lines.filter(|line| line.contains(" recvfrom("));
+        let lengths = reads.filter_map(|line| line.rsplit_once(" = ")?.1.parse::<usize>().ok());
+        Ok(lengths.sum())
+    };
+    let alone = bytes_read_by_del("first", "true")?;
+    sh(
+        node,
+        "nft add element bridge heddle_cni source_ports \"{ $(seq -s, -f crowd%g 2000) }\"",
+    )?;
+    let crowded = bytes_read_by_del("second", "true")?;
+    ensure!(crowded < alone + 16_384, "{crowded} bytes after {alone}");
+
+    let flush = "nft flush set bridge heddle_cni sources4";
+    sh(node, flush)?;
+    bytes_read_by_del("third", flush).map(drop)
+}
