@@ -16,20 +16,21 @@ use crate::shared_cluster::{
 /// The protocol number of the daemon's routes.
 const ROUTE_PROTOCOL: &str = "176";
 
-/// NetworkUnavailable is True while another VXLAN device occupies the port, and False afterwards.
+/// NetworkUnavailable is True while another VXLAN device occupies the port, and False afterwards. CNI STATUS fails meanwhile. kubelet reports that
+/// up to 15 s later, so the fault lasts until then: otherwise the Node could become `NotReady` during the next case.
 pub fn condition_reports_an_unavailable_network() -> Result {
     shared_cluster::with(|cluster| {
-        let expect_condition = |expected: &str| {
-            let description = format!("NetworkUnavailable={expected}");
+        let expect_condition = |kind: &str, expected: &str| {
+            let description = format!("{kind}={expected}");
             Kubectl::retry(TIMEOUT, &description, || {
                 let node = cluster.kubectl().get("node n3")?;
-                let status = condition(&node, "NetworkUnavailable");
+                let status = condition(&node, kind);
                 ensure!(status == expected, "{}", node["status"]["conditions"]);
                 Ok(())
             })
         };
         let node = cluster.kubernetes.worker("n3").node().space();
-        expect_condition("False")?;
+        expect_condition("NetworkUnavailable", "False")?;
         // A running daemon would create its device again before the other one exists.
         sh(
             node,
@@ -39,10 +40,11 @@ pub fn condition_reports_an_unavailable_network() -> Result {
               ip link delete vxlan.heddle
               ip link add foreign up type vxlan id 1 dstport 8472",
         )?;
-        let reported = expect_condition("True");
+        let reported = expect_condition("NetworkUnavailable", "True")
+            .and_then(|()| expect_condition("Ready", "False"));
         sh(node, "ip link delete foreign")?;
         reported?;
-        expect_condition("False")?;
+        expect_condition("NetworkUnavailable", "False")?;
         cluster.wait_until_ready()
     })
 }
