@@ -36,6 +36,29 @@ pub struct Tuple {
     pub destination_port: u16,
 }
 
+impl Tuple {
+    /// Those of an answer to these packets.
+    #[must_use]
+    pub fn reversed(&self) -> Self {
+        Self {
+            source: self.destination,
+            source_port: self.destination_port,
+            destination: self.source,
+            destination_port: self.source_port,
+        }
+    }
+
+    /// Those after destination NAT and before source NAT, if these packets leave as `leaving`. The hook `forward` sees them.
+    #[must_use]
+    pub fn routed(&self, leaving: &Self) -> Self {
+        Self {
+            source: self.source,
+            source_port: self.source_port,
+            ..*leaving
+        }
+    }
+}
+
 /// A conntrack entry of a protocol with ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Connection {

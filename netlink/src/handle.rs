@@ -136,12 +136,20 @@ impl Handle {
         tc::has_ingress_qdisc(&mut self.0, index)
     }
 
-    /// Whether a link has a queueing discipline, for either direction. Equals `tc qdisc show dev NAME`.
+    /// The queueing disciplines of all links. Equals `tc qdisc show`, without `noqueue`.
     ///
     /// # Errors
     /// The kernel's error.
-    pub fn has_qdisc(&mut self, index: u32) -> Result<bool> {
-        tc::has_qdisc(&mut self.0, index)
+    pub fn qdiscs(&mut self) -> Result<Vec<tc::Qdisc>> {
+        tc::qdiscs(&mut self.0)
+    }
+
+    /// The priorities of the egress filters of a link. Equals `tc filter show dev NAME egress`.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn egress_filters(&mut self, index: u32) -> Result<Vec<u16>> {
+        tc::egress_filters(&mut self.0, index)
     }
 
     /// Deletes the token bucket and the ingress queueing discipline of a link, if they exist. Equals

@@ -26,7 +26,7 @@ use self::evaluate::Evaluation;
 pub use self::exemptions::{Exemption, nat_exemptions};
 use self::legacy::LegacyTable;
 use self::passage::BaseChain;
-pub use self::passage::{Interface, Passage};
+pub use self::passage::{Interface, Passage, Role};
 use self::steps::Rule;
 use crate::error::Result;
 use crate::socket::Socket;

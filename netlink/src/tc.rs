@@ -213,22 +213,42 @@ pub(crate) fn token_bucket(socket: &mut Socket, index: u32) -> Result<Option<Tok
 
 /// Whether a link has a queueing discipline for ingress filters.
 pub(crate) fn has_ingress_qdisc(socket: &mut Socket, index: u32) -> Result<bool> {
-    let query = header(index, 0, 0, 0);
-    let qdiscs = socket.dump(RTM_GETQDISC, &query, QUEUES, |_, payload| {
-        let (found, parent, ..) = parse(payload)?;
-        Ok((found == index && parent == INGRESS).then_some(()))
-    })?;
-    Ok(!qdiscs.is_empty())
+    Ok(qdiscs(socket)?.contains(&Qdisc {
+        link: index,
+        is_for_filters: true,
+    }))
 }
 
-/// Whether a link has a queueing discipline of any kind. A virtual link starts with the placeholder `noqueue`.
-pub(crate) fn has_qdisc(socket: &mut Socket, index: u32) -> Result<bool> {
-    let query = header(index, 0, 0, 0);
-    let qdiscs = socket.dump(RTM_GETQDISC, &query, QUEUES, |_, payload| {
-        let (found, _, name, _) = parse(payload)?;
-        Ok((found == index && name != "noqueue").then_some(()))
-    })?;
-    Ok(!qdiscs.is_empty())
+/// A queueing discipline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Qdisc {
+    /// The index of its link.
+    pub link: u32,
+    /// Whether it is `ingress` or `clsact`, which have filters but no queue.
+    pub is_for_filters: bool,
+}
+
+/// Those of all links, without the placeholder `noqueue` with which a virtual link starts.
+pub(crate) fn qdiscs(socket: &mut Socket) -> Result<Vec<Qdisc>> {
+    socket.dump(RTM_GETQDISC, &header(0, 0, 0, 0), QUEUES, |_, payload| {
+        let (link, parent, name, _) = parse(payload)?;
+        let is_for_filters = parent == INGRESS;
+        Ok((name != "noqueue").then_some(Qdisc {
+            link,
+            is_for_filters,
+        }))
+    })
+}
+
+/// The priorities of the egress filters of a link.
+pub(crate) fn egress_filters(socket: &mut Socket, index: u32) -> Result<Vec<u16>> {
+    /// `TC_H_MAKE(TC_H_CLSACT, TC_H_MIN_EGRESS)`.
+    const EGRESS: u32 = 0xffff_fff3;
+    let query = header(index, 0, EGRESS, 0);
+    socket.dump(RTM_GETTFILTER, &query, "filters", |_, payload| {
+        let info = payload.get(16..).and_then(<[u8]>::first_chunk);
+        Ok(info.map(|info| (u32::from_ne_bytes(*info) >> 16) as u16))
+    })
 }
 
 /// Indices of the links to which ingress filters redirect packets.

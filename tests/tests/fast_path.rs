@@ -9,6 +9,8 @@ mod host_rules;
 mod loading;
 mod tracking;
 pub mod traffic;
+mod translation;
+mod tunnel;
 
 use lab::overlay::NEEDS;
 use lab::{Case, Need, cases};
@@ -18,6 +20,8 @@ use self::loading::{
 };
 
 const IPTABLES: [Need; 1] = [Need::Program("iptables")];
+const ETHTOOL: [Need; 1] = [Need::Program("ethtool")];
+const TSHARK: [Need; 2] = [Need::Program("ethtool"), Need::Program("tshark")];
 
 pub fn cases() -> Vec<Case> {
     let tools = ["ip", "nft", "tc"].map(Need::Program);
@@ -33,10 +37,17 @@ pub fn cases() -> Vec<Case> {
         host_rules::usual_firewalls_leave_it_on: IPTABLES,
         host_rules::marks_and_priorities_are_those_of_the_slow_path,
         host_rules::accounting_helpers_and_queues_see_each_packet,
+        tunnel::packets_over_ipv4_equal_those_of_the_device: TSHARK,
+        tunnel::packets_over_ipv6_equal_those_of_the_device: TSHARK,
+        tunnel::rules_for_outer_packets_keep_their_effect,
+        tunnel::ports_are_skipped_unless_they_have_limits_or_filters,
+        tunnel::packets_of_strangers_are_not_decapsulated,
+        translation::translated_connections_use_the_fast_path: ETHTOOL,
+        translation::deleted_entries_move_flows_to_the_new_endpoint: [Need::Program("conntrack")],
         programs_load_with_the_shipped_capabilities,
         missing_capability_disables_the_fast_path,
         forwarding::connections_use_the_fast_path,
-        forwarding::other_traffic_uses_the_slow_path,
+        forwarding::new_rules_reach_fast_connections,
         forwarding::changes_of_the_node_reach_fast_connections: [Need::Program("conntrack")],
         forwarding::forged_packets_do_not_use_the_fast_path,
         forwarding::direct_paths_use_it_unless_the_uplink_has_filters,

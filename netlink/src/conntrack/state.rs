@@ -28,8 +28,8 @@ pub struct Tracked {
     pub connection: Connection,
     /// Whether packets have passed in both directions.
     pub has_reply: bool,
-    /// Whether NAT changes its packets.
-    pub is_translated: bool,
+    /// Whether the kernel changes the sequence numbers of its packets, as after a SYN proxy.
+    pub is_renumbered: bool,
     /// Whether the kernel counts its packets and bytes (`nf_conntrack_acct`).
     pub is_counted: bool,
     /// The name of the helper that reads its packets.
@@ -154,9 +154,9 @@ fn query(protocol: u8, packet: &Tuple) -> Vec<u8> {
 }
 
 pub(crate) fn parse(payload: &[u8]) -> Result<Option<Tracked>> {
-    /// `IPS_SEEN_REPLY`; `IPS_NAT_MASK` and `IPS_SEQ_ADJUST`.
+    /// `IPS_SEEN_REPLY`, `IPS_SEQ_ADJUST`.
     const SEEN_REPLY: u32 = 0x02;
-    const TRANSLATED: u32 = 0x70;
+    const RENUMBERED: u32 = 0x40;
     let body = payload.get(HEADER..).unwrap_or_default();
     let status = u32::from_be_bytes(find(body, STATUS).try_into().unwrap_or_default());
     let helper = crate::attributes::text(&find(&find(body, HELPER), 1));
@@ -164,7 +164,7 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Option<Tracked>> {
     Ok(super::parse(payload)?.map(|connection| Tracked {
         connection,
         has_reply: status & SEEN_REPLY != 0,
-        is_translated: status & TRANSLATED != 0,
+        is_renumbered: status & RENUMBERED != 0,
         is_counted: !find(body, COUNTERS).is_empty(),
         helper: Some(helper).filter(|name| !name.is_empty()),
         tcp_state,

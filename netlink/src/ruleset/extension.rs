@@ -3,7 +3,6 @@
 use std::ops::RangeInclusive;
 
 use super::bits::Truth;
-use super::passage::ESTABLISHED;
 use super::steps::{Field, Header, Step, Verdict, masked};
 
 /// Matches without a state whose result is the same for all packets of a direction, or changes only with the time of day.
@@ -52,9 +51,8 @@ pub(super) fn condition(name: &str, revision: u32, info: &[u8]) -> Vec<Step> {
     let steps = match name {
         "comment" => Some(Vec::new()),
         "conntrack" => conntrack(revision, info),
-        "state" => {
-            word(info).map(|states| vec![Step::Condition(Truth::of(states & ESTABLISHED != 0))])
-        }
+        "state" => word(info)
+            .map(|states| masked(Field::State, &states.to_ne_bytes(), &[0; 4], true).into()),
         "tcp" => tcp(info),
         "udp" => info.get(8).and_then(|inverted| ports(info, *inverted)),
         "multiport" => multiport(info),
@@ -85,9 +83,11 @@ fn conntrack(revision: u32, info: &[u8]) -> Option<Vec<Step>> {
     };
     let mut steps = Vec::new();
     if flags & BY_STATE != 0 {
-        let is_established = Truth::of(u32::from(states) & ESTABLISHED != 0);
-        steps.push(Step::Condition(
-            is_established.inverted_if(inverted & BY_STATE != 0),
+        steps.extend(masked(
+            Field::IptablesState,
+            &states.to_ne_bytes(),
+            &[0; 2],
+            inverted & BY_STATE == 0,
         ));
     }
     if flags & !(BY_STATE | ALIAS) != 0 {

@@ -21,13 +21,17 @@ const POSTROUTING: u32 = 4;
 const INET_INGRESS: u32 = 5;
 const INGRESS: u32 = 0;
 const EGRESS: u32 = 1;
-/// `NF_CT_STATE_BIT(IP_CT_ESTABLISHED)`.
-pub(super) const ESTABLISHED: u32 = 0b10;
+/// `NF_CT_STATE_BIT(IP_CT_ESTABLISHED)`, `NF_CT_STATE_UNTRACKED_BIT`.
+const ESTABLISHED: u32 = 0b10;
+const UNTRACKED: u32 = 1 << 6;
+/// `XT_CONNTRACK_STATE_SNAT` and `XT_CONNTRACK_STATE_DNAT`; `XT_CONNTRACK_STATE_UNTRACKED`.
+const IPTABLES_NAT: u32 = 0b11 << 6;
+const IPTABLES_UNTRACKED: u32 = 1 << 8;
 const TCP: u8 = 6;
 /// `IFNAMSIZ`, and the size of a register.
 const NAME_LENGTH: usize = 16;
 
-/// The packets of one direction of an established connection without NAT that a host forwards from or to a port of a bridge.
+/// The packets of one direction of an established connection that a host forwards from or to a port of a bridge, or those of a tunnel.
 ///
 /// They have no IP options, are no fragments, and are equal in DSCP, hop limit, mark and priority. Those of TCP have the flag ACK, and
 /// none of SYN, FIN, RST and URG.
@@ -39,12 +43,26 @@ pub struct Passage<'a> {
     pub packets: Tuple,
     /// Whether this is the reply direction of the connection.
     pub is_reply: bool,
+    /// What the host does with them.
+    pub role: Role,
     /// The link on which they arrive.
     pub from: &'a Interface,
     /// The link on which they leave.
     pub to: &'a Interface,
     /// The bridge.
     pub bridge: &'a Interface,
+}
+
+/// What the host does with the packets of a passage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// It forwards them as they are.
+    Forwarded,
+    /// It forwards them with NAT. Each chain sees the addresses and ports of one of its stages.
+    Translated,
+    /// It sends and receives them without connection tracking, for the tunnel device `from`. Only their address family and their destination
+    /// port are known, and the uplink is not.
+    Tunnel,
 }
 
 /// A link.
@@ -86,13 +104,21 @@ impl<'a> Passage<'a> {
             |link: &&Interface| chain.devices.iter().any(|name| link.name.starts_with(name));
         let is_ip = [INET, self.family()].contains(&chain.family);
         let links = match (chain.family, chain.hook) {
+            (_, FORWARD) | (BRIDGE, _) if self.role == Role::Tunnel => Vec::new(),
+            (family, _) if self.role == Role::Tunnel && (is_ip || family == NETDEV) => {
+                vec![(None, None)]
+            }
             (_, PREROUTING) if is_ip => vec![(Some(routed(from)), None)],
             (_, FORWARD | POSTROUTING) if is_ip => vec![(Some(routed(from)), Some(routed(to)))],
             (INET, INET_INGRESS) | (NETDEV, INGRESS) => {
                 let links = [from, routed(from)].into_iter().filter(is_hooked);
                 links.map(|link| (Some(link), None)).collect()
             }
-            (NETDEV, EGRESS) if to.is_port && is_hooked(&bridge) => vec![(None, Some(bridge))],
+            // The kernel skips this hook for a redirected packet.
+            (NETDEV, EGRESS) => {
+                let links = [to, routed(to)].into_iter().filter(is_hooked);
+                links.map(|link| (None, Some(link))).collect()
+            }
             (BRIDGE, PREROUTING | INPUT) if from.is_port => vec![(Some(from), None)],
             (BRIDGE, FORWARD) if from.is_port && to.is_port => vec![(Some(from), Some(to))],
             (BRIDGE, OUTPUT | POSTROUTING) if to.is_port => vec![(None, Some(to))],
@@ -130,9 +156,13 @@ impl<'a> Passage<'a> {
             source_port,
             destination_port,
         } = self.packets;
+        let unless_tunnel = |bytes: &[u8]| match self.role {
+            Role::Tunnel => vec![Byte::CONSTANT; bytes.len()],
+            Role::Forwarded | Role::Translated => known(bytes),
+        };
         let address = |address: IpAddr| match address {
-            IpAddr::V4(address) => known(&address.octets()),
-            IpAddr::V6(address) => known(&address.octets()),
+            IpAddr::V4(address) => unless_tunnel(&address.octets()),
+            IpAddr::V6(address) => unless_tunnel(&address.octets()),
         };
         let varying = |length: usize| vec![Byte::VARYING; length];
         match header {
@@ -157,11 +187,8 @@ impl<'a> Passage<'a> {
             ]
             .concat(),
             Header::Transport => {
-                let mut bytes = known(
-                    [source_port, destination_port]
-                        .map(u16::to_be_bytes)
-                        .as_flattened(),
-                );
+                let mut bytes = unless_tunnel(&source_port.to_be_bytes());
+                bytes.extend(known(&destination_port.to_be_bytes()));
                 if self.protocol == TCP {
                     bytes.extend(varying(9));
                     // ACK is set; CWR, ECE and PSH vary.
@@ -175,9 +202,18 @@ impl<'a> Passage<'a> {
 
 impl View<'_> {
     pub fn load(&self, field: &Field) -> Vec<Byte> {
-        /// `IPS_SEEN_REPLY` and `IPS_CONFIRMED`; `IPS_NAT_MASK` and `IPS_SEQ_ADJUST`.
+        /// `IPS_SEEN_REPLY` and `IPS_CONFIRMED`; `IPS_NAT_MASK`; `IPS_SEQ_ADJUST`.
         const STATUS_SET: u32 = 0x0a;
-        const STATUS_CLEAR: u32 = 0x70;
+        const STATUS_NAT: u32 = 0x30;
+        const STATUS_CLEAR: u32 = 0x40;
+        let role = self.passage.role;
+        let if_translated = |bits: u32| if role == Role::Translated { bits } else { 0 };
+        let bits = |set: u32, unknown: u32| {
+            let bytes = set.to_ne_bytes().into_iter().zip(unknown.to_ne_bytes());
+            bytes
+                .map(|(value, unknown)| Byte::partly(value, unknown, 0))
+                .collect()
+        };
         let index =
             |link: Option<&Interface>| known(&link.map_or(0, |link| link.index).to_ne_bytes());
         let name = |link: Option<&Interface>| {
@@ -197,19 +233,29 @@ impl View<'_> {
             Field::EtherType => self.passage.ether_type(),
             Field::Family => known(&[self.passage.family()]),
             Field::Protocol => known(&[self.passage.protocol]),
+            Field::InputIndex
+            | Field::OutputIndex
+            | Field::InputName
+            | Field::OutputName
+            | Field::Direction
+            | Field::Status
+                if role == Role::Tunnel =>
+            {
+                self.load(&Field::Constant)
+            }
+            Field::State if role == Role::Tunnel => bits(UNTRACKED, 0),
+            Field::IptablesState if role == Role::Tunnel => bits(IPTABLES_UNTRACKED, 0),
             Field::InputIndex => index(self.input),
             Field::OutputIndex => index(self.output),
             Field::InputName => name(self.input),
             Field::OutputName => name(self.output),
-            Field::State => known(&ESTABLISHED.to_ne_bytes()),
+            Field::State => bits(ESTABLISHED, 0),
+            Field::IptablesState => bits(ESTABLISHED, if_translated(IPTABLES_NAT)),
             Field::Direction => known(&[self.passage.is_reply.into()]),
-            Field::Status => {
-                let unknown = (!(STATUS_SET | STATUS_CLEAR)).to_ne_bytes();
-                let bytes = STATUS_SET.to_ne_bytes().into_iter().zip(unknown);
-                bytes
-                    .map(|(value, unknown)| Byte::partly(value, unknown, 0))
-                    .collect()
-            }
+            Field::Status => bits(
+                STATUS_SET,
+                !(STATUS_SET | STATUS_NAT | STATUS_CLEAR) | if_translated(STATUS_NAT),
+            ),
             Field::Constant => vec![Byte::CONSTANT; NAME_LENGTH],
             Field::Varying => vec![Byte::VARYING; NAME_LENGTH],
         }

@@ -59,6 +59,8 @@ pub(crate) enum Field {
     InputName,
     OutputName,
     State,
+    /// The same as the match `conntrack` of iptables numbers it, with the states for NAT.
+    IptablesState,
     Direction,
     Status,
     /// Anything else that is the same for all packets of a direction.

@@ -101,6 +101,15 @@ impl Conflist {
             .is_ok_and(|old: Value| old == self.render(pod_cidrs, mtu, &old))
     }
 
+    /// Whether neither the configuration nor another program has added a plugin.
+    pub(super) fn has_only_own_plugins(&self) -> bool {
+        self.chained_plugins.is_empty()
+            && foreign_plugins::of(&self.stored(), &[])
+                .into_iter()
+                .next()
+                .is_none()
+    }
+
     /// Writes the conflist for these pod CIDRs and this MTU, and waits for the disk.
     ///
     /// # Errors

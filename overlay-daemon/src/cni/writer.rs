@@ -13,7 +13,7 @@ use crate::config::{Config, FastPath};
 use crate::core::events::{EventDetails, EventKind};
 use crate::core::health::{Health, Verdict};
 use crate::core::{State, publish};
-use crate::fast_path::Availability;
+use crate::fast_path::{Availability, PluginChain};
 use crate::membership::Membership;
 use crate::model::{Problem, Severity};
 use crate::overlay::Report;
@@ -109,6 +109,12 @@ impl FileWriter {
             }
             let path = self.update_conflist(&inputs).await;
             let is_determined = inputs.is_known;
+            let chain = if self.conflist.has_only_own_plugins() {
+                PluginChain::Own
+            } else {
+                PluginChain::Mixed
+            };
+            publish(&self.state.output(), chain);
             // No other task runs between these steps, so the plugin never reports an older state than the API.
             publish(
                 &self.state.output(),

@@ -18,14 +18,14 @@ use std::time::{Duration, Instant};
 
 use aya::maps::{MapData, RingBuf};
 use ipnetwork::IpNetwork;
-use netlink::conntrack::{self, BE_LIBERAL, TcpChange, TcpState, Tracked};
+use netlink::conntrack::{self, BE_LIBERAL, Connection, TcpChange, TcpState, Tracked};
 use netlink::sysctl::Tree;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use tracing::debug;
 
 use super::Publisher;
 use super::correction::{Course, correct};
-use super::maps::{Ends, Flow, MAX_CONNECTIONS, Mode, RecordedPaths, Report, Way};
+use super::maps::{Ends, Flow, MAX_CONNECTIONS, Mode, RecordedPaths, Report};
 use super::obstacles::{Clearance, Obstacle, Obstacles};
 use crate::config::Config;
 
@@ -52,6 +52,7 @@ enum Error {
 
 /// A connection in the map `ways`.
 struct Followed {
+    connection: Connection,
     mode: Mode,
     clearance: Option<Clearance>,
     next_check: Instant,
@@ -71,6 +72,8 @@ pub struct Connections {
     cluster_cidrs: Vec<IpNetwork>,
     /// By the flow of the original direction.
     followed: HashMap<Flow, Followed>,
+    /// Those flows, by the flow of the replies.
+    originals: HashMap<Flow, Flow>,
     checks: BTreeSet<(Instant, Flow)>,
     /// With the time when they were last met, the latest one first.
     recent_obstacles: Vec<(Obstacle, Instant)>,
@@ -92,10 +95,11 @@ impl Connections {
             reports,
             paths,
             conntrack: conntrack::Handle::new()?,
-            obstacles: Obstacles::new(&config.bridge)?,
+            obstacles: Obstacles::new(config)?,
             sysctls: Tree::new(config.sysctl_dir.clone()),
             cluster_cidrs: config.cluster_cidrs.clone(),
             followed: HashMap::new(),
+            originals: HashMap::new(),
             checks: BTreeSet::new(),
             recent_obstacles: Vec::new(),
             allowance: (Instant::now(), 0),
@@ -138,14 +142,13 @@ impl Connections {
     /// Follows the connections of the previous daemon, which have the flag that [`Self::admit`] sets.
     fn adopt(&mut self) -> Result<(), Error> {
         for entry in self.conntrack.tracked_with(BE_LIBERAL)? {
-            let packets = entry.connection.original;
+            let Connection {
+                original, reply, ..
+            } = entry.connection;
             let is_in_cluster =
                 |address| self.cluster_cidrs.iter().any(|cidr| cidr.contains(address));
-            if is_in_cluster(packets.source)
-                && is_in_cluster(packets.destination)
-                && !entry.is_translated
-            {
-                self.follow(&Flow::new(entry.connection.protocol, &packets))?;
+            if is_in_cluster(original.source) || is_in_cluster(reply.source) {
+                self.follow(&entry.connection)?;
             }
         }
         Ok(())
@@ -185,24 +188,21 @@ impl Connections {
                     candidates.push((flow, ends))
                 }
                 Report::Busy(..) => {}
-                Report::Changed(flow) => {
-                    for flow in [flow, flow.opposite()] {
-                        self.check_soon(&flow);
-                    }
-                }
+                Report::Changed(flow) => self.check_soon(&self.original(&flow)),
             }
         }
         self.allowance.1 -= candidates.len();
         candidates
     }
 
+    /// The flow of the original direction, if `flow` is that of the replies of a followed connection.
+    fn original(&self, flow: &Flow) -> Flow {
+        *self.originals.get(flow).unwrap_or(flow)
+    }
+
     fn admit(&mut self, flow: &Flow, ends: Ends) -> Result<(), Error> {
-        let is_fast = |flow| {
-            self.followed
-                .get(&flow)
-                .is_some_and(|followed| followed.mode == Mode::Fast)
-        };
-        if is_fast(*flow) || is_fast(flow.opposite()) {
+        let followed = self.followed.get(&self.original(flow));
+        if followed.is_some_and(|followed| followed.mode.is_fast()) {
             return Ok(());
         }
         let entry = self.conntrack.tracked(flow.protocol(), &flow.packets())?;
@@ -215,7 +215,8 @@ impl Connections {
         } else {
             ends.reversed()
         };
-        let Some(clearance) = self.clear(&original, &entry, [ends, ends.reversed()], None) else {
+        let Some(clearance) = self.clear(&entry.connection, &entry, [ends, ends.reversed()], None)
+        else {
             return Ok(());
         };
         if entry.tcp_state.is_some() {
@@ -226,23 +227,31 @@ impl Connections {
             };
             self.conntrack.change_tcp(&flow.packets(), &change)?;
         }
-        self.follow(&original)?;
+        self.follow(&entry.connection)?;
         if let Some(followed) = self.followed.get_mut(&original) {
             followed.clearance = Some(clearance);
             followed.last_active = Instant::now();
         }
-        self.set_mode(&original, Mode::Fast)?;
+        self.set_mode(&original, Mode::Fast(clearance.shortcuts))?;
         self.check_soon(&original);
         Ok(())
     }
 
     /// Adds a connection in the mode `Slow`, unless it is known or there is no room.
-    fn follow(&mut self, flow: &Flow) -> Result<(), Error> {
-        if self.followed.contains_key(flow) {
+    fn follow(&mut self, connection: &Connection) -> Result<(), Error> {
+        let flows = Flow::of(connection);
+        let [flow, replies] = &flows;
+        if self
+            .followed
+            .get(flow)
+            .is_some_and(|followed| followed.connection == *connection)
+        {
             return Ok(());
         }
-        // An entry that was created again in the middle of a connection can have the other direction.
-        self.forget(&flow.opposite());
+        // An earlier entry can have had one of the flows: in the other direction, or with another translation.
+        for flow in &flows {
+            self.forget(&self.original(flow));
+        }
         if self.followed.len() >= MAX_CONNECTIONS {
             match self.checks.last().copied() {
                 Some((time, dormant)) if time > Instant::now() + CHECK_INTERVAL => {
@@ -253,6 +262,7 @@ impl Connections {
         }
         let next_check = Instant::now() + FIRST_CHECK;
         let followed = Followed {
+            connection: *connection,
             mode: Mode::Slow,
             clearance: None,
             next_check,
@@ -261,20 +271,26 @@ impl Connections {
             slow_packets: 0,
         };
         self.followed.insert(*flow, followed);
+        self.originals.insert(*replies, *flow);
         self.checks.insert((next_check, *flow));
         if let Some(ways) = self.paths.lock().as_mut() {
-            ways.set(flow, [Way::UNUSED; 2])?;
+            ways.add(&flows)?;
         }
         Ok(())
     }
 
     /// Corrects the conntrack entry, chooses the mode, and schedules the next check.
     fn check(&mut self, flow: &Flow) -> Result<(), Error> {
+        let flows = self
+            .followed
+            .get(flow)
+            .map(|followed| Flow::of(&followed.connection));
         let ways = self
             .paths
             .lock()
             .as_ref()
-            .map(|ways| ways.get(flow))
+            .zip(flows)
+            .map(|(ways, flows)| ways.get(&flows))
             .transpose()?;
         let (Some(ways), Some(followed)) = (ways, self.followed.get_mut(flow)) else {
             self.forget(flow);
@@ -290,7 +306,7 @@ impl Connections {
             followed.last_active = Instant::now();
         }
         let is_active = followed.last_active.elapsed() < CHECK_INTERVAL;
-        let (mode, earlier) = (followed.mode, followed.clearance);
+        let (connection, mode, earlier) = (followed.connection, followed.mode, followed.clearance);
         let course = match Course::of(&ways) {
             // Its timeout has been set, and runs.
             Course::Stalled if !has_packets => Course::Open,
@@ -300,17 +316,17 @@ impl Connections {
             // Before the correction, so that each later packet causes another one.
             self.set_mode(flow, Mode::Dormant)?;
         }
-        let Some(entry) = correct(&mut self.conntrack, &self.sysctls, flow, course)? else {
+        let Some(entry) = correct(&mut self.conntrack, &self.sysctls, &connection, course)? else {
             self.forget(flow);
             return Ok(());
         };
         let mut clearance = None;
         if let Some(earlier) =
-            earlier.filter(|_| is_active && mode == Mode::Fast && is_established(&entry))
+            earlier.filter(|_| is_active && mode.is_fast() && is_established(&entry))
         {
             let ends =
                 [0, 1].map(|direction| ways[direction].ends().unwrap_or(earlier.ends[direction]));
-            clearance = self.clear(flow, &entry, ends, Some(earlier));
+            clearance = self.clear(&connection, &entry, ends, Some(earlier));
         }
         let is_closed = matches!(
             entry.tcp_state,
@@ -320,11 +336,7 @@ impl Connections {
             self.forget(flow);
             return Ok(());
         }
-        let new_mode = if clearance.is_some() {
-            Mode::Fast
-        } else {
-            Mode::Slow
-        };
+        let new_mode = clearance.map_or(Mode::Slow, |clearance| Mode::Fast(clearance.shortcuts));
         if is_active && (new_mode != mode || course == Course::StrayReset) {
             self.set_mode(flow, new_mode)?;
         }
@@ -344,12 +356,12 @@ impl Connections {
 
     fn clear(
         &mut self,
-        flow: &Flow,
+        connection: &Connection,
         entry: &Tracked,
         ends: [Ends; 2],
         earlier: Option<Clearance>,
     ) -> Option<Clearance> {
-        let obstacle = match self.obstacles.clear(flow, entry, ends, earlier) {
+        let obstacle = match self.obstacles.clear(connection, entry, ends, earlier) {
             Ok(clearance) => return Some(clearance),
             Err(obstacle) => obstacle,
         };
@@ -365,10 +377,10 @@ impl Connections {
             return Ok(());
         };
         if let Some(ways) = self.paths.lock().as_mut() {
-            ways.set(flow, ways.get(flow)?.map(|way| way.in_mode(mode)))?;
+            ways.set_mode(&Flow::of(&followed.connection), mode)?;
         }
-        self.fast_connections += usize::from(mode == Mode::Fast);
-        self.fast_connections -= usize::from(followed.mode == Mode::Fast);
+        self.fast_connections += usize::from(mode.is_fast());
+        self.fast_connections -= usize::from(followed.mode.is_fast());
         followed.mode = mode;
         Ok(())
     }
@@ -397,9 +409,11 @@ impl Connections {
             return;
         };
         self.checks.remove(&(followed.next_check, *flow));
-        self.fast_connections -= usize::from(followed.mode == Mode::Fast);
+        self.fast_connections -= usize::from(followed.mode.is_fast());
+        let flows = Flow::of(&followed.connection);
+        self.originals.remove(&flows[1]);
         if let Some(ways) = self.paths.lock().as_mut() {
-            ways.remove(flow);
+            ways.remove(&flows);
         }
     }
 
@@ -420,6 +434,6 @@ impl Connections {
 
 fn is_established(entry: &Tracked) -> bool {
     entry.has_reply
-        && !entry.is_translated
+        && !entry.is_renumbered
         && matches!(entry.tcp_state, None | Some(TcpState::Established))
 }

@@ -10,10 +10,12 @@
 
 use std::path::PathBuf;
 
-use netlink::conntrack::{DATA_UNACKNOWLEDGED, Handle, MAXACK_SET, TcpChange, TcpState, Tracked};
+use netlink::conntrack::{
+    Connection, DATA_UNACKNOWLEDGED, Handle, MAXACK_SET, TcpChange, TcpState, Tracked,
+};
 use netlink::sysctl::Tree;
 
-use super::maps::{Flow, Way};
+use super::maps::Way;
 
 /// RFC 9293, section 3.1.
 const FIN: u8 = 0x01;
@@ -58,18 +60,25 @@ impl Course {
     }
 }
 
-/// Returns the entry after its correction; `None` if there is none.
+/// Returns the entry after its correction; `None` if there is none, or if NAT has chosen other addresses for a new one.
 pub fn correct(
     conntrack: &mut Handle,
     sysctls: &Tree<PathBuf>,
-    flow: &Flow,
+    connection: &Connection,
     course: Course,
 ) -> netlink::Result<Option<Tracked>> {
     let timeout = |name: &str| {
         let key = format!("net/netfilter/nf_conntrack_tcp_timeout_{name}");
         sysctls.get(&key).ok()?.parse().ok()
     };
-    let mut entry = conntrack.tracked(flow.protocol(), &flow.packets())?;
+    let read = |conntrack: &mut Handle| -> netlink::Result<Option<Tracked>> {
+        let entry = conntrack.tracked(connection.protocol, &connection.original)?;
+        // An entry that was created again in the middle of a connection can have the other direction.
+        Ok(entry.filter(|entry| {
+            [entry.connection.reply, entry.connection.original].contains(&connection.reply)
+        }))
+    };
+    let mut entry = read(conntrack)?;
     let mut assumed_flags = 0;
     while let Some(Tracked {
         tcp_state: Some(state),
@@ -78,8 +87,8 @@ pub fn correct(
     }) = entry
         && let Some(change) = correction(state, tcp_flags | assumed_flags, course, timeout)
     {
-        conntrack.change_tcp(&flow.packets(), &change)?;
-        entry = conntrack.tracked(flow.protocol(), &flow.packets())?;
+        conntrack.change_tcp(&connection.original, &change)?;
+        entry = read(conntrack)?;
         let new_state = entry.as_ref().and_then(|entry| entry.tcp_state);
         if change.state.is_some() || new_state <= Some(state) {
             break;

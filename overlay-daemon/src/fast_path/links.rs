@@ -7,23 +7,23 @@ use std::time::{Duration, Instant};
 
 use netlink::{Event, Handle, Link, Monitor};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use tokio::sync::watch;
 use tracing::warn;
 
 use super::programs::{AttachedPrograms, Hook, LinkKind, Programs, prepare};
-use super::{FastPathState, Publisher};
-use crate::config::{Config, Routing};
+use super::{FastPathState, PluginChain, Publisher};
+use crate::config::Config;
 use crate::model::names::DEVICES;
 
-/// The time after which all plugins have probably been executed for a new pod. Some of them, for example the reference plugin
-/// `bandwidth`, fail if a link already has filters.
+/// The time after which all plugins have probably been executed for a new pod. Those of other projects, for example the reference
+/// plugin `bandwidth`, can fail if a link already has filters.
 const PLUGINS_TIME: Duration = Duration::from_secs(5);
 /// The minimum time between two updates, so that a burst of events causes one update. An RCU grace period is usually shorter.
 const MIN_UPDATE_GAP: Duration = Duration::from_millis(50);
 
 pub struct Links {
     bridge: String,
-    /// Whether packets of pods can use the uplink without VXLAN.
-    has_direct_paths: bool,
+    chain: watch::Receiver<PluginChain>,
     route: Handle,
     events: Monitor,
     programs: Programs,
@@ -53,10 +53,15 @@ enum Progress {
 }
 
 impl Links {
-    pub fn new(config: &Config, programs: Programs, state: Publisher) -> netlink::Result<Self> {
+    pub fn new(
+        config: &Config,
+        chain: watch::Receiver<PluginChain>,
+        programs: Programs,
+        state: Publisher,
+    ) -> netlink::Result<Self> {
         Ok(Self {
             bridge: config.bridge.clone(),
-            has_direct_paths: config.routing != Routing::Vxlan,
+            chain,
             route: Handle::new()?,
             events: Monitor::links_and_qdiscs()?,
             programs,
@@ -119,6 +124,9 @@ impl Links {
             .retain(|index, _| links.contains_key(index) || is_unchanged(index));
         for (index, (link, kind)) in links {
             let (hook, progress) = match kind {
+                LinkKind::Pod if *self.chain.borrow() == PluginChain::Own => {
+                    (Hook::Filter, Progress::Waiting(Instant::now()))
+                }
                 LinkKind::Pod => (
                     Hook::Filter,
                     Progress::Waiting(Instant::now() + PLUGINS_TIME),
@@ -128,10 +136,14 @@ impl Links {
                 }
                 LinkKind::Vxlan | LinkKind::Uplink => (Hook::Tcx, Progress::Prepared),
             };
+            // The plugin may have added the queueing discipline after the last attempt.
+            let is_repeated = |known: &KnownLink| {
+                kind == LinkKind::Pod && matches!(known.progress, Progress::Failed(_))
+            };
             if self
                 .links
                 .get(&index)
-                .is_none_or(|known| known.hook != hook)
+                .is_none_or(|known| known.hook != hook || is_repeated(known))
             {
                 let name = link.name;
                 self.links.insert(
@@ -150,9 +162,6 @@ impl Links {
 
     /// The index of the uplink, if it should have the programs. They would take packets past the ingress filters of others.
     fn uplink(&mut self, changed: Option<&BTreeSet<u32>>) -> netlink::Result<Option<u32>> {
-        if !self.has_direct_paths {
-            return Ok(None);
-        }
         let device = self.route.link(DEVICES[0])?;
         let local = device.and_then(|device| device.vxlan?.local);
         let mut addresses = self.route.addresses(None)?.into_iter();

@@ -1,11 +1,10 @@
-//! The structures that the daemon shares with the programs in `bpf/fast_path.c`.
+//! The structures that the daemon shares with the programs in `bpf/fast_path/maps.h`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use aya::maps::{HashMap, Map, MapData, MapError};
-use ipnetwork::IpNetwork;
-use netlink::conntrack::Tuple;
+use netlink::conntrack::{Connection, Tuple};
 
 /// Half of `max_entries` of the map `ways`.
 pub const MAX_CONNECTIONS: usize = 16_384;
@@ -57,11 +56,14 @@ impl Flow {
         }
     }
 
-    pub fn opposite(&self) -> Self {
-        let mut bytes = self.0;
-        bytes[..32].rotate_left(16);
-        bytes[32..36].rotate_left(2);
-        Self(bytes)
+    /// The flows with which the packets of a connection arrive: those of the original direction, and the replies.
+    pub fn of(connection: &Connection) -> [Self; 2] {
+        [connection.original, connection.reply]
+            .map(|packets| Self::new(connection.protocol, &packets))
+    }
+
+    fn opposite(&self) -> Self {
+        Self::new(self.protocol(), &self.packets().reversed())
     }
 }
 
@@ -117,15 +119,30 @@ impl Report {
     }
 }
 
+/// What the packets of one direction may bypass, besides the bridge, netfilter and routing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shortcuts {
+    /// The VXLAN device and the outer IP stack.
+    pub skips_device: bool,
+    /// The host end of the receiving pod's link.
+    pub skips_port: bool,
+}
+
 /// What the programs do with the packets of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// They record its ways, and forward its packets.
-    Fast,
+    Fast([Shortcuts; 2]),
     /// They observe its packets.
     Slow,
     /// They also report the next packet.
     Dormant,
+}
+
+impl Mode {
+    pub fn is_fast(self) -> bool {
+        matches!(self, Self::Fast(_))
+    }
 }
 
 /// `struct way`.
@@ -133,7 +150,7 @@ pub enum Mode {
 pub struct Way([u8; Self::SIZE]);
 
 impl Way {
-    const SIZE: usize = 104;
+    const SIZE: usize = 264;
     /// `expires` and `learned`.
     const TIMES: usize = 16;
     const FAST_PACKETS: usize = 24;
@@ -141,14 +158,27 @@ impl Way {
     const IS_FROM_POD: usize = 46;
     const TO: usize = 48;
     const SLOW_PACKETS: usize = 64;
-    const IS_TO_POD: usize = 93;
-    const ENDS: usize = 94;
-    const RETRANSMISSIONS: usize = 95;
-    const IS_PERMITTED: usize = 96;
-    const IS_DORMANT: usize = 97;
-    const HAS_STRAY_RESET: usize = 98;
+    const IS_TO_POD: usize = 95;
+    const ENDS: usize = 96;
+    const RETRANSMISSIONS: usize = 97;
+    const IS_PERMITTED: usize = 98;
+    const IS_DORMANT: usize = 99;
+    const HAS_STRAY_RESET: usize = 100;
+    const MAY_SKIP_DEVICE: usize = 101;
+    const MAY_SKIP_PORT: usize = 102;
+    const LEAVING: usize = 104;
 
-    pub const UNUSED: Self = Self([0; Self::SIZE]);
+    /// A way without a record, of packets that are answered by `replies`.
+    fn new(replies: &Flow) -> Self {
+        let mut bytes = [0; Self::SIZE];
+        bytes[Self::LEAVING..][..Flow::SIZE].copy_from_slice(&replies.opposite().0);
+        Self(bytes)
+    }
+
+    /// The flow after NAT.
+    fn leaving(&self) -> Flow {
+        Flow(field(&self.0, Self::LEAVING))
+    }
 
     pub fn fast_packets(&self) -> u64 {
         u64::from_ne_bytes(field(&self.0, Self::FAST_PACKETS))
@@ -191,9 +221,13 @@ impl Way {
         self
     }
 
-    pub fn in_mode(self, mode: Mode) -> Self {
+    fn in_mode(self, mode: Mode, direction: usize) -> Self {
         let mut way = self.expired();
-        way.0[Self::IS_PERMITTED] = (mode == Mode::Fast).into();
+        way.0[Self::IS_PERMITTED] = mode.is_fast().into();
+        if let Mode::Fast(shortcuts) = mode {
+            way.0[Self::MAY_SKIP_DEVICE] = shortcuts[direction].skips_device.into();
+            way.0[Self::MAY_SKIP_PORT] = shortcuts[direction].skips_port.into();
+        }
         way.0[Self::IS_DORMANT] = (mode == Mode::Dormant).into();
         way.0[Self::HAS_STRAY_RESET] = 0;
         way
@@ -205,22 +239,34 @@ impl Way {
 pub struct Ways(HashMap<MapData, [u8; Flow::SIZE], [u8; Way::SIZE]>);
 
 impl Ways {
-    /// The ways of a flow and of its opposite.
-    pub fn get(&self, flow: &Flow) -> Result<[Way; 2], MapError> {
+    /// Adds both directions of a connection, in the mode [`Mode::Slow`].
+    pub fn add(&mut self, flows: &[Flow; 2]) -> Result<(), MapError> {
+        self.set(flows, [Way::new(&flows[1]), Way::new(&flows[0])])
+    }
+
+    pub fn get(&self, [flow, replies]: &[Flow; 2]) -> Result<[Way; 2], MapError> {
         Ok([
             Way(self.0.get(&flow.0, 0)?),
-            Way(self.0.get(&flow.opposite().0, 0)?),
+            Way(self.0.get(&replies.0, 0)?),
         ])
     }
 
-    /// What the programs have written since [`Ways::get`] is lost.
-    pub fn set(&mut self, flow: &Flow, [way, opposite]: [Way; 2]) -> Result<(), MapError> {
-        self.0.insert(flow.0, way.0, 0)?;
-        self.0.insert(flow.opposite().0, opposite.0, 0)
+    pub fn set_mode(&mut self, flows: &[Flow; 2], mode: Mode) -> Result<(), MapError> {
+        let ways = self.get(flows)?;
+        self.set(
+            flows,
+            [0, 1].map(|direction| ways[direction].in_mode(mode, direction)),
+        )
     }
 
-    pub fn remove(&mut self, flow: &Flow) {
-        for flow in [*flow, flow.opposite()] {
+    /// What the programs have written since [`Ways::get`] is lost.
+    fn set(&mut self, flows: &[Flow; 2], ways: [Way; 2]) -> Result<(), MapError> {
+        let mut entries = flows.iter().zip(ways);
+        entries.try_for_each(|(flow, way)| self.0.insert(flow.0, way.0, 0))
+    }
+
+    pub fn remove(&mut self, flows: &[Flow; 2]) {
+        for flow in flows {
             // It fails only if there is no entry.
             let _ = self.0.remove(&flow.0);
         }
@@ -241,41 +287,25 @@ impl RecordedPaths {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Removes the paths of packets that `is_refused` selects by protocol number, addresses and ports. The next packet takes the slow
-    /// path, where netfilter evaluates it.
+    /// Removes the paths of packets that `is_refused` selects by protocol number, and by the addresses and ports that the hook `forward`
+    /// sees. The next packet takes the slow path, where netfilter evaluates it.
     pub fn remove(&self, mut is_refused: impl FnMut(u8, &Tuple) -> bool) {
         let mut ways = self.lock();
         let Some(ways) = ways.as_mut() else { return };
-        let flows: Vec<Flow> = ways.0.keys().map_while(Result::ok).map(Flow).collect();
-        for flow in flows {
-            if is_refused(flow.protocol(), &flow.packets())
-                && let Ok(both) = ways.get(&flow)
+        let entries = ways.0.iter().filter_map(Result::ok);
+        let flows: Vec<(Flow, Flow)> = entries
+            .map(|(flow, way)| (Flow(flow), Way(way).leaving()))
+            .collect();
+        for (flow, leaving) in flows {
+            let flows = [flow, leaving.opposite()];
+            if is_refused(flow.protocol(), &flow.packets().routed(&leaving.packets()))
+                && let Ok(both) = ways.get(&flows)
             {
                 // If there is no memory for the new entry, the old one expires within a second.
-                let _ = ways.set(&flow, both.map(Way::expired));
+                let _ = ways.set(&flows, both.map(Way::expired));
             }
         }
     }
-}
-
-/// The constant `cluster`. A family without a CIDR gets one that contains only the unspecified address.
-pub fn cluster(cidrs: &[IpNetwork]) -> [u8; 24] {
-    let mut bytes = [0; 24];
-    bytes[8..16].fill(0xff);
-    bytes[20..].fill(0xff);
-    for cidr in cidrs {
-        match cidr {
-            IpNetwork::V6(cidr) => {
-                bytes[..8].copy_from_slice(&cidr.network().octets()[..8]);
-                bytes[8..16].copy_from_slice(&cidr.mask().octets()[..8]);
-            }
-            IpNetwork::V4(cidr) => {
-                bytes[16..20].copy_from_slice(&cidr.network().octets());
-                bytes[20..].copy_from_slice(&cidr.mask().octets());
-            }
-        }
-    }
-    bytes
 }
 
 fn field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {

@@ -1,10 +1,11 @@
-//! The fast path: eBPF programs that forward busy connections between pods past the bridge, netfilter and routing. `bpf/fast_path.c`
+//! The fast path: eBPF programs that forward busy connections of pods past the bridge, netfilter and routing. `bpf/fast_path.c`
 //! describes how. When the daemon ends, they have no effect any more, and all packets use the slow path.
 //!
 //! - `programs`, `maps`: loads the programs, and shares data with them
 //! - `links`: a thread that attaches them
 //! - `connections`: a thread that admits connections, unless `obstacles` finds something that must see their packets, and applies the
 //!   `correction` to their conntrack entries
+//! - `shortcuts`: what else these packets may bypass
 
 mod connections;
 mod correction;
@@ -12,6 +13,7 @@ mod links;
 mod maps;
 mod obstacles;
 mod programs;
+mod shortcuts;
 
 use std::thread;
 
@@ -84,6 +86,16 @@ pub enum Availability {
     Off,
 }
 
+/// The plugins that the runtime executes for a new pod. The writer of the conflist publishes it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PluginChain {
+    /// Some of them may be of other projects.
+    #[default]
+    Mixed,
+    /// All are Heddle's.
+    Own,
+}
+
 /// Loads the programs and starts the threads.
 fn start(
     config: &Config,
@@ -91,7 +103,7 @@ fn start(
     loader: EbpfLoader<'static>,
 ) -> Result<Availability, Problem> {
     let (paths, publisher) = (state.shared::<RecordedPaths>(), Publisher(state.output()));
-    let (programs, reports) = match Programs::load(loader, &config.cluster_cidrs, &paths) {
+    let (programs, reports) = match Programs::load(loader, config.vxlan_port, &paths) {
         Ok(loaded) => loaded,
         Err(problem) => {
             match config.fast_path {
@@ -107,7 +119,8 @@ fn start(
             .with_remedy("set \"fast_path\" to false")
     };
     publisher.0.send_replace(Some(FastPathState::default()));
-    let links = Links::new(config, programs, publisher.clone()).map_err(|error| failed(&error))?;
+    let links = Links::new(config, state.watch(), programs, publisher.clone())
+        .map_err(|error| failed(&error))?;
     let connections =
         Connections::new(config, reports, paths, publisher).map_err(|error| failed(&error))?;
     let named = |name: &str| thread::Builder::new().name(name.into());

@@ -2,13 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use netlink::conntrack::Tracked;
-use netlink::ruleset::{Interface, PacketRule, Passage, Ruleset};
+use itertools::Itertools;
+use netlink::conntrack::{Connection, Tracked};
+use netlink::ruleset::{Interface, PacketRule, Passage, Role, Ruleset};
 use netlink::{Handle, nft};
 use nix::net::if_::if_indextoname;
 use nix::time::ClockId;
 
-use super::maps::{End, Ends, Flow};
+use super::maps::{End, Ends, Shortcuts};
+use super::shortcuts::Bypasses;
+use crate::config::Config;
 use crate::model::names::{MULTICAST_TABLE, POLICY_TABLE, SERVICES_TABLE, TABLE};
 use crate::system::source_check;
 
@@ -53,6 +56,7 @@ pub struct Obstacles {
     nft: nft::Handle,
     rules: Ruleset,
     bridge: Interface,
+    bypasses: Bypasses,
     /// That of nftables when the rules were read.
     generation: Option<u32>,
     next_read: Instant,
@@ -69,18 +73,20 @@ pub struct Clearance {
     revision: u64,
     /// Of the original direction and of the replies.
     pub ends: [Ends; 2],
+    pub shortcuts: [Shortcuts; 2],
 }
 
 impl Obstacles {
-    pub fn new(bridge: &str) -> netlink::Result<Self> {
+    pub fn new(config: &Config) -> netlink::Result<Self> {
         Ok(Self {
             route: Handle::new()?,
             nft: nft::Handle::new()?,
             rules: Ruleset::new(&OWN_TABLES)?,
             bridge: Interface {
-                name: bridge.to_owned(),
+                name: config.bridge.clone(),
                 ..Interface::default()
             },
+            bypasses: Bypasses::new(config.vxlan_port),
             generation: None,
             next_read: Instant::now(),
             next_poll: Instant::now(),
@@ -118,16 +124,17 @@ impl Obstacles {
             .route
             .link(&self.bridge.name)?
             .map_or(0, |bridge| bridge.index);
-        if self.route.has_qdisc(self.bridge.index)? {
+        self.bypasses.refresh(&mut self.route)?;
+        if self.bypasses.has_qdisc(self.bridge.index) {
             return Err(Obstacle::BridgeQueue(self.bridge.name.clone()));
         }
         Ok(())
     }
 
-    /// Examines the connection whose original direction is `flow`. The rules are evaluated unless `earlier` still applies.
+    /// Examines a connection, whose `entry` may have the other direction. The rules are evaluated unless `earlier` still applies.
     pub fn clear(
         &mut self,
-        flow: &Flow,
+        connection: &Connection,
         entry: &Tracked,
         ends: [Ends; 2],
         earlier: Option<Clearance>,
@@ -141,22 +148,49 @@ impl Obstacles {
         if let Some(helper) = &entry.helper {
             return Err(Obstacle::Helper(helper.clone()));
         }
-        let revision = self.revision;
-        let clearance = Clearance { revision, ends };
+        let links = ends.map(|ends| (interface(ends.from), interface(ends.to)));
+        let clearance = Clearance {
+            revision: self.revision,
+            ends,
+            shortcuts: links.each_ref().map(|(from, to)| {
+                self.bypasses
+                    .shortcuts(&mut self.route, &mut self.rules, from, to)
+            }),
+        };
         if earlier == Some(clearance) {
             return Ok(clearance);
         }
-        for (direction, ends) in [*flow, flow.opposite()].iter().zip(ends) {
-            let passage = Passage {
-                protocol: flow.protocol(),
-                packets: direction.packets(),
-                is_reply: direction != flow,
-                from: &interface(ends.from),
-                to: &interface(ends.to),
-                bridge: &self.bridge,
-            };
-            if let Some(rule) = self.rules.packet_rule(&passage)? {
-                return Err(Obstacle::Rule(rule));
+        let Connection {
+            protocol,
+            original,
+            reply,
+        } = *connection;
+        let role = if reply == original.reversed() {
+            Role::Forwarded
+        } else {
+            Role::Translated
+        };
+        for ((arriving, answer), (from, to)) in [(original, reply), (reply, original)]
+            .into_iter()
+            .zip(&links)
+        {
+            let leaving = answer.reversed();
+            for packets in [arriving, arriving.routed(&leaving), leaving]
+                .into_iter()
+                .dedup()
+            {
+                let passage = Passage {
+                    protocol,
+                    packets,
+                    is_reply: arriving != original,
+                    role,
+                    from,
+                    to,
+                    bridge: &self.bridge,
+                };
+                if let Some(rule) = self.rules.packet_rule(&passage)? {
+                    return Err(Obstacle::Rule(rule));
+                }
             }
         }
         Ok(clearance)

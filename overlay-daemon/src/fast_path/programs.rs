@@ -7,11 +7,10 @@ use aya::programs::tc::{
 };
 use aya::programs::{LinkOrder, Program, ProgramError};
 use aya::{Ebpf, EbpfLoader, include_bytes_aligned};
-use ipnetwork::IpNetwork;
 use nix::errno::Errno;
 use tracing::debug;
 
-use super::maps::{self, RecordedPaths};
+use super::maps::RecordedPaths;
 use crate::model::{Problem, error_chain};
 use crate::system::ebpf;
 
@@ -32,7 +31,7 @@ const PROGRAMS: [(&str, &str); 4] = [
     ("heddle_to_peer", "learn_outbound"),
 ];
 /// The filters of others come first.
-const PRIORITY: u16 = u16::MAX;
+pub const PRIORITY: u16 = u16::MAX;
 /// "hedl". It identifies our filters, which have no name: aya's test for the support of names requires CAP_PERFMON.
 const HANDLE: TcHandle = TcHandle::new(0x6865, 0x646c);
 
@@ -43,7 +42,7 @@ pub enum LinkKind {
     Vxlan,
     /// The host end of a pod's veth pair.
     Pod,
-    /// The uplink, for peers that are reached without VXLAN.
+    /// The link with the address of the VXLAN device.
     Uplink,
 }
 
@@ -70,19 +69,19 @@ pub struct AttachedPrograms {
 }
 
 impl Programs {
-    /// Loads the programs into the kernel. They record paths within `cluster_cidrs` in `paths`, and report to the returned buffer.
+    /// Loads the programs into the kernel. They record paths in `paths`, and report to the returned buffer.
     ///
     /// # Errors
     /// If the kernel does not support them, or a capability is missing.
     pub fn load(
         loader: EbpfLoader<'static>,
-        cluster_cidrs: &[IpNetwork],
+        vxlan_port: u16,
         paths: &RecordedPaths,
     ) -> Result<(Self, RingBuf<MapData>), Problem> {
-        let cluster = maps::cluster(cluster_cidrs);
+        let vxlan_port = vxlan_port.to_be();
         let mut loader: EbpfLoader = loader;
         let loaded = loader
-            .override_global("cluster", &cluster, true)
+            .override_global("vxlan_port", &vxlan_port, true)
             .load(OBJECT);
         let mut loaded = loaded.map_err(|error| load_problem(&error))?;
         for (_, program) in loaded.programs_mut() {

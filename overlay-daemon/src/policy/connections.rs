@@ -122,7 +122,7 @@ fn is_refused(conntrack: &mut Handle, rules: &RuleSet, protocol: Protocol, packe
     match conntrack.connection(protocol.number(), packet) {
         Ok(Some(connection)) if connection.original == *packet => as_original,
         Ok(Some(_)) => as_reply,
-        // The connection has been deleted: netfilter evaluates the next packet.
+        // The connection has been deleted, or has other addresses before NAT: netfilter evaluates the next packet.
         Ok(None) | Err(_) => true,
     }
 }

@@ -20,7 +20,7 @@ use crate::{Result, Space};
 #[derive(Debug)]
 pub struct Capture {
     stop: Arc<AtomicBool>,
-    thread: JoinHandle<Vec<Packet>>,
+    thread: JoinHandle<Vec<Vec<u8>>>,
 }
 
 impl Capture {
@@ -37,6 +37,28 @@ impl Capture {
 
     /// Stops the capture and returns the packets in order.
     pub fn stop(self) -> Result<Vec<Packet>> {
+        let frames = self.frames()?;
+        Ok(frames
+            .iter()
+            .filter_map(|frame| Packet::parse(frame))
+            .collect())
+    }
+
+    /// Stops the capture and returns a file in the format of libpcap, without times.
+    pub fn into_pcap(self) -> Result<Vec<u8>> {
+        // Magic number, version 2.4, two reserved words, the longest frame, Ethernet.
+        let mut file = [0xa1b2_c3d4_u32, 0x0002_0004, 0, 0, 1 << 16, 1]
+            .map(u32::to_be_bytes)
+            .concat();
+        for frame in self.frames()? {
+            let length = u32::try_from(frame.len())?;
+            file.extend([0, 0, length, length].map(u32::to_be_bytes).concat());
+            file.extend(frame);
+        }
+        Ok(file)
+    }
+
+    fn frames(self) -> Result<Vec<Vec<u8>>> {
         self.stop.store(true, Ordering::Relaxed);
         self.thread
             .join()
@@ -61,13 +83,13 @@ fn open(interface: Option<&str>) -> Result<(OwnedFd, Option<usize>)> {
 }
 
 /// Reads until `stop` is set and the socket is empty.
-fn collect(raw: &OwnedFd, index: Option<usize>, stop: &AtomicBool) -> Vec<Packet> {
+fn collect(raw: &OwnedFd, index: Option<usize>, stop: &AtomicBool) -> Vec<Vec<u8>> {
     let (mut packets, mut buffer) = (Vec::new(), [0; 65536]);
     loop {
         match recvfrom::<LinkAddr>(raw.as_raw_fd(), &mut buffer) {
             Ok((length, from)) => {
                 let here = index.is_none() || from.map(|from| from.ifindex()) == index;
-                packets.extend(Packet::parse(&buffer[..length]).filter(|_| here));
+                packets.extend(here.then(|| buffer[..length].to_vec()));
             }
             Err(Errno::EAGAIN) if stop.load(Ordering::Relaxed) => return packets,
             Err(_) => {

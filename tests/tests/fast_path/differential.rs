@@ -25,6 +25,8 @@ const PODS: [(&str, usize); 5] = [
     ("far", 2),
 ];
 const CLIENTS: usize = 2;
+/// The server whose translated address is that of its node.
+const BEHIND_HOST_PORT: usize = 3;
 /// On a busy machine a FIN could be sent twice, which connection tracking takes for the FIN of the other side.
 const NO_EARLY_RETRANSMISSIONS: &str = "sysctl -qw net.ipv4.tcp_early_retrans=0
     for family in -4 -6; do ip $family route | while read route; do ip $family route change $route rto_min 3s; done; done";
@@ -181,27 +183,30 @@ impl Side {
         Ok(side)
     }
 
-    /// Translates an address for each server on the node of the clients.
+    /// Translates an address for each server: on the node of the clients, which also masquerades half of these connections, or as a host port.
     fn add_services(&self) -> Result {
-        let mut rules = String::new();
         for (server, pod) in self.pods.iter().enumerate().skip(CLIENTS) {
+            let node = if server == BEHIND_HOST_PORT {
+                PODS[server].1
+            } else {
+                0
+            };
             for (family, (keyword, address)) in ["ip", "ip6"].iter().zip(&pod.addresses).enumerate()
             {
-                rules += &format!(
-                    "{keyword} daddr {} dnat {keyword} to {address}; ",
-                    service(server, family)
+                let service = service(server, family);
+                let table = format!(
+                    "table {keyword} service{server} {{
+                        chain in {{ type nat hook prerouting priority dstnat; {keyword} daddr {service} meta l4proto {{ tcp, udp }} th dport >= {FIRST_PORT} dnat to {address}; }}
+                        chain out {{ type nat hook postrouting priority srcnat; ct status dnat meta l4proto {{ tcp, udp }} th dport & 4 == 4 masquerade; }}; }}"
                 );
+                self.cluster.members[node]
+                    .node
+                    .command("nft")
+                    .arg(table)
+                    .ok()?;
             }
         }
-        let table = format!(
-            "table inet services {{ chain c {{ type nat hook prerouting priority dstnat; {rules}}}; }}"
-        );
-        self.cluster.members[0]
-            .node
-            .command("nft")
-            .arg(table)
-            .ok()
-            .map(drop)
+        Ok(())
     }
 
     fn play(&self, connections: &[Connection]) -> Result<Vec<Outcome>> {
@@ -245,6 +250,9 @@ fn metadata(name: &str) -> Value {
 }
 
 fn service(server: usize, family: usize) -> IpAddr {
+    if server == BEHIND_HOST_PORT {
+        return NODES[PODS[server].1].1[family].parse().unwrap();
+    }
     let addresses = [format!("10.96.0.{server}"), format!("fd96::{server}")];
     addresses[family].parse().unwrap()
 }

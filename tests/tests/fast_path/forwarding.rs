@@ -3,14 +3,15 @@ use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use lab::inspect::{conntrack, ip, ip_one, sh, tool};
+use lab::inspect::{conntrack, ip_one, sh, tool};
 use lab::overlay::Cluster;
-use lab::probe::{LossMeter, TcpEcho, UdpEcho, exchange, ping};
-use lab::{Node, Pod, Result, wait};
+use lab::probe::{LossMeter, UdpEcho, ping};
+use lab::{Pod, Result, wait};
 use nix::errno::Errno;
 
 use crate::fast_path::traffic::{
-    Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, start_cluster, wait_for_links,
+    Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, first_port, has_tcx, start_cluster,
+    wait_for_links,
 };
 
 pub fn connections_use_the_fast_path() -> Result {
@@ -57,8 +58,7 @@ pub fn connections_use_the_fast_path() -> Result {
     Ok(())
 }
 
-/// Translated connections, and connections that a rule drops. Bandwidth limits apply to the fast path.
-pub fn other_traffic_uses_the_slow_path() -> Result {
+pub fn new_rules_reach_fast_connections() -> Result {
     let (cluster, pods) = start_cluster()?;
     let (from, to) = (&pods[0], &pods[2]);
     let node = &cluster.members[0].node;
@@ -66,34 +66,8 @@ pub fn other_traffic_uses_the_slow_path() -> Result {
         anyhow::bail!("the first address of a pod is IPv4");
     };
     let echo = UdpEcho::start(to.pod.space(), (target, 7000).into())?;
-    let rules = format!(
-        "table ip services {{ chain c {{ type nat hook prerouting priority dstnat; ip daddr 10.96.0.1 udp dport 80 dnat to {target}:7000; }}; }}"
-    );
-    node.command("nft").arg(rules).ok()?;
-    let service = Flow::new(&from.pod, "10.96.0.1:80".parse()?)?;
     let flow = Flow::new(&from.pod, echo.address())?;
-    service.ensure_slow(node)?;
     flow.wait_until_fast(node)?;
-    service
-        .ensure_slow(node)
-        .context("a connection to a Service")?;
-
-    let port = first_port(node)?;
-    sh(
-        node.space(),
-        &format!("tc qdisc add dev {port} root handle 1: tbf rate 1gbit burst 1mb limit 10mb"),
-    )?;
-    flow.wait_until_fast(node)?;
-    let queue = tool(
-        node.space(),
-        "tc",
-        &format!("-j -s qdisc show dev {port} root"),
-    )?;
-    ensure!(
-        queue[0]["packets"].as_u64() >= Some(ROUND_TRIPS),
-        "packets of the fast path bypass the limit: {queue:#?}"
-    );
-
     let rules = format!(
         "table inet deny {{ chain c {{ type filter hook forward priority 0; ip daddr {target} udp dport 7000 drop; }}; }}"
     );
@@ -107,16 +81,7 @@ pub fn other_traffic_uses_the_slow_path() -> Result {
         Ok(())
     })?;
     node.command("nft").arg("delete table inet deny").ok()?;
-    Flow::new(&from.pod, echo.address())?.round_trip(&[7; 64])?;
-
-    let outside = cluster.fabric.space();
-    let echo = TcpEcho::start(outside, ("192.0.1.1".parse::<IpAddr>()?, 0).into())?;
-    let seen = exchange(from.pod.space(), echo.address(), b"hello")?.seen;
-    ensure!(
-        seen.ip().to_string() == "192.0.1.11",
-        "a server outside of the cluster sees {seen} instead of the node"
-    );
-    Ok(())
+    Flow::new(&from.pod, echo.address())?.round_trip(&[7; 64])
 }
 
 /// A flushed conntrack table, a smaller path MTU, and a route that rejects the packets.
@@ -220,7 +185,7 @@ impl RoundTrips for Forgery {
 pub fn direct_paths_use_it_unless_the_uplink_has_filters() -> Result {
     let (cluster, pods) = start_cluster()?;
     let node = &cluster.members[0].node;
-    let has_tcx = std::fs::read_to_string("/proc/kallsyms")?.contains(" tcx_link_attach\n");
+    let has_tcx = has_tcx()?;
     for address in &pods[1].addresses {
         let echo = UdpEcho::start(pods[1].pod.space(), (*address, 0).into())?;
         let flow = Flow::new(&pods[0].pod, echo.address())?;
@@ -385,12 +350,4 @@ pub fn filters_of_others_see_each_packet() -> Result {
         .filter_map(|filter| filter["options"]["actions"][0]["stats"]["packets"].as_u64());
     ensure!(counts.sum::<u64>() >= ROUND_TRIPS, "{filters:#?}");
     Ok(())
-}
-
-fn first_port(node: &Node) -> Result<String> {
-    let ports = ip(node.space(), "link show master cbr0")?;
-    Ok(ports[0]["ifname"]
-        .as_str()
-        .context("no port on cbr0")?
-        .to_owned())
 }

@@ -22,7 +22,7 @@ const COUNTS: Expected = Slow("counts packets");
 const DISTINGUISHES: Expected = Slow("distinguishes the packets");
 
 /// `PORT` and `ADDRESS` are those of the server of a TCP connection.
-const NFTABLES: [(&str, Expected); 18] = [
+const NFTABLES: [(&str, Expected); 19] = [
     ("inet forward log accept", Slow("\"log\"")),
     ("inet forward tcp dport PORT counter", COUNTS),
     ("inet forward tcp dport 1 counter", Fast),
@@ -65,6 +65,7 @@ const NFTABLES: [(&str, Expected); 18] = [
         "netdev ingress ip daddr ADDRESS limit rate over 100000/second drop",
         Slow("\"limit\""),
     ),
+    ("netdev egress tcp dport PORT counter", COUNTS),
 ];
 /// Rules for the chain FORWARD of a table; `user` is a chain that it jumps to.
 const IPTABLES: [(&str, &str, Expected); 13] = [
@@ -156,7 +157,11 @@ pub fn rules_of_nftables_keep_their_effect() -> Result {
         let [family, hook, rules] = rule.splitn(3, ' ').collect::<Vec<_>>()[..] else {
             anyhow::bail!("{rule}");
         };
-        let device = if hook == "ingress" { "device cbr0" } else { "" };
+        let device = match hook {
+            "ingress" => "device cbr0",
+            "egress" => "device \"vxlan.heddle\"",
+            _ => "",
+        };
         let table = format!("table {family} heddle{number}");
         let script = format!(
             "nft '{table} {{ chain c {{ type filter hook {hook} {device} priority 0; {rules}; }}; }}'"

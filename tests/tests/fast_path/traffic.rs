@@ -5,9 +5,9 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use lab::inspect::{ip_one, sh};
+use lab::inspect::{ip, ip_one, sh};
 use lab::overlay::{Cluster, Member, Placed};
-use lab::{Node, Pod, Result, wait};
+use lab::{Node, Pod, Result, Space, wait};
 use nix::libc::linger;
 use nix::sys::socket::{setsockopt, sockopt};
 
@@ -19,7 +19,11 @@ pub const DROP_INVALID: &str = "nft 'table inet strict { chain c { type filter h
 
 /// Three nodes with the default configuration and a pod each, whose links have the programs.
 pub fn start_cluster() -> Result<(Cluster, Vec<Placed>)> {
-    let cluster = Cluster::fixed("")?;
+    with_pods(Cluster::fixed("")?)
+}
+
+/// Adds a pod to each node, and waits until its link has the programs.
+pub fn with_pods(cluster: Cluster) -> Result<(Cluster, Vec<Placed>)> {
     let pods = cluster.pods()?;
     for member in &cluster.members {
         sh(member.node.space(), DROP_INVALID)?;
@@ -43,9 +47,37 @@ pub trait RoundTrips {
 
     /// The number of frames that the bridge of `node` receives from pods during [`ROUND_TRIPS`] round trips.
     fn bridged_frames(&self, node: &Node) -> Result<u64> {
-        let before = bridge_rx_packets(node)?;
+        Ok(self.counted_frames(node, "cbr0")?[0])
+    }
+
+    /// The numbers of frames that a link of `node` receives and sends during [`ROUND_TRIPS`] round trips.
+    fn counted_frames(&self, node: &Node, link: &str) -> Result<[u64; 2]> {
+        let before = counters(node, link)?;
         (0..ROUND_TRIPS).try_for_each(|_| self.round_trip(&[7; 64]))?;
-        Ok(bridge_rx_packets(node)? - before)
+        let after = counters(node, link)?;
+        Ok([0, 1].map(|direction| after[direction] - before[direction]))
+    }
+
+    /// Uses the connection until the link receives and sends most of its packets, or few of them.
+    fn wait_until_seen(&self, node: &Node, link: &str, expected: [bool; 2]) -> Result {
+        wait::until(
+            TIMEOUT,
+            &format!("{expected:?} on {link} of {}", node.name()),
+            || match self.counted_frames(node, link) {
+                Ok(frames)
+                    if !frames.iter().zip(expected).all(|(frames, is_seen)| {
+                        if is_seen {
+                            *frames >= ROUND_TRIPS
+                        } else {
+                            *frames < ROUND_TRIPS / 4
+                        }
+                    }) =>
+                {
+                    bail!("{frames:?} of {ROUND_TRIPS} frames")
+                }
+                outcome => Ok(outcome.map(drop)),
+            },
+        )?
     }
 
     /// Uses the connection until most of its packets bypass the bridge of `node`.
@@ -76,12 +108,16 @@ pub struct Flow(pub UdpSocket);
 
 impl Flow {
     pub fn new(pod: &Pod, to: SocketAddr) -> Result<Flow> {
+        Self::from_space(pod.space(), to)
+    }
+
+    pub fn from_space(space: &Space, to: SocketAddr) -> Result<Flow> {
         let any: IpAddr = if to.is_ipv4() {
             [0; 4].into()
         } else {
             [0; 16].into()
         };
-        let socket = pod.space().run(|| UdpSocket::bind((any, 0)))?;
+        let socket = space.run(|| UdpSocket::bind((any, 0)))?;
         socket.connect(to)?;
         socket.set_read_timeout(Some(TIMEOUT))?;
         Ok(Flow(socket))
@@ -109,10 +145,17 @@ impl Streams {
         server: &Pod,
         address: SocketAddr,
     ) -> Result<Streams> {
-        let listener = server.space().run(|| TcpListener::bind(address))?;
-        let client = client
-            .space()
-            .run(|| TcpStream::connect_timeout(&to, TIMEOUT))?;
+        Self::between(client.space(), to, server.space(), address)
+    }
+
+    pub fn between(
+        client: &Space,
+        to: SocketAddr,
+        server: &Space,
+        address: SocketAddr,
+    ) -> Result<Streams> {
+        let listener = server.run(|| TcpListener::bind(address))?;
+        let client = client.run(|| TcpStream::connect_timeout(&to, TIMEOUT))?;
         let ends = [client, listener.accept()?.0];
         for end in &ends {
             end.set_nodelay(true)?;
@@ -164,9 +207,25 @@ impl RoundTrips for Streams {
     }
 }
 
-fn bridge_rx_packets(node: &Node) -> Result<u64> {
-    let link = ip_one(node.space(), "-s link show dev cbr0")?;
-    link["stats64"]["rx"]["packets"]
-        .as_u64()
+fn counters(node: &Node, link: &str) -> Result<[u64; 2]> {
+    let link = ip_one(node.space(), &format!("-s link show dev {link}"))?;
+    let [received, sent] =
+        ["rx", "tx"].map(|direction| link["stats64"][direction]["packets"].as_u64());
+    received
+        .zip(sent)
+        .map(Into::into)
         .with_context(|| format!("{link:#}"))
+}
+
+/// The uplink gets the programs only by tcx, which exists since Linux 6.6.
+pub fn has_tcx() -> Result<bool> {
+    Ok(std::fs::read_to_string("/proc/kallsyms")?.contains(" tcx_link_attach\n"))
+}
+
+pub fn first_port(node: &Node) -> Result<String> {
+    let ports = ip(node.space(), "link show master cbr0")?;
+    Ok(ports[0]["ifname"]
+        .as_str()
+        .context("no port on cbr0")?
+        .to_owned())
 }

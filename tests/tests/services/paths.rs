@@ -162,7 +162,8 @@ pub fn host_ports_sockets_and_the_fast_path_work_beside_services() -> Result {
 
         let direct = SocketAddr::new(bed.pods[2].addresses[family], TARGET_PORT);
         Flow::new(&bed.pods[0].pod, direct)?.wait_until_fast(&member.node)?;
-        Flow::new(&bed.pods[0].pod, at(CLUSTER_IPS[family], PORT))?.ensure_slow(&member.node)?;
+        Flow::new(&bed.pods[0].pod, at(CLUSTER_IPS[family], PORT))?
+            .wait_until_fast(&member.node)?;
     }
     let status = member.status()?;
     ensure!(status["fast_path"]["obstacles"] == json!([]), "{status}");

@@ -1,0 +1,158 @@
+// SPDX-License-Identifier: Apache-2.0
+// Looks at packets that leave after the slow path: reports busy flows, observes TCP, and records ways.
+
+#define SECOND 1000000000ULL
+// How long a recorded way is valid.
+#define LIFETIME SECOND
+// Connection tracking extends the timeout of a UDP flow at the first packet after two seconds (`stream_ts` in
+// net/netfilter/nf_conntrack_proto_udp.c). Until then it sees packets at shorter intervals, so that it does not miss that one. With NAT
+// it always does: a proxy deletes the entry when the endpoint is removed.
+#define YOUTH (2 * SECOND)
+#define SHORT_LIFETIME (SECOND / 16)
+// The bits of `skb->tc_index` by which `learn` recognises the packet that `replay` saw. Unlike the mark, neither rules nor routes can
+// depend on it. The queueing discipline GRED uses the other four bits.
+#define TICKET 0xfff0
+#define TICKET_STEP 0x10
+
+// Sequence numbers wrap around (RFC 9293, section 3.4).
+static __always_inline void advance(__u32 *highest, __u32 number)
+{
+	if (!*highest || (__s32)(number - *highest) > 0)
+		*highest = number;
+}
+
+static __always_inline void note_progress(struct packet *packet, struct way *way)
+{
+	advance(&way->sent, packet->sequence + packet->data);
+	advance(&way->acknowledged, packet->acknowledgement);
+}
+
+// The receiver accepts a RST only with the sequence number that it expects next (RFC 5961, section 3.2).
+static __always_inline int is_stray(struct packet *reset, struct way *way, struct way *opposite)
+{
+	if (!way->sent || !opposite->acknowledged || way->ends || opposite->ends)
+		return 0;
+	return reset->sequence - opposite->acknowledged > way->sent - opposite->acknowledged;
+}
+
+// Notes what connection tracking cannot conclude from a packet after it has missed others. Returns whether the daemon must know at once.
+static __always_inline int observe(struct packet *packet, struct way *way, struct way *opposite)
+{
+	way->slow_packets++;
+	if (packet->unusual_flags & RST && is_stray(packet, way, opposite)) {
+		way->has_stray_reset = 1;
+		return 1;
+	}
+	if (!packet->unusual_flags)
+		note_progress(packet, way);
+	opposite->retransmissions = 0;
+	if (packet->data) {
+		if (packet->sequence != way->sequence)
+			way->retransmissions = 0;
+		else if (way->retransmissions < 255)
+			way->retransmissions++;
+		way->sequence = packet->sequence;
+	}
+	__u8 new_ends = packet->unusual_flags & (FIN | SYN | RST) & ~way->ends;
+	way->ends |= new_ends;
+	// Connection tracking must see all further packets: it would not leave the state LAST_ACK, or keep the short timeout for a zero window.
+	if (way->ends || packet->has_zero_window)
+		way->learned = way->expires = opposite->learned = opposite->expires = 0;
+	return way->is_dormant || new_ends & RST;
+}
+
+static __always_inline void record(struct __sk_buff *skb, struct scratch *scratch, struct way *way, struct way *opposite, __u8 is_to_pod)
+{
+	struct packet *packet = &scratch->packet;
+	struct last_packet *last = &scratch->last;
+	if (packet->unusual_flags || packet->has_zero_window || way->ends || opposite->ends)
+		return;
+	// The packet has been changed in a way that `replay` does not repeat.
+	__u8 hops = last->arrival.hop_limit - packet->hop_limit;
+	if (hops > 1 || packet->dscp != last->arrival.dscp)
+		return;
+	way->expires = 0;
+	way->tunnel.longest = way->tunnel.longest_watched = 0;
+	way->arrival = last->arrival;
+	// A bridge copies a frame to all ports if the FDB entry has expired, so the link must be that on which the pod's packets arrive.
+	if (is_to_pod && opposite->arrival.link != skb->ifindex)
+		return;
+	way->is_routed = hops;
+	if (bpf_skb_load_bytes(skb, 0, way->ethernet, ETH_HLEN))
+		return;
+	__u64 now = bpf_ktime_get_coarse_ns();
+	__u32 longest = packet->length > MIN_PATH_MTU ? packet->length : MIN_PATH_MTU;
+	// A longer packet that was recorded less than a second ago keeps its length and time.
+	if (way->link != skb->ifindex || longest >= way->longest || now - way->learned >= LIFETIME) {
+		way->longest = longest;
+		way->learned = now;
+	}
+	way->link = skb->ifindex;
+	way->mark = skb->mark;
+	way->priority = skb->priority;
+	way->is_to_pod = is_to_pod;
+	if (packet->flow.protocol == IPPROTO_TCP) {
+		// Both directions change to the fast path together. The last packet that connection tracking saw is then no repetition,
+		// for which it would keep a short timeout.
+		__u64 older = way->learned < opposite->learned ? way->learned : opposite->learned;
+		way->expires = opposite->expires = older ? older + LIFETIME : 0;
+		return;
+	}
+	if (!way->first_learned)
+		way->first_learned = now;
+	int is_short = now - way->first_learned < YOUTH || !is_same_flow(&last->flow, &packet->flow);
+	way->expires = is_short ? now + SHORT_LIFETIME : way->learned + LIFETIME;
+}
+
+static __always_inline void report_busy(struct __sk_buff *skb, struct scratch *scratch, __u8 is_to_pod)
+{
+	struct report *report = &scratch->report;
+	report->flow = scratch->last.flow;
+	report->from = scratch->last.arrival.link;
+	report->to = skb->ifindex;
+	report->is_from_pod = scratch->last.arrival.is_from_pod;
+	report->is_to_pod = is_to_pod;
+	report->reason = IS_BUSY;
+	bpf_ringbuf_output(&reports, report, sizeof(*report), 0);
+}
+
+static __always_inline int learn(struct __sk_buff *skb, __u8 is_to_pod)
+{
+	struct scratch *scratch = own_scratch();
+	if (!scratch)
+		return TC_ACT_UNSPEC;
+	struct packet *packet = &scratch->packet;
+	struct last_packet *last = &scratch->last;
+	int is_last = last->ticket == (skb->tc_index & TICKET) && (is_to_pod || last->arrival.is_from_pod);
+	if (!is_to_pod && is_last && last->purpose == TO_RECORD_TUNNEL) {
+		struct way *way = bpf_map_lookup_elem(&ways, &last->flow);
+		// This is the VXLAN device. The packet keeps its ticket for the uplink.
+		if (way && way->link == skb->ifindex)
+			return TC_ACT_UNSPEC;
+		skb->tc_index &= ~TICKET;
+		if (way && way->tunnel.hash == last->hash && parse(skb, ETH_HLEN, skb->protocol, packet))
+			record_tunnel(skb, scratch, way);
+		return TC_ACT_UNSPEC;
+	}
+	skb->tc_index &= ~TICKET;
+	if (is_last && last->purpose == TO_REPORT)
+		report_busy(skb, scratch, is_to_pod);
+	if (!parse(skb, ETH_HLEN, skb->protocol, packet))
+		return TC_ACT_UNSPEC;
+	// Only the way of the replies can be found by the flow after NAT.
+	struct way *opposite = way_of_replies(scratch, &packet->flow);
+	if (!opposite)
+		return TC_ACT_UNSPEC;
+	struct way *way = way_of_replies(scratch, &opposite->leaving);
+	if (!way)
+		return TC_ACT_UNSPEC;
+	if (observe(packet, way, opposite)) {
+		scratch->report.flow = scratch->key;
+		scratch->report.reason = HAS_CHANGED;
+		if (!bpf_ringbuf_output(&reports, &scratch->report, sizeof(scratch->report), 0))
+			way->is_dormant = 0;
+	} else if (way->is_permitted && is_last && is_same_flow(&scratch->key, &last->flow)) {
+		record(skb, scratch, way, opposite, is_to_pod);
+	}
+	return TC_ACT_UNSPEC;
+}

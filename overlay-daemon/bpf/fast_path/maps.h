@@ -1,0 +1,231 @@
+// SPDX-License-Identifier: Apache-2.0
+// What the programs share with each other and with the daemon. overlay-daemon/src/fast_path/maps.rs mirrors the structures.
+
+#define RATES 8192
+
+// The port of the peers' VXLAN devices in network byte order. The daemon sets it.
+const volatile __be16 vxlan_port = 0;
+
+struct flow {
+	// IPv4 addresses are in the last four bytes.
+	__u64 source[2];
+	__u64 destination[2];
+	// Source port and destination port in network byte order.
+	__u32 ports;
+	__u16 protocol;
+	__u16 is_ipv4;
+};
+
+// The properties of an arriving packet that rules and routes may depend on, besides its flow.
+struct arrival {
+	__u32 link;
+	__u32 mark;
+	__u32 priority;
+	__u8 dscp;
+	__u8 hop_limit;
+	__u16 is_from_pod;
+} __attribute__((aligned(8)));
+
+// The first 16 bytes of TCP, or the 8 bytes of UDP.
+union transport {
+	struct udphdr udp;
+	struct {
+		__u32 ports;
+		__be32 sequence;
+		__be32 acknowledgement;
+		__u8 length;
+		__u8 flags;
+		__u16 window;
+	};
+};
+
+// What follows the outer IP header of VXLAN (RFC 7348, section 5).
+struct envelope {
+	struct udphdr udp;
+	__u32 vxlan[2];
+	__u16 destination[3], source[3], protocol;
+	// No part of the packet, and always zero.
+	__u16 padding;
+};
+
+#define ENVELOPE (sizeof(struct envelope) - 2)
+
+// An IP header and what follows it.
+union headers {
+	struct {
+		struct iphdr ip;
+		union {
+			union transport transport;
+			struct envelope envelope;
+		};
+	} v4;
+	struct {
+		struct ipv6hdr ip;
+		union {
+			union transport transport;
+			struct envelope envelope;
+		};
+	} v6;
+	__u32 words[18];
+} __attribute__((aligned(8)));
+
+struct frame {
+	__u16 alignment;
+	__u8 ethernet[ETH_HLEN];
+	union headers headers;
+};
+
+// What the VXLAN device and the outer IP stack did with a packet of the connection that left the node.
+struct tunnel {
+	// The uplink; 0 if nothing is recorded.
+	__u32 link;
+	__u32 mark;
+	__u32 priority;
+	// The kernel derives the source port from `skb->hash`, which TCP changes after a timeout.
+	__u32 hash;
+	// Length of the longest inner packet that left in one piece, and of the longest one that was watched.
+	__u16 longest;
+	__u16 longest_watched;
+	__u32 is_ipv4;
+	struct frame frame;
+};
+
+// One direction of a connection. Its key is the flow of the arriving packets.
+struct way {
+	// Packets take this way until then.
+	__u64 expires;
+	__u64 learned;
+	__u64 first_learned;
+	__u64 fast_packets;
+	struct arrival arrival;
+	__u32 link;
+	__u32 mark;
+	__u32 priority;
+	// Length of the longest IP packet that took the slow path.
+	__u32 longest;
+	__u32 slow_packets;
+	// The sequence number of the last data on the slow path.
+	__u32 sequence;
+	// The highest sequence number that was sent, and the highest acknowledgement; 0 before the first packet.
+	__u32 sent;
+	__u32 acknowledged;
+	__u8 ethernet[ETH_HLEN];
+	// Whether the packet was routed and not only bridged.
+	__u8 is_routed;
+	__u8 is_to_pod;
+	// The flags FIN, SYN and RST that have passed.
+	__u8 ends;
+	// How often that data was sent again without a packet in the other direction.
+	__u8 retransmissions;
+	// Set by the daemon: whether the way may be recorded.
+	__u8 is_permitted;
+	// Set by the daemon: whether the next packet is reported.
+	__u8 is_dormant;
+	// Whether a RST has passed that the receiver will ignore. The daemon clears it.
+	__u8 has_stray_reset;
+	// Set by the daemon: whether packets may bypass the VXLAN device, and the host end of the receiving pod's link.
+	__u8 may_skip_device;
+	__u8 may_skip_port;
+	// Not zero while a packet may wait in a queue that these shortcuts bypass: see `take_turn`.
+	__u8 missing_turns;
+	// Set by the daemon: the flow after NAT.
+	struct flow leaving;
+	// The number of packets in the other direction at the last turn.
+	__u64 answers;
+	struct tunnel tunnel;
+};
+
+// Only the daemon adds and deletes entries, so that it can correct the conntrack entry of each.
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__uint(max_entries, 32768);
+	__type(key, struct flow);
+	__type(value, struct way);
+} ways SEC(".maps");
+
+struct rate {
+	__u64 since;
+	__u32 hash;
+	__u32 packets;
+};
+
+// The packets on the slow path in the current second, by a hash of the flow. A collision only delays a report.
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, RATES);
+	__type(key, __u32);
+	__type(value, struct rate);
+} rates SEC(".maps");
+
+enum reason { IS_BUSY, HAS_CHANGED };
+
+struct report {
+	// Of the arriving packets.
+	struct flow flow;
+	__u32 from, to;
+	__u16 is_from_pod, is_to_pod;
+	__u32 reason;
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_RINGBUF);
+	__uint(max_entries, 65536);
+} reports SEC(".maps");
+
+struct packet {
+	union headers headers;
+	struct flow flow;
+	// Length of the IP packet, and of each of its segments if it has several (GSO).
+	__u32 total;
+	__u32 length;
+	__u32 sequence;
+	__u32 acknowledgement;
+	// The number of bytes after the TCP header.
+	__u32 data;
+	__u8 dscp;
+	__u8 ecn;
+	__u8 hop_limit;
+	__u8 has_zero_window;
+	// The TCP flags FIN, SYN, RST and URG that are set, and ACK if it is missing.
+	__u8 unusual_flags;
+	// Whether it is one segment with a checksum, and ends with the frame.
+	__u8 is_plain;
+};
+
+// Why `learn` has to look at a packet.
+enum purpose { TO_OBSERVE, TO_REPORT, TO_RECORD_TUNNEL };
+
+// The last packet that got a ticket on this CPU. The kernel forwards each packet completely before the next one, so this is the packet
+// that `learn` sees, unless that was delayed.
+struct last_packet {
+	struct flow flow;
+	struct arrival arrival;
+	__u32 ticket;
+	__u32 purpose;
+	__u32 hash;
+};
+
+// The variables of the programs. On the stack, the first write to each word would cost a barrier against speculative execution, and
+// Linux 6.1 would forbid writing a part of a word.
+struct scratch {
+	struct packet packet, outer;
+	struct frame frame;
+	struct report report;
+	struct flow key;
+	__u32 position;
+	struct last_packet last;
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct scratch);
+} scratches SEC(".maps");
+
+static __always_inline struct scratch *own_scratch(void)
+{
+	__u64 first = 0;
+	return bpf_map_lookup_elem(&scratches, &first);
+}

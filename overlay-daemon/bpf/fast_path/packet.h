@@ -1,0 +1,174 @@
+// SPDX-License-Identifier: Apache-2.0
+// Reads and rewrites the headers of TCP and UDP packets.
+
+// The fields that identify a fragment: IP_MF and IP_OFFSET (include/net/ip.h).
+#define FRAGMENT 0x3fff
+// The fourteenth byte of a TCP header (RFC 9293, section 3.1).
+#define FIN 0x01
+#define SYN 0x02
+#define RST 0x04
+#define ACK 0x10
+#define URG 0x20
+#define TCP_CHECKSUM 16
+// Packets up to this length fit every path: `min_pmtu` in Documentation/networking/ip-sysctl.rst.
+#define MIN_PATH_MTU 552
+#define LONGEST_SUM 32
+#define FLOW_WORDS (sizeof(struct flow) / sizeof(__u64))
+
+// Keeps the compiler from merging similar branches: the verifier forbids adding different offsets to a pointer in one instruction.
+#define END_OF_BRANCH(name) asm volatile("# " name ::: "memory")
+
+// `total` is the length that the IP header states.
+static __always_inline int parse_transport(struct __sk_buff *skb, __u32 start, __u32 network, __u32 total, union transport *transport,
+					   struct packet *packet)
+{
+	__u32 headers = network + sizeof(struct udphdr);
+	packet->flow.ports = transport->ports;
+	packet->total = skb->gso_size ? skb->len - start : total;
+	packet->is_plain = !skb->gso_size && total == skb->len - start;
+	if (packet->flow.protocol == IPPROTO_TCP) {
+		if (bpf_skb_load_bytes(skb, start + headers, &transport->acknowledgement, sizeof(*transport) - sizeof(struct udphdr)))
+			return 0;
+		headers = network + (transport->length >> 4) * 4;
+		packet->unusual_flags = (transport->flags ^ ACK) & (FIN | SYN | RST | ACK | URG);
+		packet->has_zero_window = !transport->window;
+		packet->sequence = bpf_ntohl(transport->sequence);
+		packet->acknowledgement = bpf_ntohl(transport->acknowledgement);
+		packet->data = packet->total - headers;
+	} else if (packet->flow.protocol == IPPROTO_UDP) {
+		packet->unusual_flags = packet->has_zero_window = packet->sequence = packet->acknowledgement = packet->data = 0;
+		if (!transport->udp.check)
+			packet->is_plain = 0;
+	} else {
+		return 0;
+	}
+	packet->length = skb->gso_size ? headers + skb->gso_size : packet->total;
+	return packet->total <= skb->len - start;
+}
+
+// Reads the IP packet at `start`. Returns 0 unless it is TCP or UDP, and can be forwarded without looking further.
+static __always_inline int parse(struct __sk_buff *skb, __u32 start, __be16 ether_type, struct packet *packet)
+{
+	struct flow *flow = &packet->flow;
+	if (skb->vlan_present)
+		return 0;
+	if (ether_type == bpf_htons(ETH_P_IP)) {
+		struct iphdr *ip = &packet->headers.v4.ip;
+		if (bpf_skb_load_bytes(skb, start, ip, sizeof(*ip) + sizeof(struct udphdr)))
+			return 0;
+		if (ip->version != 4 || ip->ihl != 5 || ip->frag_off & bpf_htons(FRAGMENT))
+			return 0;
+		packet->dscp = ip->tos >> 2;
+		packet->ecn = ip->tos & 3;
+		packet->hop_limit = ip->ttl;
+		flow->source[0] = flow->destination[0] = 0;
+		flow->source[1] = (__u64)ip->saddr << 32;
+		flow->destination[1] = (__u64)ip->daddr << 32;
+		flow->protocol = ip->protocol;
+		flow->is_ipv4 = 1;
+		return parse_transport(skb, start, sizeof(*ip), bpf_ntohs(ip->tot_len), &packet->headers.v4.transport, packet);
+	}
+	struct ipv6hdr *ip = &packet->headers.v6.ip;
+	if (ether_type != bpf_htons(ETH_P_IPV6) || bpf_skb_load_bytes(skb, start, ip, sizeof(*ip) + sizeof(struct udphdr)))
+		return 0;
+	if (ip->version != 6)
+		return 0;
+	packet->dscp = ip->priority << 2 | ip->flow_lbl[0] >> 6;
+	packet->ecn = ip->flow_lbl[0] >> 4 & 3;
+	packet->hop_limit = ip->hop_limit;
+	__builtin_memcpy(flow, (__u64 *)&ip->saddr, offsetof(struct flow, ports));
+	flow->protocol = ip->nexthdr;
+	flow->is_ipv4 = 0;
+	return parse_transport(skb, start, sizeof(*ip), sizeof(*ip) + bpf_ntohs(ip->payload_len), &packet->headers.v6.transport, packet);
+}
+
+static __always_inline __u32 network_length(__u32 is_ipv4)
+{
+	return is_ipv4 ? sizeof(struct iphdr) : sizeof(struct ipv6hdr);
+}
+
+static __always_inline int is_same_flow(struct flow *one, struct flow *other)
+{
+	__u64 difference = 0;
+#pragma unroll
+	for (int i = 0; i < FLOW_WORDS; i++)
+		difference |= ((__u64 *)one)[i] ^ ((__u64 *)other)[i];
+	return !difference;
+}
+
+// The way of the replies to packets that leave with this flow. Its key is left in `scratch->key`.
+static __always_inline struct way *way_of_replies(struct scratch *scratch, struct flow *leaving)
+{
+	struct flow *key = &scratch->key;
+#pragma unroll
+	for (int i = 0; i < 2; i++) {
+		key->source[i] = leaving->destination[i];
+		key->destination[i] = leaving->source[i];
+	}
+	key->ports = leaving->ports << 16 | leaving->ports >> 16;
+	key->protocol = leaving->protocol;
+	key->is_ipv4 = leaving->is_ipv4;
+	return bpf_map_lookup_elem(&ways, key);
+}
+
+// The Internet checksum (RFC 1071) is computed as a sum of words, which is folded at the end.
+static __always_inline __u64 sum_of(const void *words, int bytes)
+{
+	__u64 sum = 0;
+#pragma unroll
+	for (int i = 0; i < LONGEST_SUM / 4; i++)
+		sum += i < bytes / 4 ? ((const __u32 *)words)[i] : 0;
+	return sum;
+}
+
+static __always_inline __u16 folded(__u64 sum)
+{
+	sum = (sum & 0xffffffff) + (sum >> 32);
+	sum = (sum & 0xffff) + (sum >> 16);
+	sum = (sum & 0xffff) + (sum >> 16);
+	return sum + (sum >> 16);
+}
+
+static __always_inline __u16 negated(__u64 sum)
+{
+	return ~folded(sum);
+}
+
+// Changes the ports, and the checksum of TCP or UDP. `difference` is what NAT adds to the sum of the addresses.
+static __always_inline int translate_transport(struct __sk_buff *skb, struct flow *old, struct flow *new, __u32 difference)
+{
+	__u32 start = ETH_HLEN + network_length(old->is_ipv4);
+	__u32 check = start + (old->protocol == IPPROTO_TCP ? TCP_CHECKSUM : offsetof(struct udphdr, check));
+	// In UDP, zero stands for no checksum.
+	__u64 flags = old->protocol == IPPROTO_TCP ? 0 : BPF_F_MARK_MANGLED_0;
+	return bpf_l4_csum_replace(skb, check, 0, difference, flags | BPF_F_PSEUDO_HDR) ||
+	       bpf_l4_csum_replace(skb, check, old->ports, new->ports, flags | sizeof(old->ports)) ||
+	       bpf_skb_store_bytes(skb, start, &new->ports, sizeof(new->ports), 0);
+}
+
+// Does what routing and NAT do, to the packet and to `packet->headers`. Fails only without memory for a copy of the headers.
+static __always_inline int rewrite(struct __sk_buff *skb, struct packet *packet, struct way *way)
+{
+	struct flow *old = &packet->flow, *new = &way->leaving;
+	__u64 difference = 0;
+	if (!is_same_flow(old, new)) {
+		difference = folded(sum_of(new, offsetof(struct flow, ports)) + negated(sum_of(old, offsetof(struct flow, ports))));
+		if (translate_transport(skb, old, new, difference))
+			return -1;
+	} else if (!way->is_routed) {
+		return 0;
+	}
+	if (old->is_ipv4) {
+		struct iphdr *ip = &packet->headers.v4.ip;
+		// RFC 1624, equation 3. The sum of the header stays the same.
+		ip->check = negated((__u16)~ip->check + difference + (__u16)~(way->is_routed * bpf_htons(0x0100)));
+		ip->ttl -= way->is_routed;
+		ip->saddr = new->source[1] >> 32;
+		ip->daddr = new->destination[1] >> 32;
+		return bpf_skb_store_bytes(skb, ETH_HLEN, ip, sizeof(*ip), 0);
+	}
+	struct ipv6hdr *ip = &packet->headers.v6.ip;
+	ip->hop_limit -= way->is_routed;
+	__builtin_memcpy((__u64 *)&ip->saddr, new, offsetof(struct flow, ports));
+	return bpf_skb_store_bytes(skb, ETH_HLEN, ip, sizeof(*ip), BPF_F_RECOMPUTE_CSUM);
+}
