@@ -16,21 +16,24 @@
 //! - [`ruleset`]: which rules of other programs must see each packet of a connection
 //! - [`conntrack`]: conntrack entries
 //! - [`wireguard`]: keys and peers of WireGuard devices
+//! - [`ethtool`]: the offloads of links
 //! - [`features`]: probes for kernel features
 //! - `monitor`, `wait`: notifications about changes
 //! - [`netns`], [`sysctl`], [`tap`], [`device`]: what the kernel provides as files
 //! - `mac`, `error`: shared types
-//! - `request`, `socket`, `attributes`: encoding, transport and parsing of netlink messages
+//! - `request`, `socket`, `generic`, `attributes`: encoding, transport and parsing of netlink messages
 
 pub mod address;
 mod attributes;
 pub mod conntrack;
 pub mod device;
 mod error;
+pub mod ethtool;
 mod fdb;
 pub mod features;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod generic;
 mod handle;
 pub mod link;
 mod mac;

@@ -7,25 +7,19 @@ use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 use netlink_packet_core::ParseableParametrized;
-use netlink_packet_generic::ctrl::nlas::GenlCtrlAttrs;
-use netlink_packet_generic::ctrl::{GenlCtrl, GenlCtrlCmd};
 use netlink_packet_generic::{GenlFamily, GenlHeader, GenlMessage};
 use netlink_packet_wireguard::{
     WireguardAddressFamily, WireguardAllowedIp, WireguardAllowedIpAttr, WireguardAttribute,
     WireguardCmd, WireguardDeviceFlags, WireguardMessage, WireguardPeer, WireguardPeerAttribute,
     WireguardPeerFlags,
 };
-use nix::errno::Errno;
 
 use crate::error::{Error, Result};
+use crate::generic::{self, HEADER};
 use crate::request::{Request, emit};
 use crate::socket::Socket;
 
 const ABOUT: &str = "a WireGuard device";
-/// Length of `struct genlmsghdr`.
-const HEADER: usize = 4;
-/// `GENL_ID_CTRL`, include/uapi/linux/genetlink.h.
-const CONTROLLER: u16 = 16;
 /// Maximum number of changed peers in one request. The attribute that contains them is limited to 64 KiB, and a peer with two address
 /// families has about 200 bytes.
 const PEERS_PER_REQUEST: usize = 100;
@@ -105,29 +99,7 @@ impl Handle {
     /// # Errors
     /// `ENOENT` if the kernel does not support WireGuard.
     pub fn new() -> Result<Self> {
-        let mut socket = Socket::open(netlink_sys::protocols::NETLINK_GENERIC)?;
-        let name = WireguardMessage::family_name();
-        let query = GenlMessage::from_payload(GenlCtrl {
-            cmd: GenlCtrlCmd::GetFamily,
-            nlas: vec![GenlCtrlAttrs::FamilyName(name.to_owned())],
-        });
-        let object = || format!("netlink family {name}");
-        let family = socket.get(CONTROLLER, &emit(&query), object, |payload| {
-            let controller: GenlCtrl = parse(payload)?;
-            Ok(controller
-                .nlas
-                .iter()
-                .find_map(|attribute| match attribute {
-                    GenlCtrlAttrs::FamilyId(id) => Some(*id),
-                    _ => None,
-                }))
-        })?;
-        let family = family.flatten().ok_or_else(|| Error::Kernel {
-            verb: "find",
-            object: object(),
-            errno: Errno::ENOENT,
-            text: None,
-        })?;
+        let (socket, family) = generic::open(WireguardMessage::family_name())?;
         Ok(Self { socket, family })
     }
 

@@ -97,7 +97,7 @@ pub struct Config {
     pub source_exemptions: Vec<SourceExemption>,
     /// Whether packets of pods are accepted at the end of the iptables chain FORWARD if its policy is DROP.
     pub forward_rules: bool,
-    /// Whether eBPF programs forward busy connections between pods past the bridge and netfilter.
+    /// Whether eBPF programs forward busy connections of pods past the bridge and netfilter.
     pub fast_path: FastPath,
     /// Whether multicast of pods reaches the pods of other nodes.
     pub multicast: bool,

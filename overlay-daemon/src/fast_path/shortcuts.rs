@@ -5,10 +5,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use aya::programs::{SchedClassifier, TcAttachType};
 use aya::util::KernelVersion;
-use netlink::Handle;
 use netlink::conntrack::Tuple;
 use netlink::ruleset::{Interface, Passage, Role, Ruleset};
 use netlink::tc::Qdisc;
+use netlink::{Handle, ethtool};
 use nix::libc::IPPROTO_UDP;
 use tracing::debug;
 
@@ -98,6 +98,11 @@ impl Bypasses {
     /// Whether the link is one of our VXLAN devices without filters and queues, and no rule must see each of its outer packets.
     fn is_bare_device(&self, rules: &mut Ruleset, device: &Interface) -> bool {
         if !DEVICES.contains(&&*device.name) || self.has_qdisc(device.index) {
+            return false;
+        }
+        // Operators switch this off for network cards that compute wrong checksums in tunnels. Then the device has to compute them.
+        let features = ethtool::active_features(device.index);
+        if features.is_ok_and(|names| !names.iter().any(|name| name == "tx-checksum-ip-generic")) {
             return false;
         }
         let families: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];

@@ -1,10 +1,10 @@
-//! The capabilities that the programs need.
+//! The capabilities that the programs need, and when pods get them.
 use anyhow::{Context, ensure};
-use lab::Result;
-use lab::overlay::Cluster;
+use lab::overlay::{Cluster, NODES};
 use lab::probe::UdpEcho;
+use lab::{Result, wait};
 
-use crate::fast_path::traffic::{Flow, RoundTrips, start_cluster};
+use crate::fast_path::traffic::{Flow, RoundTrips, TIMEOUT, start_cluster, wait_for_links};
 
 pub fn programs_load_with_the_shipped_capabilities() -> Result {
     let (cluster, pods) = start_cluster()?;
@@ -18,6 +18,37 @@ pub fn programs_load_with_the_shipped_capabilities() -> Result {
             status["fast_path"]["packets"].as_u64() > Some(0)
         })
         .map(drop)
+}
+
+/// The first node has a further plugin, so its pod waits although it is the older one.
+pub fn pods_wait_for_the_programs_only_with_further_plugins() -> Result {
+    let mut cluster = Cluster::with(|name, _| {
+        let plugins = if name == "n1" {
+            "{type = \"heddle-tuning\"}"
+        } else {
+            ""
+        };
+        format!("membership = \"static\"\nchained_plugins = [{plugins}]")
+    })?;
+    cluster.write_nodes(&NODES)?;
+    cluster.start()?;
+    cluster.ready()?;
+    let (mixed, own) = (&cluster.members[0], &cluster.members[1]);
+    let mut count = 0;
+    wait::until(TIMEOUT, "a pod that is ahead", || {
+        count += 1;
+        for member in [mixed, own] {
+            member.add_pod(&format!("pod{count}"))?;
+        }
+        wait_for_links(own, count)?;
+        let links = &mixed.status()?["fast_path"]["links"];
+        ensure!(
+            links.as_u64() < Some(count),
+            "{links} pods have the programs"
+        );
+        Ok(())
+    })?;
+    wait_for_links(mixed, count)
 }
 
 /// The daemon works, and one sentence says what is missing.

@@ -1,4 +1,5 @@
 //! Connections with NAT.
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, ensure};
@@ -6,6 +7,7 @@ use lab::inspect::sh;
 use lab::overlay::NODES;
 use lab::probe::UdpEcho;
 use lab::{Result, Space, wait};
+use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::fast_path::traffic::{
     Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, has_tcx, start_cluster,
@@ -83,6 +85,41 @@ pub fn translated_connections_use_the_fast_path() -> Result {
             streams.reset(0)?;
         }
     }
+    Ok(())
+}
+
+/// Datagrams without a checksum, several in one packet (GSO), and fragments, to a Service behind VXLAN. Its ICMP errors reach the client.
+pub fn unusual_datagrams_are_translated() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let (node, client) = (&cluster.members[0].node, pods[0].pod.space());
+    let address = SocketAddr::new(pods[2].addresses[0], PORT);
+    let echo = UdpEcho::start(pods[2].pod.space(), address)?;
+    sh(
+        node.space(),
+        &format!(
+            "nft 'table ip s {{ chain c {{ type nat hook prerouting priority dstnat; udp dport 80 dnat to {address}; }}; }}'"
+        ),
+    )?;
+    sh(pods[2].pod.space(), "ethtool -K eth0 rx off")?;
+    let flow = Flow::new(&pods[0].pod, "10.96.0.1:80".parse()?)?;
+    flow.wait_until_fast(node)?;
+    flow.round_trip(&[9; 4000])?;
+    setsockopt(&flow.0, sockopt::UdpGsoSegment, &500)?;
+    for _ in 0..20 {
+        flow.0.send(&[5; 1300])?;
+        let lengths = [(); 3].map(|()| flow.0.recv(&mut [0; 1300]).ok());
+        ensure!(
+            lengths.iter().flatten().sum::<usize>() == 1300,
+            "{lengths:?}"
+        );
+    }
+    sh(client, "ethtool -K eth0 tx off
+        nft 'table netdev t { chain c { type filter hook egress device eth0 priority 0; udp dport 80 udp checksum set 0; }; }'")?;
+    flow.wait_until_fast(node).context("without checksums")?;
+    drop(echo);
+    let error = flow.round_trip(&[7; 64]).err().context("an echo")?;
+    let kind = error.downcast_ref().map(std::io::Error::kind);
+    ensure!(kind == Some(ErrorKind::ConnectionRefused), "{error:#}");
     Ok(())
 }
 

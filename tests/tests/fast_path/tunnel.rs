@@ -94,6 +94,13 @@ fn compare_with_the_device((mut cluster, pods): (Cluster, Vec<Placed>)) -> Resul
     send(&cluster, &[0, 2]).context("without offloading")?;
     cluster.members[2].stop(false)?;
     send(&cluster, &[0]).context("with a peer on the slow path")?;
+    // The usual remedy for network cards that corrupt the checksums in VXLAN packets.
+    let node = &cluster.members[0].node;
+    sh(
+        node.space(),
+        &format!("ethtool -K {DEVICE} tx-checksum-ip-generic off"),
+    )?;
+    flows[0].0.wait_until_seen(node, DEVICE, [true; 2])?;
 
     for (capture, (_, addresses, _)) in captures.into_iter().zip([NODES[0], NODES[2]]) {
         let to_node = format!("ip.dst == {} or ipv6.dst == {}", addresses[0], addresses[1]);
@@ -275,6 +282,33 @@ pub fn ports_are_skipped_unless_they_have_limits_or_filters() -> Result {
             node.space(),
             &format!("tc {kind} delete dev {port} {object}"),
         )?;
+    }
+    Ok(())
+}
+
+/// As in the pod of a virtual machine, the interface is a port of a bridge. Its rules drop packets with the mark that the node sets.
+pub fn pods_receive_packets_as_through_their_link() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let (node, pod) = (&cluster.members[0].node, pods[0].pod.space());
+    let own = pods[0].addresses[0];
+    sh(
+        node.space(),
+        "nft 'table inet t { chain c { type filter hook forward priority 0; meta mark set 0x10; }; }'",
+    )?;
+    sh(pod, &format!(
+        "nft 'table inet t {{ chain c {{ type filter hook input priority 0; meta mark 0x10 drop; }}; }}'
+        ip link add inner up type bridge
+        ip address flush dev eth0
+        ip link set eth0 master inner
+        ip address add {own}/24 dev inner
+        ip route add default via 10.32.1.1"))?;
+    for server in &pods[1..] {
+        let echo = UdpEcho::start(server.pod.space(), (server.addresses[0], PORT).into())?;
+        let flow = Flow::new(&pods[0].pod, echo.address())?;
+        if has_tcx()? {
+            flow.wait_until_fast(node)?;
+        }
+        flow.bridged_frames(node)?;
     }
     Ok(())
 }

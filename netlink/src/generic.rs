@@ -1,0 +1,38 @@
+//! Generic netlink, whose families get their numbers at run time.
+
+use netlink_packet_generic::GenlMessage;
+use netlink_packet_generic::ctrl::nlas::GenlCtrlAttrs;
+use netlink_packet_generic::ctrl::{GenlCtrl, GenlCtrlCmd};
+use nix::errno::Errno;
+
+use crate::error::{Error, Result};
+use crate::nft::rule::find;
+use crate::request::emit;
+use crate::socket::Socket;
+
+/// Length of `struct genlmsghdr`.
+pub const HEADER: usize = 4;
+/// `GENL_ID_CTRL` and `CTRL_ATTR_FAMILY_ID`, include/uapi/linux/genetlink.h.
+const CONTROLLER: u16 = 16;
+const FAMILY_ID: u16 = 1;
+
+/// A socket, and the number of the family. `ENOENT` if the kernel lacks it.
+pub fn open(name: &str) -> Result<(Socket, u16)> {
+    let mut socket = Socket::open(netlink_sys::protocols::NETLINK_GENERIC)?;
+    let query = GenlMessage::from_payload(GenlCtrl {
+        cmd: GenlCtrlCmd::GetFamily,
+        nlas: vec![GenlCtrlAttrs::FamilyName(name.to_owned())],
+    });
+    let object = || format!("netlink family {name}");
+    let family = socket.get(CONTROLLER, &emit(&query), object, |payload| {
+        let id = find(payload.get(HEADER..).unwrap_or_default(), FAMILY_ID);
+        Ok(id.try_into().ok().map(u16::from_ne_bytes))
+    })?;
+    let family = family.flatten().ok_or_else(|| Error::Kernel {
+        verb: "find",
+        object: object(),
+        errno: Errno::ENOENT,
+        text: None,
+    })?;
+    Ok((socket, family))
+}
