@@ -6,12 +6,12 @@ use std::sync::mpsc::channel;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::time::clock_getcpuclockid;
 use nix::unistd::Pid;
 
-use crate::{Result, Space, launcher};
+use crate::{Result, Space, launcher, wait};
 
 /// The work of a program since its start.
 #[derive(Clone, Copy, Debug, Default)]
@@ -84,9 +84,22 @@ impl Daemon {
             .is_some_and(|parent| !parent.is_finished())
     }
 
-    /// Sends it a signal.
+    /// Sends it a signal. After SIGSTOP, it waits until all threads have stopped: they run on until one of them has received it.
     pub fn signal(&self, signal: Signal) -> Result {
-        kill(self.pid, signal).with_context(|| format!("{signal} to {}", self.name))
+        kill(self.pid, signal).with_context(|| format!("{signal} to {}", self.name))?;
+        if signal != Signal::SIGSTOP {
+            return Ok(());
+        }
+        wait::until(wait::TIMEOUT, "stop of all threads", || {
+            for thread in fs::read_dir(format!("/proc/{}/task", self.pid))? {
+                let status = fs::read_to_string(thread?.path().join("status"))?;
+                ensure!(
+                    status.contains("(stopped)") || status.contains("(tracing stop)"),
+                    "{status}"
+                );
+            }
+            Ok(())
+        })
     }
 
     /// Waits until it has exited and returns its status; `None` if it was not started or was waited for before.
