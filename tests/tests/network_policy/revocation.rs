@@ -54,8 +54,14 @@ fn end_revoked_connections(config: &str) -> Result {
     let ends = clients
         .iter()
         .flat_map(|client| addresses.clone().map(move |address| (client, *address)));
+    let service = IpAddr::from([10, 96, 0, 1]);
+    let rule = format!("ip daddr {service} dnat to {}", server.addresses[0]);
+    let table = format!(
+        "table ip s {{ chain c {{ type nat hook prerouting priority dstnat; {rule}; }}; }}"
+    );
+    testbed.members[0].node.command("nft").arg(table).ok()?;
     let (mut streams, mut sockets) = (Vec::new(), Vec::new());
-    for (client, address) in ends {
+    for (client, address) in ends.chain([(&clients[0], service)]) {
         let mut stream = client.pod.run(|| TcpStream::connect((address, 80)))?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         // The server starts with a line.
