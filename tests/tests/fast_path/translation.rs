@@ -113,6 +113,8 @@ pub fn unusual_datagrams_are_translated() -> Result {
             "{lengths:?}"
         );
     }
+    // Linux 6.1 accepts this option only with checksum offloading.
+    setsockopt(&flow.0, sockopt::UdpGsoSegment, &0)?;
     sh(client, "ethtool -K eth0 tx off
         nft 'table netdev t { chain c { type filter hook egress device eth0 priority 0; udp dport 80 udp checksum set 0; }; }'")?;
     flow.wait_until_fast(node).context("without checksums")?;
