@@ -48,18 +48,19 @@ pub fn names_resolve_on_every_node() -> Result {
             for pod in cluster.web_pods()? {
                 for over_tcp in [false, true] {
                     let ask = |name: &str, kind| query(&pod.space, server, name, kind, over_tcp);
+                    // The EndpointSlices, from which CoreDNS takes these records, follow the readiness of the pods with a delay.
                     wait::until(TIMEOUT, "response of CoreDNS", || {
                         let found = ask("kubernetes.default.svc.cluster.local", A)?;
                         ensure!((found.code, found.answers) == (0, 1), "{found:?}");
+                        for (name, answers) in [("db", REPLICAS), ("db-0.db", 1), ("db-1.db", 1)] {
+                            let name = format!("{name}.default.svc.cluster.local");
+                            for kind in [A, AAAA] {
+                                let found = ask(&name, kind)?;
+                                ensure!((found.code, found.answers) == (0, answers), "{found:?}");
+                            }
+                        }
                         Ok(())
                     })?;
-                    for (name, answers) in [("db", REPLICAS), ("db-0.db", 1), ("db-1.db", 1)] {
-                        let name = format!("{name}.default.svc.cluster.local");
-                        for kind in [A, AAAA] {
-                            let found = ask(&name, kind)?;
-                            ensure!((found.code, found.answers) == (0, answers), "{found:?}");
-                        }
-                    }
                     let external = ask("example.test", A)?;
                     ensure!((external.code, external.answers) == (0, 1), "{external:?}");
                     let unknown = ask("nowhere.default.svc.cluster.local", A)?;
