@@ -11,7 +11,7 @@ use nix::errno::Errno;
 
 use crate::fast_path::traffic::{
     Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, first_port, has_tcx, start_cluster,
-    wait_for_links,
+    uninterrupted, wait_for_links,
 };
 
 pub fn connections_use_the_fast_path() -> Result {
@@ -172,10 +172,10 @@ impl RoundTrips for Forgery {
         let mut buffer = vec![0; bytes.len()];
         let server = self.server.local_addr()?;
         self.genuine.send_to(bytes, server)?;
-        let (length, client) = self.server.recv_from(&mut buffer)?;
+        let (length, client) = uninterrupted(|| self.server.recv_from(&mut buffer))?;
         ensure!(buffer[..length] == *bytes, "a forged datagram has arrived");
         self.server.send_to(bytes, client)?;
-        self.genuine.recv(&mut buffer)?;
+        uninterrupted(|| self.genuine.recv(&mut buffer))?;
         self.forged.send_to(b"forged", server)?;
         Ok(())
     }

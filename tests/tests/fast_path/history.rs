@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use lab::{Pod, Random, Result};
 
-use crate::fast_path::traffic::{Flow, Streams, TIMEOUT};
+use crate::fast_path::traffic::{Flow, Streams, TIMEOUT, uninterrupted};
 
 /// After this time, the kernel uses the longer timeout for a UDP flow.
 const UDP_STREAM: Duration = Duration::from_millis(2100);
@@ -113,7 +113,10 @@ impl History {
         let streams = Streams::open(parties.client, parties.to, parties.server, parties.address)?;
         self.take_steps(|side, bytes| streams.transfer(side, bytes, 1))?;
         let read = |mut stream: &std::net::TcpStream| {
-            format!("{:?}", stream.read(&mut [0]).map_err(|error| error.kind()))
+            format!(
+                "{:?}",
+                uninterrupted(|| stream.read(&mut [0])).map_err(|error| error.kind())
+            )
         };
         let last_read = match self.end {
             End::Udp | End::Idle => String::new(),
@@ -137,12 +140,12 @@ impl History {
         server.set_read_timeout(Some(TIMEOUT))?;
         let client = Flow::new(parties.client, parties.to)?;
         client.0.send(&[])?;
-        server.connect(server.recv_from(&mut [0])?.1)?;
+        server.connect(uninterrupted(|| server.recv_from(&mut [0]))?.1)?;
         let sockets = [client.0, server];
         self.take_steps(|side, bytes| {
             let mut received = vec![0; bytes.len() + 1];
             sockets[side].send(bytes)?;
-            let length = sockets[1 - side].recv(&mut received)?;
+            let length = uninterrupted(|| sockets[1 - side].recv(&mut received))?;
             ensure!(received[..length] == *bytes, "other bytes have arrived");
             Ok(())
         })?;

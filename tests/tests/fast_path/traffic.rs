@@ -1,5 +1,5 @@
 //! Clusters with the fast path, and connections whose path can be observed.
-use std::io::{Read, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::thread;
 use std::time::Duration;
@@ -38,6 +38,16 @@ pub fn wait_for_links(member: &Member, count: u64) -> Result {
     member
         .wait_for(&description, |status| status["fast_path"]["links"] == count)
         .map(drop)
+}
+
+/// Repeats a read that a signal has interrupted. The kernel restarts none with a timeout, and any thread can get the SIGCHLD of another case.
+pub fn uninterrupted<T>(mut read: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    loop {
+        match read() {
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            outcome => return outcome,
+        }
+    }
 }
 
 /// A connection whose client is a pod.
@@ -128,7 +138,7 @@ impl RoundTrips for Flow {
     fn round_trip(&self, bytes: &[u8]) -> Result {
         let mut echo = vec![0; bytes.len()];
         self.0.send(bytes)?;
-        let length = self.0.recv(&mut echo).context("no echo")?;
+        let length = uninterrupted(|| self.0.recv(&mut echo)).context("no echo")?;
         ensure!(echo[..length] == *bytes, "the echo differs");
         Ok(())
     }

@@ -10,7 +10,7 @@ use lab::{Result, Space, wait};
 use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::fast_path::traffic::{
-    Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, has_tcx, start_cluster,
+    Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, has_tcx, start_cluster, uninterrupted,
 };
 
 const PORT: u16 = 7000;
@@ -107,7 +107,7 @@ pub fn unusual_datagrams_are_translated() -> Result {
     setsockopt(&flow.0, sockopt::UdpGsoSegment, &500)?;
     for _ in 0..20 {
         flow.0.send(&[5; 1300])?;
-        let lengths = [(); 3].map(|()| flow.0.recv(&mut [0; 1300]).ok());
+        let lengths = [(); 3].map(|()| uninterrupted(|| flow.0.recv(&mut [0; 1300])).ok());
         ensure!(
             lengths.iter().flatten().sum::<usize>() == 1300,
             "{lengths:?}"
