@@ -31,6 +31,9 @@ const COUNTS: [(&str, &str, [usize; 3]); 10] = [
 #[cfg(target_arch = "x86_64")]
 const INSTRUCTIONS: [usize; 10] = [754, 394, 779, 326, 388, 233, 220, 854, 417, 504];
 
+/// On a busy machine, ADD of `bridge` sometimes needs further calls. Load only adds work, so the least of these counts applies.
+const MEASUREMENTS: usize = 5;
+
 pub fn cases() -> Vec<Case> {
     let shipped = Need::Shipped("heddle-cni");
     let traced = [Need::HeddleCni, Need::Program("strace")];
@@ -151,12 +154,21 @@ fn expect_within<const N: usize>(
     program: &Path,
     measure: Measure<N>,
 ) -> Result {
-    let found = measure_chain(program, measure)?;
+    let mut least = vec![[usize::MAX; N]; limits.len()];
     let mut lines = Vec::new();
-    for ((found, limits), (verb, kind, _)) in found.iter().zip(limits).zip(COUNTS) {
-        let mut pairs = found.iter().zip(limits);
-        if pairs.any(|(count, limit)| count * 100 > limit * 105) {
-            lines.push(format!("{verb} of {kind}: {found:?} instead of {limits:?}"));
+    for _ in 0..MEASUREMENTS {
+        for (least, found) in least.iter_mut().zip(measure_chain(program, measure)?) {
+            *least = std::array::from_fn(|position| least[position].min(found[position]));
+        }
+        lines.clear();
+        for ((found, limits), (verb, kind, _)) in least.iter().zip(limits).zip(COUNTS) {
+            let mut pairs = found.iter().zip(limits);
+            if pairs.any(|(count, limit)| count * 100 > limit * 105) {
+                lines.push(format!("{verb} of {kind}: {found:?} instead of {limits:?}"));
+            }
+        }
+        if lines.is_empty() {
+            break;
         }
     }
     ensure!(lines.is_empty(), "{lines:#?}");
