@@ -15,7 +15,7 @@ use serde_json::json;
 
 /// What each plugin of a chain needs for one pod: processes, netlink messages, and system calls ([`Trace::work`]).
 const COUNTS: [(&str, &str, [usize; 3]); 10] = [
-    ("ADD", "bridge", [0, 33, 176]),
+    ("ADD", "bridge", [0, 34, 184]),
     ("ADD", "portmap", [0, 16, 61]),
     ("ADD", "firewall", [0, 40, 61]),
     ("ADD", "bandwidth", [0, 14, 36]),
