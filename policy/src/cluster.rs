@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::definition::{Definition, NamespaceSelector};
 use crate::elements::Element;
-use crate::object::{Labels, NamedPort, Namespace, Node, Pod};
+use crate::object::{LabeledNodes, Labels, NamedPort, Namespace, Node, Pod};
 
 #[derive(Debug, Default)]
 pub struct Cluster {
@@ -18,6 +18,7 @@ pub struct Cluster {
     /// By namespace: the templates of pods that own an address, with these addresses.
     templates: HashMap<Arc<str>, HashMap<Arc<Template>, BTreeSet<IpAddr>>>,
     nodes: NodeAddresses,
+    pub labeled_nodes: LabeledNodes,
 }
 
 /// Overlay addresses of the other nodes, with the node's other addresses of the same family. Those without any are left out.
@@ -78,6 +79,11 @@ impl Cluster {
     pub fn owner(&self, address: IpAddr) -> Option<&StoredPod> {
         let claims = self.claims.get(&address)?;
         claims.last().map(Arc::as_ref)
+    }
+
+    pub fn claimants(&self, address: IpAddr) -> impl Iterator<Item = &Arc<str>> {
+        let claims = self.claims.get(&address).into_iter().flatten();
+        claims.map(|pod| &pod.uid)
     }
 
     /// What has to be stored of a pod; `None` if it has no address of its own.
@@ -157,8 +163,10 @@ impl Cluster {
         let Some(selector) = definition.pods() else {
             let nodes = self.nodes.iter();
             let nodes = nodes.filter(|(_, addresses)| definition.contains_node(addresses));
-            return nodes
-                .map(|(overlay, _)| Element::Address(*overlay))
+            let addresses = nodes.map(|(overlay, _)| *overlay);
+            return addresses
+                .chain(definition.labeled_addresses(&self.labeled_nodes))
+                .map(Element::Address)
                 .collect();
         };
         let namespaces: Vec<&str> = match &selector.namespaces {

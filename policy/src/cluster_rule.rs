@@ -1,10 +1,14 @@
 //! Validates the rules of a ClusterNetworkPolicy.
 
+use std::sync::Arc;
+
 use crate::cluster_spec::{ClusterPeer, ClusterProtocol, ClusterRule, DestinationPort, PodPeer};
+use crate::definition::Definition;
 use crate::direction::Direction;
 use crate::object::Protocol;
 use crate::problem::Reason;
-use crate::rule::{Action, Invalid, PolicyRule};
+use crate::rule::{self, Action, Invalid, PolicyRule};
+use crate::selector::Selector;
 use crate::spec::{IpBlock, PolicyPeer, PolicyPort, PortValue};
 
 /// The rules for a direction. Those with an impossible part fail closed, as the API requires.
@@ -42,16 +46,35 @@ fn convert(direction: Direction, rule: &ClusterRule, action: Action) -> Result<P
         Direction::Ingress => &rule.from,
         Direction::Egress => &rule.to,
     };
-    let peers = peers.iter().flatten().map(peers_of);
-    let peers = peers.collect::<Result<Vec<_>, _>>()?.concat();
-    if peers.is_empty() {
-        return Err(Reason::EmptyClusterPeer);
-    }
+    let peers = definitions(direction, peers.as_deref().unwrap_or_default())?;
     let ports = rule.protocols.iter().flatten().map(ports_of);
     let ports = ports.collect::<Result<Vec<_>, _>>()?.concat();
-    // The namespace matters only for peers without a selector of namespaces.
-    let rule = PolicyRule::new(direction, "", &peers, &ports).map_err(|error| error.reason)?;
+    let rule = PolicyRule::with_definitions(direction, peers, &ports);
+    let rule = rule.map_err(|error| error.reason)?;
     Ok(PolicyRule { action, ..rule })
+}
+
+fn definitions(
+    direction: Direction,
+    peers: &[ClusterPeer],
+) -> Result<Vec<Option<Arc<Definition>>>, Reason> {
+    let (mut nodes, mut others) = (Vec::new(), Vec::new());
+    for peer in peers {
+        match &peer.nodes {
+            None => others.extend(peers_of(peer)?),
+            Some(selector) if peer.pods == PodPeer::default() && peer.networks.is_none() => {
+                let definition = Definition::LabeledNodes(Selector::new(selector)?);
+                nodes.push(Some(Arc::new(definition)));
+            }
+            Some(_) => return Err(Reason::EmptyClusterPeer),
+        }
+    }
+    if nodes.is_empty() && others.is_empty() {
+        return Err(Reason::EmptyClusterPeer);
+    }
+    // The namespace matters only for peers without a selector of namespaces.
+    let others = rule::definitions(direction, "", &others).map_err(|error| error.reason)?;
+    Ok([others, nodes].concat())
 }
 
 fn peers_of(peer: &ClusterPeer) -> Result<Vec<PolicyPeer>, Reason> {

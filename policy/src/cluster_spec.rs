@@ -17,6 +17,15 @@ pub struct ClusterNetworkPolicy {
     pub spec: ClusterPolicySpec,
 }
 
+impl ClusterNetworkPolicy {
+    /// Whether a rule has a `nodes` peer.
+    pub fn selects_nodes(&self) -> bool {
+        let rules = self.spec.ingress.iter().chain(&self.spec.egress).flatten();
+        let mut peers = rules.flat_map(|rule| rule.from.iter().chain(&rule.to).flatten());
+        peers.any(|peer| peer.nodes.is_some())
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 struct ApiObject {
     metadata: Metadata,
@@ -109,6 +118,9 @@ pub struct ClusterPeer {
     pub pods: PodPeer,
     /// CIDRs.
     pub networks: Option<Vec<String>>,
+    /// Selects nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub nodes: Option<LabelSelector>,
 }
 
 /// `ClusterNetworkPolicyProtocol`. Exactly one field is present.

@@ -12,7 +12,7 @@ use crate::cluster_spec::ClusterNetworkPolicy;
 use crate::direction::Direction;
 use crate::family::Family;
 use crate::names::ChainName;
-use crate::object::{Namespace, Node, Pod, are_unknown};
+use crate::object::{LabeledNodes, Namespace, Node, Pod, are_unknown};
 use crate::output::Output;
 use crate::policy::{Policy, Tier, cluster_policy_key, cluster_policy_name};
 use crate::problem::Problem;
@@ -96,6 +96,11 @@ impl Compiler {
         self.policies_with_pod_peers > 0
     }
 
+    /// The UIDs of the pods that have this address, the owner last.
+    pub fn claimants(&self, address: IpAddr) -> impl Iterator<Item = &Arc<str>> {
+        self.cluster.claimants(address)
+    }
+
     /// Declares that pods of other nodes are missing, or with `None` that all have been added, which is the default.
     pub fn set_unlisted_pods(&mut self, unlisted: Option<UnlistedPods<'_>>) {
         self.chains
@@ -132,6 +137,13 @@ impl Compiler {
         for address in removed.filter(|address| !current.contains_key(address)) {
             self.sets.update_node(*address, None, &mut self.output);
         }
+    }
+
+    /// Replaces the nodes that `nodes` peers select from. Until the first call, such a peer matches nothing.
+    pub fn set_labeled_nodes(&mut self, nodes: LabeledNodes) {
+        let previous = mem::replace(&mut self.cluster.labeled_nodes, nodes);
+        self.sets
+            .update_labeled_nodes(&previous, &self.cluster.labeled_nodes, &mut self.output);
     }
 
     /// Adds a policy or replaces its previous version.

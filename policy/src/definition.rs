@@ -10,7 +10,7 @@ use crate::elements::{Element, Elements};
 use crate::family::Family;
 use crate::names::StableHash;
 use crate::network;
-use crate::object::{Labels, NamedPort};
+use crate::object::{LabeledNode, Labels, NamedPort};
 use crate::ports::PortName;
 use crate::selector::Selector;
 
@@ -23,6 +23,8 @@ pub enum Definition {
     Networks(Networks),
     /// Overlay addresses of the nodes that have an address in one of the networks, if there are any.
     Nodes(Option<Networks>),
+    /// All addresses of the selected nodes.
+    LabeledNodes(Selector),
     /// Named ports of the selected pods whose address is in one of the networks, if there are any.
     Services {
         pods: PodSelector,
@@ -48,25 +50,26 @@ pub enum NamespaceSelector {
 }
 
 impl Definition {
-    /// The named ports of a peer.
-    pub fn services(peer: Option<&Self>, ports: Vec<PortName>) -> Self {
+    /// The named ports of a peer; `None` if it cannot have any.
+    pub fn services(peer: Option<&Self>, ports: Vec<PortName>) -> Option<Self> {
         let (pods, within) = match peer {
             Some(Self::Pods(pods) | Self::Services { pods, .. }) => (pods.clone(), None),
             Some(Self::Networks(networks)) => (PodSelector::all(), Some(networks.clone())),
-            Some(Self::Nodes(_)) | None => (PodSelector::all(), None),
+            Some(Self::Nodes(_) | Self::LabeledNodes(_)) => return None,
+            None => (PodSelector::all(), None),
         };
-        Self::Services {
+        Some(Self::Services {
             pods,
             within,
             ports,
-        }
+        })
     }
 
     /// The pods on which the content depends.
     pub fn pods(&self) -> Option<&PodSelector> {
         match self {
             Self::Pods(pods) | Self::Services { pods, .. } => Some(pods),
-            Self::Networks(_) | Self::Nodes(_) => None,
+            Self::Networks(_) | Self::Nodes(_) | Self::LabeledNodes(_) => None,
         }
     }
 
@@ -79,6 +82,15 @@ impl Definition {
                 .any(|address| network::contain(networks, *address)),
             _ => false,
         }
+    }
+
+    /// The addresses that these nodes add by their labels.
+    pub fn labeled_addresses(&self, nodes: &[Arc<LabeledNode>]) -> BTreeSet<IpAddr> {
+        let Self::LabeledNodes(selector) = self else {
+            return BTreeSet::new();
+        };
+        let selected = nodes.iter().filter(|node| selector.matches_node(node));
+        selected.flat_map(|node| &node.addresses).copied().collect()
     }
 
     /// The elements that an address of a selected pod adds.
@@ -97,14 +109,16 @@ impl Definition {
                     })
                     .collect()
             }
-            Self::Networks(_) | Self::Nodes(_) => Vec::new(),
+            Self::Networks(_) | Self::Nodes(_) | Self::LabeledNodes(_) => Vec::new(),
         }
     }
 
     /// The content without pods and nodes. `None` if the family can never have an element.
     pub fn fixed_elements(&self, family: Family) -> Option<Elements> {
         match self {
-            Self::Pods(_) | Self::Nodes(None) => Some(Elements::Addresses(BTreeSet::new())),
+            Self::Pods(_) | Self::Nodes(None) | Self::LabeledNodes(_) => {
+                Some(Elements::Addresses(BTreeSet::new()))
+            }
             Self::Services { .. } => Some(Elements::Services(BTreeSet::new())),
             Self::Nodes(Some(networks)) => {
                 let mut families = networks.iter().map(|network| Family::of(network.ip()));
@@ -126,6 +140,7 @@ impl Definition {
             Self::Pods(_) => "s",
             Self::Networks(_) => "b",
             Self::Nodes(_) => "n",
+            Self::LabeledNodes(_) => "l",
             Self::Services { .. } => "p",
         }
     }
@@ -139,6 +154,7 @@ impl Definition {
         };
         match self {
             Self::Pods(pods) => pods.hash(&mut hash),
+            Self::LabeledNodes(selector) => selector.hash(&mut hash),
             Self::Networks(networks) => add_networks(&mut hash, networks),
             Self::Nodes(networks) => {
                 add_networks(&mut hash, networks.as_deref().unwrap_or_default());

@@ -1,4 +1,4 @@
-//! Namespaces and pods, as far as policies depend on them.
+//! Namespaces, pods and nodes, as far as policies depend on them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -66,6 +66,26 @@ pub struct Node {
     pub addresses: Vec<IpAddr>,
     /// Its addresses in the pod network. An `ipBlock` contains them if it contains one of `addresses` of the same family.
     pub overlay_addresses: Vec<IpAddr>,
+}
+
+/// A node as the `nodes` peers of ClusterNetworkPolicies see it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LabeledNode {
+    /// Its labels as `key=value`. Nodes can share the text: there may be thousands, each with dozens of labels.
+    pub labels: Box<[Arc<str>]>,
+    /// Those of `status.addresses`, and its addresses in the pod network.
+    pub addresses: Box<[IpAddr]>,
+}
+
+/// All nodes of a cluster, including the one that the rules are for.
+pub type LabeledNodes = Arc<[Arc<LabeledNode>]>;
+
+impl LabeledNode {
+    /// The value of a label.
+    pub(crate) fn label(&self, key: &str) -> Option<&str> {
+        let mut labels = self.labels.iter();
+        labels.find_map(|label| label.strip_prefix(key)?.strip_prefix('='))
+    }
 }
 
 /// A port of a container that has a name.

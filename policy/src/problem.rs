@@ -55,7 +55,7 @@ pub enum Reason {
     MixedPeer,
     /// A subject or peer of a ClusterNetworkPolicy without exactly one known field, or a list without any peer.
     #[error(
-        "a peer must have one of the supported fields \"namespaces\", \"pods\" and \"networks\""
+        "a peer must have one of the supported fields \"namespaces\", \"pods\", \"nodes\" and \"networks\""
     )]
     EmptyClusterPeer,
     /// An element of `protocols` without any known field.

@@ -73,6 +73,14 @@ impl PolicyRule {
         } else {
             definitions(direction, namespace, peers)?
         };
+        Self::with_definitions(direction, peers, ports)
+    }
+
+    pub fn with_definitions(
+        direction: Direction,
+        peers: Vec<Option<Arc<Definition>>>,
+        ports: &[PolicyPort],
+    ) -> Result<Self, Invalid> {
         let ports = if ports.is_empty() {
             None
         } else {
@@ -106,7 +114,7 @@ impl PolicyRule {
 }
 
 /// One definition for each selector, and one for all blocks together: a policy may contain thousands of them.
-fn definitions(
+pub fn definitions(
     direction: Direction,
     namespace: &str,
     peers: &[PolicyPeer],
@@ -194,7 +202,7 @@ impl PolicyPorts {
             let names = std::mem::take(&mut names);
             let definitions = peers
                 .iter()
-                .map(|peer| Definition::services(peer.as_deref(), names.clone()));
+                .filter_map(|peer| Definition::services(peer.as_deref(), names.clone()));
             services.extend(definitions.map(Arc::new));
         }
         Ok(Self {

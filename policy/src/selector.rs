@@ -1,7 +1,7 @@
 //! Label selectors in a canonical form: two selectors with the same requirements are equal.
 
 use crate::names::StableHash;
-use crate::object::{Labels, are_unknown};
+use crate::object::{LabeledNode, Labels, are_unknown};
 use crate::problem::Reason;
 use crate::spec::{LabelRequirement, LabelSelector};
 
@@ -46,16 +46,15 @@ impl Selector {
 
     /// Unknown labels meet no requirement.
     pub fn matches(&self, labels: &Labels) -> bool {
-        self.0.iter().all(|requirement| {
-            let value = labels.get(&requirement.key);
-            match &requirement.condition {
-                _ if value.is_none() && are_unknown(labels) => false,
-                Condition::In(values) => value.is_some_and(|value| values.contains(value)),
-                Condition::NotIn(values) => value.is_none_or(|value| !values.contains(value)),
-                Condition::Exists => value.is_some(),
-                Condition::DoesNotExist => value.is_none(),
-            }
+        self.0.iter().all(|Requirement { key, condition }| {
+            let value = labels.get(key).map(String::as_str);
+            (value.is_some() || !are_unknown(labels)) && condition.is_met_by(value)
         })
+    }
+
+    pub fn matches_node(&self, node: &LabeledNode) -> bool {
+        let mut requirements = self.0.iter();
+        requirements.all(|Requirement { key, condition }| condition.is_met_by(node.label(key)))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -106,6 +105,16 @@ impl Condition {
             ("In" | "NotIn", true) => Err(Reason::MissingValues(key())),
             ("Exists" | "DoesNotExist", false) => Err(Reason::UnexpectedValues(key())),
             (operator, _) => Err(Reason::Operator(operator.to_owned())),
+        }
+    }
+
+    fn is_met_by(&self, value: Option<&str>) -> bool {
+        let is_in = |values: &[String]| values.iter().any(|listed| Some(listed.as_str()) == value);
+        match self {
+            Self::In(values) => is_in(values),
+            Self::NotIn(values) => !is_in(values),
+            Self::Exists => value.is_some(),
+            Self::DoesNotExist => value.is_none(),
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::elements::Element;
 use crate::family::Family;
 use crate::index::Index;
 use crate::names::{SetBase, SetName, free_hash};
-use crate::object::Labels;
+use crate::object::{LabeledNodes, Labels};
 use crate::output::Output;
 
 /// The kernel searches a set among all of the table for each change: with 1,000 sets, a change takes four times as long as with 100.
@@ -188,6 +188,26 @@ impl Sets {
         for set in sets.filter(|set| matches!(*set.definition, Definition::Nodes(_))) {
             let is_present = node.is_some_and(|node| set.definition.contains_node(node));
             output.set_element(&set.names, Element::Address(address), is_present);
+        }
+    }
+
+    /// Updates the sets that select nodes by their labels. Nodes can have an address in common, so whole sets are compared.
+    pub fn update_labeled_nodes(
+        &self,
+        previous: &LabeledNodes,
+        current: &LabeledNodes,
+        output: &mut Output,
+    ) {
+        for set in self.sets.values() {
+            let [old, new] =
+                [previous, current].map(|nodes| set.definition.labeled_addresses(nodes));
+            for address in old.symmetric_difference(&new) {
+                output.set_element(
+                    &set.names,
+                    Element::Address(*address),
+                    new.contains(address),
+                );
+            }
         }
     }
 

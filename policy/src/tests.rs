@@ -4,6 +4,7 @@
 mod cluster_oracle;
 mod cluster_properties;
 mod cost;
+mod equivalence;
 mod fixtures;
 mod impossible;
 mod mirror;

@@ -2,10 +2,11 @@
 
 use std::net::IpAddr;
 
-use super::oracle::{Impossible, Port};
+use super::oracle::{Impossible, Port, selects};
 use super::world::Objects;
 use crate::{
-    ClusterPeer, ClusterProtocol, ClusterRule, IpBlock, PodPeer, PolicyPeer, PolicyPort, PortValue,
+    ClusterPeer, ClusterProtocol, ClusterRule, IpBlock, Labels, PodPeer, PolicyPeer, PolicyPort,
+    PortValue,
 };
 
 impl Objects {
@@ -25,7 +26,7 @@ impl Objects {
         for policy in policies {
             let subject = ClusterPeer {
                 pods: policy.spec.subject.clone(),
-                networks: None,
+                ..ClusterPeer::default()
             };
             if !matches!(self.matches_any(&[subject], address), Ok(true)) {
                 continue;
@@ -62,13 +63,33 @@ impl Objects {
             "Ingress" => &rule.from,
             _ => &rule.to,
         };
-        let is_peer = self.matches_any(peers.as_deref().unwrap_or_default(), peer)?;
+        let peers = peers.iter().flatten().cloned();
+        let (nodes, others): (Vec<_>, Vec<_>) = peers.partition(|peer| peer.nodes.is_some());
+        let is_node = self.matches_nodes(&nodes, peer)?;
+        let has_only_nodes = others.is_empty() && !nodes.is_empty();
+        let is_other = !has_only_nodes && self.matches_any(&others, peer)?;
         let protocols = rule.protocols.as_deref().unwrap_or_default();
-        let mut is_port = protocols.is_empty();
+        let mut is_match = protocols.is_empty() && (is_node || is_other);
         for protocol in protocols {
-            is_port |= self.matches_protocol(protocol, destination, port)?;
+            // A node has no named ports.
+            let applies_to_nodes =
+                direction == "Ingress" || protocol.destination_named_port.is_none();
+            let is_port = self.matches_protocol(protocol, destination, port)?;
+            is_match |= is_port && (is_other || is_node && applies_to_nodes);
         }
-        Ok(is_peer && is_port)
+        Ok(is_match)
+    }
+
+    fn matches_nodes(&self, peers: &[ClusterPeer], address: IpAddr) -> Result<bool, Impossible> {
+        let mut is_match = false;
+        for selector in peers.iter().filter_map(|peer| peer.nodes.as_ref()) {
+            // A selector is impossible also without any node.
+            selects(selector, &Labels::new())?;
+            for node in &self.labeled_nodes {
+                is_match |= node.addresses.contains(&address) && selects(selector, &node.labels)?;
+            }
+        }
+        Ok(is_match)
     }
 
     fn matches_any(&self, peers: &[ClusterPeer], address: IpAddr) -> Result<bool, Impossible> {

@@ -68,13 +68,17 @@ fn pods() -> impl Strategy<Value = PodPeer> {
 fn peer() -> impl Strategy<Value = ClusterPeer> {
     let pods = pods().prop_map(|pods| ClusterPeer {
         pods,
-        networks: None,
+        ..ClusterPeer::default()
     });
     let networks = vec(cidr(), 1..3).prop_map(|networks| ClusterPeer {
-        pods: PodPeer::default(),
         networks: Some(networks),
+        ..ClusterPeer::default()
     });
-    prop_oneof![2 => pods, 1 => networks]
+    let nodes = selector().prop_map(|selector| ClusterPeer {
+        nodes: Some(selector),
+        ..ClusterPeer::default()
+    });
+    prop_oneof![2 => pods, 1 => networks, 1 => nodes]
 }
 
 fn protocol() -> impl Strategy<Value = ClusterProtocol> {

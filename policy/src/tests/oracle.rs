@@ -197,7 +197,7 @@ fn has_type(policy: &NetworkPolicy, direction: &str) -> bool {
     }
 }
 
-fn selects(selector: &LabelSelector, labels: &Labels) -> Result<bool, Impossible> {
+pub fn selects(selector: &LabelSelector, labels: &Labels) -> Result<bool, Impossible> {
     let mut is_selected = true;
     for (key, value) in selector.match_labels.iter().flatten() {
         is_selected &= labels.get(key) == Some(value);

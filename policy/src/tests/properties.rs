@@ -8,9 +8,9 @@ use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
 
 use super::cluster_properties;
-use super::world::{Change, NODES, PodOnNode, World};
+use super::world::{Change, NODES, NodeObject, PodOnNode};
 use crate::{
-    Compiler, EgressRule, IngressRule, IpBlock, LabelRequirement, LabelSelector, Labels, NamedPort,
+    EgressRule, IngressRule, IpBlock, LabelRequirement, LabelSelector, Labels, NamedPort,
     Namespace, NetworkPolicy, Node, Pod, PolicyPeer, PolicyPort, PolicySpec, PortValue, Protocol,
 };
 
@@ -28,50 +28,6 @@ pub const PORTS: [Option<(Protocol, u16)>; 5] = [
     Some((Protocol::Udp, 80)),
     Some((Protocol::Sctp, 8080)),
 ];
-
-proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
-    #[test]
-    fn rules_equal_the_oracle_a_new_compiler_and_the_applied_changes(
-        changes in vec((change(), any::<bool>()), 1..60),
-        max_sets in prop_oneof![Just(None), (0..8usize).prop_map(Some)],
-    ) {
-        let mut world = World::default();
-        if let Some(max_sets) = max_sets {
-            world.nodes = [(); NODES].map(|()| Compiler::with_max_sets(max_sets));
-        }
-        for (change, is_applied) in changes {
-            world.change(change);
-            if is_applied {
-                world.update();
-            }
-        }
-        world.update();
-        let new = World::restarted(&world.objects);
-        for (node, compiler) in world.nodes.iter_mut().enumerate() {
-            prop_assert_eq!(compiler.rules(), world.mirrors[node].rules());
-            // Which selectors share a set depends on the order of the changes.
-            if max_sets.is_none() {
-                prop_assert_eq!(compiler.rules(), new.nodes[node].rules());
-            }
-            prop_assert!(compiler.take_changes().is_empty());
-        }
-
-        let addresses = addresses();
-        for source in &addresses {
-            for destination in addresses.iter().filter(|other| other.is_ipv4() == source.is_ipv4()) {
-                for port in PORTS {
-                    let (protocol, number) = port.unzip();
-                    prop_assert_eq!(
-                        world.allows(*source, *destination, protocol, number),
-                        world.objects.allow(*source, *destination, port),
-                        "{} to {}, {:?}", source, destination, port
-                    );
-                }
-            }
-        }
-    }
-}
 
 /// The addresses of pods, nodes and other hosts.
 pub fn addresses() -> Vec<IpAddr> {
@@ -98,6 +54,7 @@ pub fn change() -> impl Strategy<Value = Change> {
         8 => pod().prop_map(Change::SetPod),
         2 => uid().prop_map(Change::RemovePod),
         2 => nodes().prop_map(Change::SetNodes),
+        3 => vec(labeled_node(), 0..4).prop_map(Change::SetLabeledNodes),
     ]
 }
 
@@ -176,6 +133,12 @@ fn nodes() -> impl Strategy<Value = Vec<Node>> {
         });
         nodes.collect()
     })
+}
+
+/// Its addresses may be those of other nodes and of pods.
+fn labeled_node() -> impl Strategy<Value = NodeObject> {
+    (labels(), subsequence(addresses(), 0..5))
+        .prop_map(|(labels, addresses)| NodeObject { labels, addresses })
 }
 
 fn spec() -> impl Strategy<Value = PolicySpec> {

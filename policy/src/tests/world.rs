@@ -5,7 +5,8 @@ use std::net::IpAddr;
 
 use super::mirror::Mirror;
 use crate::{
-    ClusterNetworkPolicy, Compiler, Labels, Namespace, NetworkPolicy, Node, Pod, Protocol,
+    ClusterNetworkPolicy, Compiler, LabeledNode, LabeledNodes, Labels, Namespace, NetworkPolicy,
+    Node, Pod, Protocol,
 };
 
 pub const NODES: usize = 2;
@@ -28,12 +29,32 @@ pub struct Objects {
     /// By UID.
     pub pods: BTreeMap<String, PodOnNode>,
     pub nodes: Vec<Node>,
+    pub labeled_nodes: Vec<NodeObject>,
 }
 
 #[derive(Clone, Debug)]
 pub struct PodOnNode {
     pub node: usize,
     pub pod: Pod,
+}
+
+#[derive(Clone, Debug)]
+pub struct NodeObject {
+    pub labels: Labels,
+    pub addresses: Vec<IpAddr>,
+}
+
+fn labeled(nodes: &[NodeObject]) -> LabeledNodes {
+    let nodes = nodes.iter().map(|node| {
+        let labels = node.labels.iter();
+        LabeledNode {
+            labels: labels
+                .map(|(key, value)| format!("{key}={value}").into())
+                .collect(),
+            addresses: node.addresses.clone().into(),
+        }
+    });
+    nodes.map(Into::into).collect()
 }
 
 #[derive(Clone, Debug)]
@@ -47,6 +68,7 @@ pub enum Change {
     SetPod(PodOnNode),
     RemovePod(String),
     SetNodes(Vec<Node>),
+    SetLabeledNodes(Vec<NodeObject>),
 }
 
 impl World {
@@ -64,7 +86,10 @@ impl World {
         let changes = changes.chain(policies.map(Change::SetPolicy));
         let changes = changes.chain(cluster_policies.map(Change::SetClusterPolicy));
         let changes = changes.chain(pods.map(Change::SetPod));
-        let changes = changes.chain([Change::SetNodes(objects.nodes.clone())]);
+        let changes = changes.chain([
+            Change::SetNodes(objects.nodes.clone()),
+            Change::SetLabeledNodes(objects.labeled_nodes.clone()),
+        ]);
         changes.for_each(|change| world.change(change));
         world.update();
         world
@@ -99,6 +124,7 @@ impl World {
                 }),
                 Change::RemovePod(uid) => compiler.remove_pod(&uid),
                 Change::SetNodes(nodes) => compiler.set_nodes(&nodes),
+                Change::SetLabeledNodes(nodes) => compiler.set_labeled_nodes(labeled(&nodes)),
             }
         }
         let Objects {
@@ -107,6 +133,7 @@ impl World {
             cluster_policies,
             pods,
             nodes,
+            labeled_nodes,
         } = &mut self.objects;
         match change {
             Change::SetNamespace(Namespace { name, labels }) => {
@@ -124,6 +151,7 @@ impl World {
             Change::SetPod(pod) => _ = pods.insert(pod.pod.uid.to_string(), pod),
             Change::RemovePod(uid) => _ = pods.remove(&uid),
             Change::SetNodes(new) => *nodes = new,
+            Change::SetLabeledNodes(new) => *labeled_nodes = new,
         }
     }
 
