@@ -15,6 +15,8 @@ use tokio::time::timeout;
 use overlay_daemon::config::SOCKET;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// For requests that the daemon passes on to other nodes or to the API server, and for large responses.
+const SLOW_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why there is no usable response from the daemon.
 #[derive(Debug, thiserror::Error)]
@@ -31,9 +33,12 @@ pub enum Error {
     #[error(
         "the daemon at {} has not responded within {} seconds: restart it",
         .0.display(),
-        RESPONSE_TIMEOUT.as_secs()
+        .1.as_secs()
     )]
-    Timeout(PathBuf),
+    Timeout(PathBuf, Duration),
+    /// The daemon responded with an error, and this sentence.
+    #[error("{0}")]
+    Rejected(String),
     /// The request or the response was interrupted.
     #[error("the request to the daemon failed: {0}")]
     Request(#[from] hyper::Error),
@@ -70,9 +75,44 @@ pub async fn request(
     method: Method,
     path: &str,
 ) -> Result<(StatusCode, Bytes), Error> {
+    request_within(RESPONSE_TIMEOUT, run_dir, method, path).await
+}
+
+/// As [`get`], for a response that can take a minute.
+///
+/// # Errors
+/// If there is no response, it reports an error, or it cannot be decoded.
+pub async fn get_slowly<T: DeserializeOwned>(run_dir: &Path, path: &str) -> Result<T, Error> {
+    let (status, body) = request_slowly(run_dir, path).await?;
+    if status.is_success() {
+        return Ok(serde_json::from_slice(&body)?);
+    }
+    let sentence = match String::from_utf8_lossy(&body).trim() {
+        "" => {
+            format!("the daemon responds with {status}: use `heddle` and the daemon of one version")
+        }
+        sentence => sentence.to_owned(),
+    };
+    Err(Error::Rejected(sentence))
+}
+
+/// As [`request`] with `GET`, for a response that can take a minute.
+///
+/// # Errors
+/// If there is no response.
+pub async fn request_slowly(run_dir: &Path, path: &str) -> Result<(StatusCode, Bytes), Error> {
+    request_within(SLOW_RESPONSE_TIMEOUT, run_dir, Method::GET, path).await
+}
+
+async fn request_within(
+    limit: Duration,
+    run_dir: &Path,
+    method: Method,
+    path: &str,
+) -> Result<(StatusCode, Bytes), Error> {
     let socket = run_dir.join(SOCKET);
-    let response = timeout(RESPONSE_TIMEOUT, send(&socket, method, path)).await;
-    response.unwrap_or(Err(Error::Timeout(socket)))
+    let response = timeout(limit, send(&socket, method, path)).await;
+    response.unwrap_or(Err(Error::Timeout(socket, limit)))
 }
 
 async fn send(socket: &Path, method: Method, path: &str) -> Result<(StatusCode, Bytes), Error> {
