@@ -21,7 +21,7 @@ use std::net::IpAddr;
 
 use cni::{AddResult, Attachment, Call, Code, Error, IpConfig, Plugin, Result};
 
-pub use self::lease::{Lease, Owner, read_all as read_leases};
+pub use self::lease::{Lease, Owner, read as read_lease, read_all as read_leases};
 pub use self::names::NameStore;
 
 use self::conf::{Conf, DataDir};

@@ -9,9 +9,10 @@ use itertools::Itertools;
 use netlink::Handle;
 use netlink::netns::Netns;
 use overlay_daemon::system::leases::leases;
+use overlay_daemon::system::pod_name::PodName;
 
 use crate::namespaces;
-use crate::runtime::{self, PodName};
+use crate::runtime;
 
 /// Shorter prefixes of container ids are ambiguous.
 const MIN_ID_PREFIX: usize = 6;

@@ -97,6 +97,9 @@ pub fn read_all(leases: &Path) -> io::Result<Vec<Lease>> {
 }
 
 /// Reads the lease of `address`; `None` if it is not leased.
+///
+/// # Errors
+/// If its file cannot be read.
 pub fn read(leases: &Path, address: IpAddr) -> io::Result<Option<Lease>> {
     match files::read_own(&path(leases, address)) {
         Ok(bytes) => Ok(Some(Lease {
