@@ -43,6 +43,8 @@ pub struct Conflist {
     has_multicast: bool,
     /// The domain of the names of containers, if the daemon resolves them.
     names_domain: Option<String>,
+    /// Whether `host-local` stores names beside its leases, for DNS or for flows.
+    stores_names: bool,
     source_check: bool,
     /// The key because of which no pod starts without the source check.
     source_check_required_by: Option<&'static str>,
@@ -66,6 +68,7 @@ impl Conflist {
             has_services: config.services,
             has_multicast: config.multicast,
             names_domain: config.names.then(|| config.names_domain.clone()),
+            stores_names: config.names || (config.flow_history && !config.network_policy),
             source_check: config.source_check,
             source_check_required_by: config.source_check_required_by(),
             source_exemptions: config.source_exemptions.clone(),
@@ -247,10 +250,12 @@ impl Conflist {
             plugins[0]["clsact"] = json!(true);
             plugins[0]["capabilities"]["bandwidth"] = json!(true);
         }
+        if self.stores_names {
+            plugins[0]["ipam"]["storeNames"] = json!(true);
+        }
         if let Some(domain) = &self.names_domain {
             let gateways = pod_cidrs.iter().map(|cidr| gateway(*cidr)).collect_vec();
             plugins[0]["dns"] = json!({"nameservers": gateways, "search": [domain]});
-            plugins[0]["ipam"]["storeNames"] = json!(true);
             plugins[0]["capabilities"]["aliases"] = json!(true);
         }
         if self.source_check && self.source_check_required_by.is_none() {

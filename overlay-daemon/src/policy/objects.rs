@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flows::Workload;
 use jiff::Timestamp;
 use policy::{
     ClusterNetworkPolicy, ClusterPolicySpec, Labels, NamedPort, Namespace, NetworkPolicy, Pod,
@@ -27,6 +28,16 @@ struct Metadata {
     labels: Option<Labels>,
     annotations: Option<Annotations>,
     creation_timestamp: Option<Timestamp>,
+    deletion_timestamp: Option<Timestamp>,
+    owner_references: Option<Vec<OwnerReference>>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct OwnerReference {
+    kind: String,
+    name: String,
+    controller: Option<bool>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -158,7 +169,13 @@ impl Watched for ApiPod {
         };
         let is_remote = !pod.is_local && !spec.node_name.is_empty();
         let has_sandbox = !pod.is_host_network && !pod.has_ended;
+        let mut owners = metadata.owner_references.into_iter().flatten();
+        let workload = owners
+            .find(|owner| owner.controller == Some(true))
+            .map(|owner| Workload::of_owner(&owner.kind, &owner.name, &pod.labels));
         Object::Pod {
+            workload: workload.map(Arc::new),
+            is_terminating: metadata.deletion_timestamp.is_some(),
             pod: Arc::new(pod),
             peer: (is_remote && has_sandbox).then(|| spec.node_name.into()),
         }

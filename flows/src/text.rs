@@ -1,0 +1,64 @@
+//! The parts of a flow as text for people. Names are not escaped.
+
+use std::fmt;
+
+use policy::Protocol;
+
+use crate::end::End;
+use crate::flow::{Flow, Reason, Verdict};
+
+impl Flow {
+    /// Port and protocol, such as `80/TCP` or `ICMP`.
+    pub fn destination(&self) -> String {
+        let protocol = match (Protocol::from_number(self.protocol), self.protocol) {
+            (Some(protocol), _) => protocol.to_string(),
+            (None, 1) => "ICMP".to_owned(),
+            (None, 58) => "ICMPv6".to_owned(),
+            (None, number) => format!("protocol-{number}"),
+        };
+        match self.port {
+            Some(port) => format!("{port}/{protocol}"),
+            None => protocol,
+        }
+    }
+}
+
+/// `NAMESPACE/NAME`, the name of a container, `node NAME`, or the address.
+impl fmt::Display for End {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.pod, &self.node) {
+            (Some(pod), _) => match &pod.namespace {
+                Some(namespace) => write!(f, "{namespace}/{}", pod.name),
+                None => f.write_str(&pod.name),
+            },
+            (None, Some(node)) if self.is_node => write!(f, "node {node}"),
+            (None, _) => write!(f, "{}", self.address),
+        }
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Allowed => "allowed",
+            Self::Refused => "refused",
+        })
+    }
+}
+
+/// For example `egress shop/dns; ingress shop/a, shop/b`. Empty without a policy or a guard.
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let parts = [
+            ("egress", &self.egress[..]),
+            ("ingress", &self.ingress[..]),
+            ("guard", self.guard.as_slice()),
+        ];
+        let mut separator = "";
+        for (kind, names) in parts.iter().filter(|(_, names)| !names.is_empty()) {
+            write!(f, "{separator}{kind} {}", names.join(", "))?;
+            separator = "; ";
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,127 @@
+//! Turns sightings into flows, with the names of pods, nodes and policies.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flows::{End, Flow, Outcome, Service, Sighting, Verdict};
+use jiff::Timestamp;
+use tokio::time::timeout;
+
+use super::containers::Containers;
+use super::nodes::NodeIndex;
+use crate::config::Config;
+use crate::core::State;
+use crate::policy::{Explainer, Explanation, Owner};
+
+/// How long sightings wait for the policies after the start. These fall back to their cache after three seconds.
+const POLICY_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(super) struct Naming {
+    nodes: NodeIndex,
+    containers: Containers,
+    policies: Option<Explainer>,
+}
+
+impl Naming {
+    pub fn new(config: &Config, state: &State) -> Self {
+        Self {
+            nodes: NodeIndex::new(&config.node_name, state),
+            containers: Containers::new(config, state),
+            policies: Explainer::of(state),
+        }
+    }
+
+    /// One flow for each sighting. Services have no names yet.
+    pub async fn flows(&mut self, sightings: Arc<[Sighting]>) -> Vec<Flow> {
+        let mut explanations = self.explain(&sightings).await.into_iter();
+        self.nodes.update();
+        self.containers.refresh();
+        let flow = |sighting| self.flow(sighting, explanations.next().unwrap_or_default());
+        sightings.iter().map(flow).collect()
+    }
+
+    /// The current pods of this node, once for each address, with the time of its lease.
+    pub async fn local_pods(&mut self) -> Vec<(End, Timestamp)> {
+        let time = Timestamp::now();
+        let to_itself = |address| Sighting {
+            time,
+            client: address,
+            server: address,
+            protocol: 0,
+            port: None,
+            original: None,
+            outcome: Outcome::Allowed,
+            count: 0,
+        };
+        let sightings = self
+            .containers
+            .addresses()
+            .into_iter()
+            .map(to_itself)
+            .collect();
+        let flows = self.flows(sightings).await;
+        let with_lease = |flow: Flow| {
+            let leased = self.containers.lease_time(flow.client.address)?;
+            Some((flow.client, leased))
+        };
+        flows.into_iter().filter_map(with_lease).collect()
+    }
+
+    async fn explain(&self, sightings: &Arc<[Sighting]>) -> Vec<Explanation> {
+        let Some(policies) = &self.policies else {
+            return Vec::new();
+        };
+        let explanations = timeout(POLICY_TIMEOUT, policies.explain(sightings.clone())).await;
+        explanations.ok().flatten().unwrap_or_default()
+    }
+
+    fn flow(&mut self, sighting: &Sighting, explanation: Explanation) -> Flow {
+        let Explanation {
+            client,
+            server,
+            mut reason,
+        } = explanation;
+        let verdict = match sighting.outcome {
+            Outcome::Allowed => Verdict::Allowed,
+            Outcome::Policy => Verdict::Refused,
+            Outcome::Guard(name) => {
+                reason.guard = Some(name.into());
+                Verdict::Refused
+            }
+        };
+        Flow {
+            client: self.end(sighting.client, sighting.time, client),
+            server: self.end(sighting.server, sighting.time, server),
+            protocol: sighting.protocol,
+            port: sighting.port,
+            service: sighting.original.map(|original| Service {
+                address: original.ip(),
+                port: original.port(),
+                name: None,
+            }),
+            verdict,
+            reason,
+            count: sighting.count,
+            first: sighting.time,
+            last: sighting.time,
+        }
+    }
+
+    fn end(&mut self, address: IpAddr, time: Timestamp, owner: Owner) -> End {
+        let end = self.nodes.end(address);
+        let pod = match (owner, &end.node) {
+            _ if end.is_node => None,
+            (Owner::Pod(pod), _) => Some(pod),
+            (Owner::Container, _) => self.containers.local(address, time),
+            (Owner::Unknown, Some(_)) if self.policies.is_some() => None,
+            (Owner::Unknown, Some(node)) if self.nodes.is_own(node) => {
+                self.containers.local(address, time)
+            }
+            (Owner::Unknown, Some(node)) => self.containers.remote(node, address),
+            (Owner::Unknown, None) => None,
+        };
+        End { pod, ..end }
+    }
+}

@@ -1,0 +1,115 @@
+//! The node of an address.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use flows::End;
+use ipnetwork::IpNetwork;
+use tokio::sync::watch;
+
+use crate::core::State;
+use crate::membership::{Membership, OwnNode};
+use crate::model::{Interner, overlay_addresses};
+
+/// An index of all nodes. It is built on demand, so that a node without flows has none.
+#[derive(Debug)]
+pub(super) struct NodeIndex {
+    own_name: Arc<str>,
+    membership: watch::Receiver<Membership>,
+    own_endpoints: watch::Receiver<Vec<IpAddr>>,
+    /// Flows from before and after a change share the names.
+    names: Interner<str>,
+    by_endpoint: HashMap<IpAddr, Arc<str>>,
+    /// Sorted by the first address.
+    pod_cidrs: Vec<PodCidr>,
+}
+
+#[derive(Debug)]
+struct PodCidr {
+    cidr: IpNetwork,
+    node: Arc<str>,
+    /// The underlay address of the same family, by which policies match the overlay addresses of another node.
+    endpoint: Option<IpAddr>,
+}
+
+impl NodeIndex {
+    pub fn new(own_name: &str, state: &State) -> Self {
+        Self {
+            own_name: own_name.into(),
+            membership: state.watch(),
+            own_endpoints: state.shared::<OwnNode>().endpoints.subscribe(),
+            names: Interner::default(),
+            by_endpoint: HashMap::new(),
+            pod_cidrs: Vec::new(),
+        }
+    }
+
+    /// Follows changes of the nodes.
+    pub fn update(&mut self) {
+        let changes = [
+            self.membership.has_changed(),
+            self.own_endpoints.has_changed(),
+        ];
+        if !changes.iter().any(|change| matches!(change, Ok(true))) {
+            return;
+        }
+        let own_endpoints = self.own_endpoints.borrow_and_update().clone();
+        let (nodes, own_cidrs) = {
+            let membership = self.membership.borrow_and_update();
+            (membership.nodes.clone(), membership.own_cidrs.clone())
+        };
+        self.by_endpoint.clear();
+        self.pod_cidrs.clear();
+        for node in &nodes {
+            let mut name = node.name.as_str().into();
+            self.names.share(&mut name);
+            self.add(&name, &node.endpoints, &node.pod_cidrs);
+        }
+        self.add(&self.own_name.clone(), &own_endpoints, &own_cidrs);
+        self.pod_cidrs.sort_by_key(|entry| entry.cidr.network());
+    }
+
+    fn add(&mut self, name: &Arc<str>, endpoints: &[IpAddr], cidrs: &[IpNetwork]) {
+        let names = endpoints.iter().map(|address| (*address, name.clone()));
+        self.by_endpoint.extend(names);
+        let endpoints = if self.is_own(name) { &[] } else { endpoints };
+        self.pod_cidrs.extend(cidrs.iter().map(|cidr| {
+            let same_family = endpoints
+                .iter()
+                .find(|address| address.is_ipv4() == cidr.is_ipv4());
+            PodCidr {
+                cidr: *cidr,
+                node: name.clone(),
+                endpoint: same_family.copied(),
+            }
+        }));
+    }
+
+    /// The end with this address, without its pod.
+    pub fn end(&self, address: IpAddr) -> End {
+        let node = self.by_endpoint.get(&address).cloned();
+        let mut end = End {
+            address,
+            is_node: node.is_some(),
+            node,
+            pod: None,
+        };
+        let next = self
+            .pod_cidrs
+            .partition_point(|entry| entry.cidr.network() <= address);
+        if let Some(entry) = self.pod_cidrs[..next].last()
+            && entry.cidr.contains(address)
+        {
+            end.node = Some(entry.node.clone());
+            if overlay_addresses(entry.cidr).any(|own| own == address) {
+                (end.is_node, end.address) = (true, entry.endpoint.unwrap_or(address));
+            }
+        }
+        end
+    }
+
+    pub fn is_own(&self, node: &str) -> bool {
+        *self.own_name == *node
+    }
+}

@@ -1,0 +1,197 @@
+//! The history on disk: lines of JSON, compressed by gzip, whose checksum reveals damage.
+//!
+//! The first line is the [`Header`]. Each pod has one line, before the flows that refer to it by its position. The file is decoded line by
+//! line, so it is never in memory uncompressed.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cni::files::{self, Limit};
+use flate2::Compression;
+use flate2::bufread::GzDecoder;
+use flate2::write::GzEncoder;
+use flows::{Coverage, Filter, Flow, History, Pod};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
+use tracing::warn;
+
+use super::records::SharedRecords;
+use crate::config::Config;
+use crate::core::state_files;
+use crate::model::Interner;
+use crate::system::ticks;
+
+const VERSION: u32 = 1;
+/// After a crash, the connections of this time are missing.
+const WRITE_INTERVAL: Duration = Duration::from_secs(60);
+/// Several times the text of a full history.
+const MAX_TEXT: u64 = 64 << 20;
+
+/// Clones take turns in writing.
+#[derive(Clone, Debug)]
+pub(super) struct HistoryFile {
+    path: PathBuf,
+    records: SharedRecords,
+    /// Held during a write, so that an older content never replaces a newer one. `true` after a failure, which is logged once.
+    has_failed: Arc<Mutex<bool>>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Header {
+    version: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Line {
+    Pod(Arc<Pod>),
+    /// A flow without its pods, and the positions of the client's and the server's.
+    Flow(Box<Flow>, [Option<usize>; 2]),
+}
+
+impl HistoryFile {
+    pub fn new(config: &Config, records: SharedRecords) -> Self {
+        Self {
+            path: config.state_dir.join("flows.json.gz"),
+            records,
+            has_failed: Arc::default(),
+        }
+    }
+
+    /// Continues with the records of an earlier daemon, if they can be read.
+    pub fn load(&self) {
+        match files::read_up_to(&self.path, Limit::Large).and_then(|bytes| decode(&bytes)) {
+            Ok((history, coverage)) => self.records.lock().resume(history, coverage),
+            Err(error) if files::is_missing(&error) => {}
+            Err(error) => warn!(
+                "{} is damaged and ignored: {error}: the history of flows begins again",
+                self.path.display()
+            ),
+        }
+    }
+
+    pub fn remove(&self) {
+        match files::remove(&self.path) {
+            Err(error) if self.path.exists() => {
+                warn!("cannot remove {}: {error}", self.path.display());
+            }
+            _ => {}
+        }
+    }
+
+    /// Writes the file at intervals, if there are new connections.
+    pub async fn keep_current(self) -> Infallible {
+        let (mut interval, mut written) = (ticks::every(WRITE_INTERVAL), 0);
+        loop {
+            interval.tick().await;
+            let recorded = {
+                let records = self.records.lock();
+                records.allowed + records.refused
+            };
+            if std::mem::replace(&mut written, recorded) != recorded {
+                self.write().await;
+            }
+        }
+    }
+
+    pub async fn write(&self) {
+        let mut has_failed = self.has_failed.lock().await;
+        let (flows, coverage) = {
+            let records = self.records.lock();
+            (
+                records.history.flows(&Filter::default()),
+                records.coverage(),
+            )
+        };
+        let path = self.path.clone();
+        let write = move || state_files::write_blocking(&path, &encode(flows, &coverage)?);
+        let result = spawn_blocking(write)
+            .await
+            .unwrap_or_else(|error| Err(error.into()));
+        if !std::mem::replace(&mut *has_failed, result.is_err())
+            && let Err(error) = result
+        {
+            let path = self.path.display();
+            warn!("cannot write {path}: {error}: a restart loses the history of flows");
+        }
+    }
+}
+
+fn encode(flows: Vec<Arc<Flow>>, coverage: &Coverage) -> io::Result<Vec<u8>> {
+    let mut text = BufWriter::new(GzEncoder::new(Vec::new(), Compression::fast()));
+    write_line(&mut text, &Header { version: VERSION })?;
+    write_line(&mut text, coverage)?;
+    let mut positions = HashMap::new();
+    for flow in flows {
+        let mut flow = Box::new(Arc::unwrap_or_clone(flow));
+        let pods = [flow.client.pod.take(), flow.server.pod.take()];
+        for pod in pods.iter().flatten() {
+            if !positions.contains_key(pod) {
+                positions.insert(pod.clone(), positions.len());
+                write_line(&mut text, &Line::Pod(pod.clone()))?;
+            }
+        }
+        let pods = pods.map(|pod| positions.get(&pod?).copied());
+        write_line(&mut text, &Line::Flow(flow, pods))?;
+    }
+    text.into_inner()?.finish()
+}
+
+fn write_line(text: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
+    serde_json::to_writer(&mut *text, value)?;
+    text.write_all(b"\n")
+}
+
+fn decode(bytes: &[u8]) -> io::Result<(History, Coverage)> {
+    let mut lines = BufReader::new(GzDecoder::new(bytes).take(MAX_TEXT)).lines();
+    let Header { version } = parse(lines.next())?;
+    if version != VERSION {
+        return Err(io::Error::other(format!(
+            "its format is {version}, not {VERSION}"
+        )));
+    }
+    let coverage = parse(lines.next())?;
+    let (mut history, mut pods, mut names) = (History::default(), Vec::new(), Interner::default());
+    for line in lines {
+        match parse(Some(line))? {
+            Line::Pod(pod) => pods.push(pod),
+            Line::Flow(mut flow, positions) => {
+                [flow.client.pod, flow.server.pod] = positions.map(|at| pods.get(at?).cloned());
+                share_names(&mut flow, &mut names);
+                history.record(*flow);
+            }
+        }
+    }
+    Ok((history, coverage))
+}
+
+fn parse<T: DeserializeOwned>(line: Option<io::Result<String>>) -> io::Result<T> {
+    let line = line.ok_or(io::ErrorKind::UnexpectedEof)??;
+    Ok(serde_json::from_str(&line)?)
+}
+
+/// The bound of the history assumes that flows share the names of nodes, Services and policies.
+fn share_names(flow: &mut Flow, names: &mut Interner<str>) {
+    let service = flow
+        .service
+        .iter_mut()
+        .flat_map(|service| &mut service.name);
+    let (nodes, reason) = (
+        [&mut flow.client.node, &mut flow.server.node],
+        &mut flow.reason,
+    );
+    let policies = reason.egress.iter_mut().chain(&mut reason.ingress);
+    for name in service
+        .chain(nodes.into_iter().flatten())
+        .chain(policies)
+        .chain(&mut reason.guard)
+    {
+        names.share(name);
+    }
+}

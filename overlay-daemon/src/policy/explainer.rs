@@ -1,0 +1,27 @@
+//! The handle by which other features get [`Explanation`]s.
+
+use std::sync::Arc;
+
+use flows::Sighting;
+
+use super::enforcer::Enforcer;
+use super::explanation::{Explanation, ExplanationRequest};
+use super::input::Input;
+use crate::core::State;
+
+/// Asks the policy thread.
+#[derive(Clone, Debug)]
+pub struct Explainer(Enforcer);
+
+impl Explainer {
+    /// `None` if `network_policy` is off.
+    pub fn of(state: &State) -> Option<Self> {
+        state.watch::<Option<Enforcer>>().borrow().clone().map(Self)
+    }
+
+    /// One explanation for each sighting. After the start, it waits until the policies are in force.
+    pub async fn explain(&self, sightings: Arc<[Sighting]>) -> Option<Vec<Explanation>> {
+        let input = |reply| Input::Explain(ExplanationRequest { sightings, reply });
+        self.0.request(input).await
+    }
+}

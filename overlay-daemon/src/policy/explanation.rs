@@ -1,0 +1,52 @@
+//! What this feature tells the recorder of flows: the pods and the deciding policies of connections. The policy thread answers, so neither
+//! rules nor pods are copied.
+
+use std::sync::Arc;
+
+use flows::{Outcome, Reason, Sighting};
+use policy::{Protocol, RuleSet};
+use tokio::sync::oneshot;
+
+#[derive(Debug)]
+pub(super) struct ExplanationRequest {
+    pub sightings: Arc<[Sighting]>,
+    pub reply: oneshot::Sender<Vec<Explanation>>,
+}
+
+/// The pods of a connection, and what the rules in force say about it.
+#[derive(Debug, Default)]
+pub struct Explanation {
+    /// Who had the source address.
+    pub client: Owner,
+    /// Who had the destination address.
+    pub server: Owner,
+    /// Empty if no policy applies, or if the rules contradict the outcome because they have changed since.
+    pub reason: Reason,
+}
+
+/// Who had an address at some time.
+#[derive(Debug, Default)]
+pub enum Owner {
+    /// A pod of Kubernetes.
+    Pod(Arc<flows::Pod>),
+    /// A container of this node outside Kubernetes, which only its lease identifies.
+    Container,
+    /// No pod, a pod that is not watched, or one of several.
+    #[default]
+    Unknown,
+}
+
+pub(super) fn reason(rules: &RuleSet, sighting: &Sighting) -> Reason {
+    let protocol = Protocol::from_number(sighting.protocol);
+    let decision = rules.decide(sighting.client, sighting.server, protocol, sighting.port);
+    let is_confirmed = match sighting.outcome {
+        Outcome::Allowed => decision.is_allowed(),
+        Outcome::Policy => !decision.is_allowed(),
+        Outcome::Guard(_) => false,
+    };
+    if is_confirmed {
+        Reason::from(&decision)
+    } else {
+        Reason::default()
+    }
+}

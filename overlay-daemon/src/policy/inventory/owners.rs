@@ -1,0 +1,168 @@
+//! Which pod had an address when the kernel saw a connection.
+//!
+//! The rules must give a contested address to some pod. A record must not name the wrong one, so it has no pod in these cases:
+//! - A plugin or a peer has reported a new sandbox with the address, and the API server only knows the previous pod.
+//! - The statuses of several pods have the address.
+//! - The pod of another node is being deleted: its node releases the address before the API server learns that.
+
+use std::collections::{HashMap, HashSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use flows::{Sighting, Workload};
+use itertools::Itertools;
+use jiff::{SignedDuration, Timestamp};
+use policy::Pod;
+
+use super::Inventory;
+use crate::policy::description::PodScope;
+use crate::policy::explanation::{self, Explanation, Owner};
+
+/// Sightings are explained within this time.
+const MAX_DELAY: SignedDuration = SignedDuration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(super) struct Doubts {
+    handovers: HashMap<IpAddr, Handover>,
+    /// The UIDs of the pods that are being deleted.
+    terminating: HashSet<Arc<str>>,
+}
+
+/// The last change of an address's owner.
+#[derive(Debug)]
+struct Handover {
+    time: Timestamp,
+    /// The local pod that had the address before.
+    previous: Option<Arc<flows::Pod>>,
+    /// The UIDs of the pods that have lost the address, although their statuses have it.
+    outdated: Vec<Arc<str>>,
+}
+
+impl Inventory {
+    /// `scope` is that in which the pods are up to date.
+    pub fn explain(&self, sighting: &Sighting, scope: PodScope) -> Explanation {
+        Explanation {
+            client: self.owner(sighting.client, sighting.time, scope),
+            server: self.owner(sighting.server, sighting.time, scope),
+            reason: explanation::reason(self.rules(), sighting),
+        }
+    }
+
+    fn owner(&self, address: IpAddr, time: Timestamp, scope: PodScope) -> Owner {
+        let handover = self.doubts.handovers.get(&address);
+        if let Some(handover) = handover.filter(|handover| time < handover.time) {
+            return handover.previous.clone().map_or(Owner::Unknown, Owner::Pod);
+        }
+        let is_certain = |pod: &Pod| {
+            pod.is_local
+                || (scope == PodScope::Cluster && !self.doubts.terminating.contains(&pod.uid))
+        };
+        match self.only_claimant(address) {
+            Some(pod) if is_certain(pod) => Owner::Pod(self.names(pod)),
+            None if self.admitted.others().contains(&address) => Owner::Container,
+            _ => Owner::Unknown,
+        }
+    }
+
+    fn only_claimant(&self, address: IpAddr) -> Option<&Pod> {
+        let handover = self.doubts.handovers.get(&address);
+        let outdated = handover.map_or(&[][..], |handover| &handover.outdated);
+        let claimants = self.compiler.claimants(address);
+        let uid = claimants
+            .filter(|uid| !outdated.contains(uid))
+            .exactly_one()
+            .ok()?;
+        self.pod(uid).map(Arc::as_ref)
+    }
+
+    fn names(&self, pod: &Pod) -> Arc<flows::Pod> {
+        let workload = self.store.workloads.get(&pod.uid);
+        Arc::new(flows::Pod {
+            uid: pod.uid.clone(),
+            namespace: Some(pod.namespace.clone()),
+            name: pod.name.clone(),
+            workload: workload.map(|workload| Workload::clone(workload)),
+            labels: pod.labels.clone(),
+            ports: pod.ports.clone(),
+        })
+    }
+
+    /// Stores what only flows need of a pod.
+    pub(super) fn set_details(
+        &mut self,
+        uid: &Arc<str>,
+        workload: Option<Arc<Workload>>,
+        is_terminating: bool,
+    ) {
+        if let Some(mut workload) = workload {
+            self.shared.share_workload(&mut workload);
+            self.store.workloads.insert(uid.clone(), workload);
+        } else {
+            self.store.workloads.remove(uid);
+        }
+        if is_terminating {
+            self.doubts.terminating.insert(uid.clone());
+        } else {
+            self.doubts.terminating.remove(uid);
+        }
+    }
+
+    /// Call it before a sandbox on this node gets its addresses. `uid` is empty outside Kubernetes.
+    pub(super) fn hand_over_locally(&mut self, addresses: &[IpAddr], uid: &str) {
+        for address in addresses {
+            self.hand_over(*address, uid);
+        }
+    }
+
+    /// Call it for each notified sandbox, also of an unknown pod. The first packets can precede the notification, so an uncontested address
+    /// gets no time.
+    pub(super) fn hand_over_remotely(&mut self, addresses: &[IpAddr], uid: &str) {
+        for address in addresses {
+            let is_contested = self
+                .compiler
+                .claimants(*address)
+                .any(|other| **other != *uid);
+            if is_contested {
+                self.hand_over(*address, uid);
+            } else {
+                self.doubts.handovers.remove(address);
+            }
+        }
+    }
+
+    /// Call it before a pod ends or is removed, so that its last connections keep their names.
+    pub(super) fn retire(&mut self, uid: &str) {
+        for address in self.admitted.pods.get(uid).cloned().unwrap_or_default() {
+            if self
+                .only_claimant(address)
+                .is_some_and(|pod| *pod.uid == *uid)
+            {
+                self.hand_over(address, uid);
+            }
+        }
+    }
+
+    fn hand_over(&mut self, address: IpAddr, uid: &str) {
+        let owner = self.only_claimant(address).filter(|pod| pod.is_local);
+        let retired = || self.doubts.handovers.get(&address)?.previous.clone();
+        let others = self
+            .compiler
+            .claimants(address)
+            .filter(|other| ***other != *uid);
+        let handover = Handover {
+            time: Timestamp::now(),
+            previous: owner.map(|pod| self.names(pod)).or_else(retired),
+            outdated: others.cloned().collect(),
+        };
+        self.doubts.handovers.insert(address, handover);
+    }
+
+    pub(super) fn forget_handovers(&mut self) {
+        let now = Timestamp::now();
+        self.doubts.handovers.retain(|address, handover| {
+            let mut claimants = self.compiler.claimants(*address);
+            now.duration_since(handover.time).abs() < MAX_DELAY
+                || claimants.any(|uid| handover.outdated.contains(uid))
+        });
+    }
+}
