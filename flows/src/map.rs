@@ -1,0 +1,362 @@
+//! The flows of a cluster by workload, for the map of the status page. Its size is bounded, whatever the number of flows.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use serde::Serialize;
+
+use crate::end::End;
+use crate::flow::{Flow, Reason, Verdict};
+use crate::listing::{Coverage, Listing, MissingNode};
+use crate::workload::Group;
+
+const MAX_CONNECTIONS: usize = 5000;
+/// For each connection.
+const MAX_PORTS: usize = 16;
+/// For each role without names. Further addresses share a box, so that a crawler or a public server does not fill the map.
+const MAX_ADDRESSES: usize = 100;
+const OTHER_ADDRESSES: &str = "other addresses";
+
+/// Who has connected to whom.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Map {
+    workloads: Vec<Vertex>,
+    /// Refused ones first, and then the most recent.
+    connections: Vec<Connection>,
+    /// The number of connections beyond [`MAX_CONNECTIONS`].
+    omitted: usize,
+    nodes: Vec<Coverage>,
+    missing: Vec<MissingNode>,
+}
+
+/// A workload, a node or an address.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+struct Vertex {
+    role: Role,
+    namespace: Option<Arc<str>>,
+    kind: Option<Arc<str>>,
+    name: Arc<str>,
+    /// The number of its pods in the flows, including deleted ones.
+    pods: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Role {
+    Pods,
+    Node,
+    /// An address in a pod CIDR.
+    Unnamed,
+    Outside,
+}
+
+/// The flows with the same verdict from one vertex to another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+struct Connection {
+    /// An index of [`Map::workloads`].
+    client: usize,
+    server: usize,
+    verdict: Verdict,
+    count: u64,
+    last: Timestamp,
+    /// The most recent ones.
+    ports: Vec<Port>,
+    /// The number of ports beyond [`MAX_PORTS`].
+    more_ports: usize,
+}
+
+/// The flows of a connection to one port. Service, masquerading and reason are those of the most recent one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+struct Port {
+    protocol: u8,
+    port: Option<u16>,
+    service: Option<String>,
+    /// The node whose address the server saw instead of the client's.
+    masqueraded_by: Option<String>,
+    reason: Reason,
+    count: u64,
+    first: Timestamp,
+    last: Timestamp,
+}
+
+impl Map {
+    /// Aggregates the flows by [`Group`].
+    pub fn of(listing: &Listing) -> Self {
+        let mut flows: Vec<_> = listing.flows.iter().collect();
+        flows.sort_by_key(|flow| Reverse((flow.verdict, flow.last)));
+        let mut vertices = Vertices::default();
+        let mut positions = HashMap::new();
+        let mut groups: Vec<(usize, usize, Vec<&Flow>)> = Vec::new();
+        for flow in flows {
+            let (client, server) = (vertices.index(&flow.client), vertices.index(&flow.server));
+            let position = *positions
+                .entry((client, server, flow.verdict))
+                .or_insert(groups.len());
+            if let Some((.., flows)) = groups.get_mut(position) {
+                flows.push(flow);
+            } else {
+                groups.push((client, server, vec![flow]));
+            }
+        }
+        groups.truncate(MAX_CONNECTIONS);
+        // Vertices are numbered in the order of the groups, so those of the omitted ones are last.
+        let used = groups
+            .iter()
+            .map(|(client, server, _)| client.max(server) + 1);
+        vertices.all.truncate(used.max().unwrap_or(0));
+        let connections = groups.iter();
+        Self {
+            workloads: vertices.all,
+            connections: connections
+                .filter_map(|(client, server, flows)| Connection::new(*client, *server, flows))
+                .collect(),
+            omitted: positions.len() - groups.len(),
+            nodes: listing.nodes.clone(),
+            missing: listing.missing.clone(),
+        }
+    }
+}
+
+/// The vertices in the order of their first use.
+#[derive(Default)]
+struct Vertices<'a> {
+    all: Vec<Vertex>,
+    indices: HashMap<Group, usize>,
+    /// The number of vertices by role.
+    counts: HashMap<Role, usize>,
+    /// The indices of the vertices for [`OTHER_ADDRESSES`].
+    others: HashMap<Role, usize>,
+    pods: HashSet<(usize, &'a str)>,
+}
+
+impl<'a> Vertices<'a> {
+    fn index(&mut self, end: &'a End) -> usize {
+        let group = Group::of(end);
+        let known = self.indices.get(&group).copied();
+        let index = known.unwrap_or_else(|| self.add(group));
+        if let Some(pod) = &end.pod
+            && self.pods.insert((index, &pod.uid))
+        {
+            self.all[index].pods += 1;
+        }
+        index
+    }
+
+    fn add(&mut self, group: Group) -> usize {
+        let (mut vertex, index) = (Vertex::of(&group), self.all.len());
+        let count = self.counts.entry(vertex.role).or_default();
+        if matches!(vertex.role, Role::Pods | Role::Node) || *count < MAX_ADDRESSES {
+            *count += 1;
+            self.indices.insert(group, index);
+        } else if let Some(others) = self.others.get(&vertex.role) {
+            return *others;
+        } else {
+            vertex.name = OTHER_ADDRESSES.into();
+            self.others.insert(vertex.role, index);
+        }
+        self.all.push(vertex);
+        index
+    }
+}
+
+impl Vertex {
+    fn of(group: &Group) -> Self {
+        let named = |role, name| Self {
+            role,
+            namespace: None,
+            kind: None,
+            name,
+            pods: 0,
+        };
+        match group {
+            Group::Workload {
+                namespace,
+                workload,
+            } => Self {
+                namespace: namespace.clone(),
+                kind: Some(Arc::clone(&workload.kind)),
+                ..named(Role::Pods, Arc::clone(&workload.name))
+            },
+            Group::Node(name) => named(Role::Node, Arc::clone(name)),
+            Group::UnknownPod(address) => named(Role::Unnamed, address.to_string().into()),
+            Group::Outside(address) => named(Role::Outside, address.to_string().into()),
+        }
+    }
+}
+
+impl Connection {
+    /// `flows` begins with the most recent one.
+    fn new(client: usize, server: usize, flows: &[&Flow]) -> Option<Self> {
+        let latest = flows.first()?;
+        let mut ports = BTreeMap::new();
+        for flow in flows {
+            ports
+                .entry((flow.port, flow.protocol))
+                .and_modify(|port: &mut Port| port.add(flow))
+                .or_insert_with(|| Port::of(flow));
+        }
+        let mut ports: Vec<_> = ports.into_values().collect();
+        let more_ports = ports.len().saturating_sub(MAX_PORTS);
+        ports.sort_by_key(|port| Reverse(port.last));
+        ports.truncate(MAX_PORTS);
+        ports.shrink_to_fit();
+        ports.sort_by_key(|port| (port.port, port.protocol));
+        let counts = flows.iter().map(|flow| flow.count);
+        Some(Self {
+            client,
+            server,
+            verdict: latest.verdict,
+            count: counts.fold(0, u64::saturating_add),
+            last: latest.last,
+            ports,
+            more_ports,
+        })
+    }
+}
+
+impl Port {
+    fn of(flow: &Flow) -> Self {
+        let service = flow.service.as_ref().map(|service| match &service.name {
+            Some(name) => format!("{name}:{}", service.port),
+            None => SocketAddr::new(service.address, service.port).to_string(),
+        });
+        Self {
+            protocol: flow.protocol,
+            port: flow.port,
+            service,
+            masqueraded_by: flow.masqueraded_by.as_ref().map(ToString::to_string),
+            reason: flow.reason.clone(),
+            count: flow.count,
+            first: flow.first,
+            last: flow.last,
+        }
+    }
+
+    fn add(&mut self, earlier: &Flow) {
+        self.count = self.count.saturating_add(earlier.count);
+        self.first = self.first.min(earlier.first);
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+    use crate::end::{Pod, Workload};
+
+    fn host(number: usize) -> End {
+        End {
+            address: Ipv4Addr::from(u32::try_from(number).unwrap()).into(),
+            is_node: false,
+            node: None,
+            pod: None,
+        }
+    }
+
+    fn pod(namespace: &str, workload: &str, replica: usize) -> End {
+        let name: Arc<str> = format!("{workload}-{replica}").into();
+        let pod = Pod {
+            uid: format!("{namespace}/{name}").into(),
+            namespace: Some(namespace.into()),
+            name,
+            workload: Some(Workload {
+                kind: "Deployment".into(),
+                name: workload.into(),
+            }),
+            labels: Arc::default(),
+            ports: Arc::default(),
+        };
+        End {
+            node: Some("n1".into()),
+            pod: Some(Arc::new(pod)),
+            ..host(replica)
+        }
+    }
+
+    fn time(second: usize) -> Timestamp {
+        Timestamp::from_second(second.try_into().unwrap()).unwrap()
+    }
+
+    /// The policy is named after the time.
+    fn flow(client: End, server: End, port: usize, verdict: Verdict, second: usize) -> Flow {
+        Flow {
+            client,
+            server,
+            protocol: 6,
+            port: port.try_into().ok(),
+            service: None,
+            masqueraded_by: None,
+            verdict,
+            reason: Reason {
+                ingress: vec![second.to_string().into()],
+                ..Reason::default()
+            },
+            count: 2,
+            first: time(second),
+            last: time(second),
+        }
+    }
+
+    fn map(flows: impl IntoIterator<Item = Flow>) -> Map {
+        Map::of(&Listing {
+            flows: flows.into_iter().collect(),
+            ..Listing::default()
+        })
+    }
+
+    #[test]
+    fn replicas_are_one_workload_with_the_last_reason() {
+        let (web, db) = (|n| pod("shop", "web", n), || pod("shop", "db", 0));
+        let map = map([
+            flow(web(1), db(), 22, Verdict::Refused, 1),
+            flow(web(1), db(), 80, Verdict::Allowed, 2),
+            flow(pod("test", "web", 1), db(), 80, Verdict::Allowed, 3),
+            flow(web(2), db(), 80, Verdict::Allowed, 4),
+        ]);
+        let pods = map.workloads.iter().map(|one| (&*one.name, one.pods));
+        assert!(pods.eq([("web", 2), ("db", 1), ("web", 1)]));
+        let connections = map.connections.iter();
+        let connections = connections.map(|one| (one.client, one.server, one.verdict, one.count));
+        assert!(connections.eq([
+            (0, 1, Verdict::Refused, 2),
+            (0, 1, Verdict::Allowed, 4),
+            (2, 1, Verdict::Allowed, 2),
+        ]));
+        let port = &map.connections[1].ports[0];
+        assert_eq!((port.count, port.first, port.last), (4, time(2), time(4)));
+        assert_eq!(port.reason.ingress, ["4".into()]);
+    }
+
+    #[test]
+    fn scans_of_ports_and_addresses_are_bounded_and_counted() {
+        let scanner = || pod("shop", "scanner", 0);
+        let ports = (0..1000).map(|n| flow(scanner(), host(0), n, Verdict::Refused, n));
+        let addresses = (1..1000).map(|n| flow(scanner(), host(n), 80, Verdict::Allowed, n));
+        let map = map(ports.chain(addresses));
+        assert_eq!(map.workloads.len(), MAX_ADDRESSES + 2);
+        assert_eq!(&*map.workloads[MAX_ADDRESSES + 1].name, OTHER_ADDRESSES);
+        let scan = &map.connections[0];
+        assert_eq!(scan.ports.len(), MAX_PORTS);
+        assert_eq!(scan.ports[MAX_PORTS - 1].port, Some(999));
+        assert_eq!(scan.more_ports, 1000 - MAX_PORTS);
+        let counts = map.connections.iter().map(|connection| connection.count);
+        assert_eq!(counts.sum::<u64>(), 2 * 1999);
+    }
+
+    #[test]
+    fn a_full_map_keeps_refused_and_recent_connections() {
+        let map = map((0..MAX_CONNECTIONS + 10).map(|n| {
+            let verdict = [Verdict::Refused, Verdict::Allowed][n.min(1)];
+            flow(pod("shop", &n.to_string(), 0), host(0), 80, verdict, n)
+        }));
+        assert_eq!((map.connections.len(), map.omitted), (MAX_CONNECTIONS, 10));
+        assert_eq!(map.workloads.len(), MAX_CONNECTIONS + 1);
+        assert_eq!(map.connections[0].verdict, Verdict::Refused);
+        assert_eq!(map.connections[MAX_CONNECTIONS - 1].last, time(11));
+    }
+}

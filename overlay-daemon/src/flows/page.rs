@@ -1,0 +1,89 @@
+//! The HTTP routes for the status page: the map of the cluster, and the names of this node's pods.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ::flows::{End, Filter, Map};
+use axum::body::Bytes;
+use axum::extract::{self, RawQuery};
+use axum::http::{StatusCode, header};
+use axum::response::IntoResponse;
+use axum::routing::get;
+use axum::{Json, Router};
+use jiff::{SignedDuration, Timestamp};
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::{cluster, recorder};
+use crate::core::State;
+
+/// All open pages share a map for this time, because it takes a request to each node.
+const MAX_AGE: Duration = Duration::from_secs(5);
+
+/// The last minutes, or all records.
+type Period = Option<NonZeroU32>;
+/// The last map as JSON. The lock is held while the nodes are asked, so there is one listing in memory at most.
+type Cache = Arc<Mutex<Option<(Period, Bytes)>>>;
+
+pub(super) fn router() -> Router<State> {
+    Router::new()
+        .route("/cluster/map", get(map))
+        .route("/pods/names", get(pod_names))
+}
+
+async fn pod_names(extract::State(state): extract::State<State>) -> Json<Vec<End>> {
+    Json(recorder::local_pods(&state).await)
+}
+
+async fn map(
+    extract::State(state): extract::State<State>,
+    RawQuery(query): RawQuery,
+) -> Result<impl IntoResponse, (StatusCode, String)> {
+    let period = parse_period(&query.unwrap_or_default())?;
+    let cache = state.shared::<Cache>();
+    let mut cached = cache.lock().await;
+    let json = match &*cached {
+        Some((known, json)) if *known == period => json.clone(),
+        _ => {
+            let json = compute(&state, period).await?;
+            *cached = Some((period, json.clone()));
+            tokio::spawn(expire(Arc::clone(&cache)));
+            json
+        }
+    };
+    Ok(([(header::CONTENT_TYPE, "application/json")], json))
+}
+
+fn parse_period(query: &str) -> Result<Period, (StatusCode, String)> {
+    let minutes = query.strip_prefix("minutes=");
+    let period = minutes.and_then(|minutes| minutes.parse().ok());
+    if period.is_none() && !query.is_empty() {
+        let message = format!("the query {query:?} is invalid: use minutes=NUMBER, at least 1");
+        return Err((StatusCode::BAD_REQUEST, message));
+    }
+    Ok(period)
+}
+
+async fn compute(state: &State, period: Period) -> Result<Bytes, (StatusCode, String)> {
+    let period = period.map(|minutes| SignedDuration::from_mins(minutes.get().into()));
+    let filter = Filter {
+        since: period.and_then(|period| Timestamp::now().checked_sub(period).ok()),
+        ..Filter::default()
+    };
+    let listing = cluster::listing(state, &filter).await;
+    let json = spawn_blocking(move || serde_json::to_vec(&Map::of(&listing))).await;
+    json.ok()
+        .and_then(Result::ok)
+        .map(Bytes::from)
+        .ok_or_else(|| {
+            let message = "the map cannot be computed".to_owned();
+            (StatusCode::INTERNAL_SERVER_ERROR, message)
+        })
+}
+
+async fn expire(cache: Cache) {
+    sleep(MAX_AGE).await;
+    cache.lock().await.take();
+}
