@@ -72,6 +72,12 @@ pub const COUNTER: Feature = feature("nftables counters", "nft_counter", || {
 pub const LIMIT: Feature = feature("nftables rate limits", "nft_limit", || {
     accepts_rule(Hook::OUTPUT, Expr::over_rate(1, 1))
 });
+/// `limit` together with `log group`.
+pub const LIMITED_LOG: Feature = feature(
+    "nftables logging with rate limits",
+    "nft_log nfnetlink_log nft_limit",
+    has_limited_log,
+);
 /// `reject` in tables of the family `inet`.
 pub const REJECT: Feature = feature("nftables reject", "nft_reject_inet", || {
     accepts_rule(Hook::FORWARD, Expr::reject_prohibited())
@@ -153,6 +159,17 @@ pub fn missing(features: &[Feature]) -> Option<Vec<Feature>> {
 /// Any error of the kernel that does not mean that the feature is missing.
 pub fn has_bridge_filter() -> Result<bool> {
     accepts(Family::Bridge, Hook::BRIDGE_PREROUTING, |_| Expr::accept())
+}
+
+/// Probes [`LIMITED_LOG`] in the same way.
+///
+/// # Errors
+/// Any error of the kernel that does not mean that the feature is missing.
+pub fn has_limited_log() -> Result<bool> {
+    accepts_rule(
+        Hook::OUTPUT,
+        Expr::over_rate(1, 1).then(Expr::log(0, TABLE)),
+    )
 }
 
 fn link_kind(kind: &str) -> Result<bool> {

@@ -6,7 +6,7 @@ use netlink_packet_core::NlasIterator;
 use crate::nft::{Family, Table};
 use crate::socket::wire::split;
 use crate::{
-    address, conntrack, fdb, link, neighbour, nexthop, nft, route, rule, ruleset, socket, tc,
+    address, conntrack, fdb, link, neighbour, nexthop, nflog, nft, route, rule, ruleset, socket, tc,
 };
 
 const TABLE: Table = Table {
@@ -37,6 +37,7 @@ fn payload(bytes: &[u8]) {
     let _ = link::settings::parse(bytes);
     let _ = neighbour::parse(bytes);
     let _ = nexthop::parse(bytes);
+    let _ = nflog::parse(bytes);
     let _ = nft::chain::parse(TABLE, bytes);
     let _ = nft::element::parse(bytes);
     let mut fingerprint = nft::Fingerprint::default();

@@ -14,6 +14,7 @@
 //! - [`tc`]: queueing disciplines and redirection
 //! - [`nft`]: tables, chains, rules, sets and transactions
 //! - [`ruleset`]: which rules of other programs must see each packet of a connection
+//! - [`nflog`]: packets that rules log
 //! - [`conntrack`]: conntrack entries
 //! - [`wireguard`]: keys and peers of WireGuard devices
 //! - [`ethtool`]: the offloads of links
@@ -41,6 +42,7 @@ mod monitor;
 mod neighbour;
 pub mod netns;
 mod nexthop;
+pub mod nflog;
 pub mod nft;
 mod request;
 pub mod route;

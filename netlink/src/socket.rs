@@ -7,7 +7,8 @@ use std::os::fd::{AsFd, BorrowedFd};
 
 use netlink_packet_core::{NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST};
 use nix::errno::Errno;
-use nix::sys::socket::{setsockopt, sockopt::SndBufForce};
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::{RcvBuf, RcvBufForce, SndBufForce};
 
 use self::wire::{HEADER, NLMSG_DONE, NLMSG_ERROR, NLMSG_OVERRUN, malformed, split};
 pub(crate) use self::wire::{Incoming, push, refusal};
@@ -302,6 +303,12 @@ impl Socket {
         self.socket
             .add_membership(group)
             .map_err(Error::io("subscribe to kernel events"))
+    }
+
+    /// Sets the size of the receive queue in bytes. In a user namespace, `net.core.rmem_max` limits it.
+    pub(crate) fn set_queue_size(&self, size: usize) {
+        let _ = setsockopt(&self.socket, RcvBufForce, &size)
+            .or_else(|_| setsockopt(&self.socket, RcvBuf, &size));
     }
 
     /// Makes [`Socket::receive`] return `EAGAIN` instead of blocking.

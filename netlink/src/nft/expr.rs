@@ -77,6 +77,7 @@ impl Step {
             b"ct" | b"notrack" => Some("nft_ct"),
             b"fib" => Some("nft_fib_inet"),
             b"limit" => Some("nft_limit"),
+            b"log" => Some("nft_log nfnetlink_log"),
             b"masq" => Some("nft_masq"),
             b"match" => Some("nft_compat xt_conntrack"),
             b"nat" => Some("nft_nat"),
@@ -272,6 +273,18 @@ impl Expr {
     /// `notrack`.
     pub fn notrack() -> Self {
         Self(vec![Step::new("notrack", Vec::new())])
+    }
+
+    /// `log prefix "PREFIX" group GROUP`: copies the packet to the [listener](crate::nflog::Listener) of the group, if it has one.
+    pub fn log(group: u16, prefix: &str) -> Self {
+        /// `NFTA_LOG_GROUP`, `NFTA_LOG_PREFIX`.
+        const GROUP: u16 = 1;
+        const PREFIX: u16 = 2;
+        let fields = [
+            attribute(GROUP, &group.to_be_bytes()),
+            attribute(PREFIX, &[prefix.as_bytes(), &[0]].concat()),
+        ];
+        Self(vec![Step::new("log", fields.concat())])
     }
 
     /// `masquerade`.

@@ -179,7 +179,7 @@ pub(super) fn attribute(attributes: &[u8], wanted: u16) -> &[u8] {
 }
 
 /// Types and values, up to the first malformed attribute. Unlike with `NlasIterator`, the values outlive the iterator.
-pub(super) fn each_attribute(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+pub(crate) fn each_attribute(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let &[a, b, c, d] = rest.first_chunk()?;
         let length = usize::from(u16::from_ne_bytes([a, b]));

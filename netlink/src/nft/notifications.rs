@@ -2,8 +2,6 @@
 
 use std::os::fd::{AsFd, BorrowedFd};
 
-use nix::sys::socket::{setsockopt, sockopt};
-
 use super::message::{NEW_GENERATION, Object, Table, names};
 use crate::error::Result;
 use crate::socket::Socket;
@@ -51,9 +49,7 @@ impl Notifications {
     /// If the kernel does not support netfilter netlink.
     pub fn subscribe() -> Result<Self> {
         let mut socket = Socket::open(netlink_sys::protocols::NETLINK_NETFILTER)?;
-        // In a user namespace, `net.core.rmem_max` limits the size.
-        let _ = setsockopt(&socket, sockopt::RcvBufForce, &QUEUE_SIZE)
-            .or_else(|_| setsockopt(&socket, sockopt::RcvBuf, &QUEUE_SIZE));
+        socket.set_queue_size(QUEUE_SIZE);
         socket.subscribe(GROUP)?;
         socket.set_non_blocking()?;
         Ok(Self(socket))

@@ -67,6 +67,10 @@ pub enum Type {
     Ipv4ServiceClientNumbered,
     /// `ipv6_addr . inet_proto . inet_service . ipv6_addr . mark`.
     Ipv6ServiceClientNumbered,
+    /// `ipv4_addr . inet_proto . inet_service . ipv4_addr . inet_service`.
+    Ipv4Connection,
+    /// `ipv6_addr . inet_proto . inet_service . ipv6_addr . inet_service`.
+    Ipv6Connection,
 }
 
 /// A new set or verdict map.
@@ -150,6 +154,8 @@ impl Type {
             Self::Ipv6ServiceClient => (Self::Ipv6Service.number() << 6) | 8,
             Self::Ipv4ServiceClientNumbered => (Self::Ipv4ServiceClient.number() << 6) | MARK,
             Self::Ipv6ServiceClientNumbered => (Self::Ipv6ServiceClient.number() << 6) | MARK,
+            Self::Ipv4Connection => (Self::Ipv4ServiceClient.number() << 6) | 13,
+            Self::Ipv6Connection => (Self::Ipv6ServiceClient.number() << 6) | 13,
         }
     }
 
@@ -177,7 +183,10 @@ impl Type {
             Self::Service | Self::Ipv4AddressPort | Self::Ipv4Pair | Self::Ipv4Numbered => 8,
             Self::Ipv4Service => 12,
             Self::Ipv4ServiceNumbered | Self::Ipv4ServiceSlot | Self::Ipv4ServiceClient => 16,
-            Self::Ipv6AddressPort | Self::Ipv6Numbered | Self::Ipv4ServiceClientNumbered => 20,
+            Self::Ipv6AddressPort
+            | Self::Ipv6Numbered
+            | Self::Ipv4ServiceClientNumbered
+            | Self::Ipv4Connection => 20,
             Self::Ipv6Service | Self::ServiceInterface | Self::InterfaceMac => 24,
             Self::Ipv4ServiceInterface
             | Self::InterfaceMacIpv4
@@ -185,7 +194,7 @@ impl Type {
             | Self::Ipv6ServiceSlot => 28,
             Self::Ipv6Pair => 32,
             Self::Ipv6ServiceInterface | Self::InterfaceMacIpv6 | Self::Ipv6ServiceClient => 40,
-            Self::Ipv6ServiceClientNumbered => 44,
+            Self::Ipv6ServiceClientNumbered | Self::Ipv6Connection => 44,
         }
     }
 }
@@ -323,6 +332,14 @@ impl Key {
     #[must_use]
     pub fn with_address(mut self, address: IpAddr) -> Self {
         self.0.extend(Self::from(address).0);
+        self
+    }
+
+    /// Appends a port to the key.
+    #[must_use]
+    pub fn with_port(mut self, port: u16) -> Self {
+        self.0.extend(port.to_be_bytes());
+        self.0.extend([0; 2]);
         self
     }
 

@@ -83,7 +83,7 @@ pub fn dump_equals_the_transactions() {
         Expr::service_in_set(false, "services"),
         Expr::service_dnat(service, "targets"),
         Expr::source_missing_in_set("10.0.0.0/8".parse().unwrap(), "s"),
-        Expr::source_over_rate("seen", IpAddr::from([0; 4]), 100),
+        Expr::source_over_rate("seen", IpAddr::from([0; 4]), 100, 100),
         Expr::sender_is_not_root().then(Expr::over_rate(50, 100)),
         Expr::udp().then(Expr::set_udp_destination_port(8472)),
         Expr::source_ports(&(600..=1023), Op::Equal).then(Expr::notrack()),
@@ -92,6 +92,7 @@ pub fn dump_equals_the_transactions() {
         Expr::ct_direction_reply().then(Expr::masquerade_randomly()),
         Expr::return_route_missing().then(Expr::drop_packet()),
         Expr::set_mark_bits(1).then(Expr::masquerade()),
+        Expr::ct_status_unconfirmed().then(Expr::log(7, "prefix")),
         Expr::reject_tcp(),
         Expr::reject_prohibited(),
     ] {

@@ -25,6 +25,8 @@ pub enum KeyPart {
     Port,
     /// `ct original ip saddr`.
     OriginalSource,
+    /// `ct original proto-src`.
+    OriginalSourcePort,
     /// `ct original ip daddr`.
     OriginalDestination,
     /// `ct original proto-dst`. `nft` can load it only after a match of one protocol.
@@ -70,6 +72,11 @@ impl Concatenation {
         self.loaded().0.then(Expr(vec![super::member(set)]))
     }
 
+    /// `KEY != @SET`.
+    pub fn not_in_set(&self, set: &str) -> Expr {
+        self.loaded().0.but_not_in_set(set)
+    }
+
     /// `dnat ip to KEY map @MAP`. The next rule applies if the map lacks the key.
     pub fn dnat(&self, map: &str) -> Expr {
         self.loaded().0.then(Expr::dnat_by_map(self.family, map))
@@ -79,15 +86,20 @@ impl Concatenation {
     ///
     /// With `th dport` as the value, `nft` would omit the match of the protocol from its listing, which it needs to load the key.
     pub fn record_destination(&self, map: &str, timeout: Duration) -> Expr {
+        self.record(
+            map,
+            &[KeyPart::ReplySource, KeyPart::ReplySourcePort],
+            timeout,
+        )
+    }
+
+    /// The same with any value of at most 20 bytes.
+    pub fn record(&self, map: &str, parts: &[KeyPart], timeout: Duration) -> Expr {
         /// `NFTA_DYNSET_SET_NAME`, `_OP`, `_SREG_KEY`, `_SREG_DATA`, `_TIMEOUT`; `NFT_DYNSET_OP_UPDATE`.
         const FIELDS: [u16; 5] = [1, 3, 4, 5, 6];
         const UPDATE: u32 = 1;
         let (mut rule, value) = self.loaded();
-        self.load(
-            &[KeyPart::ReplySource, KeyPart::ReplySourcePort],
-            value,
-            &mut rule.0,
-        );
+        self.load(parts, value, &mut rule.0);
         let milliseconds = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         let fields = [
             attribute(FIELDS[0], &[map.as_bytes(), &[0]].concat()),
@@ -126,6 +138,7 @@ impl Concatenation {
                 KeyPart::Protocol => (at.meta(MetaKey::L4Proto), 4),
                 KeyPart::Port => (at.payload(TRANSPORT_HEADER, 2, 2), 4),
                 KeyPart::OriginalSource => (at.original(ct_source), length),
+                KeyPart::OriginalSourcePort => (at.original(CT_SOURCE_PORT), 4),
                 KeyPart::OriginalDestination => (at.original(ct_source + 1), length),
                 KeyPart::OriginalPort => (at.original(CT_PORT), 4),
                 KeyPart::ReplySource => (load_reply(ct_source, at.register()), length),

@@ -1,4 +1,4 @@
-//! Expressions that limit the rate of new connections.
+//! Expressions that limit the rate of packets.
 
 use std::net::IpAddr;
 
@@ -41,8 +41,8 @@ impl Expr {
         Self(vec![Step::new("limit", Self::limit(rate, burst))])
     }
 
-    /// `update @SET { ip saddr limit rate over RATE/second burst RATE packets }`, with the address family of `family`.
-    pub fn source_over_rate(set: &str, family: IpAddr, rate: u32) -> Self {
+    /// `update @SET { ip saddr limit rate over RATE/second burst BURST packets }`, with the address family of `family`.
+    pub fn source_over_rate(set: &str, family: IpAddr, rate: u32, burst: u32) -> Self {
         /// `NFTA_EXPR_NAME`, `NFTA_EXPR_DATA`.
         const NAME: u16 = 1;
         const DATA: u16 = 2;
@@ -54,7 +54,7 @@ impl Expr {
         const EXPRESSION: u16 = 7;
         let limit = [
             attribute(NAME, b"limit\0"),
-            attribute(DATA | NLA_F_NESTED, &Self::limit(rate.into(), rate)),
+            attribute(DATA | NLA_F_NESTED, &Self::limit(rate.into(), burst)),
         ];
         let fields = [
             attribute(SET, &[set.as_bytes(), &[0]].concat()),

@@ -14,6 +14,9 @@ use super::{
 /// `NFT_CT_STATE` and `NFT_CT_STATUS`, include/uapi/linux/netfilter/nf_tables.h.
 const STATE: u32 = 0;
 const STATUS: u32 = 2;
+/// `IPS_CONFIRMED` and `IPS_DST_NAT`.
+const CONFIRMED: u32 = 0x08;
+const DNAT: u32 = 0x20;
 
 impl Expr {
     /// `ip saddr NETWORK`, or `!= NETWORK`.
@@ -157,16 +160,22 @@ impl Expr {
 
     /// `ct status confirmed`: an earlier packet of the connection has passed all hooks.
     pub fn ct_status_confirmed() -> Self {
-        /// `IPS_CONFIRMED`.
-        const CONFIRMED: u32 = 0x08;
         Self::connection(STATUS, CONFIRMED)
+    }
+
+    /// `ct status ! confirmed`: the first packet of a tracked connection.
+    pub fn ct_status_unconfirmed() -> Self {
+        Self::connection_bits(STATUS, CONFIRMED, Op::Equal)
     }
 
     /// `ct status dnat`.
     pub fn ct_status_dnat() -> Self {
-        /// `IPS_DST_NAT`.
-        const DNAT: u32 = 0x20;
         Self::connection(STATUS, DNAT)
+    }
+
+    /// `ct status ! dnat`.
+    pub fn ct_status_without_dnat() -> Self {
+        Self::connection_bits(STATUS, DNAT, Op::Equal)
     }
 
     /// `jump CHAIN`.
@@ -181,6 +190,11 @@ impl Expr {
 
     /// `ct KEY & BITS != 0`.
     fn connection(key: u32, bits: u32) -> Self {
+        Self::connection_bits(key, bits, Op::NotEqual)
+    }
+
+    /// `ct KEY & BITS == 0`, or `!= 0`.
+    fn connection_bits(key: u32, bits: u32, op: Op) -> Self {
         /// `NFTA_CT_DREG`, `NFTA_CT_KEY`.
         const FIELDS: [u16; 2] = [1, 2];
         Self(vec![
@@ -189,7 +203,7 @@ impl Expr {
                 &[(FIELDS[0], Register::Reg1.into()), (FIELDS[1], key)],
             ),
             mask(bits.to_ne_bytes().to_vec()),
-            compared(vec![0; 4], Op::NotEqual),
+            compared(vec![0; 4], op),
         ])
     }
 }

@@ -1,0 +1,186 @@
+//! Receives the packets that rules copy to a group with [`Expr::log`](crate::nft::Expr::log). Equals `tcpdump -i nflog:GROUP`.
+//!
+//! Kernel side: `net/netfilter/nfnetlink_log.c`, `include/uapi/linux/netfilter/nfnetlink_log.h`.
+
+mod headers;
+
+use std::os::fd::{AsFd, BorrowedFd};
+use std::time::Duration;
+
+use netlink_packet_core::DefaultNla;
+
+pub use self::headers::Headers;
+use crate::error::Result;
+use crate::nft::message::{body, each_attribute};
+use crate::request::{Bytes, Request, emit};
+use crate::socket::Socket;
+
+/// `NFULNL_MSG_PACKET` and `NFULNL_MSG_CONFIG` of `NFNL_SUBSYS_ULOG`.
+const PACKET: u16 = 0x0400;
+const CONFIGURE: u16 = 0x0401;
+/// The bytes that are copied from each packet: enough for the ports behind usual options and extension headers.
+const COPIED_BYTES: u32 = 128;
+/// The kernel collects packets for at most this many hundredths of a second.
+const FLUSH_TIMEOUT: u32 = 1;
+/// These bytes hold about 40,000 packets, and are allocated only while in use.
+const QUEUE_SIZE: usize = 4 << 20;
+
+/// The only listener of a group. Poll it for reading, then call [`Listener::drain`].
+#[derive(Debug)]
+pub struct Listener {
+    socket: Socket,
+    losses: Losses,
+}
+
+/// A logged packet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Packet<'a> {
+    /// The prefix of the rule.
+    pub prefix: &'a [u8],
+    /// The time since the Unix epoch. The kernel reports none for the hooks `output` and `postrouting`, and older ones rarely do.
+    pub time: Option<Duration>,
+    /// Its addresses and ports at the hook of the rule.
+    pub headers: Headers,
+}
+
+impl Listener {
+    /// Binds to a group in the network namespace of the calling thread.
+    ///
+    /// # Errors
+    /// `EPERM` if the group has a listener, `EINVAL` without the module `nfnetlink_log`.
+    pub fn bind(group: u16) -> Result<Self> {
+        /// `NFULA_CFG_CMD` with `NFULNL_CFG_CMD_BIND`, `NFULA_CFG_MODE` with `NFULNL_COPY_PACKET`, `NFULA_CFG_TIMEOUT`, and
+        /// `NFULA_CFG_FLAGS` with `NFULNL_CFG_F_SEQ`.
+        const COMMAND: u16 = 1;
+        const BIND: u8 = 1;
+        const MODE: u16 = 2;
+        const COPY_PACKET: u8 = 2;
+        const TIMEOUT: u16 = 4;
+        const FLAGS: u16 = 6;
+        const NUMBERED: u16 = 1;
+        // `struct nfgenmsg` for all address families.
+        let mut message = [[0, 0], group.to_be_bytes()].concat();
+        for (kind, value) in [
+            (COMMAND, vec![BIND]),
+            (
+                MODE,
+                [&COPIED_BYTES.to_be_bytes()[..], &[COPY_PACKET, 0]].concat(),
+            ),
+            (TIMEOUT, FLUSH_TIMEOUT.to_be_bytes().to_vec()),
+            (FLAGS, NUMBERED.to_be_bytes().to_vec()),
+        ] {
+            message.extend(emit(&DefaultNla::new(kind, value)));
+        }
+        let mut socket = Socket::open(netlink_sys::protocols::NETLINK_NETFILTER)?;
+        socket.set_queue_size(QUEUE_SIZE);
+        let object = format!("nflog group {group}");
+        socket.execute(&[Request::new(
+            CONFIGURE,
+            0,
+            &Bytes(message),
+            "bind to",
+            object,
+        )])?;
+        socket.set_non_blocking()?;
+        let losses = Losses::default();
+        Ok(Self { socket, losses })
+    }
+
+    /// Calls `each` with pending packets, without blocking, and returns the number of those that the kernel could not deliver. If there
+    /// are more than one call handles, the socket stays readable.
+    ///
+    /// # Errors
+    /// If reading from the socket fails.
+    pub fn drain(&mut self, mut each: impl FnMut(Packet)) -> Result<u64> {
+        let mut lost = 0;
+        self.socket.drain(&mut |message| match message {
+            Some(message) if message.kind == PACKET => {
+                let (sequence, packet) = parse(message.payload);
+                lost += sequence.map_or(0, |sequence| self.losses.before(sequence));
+                packet.into_iter().for_each(&mut each);
+            }
+            Some(_) => {}
+            None => lost += self.losses.overrun(),
+        })?;
+        Ok(lost)
+    }
+}
+
+impl AsFd for Listener {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
+    }
+}
+
+/// Counts the gaps in the sequence numbers. A gap shows only with the next packet, so an overrun counts as one loss in advance.
+#[derive(Debug, Default)]
+struct Losses {
+    next: u32,
+    in_advance: u64,
+}
+
+impl Losses {
+    fn overrun(&mut self) -> u64 {
+        self.in_advance += 1;
+        1
+    }
+
+    fn before(&mut self, sequence: u32) -> u64 {
+        let gap = u64::from(sequence.wrapping_sub(self.next));
+        self.next = sequence.wrapping_add(1);
+        let counted = gap.min(self.in_advance);
+        self.in_advance -= counted;
+        gap - counted
+    }
+}
+
+/// The sequence number of a message, and its packet if that is an IP packet.
+pub(crate) fn parse(payload: &[u8]) -> (Option<u32>, Option<Packet<'_>>) {
+    /// `NFULA_TIMESTAMP`, `NFULA_PAYLOAD`, `NFULA_PREFIX`, `NFULA_SEQ`.
+    const TIMESTAMP: u16 = 3;
+    const PAYLOAD: u16 = 9;
+    const PREFIX: u16 = 10;
+    const SEQUENCE: u16 = 12;
+    let (mut sequence, mut time, mut headers, mut prefix) = (None, None, None, &[][..]);
+    for (kind, value) in each_attribute(body(payload)) {
+        match kind {
+            TIMESTAMP => time = timestamp(value),
+            PAYLOAD => headers = Headers::parse(value),
+            PREFIX => prefix = value.strip_suffix(&[0]).unwrap_or(value),
+            SEQUENCE => sequence = value.try_into().ok().map(u32::from_be_bytes),
+            _ => {}
+        }
+    }
+    let packet = headers.map(|headers| Packet {
+        prefix,
+        time,
+        headers,
+    });
+    (sequence, packet)
+}
+
+/// `struct nfulnl_msg_packet_timestamp`.
+fn timestamp(value: &[u8]) -> Option<Duration> {
+    let (seconds, microseconds) = value.split_first_chunk()?;
+    let microseconds = u64::from_be_bytes(microseconds.try_into().ok()?);
+    Duration::from_secs(u64::from_be_bytes(*seconds))
+        .checked_add(Duration::from_micros(microseconds))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_lost_packet_counts_once() {
+        let mut losses = Losses::default();
+        assert_eq!(losses.before(0), 0);
+        assert_eq!(losses.before(3), 2);
+        // The kernel reports an overrun before the packets that are still queued.
+        assert_eq!(losses.overrun(), 1);
+        assert_eq!(losses.before(4), 0);
+        assert_eq!(losses.before(15), 9);
+        losses.next = u32::MAX;
+        assert_eq!(losses.before(1), 2);
+    }
+}
