@@ -110,6 +110,7 @@ fn uses(config: &Config) -> Vec<Use> {
             features::LIMIT,
             "connections to the status port are not limited",
         ),
+        (true, features::LIMITED_LOG, "no flows are recorded"),
         (
             config.ingress_policy.is_some(),
             features::IPTABLES_MATCH,

@@ -39,7 +39,7 @@ impl Guard {
         }
     }
 
-    /// The chain whose only rule counts and drops the packets.
+    /// The chain that counts, logs and drops the packets.
     pub fn chain(self) -> &'static str {
         match self {
             Self::ConnectionLimit => "drop-connection-limit",

@@ -9,9 +9,13 @@
 //! ```
 //!
 //! Counters and the elements of dynamic sets are not compared.
+//!
+//! [`log_limit`] and [`destinations`] are the parts that several tables need to log packets.
 
+pub mod destinations;
 #[cfg(test)]
 pub mod fake;
+pub mod log_limit;
 mod monitor;
 mod table;
 
@@ -63,6 +67,11 @@ pub trait ManagedTable {
 /// The kernel's error.
 pub fn delete_table(table: Table) -> netlink::Result<bool> {
     delete_with(&mut Handle::new()?, table)
+}
+
+/// Whether the kernel may have rejected a transaction because it lacks one of the expressions.
+pub fn lacks_feature(error: &netlink::Error) -> bool {
+    error.is_not_found() || error.is_unsupported()
 }
 
 fn delete_with(handle: &mut Handle, table: Table) -> netlink::Result<bool> {

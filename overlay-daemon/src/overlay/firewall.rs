@@ -1,10 +1,12 @@
 //! The nftables table `inet heddle`. Each module adds the chains and rules of one job:
 //!
 //! - `sources`, [`overlay_ports`] and [`limits`]: the [guards](Guard)
+//! - `drops`: what happens to their packets
 //! - `masquerade`: source NAT
 //!
 //! `writer` writes the table, and [`forward`] the rules in that of iptables.
 
+mod drops;
 pub mod forward;
 pub mod limits;
 mod masquerade;
@@ -19,12 +21,12 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 use netlink::nft::{Chain, Element, Expr, Handle, Hook, Key, Set, Transaction, Type};
 
-use self::limits::RateLimits;
 pub use self::masquerade::excluded_destinations;
 use self::rules::Rules;
 use crate::config::{Config, Encryption};
 use crate::model::names::{DIRECT_TEST_MAGIC, MULTICAST_VNI_BIT, TABLE};
 use crate::model::{Guard, Node};
+use crate::nft::log_limit;
 use crate::overlay::rule_comment::rule_comment;
 use crate::overlay::underlay::Underlay;
 
@@ -39,6 +41,16 @@ const CHAINS: [(&str, Option<Hook>); 2] = [
     (OUTPUT, Some(Hook::RAW_OUTPUT)),
     (NEW_CONNECTIONS, Some(Hook::FIRST_SNAT_POSTROUTING)),
 ];
+
+/// The rules that are left out if the kernel lacks their modules. Each value includes the previous ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Extras {
+    Nothing,
+    /// They need `nft_limit`.
+    RateLimits,
+    /// It needs `nft_log` and `nfnetlink_log`.
+    Log,
+}
 
 /// The desired content of the table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -75,6 +87,8 @@ pub struct Firewall {
     connection_limit: Option<u32>,
     has_forward_rules: bool,
     disabled_guards: Vec<Guard>,
+    /// The nflog group for the packets that guards drop.
+    log_group: u16,
     /// Equal for tables that differ only in their peers.
     rules_id: String,
     peers: BTreeSet<IpAddr>,
@@ -108,10 +122,11 @@ impl Firewall {
             connection_limit: limits::connection_limit(config),
             has_forward_rules: config.forward_rules,
             disabled_guards: config.disabled_guards.clone(),
+            log_group: config.flow_log_group,
             rules_id: String::new(),
             peers: BTreeSet::new(),
         };
-        firewall.rules_id = rule_comment(&firewall.rules(RateLimits::Supported));
+        firewall.rules_id = rule_comment(&firewall.rules(Extras::Log));
         firewall
     }
 
@@ -133,12 +148,7 @@ impl Firewall {
     }
 
     /// Adds the content to a new table, with these peers instead of its own.
-    fn fill(
-        &self,
-        transaction: &mut Transaction,
-        peers: &BTreeSet<IpAddr>,
-        rate_limits: RateLimits,
-    ) {
+    fn fill(&self, transaction: &mut Transaction, peers: &BTreeSet<IpAddr>, extras: Extras) {
         for (name, key) in [(PEERS_V4, Type::Ipv4Address), (PEERS_V6, Type::Ipv6Address)] {
             transaction.add_set(&Set {
                 name,
@@ -146,8 +156,15 @@ impl Firewall {
                 verdicts: false,
             });
         }
-        let rules = self.rules(rate_limits);
+        let rules = self.rules(extras);
         self.add_limit_sets(transaction);
+        if extras >= Extras::Log {
+            log_limit::add_sets(transaction);
+            transaction.add_chain(&Chain {
+                name: log_limit::CHAIN,
+                hook: None,
+            });
+        }
         let guards = Guard::ALL.into_iter().map(|guard| (guard.chain(), None));
         let chains = guards
             .chain(CHAINS)
@@ -170,11 +187,12 @@ impl Firewall {
     }
 
     /// All rules with their chains, in order.
-    fn rules(&self, rate_limits: RateLimits) -> Vec<(&'static str, Expr)> {
+    fn rules(&self, extras: Extras) -> Vec<(&'static str, Expr)> {
         let mut rules = Rules::new(&self.disabled_guards);
+        self.add_drops(&mut rules, extras);
         self.add_source_checks(&mut rules);
-        self.add_connection_limit(&mut rules, rate_limits);
-        self.add_status_limit(&mut rules, rate_limits);
+        self.add_connection_limit(&mut rules, extras);
+        self.add_status_limit(&mut rules, extras);
         self.add_port_guard(&mut rules);
         self.add_masquerading(&mut rules);
         rules.into_list()

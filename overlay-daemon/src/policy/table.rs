@@ -9,12 +9,15 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 use netlink::nft::{
-    Chain, Element, Expr, Hook, Key, NetworkSet, Op, Set, Transaction, Type, Value,
+    Chain, Element, Expr, Hook, IpFamily, Key, NetworkSet, Op, Set, Transaction, Type, Value,
 };
 use policy::{
     ChainName, Changes, Direction, Elements, Family, Peer, Ports, Rule, RuleSet, Service, SetBase,
     SetName, Verdict,
 };
+
+use crate::model::names::POLICY_LOG_PREFIX;
+use crate::nft::{destinations, log_limit};
 
 const FORWARD: &str = "forward";
 const INPUT: &str = "input";
@@ -25,6 +28,11 @@ const PODS: &str = "pods";
 const REFUSE: &str = "refuse";
 /// Drops what a ClusterNetworkPolicy denies, and new connections with a pending verdict.
 const DENY: &str = "deny";
+/// Drops the packets of pods that have not been admitted.
+const UNKNOWN: &str = "unknown-pod";
+
+/// More than the logged packets of a few pods within the timeout of [`destinations`].
+const MAX_DESTINATIONS: u32 = 8192;
 
 /// The maximum length of a comment in bytes.
 const MAX_COMMENT: usize = 127;
@@ -65,7 +73,11 @@ pub(super) struct LocalNetwork {
     pub bridge: String,
     /// Packets with an address in these CIDRs that no known pod has are dropped.
     pub pod_cidrs: Vec<IpNetwork>,
+    /// The addresses of the pods of all nodes, as far as they are configured.
+    pub cluster_cidrs: Vec<IpNetwork>,
     pub reset: ServiceReset,
+    /// The nflog group for refused packets; `None` if the kernel cannot log them.
+    pub log_group: Option<u16>,
 }
 
 /// How a TCP connection to a Service is refused. With `br_netfilter`, the kernel sends a reset directly to the bridge port, bypassing NAT
@@ -113,7 +125,13 @@ pub(super) fn fill(
     for (name, elements) in &rules.sets {
         add_set(transaction, name, elements);
     }
+    if network.log_group.is_some() {
+        log_limit::add_sets(transaction);
+        destinations::add_maps(transaction, MAX_DESTINATIONS);
+    }
     for (name, hook) in [
+        (log_limit::CHAIN, None),
+        (UNKNOWN, None),
         (REFUSE, None),
         (DENY, None),
         (PODS, None),
@@ -429,7 +447,7 @@ fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
                 Expr::source_missing_in_set(*cidr, sets.known),
                 Expr::destination_missing_in_set(*cidr, sets.known),
             ];
-            rules.extend(unknown.map(|rule| (PODS, rule.counted().then(Expr::drop_packet()))));
+            rules.extend(unknown.map(|rule| (PODS, rule.then(Expr::goto(UNKNOWN)))));
         }
         // Connections from a pod to its own node.
         let from_pods = Expr::input_interface(&network.bridge, Op::Equal);
@@ -442,10 +460,32 @@ fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
     let from_outside = to_pods().then(Expr::source_is_local(Op::NotEqual));
     rules.push((OUTPUT, from_outside.then(Expr::jump(PODS))));
     rules.extend(verdict_rules(network.reset));
+    if let Some(group) = network.log_group {
+        rules.extend(log_rules(network, group).map(|rule| (log_limit::CHAIN, rule)));
+    }
     rules
 }
 
-/// The chains [`REFUSE`] and [`DENY`].
+/// Logs a refused packet, before a reset changes its destination.
+fn log_rules(network: &LocalNetwork, group: u16) -> impl Iterator<Item = Expr> {
+    /// `IPPROTO_TCP`.
+    const TCP: u8 = 6;
+    // Late segments of closed connections, whose sender may be the server.
+    let stray = Expr::destination_ports(TCP, 0, u16::MAX).then(Expr::ct_state_invalid());
+    let is_outside = |family| {
+        let cidrs = network.pod_cidrs.iter().chain(&network.cluster_cidrs);
+        cidrs
+            .filter(|cidr| IpFamily::of(cidr.ip()) == family)
+            .map(|cidr| Expr::source(*cidr, Op::NotEqual))
+            .fold(Expr::default(), Expr::then)
+    };
+    std::iter::once(stray.then(Expr::return_from_chain()))
+        .chain(log_limit::rules(is_outside, &Expr::return_from_chain()))
+        .chain(destinations::rules())
+        .chain([Expr::log(group, POLICY_LOG_PREFIX)])
+}
+
+/// The chains [`REFUSE`], [`DENY`] and [`UNKNOWN`].
 fn verdict_rules(reset: ServiceReset) -> Vec<(&'static str, Expr)> {
     let mut rules = Vec::new();
     // NetworkPolicies do not apply to a pod that reaches itself through a Service. ClusterNetworkPolicies of the other direction still do.
@@ -456,8 +496,9 @@ fn verdict_rules(reset: ServiceReset) -> Vec<(&'static str, Expr)> {
     for chain in [REFUSE, DENY] {
         let exceptions = Expr::neighbour_discovery().into_iter();
         rules.extend(exceptions.map(|packets| (chain, packets.then(Expr::accept()))));
-        rules.push((chain, Expr::default().counted()));
     }
+    let report = Expr::default().counted().then(Expr::jump(log_limit::CHAIN));
+    rules.extend([REFUSE, DENY, UNKNOWN].map(|chain| (chain, report.clone())));
     let to_services = match reset {
         ServiceReset::Rewritten => {
             Expr::restore_tcp_destination().map(|restore| restore.then(Expr::reject_tcp()))
@@ -471,6 +512,6 @@ fn verdict_rules(reset: ServiceReset) -> Vec<(&'static str, Expr)> {
     rules.extend(to_services.map(|rule| (REFUSE, rule)));
     rules.push((REFUSE, Expr::reject_tcp()));
     rules.push((REFUSE, Expr::reject_prohibited()));
-    rules.push((DENY, Expr::drop_packet()));
+    rules.extend([DENY, UNKNOWN].map(|chain| (chain, Expr::drop_packet())));
     rules
 }

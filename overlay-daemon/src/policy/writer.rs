@@ -9,11 +9,13 @@ use policy::{Changes, RuleSet};
 use tracing::debug;
 
 use super::table::{self, LocalNetwork, Operation, ServiceReset};
-use crate::nft::ManagedTable;
+use crate::config::Config;
+use crate::nft::{ManagedTable, lacks_feature};
 
 pub(super) struct TableWriter<T> {
     table: T,
     network: LocalNetwork,
+    log_group: u16,
     /// The addresses of pods outside Kubernetes in the table; `None` if the table was written for another `network`.
     others: Option<BTreeSet<IpAddr>>,
 }
@@ -27,15 +29,18 @@ pub(super) enum Written {
 }
 
 impl<T: ManagedTable> TableWriter<T> {
-    pub fn new(table: T, bridge: String) -> Self {
+    pub fn new(table: T, config: &Config) -> Self {
         let network = LocalNetwork {
-            bridge,
+            bridge: config.bridge.clone(),
             pod_cidrs: Vec::new(),
+            cluster_cidrs: config.cluster_cidrs.clone(),
             reset: ServiceReset::Rewritten,
+            log_group: None,
         };
         Self {
             table,
             network,
+            log_group: config.flow_log_group,
             others: None,
         }
     }
@@ -84,15 +89,28 @@ impl<T: ManagedTable> TableWriter<T> {
             }
         }
         let known = &rules.known | &*self.others.insert(others.copied().collect());
-        let mut replace = |reset| {
-            self.network.reset = reset;
-            self.table
-                .replace(|transaction| table::fill(transaction, &self.network, &known, rules))
-        };
-        match replace(ServiceReset::Rewritten) {
-            Err(error) if error.errno() == Some(Errno::EPERM) => replace(ServiceReset::Icmp)?,
-            result => result?,
-        }
+        self.replace(&known, rules)?;
         Ok(Written::Table)
+    }
+
+    /// Leaves out what the kernel does not allow, as far as the policies do not need it.
+    fn replace(&mut self, known: &BTreeSet<IpAddr>, rules: &RuleSet) -> netlink::Result<()> {
+        let network = &mut self.network;
+        (network.reset, network.log_group) = (ServiceReset::Rewritten, Some(self.log_group));
+        loop {
+            let fill = |transaction: &mut _| table::fill(transaction, network, known, rules);
+            match self.table.replace(fill) {
+                Err(error)
+                    if error.errno() == Some(Errno::EPERM)
+                        && network.reset == ServiceReset::Rewritten =>
+                {
+                    network.reset = ServiceReset::Icmp;
+                }
+                Err(error) if lacks_feature(&error) && network.log_group.is_some() => {
+                    network.log_group = None
+                }
+                result => return result,
+            }
+        }
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use netlink::nft::{DynamicSet, Expr, Handle, Hook, Op, Transaction, Type};
 
 use super::rules::Rules;
-use super::{Firewall, NEW_CONNECTIONS, OUTPUT, addresses_in};
+use super::{Extras, Firewall, NEW_CONNECTIONS, OUTPUT, addresses_in};
 use crate::config::Config;
 use crate::model::Guard;
 
@@ -42,13 +42,6 @@ const MIN_CONNECTION_RATE: u32 = 65_536;
 /// kubelet's probes from being answered.
 const MAX_STATUS_RATE: u64 = 50;
 const MAX_STATUS_BURST: u32 = 100;
-
-/// Whether the kernel has the module `nft_limit`. Without it, the rules that limit a rate are left out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RateLimits {
-    Supported,
-    Unsupported,
-}
 
 /// The limit for the connections of a pod; `None` if there is none.
 pub fn connection_limit(config: &Config) -> Option<u32> {
@@ -87,7 +80,7 @@ impl Firewall {
         }
     }
 
-    pub(super) fn add_connection_limit(&self, rules: &mut Rules, rate_limits: RateLimits) {
+    pub(super) fn add_connection_limit(&self, rules: &mut Rules, extras: Extras) {
         let Some(limit) = self.connection_limit else {
             return;
         };
@@ -103,24 +96,18 @@ impl Firewall {
         for blocked in [Expr::source_v4_in_set(v4), Expr::source_v6_in_set(v6)] {
             rules.drop(POD_CONNECTIONS, blocked, guard);
         }
-        for cidr in self
-            .sources
-            .iter()
-            .filter(|_| rate_limits == RateLimits::Supported)
-        {
+        for cidr in self.sources.iter().filter(|_| extras >= Extras::RateLimits) {
             let set = RATES[usize::from(cidr.is_ipv6())];
-            let flood = Expr::source_over_rate(set, cidr.ip(), limit.max(MIN_CONNECTION_RATE));
+            let rate = limit.max(MIN_CONNECTION_RATE);
+            let flood = Expr::source_over_rate(set, cidr.ip(), rate, rate);
             rules.drop(POD_CONNECTIONS, flood, guard);
         }
         let all = Expr::default().counted();
         rules.add(POD_CONNECTIONS, all, Expr::return_from_chain());
     }
 
-    pub(super) fn add_status_limit(&self, rules: &mut Rules, rate_limits: RateLimits) {
-        if let Some(port) = self
-            .status_port
-            .filter(|_| rate_limits == RateLimits::Supported)
-        {
+    pub(super) fn add_status_limit(&self, rules: &mut Rules, extras: Extras) {
+        if let Some(port) = self.status_port.filter(|_| extras >= Extras::RateLimits) {
             let flood = Expr::new_tcp_connection(port)
                 .then(Expr::sender_is_not_root())
                 .then(Expr::over_rate(MAX_STATUS_RATE, MAX_STATUS_BURST));

@@ -11,11 +11,8 @@ pub(super) struct Rules<'a> {
 }
 
 impl<'a> Rules<'a> {
-    /// Starts with the rule of each guard's own chain.
     pub fn new(disabled: &'a [Guard]) -> Self {
-        let enabled = Guard::ALL.iter().filter(|guard| !disabled.contains(guard));
-        let drop = || Expr::default().counted().then(Expr::drop_packet());
-        let list = enabled.map(|guard| (guard.chain(), drop())).collect();
+        let list = Vec::new();
         Self { disabled, list }
     }
 

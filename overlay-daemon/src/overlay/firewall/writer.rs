@@ -5,16 +5,15 @@ use std::net::IpAddr;
 
 use tracing::{debug, info, warn};
 
-use super::limits::RateLimits;
-use super::{Firewall, PEER_SETS, peer_elements};
+use super::{Extras, Firewall, PEER_SETS, peer_elements};
 use crate::model::names::TABLE;
-use crate::nft::ManagedTable;
+use crate::nft::{ManagedTable, lacks_feature};
 use crate::overlay::stale::StaleObjects;
 
 #[derive(Debug)]
 pub struct TableWriter<T> {
     table: T,
-    rate_limits: RateLimits,
+    extras: Extras,
     /// The content after the last successful write.
     written: Option<Written>,
 }
@@ -29,7 +28,7 @@ impl<T: ManagedTable> TableWriter<T> {
     pub fn new(table: T) -> Self {
         Self {
             table,
-            rate_limits: RateLimits::Supported,
+            extras: Extras::Log,
             written: None,
         }
     }
@@ -37,17 +36,18 @@ impl<T: ManagedTable> TableWriter<T> {
     /// Writes the differences, and returns the number of transactions. Reads the table only at first and after drift.
     pub fn write(&mut self, desired: &Firewall, stale: StaleObjects) -> netlink::Result<usize> {
         let mut result = self.synchronize(desired, stale);
-        if self.rate_limits == RateLimits::Supported
-            && result.as_ref().is_err_and(netlink::Error::is_not_found)
-        {
-            self.rate_limits = RateLimits::Unsupported;
-            result = self.synchronize(desired, stale);
-            if result.is_ok() {
-                warn!("the kernel lacks nft_limit: the rate of new connections is not limited");
-            } else {
-                // Another feature is missing.
-                self.rate_limits = RateLimits::Supported;
+        let before = self.extras;
+        for fewer in [Extras::RateLimits, Extras::Nothing] {
+            if fewer < before && result.as_ref().is_err_and(lacks_feature) {
+                self.extras = fewer;
+                result = self.synchronize(desired, stale);
             }
+        }
+        if result.is_err() {
+            // Another feature is missing.
+            self.extras = before;
+        } else if self.extras == Extras::Nothing && before != Extras::Nothing {
+            warn!("the kernel lacks nft_limit: the rate of new connections is not limited");
         }
         result
     }
@@ -95,7 +95,7 @@ impl<T: ManagedTable> TableWriter<T> {
             return Ok(count);
         }
         self.table
-            .replace(|transaction| desired.fill(transaction, &wanted, self.rate_limits))?;
+            .replace(|transaction| desired.fill(transaction, &wanted, self.extras))?;
         info!(table = TABLE.name, "nftables table updated");
         self.record(desired, wanted);
         Ok(1)
@@ -119,7 +119,7 @@ impl<T: ManagedTable> TableWriter<T> {
     fn adopt(&mut self, desired: &Firewall, peers: BTreeSet<IpAddr>) -> netlink::Result<bool> {
         let is_equal = self
             .table
-            .verify(|transaction| desired.fill(transaction, &peers, self.rate_limits))?;
+            .verify(|transaction| desired.fill(transaction, &peers, self.extras))?;
         if is_equal {
             self.record(desired, peers);
         }

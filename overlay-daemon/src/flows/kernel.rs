@@ -1,0 +1,77 @@
+//! The connections and refused packets that the kernel reports.
+//!
+//! ```text
+//! inet heddle         guards ───────── limit ──┐
+//! inet heddle_policy  refusals ─────── limit ──┼─▶ nflog group ─▶ reader (own thread) ─▶ collector ─▶ sink
+//! inet heddle_flows   first packets (`table`) ─┘
+//! ```
+//!
+//! The decision record "Flows from nflog" gives the reasons.
+
+mod collector;
+mod reader;
+mod table;
+
+use std::thread;
+
+use ::flows::Sighting;
+
+use self::reader::Reader;
+use crate::core::conditions::Conditions;
+use crate::core::{Cleanup, Context, State};
+use crate::model::names::FLOWS_TABLE;
+use crate::model::{Problem, Severity};
+use crate::nft::delete_table;
+use crate::status::{About, Warning};
+
+/// What the kernel has reported since the previous batch.
+#[derive(Debug, Default)]
+pub(super) struct Batch {
+    /// In the order of their times.
+    pub sightings: Vec<Sighting>,
+    /// Refused packets above a rate limit.
+    pub suppressed: u64,
+    /// Packets that the kernel could not deliver.
+    pub lost: u64,
+}
+
+/// Whether the kernel reports what it should.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Health {
+    /// Why it does not.
+    pub problem: Option<String>,
+    remedy: String,
+}
+
+/// Calls `sink` on a separate thread, at most a hundred times per second. It must not block.
+///
+/// # Errors
+/// If a socket or the thread cannot be created.
+pub(super) fn start(
+    context: &mut Context,
+    sink: impl FnMut(Batch) + Send + 'static,
+) -> Result<(), Problem> {
+    context.track::<Health>();
+    let reader = Reader::new(&context.config, &context.state)?;
+    let thread = thread::Builder::new().name("nflog".into());
+    thread
+        .spawn(move || reader.run(sink))
+        .map(drop)
+        .map_err(|error| Problem::new("flows", format!("cannot start: {error}")))
+}
+
+pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
+    let health = state.watch::<Health>();
+    let health = health.borrow();
+    conditions.warn(health.problem.clone().map(|text| Warning {
+        about: About::Policy,
+        verdict: Severity::Warning,
+        text,
+        remedy: health.remedy.clone(),
+    }));
+}
+
+pub(super) fn cleanup(cleanup: &mut Cleanup) {
+    let table = format!("nftables table inet {}", FLOWS_TABLE.name);
+    cleanup.record(table, delete_table(FLOWS_TABLE));
+}

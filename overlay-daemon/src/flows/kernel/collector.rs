@@ -1,0 +1,225 @@
+//! Combines logged packets into sightings.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use ::flows::{Outcome, Sighting};
+use jiff::Timestamp;
+use netlink::nflog::{Headers, Packet};
+use netlink::nft::Table;
+
+use super::table::{DIRECT, TRANSLATED};
+use crate::model::Guard;
+use crate::model::names::{FLOWS_TABLE, POLICY_LOG_PREFIX, POLICY_TABLE};
+
+/// Packets are combined only within such a period, in milliseconds, because an address may pass to another pod while they are queued.
+const PERIOD: i64 = 10;
+/// An older time is taken for one of another clock, which some kernels report for packets from local sockets.
+const MAX_AGE: Duration = Duration::from_secs(3600);
+
+/// The packets of one read.
+pub(super) struct Collector {
+    now: Timestamp,
+    positions: HashMap<Group, usize>,
+    entries: Vec<Entry>,
+}
+
+/// What combined packets have in common.
+#[derive(PartialEq, Eq, Hash)]
+struct Group {
+    client: IpAddr,
+    server: IpAddr,
+    protocol: u8,
+    port: Option<u16>,
+    prefix: &'static str,
+    period: i64,
+}
+
+struct Entry {
+    rule: Rule,
+    last: Headers,
+    time: Timestamp,
+    count: u64,
+}
+
+/// A rule that logs.
+#[derive(Clone, Copy)]
+struct Rule {
+    prefix: &'static str,
+    outcome: Outcome,
+    /// The table that stores the original destination.
+    destinations: Option<Table>,
+}
+
+impl Rule {
+    /// `None` for the rules of other programs.
+    fn with_prefix(wanted: &[u8]) -> Option<Self> {
+        let fixed = [
+            (DIRECT, Outcome::Allowed, None),
+            (TRANSLATED, Outcome::Allowed, Some(FLOWS_TABLE)),
+            (POLICY_LOG_PREFIX, Outcome::Policy, Some(POLICY_TABLE)),
+        ];
+        let guards = Guard::ALL
+            .iter()
+            .map(|guard| (guard.name(), Outcome::Guard(guard.name()), None));
+        let mut all = fixed.into_iter().chain(guards);
+        let (prefix, outcome, destinations) =
+            all.find(|(prefix, ..)| prefix.as_bytes() == wanted)?;
+        Some(Self {
+            prefix,
+            outcome,
+            destinations,
+        })
+    }
+}
+
+impl Collector {
+    /// `now` is the time of packets without one.
+    pub fn new(now: Timestamp) -> Self {
+        Self {
+            now,
+            positions: HashMap::new(),
+            entries: Vec::new(),
+        }
+    }
+
+    pub fn add(&mut self, packet: &Packet) {
+        let headers = packet.headers;
+        let rule = Rule::with_prefix(packet.prefix);
+        let Some(rule) =
+            rule.filter(|rule| rule.outcome != Outcome::Allowed || opens_connection(&headers))
+        else {
+            return;
+        };
+        let time = packet
+            .time
+            .and_then(|time| Timestamp::UNIX_EPOCH.checked_add(time).ok());
+        let is_recent = |time: &Timestamp| self.now.duration_since(*time).unsigned_abs() < MAX_AGE;
+        let time = time.filter(is_recent).unwrap_or(self.now);
+        let group = Group {
+            client: headers.source,
+            server: headers.destination,
+            protocol: headers.protocol,
+            port: headers.ports.map(|(_, port)| port),
+            prefix: rule.prefix,
+            period: time.as_millisecond() / PERIOD,
+        };
+        let position = *self.positions.entry(group).or_insert(self.entries.len());
+        let mut entry = Entry {
+            rule,
+            last: headers,
+            time,
+            count: 1,
+        };
+        match self.entries.get_mut(position) {
+            Some(earlier) => {
+                entry.count += earlier.count;
+                *earlier = entry;
+            }
+            None => self.entries.push(entry),
+        }
+    }
+
+    /// `original` looks up the destination of a packet before NAT.
+    pub fn finish(
+        mut self,
+        mut original: impl FnMut(Table, &Headers) -> Option<SocketAddr>,
+    ) -> Vec<Sighting> {
+        self.entries.sort_by_key(|entry| entry.time);
+        let sightings = self.entries.iter().map(
+            |Entry {
+                 rule,
+                 last,
+                 time,
+                 count,
+             }| Sighting {
+                time: *time,
+                client: last.source,
+                server: last.destination,
+                protocol: last.protocol,
+                port: last.ports.map(|(_, port)| port),
+                original: rule.destinations.and_then(|table| original(table, last)),
+                outcome: rule.outcome,
+                count: *count,
+            },
+        );
+        sightings.collect()
+    }
+}
+
+/// If conntrack has lost the entry of a TCP connection, it takes the sender of the next segment for the client.
+fn opens_connection(packet: &Headers) -> bool {
+    !packet.is_midstream
+        && !packet.destination.is_multicast()
+        && packet.destination != Ipv4Addr::BROADCAST
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    const NOW: u64 = 1_800_000_000;
+
+    fn packet(prefix: &'static str, source_port: u16, seconds: Option<u64>) -> Packet<'static> {
+        let headers = Headers {
+            source: [10, 0, 0, 2].into(),
+            destination: [10, 0, 0, 3].into(),
+            protocol: 6,
+            ports: Some((source_port, 80)),
+            is_midstream: false,
+        };
+        Packet {
+            prefix: prefix.as_bytes(),
+            time: seconds.map(Duration::from_secs),
+            headers,
+        }
+    }
+
+    /// The outcome, age and count of each sighting, and the source port for which its destination was looked up.
+    fn collect(packets: &[Packet]) -> Vec<(Outcome, i64, u64, Option<u16>)> {
+        let now = Timestamp::from_second(NOW.cast_signed()).unwrap();
+        let mut collector = Collector::new(now);
+        packets.iter().for_each(|packet| collector.add(packet));
+        let sightings = collector.finish(|_, last| Some((last.source, last.ports?.0).into()));
+        let summary = |one: Sighting| {
+            let age = now.duration_since(one.time).as_secs();
+            (
+                one.outcome,
+                age,
+                one.count,
+                one.original.map(|original| original.port()),
+            )
+        };
+        sightings.into_iter().map(summary).collect()
+    }
+
+    #[test]
+    fn packets_of_one_rule_and_period_are_combined() {
+        let packets = [
+            packet(TRANSLATED, 1, None),
+            packet(POLICY_LOG_PREFIX, 2, Some(NOW - 5)),
+            packet(TRANSLATED, 3, None),
+            packet(POLICY_LOG_PREFIX, 4, Some(17)),
+            packet("vxlan_source", 5, None),
+            packet("of another program", 6, None),
+        ];
+        let expected = [
+            (Outcome::Policy, 5, 1, Some(2)),
+            (Outcome::Allowed, 0, 2, Some(3)),
+            (Outcome::Policy, 0, 1, Some(4)),
+            (Outcome::Guard("vxlan_source"), 0, 1, None),
+        ];
+        assert_eq!(collect(&packets), expected);
+    }
+
+    #[test]
+    fn later_segments_count_only_if_refused() {
+        let mut packets = [DIRECT, POLICY_LOG_PREFIX].map(|prefix| packet(prefix, 1, None));
+        for packet in &mut packets {
+            packet.headers.is_midstream = true;
+        }
+        assert_eq!(collect(&packets), [(Outcome::Policy, 0, 1, Some(1))]);
+    }
+}

@@ -1,0 +1,50 @@
+//! The nftables table `inet heddle_flows`, which logs the first packet of each allowed connection from or to a pod of this node.
+//!
+//! A connection ends on the node or leaves it, so it passes exactly one of the two base chains, after destination NAT, the policies and the
+//! guards.
+
+use netlink::nft::{Chain, Expr, Hook, Op, Transaction};
+
+use crate::nft::destinations;
+
+/// The prefixes of connections without and with destination NAT.
+pub(super) const DIRECT: &str = "allowed";
+pub(super) const TRANSLATED: &str = "translated";
+
+const POSTROUTING: &str = "leaving";
+const INPUT: &str = "arriving";
+const ALLOWED: &str = "log-allowed";
+/// Enough for about 16,000 translated connections per second.
+const MAX_DESTINATIONS: u32 = 65_536;
+
+pub(super) fn fill(transaction: &mut Transaction, bridge: &str, group: u16) {
+    destinations::add_maps(transaction, MAX_DESTINATIONS);
+    for (name, hook) in [
+        (ALLOWED, None),
+        // The kernel evaluates a NAT chain only for first packets. The guards precede this one, and masquerading follows it.
+        (POSTROUTING, Some(Hook::FIRST_SNAT_POSTROUTING.shifted(1))),
+        // All NAT chains of this hook precede the policies.
+        (INPUT, Some(Hook::LATE_INPUT.shifted(1))),
+    ] {
+        transaction.add_chain(&Chain { name, hook });
+    }
+    let from_pods = || Expr::input_interface(bridge, Op::Equal);
+    for (chain, packets) in [
+        (POSTROUTING, from_pods()),
+        (POSTROUTING, Expr::output_interface(bridge, Op::Equal)),
+        (INPUT, Expr::ct_status_unconfirmed().then(from_pods())),
+    ] {
+        transaction.add_rule(chain, packets.then(Expr::goto(ALLOWED)), None);
+    }
+    let rules = [
+        // The reset for a refused packet is the first one of its connection to get here.
+        Expr::ct_direction_reply().then(Expr::accept()),
+        Expr::ct_status_without_dnat()
+            .then(Expr::log(group, DIRECT))
+            .then(Expr::accept()),
+    ];
+    let translated = destinations::rules().chain([Expr::log(group, TRANSLATED)]);
+    for rule in rules.into_iter().chain(translated) {
+        transaction.add_rule(ALLOWED, rule, None);
+    }
+}

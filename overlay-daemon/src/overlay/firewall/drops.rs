@@ -1,0 +1,36 @@
+//! The chains in which the guards count, log and drop their packets.
+
+use netlink::nft::{Expr, Op};
+
+use super::rules::Rules;
+use super::{Extras, Firewall};
+use crate::model::Guard;
+use crate::nft::log_limit;
+
+impl Firewall {
+    pub(super) fn add_drops(&self, rules: &mut Rules, extras: Extras) {
+        let has_log = extras >= Extras::Log;
+        if has_log {
+            let is_outside = |_| Expr::input_interface(&self.bridge, Op::NotEqual);
+            for rule in log_limit::rules(is_outside, &Expr::drop_packet()) {
+                rules.add(log_limit::CHAIN, Expr::default(), rule);
+            }
+        }
+        for guard in Guard::ALL {
+            if !rules.has(guard) {
+                continue;
+            }
+            let (chain, all) = (guard.chain(), Expr::default().counted());
+            if has_log {
+                rules.add(chain, all, Expr::jump(log_limit::CHAIN));
+                rules.add(
+                    chain,
+                    Expr::log(self.log_group, guard.name()),
+                    Expr::drop_packet(),
+                );
+            } else {
+                rules.add(chain, all, Expr::drop_packet());
+            }
+        }
+    }
+}
