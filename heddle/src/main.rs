@@ -1,4 +1,4 @@
-//! `heddle`: the node daemon and the commands to operate it.
+//! `heddle`: the node daemon and the commands to operate it. Under the name `kubectl-heddle`, it is a plugin of kubectl.
 
 mod cli;
 
@@ -11,5 +11,9 @@ use clap::Parser;
 static ALLOCATOR: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 
 fn main() -> ExitCode {
-    cli::Cli::parse().run()
+    if cli::kubectl::is_called() {
+        cli::kubectl::run()
+    } else {
+        cli::Cli::parse().run()
+    }
 }

@@ -20,7 +20,7 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     };
     if pods > 0 && interfaces.is_empty() {
         let why = format!(
-            "the network namespaces of {pods} pods are not visible in this container; run `heddle doctor` on the host"
+            "the network namespaces of {pods} pods are not visible in this container; run `heddle doctor` on the host, or `kubectl heddle doctor --privileged`"
         );
         return Some(vec![Problem::unknown("pods", why)]);
     }

@@ -225,7 +225,7 @@ async fn start_http2(link: Link) -> hyper::Result<http2::SendRequest<Full<Bytes>
 }
 
 /// The connection is closed when the response has been read or dropped.
-async fn send_http1(
+pub(super) async fn send_http1(
     link: Link,
     mut request: Request<Full<Bytes>>,
 ) -> Result<Response<Incoming>, BoxError> {
@@ -243,6 +243,6 @@ async fn send_http1(
         *request.uri_mut() = Uri::from(origin_form.clone());
     }
     let (mut sender, connection) = http1::handshake(TokioIo::new(link.stream)).await?;
-    tokio::spawn(connection);
+    tokio::spawn(connection.with_upgrades());
     Ok(sender.send_request(request).await?)
 }

@@ -25,11 +25,24 @@ const ALPN_HTTP1: &[u8] = b"http/1.1";
 
 /// The way to the server of `config`. TLS is only set up if it is used, because that needs certificate authorities.
 pub(super) fn new(config: &::kube::Config, proxy: Option<Proxy>) -> Result<Dial, BoxError> {
+    offering(&[ALPN_HTTP2, ALPN_HTTP1], config, proxy)
+}
+
+/// As [`new`], without HTTP/2.
+pub(super) fn http1(config: &::kube::Config, proxy: Option<Proxy>) -> Result<Dial, BoxError> {
+    offering(&[ALPN_HTTP1], config, proxy)
+}
+
+fn offering(
+    protocols: &[&[u8]],
+    config: &::kube::Config,
+    proxy: Option<Proxy>,
+) -> Result<Dial, BoxError> {
     let url = &config.cluster_url;
     let server_tls = (url.scheme() == Some(&Scheme::HTTPS))
         .then(|| {
             let name = config.tls_server_name.as_deref().unwrap_or(host(url));
-            Tls::new(config, name, &[ALPN_HTTP2, ALPN_HTTP1])
+            Tls::new(config, name, protocols)
         })
         .transpose()?;
     let proxy_tls = proxy

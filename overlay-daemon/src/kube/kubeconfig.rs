@@ -40,14 +40,17 @@ pub(super) async fn load(keys: &Config) -> Result<Access, Problem> {
     let unreadable = named_files(&file)
         .try_for_each(|path| access::check_readable(KEY, path))
         .err();
-    // Without `proxy-url`, the crate `kube` would parse HTTPS_PROXY, and fail on it even if NO_PROXY excludes the server.
-    let proxy_url =
-        current_cluster(&mut file).and_then(|cluster| cluster.proxy_url.replace("unused".into()));
+    let proxy_url = take_proxy_url(&mut file);
     ::kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default())
         .await
         .map_err(|error| invalid(&error))
         .and_then(|config| access_by(config, proxy_url.as_deref(), keys))
         .map_err(|problem| unreadable.unwrap_or(problem))
+}
+
+/// Leaves a placeholder: without `proxy-url`, the crate `kube` would parse HTTPS_PROXY, and fail on it even if NO_PROXY excludes the server.
+pub(super) fn take_proxy_url(file: &mut Kubeconfig) -> Option<String> {
+    current_cluster(file)?.proxy_url.replace("unused".into())
 }
 
 /// Checks a kubeconfig for `heddle config check`, without contact to the server or to an exec plugin.

@@ -8,6 +8,7 @@
 //! - `reflector`, `subscribers`, `messages`: the list and watch of one kind
 //! - `transport`, `connections`, `dialer`: requests with time limits, HTTP/2 or HTTP/1.1, TCP and TLS
 //! - `kubeconfig`, `proxy`, `token_file`: the address of the server and the credentials
+//! - `operator`: the client of `kubectl heddle`
 //! - `servers`, `turn`, `endpoints`: failover between several servers, and the endpoints of `default/kubernetes`
 
 mod backoff;
@@ -19,6 +20,7 @@ mod error;
 mod kind;
 mod kubeconfig;
 pub(crate) mod messages;
+mod operator;
 mod proxy;
 mod reflector;
 mod servers;
@@ -35,4 +37,5 @@ pub use client::Client;
 pub use error::{ApiError, ErrorKind, Failure};
 pub use kind::{Identity, Key, Kind, Resource, Scope};
 pub use kubeconfig::check_kubeconfig;
+pub use operator::Login;
 pub use subscription::{Event, Subscription};

@@ -1,0 +1,42 @@
+# The rights of the users of `kubectl heddle` (docs/kubectl.md). This file binds them to nobody.
+# status, doctor, flows, policy and ui. A user can run any command of `heddle` in the containers of the daemons.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: heddle-operator
+  namespace: heddle
+rules:
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get, list]
+  # The API server checks `get` for a WebSocket, and newer versions also `create`.
+  - apiGroups: [""]
+    resources: [pods/exec]
+    verbs: [get, create]
+---
+# In addition for trace, check and `doctor --privileged`. A user can create privileged pods, and is therefore root on all nodes.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: heddle-operator-privileged
+  namespace: heddle
+rules:
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [create, delete]
+---
+# Pods and Services as arguments. The ClusterRole `view` has these rights, too.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: heddle-operator-lookup
+rules:
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [services]
+    verbs: [get, list]
+  - apiGroups: [discovery.k8s.io]
+    resources: [endpointslices]
+    verbs: [list]

@@ -1,0 +1,174 @@
+//! Finds the pods of Heddle's DaemonSet.
+
+use itertools::Itertools;
+
+use super::api::{Api, is_name, pods_path};
+use super::error::Error;
+use super::objects::Pod;
+use super::process::Process;
+
+/// The namespace in the manifests and in the chart.
+const NAMESPACE: &str = "heddle";
+const LABEL: (&str, &str) = ("labelSelector", "app.kubernetes.io/name=heddle");
+
+/// The DaemonSet.
+#[derive(Clone, Debug)]
+pub struct Daemons {
+    pub(super) api: Api,
+    pub(super) namespace: String,
+}
+
+/// The DaemonSet's pod on a node.
+#[derive(Debug)]
+pub struct Daemon {
+    /// The name of the node.
+    pub node: String,
+    pub(super) pod: Pod,
+}
+
+impl Daemons {
+    /// Without `namespace`, other namespaces than the usual one are searched only if that has no daemons.
+    ///
+    /// # Errors
+    /// If there is no such DaemonSet, or several.
+    pub async fn find(api: Api, namespace: Option<&str>) -> Result<Self, Error> {
+        let first = namespace.unwrap_or(NAMESPACE);
+        let mut pods = Vec::new();
+        if is_name(first) {
+            let path = pods_path(first);
+            pods = api.list_until(&path, &[LABEL], is_daemon).await?;
+        }
+        if !pods.iter().any(is_daemon) && namespace.is_none() {
+            pods = api.list("/api/v1/pods", &[LABEL]).await?;
+        }
+        let daemons = pods.into_iter().filter(is_daemon);
+        let found = daemons.map(|pod| pod.metadata.namespace).sorted().dedup();
+        match &found.collect_vec()[..] {
+            [namespace] => Ok(Self {
+                api,
+                namespace: namespace.clone(),
+            }),
+            [] => Err(Error::NotInstalled(namespace.map_or_else(
+                || "any namespace".into(),
+                |name| format!("the namespace {name:?}"),
+            ))),
+            several => Err(Error::SeveralInstallations(several.join(", "))),
+        }
+    }
+
+    /// One for each node, sorted by the names of the nodes.
+    ///
+    /// # Errors
+    /// If the pods cannot be listed.
+    pub async fn all(&self) -> Result<Vec<Daemon>, Error> {
+        let pods = self.api.list(&self.path(), &[LABEL]).await?;
+        Ok(by_node(pods))
+    }
+
+    /// The daemon of a node.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub async fn on(&self, node: &str) -> Result<Daemon, Error> {
+        let mut pods = Vec::new();
+        if is_name(node) {
+            let field = format!("spec.nodeName={node}");
+            let selectors = [LABEL, ("fieldSelector", &field)];
+            pods = self.api.list(&self.path(), &selectors).await?;
+        }
+        let daemon = by_node(pods).pop();
+        daemon.ok_or_else(|| Error::NoDaemon(node.to_owned()))
+    }
+
+    /// A daemon for requests that concern the whole cluster, if possible a ready one.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub async fn any(&self) -> Result<Daemon, Error> {
+        let path = self.path();
+        let pods = self.api.list_until(&path, &[LABEL], is_ready).await?;
+        (by_node(pods).into_iter())
+            .min_by_key(|daemon| rank(&daemon.pod))
+            .ok_or_else(|| Error::NotInstalled(format!("the namespace {:?}", self.namespace)))
+    }
+
+    /// Starts `heddle` with these arguments in the daemon's container.
+    ///
+    /// # Errors
+    /// If the container does not run, or cannot be reached.
+    pub async fn exec(&self, daemon: &Daemon, arguments: &[String]) -> Result<Process, Error> {
+        if !daemon.pod.is_running() {
+            return Err(Error::NotRunning {
+                node: daemon.node.clone(),
+                reason: daemon.pod.reason().to_owned(),
+            });
+        }
+        let name = &daemon.pod.metadata.name;
+        Process::start(&self.api, &self.namespace, name, arguments).await
+    }
+
+    pub(super) fn path(&self) -> String {
+        pods_path(&self.namespace)
+    }
+}
+
+/// The label alone is not enough: any tenant can set it, and the privileged pod gets the image of this one.
+fn is_daemon(pod: &Pod) -> bool {
+    let mut owners = pod.metadata.owner_references.iter();
+    pod.spec.host_network && owners.any(|owner| owner.kind == "DaemonSet")
+}
+
+/// The containers of a node that has failed keep their last state, but the pod's condition `Ready` changes.
+fn is_ready(pod: &Pod) -> bool {
+    let mut conditions = pod.status.conditions.iter();
+    pod.metadata.deletion_timestamp.is_none()
+        && conditions.any(|condition| condition.r#type == "Ready" && condition.status == "True")
+}
+
+/// The best pod has the lowest.
+fn rank(pod: &Pod) -> (bool, bool) {
+    (!is_ready(pod), !pod.is_running())
+}
+
+/// During an update, a node can have two pods.
+fn by_node(pods: Vec<Pod>) -> Vec<Daemon> {
+    let daemons = pods.into_iter().filter(is_daemon).filter_map(|pod| {
+        let node = pod.spec.node_name.clone()?;
+        Some(Daemon { node, pod })
+    });
+    daemons
+        .sorted_by_key(|daemon| (daemon.node.clone(), rank(&daemon.pod)))
+        .dedup_by(|one, other| one.node == other.node)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn pod(name: &str, node: Option<&str>, state: &str) -> Pod {
+        let pod = json!({
+            "metadata": {"name": name, "ownerReferences": [{"kind": "DaemonSet"}]},
+            "spec": {"nodeName": node, "hostNetwork": true},
+            "status": {"containerStatuses": [{"name": "heddle", "state": {state: {}}}]},
+        });
+        serde_json::from_value(pod).unwrap()
+    }
+
+    #[test]
+    fn each_node_has_its_running_daemon_and_no_other_pod() {
+        let mut tenant = pod("tenant", Some("n3"), "running");
+        tenant.spec.host_network = false;
+        let pods = vec![
+            pod("new", Some("n2"), "waiting"),
+            pod("old", Some("n2"), "running"),
+            pod("crashing", Some("n1"), "waiting"),
+            pod("unscheduled", None, "waiting"),
+            tenant,
+        ];
+        let names = by_node(pods).into_iter().map(|it| it.pod.metadata.name);
+        assert_eq!(names.collect_vec(), ["crashing", "old"]);
+    }
+}

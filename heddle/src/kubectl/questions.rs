@@ -1,0 +1,212 @@
+//! Which nodes to ask about a connection, and with which addresses. A node knows only its own pods by name.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use super::ends::{End, Host, PortMapping};
+
+/// The destination port of a connection.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Port {
+    /// `None` for all ports of a Service, or else for protocols without ports.
+    pub number: Option<u16>,
+    /// In lower case.
+    pub protocol: String,
+}
+
+/// The arguments of `heddle policy trace` on one node.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Question {
+    /// Whether the node is not that of the source. Questions about egress are sorted first.
+    is_ingress: bool,
+    /// The node to ask.
+    pub node: String,
+    /// The source.
+    pub from: IpAddr,
+    /// The destination.
+    pub to: IpAddr,
+    /// Its port.
+    pub port: Port,
+}
+
+/// The source's node decides about egress, and the node of the destination, or of each endpoint of a Service, about ingress.
+pub fn policy_questions(source: &Host, destination: &End, port: &Port) -> BTreeSet<Question> {
+    let mut questions = BTreeSet::new();
+    let mut ask = |node: &Option<String>, to: IpAddr, port: &Port| {
+        if let (Some(name), Some(from)) = (node, same_family(&source.addresses, to)) {
+            questions.insert(Question {
+                is_ingress: *node != source.node,
+                node: name.clone(),
+                from,
+                to,
+                port: port.clone(),
+            });
+        }
+    };
+    match destination {
+        End::Host(host) => {
+            for address in &host.addresses {
+                ask(&source.node, *address, port);
+                ask(&host.node, *address, port);
+            }
+        }
+        End::Service {
+            addresses,
+            backends,
+        } if addresses.is_empty() => {
+            for backend in backends {
+                ask(&source.node, backend.address, port);
+                ask(&backend.node, backend.address, port);
+            }
+        }
+        End::Service {
+            addresses,
+            backends,
+        } => {
+            // The answer of the source's node covers the endpoints on that node.
+            for address in addresses {
+                ask(&source.node, *address, port);
+            }
+            let remote = backends.iter().filter(|backend| {
+                backend.node != source.node && same_family(addresses, backend.address).is_some()
+            });
+            for backend in remote {
+                for target in backend.ports.iter().filter_map(|it| target(it, port)) {
+                    ask(&backend.node, backend.address, &target);
+                }
+            }
+        }
+    }
+    questions
+}
+
+/// The port of the endpoint, if the mapping applies to `port`.
+fn target(mapping: &PortMapping, port: &Port) -> Option<Port> {
+    let protocol = mapping.protocol.to_lowercase();
+    let applies = |number| number == mapping.port && protocol == port.protocol;
+    port.number.is_none_or(applies).then_some(Port {
+        number: Some(mapping.target),
+        protocol,
+    })
+}
+
+/// Source and destination for `heddle trace` on the source's node; `None` if they have no addresses of the same family.
+pub fn trace_operands(source: &Host, destination: &End) -> Option<[String; 2]> {
+    let addresses = match destination {
+        End::Service { addresses, .. } if !addresses.is_empty() => addresses.clone(),
+        _ => destination.host()?.addresses,
+    };
+    addresses.into_iter().find_map(|to| {
+        let from = if source.is_node {
+            "node".to_owned()
+        } else {
+            same_family(&source.addresses, to)?.to_string()
+        };
+        Some([from, to.to_string()])
+    })
+}
+
+fn same_family(addresses: &[IpAddr], other: IpAddr) -> Option<IpAddr> {
+    let mut addresses = addresses.iter().copied();
+    addresses.find(|address| address.is_ipv4() == other.is_ipv4())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::ends::Backend;
+    use super::*;
+
+    fn parse(addresses: &[&str]) -> Vec<IpAddr> {
+        addresses.iter().map(|text| text.parse().unwrap()).collect()
+    }
+
+    fn host(node: Option<&str>, addresses: &[&str]) -> Host {
+        Host {
+            addresses: parse(addresses),
+            node: node.map(Into::into),
+            is_node: false,
+        }
+    }
+
+    fn service(addresses: &[&str]) -> End {
+        let ports = [("TCP", 80, 8080), ("UDP", 53, 5353)];
+        let ports = ports.map(|(protocol, port, target)| PortMapping {
+            protocol: protocol.into(),
+            port,
+            target,
+        });
+        let backends = [("n1", "10.1.1.9"), ("n2", "10.1.2.9"), ("n2", "fd00:2::9")];
+        let backends = backends.map(|(node, address)| Backend {
+            address: address.parse().unwrap(),
+            node: Some(node.into()),
+            ports: ports.to_vec(),
+        });
+        End::Service {
+            addresses: parse(addresses),
+            backends: backends.into(),
+        }
+    }
+
+    fn asked(source: &Host, destination: &End, number: Option<u16>) -> Vec<String> {
+        let protocol = "tcp".into();
+        let questions = policy_questions(source, destination, &Port { number, protocol });
+        let text = |it: Question| {
+            let (number, protocol) = (it.port.number.unwrap_or(0), it.port.protocol);
+            format!("{} {} {number}/{protocol}", it.node, it.to)
+        };
+        questions.into_iter().map(text).collect()
+    }
+
+    #[test]
+    fn nodes_of_both_ends_are_asked_once_for_each_common_family() {
+        let client = host(Some("n2"), &["10.1.2.5", "fd00:2::5"]);
+        let to = |node, address| End::Host(host(node, &[address]));
+        assert_eq!(
+            asked(&client, &to(Some("n1"), "fd00:1::9"), Some(80)),
+            ["n2 fd00:1::9 80/tcp", "n1 fd00:1::9 80/tcp"]
+        );
+        for node in [Some("n2"), None] {
+            let questions = asked(&client, &to(node, "10.1.2.9"), Some(80));
+            assert_eq!(questions, ["n2 10.1.2.9 80/tcp"]);
+        }
+        let outside = host(None, &["192.0.2.1"]);
+        assert!(asked(&outside, &to(None, "192.0.2.2"), None).is_empty());
+        assert!(asked(&outside, &to(Some("n1"), "fd00:1::9"), None).is_empty());
+    }
+
+    #[test]
+    fn nodes_of_endpoints_are_asked_with_the_target_port() {
+        let client = host(Some("n1"), &["10.1.1.5", "fd00:1::5"]);
+        assert_eq!(
+            asked(&client, &service(&["10.96.0.9"]), Some(80)),
+            ["n1 10.96.0.9 80/tcp", "n2 10.1.2.9 8080/tcp"]
+        );
+        assert_eq!(
+            asked(&client, &service(&["10.96.0.9"]), None)[1..],
+            ["n2 10.1.2.9 5353/udp", "n2 10.1.2.9 8080/tcp"]
+        );
+        let client = host(Some("n1"), &["fd00:1::5"]);
+        assert_eq!(
+            asked(&client, &service(&[]), Some(8080)),
+            ["n1 fd00:2::9 8080/tcp", "n2 fd00:2::9 8080/tcp"]
+        );
+    }
+
+    #[test]
+    fn trace_gets_addresses_of_one_family() {
+        let mut client = host(Some("n1"), &["10.1.1.5", "fd00:1::5"]);
+        let operands = |client: &Host, to| trace_operands(client, &service(to));
+        assert_eq!(
+            operands(&client, &["fd00::9"]).unwrap(),
+            ["fd00:1::5", "fd00::9"]
+        );
+        assert_eq!(operands(&client, &[]).unwrap(), ["10.1.1.5", "10.1.1.9"]);
+        client.addresses.pop();
+        assert_eq!(operands(&client, &["fd00::9"]), None);
+        client.is_node = true;
+        assert_eq!(
+            operands(&client, &["fd00::9"]).unwrap(),
+            ["node", "fd00::9"]
+        );
+    }
+}
