@@ -27,6 +27,7 @@ cp -R %{tree}/. %{buildroot}
 %dir /usr/share/zsh
 %dir /usr/share/zsh/site-functions
 /usr/bin/heddle
+/usr/bin/kubectl-heddle
 /usr/lib/heddle
 /usr/lib/systemd/system/heddle-docker.service
 /usr/lib/systemd/system/heddle-early.service

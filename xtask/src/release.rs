@@ -3,6 +3,7 @@ mod packages;
 mod shell;
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use crate::dist::{shipped_for, workspace};
@@ -10,6 +11,8 @@ use crate::{Result, oci};
 use shell::{Shell, copy, write};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// A link to `heddle`, by which kubectl finds it.
+const KUBECTL_PLUGIN: &str = "kubectl-heddle";
 const OUTPUT: &str = "dist/release";
 /// The trees of files before they are packed.
 const WORK: &str = "dist/release.work";
@@ -54,6 +57,7 @@ fn archive(shell: &Shell, architecture: &str, work: &Path, output: &Path) -> Res
         let file = shipped_for(architecture, program)?;
         copy(&file, &root.join("dist").join(program), 0o755)?;
     }
+    symlink("heddle", root.join("dist").join(KUBECTL_PLUGIN))?;
     let files = "install.sh README.md CHANGELOG.md LICENSE conf docs".split(' ');
     shell.run(shell.command("cp").arg("-R").args(files).arg(&root))?;
     let file = output.join(format!("{name}.tar"));

@@ -1,9 +1,10 @@
 //! The Debian package and the RPM package. Their scripts and descriptions are in `packaging/`.
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use super::VERSION;
 use super::shell::{Shell, copy, create_directory, write};
+use super::{KUBECTL_PLUGIN, VERSION};
 use crate::Result;
 use crate::dist::{debian_name, shipped, shipped_for, workspace};
 
@@ -74,6 +75,7 @@ fn tree(shell: &Shell, architecture: &str, root: &Path, zsh_directory: &str) -> 
         let file = shipped_for(architecture, program)?;
         copy(&file, &usr.join(directory).join(program), 0o755)?;
     }
+    symlink("heddle", usr.join("bin").join(KUBECTL_PLUGIN))?;
     for name in [
         "heddle.service",
         "heddle-early.service",
@@ -108,7 +110,7 @@ fn tree(shell: &Shell, architecture: &str, root: &Path, zsh_directory: &str) -> 
 /// The bytes of all files at and below `path`.
 fn size(path: &Path) -> Result<u64> {
     if !path.is_dir() {
-        return Ok(path.metadata()?.len());
+        return Ok(path.symlink_metadata()?.len());
     }
     fs::read_dir(path)?.map(|entry| size(&entry?.path())).sum()
 }
