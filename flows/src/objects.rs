@@ -1,0 +1,52 @@
+//! The current objects of a cluster, with which its recorded flows are evaluated.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use ipnetwork::IpNetwork;
+use policy::{ClusterNetworkPolicy, LabeledNodes, Namespace, NetworkPolicy};
+use serde::{Deserialize, Serialize};
+
+use crate::end::{End, Pod};
+
+/// What the verdicts of policies depend on, except for pods.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Objects {
+    /// All namespaces.
+    pub namespaces: Vec<Namespace>,
+    /// All NetworkPolicies.
+    pub policies: Vec<NetworkPolicy>,
+    /// All ClusterNetworkPolicies.
+    pub cluster_policies: Vec<ClusterNetworkPolicy>,
+    /// All nodes.
+    pub nodes: LabeledNodes,
+    /// The pod network.
+    pub pod_cidrs: Vec<IpNetwork>,
+    /// Why the objects may differ from those of the API server.
+    pub outdated: Option<String>,
+}
+
+impl Objects {
+    /// Whether a namespace exists.
+    pub fn has_namespace(&self, name: &str) -> bool {
+        self.namespaces.iter().any(|found| found.name == name)
+    }
+}
+
+/// The pods that exist, by UID.
+#[derive(Debug)]
+pub(crate) struct CurrentPods<'a>(HashMap<&'a str, &'a Arc<Pod>>);
+
+impl<'a> CurrentPods<'a> {
+    pub fn new(pods: &'a [Arc<Pod>]) -> Self {
+        Self(pods.iter().map(|pod| (&*pod.uid, pod)).collect())
+    }
+
+    /// The pod of an end with its current labels, or with the recorded ones if it has been deleted. `None` for what policies know only
+    /// by its address: nodes with the pods in their network, containers outside Kubernetes, and other hosts.
+    pub fn of(&self, end: &'a End) -> Option<&'a Arc<Pod>> {
+        let pod = end.pod.as_ref();
+        let recorded = pod.filter(|pod| pod.namespace.is_some() && !end.is_node)?;
+        Some(self.0.get(&*recorded.uid).copied().unwrap_or(recorded))
+    }
+}

@@ -1,0 +1,144 @@
+//! Changes of policies that have not been applied.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use policy::{ClusterNetworkPolicy, Compiler, NetworkPolicy, Problem};
+
+use crate::objects::Objects;
+
+/// Policies to add, replace and delete, by their names: `namespace/name` or `ClusterNetworkPolicy/name`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Proposal {
+    /// The policies to add or replace.
+    pub applied: BTreeMap<String, AnyPolicy>,
+    /// The policies to delete.
+    pub deleted: BTreeSet<String>,
+    /// Namespaces that are created together with the policies.
+    pub new_namespaces: BTreeSet<String>,
+}
+
+/// A policy of either kind.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AnyPolicy {
+    /// A NetworkPolicy.
+    Namespaced(NetworkPolicy),
+    /// A ClusterNetworkPolicy.
+    Cluster(ClusterNetworkPolicy),
+}
+
+/// Why applying a proposal would fail, or not have the effect that its policies describe.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidProposal {
+    /// A policy has an impossible part.
+    #[error("{0}")]
+    Impossible(Problem),
+    /// A policy has a namespace that neither exists nor is created.
+    #[error("{0}: its namespace does not exist: correct metadata.namespace or --namespace")]
+    NoNamespace(String),
+    /// A deleted policy does not exist.
+    #[error(
+        "there is no policy {0:?} to delete: name an existing one as NAMESPACE/NAME or ClusterNetworkPolicy/NAME"
+    )]
+    NoPolicy(String),
+    /// A policy is both applied and deleted.
+    #[error("{0} is both applied and deleted: choose one")]
+    Contradiction(String),
+    /// `kubectl apply` keeps a value that the API server has defaulted, whereas `kubectl replace` defaults it again.
+    #[error(
+        "{0}: spec.policyTypes is missing, and kubectl apply may keep the different value of the existing policy: add the field"
+    )]
+    AmbiguousTypes(String),
+}
+
+impl AnyPolicy {
+    /// `namespace/name` or `ClusterNetworkPolicy/name`.
+    pub fn name(&self) -> String {
+        match self {
+            Self::Namespaced(policy) => name(policy),
+            Self::Cluster(policy) => cluster_name(policy),
+        }
+    }
+}
+
+impl Proposal {
+    /// Adds a policy. A later one replaces an earlier one of the same name.
+    pub fn apply(&mut self, policy: AnyPolicy) {
+        self.applied.insert(policy.name(), policy);
+    }
+
+    /// Checks the proposal against the current objects.
+    ///
+    /// # Errors
+    /// The first mistake.
+    pub fn check(&self, objects: &Objects) -> Result<(), InvalidProposal> {
+        let existing = objects.policies.iter().map(|policy| (name(policy), policy));
+        let existing: BTreeMap<_, _> = existing.collect();
+        let of_cluster: BTreeSet<_> = objects.cluster_policies.iter().map(cluster_name).collect();
+        for name in &self.deleted {
+            if self.applied.contains_key(name) {
+                return Err(InvalidProposal::Contradiction(name.clone()));
+            }
+            if !existing.contains_key(name) && !of_cluster.contains(name) {
+                return Err(InvalidProposal::NoPolicy(name.clone()));
+            }
+        }
+        let mut compiler = Compiler::default();
+        for (name, policy) in &self.applied {
+            match policy {
+                AnyPolicy::Cluster(policy) => compiler.set_cluster_policy(policy),
+                AnyPolicy::Namespaced(policy) => {
+                    let namespace = &policy.namespace;
+                    if !objects.has_namespace(namespace) && !self.new_namespaces.contains(namespace)
+                    {
+                        return Err(InvalidProposal::NoNamespace(name.clone()));
+                    }
+                    let differs = |old: &&NetworkPolicy| types(old) != types(policy);
+                    if policy.spec.policy_types.is_none() && existing.get(name).is_some_and(differs)
+                    {
+                        return Err(InvalidProposal::AmbiguousTypes(name.clone()));
+                    }
+                    compiler.set_policy(policy);
+                }
+            }
+        }
+        let problem = compiler.problems().next().cloned();
+        problem.map_or(Ok(()), |problem| Err(InvalidProposal::Impossible(problem)))
+    }
+
+    /// The objects after the change.
+    pub(crate) fn result(&self, objects: &Objects) -> Objects {
+        let stays =
+            |name: String| !self.deleted.contains(&name) && !self.applied.contains_key(&name);
+        let mut result = objects.clone();
+        result.policies.retain(|policy| stays(name(policy)));
+        result
+            .cluster_policies
+            .retain(|policy| stays(cluster_name(policy)));
+        for policy in self.applied.values().cloned() {
+            match policy {
+                AnyPolicy::Namespaced(policy) => result.policies.push(policy),
+                AnyPolicy::Cluster(policy) => result.cluster_policies.push(policy),
+            }
+        }
+        result
+    }
+}
+
+fn name(policy: &NetworkPolicy) -> String {
+    format!("{}/{}", policy.namespace, policy.name)
+}
+
+fn cluster_name(policy: &ClusterNetworkPolicy) -> String {
+    format!("ClusterNetworkPolicy/{}", policy.name)
+}
+
+/// `policyTypes` with the default of the API server.
+fn types(policy: &NetworkPolicy) -> BTreeSet<&str> {
+    let stated = policy.spec.policy_types.iter().flatten();
+    let mut types: BTreeSet<_> = stated.map(String::as_str).collect();
+    if types.is_empty() {
+        types.insert("Ingress");
+        types.extend(policy.spec.egress.iter().flatten().map(|_| "Egress"));
+    }
+    types
+}

@@ -1,0 +1,124 @@
+//! Decides about recorded flows with the compiler that the daemons use.
+//!
+//! One rule set stands for all nodes: every pod is local in it. It knows pods by their addresses, which are reused, so each flow first
+//! makes its own ends the owners of their addresses. In the order of time, this changes an owner only as often as the cluster did.
+
+use std::collections::{HashMap, HashSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use policy::{Compiler, Decision, Direction, Labels, Namespace, Protocol};
+
+use crate::end::{End, Pod};
+use crate::flow::Flow;
+use crate::objects::{CurrentPods, Objects};
+
+/// The API server gives each namespace this label with its name.
+pub(crate) const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
+
+#[derive(Debug)]
+pub(crate) struct Replay<'a> {
+    compiler: Compiler,
+    pods: &'a CurrentPods<'a>,
+    namespaces: HashSet<String>,
+    owners: HashMap<IpAddr, &'a Pod>,
+}
+
+impl<'a> Replay<'a> {
+    pub fn new(objects: &Objects, pods: &'a CurrentPods<'a>) -> Self {
+        let mut compiler = Compiler::default();
+        for namespace in &objects.namespaces {
+            compiler.set_namespace(namespace.clone());
+        }
+        for policy in &objects.policies {
+            compiler.set_policy(policy);
+        }
+        for policy in &objects.cluster_policies {
+            compiler.set_cluster_policy(policy);
+        }
+        // No `set_nodes`: flows have the underlay addresses of nodes, which are those that an `ipBlock` is compared with.
+        compiler.set_labeled_nodes(objects.nodes.clone());
+        let names = objects.namespaces.iter().map(|found| found.name.clone());
+        Self {
+            compiler,
+            pods,
+            namespaces: names.collect(),
+            owners: HashMap::new(),
+        }
+    }
+
+    pub fn decide(&mut self, flow: &'a Flow) -> Decision {
+        for end in [&flow.client, &flow.server] {
+            self.set_owner(end.address, self.pods.of(end).map(Arc::as_ref));
+        }
+        let direct = self.decide_from(&flow.client, flow);
+        match (flow.masqueraded_by.as_deref(), direct) {
+            (None, direct)
+            | (
+                _,
+                direct @ Decision::Refused {
+                    direction: Direction::Egress,
+                    ..
+                },
+            ) => direct,
+            // The ingress rules see the node instead of the client.
+            (Some(node), _) => {
+                self.set_owner(node.address, None);
+                self.decide_from(node, flow)
+            }
+        }
+    }
+
+    fn decide_from(&self, source: &End, flow: &Flow) -> Decision {
+        let protocol = Protocol::from_number(flow.protocol);
+        self.compiler
+            .rules()
+            .decide(source.address, flow.server.address, protocol, flow.port)
+    }
+
+    fn set_owner(&mut self, address: IpAddr, pod: Option<&'a Pod>) {
+        let is_unchanged = match (self.owners.get(&address), pod) {
+            (Some(old), Some(new)) => {
+                (&old.namespace, &old.labels, &old.ports)
+                    == (&new.namespace, &new.labels, &new.ports)
+            }
+            (old, new) => old.is_none() && new.is_none(),
+        };
+        if is_unchanged {
+            return;
+        }
+        // With the address as its UID, a pod replaces the previous owner.
+        let uid = address.to_string();
+        if let Some(pod) = pod {
+            let namespace = pod.namespace.clone().unwrap_or_default();
+            self.add_if_deleted(&namespace);
+            self.owners.insert(address, pod);
+            self.compiler.set_pod(policy::Pod {
+                uid: uid.into(),
+                namespace,
+                name: pod.name.clone(),
+                labels: pod.labels.clone(),
+                addresses: vec![address],
+                is_host_network: false,
+                is_local: true,
+                has_ended: false,
+                created: 0,
+                ports: pod.ports.clone(),
+            });
+        } else {
+            self.owners.remove(&address);
+            self.compiler.remove_pod(&uid);
+        }
+        self.compiler.take_changes();
+    }
+
+    /// Of the labels of a deleted namespace, only its name is known.
+    fn add_if_deleted(&mut self, name: &str) {
+        if self.namespaces.insert(name.to_owned()) {
+            self.compiler.set_namespace(Namespace {
+                name: name.to_owned(),
+                labels: Labels::from([(NAMESPACE_NAME.to_owned(), name.to_owned())]),
+            });
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! NetworkPolicies that allow what a namespace has been observed to do, and DNS.
+//!
+//! Each workload gets one policy with all that it needs. The last policy isolates the rest, so that nothing is interrupted while the
+//! policies are created in their order.
+
+mod blocks;
+mod catalog;
+mod labels;
+mod needs;
+mod permissions;
+mod selector;
+mod writer;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use self::catalog::Catalog;
+use self::needs::{DNS_LABEL, DNS_NAMESPACE, Learner, is_dns_server};
+pub use self::writer::SuggestedPolicy;
+use self::writer::Writer;
+use crate::basis::Basis;
+use crate::end::{End, Pod};
+use crate::flow::{Flow, Verdict};
+use crate::listing::Listing;
+use crate::objects::{CurrentPods, Objects};
+use crate::preview::depends_on_policies;
+use crate::wording::count;
+
+/// The policies for one namespace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Suggestion {
+    /// In the order in which they are to be created.
+    pub policies: Vec<SuggestedPolicy>,
+    /// The number of allowed flows of the namespace.
+    pub flows: usize,
+    /// Where the policies allow more or less than was observed.
+    pub notes: Vec<String>,
+    /// What has been recorded.
+    pub basis: Basis,
+}
+
+impl Suggestion {
+    /// `pods` are those that exist. `dns_caches` are the addresses of a node-local DNS cache, whose queries are not recorded.
+    pub fn new(
+        namespace: &str,
+        objects: &Objects,
+        pods: &[Arc<Pod>],
+        listing: &Listing,
+        dns_caches: &[IpAddr],
+    ) -> Self {
+        let current = CurrentPods::new(pods);
+        let is_own = |end: &End| {
+            end.pod
+                .as_ref()
+                .is_some_and(|pod| pod.namespace.as_deref() == Some(namespace))
+        };
+        let flows = listing
+            .flows
+            .iter()
+            .filter(|flow| is_own(&flow.client) || is_own(&flow.server));
+        let (allowed, refused): (Vec<&Flow>, Vec<_>) =
+            flows.partition(|flow| flow.verdict == Verdict::Allowed);
+
+        // A selector must also exclude the workloads that are idle, and those that run only at times.
+        let ends = listing
+            .flows
+            .iter()
+            .flat_map(|flow| [&flow.client, &flow.server]);
+        let known = || {
+            pods.iter()
+                .chain(ends.clone().filter_map(|end| current.of(end)))
+        };
+        let mut learner = Learner::new(
+            namespace,
+            &current,
+            &objects.pod_cidrs,
+            Catalog::new(known()),
+        );
+        for flow in allowed.iter().filter(|flow| depends_on_policies(flow)) {
+            learner.learn(flow);
+        }
+        for server in known().filter(|pod| is_dns_server(pod)) {
+            learner.learn_dns_server(server);
+        }
+        let (needs, mut notes) = learner.finish();
+
+        let mut writer = Writer::new(namespace, objects, needs::dns(dns_caches), &mut notes);
+        let mut needs = Vec::from_iter(needs);
+        needs.sort_by_cached_key(|(_, needs)| {
+            needs
+                .workloads
+                .first()
+                .map(|first| (first.name.clone(), first.kind.clone()))
+        });
+        for (selector, needs) in needs {
+            writer.add_workload(selector.to_api(), needs);
+        }
+        let policies = writer.finish();
+        if !known().any(|pod| is_dns_server(pod)) {
+            let (key, value) = DNS_LABEL;
+            notes.push(format!(
+                "no pod in {DNS_NAMESPACE} has the label {key}={value}: adapt the rules for port 53 to the cluster's DNS server"
+            ));
+        }
+        if !refused.is_empty() {
+            notes.push(format!(
+                "left out: {}",
+                count(refused.len() as u64, "refused flow")
+            ));
+        }
+        Self {
+            policies,
+            flows: allowed.len(),
+            notes,
+            basis: Basis::new(objects, listing),
+        }
+    }
+}

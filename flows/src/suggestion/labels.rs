@@ -1,0 +1,63 @@
+//! Which labels of a pod are fit for a selector.
+
+use policy::{Labels, unknown_labels};
+
+/// Labels that say what a workload is, the most telling first.
+const IDENTIFYING: [&str; 8] = [
+    "app.kubernetes.io/name",
+    "app",
+    "k8s-app",
+    "name",
+    "run",
+    "app.kubernetes.io/component",
+    "component",
+    "app.kubernetes.io/instance",
+];
+/// Labels that differ between the pods, revisions or runs of a workload, by their name without the prefix.
+const VOLATILE: [&str; 7] = [
+    "controller-uid",
+    "job-name",
+    "job-completion-index",
+    "pod-name",
+    "pod-index",
+    "pod-template-generation",
+    "rev",
+];
+/// The same by the end of the name, as in `pod-template-hash` and `controller-revision-hash`.
+const VOLATILE_ENDINGS: [&str; 5] = ["hash", "checksum", "-uid", "revision", "Generation"];
+/// Labels that a release may change.
+const OF_RELEASES: [&str; 2] = ["version", "chart"];
+/// Kubernetes copies these from the node to its pods.
+const TOPOLOGY: &str = "topology.kubernetes.io/";
+
+/// The labels that a replacement of the pod has too.
+pub fn stable(labels: &Labels) -> Labels {
+    let mut stable = labels.clone();
+    stable.retain(|key, _| !is_volatile(key));
+    if stable == unknown_labels() {
+        stable.clear();
+    }
+    stable
+}
+
+fn is_volatile(key: &str) -> bool {
+    let name = name(key);
+    VOLATILE.contains(&name)
+        || VOLATILE_ENDINGS.iter().any(|ending| name.ends_with(ending))
+        || key.starts_with(TOPOLOGY)
+}
+
+/// Whether the next release of a workload may have another value.
+pub fn is_of_release(key: &str) -> bool {
+    OF_RELEASES.iter().any(|ending| key.ends_with(ending))
+}
+
+/// Lower for the keys that a reader recognises better.
+pub fn rank(key: &str) -> usize {
+    let position = IDENTIFYING.iter().position(|known| *known == key);
+    position.unwrap_or(IDENTIFYING.len())
+}
+
+fn name(key: &str) -> &str {
+    key.rsplit('/').next().unwrap_or(key)
+}

@@ -1,0 +1,110 @@
+//! Groups pods into workloads, whose names outlast them.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use policy::Labels;
+
+use crate::end::{End, Pod, Workload};
+
+/// A CronJob names a Job after its scheduled time, in minutes since 1970. That number has eight digits until the year 2160.
+const SCHEDULE_DIGITS: usize = 8;
+
+/// The ends that an operator regards as one.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Group {
+    /// The pods of a workload.
+    Workload {
+        /// `None` without Kubernetes.
+        namespace: Option<Arc<str>>,
+        /// A pod without a controller has the kind `Pod`, a container the kind `Container`.
+        workload: Workload,
+    },
+    /// A node, with the pods in its network.
+    Node(Arc<str>),
+    /// An address in the pod CIDR of a node, whose pod is not known.
+    UnknownPod(IpAddr),
+    /// A host outside of the cluster.
+    Outside(IpAddr),
+}
+
+impl Group {
+    /// The group of an end.
+    pub fn of(end: &End) -> Self {
+        match (&end.pod, &end.node) {
+            (Some(pod), _) => Self::Workload {
+                namespace: pod.namespace.clone(),
+                workload: Workload::of_pod(pod),
+            },
+            (None, Some(node)) if end.is_node => Self::Node(node.clone()),
+            (None, Some(_)) => Self::UnknownPod(end.address),
+            (None, None) => Self::Outside(end.address),
+        }
+    }
+}
+
+impl fmt::Display for Group {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Workload {
+                namespace: Some(namespace),
+                workload,
+            } => write!(f, "{} {namespace}/{}", workload.kind, workload.name),
+            Self::Workload { workload, .. } => write!(f, "{} {}", workload.kind, workload.name),
+            Self::Node(name) => write!(f, "Node {name}"),
+            Self::UnknownPod(address) | Self::Outside(address) => address.fmt(f),
+        }
+    }
+}
+
+impl Workload {
+    /// The workload of a pod with this controller and these labels. Deployments and CronJobs are recognised by the names that they give
+    /// to their ReplicaSets and Jobs, which needs no right to read those.
+    pub fn of_owner(kind: &str, name: &str, labels: &Labels) -> Self {
+        let is_schedule = |text: &str| {
+            text.len() == SCHEDULE_DIGITS && text.bytes().all(|byte| byte.is_ascii_digit())
+        };
+        let hash = labels.get("pod-template-hash").map(String::as_str);
+        let (kind, name) = match (kind, name.rsplit_once('-')) {
+            ("ReplicaSet", Some((parent, suffix))) if Some(suffix) == hash => {
+                ("Deployment", parent)
+            }
+            ("Job", Some((parent, suffix))) if is_schedule(suffix) => ("CronJob", parent),
+            _ => (kind, name),
+        };
+        Self {
+            kind: kind.into(),
+            name: name.into(),
+        }
+    }
+
+    /// A pod without a controller is its own workload. So is a static pod, which its Node owns.
+    pub(crate) fn of_pod(pod: &Pod) -> Self {
+        let controller = pod.workload.as_ref().filter(|owner| &*owner.kind != "Node");
+        controller.cloned().unwrap_or_else(|| Self {
+            kind: pod.namespace.as_ref().map_or("Container", |_| "Pod").into(),
+            name: pod.name.clone(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn generated_names_lead_to_their_deployment_or_cron_job() {
+        let labels = Labels::from([("pod-template-hash".into(), "5d9c7".into())]);
+        for (owner, expected) in [
+            (("ReplicaSet", "my-web-5d9c7"), ("Deployment", "my-web")),
+            (("ReplicaSet", "my-web"), ("ReplicaSet", "my-web")),
+            (("Job", "backup-29451720"), ("CronJob", "backup")),
+            (("Job", "migrate-2"), ("Job", "migrate-2")),
+            (("StatefulSet", "db-5d9c7"), ("StatefulSet", "db-5d9c7")),
+        ] {
+            let workload = Workload::of_owner(owner.0, owner.1, &labels);
+            assert_eq!((&*workload.kind, &*workload.name), expected);
+        }
+    }
+}
