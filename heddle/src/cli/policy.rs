@@ -1,6 +1,9 @@
-//! `heddle policy`: which NetworkPolicies apply to the pods of this node, and what they decide about a connection.
+//! `heddle policy`: which NetworkPolicies apply to the pods of this node, and its subcommands.
 
 mod connection;
+mod preview;
+mod records;
+mod suggest;
 
 use std::fmt::Write;
 use std::net::IpAddr;
@@ -13,6 +16,8 @@ use overlay_daemon::policy::Description;
 use policy::{ChainName, RuleSet, Verdict};
 
 pub use self::connection::trace;
+pub use self::preview::PreviewArgs;
+pub use self::suggest::SuggestArgs;
 use super::output::{Failure, Format, Result, wrapped};
 
 /// Without a subcommand.

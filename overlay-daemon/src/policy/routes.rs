@@ -1,26 +1,38 @@
-//! The HTTP routes: `POST /pods` for the plugin, and `GET /policy` for `heddle policy`.
+//! The HTTP routes: `POST /pods` for the plugin, and those below `/policy` for `heddle policy` and the status page.
+
+use std::sync::Arc;
 
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router, extract};
+use flows::{Objects, Pod};
 
 use super::description::Description;
 use super::enforcer::Enforcer;
+use super::input::Input;
 use super::new_pod::AdmissionRequest;
+use super::objects::{ApiPod, Watched};
+use super::store::Object;
 use crate::core::State;
+use crate::kube::Client;
+use crate::membership::Membership;
+
+/// A status, and a sentence for the operator.
+type Rejection = (StatusCode, String);
 
 pub(super) fn router() -> Router<State> {
     Router::new()
         .route("/pods", post(admit))
         .route("/policy", get(describe))
+        .route("/policy/objects", get(objects))
+        .route("/policy/pods", get(pods))
 }
 
 /// Responds when the policies for the pod are in force.
 async fn admit(
     extract::State(state): extract::State<State>,
     Json(request): Json<AdmissionRequest>,
-) -> Result<StatusCode, (StatusCode, String)> {
-    let unavailable = |message| (StatusCode::SERVICE_UNAVAILABLE, message);
+) -> Result<StatusCode, Rejection> {
     let off =
         "NetworkPolicy: the policies for the pod are not in force: \"network_policy\" is false";
     enforcer(&state)
@@ -37,6 +49,62 @@ async fn describe(
     let enforcer = enforcer(&state).ok_or(StatusCode::NOT_FOUND)?;
     let description = enforcer.describe().await;
     description.map(Json).ok_or(StatusCode::SERVICE_UNAVAILABLE)
+}
+
+async fn objects(extract::State(state): extract::State<State>) -> Result<Json<Objects>, Rejection> {
+    let enforcer = enforcer(&state).ok_or_else(not_enforced)?;
+    let mut objects = enforcer
+        .request(Input::Objects)
+        .await
+        .flatten()
+        .ok_or_else(not_listed)?;
+    if objects.pod_cidrs.is_empty() {
+        let membership = state.watch::<Membership>();
+        let membership = membership.borrow();
+        let others = membership.nodes.iter().flat_map(|node| &node.pod_cidrs);
+        objects.pod_cidrs = others.chain(&membership.own_cidrs).copied().collect();
+    }
+    Ok(Json(objects))
+}
+
+/// The pods in the pod network of all nodes. The API server is asked, because the daemon may watch only those of its own node.
+async fn pods(extract::State(state): extract::State<State>) -> Result<Json<Vec<Pod>>, Rejection> {
+    enforcer(&state).ok_or_else(not_enforced)?;
+    let client = Client::existing(&state).ok_or_else(not_listed)?;
+    let mut pods = Vec::new();
+    let listed = client.list(|key, object: ApiPod| {
+        if let Object::Pod { pod, workload, .. } = object.convert(&key, "")
+            && !pod.is_host_network
+        {
+            pods.push(Pod {
+                uid: pod.uid.clone(),
+                namespace: Some(pod.namespace.clone()),
+                name: pod.name.clone(),
+                workload: workload.map(Arc::unwrap_or_clone),
+                labels: pod.labels.clone(),
+                ports: pod.ports.clone(),
+            });
+        }
+    });
+    listed
+        .await
+        .map_err(|error| unavailable(error.to_string()))?;
+    Ok(Json(pods))
+}
+
+fn not_enforced() -> Rejection {
+    let message = "this node does not enforce NetworkPolicies: set \"network_policy\" to true";
+    (StatusCode::NOT_FOUND, message.to_owned())
+}
+
+fn not_listed() -> Rejection {
+    unavailable(
+        "the API server has not sent all policies and nodes yet: see heddle status".to_owned(),
+    )
+}
+
+fn unavailable(message: String) -> Rejection {
+    (StatusCode::SERVICE_UNAVAILABLE, message)
 }
 
 /// `None` if `network_policy` is off.

@@ -188,7 +188,7 @@ impl Node<'_> {
 }
 
 /// The addresses of this node, and among them those of NodeLocal DNSCache.
-fn local_addresses() -> Result<(Vec<IpAddr>, Vec<IpAddr>)> {
+pub fn local_addresses() -> Result<(Vec<IpAddr>, Vec<IpAddr>)> {
     let mut handle = netlink::Handle::new()?;
     let links = handle.links()?;
     let index = |name| {

@@ -1,0 +1,142 @@
+//! Checks a document against a description of its fields, and names the first mistake by its path.
+
+use itertools::Itertools;
+use serde_json::{Map, Value};
+
+type Fields = &'static [(&'static str, Shape)];
+
+#[derive(Clone, Copy, Debug)]
+pub enum Shape {
+    Any,
+    Object(Fields),
+    /// An object with exactly one of the fields.
+    OneOf(Fields),
+    /// A field that must have a value.
+    Required(&'static Shape),
+    /// With the least and the greatest length.
+    List(&'static Shape, usize, usize),
+    /// With the shapes of its keys and values.
+    Map(&'static Shape, &'static Shape),
+    /// A value that passes a test, and the remedy for others.
+    Tested(fn(&Value) -> bool, &'static str),
+    /// Both shapes, in this order.
+    Both(&'static Shape, &'static Shape),
+}
+
+/// What is wrong with an object.
+#[derive(Debug, thiserror::Error)]
+pub enum Mistake {
+    /// A field has an invalid value.
+    #[error("{path} is {value}: {remedy}")]
+    Value {
+        /// The field.
+        path: String,
+        /// The beginning of its value, as JSON.
+        value: String,
+        /// What is valid.
+        remedy: String,
+    },
+    /// A field does not exist in the API.
+    #[error("{path} is an unknown field: use {known}")]
+    Unknown {
+        /// The field.
+        path: String,
+        /// Those that exist in its place.
+        known: String,
+    },
+    /// A required field is absent.
+    #[error("{0} is missing: add it")]
+    Missing(String),
+    /// The object has passed the checks, but cannot be converted.
+    #[error(transparent)]
+    Conversion(#[from] serde_json::Error),
+}
+
+impl Mistake {
+    pub(super) fn value(path: &str, value: &Value, remedy: &str) -> Self {
+        Self::Value {
+            path: path.to_owned(),
+            value: abridged(value),
+            remedy: remedy.to_owned(),
+        }
+    }
+}
+
+impl Shape {
+    pub fn check(self, value: &Value, path: &str) -> Result<(), Mistake> {
+        let wrong = |remedy: &str| Err(Mistake::value(path, value, remedy));
+        match (self, value) {
+            (Self::Any, _) => Ok(()),
+            (Self::Required(shape), _) => shape.check(value, path),
+            (Self::Both(first, second), _) => first
+                .check(value, path)
+                .and_then(|()| second.check(value, path)),
+            (Self::Tested(test, _), _) if test(value) => Ok(()),
+            (Self::Tested(_, remedy), _) => wrong(remedy),
+            (Self::Object(known), Value::Object(fields)) => check_fields(known, fields, path),
+            (Self::OneOf(known), Value::Object(fields)) => {
+                check_fields(known, fields, path)?;
+                match fields.values().filter(|value| !value.is_null()).count() {
+                    1 => Ok(()),
+                    _ => wrong(&format!("give a value to exactly one of {}", names(known))),
+                }
+            }
+            (Self::Map(keys, values), Value::Object(fields)) => {
+                fields.iter().try_for_each(|(key, value)| {
+                    keys.check(&key.as_str().into(), &format!("a key of {path}"))?;
+                    values.check(value, &format!("{path}.{key}"))
+                })
+            }
+            (Self::Object(_) | Self::OneOf(_) | Self::Map(..), _) => wrong("use an object"),
+            (Self::List(_, min, _), Value::Array(items)) if items.len() < min => {
+                wrong("add an item")
+            }
+            (Self::List(_, _, max), Value::Array(items)) if items.len() > max => {
+                wrong(&format!("use at most {max} items"))
+            }
+            (Self::List(shape, ..), Value::Array(items)) => {
+                let mut items = items.iter().enumerate();
+                items.try_for_each(|(position, item)| {
+                    shape.check(item, &format!("{path}[{position}]"))
+                })
+            }
+            (Self::List(..), _) => wrong("use a list"),
+        }
+    }
+}
+
+fn check_fields(known: Fields, fields: &Map<String, Value>, path: &str) -> Result<(), Mistake> {
+    let path_of = |key: &str| format!("{path}.{key}").trim_start_matches('.').to_owned();
+    if let Some(key) = fields
+        .keys()
+        .find(|key| known.iter().all(|(name, _)| name != key))
+    {
+        return Err(Mistake::Unknown {
+            path: path_of(key),
+            known: names(known),
+        });
+    }
+    for (name, shape) in known {
+        match fields.get(*name).filter(|value| !value.is_null()) {
+            Some(value) => shape.check(value, &path_of(name))?,
+            None if matches!(shape, Shape::Required(_)) => {
+                return Err(Mistake::Missing(path_of(name)));
+            }
+            None => {}
+        }
+    }
+    Ok(())
+}
+
+fn names(fields: Fields) -> String {
+    fields.iter().map(|(name, _)| name).join(", ")
+}
+
+fn abridged(value: &Value) -> String {
+    const MAX_LENGTH: usize = 100;
+    let mut text = value.to_string();
+    if let Some((end, _)) = text.char_indices().nth(MAX_LENGTH) {
+        text.replace_range(end.., "...");
+    }
+    text
+}
