@@ -1,4 +1,6 @@
-//! The web page at `/`: one HTML file, whose Content Security Policy forbids all other scripts, styles and resources.
+//! The web page at `/`: one HTML document, whose Content Security Policy forbids all other scripts, styles and resources.
+//!
+//! The files in `page/` are joined to one script and one style. They share a scope, and `main.js` starts the page.
 
 use std::sync::LazyLock;
 
@@ -7,20 +9,52 @@ use axum::response::IntoResponse;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use sha2::{Digest, Sha256};
 
-const HTML: &str = include_str!("page.html");
+const STYLE: &str = concat!(
+    include_str!("page/page.css"),
+    include_str!("page/map/map.css"),
+);
+const SCRIPT: &str = concat!(
+    "'use strict';\n",
+    include_str!("page/dom.js"),
+    include_str!("page/request.js"),
+    include_str!("page/peer.js"),
+    include_str!("page/node.js"),
+    include_str!("page/mesh.js"),
+    include_str!("page/chart.js"),
+    include_str!("page/detail.js"),
+    include_str!("page/peer_table.js"),
+    include_str!("page/pods.js"),
+    include_str!("page/events.js"),
+    include_str!("page/map/model.js"),
+    include_str!("page/map/layout.js"),
+    include_str!("page/map/keyboard.js"),
+    include_str!("page/map/graph.js"),
+    include_str!("page/map/matrix.js"),
+    include_str!("page/map/policy.js"),
+    include_str!("page/map/detail.js"),
+    include_str!("page/map/gaps.js"),
+    include_str!("page/map/view.js"),
+    include_str!("page/main.js"),
+);
+
+static HTML: LazyLock<String> = LazyLock::new(|| {
+    include_str!("page/index.html")
+        .replace("<style>", &format!("<style>{STYLE}"))
+        .replace("<script>", &format!("<script>{SCRIPT}"))
+});
 
 /// Allows the script and the style of the page by their hashes (Content Security Policy Level 3), requests to the daemon, and
 /// an empty icon. The page cannot be embedded in a frame.
 static POLICY: LazyLock<String> = LazyLock::new(|| {
-    let hash = |tag| {
-        let digest = Sha256::digest(element_content(HTML, tag).unwrap_or_default());
+    let hash = |content: &str| {
+        let digest = Sha256::digest(content);
         format!("'sha256-{}'", BASE64_STANDARD.encode(digest))
     };
     format!(
         "default-src 'none'; script-src {}; style-src {}; connect-src 'self'; img-src data:; \
          base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
-        hash("script"),
-        hash("style")
+        hash(SCRIPT),
+        hash(STYLE)
     )
 });
 
@@ -32,19 +66,13 @@ pub(crate) async fn page() -> impl IntoResponse {
         (header::REFERRER_POLICY, "no-referrer"),
         (header::CACHE_CONTROL, "no-cache"),
     ];
-    (headers, HTML)
-}
-
-/// The content of the first element with this name. The element has no attributes.
-fn element_content<'a>(html: &'a str, tag: &str) -> Option<&'a str> {
-    let (_, rest) = html.split_once(&format!("<{tag}>"))?;
-    let (inside, _) = rest.split_once(&format!("</{tag}>"))?;
-    Some(inside)
+    (headers, HTML.as_str())
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
+    use itertools::Itertools;
+
     use super::*;
 
     /// Names of nodes are untrusted.
@@ -74,11 +102,19 @@ mod tests {
         assert_eq!(HTML.matches("http://www.w3.org/2000/svg").count(), 1);
     }
 
+    /// A second declaration would silently replace the first.
+    #[test]
+    fn functions_of_all_files_have_distinct_names() {
+        let lines = SCRIPT.lines().map(|line| line.trim_start_matches("async "));
+        let names = lines.filter_map(|line| line.strip_prefix("function ")?.split('(').next());
+        assert_eq!(names.duplicates().collect::<Vec<_>>(), [""; 0]);
+    }
+
     #[test]
     fn policy_allows_one_script_and_one_style() {
         for tag in ["script", "style"] {
             assert_eq!(HTML.matches(&format!("<{tag}")).count(), 1);
-            assert!(element_content(HTML, tag).unwrap().len() > 100);
+            assert_eq!(HTML.matches(&format!("</{tag}")).count(), 1);
         }
         assert_eq!(POLICY.matches("'sha256-").count(), 2);
         assert!(!POLICY.contains("unsafe"));

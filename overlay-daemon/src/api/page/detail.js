@@ -1,0 +1,74 @@
+// Details of the selected node.
+const MAX_SERVICES = 100;
+/** Where a peer's page is: at the same port, if this one has the address of its node. Otherwise at a port that SSH forwards. */
+function pageOf(name, peer) {
+  if (!peer.endpoint) return [];
+  const url = new URL('/', location), host = address => address.includes(':') ? `[${address}]` : address;
+  const link = text => html('a', { id: 'peer-page', href: url }, text);
+  if ([status.node.toLowerCase(), ...status.endpoints.map(host)].includes(location.hostname)) {
+    url.hostname = host(peer.endpoint);
+    return [['page', link(url.host)]];
+  }
+  if (!['localhost', '127.0.0.1', '[::1]'].includes(location.hostname)) return [];
+  url.port = (Number(location.port) || 9946) + 1 + Object.keys(status.peers).indexOf(name);
+  return [['page', [link(url.host), ` after ssh -L ${url.port}:/run/heddle/heddle.sock root@${peer.endpoint}`]]];
+}
+function policies(state) {
+  return state ? state.problem || `in force for ${state.isolated_pods} pods` : null;
+}
+function serviceCounts(state) {
+  return state && `${state.services} ${state.in_force ? '' : 'not '}in force, ${state.frontends} frontends, ${state.endpoints} endpoints`
+    + (state.problems ? `, ${state.problems} problems` : '');
+}
+function serviceSummary({ ports, external_addresses, problems }) {
+  const used = ({ endpoints }) => `${endpoints.filter(endpoint => !endpoint.unused).length} of ${endpoints.length} endpoints in use`;
+  const announcers = ({ holder, bgp_peers }) => [holder, bgp_peers.length && 'BGP'].filter(Boolean).join(' and ');
+  return [...ports.map(port => `${port.port}/${port.protocol}: ${used(port)}`),
+    ...external_addresses.filter(announcers).map(external => `${external.address} announced by ${announcers(external)}`),
+    ...problems.map(problem => problem.text)].join('; ');
+}
+/** The first Services, which are requested only while the list is open. Like the pods, only root can read them. */
+function serviceList() {
+  if (!pods || !status.services) return [];
+  const listed = services?.services.slice(0, MAX_SERVICES) || [], more = services ? status.services.services - listed.length : 0;
+  const rows = facts(listed.map(service => [short(service.name, 30), serviceSummary(service)]));
+  const rest = html('p', { class: 'soft' }, !services ? 'loading' : more > 0 ? `heddle services lists ${more} more` : '');
+  return [folded('services', `${status.services.services} Services`, html('div', {}, rows, rest))];
+}
+function session(peer) {
+  return ['BGP peer', `${peer.address}: ${peer.state}${peer.bfd ? ', BFD ' + peer.bfd : ''}, announced ${peer.prefixes.join(', ') || 'nothing'}`];
+}
+function tunnel(state) {
+  if (!state) return 'not encrypted';
+  const handshake = has(state.handshake_s) ? `handshake ${state.handshake_s} s ago` : 'no handshake';
+  return `${handshake}, ${state.received_bytes} bytes received, ${state.sent_bytes} sent`;
+}
+let detailed = '';
+function detail() {
+  const peer = Object.hasOwn(status.peers, chosen) ? status.peers[chosen] : null, name = peer ? chosen : status.node;
+  const pairs = peer ? [
+    ['state', `${peer.state}: ${STATES[peer.state] || ''}`], ['reason', peer.reason],
+    ['path', `${peer.path}: ${PATHS[peer.path] || ''}`], ['endpoint', or(peer.endpoint)],
+    ['RTT', rtt(peer.rtt_us)], ['loss', or(peer.loss_percent, ' %') + ' of the last ten probes'],
+    ['MTU', or(peer.mtu, ' bytes')], ['pod CIDRs', peer.pod_cidrs.join(', ') || 'none'],
+    ['encryption', status.encryption && tunnel(peer.tunnel)],
+  ] : [
+    ['state', status.ready ? 'ready' : 'not ready'], ['pod CIDRs', status.pod_cidrs.join(', ') || 'none'],
+    ['underlay', [status.underlay || 'none', ...status.endpoints].join(', ')], ['MTU', or(status.mtu, ' bytes')],
+    ['conflist', status.conflist || 'not in place'], ['peers', Object.keys(status.peers).length],
+    ['kernel', `${status.writes} changes since the start`], ['version', 'heddle ' + status.version],
+    ['encryption', status.encryption && `${status.encryption.mode}, public key ${status.encryption.public_key}`],
+    ['policies', policies(status.network_policy)], ['services', serviceCounts(status.services)],
+    ...(status.bgp || []).map(session),
+    ...Object.entries(status.drops || {}).map(([reason, count]) => ['dropped', `${count} packets in the last 10 seconds: ${reason}`]),
+    ...(status.warnings || []).map(warning => ['warning', warning.text]),
+    ...status.notes.map(note => ['note', note]),
+  ];
+  const about = events.filter(event => event.object === name).slice(-5).reverse();
+  const now = JSON.stringify([name, pairs, about, peer ? sampled : [!pods, services]]);
+  if (now === detailed) return;
+  detailed = now;
+  text($('detail-title'), peer ? name : name + ' (this node)');
+  replace($('detail'), facts([...pairs.filter(([, value]) => has(value)), ...(peer ? pageOf(name, peer) : [])]),
+    ...(peer ? chart(name) : serviceList()), html('ol', {}, ...about.map(line)));
+}

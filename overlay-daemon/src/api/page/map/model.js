@@ -1,0 +1,86 @@
+// What the map shows: the response of `cluster/map`, filtered and grouped into boxes and arrows. It does not access the document.
+/** With more workloads, each namespace is one box. */
+const MAX_UNGROUPED = 24;
+const PROTOCOLS = { 1: 'ICMP', 6: 'TCP', 17: 'UDP', 58: 'ICMPv6', 132: 'SCTP' };
+/** The groups of what has no namespace, by the role of the workload. No namespace has such a name. */
+const GROUPS = { pods: '(containers)', node: '(nodes)', unnamed: '(unknown pods)', outside: '(outside)' };
+
+const protocolName = ({ protocol }) => PROTOCOLS[protocol] || 'protocol ' + protocol;
+const portName = port => has(port.port) ? `${port.port}/${protocolName(port)}` : protocolName(port);
+const deciders = ({ reason }) => [...reason.egress, ...reason.ingress, ...has(reason.guard) ? [reason.guard] : []];
+const isRefused = ({ verdict }) => verdict === 'refused';
+const total = (items, value) => items.reduce((sum, item) => sum + value(item), 0);
+
+/** Gives workloads and connections the ids that identify them in later responses, and the texts that the filter searches. */
+function indexMap(response) {
+  const workloads = response.workloads.map(workload => ({ ...workload, group: workload.namespace ?? GROUPS[workload.role],
+    id: [workload.role, workload.kind, qualified(workload)].join(':'), title: qualified(workload) }));
+  const connections = response.connections.map(connection => {
+    const [client, server] = [workloads[connection.client], workloads[connection.server]];
+    const about = connection.ports.flatMap(port => [portName(port), port.service ?? '', ...deciders(port)]);
+    return { ...connection, client, server, id: arrowId(client, server, connection.verdict),
+      searched: [client.title, server.title, ...about].join(' ').toLowerCase() };
+  });
+  return { ...response, workloads, connections };
+}
+const arrowId = (client, server, verdict) => JSON.stringify([client.id, server.id, verdict]);
+const groupBox = group => ({ id: 'group:' + group, group, name: group, title: group, isGroup: true });
+const wordsOf = view => view.filter.toLowerCase().split(/\s+/).filter(Boolean);
+
+/** The connections that a view shows, in the daemon's order: refused ones first, then the most recent. */
+function filterConnections(connections, view) {
+  const words = wordsOf(view);
+  return connections.filter(connection => {
+    const ends = [connection.client, connection.server];
+    return (!view.refused || isRefused(connection)) && words.every(word => connection.searched.includes(word))
+      && (!view.namespace || ends.some(end => end.group === view.namespace))
+      && (!view.around || ends.some(end => end.id === view.around));
+  });
+}
+const endsOf = arrows => [...new Set(arrows.flatMap(({ client, server }) => [client, server]))];
+
+/** Groups the workloads by namespace if they are many, except those that the view asks for. Arrows keep the order of the connections. */
+function diagramOf(connections, view) {
+  const workloads = endsOf(connections), words = wordsOf(view);
+  const named = workloads.filter(({ title }) => words.some(word => title.toLowerCase().includes(word)));
+  const isWanted = workload => workloads.length <= MAX_UNGROUPED || workload.id === view.around || workload.group === view.namespace
+    || named.length <= MAX_UNGROUPED && named.includes(workload);
+  const boxes = new Map(workloads.map(workload => [workload, workload]));
+  for (const [group, members] of grouped(workloads.filter(workload => !isWanted(workload)), ({ group }) => group)) {
+    const box = { ...groupBox(group), members };
+    for (const member of members) boxes.set(member, box);
+  }
+  const byBoxes = grouped(connections, ({ client, server, verdict }) => arrowId(boxes.get(client), boxes.get(server), verdict));
+  const arrows = [...byBoxes].map(([id, parts]) =>
+    ({ id, parts, client: boxes.get(parts[0].client), server: boxes.get(parts[0].server), verdict: parts[0].verdict }));
+  return { boxes: endsOf(arrows).sort(byName), arrows };
+}
+/** Workloads before groups, and both by namespace and name. */
+const byName = (a, b) => !!a.isGroup - !!b.isGroup || natural(a.group, b.group) || natural(a.name, b.name) || natural(a.id, b.id);
+
+/** The box or the arrow with an id, whatever the grouping, and its connections as `parts`. Undefined if it has none. */
+function findSelected(connections, id) {
+  const boxWith = (workload, wanted) => [workload, groupBox(workload.group)].find(box => box.id === wanted);
+  const [client, server, verdict] = parseArrowId(id);
+  if (has(verdict)) {
+    const parts = connections.filter(one => one.verdict === verdict && boxWith(one.client, client) && boxWith(one.server, server));
+    return parts[0] && { id, parts, verdict, client: boxWith(parts[0].client, client), server: boxWith(parts[0].server, server) };
+  }
+  const parts = connections.filter(one => boxWith(one.client, id) || boxWith(one.server, id));
+  return parts[0] && { id, parts, box: boxWith(parts[0].client, id) || boxWith(parts[0].server, id) };
+}
+function parseArrowId(id) {
+  try { return [...JSON.parse(id)]; } catch { return []; }
+}
+
+function boxAbout(box) {
+  if (box.isGroup) return box.members ? counted(box.members.length, box.group === GROUPS.outside ? 'host' : 'workload') : 'group';
+  if (box.role !== 'pods') return { node: 'node', unnamed: 'unknown pod', outside: 'outside' }[box.role];
+  return `${box.kind}${box.pods > 1 ? `, ${box.pods} pods` : ''}`;
+}
+const MARKS = { allowed: '✓', refused: '✕' };
+const arrowPorts = ({ parts }) => [...new Set(parts.flatMap(part => part.ports.map(portName)))].sort(natural);
+function arrowAbout(arrow) {
+  const ports = arrowPorts(arrow);
+  return `${arrow.client.title} to ${arrow.server.title}: ${arrow.verdict}, ${ports.length > 3 ? counted(ports.length, 'port') : ports.join(', ')}`;
+}
