@@ -125,14 +125,15 @@ pub fn unusual_datagrams_are_translated() -> Result {
     Ok(())
 }
 
-/// As kube-proxy moves a UDP flow: it changes the rule, and deletes the conntrack entry.
+/// As kube-proxy moves a UDP flow: it changes the rule, and deletes the conntrack entry. The last two flows are also masqueraded.
 pub fn deleted_entries_move_flows_to_the_new_endpoint() -> Result {
     let (cluster, pods) = start_cluster()?;
     let node = &cluster.members[0].node;
     let flow = Flow::new(&pods[0].pod, "10.96.0.1:80".parse()?)?;
     flow.0.set_read_timeout(Some(TIMEOUT / 100))?;
     let mut echo = None;
-    for (port, server) in (PORT..).zip([2, 1, 2]) {
+    let masqueraded = PORT + 3;
+    for (port, server) in (PORT..).zip([2, 1, 2, 2, 2]) {
         let (space, address): (&Space, _) = (
             pods[server].pod.space(),
             SocketAddr::new(pods[server].addresses[0], port),
@@ -140,8 +141,9 @@ pub fn deleted_entries_move_flows_to_the_new_endpoint() -> Result {
         // The previous endpoint ends.
         drop(echo.replace(UdpEcho::start(space, address)?));
         sh(node.space(), &format!(
-            "nft 'table ip s; flush table ip s; table ip s {{ chain c {{ type nat hook prerouting priority dstnat; udp dport 80 dnat to {address}; }}; }}'
-            conntrack -F"))?;
+            "nft 'table ip s; flush table ip s; table ip s {{ chain c {{ type nat hook prerouting priority dstnat; udp dport 80 dnat to {address}; }}
+                chain m {{ type nat hook postrouting priority srcnat - 1; udp dport {masqueraded}-{} masquerade random; }}; }}'
+            conntrack -F", masqueraded + 1))?;
         wait::until(TIMEOUT, &format!("fast path to {address}"), || {
             let bridged = flow.bridged_frames(node)?;
             ensure!(
