@@ -13,13 +13,16 @@ mod documents;
 mod electors;
 mod encryption;
 mod events;
+mod flows;
 mod gc;
 mod import;
 mod install;
+pub mod kubectl;
 mod names;
 mod output;
 mod pods;
 mod policy;
+mod remote;
 mod removal;
 mod report;
 mod services;
@@ -90,6 +93,9 @@ enum Command {
     /// Hold the sockets of the DNS server between two daemons; the daemon starts it
     #[command(hide = true)]
     KeepSockets,
+    /// What `kubectl heddle` runs in containers
+    #[command(subcommand, hide = true)]
+    Remote(remote::Remote),
     /// Assign addresses to Kubernetes Services of the type LoadBalancer, until SIGTERM
     Controller(controller::Controller),
     /// Serve Docker as network and IPAM driver, until SIGTERM
@@ -152,6 +158,8 @@ enum Command {
         #[command(flatten)]
         format: Format,
     },
+    /// Show the connections that this node has refused, and with flow_history those that it has allowed
+    Flows(flows::Flows),
     /// Check this node for known causes of lost connectivity; exit code 0 if there is none
     Doctor {
         /// Correct sysctls, then check again
@@ -269,6 +277,8 @@ enum ClusterCommand {
         #[command(flatten)]
         format: Format,
     },
+    /// Show the flows of all nodes, with each connection counted once; exit code 1 if a node has not reported
+    Flows(flows::Flows),
     /// Write the archive of `heddle report` with the state of all other nodes
     Report {
         /// The directory of the archive
@@ -312,20 +322,28 @@ enum PolicyCommand {
         #[arg(long, default_value = "tcp")]
         proto: String,
     },
+    /// Show the recorded connections of all nodes that changed policies would newly refuse or allow; exit code 0 if none would be refused, 1 if some would
+    Preview(policy::PreviewArgs),
+    /// Print NetworkPolicies that allow only the recorded connections of a namespace, and DNS
+    Suggest(policy::SuggestArgs),
 }
 
 impl Cli {
     /// Runs the command.
     pub fn run(self) -> ExitCode {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
-        let result = match runtime {
-            Ok(runtime) => runtime.block_on(self.command.run(&self.settings)),
-            Err(error) => Err(error.into()),
-        };
-        result.unwrap_or_else(Failure::report)
+        block_on(self.command.run(&self.settings))
     }
+}
+
+fn block_on(command: impl Future<Output = Result>) -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let result = match runtime {
+        Ok(runtime) => runtime.block_on(command),
+        Err(error) => Err(error.into()),
+    };
+    result.unwrap_or_else(Failure::report)
 }
 
 impl Settings {
@@ -351,6 +369,8 @@ impl Command {
             Self::Gossip(command) => command.run(settings).await,
             Self::Docker(docker) => docker.run(settings).await,
             Self::Names(names) => names.run(settings).await,
+            Self::Flows(flows) => flows.run(&settings.load_optional()?, "/flows").await,
+            Self::Remote(remote) => remote.run(settings).await,
             Self::Daemon => daemon::run(settings).await,
             Self::KeepSockets => {
                 overlay_daemon::dns::keep_sockets()?;
@@ -395,6 +415,8 @@ impl Command {
                 let config = settings.load_optional()?;
                 match command {
                     None => policy::list(&config, format).await,
+                    Some(PolicyCommand::Preview(preview)) => preview.run(&config).await,
+                    Some(PolicyCommand::Suggest(suggest)) => suggest.run(&config).await,
                     Some(PolicyCommand::Trace {
                         from,
                         to,
@@ -433,6 +455,11 @@ impl ClusterCommand {
         match self {
             Self::Status { format } => cluster::status(&settings.load_optional()?, format).await,
             Self::Check { format } => cluster::check(&settings.load_optional()?, format).await,
+            Self::Flows(flows) => {
+                flows
+                    .run(&settings.load_optional()?, "/cluster/flows")
+                    .await
+            }
             Self::Report { directory } => report::run(&settings.load()?, &directory, true).await,
         }
     }

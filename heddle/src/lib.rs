@@ -10,6 +10,8 @@
 //! - [`cluster`]: the state of all nodes, and the connections between them
 //! - [`docker`]: the network and IPAM driver for Docker
 //! - [`gc`]: removal of what deleted pods left
+//! - [`manifests`]: policies in the files that kubectl takes
+//! - [`kubectl`]: the same commands from another machine, through the Kubernetes API
 //! - [`report`]: an archive for bug reports
 //! - `inventory`, `namespaces`, `packet_filter`, `runtime`: leases, network namespaces, foreign packet filters and the CNI runtime of
 //!   this node
@@ -23,6 +25,8 @@ pub mod doctor;
 pub mod fuzzing;
 pub mod gc;
 mod inventory;
+pub mod kubectl;
+pub mod manifests;
 #[cfg(test)]
 mod messages;
 mod namespaces;

@@ -33,6 +33,8 @@ fn json_output_is_documented() {
     expect_documented::<Vec<doctor::Finding>>("doctor");
     expect_documented::<trace::Trace>("trace");
     expect_documented::<Vec<check::Connection>>("check");
+    expect_documented::<flows::Listing>("flows");
+    expect_documented::<flows::Preview>("policy-preview");
     expect_documented::<Vec<gc::Leftover>>("gc");
     expect_documented::<Vec<pods::Pod>>("pods");
     expect_documented::<Vec<overlay_daemon::names::listing::ListedName>>("names");

@@ -20,5 +20,7 @@ mod static_addresses;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub use host_local::fuzzing;
-pub use host_local::{HostLocal, Lease, NameStore, Owner, leased_addresses, read_leases};
+pub use host_local::{
+    HostLocal, Lease, NameStore, Owner, leased_addresses, read_lease, read_leases,
+};
 pub use static_addresses::Static;

@@ -5,7 +5,7 @@
 //!
 //! - [`daemon`]: starts the features, and waits for a signal.
 //! - [`controller`]: a separate process, which assigns the addresses of load balancers.
-//! - The features, each with one [`core::Feature`]: [`api`], [`join`], [`dns`], [`names`], [`diagnostics`], [`bgp`], [`load_balancer`],
+//! - The features, each with one [`core::Feature`]: [`api`], [`flows`](mod@crate::flows), [`join`], [`dns`], [`names`], [`diagnostics`], [`bgp`], [`load_balancer`],
 //!   [`services`], [`policy`], [`cni`], [`fast_path`], [`overlay`], [`multicast`], [`membership`].
 //! - The shared parts: [`kube`] (the API server), [`nft`] (managed tables), [`core`] (context, conditions, events, ports, state files).
 //! - Types and helpers: [`status`], [`config`], [`system`], [`model`].
@@ -22,6 +22,7 @@ pub mod daemon;
 pub mod diagnostics;
 pub mod dns;
 pub mod fast_path;
+pub mod flows;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod join;

@@ -69,7 +69,9 @@ pub use direction::Direction;
 pub use elements::{Elements, Service};
 pub use family::Family;
 pub use names::{ChainName, SetBase, SetName};
-pub use object::{Labels, NamedPort, Namespace, Node, Pod, Protocol, unknown_labels};
+pub use object::{
+    LabeledNode, LabeledNodes, Labels, NamedPort, Namespace, Node, Pod, Protocol, unknown_labels,
+};
 pub use ports::PortRange;
 pub use problem::{Problem, Reason};
 pub use rules::{Chain, Peer, Ports, Rule, RuleSet, Verdict};

@@ -8,6 +8,7 @@ mod bgp;
 mod bridge;
 mod chaos;
 mod churn;
+mod cluster_flows;
 mod compatibility;
 mod crash;
 mod delete_matrix;
@@ -22,6 +23,7 @@ mod examples;
 mod fast_path;
 mod faults;
 mod firewall;
+mod flow_log;
 mod gates;
 mod helm;
 mod install;
@@ -72,8 +74,10 @@ fn main() -> ExitCode {
         ("etcd", etcd::cases()),
         ("examples", examples::cases()),
         ("fast_path", fast_path::cases()),
+        ("cluster_flows", cluster_flows::cases()),
         ("faults", faults::cases()),
         ("firewall", firewall::cases()),
+        ("flow_log", flow_log::cases()),
         ("gates", gates::cases()),
         ("helm", helm::cases()),
         ("install", install::cases()),

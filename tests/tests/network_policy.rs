@@ -2,13 +2,16 @@
 //! suite.
 #![allow(clippy::unwrap_used)]
 
+mod advice;
 pub mod attempt;
 mod cluster_policies;
+pub mod flows;
 mod ipvs;
 mod kube_proxy;
 mod lifecycle;
 mod many_selectors;
 mod new_pods;
+mod node_peers;
 mod notifications;
 mod pod_scope;
 mod revocation;
@@ -28,8 +31,16 @@ use lab::wait::TIMEOUT;
 use lab::{Case, Need, Result, repeat_during, wait};
 use serde_json::json;
 
+use self::advice::suggestions_and_previews_hold_for_packets;
 use self::attempt::Outcome;
 use self::cluster_policies::cluster_policies_decide_before_and_after_network_policies;
+use self::flows::{
+    containers_have_their_names_without_kubernetes,
+    history_survives_a_restart_unless_it_is_damaged_or_off,
+    refusals_name_workloads_services_and_nodes,
+    reused_addresses_are_not_attributed_to_their_previous_pods,
+    scanning_pods_displace_only_their_own_flows,
+};
 use self::ipvs::policies_apply_to_the_backends_of_ipvs;
 use self::lifecycle::{
     policies_that_are_not_in_force_keep_only_new_pods_away,
@@ -40,6 +51,7 @@ use self::new_pods::{
     first_connections_have_the_final_result,
     released_addresses_are_unknown_until_the_next_admission, reused_addresses_have_no_old_policies,
 };
+use self::node_peers::node_peers_follow_labels_and_survive_a_restart;
 use self::notifications::{
     new_sandboxes_take_over_the_permissions_of_their_pods,
     peers_allow_new_pods_before_the_api_server_reports_them,
@@ -88,6 +100,7 @@ pub fn cases() -> Vec<Case> {
         rules_survive_a_restart_and_a_flush,
         existing_pods_stay_connected_when_policies_are_enabled: [Need::BridgeNetfilter],
         commands_explain_the_policies,
+        suggestions_and_previews_hold_for_packets,
         rebooted_nodes_use_the_stored_policies,
         services_work_with_and_without_br_netfilter: [Need::BridgeNetfilter],
         policies_apply_to_the_backends_of_ipvs: lab::ipvs::NEEDS,
@@ -102,8 +115,14 @@ pub fn cases() -> Vec<Case> {
         only_cluster_policies_apply_to_hairpins_without_br_netfilter: SERVICE_NEEDS,
         trace_resolves_services_to_their_endpoints: SERVICE_NEEDS,
         node_local_dns_is_allowed_by_its_address: SERVICE_NEEDS,
-        truth_tables_hold_for_packets,
+        truth_tables_hold_for_packets: [Need::Program("conntrack")],
+        refusals_name_workloads_services_and_nodes,
+        reused_addresses_are_not_attributed_to_their_previous_pods,
+        history_survives_a_restart_unless_it_is_damaged_or_off,
+        scanning_pods_displace_only_their_own_flows,
+        containers_have_their_names_without_kubernetes,
         cluster_policies_decide_before_and_after_network_policies,
+        node_peers_follow_labels_and_survive_a_restart,
         selectors_that_share_a_set_have_their_own_results,
         first_connections_have_the_final_result,
         reused_addresses_have_no_old_policies,

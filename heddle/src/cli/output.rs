@@ -16,6 +16,7 @@ const MIN_COLUMNS: usize = 40;
 /// If there is less space in the line of a table, the last column is on the next line.
 const MIN_LAST_COLUMN: usize = 14;
 /// Exit codes of `sysexits.h`.
+const EX_DATAERR: u8 = 65;
 const EX_UNAVAILABLE: u8 = 69;
 const EX_CONFIG: u8 = 78;
 
@@ -41,6 +42,19 @@ impl Failure {
     pub fn unavailable(error: impl Display) -> Self {
         Self {
             code: EX_UNAVAILABLE,
+            ..Self::new(error)
+        }
+    }
+
+    /// The same for an error that must not have the exit code 1.
+    pub fn into_unavailable(self) -> Self {
+        Self::unavailable(self.message)
+    }
+
+    /// A file or a name that the user has passed is invalid.
+    pub fn invalid_input(error: impl Display) -> Self {
+        Self {
+            code: EX_DATAERR,
             ..Self::new(error)
         }
     }

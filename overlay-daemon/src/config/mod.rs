@@ -139,7 +139,7 @@ pub struct Config {
     pub kubeconfig: Option<PathBuf>,
     /// `kubernetes`: URLs of the API servers, in place of the one in `kubeconfig` or of the ClusterIP. If one fails, the next is used.
     pub api_servers: Vec<String>,
-    /// UDP port of the probes through the overlay, the same on all nodes.
+    /// UDP port of the probes through the overlay, and TCP port for the flows of the cluster, the same on all nodes.
     pub probe_port: u16,
     /// TCP address of the status page, `/status`, `/events`, `/healthz`, `/readyz` and `/metrics`, in addition to the socket in
     /// `run_dir`.
@@ -158,6 +158,10 @@ pub struct Config {
     pub chained_plugins: Vec<ChainedPlugin>,
     /// `kubernetes`: whether NetworkPolicies are enforced.
     pub network_policy: bool,
+    /// Whether allowed connections are recorded as well as refused ones, and both are stored in `state_dir`.
+    pub flow_history: bool,
+    /// The nflog group by which the kernel reports connections. No other program on the node may use it.
+    pub flow_log_group: u16,
     /// `kubernetes`: whether the daemon implements Services, in place of kube-proxy.
     pub services: bool,
     /// Directory for writing sysctls. Differs from `/proc/sys` in a container, where that is read-only.
@@ -293,6 +297,8 @@ impl Default for Config {
             ingress_policy: None,
             chained_plugins: Vec::new(),
             network_policy: false,
+            flow_history: false,
+            flow_log_group: 4839,
             services: false,
             sysctl_dir: "/proc/sys".into(),
             log_format: LogFormat::Text,

@@ -34,6 +34,7 @@ pub(crate) const FEATURES: &[&dyn Feature] = &[
     &crate::names::NamesFeature,
     &crate::dns::Dns,
     &crate::join::Join,
+    &crate::flows::Flows,
     &crate::api::Api,
 ];
 

@@ -12,12 +12,13 @@ use nix::time::ClockId;
 use super::maps::{End, Ends, Shortcuts};
 use super::shortcuts::Bypasses;
 use crate::config::Config;
-use crate::model::names::{MULTICAST_TABLE, POLICY_TABLE, SERVICES_TABLE, TABLE};
+use crate::model::names::{FLOWS_TABLE, MULTICAST_TABLE, POLICY_TABLE, SERVICES_TABLE, TABLE};
 use crate::system::source_check;
 
 /// Their rules treat all packets of a connection alike. The plugins use the same name in each family.
-const OWN_TABLES: [&str; 5] = [
+const OWN_TABLES: [&str; 6] = [
     TABLE.name,
+    FLOWS_TABLE.name,
     MULTICAST_TABLE.name,
     POLICY_TABLE.name,
     SERVICES_TABLE.name,

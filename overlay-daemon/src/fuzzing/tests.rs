@@ -18,6 +18,7 @@ targets! {
     config config, 256;
     dns dns, 500;
     far far, 1000;
+    flow_report crate::flows::flow_report, 256;
     groups crate::multicast::fuzz, 1000;
     http http, 128;
     join crate::join::fuzzing::exchange, 128;

@@ -1,5 +1,6 @@
 //! The daemon's only client of the API server.
 
+mod list;
 mod namespaced;
 
 use std::collections::BTreeMap;

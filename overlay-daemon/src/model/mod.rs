@@ -2,6 +2,7 @@
 
 mod escape;
 mod guard;
+mod interner;
 mod known_addresses;
 pub mod names;
 mod networks;
@@ -14,7 +15,8 @@ pub mod view;
 pub use escape::escape;
 pub use gossip::{Node, TunnelKeys};
 pub use guard::Guard;
+pub use interner::Interner;
 pub use known_addresses::KnownAddresses;
-pub use networks::{contains, gateway, node_addresses, overlap, same_family};
+pub use networks::{contains, gateway, node_addresses, overlap, overlay_addresses, same_family};
 pub use problem::{Problem, error_chain, netlink_problem};
 pub use severity::Severity;

@@ -35,6 +35,13 @@ pub const POLICY_TABLE: Table = Table {
     family: Family::Inet,
     name: "heddle_policy",
 };
+/// The prefix of the packets that it logs.
+pub const POLICY_LOG_PREFIX: &str = "policy";
+/// Our nftables table that logs allowed connections.
+pub const FLOWS_TABLE: Table = Table {
+    family: Family::Inet,
+    name: "heddle_flows",
+};
 /// Our nftables table that translates the addresses of Services.
 pub const SERVICES_TABLE: Table = Table {
     family: Family::Inet,

@@ -21,6 +21,7 @@ use tracing::warn;
 use super::admission::Admissions;
 use super::admitted::AdmittedPods;
 use super::description::{Description, PodScope, Versions};
+use super::explanation::ExplanationRequest;
 use super::host::Host;
 use super::input::{Input, WatchEvent};
 use super::inventory::Inventory;
@@ -55,6 +56,10 @@ pub(super) struct EventLoop<T, H> {
     unprotected_pods: usize,
     /// They are answered at the end of the round.
     description_requests: Vec<oneshot::Sender<Description>>,
+    /// They are answered at the end of a round in which the policies are known.
+    explanation_requests: Vec<ExplanationRequest>,
+    /// Whether the flows need the pods of all nodes, whatever the policies need.
+    needs_all_pods: bool,
     state: watch::Sender<Option<PolicyState>>,
     needed_scope: watch::Sender<Option<PodScope>>,
 }
@@ -68,7 +73,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             inventory: Inventory::new(config, admitted),
             progress: WatchProgress::new(),
             admissions: Admissions::default(),
-            writer: TableWriter::new(table, config.bridge.clone()),
+            writer: TableWriter::new(table, config),
             host,
             cache: Cache::new(state, config.state_dir.join("policy.json"), consequence),
             in_force: Versions::default(),
@@ -76,6 +81,8 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             write_error: None,
             unprotected_pods: 0,
             description_requests: Vec::new(),
+            explanation_requests: Vec::new(),
+            needs_all_pods: config.flow_history,
             state: state.output(),
             needed_scope: watch::Sender::default(),
         };
@@ -114,6 +121,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
                 self.write_error = self.write().err();
             }
             self.publish();
+            self.explain();
             for request in std::mem::take(&mut self.description_requests) {
                 let _ = request.send(self.describe());
             }
@@ -125,6 +133,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             Input::Watch { source, event } => self.process_watch_event(source, event),
             Input::PodCidrs(cidrs) => self.writer.set_pod_cidrs(cidrs),
             Input::Nodes(nodes) => self.inventory.set_nodes(&nodes),
+            Input::LabeledNodes(nodes) => self.inventory.set_labeled_nodes(nodes),
             Input::Admit { request, admitted } => {
                 self.admissions
                     .request(request, admitted, &mut self.inventory);
@@ -137,6 +146,8 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             // The write at the end of the round repairs the table.
             Input::Drift => {}
             Input::Describe(request) => self.description_requests.push(request),
+            Input::Explain(request) => self.explanation_requests.push(request),
+            Input::Objects(reply) => _ = reply.send(self.objects()),
             Input::Store { stored } => {
                 self.store();
                 let _ = stored.send(());
@@ -201,10 +212,11 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         self.store();
     }
 
-    /// The file must have all pods that its policies need, because [`Self::restore`] relies on it.
+    /// The file must have all pods and nodes that its policies need, because [`Self::restore`] relies on it.
     fn store(&mut self) {
         if self.progress.is_listed()
             && !self.is_provisional()
+            && !self.inventory.lacks_nodes()
             && let Some(snapshot) = self.inventory.take_snapshot()
         {
             self.cache.store(snapshot);
@@ -212,7 +224,9 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
     }
 
     fn can_write(&self) -> bool {
-        self.progress.is_complete() && !self.writer.pod_cidrs().is_empty()
+        self.progress.is_complete()
+            && !self.writer.pod_cidrs().is_empty()
+            && !self.inventory.lacks_nodes()
     }
 
     fn is_provisional(&self) -> bool {
@@ -252,18 +266,53 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         };
         publish(&self.state, Some(state));
         if self.progress.has(Source::Policies) && self.progress.has(Source::ClusterPolicies) {
-            publish(&self.needed_scope, Some(self.inventory.needed_scope()));
+            let scope = if self.needs_all_pods {
+                PodScope::Cluster
+            } else {
+                self.inventory.needed_scope()
+            };
+            publish(&self.needed_scope, Some(scope));
         }
     }
 
     /// Why no pod can be admitted. An unreachable API server is no such problem: it would make all nodes unready at once.
     fn problem(&self) -> Option<String> {
+        if self.progress.is_complete() && self.inventory.lacks_nodes() {
+            return Some("the API server has not sent the Nodes that policies select yet".into());
+        }
         if !self.can_write() {
             let waiting = "the API server has not sent all policies and pods yet";
             return Some(self.progress.blocking_failure().unwrap_or(waiting).into());
         }
         let write_error = self.write_error.as_ref().map(ToString::to_string);
         write_error.or_else(|| self.progress.pod_rejection().map(str::to_owned))
+    }
+
+    fn explain(&mut self) {
+        if !self.can_write() {
+            self.explanation_requests
+                .retain(|request| !request.reply.is_closed());
+            return;
+        }
+        // The addresses of local pods are known without the API server.
+        let scope = if self.progress.is_listed() && self.progress.lasting_failure().is_none() {
+            self.progress.pod_scope()
+        } else {
+            PodScope::Node
+        };
+        for ExplanationRequest { sightings, reply } in self.explanation_requests.drain(..) {
+            let explain = |sighting| self.inventory.explain(sighting, scope);
+            let _ = reply.send(sightings.iter().map(explain).collect());
+        }
+    }
+
+    fn objects(&self) -> Option<flows::Objects> {
+        let is_stored = !self.progress.is_listed();
+        let stored =
+            is_stored.then_some("the API server has not listed them since the start of the daemon");
+        let outdated = self.progress.lasting_failure().or(stored);
+        let is_known = self.progress.is_complete() && !self.inventory.lacks_nodes();
+        is_known.then(|| self.inventory.objects(outdated))
     }
 
     fn describe(&self) -> Description {

@@ -7,6 +7,7 @@ use netlink::conntrack::Connection;
 use tokio::sync::oneshot;
 
 use super::description::{Description, PodScope};
+use super::explanation::ExplanationRequest;
 use super::new_pod::{AdmissionRequest, NewPod};
 use super::store::{Object, Source};
 
@@ -20,6 +21,8 @@ pub(super) enum Input {
     PodCidrs(Vec<IpNetwork>),
     /// The other nodes.
     Nodes(Vec<policy::Node>),
+    /// All Nodes, as the API server has listed them.
+    LabeledNodes(policy::LabeledNodes),
     /// A plugin waits until the policies for its pod are in force.
     Admit {
         request: AdmissionRequest,
@@ -35,6 +38,9 @@ pub(super) enum Input {
     /// Another program has changed the table.
     Drift,
     Describe(oneshot::Sender<Description>),
+    /// The reply is `None` until the objects are known.
+    Objects(oneshot::Sender<Option<flows::Objects>>),
+    Explain(ExplanationRequest),
     /// Passes the objects to the cache without waiting for the next interval.
     Store {
         stored: oneshot::Sender<()>,

@@ -1,5 +1,7 @@
 //! The watched objects and their compilation. Pod addresses that plugins and peers report take effect before the API server has them.
 
+mod owners;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,6 +11,7 @@ use ipnetwork::IpNetwork;
 use policy::{Changes, Compiler, Family, Pod, RuleSet, UnlistedPods, unknown_labels};
 use tokio::time::Instant;
 
+use self::owners::Doubts;
 use super::admitted::AdmittedPods;
 use super::description::PodScope;
 use super::new_pod::{AdmissionRequest, NewPod};
@@ -30,6 +33,7 @@ pub(super) struct Inventory {
     local: BTreeSet<Arc<str>>,
     pub admitted: AdmittedPods,
     remote: RemotePods,
+    doubts: Doubts,
     /// When the remote static pods are removed whose mirror pods have been deleted, by UID.
     missing_mirrors: HashMap<Arc<str>, Instant>,
     /// The name of this node.
@@ -53,6 +57,7 @@ impl Inventory {
             local: BTreeSet::new(),
             admitted,
             remote: RemotePods::default(),
+            doubts: Doubts::default(),
             missing_mirrors: HashMap::new(),
             node: config.node_name.clone(),
             cluster_cidrs: config.cluster_cidrs.clone(),
@@ -77,7 +82,18 @@ impl Inventory {
                 self.compiler.set_cluster_policy(&policy);
                 self.store.cluster_policies.insert(id, policy);
             }
-            Object::Pod { pod, peer } => self.set_pod(id, pod, peer),
+            Object::Pod {
+                pod,
+                peer,
+                workload,
+                is_terminating,
+            } => {
+                if pod.has_ended {
+                    self.retire(&id);
+                }
+                self.set_details(&id, workload, is_terminating);
+                self.set_pod(id, pod, peer);
+            }
         }
     }
 
@@ -135,6 +151,8 @@ impl Inventory {
 
     fn remove_pod(&mut self, uid: &str) {
         self.is_modified = true;
+        self.retire(uid);
+        self.set_details(&uid.into(), None, false);
         self.store.pods.remove(uid);
         self.store.peers.remove(uid);
         self.remote.remove(uid);
@@ -143,6 +161,7 @@ impl Inventory {
 
     /// Removes the pods whose end the API server does not report: static ones, and those outside Kubernetes.
     pub fn remove_ended_pods(&mut self) {
+        self.forget_handovers();
         let released = self.admitted.remove_released();
         self.compile_pods(&released);
         let now = Instant::now();
@@ -156,6 +175,12 @@ impl Inventory {
 
     /// Adds the cached objects of one kind, except those that the API server has already sent. Returns their ids.
     pub fn restore(&mut self, source: Source, cached: Store) -> Vec<Arc<str>> {
+        if source == Source::ClusterPolicies
+            && self.store.labeled_nodes.is_none()
+            && let Some(nodes) = &cached.labeled_nodes
+        {
+            self.set_labeled_nodes(nodes.clone());
+        }
         let mut ids = Vec::new();
         for (id, object) in cached.into_objects(source) {
             if !self.store.contains(source, &id) {
@@ -178,9 +203,23 @@ impl Inventory {
         self.compiler.set_nodes(nodes);
     }
 
+    pub fn set_labeled_nodes(&mut self, nodes: policy::LabeledNodes) {
+        if self.store.labeled_nodes.as_ref() != Some(&nodes) {
+            self.is_modified |= self.store.selects_nodes();
+            self.store.labeled_nodes = Some(nodes.clone());
+            self.compiler.set_labeled_nodes(nodes);
+        }
+    }
+
+    /// Whether a policy selects nodes, which are unknown. A rule that denies them would match nothing.
+    pub fn lacks_nodes(&self) -> bool {
+        self.store.labeled_nodes.is_none() && self.store.selects_nodes()
+    }
+
     /// Sets the addresses that `node` has reported for new sandboxes, if the API server has assigned their pods to it.
     pub fn set_remote_addresses(&mut self, node: &str, pods: Vec<NewPod>) {
         for NewPod { uid, addresses } in pods {
+            self.hand_over_remotely(&addresses, &uid);
             let peer = self.store.peers.get(uid.as_str());
             if peer.is_some_and(|peer| **peer == *node)
                 && let Some(pod) = self.store.pods.get(uid.as_str())
@@ -227,6 +266,7 @@ impl Inventory {
     }
 
     fn admit(&mut self, pod: &Pod, new: NewPod) {
+        self.hand_over_locally(&new.addresses, &new.uid);
         self.admitted.add_pod(new);
         if self.is_static(&pod.uid, &pod.name) {
             self.admitted.set_static_pod(pod);
@@ -237,6 +277,7 @@ impl Inventory {
 
     /// Adds a pod outside Kubernetes.
     pub fn add_other_pod(&mut self, addresses: &[IpAddr]) {
+        self.hand_over_locally(addresses, "");
         self.admitted.add_others(addresses);
         self.compile_local_pods();
     }
@@ -276,9 +317,28 @@ impl Inventory {
         self.compiler.problems().map(ToString::to_string).collect()
     }
 
+    /// `outdated` is why they may differ from those of the API server.
+    pub fn objects(&self, outdated: Option<&str>) -> flows::Objects {
+        fn copies<T: Clone>(objects: &BTreeMap<Arc<str>, Arc<T>>) -> Vec<T> {
+            objects.values().map(|object| T::clone(object)).collect()
+        }
+        let nodes = &self.store.labeled_nodes;
+        let without_nodes = nodes
+            .is_none()
+            .then_some("the API server has not listed the Nodes");
+        flows::Objects {
+            namespaces: copies(&self.store.namespaces),
+            policies: copies(&self.store.policies),
+            cluster_policies: copies(&self.store.cluster_policies),
+            nodes: nodes.clone().unwrap_or_default(),
+            pod_cidrs: self.cluster_cidrs.clone(),
+            outdated: outdated.or(without_nodes).map(str::to_owned),
+        }
+    }
+
     /// A copy for the cache, if an object has changed since the last one.
     pub fn take_snapshot(&mut self) -> Option<Store> {
-        std::mem::take(&mut self.is_modified).then(|| self.store.clone())
+        std::mem::take(&mut self.is_modified).then(|| self.store.snapshot())
     }
 
     /// The number of local pods that a policy isolates.

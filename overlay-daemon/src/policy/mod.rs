@@ -18,10 +18,11 @@ mod connections;
 mod description;
 mod enforcer;
 mod event_loop;
+mod explainer;
+mod explanation;
 mod host;
 mod input;
 mod inventory;
-mod key;
 mod new_pod;
 mod notification;
 mod notifier;
@@ -44,12 +45,13 @@ use std::fmt::Display;
 
 use axum::Router;
 use tokio::sync::mpsc;
-use tracing::warn;
 
 use self::connections::Connections;
 pub use self::description::{Description, PodScope, Versions};
 use self::enforcer::Enforcer;
 use self::event_loop::{EventLoop, MAINTENANCE_INTERVAL};
+pub use self::explainer::Explainer;
+pub use self::explanation::{Explanation, Owner};
 use self::host::KernelHost;
 use self::input::Input;
 pub use self::new_pod::NewPod;
@@ -171,16 +173,9 @@ fn start_notifier(context: &mut Context, enforcer: &Enforcer, new_pods: mpsc::Re
         state.watch(),
         state.watch(),
     ));
-    match key::load(&context.config) {
-        Ok(key) => {
-            state
-                .shared::<OwnNode>()
-                .notification_key
-                .send_replace(Some(key.public()));
-            let port = context.config.probe_port;
-            context.spawn_endless(notifier::send(key, new_pods, port, state.watch()));
-        }
-        Err(problem) => warn!("{problem}"),
+    if let Some(key) = state.shared::<OwnNode>().key.borrow().clone() {
+        let port = context.config.probe_port;
+        context.spawn_endless(notifier::send(key, new_pods, port, state.watch()));
     }
 }
 

@@ -5,6 +5,7 @@
     reason = "the cases report measured times and rates"
 )]
 
+mod advice;
 mod allocation;
 mod api_server;
 mod bandwidth;
@@ -58,6 +59,7 @@ fn main() -> ExitCode {
         connectivity::jobs_connect_as_their_first_instruction,
         connectivity::traffic_to_the_outside_is_masqueraded,
         bandwidth::annotations_limit_the_bandwidth,
+        advice::suggested_policies_allow_only_what_was_observed,
         cluster_policies::administrators_deny_connections_in_all_namespaces,
         conformance::network_tests_pass: conformance::NEEDS,
         conformance::cluster_policies::all_tests_pass:

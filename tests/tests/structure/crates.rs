@@ -7,7 +7,7 @@ use lab::find::workspace;
 use crate::{expect_none, modules, tokens, tree};
 
 /// The crates of the product, with the crates of this workspace that each may use.
-const CRATES: [(&str, &[&str]); 12] = [
+const CRATES: [(&str, &[&str]); 13] = [
     ("cni", &[]),
     ("netlink", &[]),
     ("gossip", &[]),
@@ -16,18 +16,20 @@ const CRATES: [(&str, &[&str]); 12] = [
     ("plugins", &["cni", "ipam", "netlink"]),
     ("installer", &["cni", "netlink"]),
     ("policy", &[]),
+    ("flows", &["policy"]),
     ("services", &[]),
     ("bgp", &[]),
     (
         "overlay-daemon",
         &[
-            "bgp", "cni", "gossip", "ipam", "names", "netlink", "policy", "services",
+            "bgp", "cni", "flows", "gossip", "ipam", "names", "netlink", "policy", "services",
         ],
     ),
     (
         "heddle",
         &[
             "cni",
+            "flows",
             "installer",
             "ipam",
             "netlink",

@@ -9,8 +9,10 @@ use crate::{expect_none, modules};
 const SHARED: [&str; 7] = ["model", "system", "config", "status", "core", "nft", "kube"];
 
 /// The modules with the outputs of a feature and their types, which other features may use.
-const PUBLISHED: [&str; 12] = [
+const PUBLISHED: [&str; 14] = [
     "names::directory",
+    "policy::explainer",
+    "policy::explanation",
     "load_balancer::holders",
     "load_balancer::service_watch",
     "membership::source",

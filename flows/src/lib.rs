@@ -1,0 +1,59 @@
+//! Recorded connections, and what follows from them.
+//!
+//! This crate is pure: it accesses neither the API nor the kernel.
+//!
+//! # Layout
+//! In reading order; each module uses only those listed after it.
+//!
+//! - `suggestion`: [`Suggestion`], NetworkPolicies that allow what was observed
+//! - `preview`: [`Preview`], the flows whose verdict a [`Proposal`] (`proposal`) would change; `replay` and `decision` decide about them
+//! - `basis`: [`Basis`], the period and the gaps of the records; `wording`: parts of its messages
+//! - `objects`: [`Objects`], the current namespaces, policies and nodes
+//! - `map`: [`Map`], the flows by workload
+//! - `workload`: [`Group`], the ends that belong together
+//! - `merge`: [`merge()`], the flows of a cluster from a [`NodeReport`] (`node_report`) of each node; `tenancy`: [`Tenancy`]
+//! - `history`: [`History`], the flows of one node in bounded memory
+//! - `filter`: [`Filter`], which flows are listed
+//! - `text`: the parts of a flow as text
+//! - `listing`: [`Listing`], the flows of some nodes and what is missing from them
+//! - `flow`: [`Flow`], the connections between one client and one port of a server
+//! - `end`: [`End`], a client or a server with its names
+//! - `sighting`: [`Sighting`], a connection as the kernel reports it
+
+mod basis;
+mod decision;
+mod end;
+mod filter;
+mod flow;
+mod history;
+mod listing;
+mod map;
+mod merge;
+mod node_report;
+mod objects;
+mod preview;
+mod proposal;
+mod replay;
+mod sighting;
+mod suggestion;
+mod tenancy;
+mod text;
+mod wording;
+mod workload;
+
+pub use basis::Basis;
+pub use end::{End, Pod, Workload};
+pub use filter::{Filter, InvalidFilter};
+pub use flow::{Flow, Reason, Service, Verdict};
+pub use history::History;
+pub use listing::{Coverage, Gap, Listing, MissingNode};
+pub use map::Map;
+pub use merge::merge;
+pub use node_report::{CLOCK_TOLERANCE, NodeReport, shifted};
+pub use objects::Objects;
+pub use preview::{Change, Preview};
+pub use proposal::{AnyPolicy, InvalidProposal, Proposal};
+pub use sighting::{Outcome, Sighting};
+pub use suggestion::{SuggestedPolicy, Suggestion};
+pub use tenancy::Tenancy;
+pub use workload::Group;

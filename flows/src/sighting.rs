@@ -1,0 +1,37 @@
+//! A connection as the kernel reports it.
+
+use std::net::{IpAddr, SocketAddr};
+
+use jiff::Timestamp;
+
+/// Connections or refused packets with the same addresses, before they get names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sighting {
+    /// When the kernel saw them.
+    pub time: Timestamp,
+    /// The source, before masquerading.
+    pub client: IpAddr,
+    /// The destination, after its translation.
+    pub server: IpAddr,
+    /// The number of the IP protocol.
+    pub protocol: u8,
+    /// The port of `server`.
+    pub port: Option<u16>,
+    /// The destination before its translation, if there was one.
+    pub original: Option<SocketAddr>,
+    /// What the kernel did.
+    pub outcome: Outcome,
+    /// How many they are.
+    pub count: u64,
+}
+
+/// What the kernel did with a packet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It has passed.
+    Allowed,
+    /// A policy has rejected or dropped it.
+    Policy,
+    /// The guard with this name has dropped it.
+    Guard(&'static str),
+}

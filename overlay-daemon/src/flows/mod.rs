@@ -1,0 +1,98 @@
+//! Flows: records the refused connections of this node, and with `flow_history` the allowed ones. The crate `flows` has their types.
+//!
+//! ```text
+//!                  policy/, containers, nodes     service_names
+//!                              ▼                        ▼
+//! kernel ─▶ recorder (own thread) ─▶ naming ─────────▶ records ─▶ routes
+//!                                                       ▲▼
+//!                                                      stored
+//! ```
+
+mod cluster;
+mod containers;
+mod kernel;
+mod naming;
+mod nodes;
+mod page;
+mod recorder;
+mod records;
+mod routes;
+mod service_names;
+mod stored;
+
+use axum::Router;
+
+#[cfg(any(test, feature = "fuzzing"))]
+pub use self::cluster::fuzzing::flow_report;
+use self::recorder::{Inbox, Recorder};
+use self::records::{Records, SharedRecords};
+use self::service_names::ServiceNames;
+use self::stored::HistoryFile;
+use crate::config::{Config, MembershipKind};
+use crate::core::conditions::Conditions;
+use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
+use crate::status::Status;
+
+/// The entry point.
+#[derive(Debug)]
+pub struct Flows;
+
+impl Feature for Flows {
+    fn start(&self, context: &mut Context) -> Result<(), Error> {
+        let (config, state) = (context.config.clone(), context.state.clone());
+        start_records(context);
+        cluster::start(context);
+        let (inbox, services) = (Inbox::default(), ServiceNames::default());
+        let recorder = Recorder::new(&config, &state, inbox.clone(), services.clone());
+        kernel::start(context, move |batch| inbox.push(batch))?;
+        context.spawn_thread("flows", recorder.run())?;
+        if config.membership == MembershipKind::Kubernetes {
+            context.spawn(services.run(config, state));
+        }
+        Ok(())
+    }
+
+    fn conditions(&self, state: &State, conditions: &mut Conditions) {
+        kernel::conditions(state, conditions);
+    }
+
+    fn metrics(&self, state: &State, _: &Status, metrics: &mut Metrics) {
+        let shared = state.shared::<SharedRecords>();
+        let records = shared.lock();
+        let (help, coverage) = ("Number of flows in the history", records.coverage());
+        metrics.gauge("flows", help, records.history.count());
+        let help = "Recorded connections and refused packets, by verdict";
+        let counts = [("allowed", records.allowed), ("refused", records.refused)];
+        metrics.counters("flow_connections", help, "verdict", counts);
+        let help = "Packets, connections and flows that are missing from the history, by cause";
+        let counts = [
+            ("suppressed", coverage.suppressed),
+            ("lost", coverage.lost),
+            ("evicted", coverage.evicted),
+        ];
+        metrics.counters("flow_omissions", help, "cause", counts);
+    }
+
+    fn routes(&self) -> Router<State> {
+        routes::router()
+            .merge(cluster::router())
+            .merge(page::router())
+    }
+
+    fn cleanup(&self, _: &Config, cleanup: &mut Cleanup) {
+        kernel::cleanup(cleanup);
+    }
+}
+
+/// Without `flow_history`, nothing about connections stays on the disk.
+fn start_records(context: &mut Context) {
+    let records = context.state.shared::<SharedRecords>();
+    *records.lock() = Records::new(&context.config);
+    let file = HistoryFile::new(&context.config, records);
+    if !context.config.flow_history {
+        return file.remove();
+    }
+    file.load();
+    context.spawn_endless(file.clone().keep_current());
+    context.at_exit(async move { file.write().await });
+}
