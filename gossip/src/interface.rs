@@ -13,7 +13,7 @@ use crate::limits::MAX_ELECTORS;
 use crate::node::{Liveness, Node, TunnelKeys};
 use crate::record::Record;
 use crate::seal::Key;
-use crate::signature::PrivateKey;
+use crate::signature::{PrivateKey, PublicKey};
 
 /// Settings that are fixed for the life of the process.
 #[derive(Clone, Debug)]
@@ -266,6 +266,6 @@ pub struct Member {
     pub address: SocketAddr,
     /// Session number: at least the start of its process in µs since the epoch, by its own clock.
     pub session: u64,
-    /// False if the node is only known from a state file of protocol version 1.
-    pub is_signed: bool,
+    /// Its key; `None` if the node is only known from a state file of protocol version 1.
+    pub key: Option<PublicKey>,
 }

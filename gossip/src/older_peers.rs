@@ -53,7 +53,7 @@ impl OlderPeers {
             let name = member.node.name.as_str();
             let is_upgraded =
                 |session: &u64| member.state == Liveness::Alive || member.session > *session;
-            if !member.is_signed {
+            if member.key.is_none() {
                 sessions.insert(name, member.session);
             } else if sessions.get(name).is_some_and(is_upgraded) {
                 sessions.remove(name);

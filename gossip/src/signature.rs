@@ -46,6 +46,11 @@ impl PrivateKey {
         PublicKey(SigningKey::from_bytes(&self.0).verifying_key().to_bytes())
     }
 
+    /// The secret bytes, for TLS 1.3. What it signs begins with spaces, so it is not valid for any [`Purpose`].
+    pub fn reveal(&self) -> &[u8; 32] {
+        &self.0
+    }
+
     /// Signs `content`.
     pub fn sign(&self, purpose: Purpose, content: &[u8]) -> Signature {
         let key = SigningKey::from_bytes(&self.0);

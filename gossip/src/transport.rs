@@ -13,6 +13,7 @@ use crate::keyring::Keyring;
 use crate::machine::Machine;
 use crate::older_peers::OlderPeers;
 use crate::seal::{Rejected, Seal};
+use crate::signature::PrivateKey;
 
 /// How long a sender with an unknown key is remembered.
 const UNKNOWN_KEY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -199,6 +200,11 @@ impl Gossip {
     /// All nodes that are not forgotten, including this one, sorted by name.
     pub fn nodes(&self) -> impl Iterator<Item = &Member> {
         self.machine.nodes()
+    }
+
+    /// The key with which this node signs.
+    pub fn private_key(&self) -> &PrivateKey {
+        self.machine.private_key()
     }
 
     /// State of this node's claim as of the last input.

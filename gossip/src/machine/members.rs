@@ -44,7 +44,7 @@ impl Machine {
             slot: record.slot,
             address: record.address,
             session: record.session,
-            is_signed: record.key != PublicKey::default(),
+            key: Some(record.key).filter(|key| *key != PublicKey::default()),
         })
     }
 }

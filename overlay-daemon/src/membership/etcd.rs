@@ -90,6 +90,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     let Inputs {
         config,
         state,
+        key,
         mut endpoints,
         reachable,
         commands,
@@ -101,6 +102,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         endpoints: wait_for_endpoint(&mut endpoints).await,
         session: random_id()?,
         instance: String::new(),
+        key,
     };
     let ownership = wait_for_ownership(&config, &out).await;
     let identity = Identity::load(&config.state_dir);

@@ -20,7 +20,7 @@ use self::api::Order;
 use self::state_file::{Datagram, RETRY_INTERVAL, StateFile};
 use super::reachability::Reachability;
 use super::source::{
-    Command, GossipInForce, Inputs, Membership, publish_problem, wait_for_endpoint,
+    Command, GossipInForce, Inputs, Membership, OwnNode, publish_problem, wait_for_endpoint,
 };
 use crate::config::Config;
 use crate::core::{ExitGuard, publish};
@@ -94,6 +94,8 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     let (electors_out, electors) = watch::channel(settings.electors.clone());
     let refresh = refresh_electors(config.clone(), electors_out);
     let (gossip, outputs) = Gossip::new(settings, state, time_since(started));
+    let own = daemon.shared::<OwnNode>();
+    own.key.send_replace(Some(gossip.private_key().clone()));
     let mut driver = Driver {
         gossip,
         state_file,

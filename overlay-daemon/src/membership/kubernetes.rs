@@ -4,6 +4,7 @@ mod api;
 mod cluster_cidrs;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
+mod labels;
 mod node_set;
 mod publish;
 
@@ -19,6 +20,7 @@ use tokio::time::Instant;
 
 use self::api::KubeNode;
 use self::cluster_cidrs::Discovery;
+use self::labels::NodeLabels;
 use self::node_set::{Evaluation, NodeSet};
 use self::publish::{Published, PublisherInputs};
 use super::cache::{self, Cached};
@@ -26,7 +28,7 @@ use super::own_record;
 use super::source::{Inputs, Membership};
 use crate::config::Config;
 use crate::core::{self, State};
-use crate::kube::{ApiError, Client, Event, Failure, Subscription};
+use crate::kube::{ApiError, Client, Event, Failure, Key, Subscription};
 use crate::model::view::validate_pod_cidr;
 use crate::model::{Problem, Severity, node_lists};
 use crate::status::{About, Warning};
@@ -61,6 +63,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         has_key: key.is_some(),
         server: client.server(),
         nodes: NodeSet::default(),
+        labels: config.network_policy.then(NodeLabels::default),
         evaluation: None,
         changed: Vec::new(),
         is_listing: false,
@@ -88,6 +91,8 @@ struct NodeWatcher<'a> {
     /// URL of the API server.
     server: &'a str,
     nodes: NodeSet,
+    /// `None` without `network_policy`.
+    labels: Option<NodeLabels>,
     /// The last evaluation of `nodes`, and the names of the Nodes that changed since.
     evaluation: Option<Evaluation>,
     changed: Vec<String>,
@@ -152,10 +157,12 @@ impl NodeWatcher<'_> {
         match event {
             Event::Set { key, object, .. } => {
                 self.update_published(&key, Some(&object));
-                return self.nodes.insert(&object) && self.record_change(&key);
+                let is_relabeled = self.update_labels(&key, Some(&object));
+                return self.nodes.insert(&object) && self.record_change(&key) || is_relabeled;
             }
             Event::Remove { key, .. } => {
                 self.update_published(&key, None);
+                self.update_labels(&key, None);
                 return self.nodes.remove(&key) && self.record_change(&key);
             }
             Event::Listing { .. } | Event::Restored => {
@@ -183,6 +190,12 @@ impl NodeWatcher<'_> {
             self.changed.push(name.to_owned());
         }
         !self.is_listing
+    }
+
+    /// Returns whether there is a change that takes effect now.
+    fn update_labels(&mut self, name: &Key, node: Option<&KubeNode>) -> bool {
+        let labels = self.labels.as_mut();
+        labels.is_some_and(|labels| labels.update(name, node)) && !self.is_listing
     }
 
     /// Forwards this node's own Node to the publisher.
@@ -225,6 +238,7 @@ impl NodeWatcher<'_> {
                 membership.rejected.clone_from(&evaluation.rejected);
                 membership.notes.clone_from(&evaluation.notes);
                 membership.keys = Arc::clone(&evaluation.keys);
+                membership.labeled_nodes = self.labels.as_mut().map(NodeLabels::all);
                 membership.is_known = true;
                 // A list without this node's own Node may be incomplete: do not remove anything because of it.
                 membership.is_settled = evaluation.own_cidrs.is_some();

@@ -6,13 +6,14 @@
 //! - [`gossip`]: the gossip protocol between the nodes
 //! - [`etcd`]: keys in an etcd cluster
 //! - [`kubernetes`]: the Nodes of the Kubernetes API server
-//! - [`identity`]: the stored name and addresses of this node
+//! - [`identity`], [`key`]: the stored name, addresses and key of this node
 //! - [`cache`], [`own_record`], [`reachability`], [`request_counts`]: what several sources use, or other tasks
 
 mod cache;
 pub mod etcd;
 pub mod gossip;
 mod identity;
+mod key;
 pub mod kubernetes;
 mod metrics;
 mod own_record;
@@ -24,6 +25,7 @@ pub mod static_file;
 use axum::http::StatusCode;
 use axum::routing::post;
 use axum::{Router, extract};
+use tracing::warn;
 
 pub use self::request_counts::RequestCounts;
 pub use self::source::{Command, Inputs, Membership, OwnNode, PeerLiveness};
@@ -41,6 +43,10 @@ impl Feature for MembershipFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let (config, state) = (context.config.clone(), context.state.clone());
         context.track::<Membership>();
+        if config.membership != MembershipKind::Gossip {
+            let key = key::load(&config).inspect_err(|problem| warn!("{problem}"));
+            state.shared::<OwnNode>().key.send_replace(key.ok());
+        }
         context.spawn_endless(identity::record(config.clone(), state.clone()));
         // In the task, because the other features fill in the `OwnNode` when they start.
         context.spawn(async move { run(Inputs::new(config, state)).await });

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use gossip::PublicKey;
+use gossip::{PrivateKey, PublicKey};
 use ipnetwork::IpNetwork;
+use policy::LabeledNodes;
 use tokio::sync::{mpsc, watch};
 
 use super::request_counts::RequestCounts;
@@ -32,8 +33,10 @@ pub struct Membership {
     pub nodes: Vec<Arc<Node>>,
     /// Nodes whose published data are rejected. They are not in `nodes`.
     pub rejected: BTreeMap<String, InvalidNode>,
-    /// The keys with which the other nodes sign the addresses of their new pods, by node name.
+    /// The keys with which the other nodes authenticate themselves, by node name.
     pub keys: Arc<BTreeMap<String, PublicKey>>,
+    /// With `network_policy`: all Nodes, including this one, as soon as the API server has listed them.
+    pub labeled_nodes: Option<LabeledNodes>,
     /// Liveness by node name, if the source knows it.
     pub states: BTreeMap<String, PeerLiveness>,
     /// Whether new pods may get addresses of this node's CIDRs.
@@ -92,8 +95,8 @@ pub struct OwnNode {
     pub endpoints: watch::Sender<Vec<IpAddr>>,
     /// The keys of its WireGuard devices; `None` if encryption is off.
     pub tunnel_keys: watch::Sender<Option<TunnelKeys>>,
-    /// The key with which it signs the addresses of its new pods. It does not change after the start.
-    pub notification_key: watch::Sender<Option<PublicKey>>,
+    /// The key with which it authenticates itself to other nodes. It is set once; with gossip, only when the source has started.
+    pub key: watch::Sender<Option<PrivateKey>>,
     /// Names of the peers that answer its probes through the overlay.
     pub reachable: watch::Sender<BTreeSet<String>>,
 }
@@ -105,7 +108,7 @@ pub struct Inputs {
     pub config: Config,
     /// The state of the daemon.
     pub state: State,
-    /// The key with which this node signs the addresses of its new pods.
+    /// The key that the source publishes for this node.
     pub key: Option<PublicKey>,
     /// The keys of this node's WireGuard devices; `None` if encryption is off.
     pub tunnel_keys: watch::Receiver<Option<TunnelKeys>>,
@@ -127,7 +130,7 @@ impl Inputs {
     /// Connects a source to the other features.
     pub fn new(config: Config, state: State) -> Self {
         let own = state.shared::<OwnNode>();
-        let key = *own.notification_key.borrow();
+        let key = own.key.borrow().as_ref().map(PrivateKey::public);
         Self {
             config,
             key,

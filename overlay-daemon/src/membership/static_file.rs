@@ -15,7 +15,7 @@ use itertools::{EitherOrBoth, Itertools};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use tokio::sync::Notify;
 
-use self::entries::invalid;
+use self::entries::{Entries, invalid};
 use super::own_record;
 use super::source::{Inputs, Membership, publish_problem};
 use crate::config::{Config, shorten};
@@ -112,9 +112,9 @@ fn read(path: &Path) -> Result<String, Problem> {
 /// The first mistake.
 pub fn check(config: &Config) -> Result<(), Problem> {
     let path = &config.nodes_file;
-    let nodes = entries::parse(&read(path)?, path)?;
-    mistakes::check(&nodes, path, &config.cluster_cidrs).map_err(shorten)?;
-    let mut problems = membership(nodes, path, config)?.problems.into_iter();
+    let entries = entries::parse(&read(path)?, path)?;
+    mistakes::check(&entries.nodes, path, &config.cluster_cidrs).map_err(shorten)?;
+    let mut problems = membership(entries, path, config)?.problems.into_iter();
     problems.next().map_or(Ok(()), Err)
 }
 
@@ -123,7 +123,8 @@ pub(crate) fn parse(text: &str, path: &Path, config: &Config) -> Result<Membersh
     membership(entries::parse(text, path)?, path, config)
 }
 
-fn membership(nodes: Vec<Arc<Node>>, path: &Path, config: &Config) -> Result<Membership, Problem> {
+fn membership(entries: Entries, path: &Path, config: &Config) -> Result<Membership, Problem> {
+    let Entries { nodes, keys } = entries;
     let own_name = &config.node_name;
     let (own, mut nodes): (Vec<_>, Vec<_>) =
         nodes.into_iter().partition(|node| &node.name == own_name);
@@ -162,6 +163,7 @@ fn membership(nodes: Vec<Arc<Node>>, path: &Path, config: &Config) -> Result<Mem
         may_assign_addresses: own.len() == 1,
         own_cidrs,
         nodes,
+        keys: Arc::new(keys),
         problems,
         ..Membership::default()
     };

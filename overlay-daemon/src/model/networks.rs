@@ -27,8 +27,13 @@ pub fn gateway(cidr: IpNetwork) -> IpAddr {
     cidr.iter().nth(1).unwrap_or_else(|| cidr.network())
 }
 
+/// The addresses that a node has in its pod CIDR: those of the VXLAN device and the gateway.
+pub fn overlay_addresses(cidr: IpNetwork) -> impl Iterator<Item = IpAddr> {
+    cidr.iter().take(2)
+}
+
 /// The addresses of a pod CIDR at which its node receives packets: those of the VXLAN device and the gateway, and the broadcast address.
 pub fn node_addresses(cidr: IpNetwork) -> Vec<IpAddr> {
     let broadcast = cidr.is_ipv4().then(|| cidr.broadcast());
-    cidr.iter().take(2).chain(broadcast).collect()
+    overlay_addresses(cidr).chain(broadcast).collect()
 }

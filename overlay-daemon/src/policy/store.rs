@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use policy::{ClusterNetworkPolicy, Compiler, Namespace, NetworkPolicy, Pod};
+use policy::{ClusterNetworkPolicy, Compiler, LabeledNodes, Namespace, NetworkPolicy, Pod};
 use serde::{Deserialize, Serialize};
 
 /// A watched kind of objects.
@@ -46,6 +46,9 @@ pub(super) enum Object {
         pod: Arc<Pod>,
         /// `spec.nodeName` of a remote pod on the pod network that has not ended.
         peer: Option<Arc<str>>,
+        workload: Option<Arc<::flows::Workload>>,
+        /// Whether the pod is being deleted.
+        is_terminating: bool,
     },
 }
 
@@ -63,6 +66,12 @@ pub(super) struct Store {
     /// The peers that may notify addresses, by the UID of the pod.
     #[serde(default)]
     pub peers: Objects<str>,
+    /// By the UID of the pod.
+    #[serde(default)]
+    pub workloads: Objects<::flows::Workload>,
+    /// `None` until they are listed. The file has them only if a policy selects nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub labeled_nodes: Option<LabeledNodes>,
 }
 
 impl Store {
@@ -87,6 +96,19 @@ impl Store {
         compiler.needs_remote_pods()
     }
 
+    /// Whether a stored policy has a `nodes` peer.
+    pub fn selects_nodes(&self) -> bool {
+        let mut policies = self.cluster_policies.values();
+        policies.any(|policy| policy.selects_nodes())
+    }
+
+    /// A copy with what the file contains.
+    pub fn snapshot(&self) -> Self {
+        let mut snapshot = self.clone();
+        snapshot.labeled_nodes.take_if(|_| !self.selects_nodes());
+        snapshot
+    }
+
     /// The objects of one kind with their ids.
     pub fn into_objects(self, source: Source) -> Vec<(Arc<str>, Object)> {
         fn wrap<T>(objects: Objects<T>, variant: fn(Arc<T>) -> Object) -> Vec<(Arc<str>, Object)> {
@@ -100,7 +122,16 @@ impl Store {
             Source::Pods => {
                 let with_peer = |(id, pod)| {
                     let peer = self.peers.get(&id).cloned();
-                    (id, Object::Pod { pod, peer })
+                    let workload = self.workloads.get(&id).cloned();
+                    (
+                        id,
+                        Object::Pod {
+                            pod,
+                            peer,
+                            workload,
+                            is_terminating: false,
+                        },
+                    )
                 };
                 self.pods.into_iter().map(with_peer).collect()
             }

@@ -1,4 +1,4 @@
-//! Passes the other nodes and the pod CIDRs of this one to the policy thread.
+//! Passes the nodes and the pod CIDRs of this one to the policy thread.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::enforcer::Enforcer;
 use super::input::Input;
 use crate::membership::Membership;
-use crate::model::Node;
+use crate::model::{Node, overlay_addresses};
 use crate::overlay::Report;
 
 pub(super) async fn run(
@@ -23,8 +23,11 @@ pub(super) async fn run(
             // The first transaction waits for the CIDRs, so the nodes must precede them.
             biased;
             Ok(()) = membership.changed() => {
-                let nodes = membership.borrow_and_update().nodes.iter().map(|node| policy_node(node)).collect();
-                enforcer.send(Input::Nodes(nodes));
+                let membership = membership.borrow_and_update();
+                enforcer.send(Input::Nodes(membership.nodes.iter().map(|node| policy_node(node)).collect()));
+                if let Some(nodes) = &membership.labeled_nodes {
+                    enforcer.send(Input::LabeledNodes(nodes.clone()));
+                }
             }
             Ok(()) = report.changed() => {
                 let cidrs = report.borrow_and_update().programmed_cidrs.clone();
@@ -40,6 +43,6 @@ fn policy_node(node: &Node) -> policy::Node {
     let cidrs = node.pod_cidrs.iter();
     policy::Node {
         addresses: node.endpoints.clone(),
-        overlay_addresses: cidrs.flat_map(|cidr| cidr.iter().take(2)).collect(),
+        overlay_addresses: cidrs.copied().flat_map(overlay_addresses).collect(),
     }
 }

@@ -5,13 +5,14 @@
 //! | `cluster` | the cluster CIDRs and prefix lengths | never |
 //! | `claims/CIDR` | [`Claim`]: the owner of a node CIDR | never |
 //! | `owners/INSTANCE` | the name of the node | after `quarantine_seconds` without contact to the node |
-//! | `nodes/NAME` | [`NodeRecord`]: the address of a node | after [`super::PRESENCE_TTL`] without contact to the node |
+//! | `nodes/NAME` | [`NodeRecord`]: the address and the key of a node | after [`super::PRESENCE_TTL`] without contact to the node |
 //! | `beat` | empty | never; written when there was no other change for a minute |
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use gossip::PublicKey;
 use ipnetwork::IpNetwork;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -40,6 +41,9 @@ pub(super) struct NodeRecord {
     pub session: String,
     /// Underlay addresses.
     pub endpoints: Vec<IpAddr>,
+    /// The key with which it authenticates itself to other nodes. Older releases neither write nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<PublicKey>,
 }
 
 /// A key as known.
@@ -110,6 +114,14 @@ impl Records {
             })
         });
         claims.map(|(cidr, _)| *cidr)
+    }
+
+    /// The keys of the nodes whose record exists, by name.
+    pub fn node_keys(&self) -> BTreeMap<String, PublicKey> {
+        let records = self.nodes.iter();
+        records
+            .filter_map(|(name, record)| Some((name.clone(), record.value.as_ref()?.key?)))
+            .collect()
     }
 
     /// The nodes whose record exists, sorted by name, each with the CIDRs of its claims. Nodes with malformed records are listed

@@ -37,6 +37,7 @@ impl Driver {
         if self.is_settled {
             let (nodes, rejected) = self.records.evaluate();
             membership.rejected = rejected;
+            membership.keys = self.records.node_keys().into();
             self.peers.update(nodes, &self.config.node_name, now);
             let grace = Duration::from_secs(self.config.grace_seconds);
             let own_cidrs = &membership.own_cidrs;

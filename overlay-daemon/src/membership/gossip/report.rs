@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use gossip::keyring::Phase;
@@ -127,6 +128,7 @@ fn add_peers(
         .collect();
     let older = gossip.older_peers(now);
     let (mut known, mut silent) = (0, Vec::new());
+    let keys = Arc::make_mut(&mut membership.keys);
     for member in gossip
         .nodes()
         .filter(|member| member.node.name != config.node_name)
@@ -148,7 +150,7 @@ fn add_peers(
         let mut state = match member.state {
             Liveness::Alive => PeerLiveness::Up,
             // Restored from the state file of an older version, and not heard yet.
-            Liveness::Suspect if !member.is_signed => PeerLiveness::Up,
+            Liveness::Suspect if member.key.is_none() => PeerLiveness::Up,
             _ if is_older => PeerLiveness::Up,
             Liveness::Suspect => PeerLiveness::Suspect,
             Liveness::Down => PeerLiveness::Down,
@@ -166,6 +168,7 @@ fn add_peers(
                 silent.push(name.as_str());
             }
         }
+        keys.extend(member.key.map(|key| (name.clone(), key)));
         membership.states.insert(name.clone(), state);
         membership.nodes.push(member.node.clone().into());
     }

@@ -18,6 +18,8 @@ pub(super) const PUBLIC_KEY: &str = "heddle.dev/public-key";
 pub(super) const WIREGUARD_KEYS: &str = "heddle.dev/wireguard-keys";
 /// Condition of a Node that tells the scheduler whether the pod network works.
 pub(super) const CONDITION: &str = "NetworkUnavailable";
+/// Label of a Node that gets no traffic of load balancers. Its value has no meaning.
+const EXCLUSION: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// In the message of the condition `Ready` during a graceful node shutdown. Its reason, `KubeletNotReady`, has other causes too.
 const SHUTTING_DOWN: &str = "node is shutting down";
 
@@ -49,7 +51,7 @@ impl KubeNode {
         let mut conditions = self.status.conditions.iter();
         Availability {
             is_cordoned: self.spec.unschedulable,
-            is_excluded: self.metadata.labels.exclusion.is_some(),
+            is_excluded: self.metadata.labels.contains_key(EXCLUSION),
             is_shutting_down: conditions.any(|condition| {
                 condition.kind == "Ready" && condition.message.contains(SHUTTING_DOWN)
             }),
@@ -66,15 +68,7 @@ pub(super) struct NodeMetadata {
     pub deletion_timestamp: Option<String>,
     #[serde(deserialize_with = "own_annotations")]
     pub annotations: BTreeMap<String, String>,
-    pub labels: Labels,
-}
-
-/// Used labels.
-#[derive(Clone, Debug, Default, Deserialize)]
-pub(super) struct Labels {
-    /// Its value has no meaning.
-    #[serde(rename = "node.kubernetes.io/exclude-from-external-load-balancers")]
-    exclusion: Option<String>,
+    pub labels: BTreeMap<String, String>,
 }
 
 /// Used fields of `NodeSpec`.

@@ -136,7 +136,7 @@ fn unique_values(node: &Node) -> impl Iterator<Item = UniqueValue> + Clone + use
 }
 
 /// The CIDRs that Kubernetes assigned to the node, the first one of each address family.
-fn pod_cidrs(object: &KubeNode) -> Vec<IpNetwork> {
+pub(super) fn pod_cidrs(object: &KubeNode) -> Vec<IpNetwork> {
     let listed = object.spec.pod_cidrs.iter();
     let all = listed.chain([&object.spec.pod_cidr]);
     let mut cidrs: Vec<IpNetwork> = Vec::with_capacity(object.spec.pod_cidrs.len().min(2));

@@ -1,9 +1,12 @@
 //! The format of the file.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
+use std::str::FromStr;
 use std::sync::Arc;
 
+use gossip::PublicKey;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use serde::Deserialize;
@@ -14,7 +17,13 @@ use crate::model::tunnel_keys::decode_key;
 use crate::model::view::printable_name;
 use crate::model::{Node, Problem, TunnelKeys};
 
-const KEYS: [&str; 4] = ["name", "endpoints", "pod_cidrs", "wireguard_key"];
+const KEYS: [&str; 5] = [
+    "name",
+    "endpoints",
+    "pod_cidrs",
+    "wireguard_key",
+    "public_key",
+];
 pub(super) const EXAMPLE: &str = r#"write each node as a table [[node]] with name = "n1", endpoints = ["192.0.2.11"] and pod_cidrs = ["10.32.1.0/24"]"#;
 
 #[derive(Debug, Deserialize)]
@@ -32,19 +41,43 @@ struct NodeEntry {
     pod_cidrs: Vec<String>,
     /// The public key of its WireGuard devices, as `heddle status` shows it.
     wireguard_key: Option<String>,
+    /// The key with which it authenticates itself to other nodes.
+    public_key: Option<String>,
 }
 
-/// The nodes in the order of the file.
-pub(super) fn parse(text: &str, path: &Path) -> Result<Vec<Arc<Node>>, Problem> {
+/// The content of the file.
+#[derive(Debug, Default)]
+pub(super) struct Entries {
+    /// In the order of the file.
+    pub nodes: Vec<Arc<Node>>,
+    /// By node name.
+    pub keys: BTreeMap<String, PublicKey>,
+}
+
+pub(super) fn parse(text: &str, path: &Path) -> Result<Entries, Problem> {
     let file: NodesFile =
         toml::from_str(text).map_err(|error| shorten(malformed(&error, text, path)))?;
-    let nodes = file.node.into_iter();
-    nodes
-        .map(|entry| entry.into_node(path).map(Arc::new).map_err(shorten))
-        .collect()
+    let mut entries = Entries::default();
+    for entry in file.node {
+        let key = entry.public_key(path).map_err(shorten)?;
+        entries
+            .keys
+            .extend(key.map(|key| (entry.name.clone(), key)));
+        let node = entry.into_node(path).map_err(shorten)?;
+        entries.nodes.push(Arc::new(node));
+    }
+    Ok(entries)
 }
 
 impl NodeEntry {
+    fn public_key(&self, path: &Path) -> Result<Option<PublicKey>, Problem> {
+        let key = self.public_key.as_deref().map(str::parse).transpose();
+        key.map_err(|error: <PublicKey as FromStr>::Err| {
+            invalid_key(path, &self.name, "public_key", error)
+                .with_remedy("copy it from `heddle cluster flows` on that node")
+        })
+    }
+
     fn into_node(self, path: &Path) -> Result<Node, Problem> {
         let wrong = |key: &str, cause: String, remedy: &str| {
             invalid_key(path, &self.name, key, cause).with_remedy(remedy)

@@ -77,7 +77,7 @@ fn run_tests(cluster: &SharedCluster, program: &Path) -> Result {
             .arg(program)
             .args(["-test.v", "-test.timeout=0"])
             .arg(format!("-test.run=^TestConformance$/{focus}"))
-            .arg("-supported-features=ClusterNetworkPolicyNamedPorts")
+            .arg("-supported-features=ClusterNetworkPolicyNamedPorts,ClusterNetworkPolicyEgressNodePeers")
             .deadline(TESTS_TIMEOUT);
     })?;
     // `    --- PASS: TestConformance/CNPAdminTierPriority (12.34s)`; the parts of a test are indented further.

@@ -108,6 +108,7 @@ impl SimulatedNode {
                 instance: format!("i{index}"),
                 session: format!("s{index}"),
                 endpoints: vec![[192, 0, 2, index].into()],
+                key: None,
             },
             records: Records::new("/heddle/", Vec::new()),
             seen: 0,

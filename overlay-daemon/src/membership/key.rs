@@ -1,4 +1,4 @@
-//! The key pair with which this node signs the addresses of its new pods.
+//! The key pair with which this node signs the addresses of its new pods, and authenticates itself to other nodes. Gossip has its own.
 
 use std::io::{self, ErrorKind};
 
@@ -10,11 +10,11 @@ use crate::config::Config;
 use crate::core::state_files;
 use crate::model::Problem;
 
-/// Reads the key, or creates it at the first start. A damaged file is replaced: peers get the new public key from the API server.
+/// Reads the key, or creates it at the first start. A damaged file is replaced: peers get the new public key from the membership source.
 ///
 /// # Errors
 /// If the file cannot be read or written.
-pub fn load(config: &Config) -> Result<PrivateKey, Problem> {
+pub(super) fn load(config: &Config) -> Result<PrivateKey, Problem> {
     let path = config.state_dir.join("pod-announcements.key");
     let failed = |error: io::Error| {
         let cause = format!("cannot read or write the key: {error}");
