@@ -41,9 +41,9 @@ pub enum Alternatives {
     None,
 }
 
-/// The ports that the daemon cannot use, with a warning for each configuration key. Clones share their content.
+/// The ports that the daemon cannot use, with a warning for each configuration key and protocol. Clones share their content.
 #[derive(Clone, Debug, Default)]
-pub struct UnavailablePorts(watch::Sender<BTreeMap<&'static str, Warning>>);
+pub struct UnavailablePorts(watch::Sender<BTreeMap<(&'static str, Protocol), Warning>>);
 
 impl UnavailablePorts {
     /// The warnings for the operator.
@@ -56,13 +56,14 @@ impl UnavailablePorts {
     where
         F: Future<Output = io::Result<T>>,
     {
+        let id = (port.key, port.protocol);
         let mut is_reported = false;
         loop {
             match bind().await {
                 Ok(socket) => {
                     let was_unavailable = self
                         .0
-                        .send_if_modified(|warnings| warnings.remove(port.key).is_some());
+                        .send_if_modified(|warnings| warnings.remove(&id).is_some());
                     if was_unavailable {
                         info!(key = port.key, "the port is available again");
                     }
@@ -73,7 +74,7 @@ impl UnavailablePorts {
                     let warning = warning(port, &error);
                     warn!(remedy = warning.remedy, "{}", warning.text);
                     self.0
-                        .send_modify(|warnings| _ = warnings.insert(port.key, warning));
+                        .send_modify(|warnings| _ = warnings.insert(id, warning));
                     is_reported = true;
                 }
                 Err(_) => {}

@@ -13,6 +13,7 @@ use super::token::Token;
 use crate::config::shorten;
 use crate::model::Problem;
 use crate::system::clocks::wall_time;
+use crate::system::raw_keys::is_other_key;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -79,12 +80,9 @@ fn refused(token: &Token, node_name: &str, issuer: SocketAddr, refusal: Refusal)
 }
 
 fn failed(token: &Token, issuer: SocketAddr, error: &io::Error) -> Problem {
-    let tls_error = error
-        .get_ref()
-        .and_then(|inner| inner.downcast_ref::<rustls::Error>());
     if let Some(expired) = expired(token) {
         expired
-    } else if tls_error == Some(&tls::OTHER_KEY) {
+    } else if is_other_key(error) {
         let cause =
             format!("the node at {issuer} has not issued this token, which is for another cluster");
         problem(cause, NEW_TOKEN)

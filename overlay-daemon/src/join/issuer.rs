@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -27,6 +27,7 @@ use crate::model::Problem;
 use crate::system::clocks::wall_time;
 use crate::system::http_connections::Connections;
 use crate::system::port_holder::{Protocol, bind_error};
+use crate::system::sockets::listen_tcp;
 
 const MAX_TOKENS: usize = 256;
 const MAX_CONNECTIONS: usize = 64;
@@ -276,15 +277,8 @@ impl Issuer {
     }
 }
 
-/// For both address families, or for IPv4 only on a host without IPv6.
 async fn bind(port: u16) -> Result<TcpListener, Problem> {
-    let bound = match TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).await {
-        Err(error) if error.raw_os_error() == Some(nix::libc::EAFNOSUPPORT) => {
-            TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await
-        }
-        bound => bound,
-    };
-    bound.map_err(|error| {
+    listen_tcp(port).await.map_err(|error| {
         Problem::new("\"gossip_port\"", bind_error(Protocol::Tcp, port, &error))
             .with_remedy("stop that process, or create the token on another node")
     })

@@ -1,0 +1,53 @@
+//! Names the pods that only their own node knows.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+
+use crate::end::{End, Pod};
+use crate::flow::Flow;
+use crate::node_report::{CLOCK_TOLERANCE, shifted};
+use crate::tenancy::Tenancy;
+
+/// By node and address.
+#[derive(Default)]
+pub(super) struct Tenancies(HashMap<(Arc<str>, IpAddr), Vec<Tenancy>>);
+
+impl Tenancies {
+    pub fn add(&mut self, node: &Arc<str>, tenancies: Vec<Tenancy>) {
+        for tenancy in tenancies {
+            let key = (node.clone(), tenancy.address);
+            self.0.entry(key).or_default().push(tenancy);
+        }
+    }
+
+    pub fn name(&self, flow: &mut Flow) {
+        for end in [&mut flow.client, &mut flow.server] {
+            if end.pod.is_none() && !end.is_node {
+                end.pod = self.only_pod(end, flow.first, flow.last);
+            }
+        }
+    }
+
+    /// The pod that had the address during the whole period, unless the difference of the clocks may hide another one.
+    fn only_pod(&self, end: &End, first: Timestamp, last: Timestamp) -> Option<Arc<Pod>> {
+        let tenancies = self.0.get(&(end.node.clone()?, end.address))?;
+        let has_begun = |tenancy: &Tenancy, time| tenancy.from <= shifted(time, CLOCK_TOLERANCE);
+        let has_ended = |tenancy: &Tenancy, time| {
+            tenancy
+                .until
+                .is_some_and(|until| until < shifted(time, -CLOCK_TOLERANCE))
+        };
+        let mut possible = tenancies
+            .iter()
+            .filter(|tenancy| has_begun(tenancy, last) && !has_ended(tenancy, first));
+        let tenancy = possible.next()?;
+        // A node may have forgotten the previous pod, so there is no tolerance for the beginning.
+        let is_certain = tenancy.from <= first
+            && !has_ended(tenancy, last)
+            && possible.all(|other| other.pod.uid == tenancy.pod.uid);
+        is_certain.then(|| tenancy.pod.clone())
+    }
+}

@@ -1,0 +1,22 @@
+//! Which pod had an address at which time.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::end::Pod;
+
+/// A period in which a pod had an address, as the pod's own node knows it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tenancy {
+    /// The address.
+    pub address: IpAddr,
+    /// The pod.
+    pub pod: Arc<Pod>,
+    /// Not earlier than the time at which it got the address.
+    pub from: Timestamp,
+    /// When it gave up the address; `None` if it still has it.
+    pub until: Option<Timestamp>,
+}

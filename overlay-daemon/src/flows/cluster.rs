@@ -1,0 +1,136 @@
+//! The flows of all nodes.
+//!
+//! ```text
+//! asking node                          other node, on TCP `probe_port`
+//!    │◀─── TLS 1.3, both node keys ──────▶│
+//!    │◀─── its clock ─────────────────────│
+//!    │──── period ───────────────────────▶│
+//!    │◀─── coverage, pods, flows, end ────│
+//! ```
+//!
+//! Only the period is filtered by the other node: names, Services and verdicts are known only after [`::flows::merge`].
+
+mod client;
+mod failure;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzzing;
+mod messages;
+mod own_report;
+mod server;
+mod tls;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ::flows::{Filter, Listing, MissingNode, NodeReport};
+use axum::response::Response;
+use axum::routing::get;
+use axum::{Router, extract};
+use tokio::sync::{Mutex, Semaphore};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{Instant, timeout_at};
+
+use self::client::Client;
+use self::failure::Failure;
+use self::messages::Period;
+use super::routes::{Query, respond};
+use crate::config::MembershipKind;
+use crate::core::{Context, State};
+use crate::membership::{Membership, OwnNode};
+use crate::model::view::printable_name;
+
+/// For all nodes together.
+const TIMEOUT: Duration = Duration::from_secs(20);
+const MAX_CONCURRENT_NODES: usize = 64;
+
+/// The part of the configuration that a listing needs.
+#[derive(Clone, Copy, Debug, Default)]
+struct Settings {
+    port: u16,
+    is_static: bool,
+}
+
+/// Held during a listing, so that the limit of its size also limits the memory.
+#[derive(Clone, Default)]
+struct Turn(Arc<Mutex<()>>);
+
+pub(super) fn start(context: &mut Context) {
+    let settings = Settings {
+        port: context.config.probe_port,
+        is_static: context.config.membership == MembershipKind::Static,
+    };
+    context.state.output().send_replace(settings);
+    context.spawn(server::run(context.state.clone(), settings.port));
+}
+
+pub(super) fn router() -> Router<State> {
+    Router::new().route("/cluster/flows", get(get_flows))
+}
+
+async fn get_flows(extract::State(state): extract::State<State>, Query(filter): Query) -> Response {
+    respond(listing(&state, &filter).await)
+}
+
+/// Asks all nodes. Those that do not report are in [`Listing::missing`].
+pub(super) async fn listing(state: &State, filter: &Filter) -> Listing {
+    let turn = state.shared::<Turn>();
+    let _turn = turn.0.lock().await;
+    let period = Period::around(filter);
+    let (mut reports, missing) = ask_peers(state, period).await;
+    reports.extend(own_report::collect(state, period).await);
+    let filter = filter.clone();
+    let merge = move || {
+        let mut listing = ::flows::merge(reports);
+        listing.flows.retain(|flow| filter.matches(flow));
+        Listing { missing, ..listing }
+    };
+    spawn_blocking(merge).await.unwrap_or_default()
+}
+
+async fn ask_peers(state: &State, period: Period) -> (Vec<NodeReport>, Vec<MissingNode>) {
+    let settings = *state.watch::<Settings>().borrow();
+    let membership = Arc::new(state.watch::<Membership>().borrow().clone());
+    let key = state.shared::<OwnNode>().key.borrow().clone();
+    let client = Arc::new(Client::new(
+        key.as_ref(),
+        Arc::clone(&membership),
+        settings.port,
+    ));
+    let deadline = Instant::now() + TIMEOUT;
+    let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_NODES));
+    let mut requests = JoinSet::new();
+    for node in membership.nodes.iter().cloned() {
+        let (client, permits) = (Arc::clone(&client), Arc::clone(&permits));
+        requests.spawn(async move {
+            let request = async {
+                let _permit = permits.acquire().await;
+                // Thousands of tasks may wait, and need no memory for a connection until then.
+                Box::pin(client.ask(&node, period)).await
+            };
+            let result = timeout_at(deadline, request).await;
+            (
+                node.name.clone(),
+                result.unwrap_or(Err(Failure::Late(TIMEOUT))),
+            )
+        });
+    }
+    let rejected = membership.rejected.iter();
+    let rejected =
+        rejected.map(|(name, reason)| (name.clone(), Err(Failure::Rejected(reason.clone()))));
+    let unknown = (!membership.is_known).then(|| ("other nodes".into(), Err(Failure::Unknown)));
+    let mut results = requests.join_all().await;
+    results.extend(rejected.chain(unknown));
+    results.sort_by(|(a, _), (b, _)| a.cmp(b));
+    let static_key = key.filter(|_| settings.is_static).map(|key| key.public());
+    let (mut reports, mut missing) = (Vec::new(), Vec::new());
+    for (name, result) in results {
+        match result {
+            Ok(report) => reports.push(report),
+            Err(failure) => missing.push(MissingNode {
+                node: printable_name(&name).into(),
+                cause: failure.explain(settings.port, static_key),
+            }),
+        }
+    }
+    (reports, missing)
+}

@@ -1,0 +1,134 @@
+//! Asks another node for its flows.
+
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ::flows::NodeReport;
+use gossip::{PrivateKey, PublicKey};
+use jiff::{SignedDuration, Timestamp};
+use tokio::io::BufStream;
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::timeout;
+
+use super::failure::Failure;
+use super::messages::{self, Greeting, Period, Quota};
+use super::tls;
+use crate::membership::Membership;
+use crate::model::{Node, same_family};
+
+/// For each address. It includes one retransmission.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const GREETING_TIMEOUT: Duration = Duration::from_secs(8);
+/// For the responses of all nodes: about 150,000 flows.
+const MAX_BYTES: usize = 128 << 20;
+
+/// The requests of one listing.
+#[derive(Debug)]
+pub(super) struct Client {
+    key: Option<PrivateKey>,
+    membership: Arc<Membership>,
+    port: u16,
+    quota: Quota,
+}
+
+impl Client {
+    pub fn new(key: Option<&PrivateKey>, membership: Arc<Membership>, port: u16) -> Self {
+        Self {
+            key: key.cloned(),
+            membership,
+            port,
+            quota: Quota::new(MAX_BYTES),
+        }
+    }
+
+    /// The period and the result are by the clock of this node.
+    pub async fn ask(&self, node: &Node, period: Period) -> Result<NodeReport, Failure> {
+        let own = self.key.as_ref().ok_or(Failure::NoOwnKey)?;
+        let peer = self.membership.keys.get(&node.name).ok_or(Failure::NoKey)?;
+        let stream = self.connect(node).await.map_err(Failure::Connect)?;
+        let report = self.exchange(stream, own, *peer, period).await;
+        let mut report = report.map_err(Failure::Exchange)?;
+        report.coverage.node = node.name.as_str().into();
+        Ok(report)
+    }
+
+    /// The overlay comes first, because firewalls between the nodes let it pass. The underlay also works while the overlay is broken.
+    async fn connect(&self, node: &Node) -> io::Result<TcpStream> {
+        let overlay = node.pod_cidrs.iter().find_map(|cidr| {
+            let own = same_family(&self.membership.own_cidrs, *cidr)?;
+            Some((Some(own.network()), cidr.network()))
+        });
+        let underlay = node.endpoints.iter().map(|endpoint| (None, *endpoint));
+        let mut failure: Option<io::Error> = None;
+        for (source, destination) in overlay.into_iter().chain(underlay) {
+            let attempt = timeout(
+                CONNECT_TIMEOUT,
+                connect(source, (destination, self.port).into()),
+            );
+            match attempt.await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                Ok(stream) => return Ok(stream),
+                Err(error) if error.kind() == ErrorKind::ConnectionRefused => return Err(error),
+                Err(error) => _ = failure.get_or_insert(error),
+            }
+        }
+        Err(failure.unwrap_or_else(|| io::Error::other("the node has no address")))
+    }
+
+    async fn exchange(
+        &self,
+        stream: TcpStream,
+        own: &PrivateKey,
+        peer: PublicKey,
+        period: Period,
+    ) -> io::Result<NodeReport> {
+        let connector = tls::connector(own, peer).map_err(io::Error::other)?;
+        let before = Timestamp::now();
+        let greeting = async {
+            let name = stream.peer_addr()?.ip().into();
+            let mut stream = BufStream::new(connector.connect(name, stream).await?);
+            let greeting: Greeting = messages::receive(&mut stream).await?;
+            io::Result::Ok((stream, greeting))
+        };
+        let (mut stream, greeting) = timeout(GREETING_TIMEOUT, greeting).await??;
+        let offset = clock_offset(before, greeting.time, Timestamp::now());
+        messages::send(&mut stream, &period.shifted(offset)).await?;
+        let mut report = messages::receive_report(&mut stream, &self.quota).await?;
+        report.shift(-offset);
+        Ok(report)
+    }
+}
+
+async fn connect(source: Option<IpAddr>, destination: SocketAddr) -> io::Result<TcpStream> {
+    let socket = match destination {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    if let Some(source) = source {
+        socket.bind((source, 0).into())?;
+    }
+    socket.set_nodelay(true)?;
+    socket.connect(destination).await
+}
+
+/// The whole seconds by which the other clock is certainly ahead, or behind if negative. It was read between `before` and `after`, so a
+/// slow response does not count as an offset.
+fn clock_offset(before: Timestamp, other: Timestamp, after: Timestamp) -> SignedDuration {
+    let nearest = other.min(after).max(before);
+    SignedDuration::from_secs(other.duration_since(nearest).as_secs())
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_certain_offset_counts() {
+        let time = |milliseconds| Timestamp::from_millisecond(milliseconds).unwrap();
+        let offsets = [1_000, 9_500, 12_000, 15_900, 75_000]
+            .map(|other| clock_offset(time(10_000), time(other), time(15_000)).as_secs());
+        assert_eq!(offsets, [-9, 0, 0, 0, 60]);
+    }
+}

@@ -1,0 +1,198 @@
+//! The exchange inside of TLS: one line of JSON for each message.
+
+use std::io::{self, ErrorKind};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use ::flows::{CLOCK_TOLERANCE, Coverage, Filter, Flow, NodeReport, Tenancy};
+use jiff::{SignedDuration, Timestamp};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use crate::model::Interner;
+
+/// A flow contains two pods, and Kubernetes limits an object to 1.5 MiB.
+const MAX_LINE: u64 = 4 << 20;
+
+/// The first message of the node that is asked.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Greeting {
+    pub time: Timestamp,
+}
+
+/// The request, by the clock of the node that is asked.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Period {
+    pub since: Option<Timestamp>,
+    pub until: Option<Timestamp>,
+}
+
+impl Period {
+    /// It contains the rows of both nodes for each connection that the filter may match.
+    pub fn around(filter: &Filter) -> Self {
+        Self {
+            since: filter
+                .since
+                .map(|time| ::flows::shifted(time, -CLOCK_TOLERANCE)),
+            until: filter
+                .until
+                .map(|time| ::flows::shifted(time, CLOCK_TOLERANCE)),
+        }
+    }
+
+    pub fn shifted(self, offset: SignedDuration) -> Self {
+        let [since, until] =
+            [self.since, self.until].map(|time| Some(::flows::shifted(time?, offset)));
+        Self { since, until }
+    }
+}
+
+/// A line of the response.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Part {
+    Tenancy(Tenancy),
+    Flow(Flow),
+    /// The last one, without which the response is incomplete.
+    Coverage(Coverage),
+}
+
+/// The bytes that the responses of all nodes may still have.
+#[derive(Debug)]
+pub(super) struct Quota(AtomicUsize);
+
+impl Quota {
+    pub fn new(bytes: usize) -> Self {
+        Self(AtomicUsize::new(bytes))
+    }
+
+    fn take(&self, bytes: usize) -> io::Result<()> {
+        let taken = self
+            .0
+            .fetch_update(Relaxed, Relaxed, |left| left.checked_sub(bytes));
+        taken.map(drop).map_err(|_| ErrorKind::QuotaExceeded.into())
+    }
+}
+
+/// A part of a quota. It is returned unless the response is complete.
+struct Loan<'a> {
+    quota: &'a Quota,
+    bytes: usize,
+}
+
+impl Drop for Loan<'_> {
+    fn drop(&mut self) {
+        self.quota.0.fetch_add(self.bytes, Relaxed);
+    }
+}
+
+pub(super) async fn send(
+    stream: &mut (impl AsyncWrite + Unpin),
+    message: &impl Serialize,
+) -> io::Result<()> {
+    write_line(stream, message).await?;
+    stream.flush().await
+}
+
+pub(super) async fn send_report(
+    stream: &mut (impl AsyncWrite + Unpin),
+    report: NodeReport,
+) -> io::Result<()> {
+    for tenancy in report.tenancies {
+        write_line(stream, &Part::Tenancy(tenancy)).await?;
+    }
+    for flow in report.flows {
+        write_line(stream, &Part::Flow(flow)).await?;
+    }
+    send(stream, &Part::Coverage(report.coverage)).await
+}
+
+async fn write_line(
+    stream: &mut (impl AsyncWrite + Unpin),
+    message: &impl Serialize,
+) -> io::Result<()> {
+    let mut line = serde_json::to_vec(message)?;
+    line.push(b'\n');
+    stream.write_all(&line).await
+}
+
+pub(super) async fn receive<T: DeserializeOwned>(
+    stream: &mut (impl AsyncBufRead + Unpin),
+) -> io::Result<T> {
+    decode(&read_line(stream).await?)
+}
+
+pub(super) async fn receive_report(
+    stream: &mut (impl AsyncBufRead + Unpin),
+    quota: &Quota,
+) -> io::Result<NodeReport> {
+    let (mut flows, mut tenancies) = (Vec::new(), Vec::new());
+    let mut pods = Interner::default();
+    let mut loan = Loan { quota, bytes: 0 };
+    loop {
+        let line = read_line(stream).await?;
+        quota.take(line.len())?;
+        loan.bytes += line.len();
+        match decode(&line)? {
+            Part::Tenancy(tenancy) => tenancies.push(tenancy),
+            Part::Flow(mut flow) => {
+                let ends = flow.client.pod.iter_mut().chain(&mut flow.server.pod);
+                ends.for_each(|pod| pods.share(pod));
+                flows.push(flow);
+            }
+            Part::Coverage(coverage) => {
+                loan.bytes = 0;
+                return Ok(NodeReport {
+                    coverage,
+                    flows,
+                    tenancies,
+                });
+            }
+        }
+    }
+}
+
+async fn read_line(stream: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Vec<u8>> {
+    let mut line = Vec::new();
+    stream.take(MAX_LINE).read_until(b'\n', &mut line).await?;
+    if line.ends_with(b"\n") {
+        Ok(line)
+    } else {
+        Err(io::Error::new(
+            ErrorKind::InvalidData,
+            "a message is incomplete or too long",
+        ))
+    }
+}
+
+fn decode<T: DeserializeOwned>(line: &[u8]) -> io::Result<T> {
+    // The parser's message would quote text of the other node.
+    serde_json::from_slice(line)
+        .map_err(|_| io::Error::new(ErrorKind::InvalidData, "a message is malformed"))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    const RESPONSE: &[u8] = include_bytes!("../../../../fuzz/corpus/flow_report/response");
+
+    #[tokio::test]
+    async fn only_a_complete_response_uses_up_the_quota() {
+        let quota = Quota::new(2 * RESPONSE.len() - 1);
+        let receive = async |mut bytes: &[u8]| {
+            let report = receive_report(&mut bytes, &quota).await;
+            report
+                .map(|report| report.flows.len())
+                .map_err(|error| error.kind())
+        };
+        assert_eq!(
+            receive(&RESPONSE[..RESPONSE.len() - 1]).await,
+            Err(ErrorKind::InvalidData)
+        );
+        assert_eq!(receive(RESPONSE).await, Ok(1));
+        assert_eq!(receive(RESPONSE).await, Err(ErrorKind::QuotaExceeded));
+        assert_eq!(quota.0.into_inner(), RESPONSE.len() - 1);
+    }
+}
