@@ -41,6 +41,7 @@ fn flow(client: End, server: End, port: u16, verdict: Verdict, second: u32) -> F
         protocol: 6,
         port: Some(port),
         service: None,
+        masqueraded_by: None,
         verdict,
         reason: Reason::default(),
         count: 1,

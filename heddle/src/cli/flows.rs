@@ -149,6 +149,9 @@ fn row(flow: &Flow) -> [String; 8] {
     let details = [
         Some(flow.reason.to_string()).filter(|reason| !reason.is_empty()),
         service,
+        flow.masqueraded_by
+            .as_ref()
+            .map(|node| format!("masqueraded by {node}")),
         place(&flow.client).map(|place| format!("from {place}")),
         place(&flow.server).map(|place| format!("to {place}")),
     ];

@@ -101,6 +101,7 @@ impl Naming {
                 port: original.port(),
                 name: None,
             }),
+            masqueraded_by: None,
             verdict,
             reason,
             count: sighting.count,

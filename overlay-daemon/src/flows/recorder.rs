@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use flows::{End, Filter, Listing};
+use flows::{End, Filter, Listing, Tenancy};
 use jiff::Timestamp;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::sleep;
@@ -42,6 +42,23 @@ pub(super) async fn listing(state: &State, filter: &Filter) -> Listing {
 pub(super) async fn local_pods(state: &State) -> Vec<End> {
     let pods = leased_pods(state).await.into_iter();
     pods.map(|(end, _)| end).collect()
+}
+
+/// Since when the current pods of this node have their addresses.
+pub(super) async fn tenancies(state: &State) -> Vec<Tenancy> {
+    let tenancy = |(end, from): (End, Timestamp)| {
+        Some(Tenancy {
+            address: end.address,
+            pod: end.pod?,
+            from,
+            until: None,
+        })
+    };
+    leased_pods(state)
+        .await
+        .into_iter()
+        .filter_map(tenancy)
+        .collect()
 }
 
 async fn leased_pods(state: &State) -> Vec<(End, Timestamp)> {
