@@ -1,6 +1,7 @@
 //! Attempts to reach a server by TCP, UDP or SCTP from the calling thread's network namespace.
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use lab::probe::exchange_sctp;
@@ -46,7 +47,10 @@ pub fn exchange_datagram(to: SocketAddr) -> io::Result<()> {
     } else {
         [0; 16].into()
     };
-    let socket = UdpSocket::bind((any, 0))?;
+    // A random port could be that of an earlier attempt, whose connection this one would continue.
+    static ATTEMPTS: AtomicU16 = AtomicU16::new(0);
+    let port = 10_000 + ATTEMPTS.fetch_add(1, Ordering::Relaxed) % 20_000;
+    let socket = UdpSocket::bind((any, port))?;
     socket.connect(to)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     socket.send(b"x")?;

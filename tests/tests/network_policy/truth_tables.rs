@@ -1,11 +1,14 @@
 //! The truth tables of the policy compiler (`policy/src/tests/truth_tables.rs`) with packets: nine pods on two nodes, TCP, UDP and SCTP,
-//! IPv4 and IPv6. `HEDDLE_POLICY_CASES` names another file in the same format.
+//! IPv4 and IPv6. `HEDDLE_POLICY_CASES` names another file in the same format. The flows of the nodes must show each attempt.
+mod records;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::thread;
 
 use anyhow::{Context, ensure};
 use ipnetwork::IpNetwork;
+use jiff::Timestamp;
 use lab::find::workspace;
 use lab::overlay::{CLUSTER, Placed};
 use lab::probe::{SctpServer, TcpEcho, UdpEcho};
@@ -13,6 +16,7 @@ use lab::{Result, soak};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use self::records::{Attempt, Witnesses};
 use crate::network_policy::attempt::{Outcome, attempt};
 use crate::network_policy::testbed::Testbed;
 
@@ -39,6 +43,7 @@ pub fn truth_tables_hold_for_packets() -> Result {
     );
     let cases = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
     let pods = NinePods::start()?;
+    let witnesses = Witnesses::start(&pods.testbed)?;
     let (mut cells, mut failures) = (0, Vec::new());
     for line in cases.lines() {
         let case: Case = serde_json::from_str(line)?;
@@ -60,7 +65,7 @@ pub fn truth_tables_hold_for_packets() -> Result {
     }
     soak::print(&format!("{cells} cells, each with IPv4 and IPv6"));
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
-    Ok(())
+    witnesses.expect_same_connections(&pods.testbed)
 }
 
 /// The pods a, b and c in each of the namespaces x, y and z, which serve all protocols on both ports.
@@ -74,7 +79,7 @@ struct NinePods {
 
 impl NinePods {
     fn start() -> Result<Self> {
-        let testbed = Testbed::new()?;
+        let testbed = Testbed::with(24, "flow_history = true")?;
         let (mut pods, mut servers, mut sctp_servers) = (BTreeMap::new(), Vec::new(), Vec::new());
         for namespace in ["x", "y", "z"] {
             testbed
@@ -149,48 +154,58 @@ impl NinePods {
         blocks.into()
     }
 
-    /// Tries each cell once in both address families, all source pods in parallel. The cells of a pod to itself are left out: it always
-    /// reaches itself, which not all cases assume.
+    /// Tries each cell once in both address families, all source pods in parallel. If all are right, it checks their flows.
     fn wrong_cells(&self, step: &Step) -> Result<Vec<String>> {
-        let wrong = |(name, pod): (&String, &Placed)| -> Result<Vec<String>> {
-            let mut attempts = Vec::new();
-            for (pair, ports) in &step.expected {
-                let (source, destination) = pair.split_once('>').context("a pair of pods")?;
-                if source != name || source == destination {
-                    continue;
-                }
-                let addresses = &self.pods.get(destination).context("a known pod")?.addresses;
-                for (port, expected) in ports {
-                    let expected = match expected.as_str() {
-                        "." => Outcome::Connected,
-                        _ => Outcome::Refused,
-                    };
-                    let (protocol, number) = port.split_once('/').context("a port")?;
-                    let number: u16 = number.parse()?;
-                    let to = addresses
-                        .iter()
-                        .map(move |address| SocketAddr::new(*address, number));
-                    attempts.extend(to.map(|to| (pair, protocol, to, expected)));
-                }
-            }
-            let outcomes = pod.pod.run(|| {
-                let outcomes = attempts.into_iter().map(|(pair, protocol, to, expected)| {
-                    let outcome = attempt(protocol, to);
-                    (outcome != expected).then(|| {
-                        format!("{pair} {protocol} {to}: {outcome:?}, expected {expected:?}")
-                    })
-                });
-                outcomes.flatten().collect()
-            });
-            Ok(outcomes)
+        let (attempts, start) = (self.attempts(step)?, Timestamp::now());
+        let wrong_outcome = |one: &Attempt| {
+            let outcome = attempt(one.protocol, one.to);
+            (outcome != one.expected).then(|| format!("{one:?}: {outcome:?}"))
         };
-        let wrong = &wrong;
-        thread::scope(|scope| {
-            let threads = self.pods.iter().map(|pod| scope.spawn(move || wrong(pod)));
+        let wrong_of_pod = |(name, pod): (&String, &Placed)| -> Vec<String> {
+            let own = attempts.iter().filter(|one| one.client == name);
+            pod.pod.run(|| own.filter_map(&wrong_outcome).collect())
+        };
+        let wrong_of_pod = &wrong_of_pod;
+        let wrong: Vec<String> = thread::scope(|scope| {
+            let threads = self
+                .pods
+                .iter()
+                .map(|pod| scope.spawn(move || wrong_of_pod(pod)));
             let threads: Vec<_> = threads.collect();
-            let wrong = threads.into_iter().map(|thread| thread.join().unwrap());
-            Ok(wrong.collect::<Result<Vec<_>>>()?.concat())
-        })
+            threads
+                .into_iter()
+                .flat_map(|thread| thread.join().unwrap())
+                .collect()
+        });
+        if wrong.is_empty() {
+            records::expect_flows(&self.testbed, &attempts, start)?;
+        }
+        Ok(wrong)
+    }
+
+    /// The cells of a pod to itself are left out: it always reaches itself, which not all cases assume.
+    fn attempts<'a>(&self, step: &'a Step) -> Result<Vec<Attempt<'a>>> {
+        let mut attempts = Vec::new();
+        for (pair, ports) in &step.expected {
+            let (client, server) = pair.split_once('>').context("a pair of pods")?;
+            let addresses = &self.pods.get(server).context("a known pod")?.addresses;
+            for (port, expected) in ports.iter().filter(|_| client != server) {
+                let expected = match expected.as_str() {
+                    "." => Outcome::Connected,
+                    _ => Outcome::Refused,
+                };
+                let (protocol, number) = port.split_once('/').context("a port")?;
+                let number: u16 = number.parse()?;
+                attempts.extend(addresses.iter().map(|address| Attempt {
+                    client,
+                    server,
+                    protocol,
+                    to: SocketAddr::new(*address, number),
+                    expected,
+                }));
+            }
+        }
+        Ok(attempts)
     }
 
     /// Whether one more label of a pod or namespace, which a policy requires, leads to the expected result.
