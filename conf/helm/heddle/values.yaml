@@ -18,6 +18,13 @@ directories:
 # Enforce NetworkPolicies.
 networkPolicy: true
 
+# `heddle flows` always shows refused connections: docs/flows.md.
+flows:
+  # Also record allowed ones, and keep both across restarts. Each node then watches all pods of the cluster.
+  history: false
+  # The nflog group by which the kernel reports connections. No other program on the nodes may use it.
+  logGroup: 4839
+
 # Implement Services in place of kube-proxy: docs/howto/replace-kube-proxy.md.
 services:
   enabled: false

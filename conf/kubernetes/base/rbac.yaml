@@ -26,6 +26,10 @@ rules:
   - apiGroups: [policy.networking.k8s.io]
     resources: [clusternetworkpolicies]
     verbs: [list, watch]
+  # The names of Services in `heddle flows`. Without it, flows have only their addresses.
+  - apiGroups: [""]
+    resources: [services]
+    verbs: [list, watch]
   # patch: set the annotations heddle.dev/* and the condition NetworkUnavailable of this node. This does not include taints and
   # the rest of the specification. RBAC cannot restrict it to one Node and to these fields: admission-policy.yaml does.
   - apiGroups: [""]

@@ -16,7 +16,9 @@ pub fn missing_permissions_are_logged() -> Result {
     shared_cluster::with(|cluster| {
         let kubectl = cluster.kubectl();
         let role = kubectl.get("clusterrole heddle")?;
-        let permissions = permissions(&role);
+        let mut permissions = permissions(&role);
+        // Only a flow to a Service starts their watch. A case of the suite `network_policy` forbids it.
+        permissions.retain(|(resource, _)| resource != "services");
         ensure!(!permissions.is_empty(), "no permissions in {role}");
         // Without their definition, the daemon does not watch ClusterNetworkPolicies.
         cluster.with_objects(&[cluster_policies::definition()], || {

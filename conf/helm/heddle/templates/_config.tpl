@@ -13,6 +13,11 @@
 {{- $text = regexReplaceAllLiteral (printf "(?m)^%s = .*$" $key) $text (printf "%s = %s" $key $value) }}
 {{- end }}
 {{- if ne (toString .Values.fastPath) "auto" }}{{ $text = printf "%sfast_path = %t\n" $text .Values.fastPath }}{{ end }}
+{{- $flows := .Values.flows | default dict }}
+{{- $keys := .Values.config | default dict }}
+{{- if and $flows.history (not (hasKey $keys "flow_history")) }}{{ $text = printf "%sflow_history = true\n" $text }}{{ end }}
+{{- $group := int (dig "logGroup" 4839 $flows) }}
+{{- if and (ne $group 4839) (not (hasKey $keys "flow_log_group")) }}{{ $text = printf "%sflow_log_group = %d\n" $text $group }}{{ end }}
 {{- with .Values.apiServers }}{{ $text = printf "%sapi_servers = %s\n" $text (toJson .) }}{{ end }}
 {{- $balancer := .Values.loadBalancer | default dict }}
 {{- if $balancer.enabled }}
