@@ -2,10 +2,12 @@
 //! interprets the names of nodes as HTML or script.
 mod browser;
 pub mod interaction;
+pub mod map;
+mod server;
+mod workloads;
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
@@ -16,8 +18,9 @@ use lab::probe::http_request;
 use lab::{Fabric, Node, Output, Result};
 use serde_json::{Value, json};
 
+use self::server::{not_found, response, with_server};
+
 const DAEMON_ADDRESS: &str = "127.0.0.1:9946";
-const TEST_SERVER_ADDRESS: &str = "127.0.0.1:9947";
 const BROWSER_TIMEOUT: Duration = Duration::from_secs(120);
 /// Names that have an effect if the page uses them as HTML, or as keys of a JavaScript object without checks.
 const MALICIOUS_NAMES: [&str; 4] = [
@@ -84,6 +87,7 @@ pub fn page_shows_the_peers_of_a_cluster() -> Result {
         "<h2 id=\"detail-title\">n3</h2>",
         "<dd>10.32.3.0/24, fd32:0:0:3::/64</dd>",
         "<b>n2</b>: established",
+        "Only the page from the Unix socket lists the pods.",
     ] {
         ensure!(dom.contains(text), "no {text} in {dom}");
     }
@@ -112,16 +116,7 @@ fn with_200_nodes(test: impl FnOnce(&Node, &str) -> Result) -> Result {
         "{page}"
     );
     member.stop(true)?;
-    let listener = member.node.run(|| TcpListener::bind(TEST_SERVER_ADDRESS))?;
-    let server = member.node.spawn(move || serve(&listener, &page));
-    let result = test(&member.node, &format!("http://{TEST_SERVER_ADDRESS}/"));
-    drop(
-        member
-            .node
-            .run(|| TcpStream::connect(TEST_SERVER_ADDRESS)?.write_all(b"GET /end\r\n\r\n")),
-    );
-    let ended = server.join().ok().context("the test server panicked");
-    result.and(ended)
+    with_server(&member.node, generated(page), |url| test(&member.node, url))
 }
 
 pub fn page_with_200_nodes_interprets_no_name() -> Result {
@@ -152,7 +147,7 @@ fn expect_reaction_to_input(node: &Node, url: &str) -> Result {
         "owned": false, "images": 0, "scripts": 2, "nodes": PEERS + 1,
         "selectedByKey": "w002", "selectedByClick": "w150", "selectedInTable": "w001",
         "selectedMaliciousName": "__proto__", "filteredRows": 10, "filteredConnections": 10,
-        "filteredByState": true, "reportsStaleData": true, "ownDetails": true, "services": true,
+        "filteredByState": true, "reportsStaleData": true, "ownDetails": true, "pods": true, "services": true,
         "chart": "RTT of the last 1 min: at most 3.10 ms; probes were lost in of samples",
     });
     ensure!(results == expected, "{results:#} instead of {expected:#}");
@@ -204,47 +199,40 @@ fn tag<'a>(dom: &'a str, attribute: &str) -> Result<&'a str> {
     Ok(&dom[begin..end])
 }
 
-/// Serves the daemon's page with generated status and events, one request at a time, until a request for `/end`.
-/// `/driven` is the page with [`DRIVER`], and `/break` makes `/status` fail from then on.
-fn serve(listener: &TcpListener, page: &str) {
+/// Responds with the daemon's page and with generated data. `/driven` is the page with [`DRIVER`], `/break` makes `/status` fail
+/// from then on, and `/grow` adds a workload to the map.
+fn generated(page: String) -> impl FnMut(&str) -> String + Send {
     let (status, events) = (status().to_string(), events().to_string());
     let pods =
         json!({"8d1f": ["10.32.1.2"], MALICIOUS_NAMES[0]: ["10.32.1.3", "fd32::3"]}).to_string();
     let body = page.split_once("\r\n\r\n").map_or("", |(_, body)| body);
     // Served without the page's content security policy, which forbids other scripts.
     let driven = body.replace("</body>", &format!("<script>{DRIVER}</script></body>"));
-    let mut is_broken = false;
-    for stream in listener.incoming() {
-        let Ok(mut stream) = stream else { return };
-        let mut request = String::new();
-        let mut lines = BufReader::new(&stream);
-        while lines.read_line(&mut request).is_ok_and(|length| length > 2) {}
+    let (mut is_broken, mut added) = (false, 0);
+    move |path| {
         let json = |text: &str| response("200 OK", "application/json", text);
-        let response = match request.split(' ').nth(1).map(str::trim_end) {
-            Some("/") => page.to_owned(),
-            Some("/driven") => response("200 OK", "text/html", &driven),
-            Some("/status") if is_broken => response("500 Internal Server Error", "text/plain", ""),
-            Some("/status") => json(&status),
-            Some("/events") => json(&events),
-            Some("/pods") => json(&pods),
-            Some("/services") => json(&services().to_string()),
-            Some("/break") => {
+        match path {
+            "/" => page.clone(),
+            "/driven" => response("200 OK", "text/html", &driven),
+            "/status" if is_broken => response("500 Internal Server Error", "text/plain", ""),
+            "/status" => json(&status),
+            "/events" => json(&events),
+            "/pods" => json(&pods),
+            "/pods/names" => json(&workloads::pod_names().to_string()),
+            "/services" => json(&services().to_string()),
+            "/cluster/map" => json(&workloads::map(added).to_string()),
+            "/policy/objects" => json(&workloads::objects().to_string()),
+            "/break" => {
                 is_broken = true;
                 json("{}")
             }
-            Some("/end") => return,
-            _ => response("404 Not Found", "text/plain", ""),
-        };
-        // Fails if the browser has closed the connection.
-        stream.write_all(response.as_bytes()).ok();
+            "/grow" => {
+                added += 1;
+                json("{}")
+            }
+            _ => not_found(),
+        }
     }
-}
-
-fn response(status: &str, content_type: &str, body: &str) -> String {
-    let length = body.len();
-    format!(
-        "HTTP/1.1 {status}\r\ncontent-type: {content_type}; charset=utf-8\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
-    )
 }
 
 /// The status of a node with 200 peers, which have all states.

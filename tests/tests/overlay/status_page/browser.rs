@@ -107,6 +107,36 @@ impl Browser {
         })
     }
 
+    /// Waits until the element with an id contains all of these texts.
+    pub fn wait_for_texts(&mut self, id: &str, texts: &[&str]) -> Result {
+        let expression = format!("document.getElementById('{id}')?.innerText");
+        wait::until(TIMEOUT, &format!("{texts:?} in #{id}"), || {
+            let value = self.evaluate(&expression)?;
+            let shown = value.as_str().unwrap_or_default();
+            let is_complete = texts.iter().all(|text| shown.contains(text));
+            ensure!(is_complete, "it contains {shown}");
+            Ok(())
+        })
+    }
+
+    /// Clicks with the mouse at the centre of the first element that matches a selector, as soon as there is one.
+    pub fn click(&mut self, selector: &str) -> Result {
+        let element = format!("document.querySelector({})", json!(selector));
+        self.wait_for(&format!("{element} !== null"))?;
+        let mut event = self.evaluate(&format!(
+            "(element => {{
+                element.scrollIntoView({{ block: 'nearest', inline: 'nearest' }});
+                const {{ x, y, width, height }} = element.getBoundingClientRect();
+                return {{ x: x + width / 2, y: y + height / 2, button: 'left', clickCount: 1 }};
+            }})({element})"
+        ))?;
+        for kind in ["mousePressed", "mouseReleased"] {
+            event["type"] = json!(kind);
+            self.call("Input.dispatchMouseEvent", &event)?;
+        }
+        Ok(())
+    }
+
     /// Presses a key that types no letter.
     pub fn press(&mut self, key: &str) -> Result {
         let (code, text) = match key {
@@ -115,6 +145,7 @@ impl Browser {
             "Escape" => (27, ""),
             "End" => (35, ""),
             "ArrowLeft" => (37, ""),
+            "ArrowDown" => (40, ""),
             _ => bail!("unknown key {key}"),
         };
         let mut event =

@@ -31,8 +31,10 @@
 
   press('Escape');
   await selected('n1 (this node)');
-  results.ownDetails = ['in force for 3 pods', '7 packets in the last 10 seconds: __proto__', '2 pods', '192.0.2.1: established, BFD up, announced 10.32.1.0/24', '10.32.1.3, fd32::3']
+  results.ownDetails = ['in force for 3 pods', '7 packets in the last 10 seconds: __proto__', '192.0.2.1: established, BFD up, announced 10.32.1.0/24']
     .every(text => document.getElementById('detail').textContent.includes(text));
+  results.pods = ['2 pods', '10.32.1.3, fd32::3', '__proto__/<img src=x', 'Deployment <img']
+    .every(text => document.getElementById('pods-part').textContent.includes(text));
   document.getElementById('services').open = true;
   await until(() => document.querySelector('#services dd'));
   results.services = ['3 in force, 4 frontends, 5 endpoints, 1 problems', '80/TCP: 1 of 2 endpoints in use; 192.0.2.9 announced by <img', '> and BGP; <img', 'lists 2 more']
@@ -49,7 +51,7 @@
   const states = [...document.querySelectorAll('#mesh [data-state]')].map(node => node.dataset.state);
   results.filteredByState = states.length > 0 && states.every(state => state === 'unreachable');
 
-  await fetch('/break');
+  await fetch('break');
   await until(() => !document.getElementById('stale').hidden);
   results.reportsStaleData = document.getElementById('stale').textContent.includes('Last update');
   results.owned = 'owned' in window;

@@ -14,7 +14,7 @@ const CONTRAST: &str = include_str!("contrast.js");
 const MAX_TAB_PRESSES: usize = 60;
 
 /// Presses Tab until an element has the focus. Fails if the focus is not visible on the way.
-fn tab_to(browser: &mut Browser, selector: &str) -> Result {
+pub(super) fn tab_to(browser: &mut Browser, selector: &str) -> Result {
     let state = format!(
         "(() => {{
             const focused = document.activeElement;
@@ -87,16 +87,21 @@ pub fn texts_are_legible_in_both_colour_schemes() -> Result {
         browser.wait_for("document.querySelectorAll('#rows tr').length === 200")?;
         browser
             .evaluate("document.querySelectorAll('details').forEach(part => part.open = true)")?;
-        for (scheme, background) in [("light", "rgb(251, 251, 249)"), ("dark", "rgb(20, 24, 27)")] {
-            browser.prefer_scheme(scheme)?;
-            let shown = "getComputedStyle(document.body).backgroundColor";
-            browser.wait_for(&format!("{shown} === '{background}'"))?;
-            browser.screenshot(&format!("page-{scheme}"))?;
-            let illegible = browser.evaluate(CONTRAST)?;
-            ensure!(illegible == json!([]), "{scheme}: {illegible:#}");
-        }
-        Ok(())
+        expect_legible(&mut browser, "page")
     })
+}
+
+/// Checks the contrast of all texts in both colour schemes, and takes screenshots.
+pub(super) fn expect_legible(browser: &mut Browser, name: &str) -> Result {
+    for (scheme, background) in [("dark", "rgb(20, 24, 27)"), ("light", "rgb(251, 251, 249)")] {
+        browser.prefer_scheme(scheme)?;
+        let shown = "getComputedStyle(document.body).backgroundColor";
+        browser.wait_for(&format!("{shown} === '{background}'"))?;
+        browser.screenshot(&format!("{name}-{scheme}"))?;
+        let illegible = browser.evaluate(CONTRAST)?;
+        ensure!(illegible == json!([]), "{scheme}: {illegible:#}");
+    }
+    Ok(())
 }
 
 pub fn links_lead_to_the_pages_of_peers() -> Result {
