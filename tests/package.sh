@@ -70,6 +70,7 @@ check_directory() {
 # Usage: check_package NAME INSTALL REMOVE: the commands that install and remove a package.
 check_package() {
     $2
+    kubectl-heddle --help | grep -q "^Usage: kubectl heddle"
     key=$(grep ^keys /etc/heddle/heddle.toml)
     follow 'Configure nodes by hand' 'sudo ./install.sh' docs/join.md
     $2 # The same version again, as an upgrade.

@@ -81,10 +81,12 @@ impl Login {
         merged.current_context = self.context.clone().or(merged.current_context);
         let name = merged.current_context.as_deref().unwrap_or_default();
         if merged.contexts.iter().all(|context| context.name != name) {
-            return Err(
-                Problem::new(SUBJECT, format!("there is no context {name:?}"))
-                    .with_remedy("use --context with one of `kubectl config get-contexts`"),
-            );
+            let cause = match name {
+                "" => "there is no current context".to_owned(),
+                name => format!("there is no context {name:?}"),
+            };
+            return Err(Problem::new(SUBJECT, cause)
+                .with_remedy("use --context with one of `kubectl config get-contexts`"));
         }
         let proxy_url = take_proxy_url(&mut merged);
         let config = ::kube::Config::from_custom_kubeconfig(merged, &KubeConfigOptions::default())

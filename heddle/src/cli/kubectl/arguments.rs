@@ -183,6 +183,7 @@ fn command() -> Command {
         .arg_required_else_help(true)
         .subcommands(commands)
         .subcommand(ui)
+        .mut_subcommands(|command| command.display_order(0))
 }
 
 /// Changes what differs from the command on a node.
@@ -195,14 +196,19 @@ fn adapt(command: Command) -> Command {
                 "namespace" => argument.required(false),
                 _ => argument,
             });
-    if command.get_name() != "doctor" {
-        return command;
-    }
     let privileged = Arg::new("privileged")
         .long("privileged")
         .action(ArgAction::SetTrue)
         .help("Run in a privileged pod, which can also check the pods and the node's files");
-    command.arg(privileged)
+    match command.get_name() {
+        "doctor" => command.arg(privileged),
+        "policy" => command.mut_subcommand("trace", |trace| {
+            trace.about(
+                "Show which policies allow or refuse a connection, on the nodes of both ends; exit code 0 if it is allowed",
+            )
+        }),
+        _ => command,
+    }
 }
 
 #[cfg(test)]
