@@ -1,0 +1,289 @@
+//! `kubectl heddle`: the real kubectl finds the plugin in `PATH`, on a machine that has no file of a node.
+use std::io::{self, BufRead, BufReader, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::panic::resume_unwind;
+use std::time::Duration;
+use std::{fs, thread};
+
+use anyhow::{Context, ensure};
+use lab::kubernetes::API_SERVER_IP;
+use lab::probe::http_request;
+use lab::{Command, Daemon, Node, Result, find, wait};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use crate::shared_cluster::{self, NODES, SharedCluster, TIMEOUT, conf};
+
+const DIRECTORY: &str = "/run/operator";
+const PLUGIN: &str = "/run/operator/kubectl-heddle";
+const PRIVILEGED_PODS: &str = "pods -n heddle -l app.kubernetes.io/name=heddle-diagnosis";
+
+/// The first web pod is the client. A policy isolates the last one, which is on another node.
+pub fn commands_run_on_the_right_nodes() -> Result {
+    shared_cluster::with(|cluster| {
+        let operator = Operator::new(cluster)?;
+        let pods = cluster.web_pods()?;
+        let (client, server) = (&pods[0], &pods[2]);
+
+        let statuses: Value = serde_json::from_str(&operator.expect("status --wait -o json", 0)?)?;
+        let doctor = operator.command("doctor").output()?.stdout;
+        for (node, ..) in NODES {
+            ensure!(statuses[node]["node"] == node, "{statuses}");
+            contains(&doctor, &format!("[{node}] ok   kernel"))?;
+        }
+        let status = operator.expect(&format!("status --node {}", server.ips[1]), 0)?;
+        contains(&status, "node: n3 ")?;
+
+        let service = json!({
+            "apiVersion": "v1", "kind": "Service", "metadata": {"name": "plugin"},
+            "spec": {"selector": {"app": "web"}, "ports": [{"port": 8080, "targetPort": 80}]},
+        });
+        let policy = json!({
+            "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "closed"},
+            "spec": {"podSelector": {"matchLabels": {"app": "web"}}, "policyTypes": ["Ingress"]},
+        });
+        operator.write("policy.json", &policy.to_string())?;
+        let mut changed = policy.clone();
+        changed["spec"]["ingress"] = json!([{}]);
+        operator.write("changed.json", &format!("\u{feff}{changed:#}"))?;
+        cluster.with_objects(&[service, policy], || {
+            let refusal = "refused: no ingress rule of default/closed matches";
+            let (from, to) = (client.ip, server.ip);
+            wait::until(TIMEOUT, "refusal by the endpoint's node", || {
+                let line = format!("policy trace pod/{} svc/plugin --port 8080", client.name);
+                let answers = operator.expect(&line, 1)?;
+                contains(&answers, "is the Service default/plugin")?;
+                contains(&answers, &format!("[n3] {from} -> {to}: {refusal}"))
+            })?;
+            let port = SocketAddr::new(to, 80);
+            wait::until(TIMEOUT, "recorded refusal", || {
+                let connect = || TcpStream::connect_timeout(&port, Duration::from_secs(1));
+                ensure!(client.space.run(connect).is_err());
+                let flows = operator.expect("flows --refused -n default --port 80", 0)?;
+                contains(&flows, &server.name)
+            })?;
+            for (option, file) in [("--delete", "policy.json"), ("-f", "changed.json")] {
+                let line = format!("policy preview {option} {DIRECTORY}/{file}");
+                let output = operator.command(&line).output()?;
+                ensure!(output.stdout.contains("would be allowed"), "{output:?}");
+            }
+            let output = operator.command("policy suggest").output()?;
+            ensure!(output.stdout.contains("namespace: default"), "{output:?}");
+            stream_ends_with_its_client(&operator, &server.name)
+        })?;
+
+        let line = format!("trace {} default/{} -o json", client.name, server.name);
+        let [trace, check, doctor] = thread::scope(|scope| {
+            [&line, "check --node n2", "doctor --privileged --node n3"]
+                .map(|line| {
+                    let mut command = operator.command(line);
+                    scope.spawn(move || command.output())
+                })
+                .map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
+        });
+        let (trace, check, doctor) = (trace?, check?, doctor?);
+        ensure!(trace.status.success(), "{trace:?}");
+        contains(&trace.stdout, &format!("\"src\": \"{}\"", client.ip))?;
+        ensure!(check.stdout.contains("ok  pod  -> n3"), "{check:?}");
+        ensure!(doctor.stdout.contains("ok   pods"), "{doctor:?}");
+        operator.expect_no_privileged_pod()
+    })
+}
+
+/// The container runtime does not end a command whose client has left.
+fn stream_ends_with_its_client(operator: &Operator, pod: &str) -> Result {
+    let plugin = operator.start("flows --follow --node n3")?;
+    wait::until(TIMEOUT, "flows", || contains(&plugin.log()?, pod))?;
+    let node = operator.cluster.kubernetes.worker("n3").processes();
+    let is_running = || {
+        node.sh("grep -qs -e '--follo[w]' /proc/[0-9]*/cmdline")
+            .is_ok()
+    };
+    ensure!(is_running(), "there is no command on the node");
+    drop(plugin);
+    wait::until(TIMEOUT, "end of the command", || {
+        ensure!(!is_running(), "it still runs");
+        Ok(())
+    })
+}
+
+pub fn access_needs_only_a_kubeconfig_and_the_documented_roles() -> Result {
+    shared_cluster::with(|cluster| {
+        let operator = Operator::new(cluster)?;
+        through_a_proxy_with_a_credential_plugin(&operator)?;
+        let kubectl = cluster.kubectl();
+        let roles = conf("kubectl-roles.yaml");
+        kubectl.run(&format!("apply -f {}", roles.display()))?;
+        let result = with_each_role(&operator);
+        kubectl.run(&format!("delete -f {}", roles.display()))?;
+        kubectl.run("-n heddle delete --ignore-not-found rolebinding/operator rolebinding/privileged clusterrolebinding/lookup")?;
+        result
+    })
+}
+
+fn through_a_proxy_with_a_credential_plugin(operator: &Operator) -> Result {
+    let listener = operator.node.run(|| TcpListener::bind("127.0.0.1:0"))?;
+    let proxy = listener.local_addr()?;
+    let api = "client.authentication.k8s.io/v1";
+    let credential =
+        json!({"apiVersion": api, "kind": "ExecCredential", "status": {"token": "token-of-admin"}});
+    let exec = json!({"apiVersion": api, "command": "echo", "args": [credential.to_string()], "interactiveMode": "Never"});
+    let cluster = json!({
+        "server": "https://kubernetes.default.svc", "proxy-url": format!("http://{proxy}"),
+        "certificate-authority": "/etc/kubernetes/ca.crt",
+    });
+    let kubeconfig = json!({
+        "clusters": [{"name": "far", "cluster": cluster}],
+        "users": [{"name": "far", "user": {"exec": exec}}],
+        "contexts": [{"name": "far", "context": {"cluster": "far", "user": "far", "namespace": "heddle"}}],
+    });
+    operator.write("far", &kubeconfig.to_string())?;
+    let daemons = operator.cluster.kubectl();
+    let daemons = daemons.list("pods -n heddle --field-selector spec.nodeName=n2")?;
+    let name = daemons[0]["metadata"]["name"].as_str().context("name")?;
+    let mut command = operator.command(&format!("status --context far --node pod/{name}"));
+    let list = format!("/etc/kubernetes/admin.kubeconfig:{DIRECTORY}/missing:{DIRECTORY}/far");
+    command.env("KUBECONFIG", list);
+    let server = operator.node.spawn(move || serve_proxy(&listener));
+    let output = command.output();
+    operator.node.run(|| TcpStream::connect(proxy))?;
+    server.join().unwrap_or_else(|panic| resume_unwind(panic))?;
+    let output = output?;
+    ensure!(output.stdout.contains("node: n2 "), "{output:?}");
+    Ok(())
+}
+
+/// Connects each client to the API server, until one sends nothing.
+fn serve_proxy(listener: &TcpListener) -> Result {
+    loop {
+        let (mut client, _) = listener.accept()?;
+        let lines = BufReader::new(&client).lines().map_while(io::Result::ok);
+        if lines.take_while(|line| !line.is_empty()).count() == 0 {
+            return Ok(());
+        }
+        let server = TcpStream::connect((API_SERVER_IP, 6443))?;
+        client.write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
+        for (mut from, mut to) in [(client.try_clone()?, server.try_clone()?), (server, client)] {
+            thread::spawn(move || {
+                io::copy(&mut from, &mut to).ok();
+                to.shutdown(Shutdown::Both).ok();
+            });
+        }
+    }
+}
+
+fn with_each_role(operator: &Operator) -> Result {
+    let kubectl = operator.cluster.kubectl();
+    let bind = |binding: &str| kubectl.run(&format!("-n heddle create {binding} --user alice"));
+    // The API server applies a new binding after a moment.
+    let refused = |line: &str, right: &str| {
+        wait::until(TIMEOUT, right, || {
+            let output = operator.command(&format!("{line} --as alice")).output()?;
+            ensure!(output.status.code() == Some(69), "{output:?}");
+            contains(&output.stderr, &format!("\"alice\" cannot {right}"))
+        })
+    };
+    let trace = "trace svc/kubernetes 192.0.2.1";
+    refused("status", "list resource \"pods\"")?;
+    bind("rolebinding operator --role heddle-operator")?;
+    refused(trace, "get resource \"services\"")?;
+    refused("check", "create resource \"pods\"")?;
+    status_page(operator)?;
+    bind("clusterrolebinding lookup --clusterrole heddle-operator-lookup")?;
+    bind("rolebinding privileged --role heddle-operator-privileged")?;
+    // The command can end before the signal arrives.
+    wait::until(TIMEOUT, "interrupted command", || {
+        let mut plugin = operator.start("trace node svc/kubernetes --node n1 --as alice")?;
+        while plugin.is_running() && kubectl.list(PRIVILEGED_PODS)?.is_empty() {}
+        plugin.signal(Signal::SIGINT).ok();
+        let code = plugin.wait().and_then(|status| status.code());
+        ensure!(code == Some(130), "{code:?}: {}", plugin.log()?);
+        Ok(())
+    })?;
+    operator.expect_no_privileged_pod()
+}
+
+fn status_page(operator: &Operator) -> Result {
+    let plugin = operator.start("ui --node n2 --as alice")?;
+    let (address, secret) = wait::until(TIMEOUT, "the URL", || {
+        let log = plugin.log()?;
+        let url = log
+            .strip_prefix("http://")
+            .and_then(|it| it.strip_suffix("/#map\n"));
+        let (address, secret) = url
+            .and_then(|url| url.split_once('/'))
+            .context(log.clone())?;
+        Ok((address.to_owned(), secret.to_owned()))
+    })?;
+    for (request, host, expected) in [
+        (format!("GET /{secret}/"), &*address, "<html"),
+        (format!("GET /{secret}/status"), &address, "\"node\":\"n2\""),
+        (format!("GET /{secret}/cluster/map"), &address, "200 OK"),
+        ("GET /status".into(), &address, "404 Not Found"),
+        (format!("POST /{secret}/status"), &address, "405 Method"),
+        (
+            format!("GET /{secret}/status"),
+            "example.com",
+            "403 Forbidden",
+        ),
+    ] {
+        let stream = operator.node.run(|| TcpStream::connect(&address))?;
+        let head = format!("{request} HTTP/1.1\r\nHost: {host}");
+        contains(&http_request(stream, &head)?, expected)?;
+    }
+    Ok(())
+}
+
+/// The machine of the control plane, with the plugin.
+struct Operator<'a> {
+    cluster: &'a SharedCluster,
+    node: &'a Node,
+}
+
+impl<'a> Operator<'a> {
+    fn new(cluster: &'a SharedCluster) -> Result<Self> {
+        let node = cluster.kubernetes.control_plane.node();
+        if !node.run(|| fs::exists(PLUGIN))? {
+            node.run(|| fs::create_dir_all(DIRECTORY))?;
+            node.add_program(&find::heddle()?, PLUGIN)?;
+        }
+        Ok(Self { cluster, node })
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result {
+        Ok(self
+            .node
+            .run(|| fs::write(format!("{DIRECTORY}/{name}"), text))?)
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let script = format!("PATH={DIRECTORY}:$PATH exec kubectl heddle {line}");
+        let mut command = self.cluster.kubectl().script(&script);
+        command.deadline(TIMEOUT);
+        command
+    }
+
+    /// The standard output of a command that has this exit code.
+    fn expect(&self, line: &str, code: i32) -> Result<String> {
+        let output = self.command(line).output()?;
+        ensure!(output.status.code() == Some(code), "{output:?}");
+        Ok(output.stdout)
+    }
+
+    fn start(&self, line: &str) -> Result<Daemon> {
+        let line =
+            format!("env NO_PROXY=* {PLUGIN} --kubeconfig /etc/kubernetes/admin.kubeconfig {line}");
+        Daemon::start(self.node.space(), &line.split(' ').collect::<Vec<_>>())
+    }
+
+    fn expect_no_privileged_pod(&self) -> Result {
+        let pods = self.cluster.kubectl().list(PRIVILEGED_PODS)?;
+        ensure!(pods.is_empty(), "{pods:?}");
+        Ok(())
+    }
+}
+
+fn contains(text: &str, part: &str) -> Result {
+    ensure!(text.contains(part), "no {part:?} in:\n{text}");
+    Ok(())
+}
