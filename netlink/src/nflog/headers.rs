@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use crate::attributes::ip;
+use crate::nft::IpFamily;
 
 /// `IPPROTO_…`.
 const TCP: u8 = 6;
@@ -18,8 +19,11 @@ pub struct Headers {
     pub destination: IpAddr,
     /// Protocol number (`IPPROTO_…`).
     pub protocol: u8,
-    /// Source port and destination port; `None` for other protocols than these, later fragments and truncated packets.
-    pub ports: Option<(u16, u16)>,
+    /// Destination port; `None` for other protocols than [these](Self::PROTOCOLS_WITH_PORTS), later fragments and truncated packets.
+    pub port: Option<u16>,
+    /// The last eight bytes of the addresses and the eight bytes behind them, which identify the packet for a while: without options they
+    /// contain the ports, and the sequence number of TCP or the checksum of UDP. `None` if the packet is shorter.
+    pub excerpt: Option<[u8; 16]>,
     /// Whether it is a TCP segment that cannot open a connection.
     pub is_midstream: bool,
 }
@@ -27,6 +31,10 @@ pub struct Headers {
 impl Headers {
     /// The protocols whose ports are read.
     pub const PROTOCOLS_WITH_PORTS: [u8; 3] = [TCP, UDP, SCTP];
+
+    pub(crate) fn excerpt_offset(family: IpFamily) -> u8 {
+        family.choose(12, 32)
+    }
 
     pub(super) fn parse(packet: &[u8]) -> Option<Self> {
         /// Byte 13 of the header (RFC 9293, section 3.1).
@@ -42,12 +50,14 @@ impl Headers {
             .first_chunk()
             .filter(|_| Self::PROTOCOLS_WITH_PORTS.contains(&protocol));
         let flags = transport.get(13).filter(|_| protocol == TCP);
+        let source = ip(source)?;
+        let excerpt = packet.get(Self::excerpt_offset(IpFamily::of(source)).into()..)?;
         Some(Self {
-            source: ip(source)?,
+            source,
             destination: ip(destination)?,
             protocol,
-            ports: ports
-                .map(|&[a, b, c, d]| (u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d]))),
+            port: ports.map(|&[_, _, high, low]| u16::from_be_bytes([high, low])),
+            excerpt: excerpt.first_chunk().copied(),
             is_midstream: flags.is_some_and(|flags| flags & (SYN | ACK) != SYN),
         })
     }
@@ -92,10 +102,10 @@ mod tests {
 
     fn read(parts: &[&[u8]]) -> Option<(u8, bool, bool)> {
         let headers = Headers::parse(&parts.concat())?;
-        assert!(headers.ports.is_none_or(|ports| ports == (1, 2)));
+        assert!(headers.port.is_none_or(|port| port == 2));
         Some((
             headers.protocol,
-            headers.ports.is_some(),
+            headers.port.is_some(),
             headers.is_midstream,
         ))
     }

@@ -12,7 +12,7 @@ use netlink_packet_netfilter::nftables::{
 };
 
 use super::message::{
-    Attributes, GET_ELEMENT, Table, body, comment, find_user_data, message, read_comment,
+    Attributes, GET_ELEMENT, Table, attribute, body, comment, find_user_data, message, read_comment,
 };
 use super::rule::find;
 use super::set::Key;
@@ -160,6 +160,19 @@ pub(super) fn comment_and_note(
     })?
     .unwrap_or_default();
     Ok(read_comment(&user_data).zip(find_user_data(&user_data, NOTE).map(<[u8]>::to_vec)))
+}
+
+pub(super) fn value_bytes(
+    socket: &mut Socket,
+    table: Table,
+    map: &str,
+    key: &Key,
+) -> Result<Option<Vec<u8>>> {
+    /// `NFTA_LIST_ELEM`, in it `NFTA_SET_ELEM_DATA`, and in that `NFTA_DATA_VALUE`.
+    const PATH: [u16; 4] = [ELEMENTS, 1, 2, 1];
+    get_with(socket, table, map, key, |payload| {
+        Ok(PATH.into_iter().fold(body(payload), attribute).to_vec())
+    })
 }
 
 fn get_with<T>(

@@ -200,6 +200,14 @@ impl Handle {
         element::get(&mut self.0, table, set, key)
     }
 
+    /// The value of a map for this key, in the kernel's encoding; `None` as for [`Self::element`].
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn value_bytes(&mut self, table: Table, map: &str, key: &Key) -> Result<Option<Vec<u8>>> {
+        element::value_bytes(&mut self.0, table, map, key)
+    }
+
     /// The comment and the [note](Transaction::add_element_with_note) of an element; `None` unless it exists and has both.
     ///
     /// # Errors

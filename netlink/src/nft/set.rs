@@ -21,6 +21,8 @@ pub enum Type {
     Ipv6Address,
     /// `ifname`.
     InterfaceName,
+    /// `inet_service`.
+    Port,
     /// `inet_proto . inet_service`.
     Service,
     /// `ipv4_addr . inet_proto . inet_service`.
@@ -67,10 +69,6 @@ pub enum Type {
     Ipv4ServiceClientNumbered,
     /// `ipv6_addr . inet_proto . inet_service . ipv6_addr . mark`.
     Ipv6ServiceClientNumbered,
-    /// `ipv4_addr . inet_proto . inet_service . ipv4_addr . inet_service`.
-    Ipv4Connection,
-    /// `ipv6_addr . inet_proto . inet_service . ipv6_addr . inet_service`.
-    Ipv6Connection,
 }
 
 /// A new set or verdict map.
@@ -133,6 +131,7 @@ impl Type {
             Self::Ipv4Address => 7,
             Self::Ipv6Address => 8,
             Self::InterfaceName => INTERFACE,
+            Self::Port => 13,
             Self::Service => SERVICE,
             Self::Ipv4Service => (7 << 12) | SERVICE,
             Self::Ipv6Service => (8 << 12) | SERVICE,
@@ -154,8 +153,6 @@ impl Type {
             Self::Ipv6ServiceClient => (Self::Ipv6Service.number() << 6) | 8,
             Self::Ipv4ServiceClientNumbered => (Self::Ipv4ServiceClient.number() << 6) | MARK,
             Self::Ipv6ServiceClientNumbered => (Self::Ipv6ServiceClient.number() << 6) | MARK,
-            Self::Ipv4Connection => (Self::Ipv4ServiceClient.number() << 6) | 13,
-            Self::Ipv6Connection => (Self::Ipv6ServiceClient.number() << 6) | 13,
         }
     }
 
@@ -178,15 +175,13 @@ impl Type {
 
     pub(super) fn length(self) -> u32 {
         match self {
+            Self::Port => 2,
             Self::Ipv4Address => 4,
             Self::Ipv6Address | Self::InterfaceName => 16,
             Self::Service | Self::Ipv4AddressPort | Self::Ipv4Pair | Self::Ipv4Numbered => 8,
             Self::Ipv4Service => 12,
             Self::Ipv4ServiceNumbered | Self::Ipv4ServiceSlot | Self::Ipv4ServiceClient => 16,
-            Self::Ipv6AddressPort
-            | Self::Ipv6Numbered
-            | Self::Ipv4ServiceClientNumbered
-            | Self::Ipv4Connection => 20,
+            Self::Ipv6AddressPort | Self::Ipv6Numbered | Self::Ipv4ServiceClientNumbered => 20,
             Self::Ipv6Service | Self::ServiceInterface | Self::InterfaceMac => 24,
             Self::Ipv4ServiceInterface
             | Self::InterfaceMacIpv4
@@ -194,7 +189,7 @@ impl Type {
             | Self::Ipv6ServiceSlot => 28,
             Self::Ipv6Pair => 32,
             Self::Ipv6ServiceInterface | Self::InterfaceMacIpv6 | Self::Ipv6ServiceClient => 40,
-            Self::Ipv6ServiceClientNumbered | Self::Ipv6Connection => 44,
+            Self::Ipv6ServiceClientNumbered => 44,
         }
     }
 }
@@ -332,14 +327,6 @@ impl Key {
     #[must_use]
     pub fn with_address(mut self, address: IpAddr) -> Self {
         self.0.extend(Self::from(address).0);
-        self
-    }
-
-    /// Appends a port to the key.
-    #[must_use]
-    pub fn with_port(mut self, port: u16) -> Self {
-        self.0.extend(port.to_be_bytes());
-        self.0.extend([0; 2]);
         self
     }
 

@@ -8,6 +8,7 @@ use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
 use super::rewrite::{load_original, load_reply};
 use super::{Expr, NETWORK_HEADER, Step, TRANSPORT_HEADER, attribute, bytes, untyped};
+use crate::nflog::Headers;
 use crate::nft::message::IpFamily;
 
 /// A part of a key. Each one is padded to a multiple of four bytes.
@@ -23,10 +24,10 @@ pub enum KeyPart {
     Protocol,
     /// `th dport`.
     Port,
+    /// `@nh,96,128`, or `@nh,256,128` for IPv6: see [`Headers::excerpt`].
+    Excerpt,
     /// `ct original ip saddr`.
     OriginalSource,
-    /// `ct original proto-src`.
-    OriginalSourcePort,
     /// `ct original ip daddr`.
     OriginalDestination,
     /// `ct original proto-dst`. `nft` can load it only after a match of one protocol.
@@ -138,7 +139,10 @@ impl Concatenation {
                 KeyPart::Protocol => (at.meta(MetaKey::L4Proto), 4),
                 KeyPart::Port => (at.payload(TRANSPORT_HEADER, 2, 2), 4),
                 KeyPart::OriginalSource => (at.original(ct_source), length),
-                KeyPart::OriginalSourcePort => (at.original(CT_SOURCE_PORT), 4),
+                KeyPart::Excerpt => {
+                    let offset = Headers::excerpt_offset(self.family);
+                    (at.payload(NETWORK_HEADER, offset.into(), 16), 16)
+                }
                 KeyPart::OriginalDestination => (at.original(ct_source + 1), length),
                 KeyPart::OriginalPort => (at.original(CT_PORT), 4),
                 KeyPart::ReplySource => (load_reply(ct_source, at.register()), length),

@@ -101,7 +101,7 @@ impl Collector {
             client: headers.source,
             server: headers.destination,
             protocol: headers.protocol,
-            port: headers.ports.map(|(_, port)| port),
+            port: headers.port,
             prefix: rule.prefix,
             period: time.as_millisecond() / PERIOD,
         };
@@ -138,7 +138,7 @@ impl Collector {
                 client: last.source,
                 server: last.destination,
                 protocol: last.protocol,
-                port: last.ports.map(|(_, port)| port),
+                port: last.port,
                 original: rule.destinations.and_then(|table| original(table, last)),
                 outcome: rule.outcome,
                 count: *count,
@@ -162,12 +162,13 @@ mod tests {
 
     const NOW: u64 = 1_800_000_000;
 
-    fn packet(prefix: &'static str, source_port: u16, seconds: Option<u64>) -> Packet<'static> {
+    fn packet(prefix: &'static str, number: u8, seconds: Option<u64>) -> Packet<'static> {
         let headers = Headers {
             source: [10, 0, 0, 2].into(),
             destination: [10, 0, 0, 3].into(),
             protocol: 6,
-            ports: Some((source_port, 80)),
+            port: Some(80),
+            excerpt: Some([number; 16]),
             is_midstream: false,
         };
         Packet {
@@ -177,12 +178,13 @@ mod tests {
         }
     }
 
-    /// The outcome, age and count of each sighting, and the source port for which its destination was looked up.
+    /// The outcome, age and count of each sighting, and the number of the packet for which its destination was looked up.
     fn collect(packets: &[Packet]) -> Vec<(Outcome, i64, u64, Option<u16>)> {
         let now = Timestamp::from_second(NOW.cast_signed()).unwrap();
         let mut collector = Collector::new(now);
         packets.iter().for_each(|packet| collector.add(packet));
-        let sightings = collector.finish(|_, last| Some((last.source, last.ports?.0).into()));
+        let sightings =
+            collector.finish(|_, last| Some((last.source, u16::from(last.excerpt?[0])).into()));
         let summary = |one: Sighting| {
             let age = now.duration_since(one.time).as_secs();
             (
