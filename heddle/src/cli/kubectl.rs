@@ -205,7 +205,9 @@ impl Session<'_> {
                 "no policy applies between {from} and {to}: they need addresses of the same family, and one of them must be on {place}"
             )));
         }
-        let daemons = self.daemons.all().await.map_err(failure)?;
+        let nodes = questions.iter().map(|question| question.node.as_str());
+        let daemons = self.daemons.on_each(nodes.collect()).await;
+        let daemons = daemons.map_err(failure)?;
         let jobs = questions.into_iter().map(|question| {
             let mut arguments = call.arguments(&["port", "proto"]);
             arguments.push(format!("--proto={}", question.port.protocol));

@@ -1,5 +1,8 @@
 //! Finds the pods of Heddle's DaemonSet.
 
+use std::collections::BTreeSet;
+
+use futures_util::future::try_join_all;
 use itertools::Itertools;
 
 use super::api::{Api, is_name, pods_path};
@@ -10,6 +13,8 @@ use super::process::Process;
 /// The namespace in the manifests and in the chart.
 const NAMESPACE: &str = "heddle";
 const LABEL: (&str, &str) = ("labelSelector", "app.kubernetes.io/name=heddle");
+/// For more nodes, one list of all daemons replaces the requests for each.
+const MAX_LOOKUPS: usize = 16;
 
 /// The DaemonSet.
 #[derive(Clone, Debug)]
@@ -78,6 +83,17 @@ impl Daemons {
         }
         let daemon = by_node(pods).pop();
         daemon.ok_or_else(|| Error::NoDaemon(node.to_owned()))
+    }
+
+    /// The daemons of these nodes, and possibly of others.
+    ///
+    /// # Errors
+    /// If the pods cannot be listed, or one of few nodes has none.
+    pub async fn on_each(&self, nodes: BTreeSet<&str>) -> Result<Vec<Daemon>, Error> {
+        if nodes.len() > MAX_LOOKUPS {
+            return self.all().await;
+        }
+        try_join_all(nodes.into_iter().map(|node| self.on(node))).await
     }
 
     /// A daemon for requests that concern the whole cluster, if possible a ready one.
