@@ -72,6 +72,7 @@ impl Preview {
                 flow.masqueraded_by.as_deref().map(identity),
                 flow.protocol,
                 flow.port,
+                after.is_allowed(),
             );
             match positions.entry(key) {
                 Entry::Occupied(position) => {
