@@ -49,7 +49,7 @@ pub fn write(namespace: &str, suggestion: &Suggestion) -> serde_json::Result<Str
             "Suggested by heddle policy suggest for the namespace {namespace}."
         )),
         comment(&format!(
-            "Observed {period}; allowed flows: {flows}. What did not occur in this period will be refused."
+            "Observed {period}; allowed flows: {flows}. Connections that were not opened in this period will be refused, also if they exist."
         )),
     ];
     for (label, texts) in [
