@@ -109,7 +109,10 @@ impl SharedCluster {
                 Ok(())
             })?;
         }
-        Self::install_on(kubernetes, Self::install_heddle)
+        // The cases up to the first reinstallation run with the history, the later ones with the default.
+        Self::install_on(kubernetes, |cluster| {
+            cluster.install_with("flow_history = true")
+        })
     }
 
     /// All nodes are in the segment of the pool, so that each can announce an address with the policy `Local`.
@@ -149,9 +152,17 @@ impl SharedCluster {
 
     /// Installs Heddle from `conf/kubernetes/base`.
     pub fn install_heddle(&mut self) -> Result {
+        self.install_with("")
+    }
+
+    /// The same with a further line in the configuration.
+    fn install_with(&mut self, line: &str) -> Result {
+        const FIRST_KEY: &str = "    membership = ";
         let manifest = self
             .kubectl()
             .run(&format!("kustomize {}", conf("base").display()))?;
+        let added: String = line.lines().map(|line| format!("    {line}\n")).collect();
+        let manifest = manifest.replacen(FIRST_KEY, &(added + FIRST_KEY), 1);
         self.install_by(|kubectl| kubectl.apply(manifest))
     }
 
