@@ -26,11 +26,7 @@ const MAX_QUEUED_REQUESTS: usize = 4;
 
 /// The flows of this node.
 pub(super) async fn listing(state: &State, filter: &Filter) -> Listing {
-    let shared = state.shared::<SharedRecords>();
-    let (flows, coverage) = {
-        let records = shared.lock();
-        (records.history.flows(filter), records.coverage())
-    };
+    let (flows, coverage) = state.shared::<SharedRecords>().snapshot(filter);
     Listing {
         flows: flows.into_iter().map(Arc::unwrap_or_clone).collect(),
         nodes: vec![coverage],

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use flows::{Coverage, Flow, Gap, History, Verdict};
+use flows::{Coverage, Filter, Flow, Gap, History, Verdict};
 use jiff::Timestamp;
 
 use crate::config::Config;
@@ -17,6 +17,12 @@ pub(super) struct SharedRecords(Arc<Mutex<Records>>);
 impl SharedRecords {
     pub fn lock(&self) -> MutexGuard<'_, Records> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The matching flows, which it shares with the history until they change there.
+    pub fn snapshot(&self, filter: &Filter) -> (Vec<Arc<Flow>>, Coverage) {
+        let records = self.lock();
+        (records.history.flows(filter), records.coverage())
     }
 }
 

@@ -8,10 +8,11 @@ use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Router, routing::get};
-use flows::{Filter, Flow, InvalidFilter, Listing};
+use flows::{Coverage, Filter, InvalidFilter, Listing, MissingNode};
 use futures_util::stream;
+use serde::Serialize;
 
-use super::recorder;
+use super::records::SharedRecords;
 use crate::core::State;
 
 const FLOWS_PER_CHUNK: usize = 32;
@@ -21,7 +22,8 @@ pub(super) fn router() -> Router<State> {
 }
 
 async fn list(extract::State(state): extract::State<State>, Query(filter): Query) -> Response {
-    respond(recorder::listing(&state, &filter).await)
+    let (flows, coverage) = state.shared::<SharedRecords>().snapshot(&filter);
+    stream_listing(flows, &[coverage], &[])
 }
 
 /// The filter in the query string.
@@ -38,15 +40,18 @@ impl<S: Sync> FromRequestParts<S> for Query {
     }
 }
 
-/// Encodes the listing while it is sent: as JSON, which repeats the labels in each flow, it is several times as large.
 pub(super) fn respond(listing: Listing) -> Response {
-    let Listing {
-        flows,
-        nodes,
-        missing,
-    } = listing;
-    let head = serde_json::to_string(&nodes).and_then(|nodes| {
-        let missing = serde_json::to_string(&missing)?;
+    stream_listing(listing.flows, &listing.nodes, &listing.missing)
+}
+
+/// Encodes a [`Listing`] while it is sent: as JSON, which repeats the labels in each flow, it is several times as large.
+fn stream_listing(
+    flows: Vec<impl Serialize + Send + 'static>,
+    nodes: &[Coverage],
+    missing: &[MissingNode],
+) -> Response {
+    let head = serde_json::to_string(nodes).and_then(|nodes| {
+        let missing = serde_json::to_string(missing)?;
         Ok(format!(r#"{{"nodes":{nodes},"missing":{missing},"flows":["#).into_bytes())
     });
     let starts = (0..flows.len()).step_by(FLOWS_PER_CHUNK);
@@ -57,7 +62,7 @@ pub(super) fn respond(listing: Listing) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
-fn encode_chunk(flows: &[Flow], start: usize) -> serde_json::Result<Vec<u8>> {
+fn encode_chunk(flows: &[impl Serialize], start: usize) -> serde_json::Result<Vec<u8>> {
     let mut chunk = Vec::new();
     for (index, flow) in flows.iter().enumerate().skip(start).take(FLOWS_PER_CHUNK) {
         if index > 0 {

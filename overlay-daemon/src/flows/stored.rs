@@ -102,13 +102,7 @@ impl HistoryFile {
 
     pub async fn write(&self) {
         let mut has_failed = self.has_failed.lock().await;
-        let (flows, coverage) = {
-            let records = self.records.lock();
-            (
-                records.history.flows(&Filter::default()),
-                records.coverage(),
-            )
-        };
+        let (flows, coverage) = self.records.snapshot(&Filter::default());
         let path = self.path.clone();
         let write = move || state_files::write_blocking(&path, &encode(flows, &coverage)?);
         let result = spawn_blocking(write)
