@@ -9,17 +9,18 @@ use crate::nft::log_limit;
 
 impl Firewall {
     pub(super) fn add_drops(&self, rules: &mut Rules, extras: Extras) {
-        let has_log = extras >= Extras::Log;
+        let guards: Vec<_> = Guard::ALL
+            .into_iter()
+            .filter(|guard| rules.has(*guard))
+            .collect();
+        let has_log = extras >= Extras::Log && !guards.is_empty();
         if has_log {
             let is_outside = |_| Expr::input_interface(&self.bridge, Op::NotEqual);
             for rule in log_limit::rules(is_outside, &Expr::drop_packet()) {
                 rules.add(log_limit::CHAIN, Expr::default(), rule);
             }
         }
-        for guard in Guard::ALL {
-            if !rules.has(guard) {
-                continue;
-            }
+        for guard in guards {
             let (chain, all) = (guard.chain(), Expr::default().counted());
             if has_log {
                 rules.add(chain, all, Expr::jump(log_limit::CHAIN));
