@@ -71,7 +71,7 @@ pub(crate) async fn page() -> impl IntoResponse {
 
 #[cfg(test)]
 mod tests {
-    use itertools::Itertools;
+    use std::collections::HashSet;
 
     use super::*;
 
@@ -107,7 +107,10 @@ mod tests {
     fn functions_of_all_files_have_distinct_names() {
         let lines = SCRIPT.lines().map(|line| line.trim_start_matches("async "));
         let names = lines.filter_map(|line| line.strip_prefix("function ")?.split('(').next());
-        assert_eq!(names.duplicates().collect::<Vec<_>>(), [""; 0]);
+        let mut known = HashSet::new();
+        for name in names {
+            assert!(known.insert(name), "{name}");
+        }
     }
 
     #[test]

@@ -18,7 +18,7 @@ use lab::probe::http_request;
 use lab::{Fabric, Node, Output, Result};
 use serde_json::{Value, json};
 
-use self::server::{not_found, response, with_server};
+use self::server::{forward, not_found, response, with_server};
 
 const DAEMON_ADDRESS: &str = "127.0.0.1:9946";
 const BROWSER_TIMEOUT: Duration = Duration::from_secs(120);
@@ -36,7 +36,8 @@ const DRIVER: &str = include_str!("status_page/driver.js");
 pub fn page_shows_the_peers_of_a_cluster() -> Result {
     let cluster = Cluster::fixed(&format!("http = \"{DAEMON_ADDRESS}\""))?;
     let member = &cluster.members[0];
-    let pod = member.add_pod("web")?.addresses[0].to_string();
+    let args = "IgnoreUnknown=1;K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web-0";
+    let pod = member.add_pod_with_args("web", args)?.addresses[0].to_string();
     // Only root can connect to the socket.
     let request = "GET /pods HTTP/1.1\r\nHost: localhost";
     let socket = || http_request(UnixStream::connect("/run/heddle/heddle.sock")?, request);
@@ -45,6 +46,12 @@ pub fn page_shows_the_peers_of_a_cluster() -> Result {
     ensure!(
         pods[0].contains(&pod) && pods[1].ends_with("\r\n\r\nnull"),
         "{pods:?}"
+    );
+    // Without an API server, the names are those that the runtime has passed.
+    let names = member.node.run(|| forward("/pods/names"));
+    ensure!(
+        names.contains(r#""namespace":"shop","name":"web-0""#),
+        "{names}"
     );
     let url = format!("http://{DAEMON_ADDRESS}/#node=n3");
     let dom = open(&member.node, &url, "page-3", "1280,1000")?;

@@ -39,7 +39,7 @@ function choose(name) {
 function drawNode() {
   const peers = shown(), all = Object.keys(status.peers).length;
   stateButtons();
-  text($('shown'), peers.length === all ? `${all} peers` : `${peers.length} of ${all} peers`);
+  text($('shown'), peers.length === all ? counted(all, 'peer') : `${peers.length} of ${all} peers`);
   mesh(peers);
   detail();
   table(peers);

@@ -5,9 +5,10 @@ function podTable() {
   const lines = Object.entries(pods).map(([container, addresses]) => {
     const pod = addresses.map(address => names.get(address)).find(Boolean);
     return [pod ? qualified(pod) : '–', pod?.workload ? `${pod.workload.kind} ${pod.workload.name}` : '–',
-      addresses.join(', '), /^[0-9a-f]{64}$/.test(container) ? container.slice(0, 12) : container];
+      addresses.toSorted(byFamily).join(', '), /^[0-9a-f]{64}$/.test(container) ? container.slice(0, 12) : container];
   }).sort(([a], [b]) => natural(a, b));
   text($('pods-title'), counted(lines.length, 'pod'));
   update($('pods'), lines.length ? dataTable(['pod', 'workload', 'addresses', 'container'], lines) : 'This node has no pods.');
 }
 const qualified = ({ namespace, name }) => has(namespace) ? `${namespace}/${name}` : name;
+const byFamily = (a, b) => a.includes(':') - b.includes(':') || natural(a, b);

@@ -1,6 +1,5 @@
 //! The map of workloads: with generated flows of a large cluster, and with real connections.
 use std::net::TcpStream;
-use std::os::unix::net::UnixStream;
 
 use anyhow::ensure;
 use lab::Result;
@@ -9,7 +8,7 @@ use serde_json::json;
 
 use super::browser::Browser;
 use super::interaction::{expect_legible, tab_to};
-use super::server::{not_found, with_server};
+use super::server::{forward, with_server};
 use super::{DAEMON_ADDRESS, MALICIOUS_NAMES, with_200_nodes};
 use crate::network_policy::attempt::Outcome;
 use crate::network_policy::testbed::{Testbed, policy};
@@ -54,6 +53,7 @@ pub fn map_of_500_workloads_is_usable_and_interprets_no_name() -> Result {
             &label,
             "ClusterNetworkPolicy out",
             "tier: Admin",
+            "guard\npod_connections",
             "It no longer exists.",
         ];
         browser.wait_for_texts("map-detail", &details)?;
@@ -133,12 +133,4 @@ pub fn map_shows_real_connections_only_on_the_socket() -> Result {
         ensure!(browser.evaluate(MAP_REQUESTS)? == 0);
         Ok(())
     })
-}
-
-/// The response of the daemon's Unix socket.
-fn forward(path: &str) -> String {
-    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost");
-    let socket = UnixStream::connect("/run/heddle/heddle.sock").ok();
-    let response = socket.and_then(|socket| http_request(socket, &request).ok());
-    response.unwrap_or_else(not_found)
 }

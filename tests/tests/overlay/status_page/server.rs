@@ -1,8 +1,10 @@
 //! A web server for the browser, which serves the page below a path prefix, as a proxy may.
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::net::UnixStream;
 
 use anyhow::Context;
+use lab::probe::http_request;
 use lab::{Node, Result};
 
 const ADDRESS: &str = "127.0.0.1:9947";
@@ -50,4 +52,12 @@ pub fn response(status: &str, content_type: &str, body: &str) -> String {
 
 pub fn not_found() -> String {
     response("404 Not Found", "text/plain", "")
+}
+
+/// The response of the daemon's Unix socket.
+pub fn forward(path: &str) -> String {
+    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost");
+    let socket = UnixStream::connect("/run/heddle/heddle.sock").ok();
+    let response = socket.and_then(|socket| http_request(socket, &request).ok());
+    response.unwrap_or_else(not_found)
 }

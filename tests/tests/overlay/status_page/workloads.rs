@@ -108,7 +108,7 @@ fn flow(client: End, server: End, verdict: Verdict) -> Flow {
         reason: Reason {
             egress: vec!["ClusterNetworkPolicy/out".into()],
             ingress: vec![format!("{NAMESPACE}/{MARKUP}").into(), "old/deleted".into()],
-            guard: None,
+            guard: Some("pod_connections".into()),
         },
         count: 1234,
         first: Timestamp::UNIX_EPOCH,

@@ -70,7 +70,7 @@ function graphItem({ centre }, [wide, tall], { id, about, kind, selected }, ...t
 function graphBox(slot, selected) {
   const { box } = slot, kind = box.isGroup ? 'group' : box.role;
   return graphItem(slot, BOX_SIZE, { id: box.id, about: `${box.title}: ${boxAbout(box)}`, kind: 'box ' + kind, selected },
-    svg('text', { class: 'name', y: -3 }, short(box.name, 17)), svg('text', { class: 'about', y: 13 }, short(box.namespace ?? boxAbout(box), 20)));
+    svg('text', { class: 'name', y: -3 }, short(box.name, 16)), svg('text', { class: 'about', y: 13 }, short(box.namespace ?? boxAbout(box), 20)));
 }
 function graphLabel(slot, selected) {
   const arrow = slot.label, ports = arrowPorts(arrow), names = ports.map(port => port.replace('/TCP', '').replace('protocol', 'IP')).join(', ');

@@ -66,6 +66,7 @@ function drawMap(map, view, width) {
   const selection = matching?.verdict ? matching : findSelected(map.connections, view.select);
   if (policiesOf(selection).length && !cluster.areObjectsCurrent) loadPolicies();
   const [title, ...content] = mapDetail(selection, view, connections, cluster.objects);
+  if ($('map-detail-title').textContent !== title) $('map-detail-part').scrollTop = 0;
   text($('map-detail-title'), title);
   updateItems($('map-detail'), ...content);
   drawConnections(connections, view.select);
