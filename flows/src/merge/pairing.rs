@@ -35,7 +35,9 @@ pub(super) fn pair<'a>(
     reports: impl Iterator<Item = (&'a Coverage, Vec<Flow>)>,
     mut emit: impl FnMut(Flow),
 ) {
+    let mut reporters = BTreeMap::new();
     let rows = reports.flat_map(|(reporter, flows)| {
+        reporters.insert(&*reporter.node, reporter);
         flows.into_iter().map(move |flow| Row {
             left: flow.count,
             flow,
@@ -65,20 +67,9 @@ pub(super) fn pair<'a>(
             }
         }
     }
-    for row in rows.iter().filter(|row| row.left > 0) {
-        let combined = if row.is_departure() {
-            row.arrival_of_rest(&rows)
-                .map(|arrival| combine(&row.flow, arrival))
-        } else {
-            row.departure_of_rest(&rows)
-                .map(|departure| combine(departure, &row.flow))
-        };
-        emit(Flow {
-            count: row.left,
-            first: row.flow.first,
-            last: row.flow.last,
-            ..combined.unwrap_or_else(|| row.flow.clone())
-        });
+    let rests = rows.iter().filter(|row| row.left > 0);
+    for row in rests.filter(|row| !row.may_be_in_flight(&reporters)) {
+        emit(row.rest(&rows));
     }
 }
 
@@ -128,12 +119,6 @@ fn may_correspond(departure: &Flow, arrival: &Flow) -> bool {
 /// The time between the periods of two flows; negative if they overlap.
 fn distance(a: &Flow, b: &Flow) -> SignedDuration {
     a.first.max(b.first).duration_since(a.last.min(b.last))
-}
-
-/// Whether `inner` neither begins earlier than `outer`, nor ends more than `delay` later.
-fn is_within(inner: &Flow, outer: &Flow, delay: SignedDuration) -> bool {
-    outer.first.duration_since(inner.first) <= CLOCK_TOLERANCE
-        && inner.last.duration_since(outer.last) <= delay
 }
 
 fn combine(departure: &Flow, arrival: &Flow) -> Flow {
@@ -204,27 +189,90 @@ impl Row<'_> {
         node.map(Source::Node)
     }
 
-    /// The arrival for the connections of this departure that the server's node has not counted.
-    fn arrival_of_rest<'a>(&self, rows: &'a [Row<'_>]) -> Option<&'a Flow> {
-        let partners = || self.partners.iter().map(|index| &rows[*index]);
-        let lasts =
-            |row: &&Row<'_>| self.flow.last.duration_since(row.flow.last) <= CLOCK_TOLERANCE;
-        // Refusals above the rate limit are not recorded.
-        let is_limited = |row: &&Row<'_>| {
-            row.flow.verdict == Verdict::Refused
-                && (row.reporter.suppressed > 0 || row.reporter.lost > 0)
+    /// Whether this is a departure so recent that the server's node will report its verdict only the next time.
+    fn may_be_in_flight(&self, reporters: &BTreeMap<&str, &Coverage>) -> bool {
+        let Flow { server, first, .. } = &self.flow;
+        let reporter = server.node.as_deref().and_then(|node| reporters.get(node));
+        self.is_departure()
+            && self.partners.is_empty()
+            && !server.is_node
+            && reporter
+                .is_some_and(|it| it.history && it.until.duration_since(*first) <= CLOCK_TOLERANCE)
+    }
+
+    /// The connections that are in no pair.
+    fn rest(&self, rows: &[Row<'_>]) -> Flow {
+        let Flow { first, last, .. } = self.flow;
+        let combined = if self.is_departure() {
+            self.arrival_of_rest(rows)
+                .map(|arrival| combine(&self.flow, arrival))
+        } else {
+            self.departure_of_rest(rows)
+                .map(|departure| combine(departure, &self.flow))
         };
-        let is_complete =
-            partners().any(|row| is_within(&self.flow, &row.flow, SignedDuration::MAX));
-        let refused = partners().filter(is_limited).find(lasts);
-        let allowed = partners().filter(|row| row.flow.verdict == Verdict::Allowed);
-        let arrival = refused.or_else(|| only(allowed).filter(lasts))?;
-        is_complete.then_some(&arrival.flow)
+        let mut rest = Flow {
+            count: self.left,
+            first,
+            last,
+            ..combined.unwrap_or_else(|| self.flow.clone())
+        };
+        // The time of a refused connection is not that of an allowed one.
+        if self.is_departure() && rest.verdict == Verdict::Allowed {
+            let refused = || self.partners(rows, Verdict::Refused);
+            if refused().any(|row| self.ends_with(row)) {
+                rest.last = first;
+            } else if refused().any(|row| self.begins_with(row)) {
+                rest.first = last;
+            }
+        }
+        rest
+    }
+
+    /// The arrival for the connections of this departure that the server's node has not counted.
+    fn arrival_of_rest<'a>(&self, rows: &'a [Row<'a>]) -> Option<&'a Flow> {
+        let allowed = || self.partners(rows, Verdict::Allowed);
+        let refused = || self.partners(rows, Verdict::Refused);
+        // Refusals above the rate limit are not recorded, and a node with history would have recorded allowed connections.
+        let is_incomplete = |row: &&Row<'_>| {
+            let Coverage {
+                suppressed,
+                lost,
+                history,
+                ..
+            } = *row.reporter;
+            suppressed > 0 || lost > 0 || history && allowed().next().is_none()
+        };
+        let latest = refused()
+            .filter(is_incomplete)
+            .find(|row| self.ends_with(row));
+        let arrival = latest.or_else(|| only(allowed()).filter(|row| self.ends_with(row)))?;
+        let is_covered = allowed().chain(refused()).any(|row| self.begins_with(row));
+        is_covered.then_some(&arrival.flow)
+    }
+
+    fn partners<'a>(
+        &self,
+        rows: &'a [Row<'a>],
+        verdict: Verdict,
+    ) -> impl Iterator<Item = &'a Row<'a>> {
+        let partners = self.partners.iter().map(|index| &rows[*index]);
+        partners.filter(move |row| row.flow.verdict == verdict)
+    }
+
+    /// Whether this row does not begin before the other one.
+    fn begins_with(&self, other: &Row<'_>) -> bool {
+        other.flow.first.duration_since(self.flow.first) <= CLOCK_TOLERANCE
+    }
+
+    /// Whether this row does not end after the other one.
+    fn ends_with(&self, other: &Row<'_>) -> bool {
+        self.flow.last.duration_since(other.flow.last) <= CLOCK_TOLERANCE
     }
 
     /// The departure for the rest of this arrival, such as retransmissions.
     fn departure_of_rest<'a>(&self, rows: &'a [Row<'_>]) -> Option<&'a Flow> {
-        let departure = &rows[*only(self.partners.iter())?].flow;
+        let row = &rows[*only(self.partners.iter())?];
+        let departure = &row.flow;
         let delay = match self.flow.verdict {
             Verdict::Refused => RETRANSMISSIONS,
             // These are connections of the node itself.
@@ -233,7 +281,9 @@ impl Row<'_> {
             }
             Verdict::Allowed => CLOCK_TOLERANCE,
         };
-        is_within(&self.flow, departure, delay).then_some(departure)
+        let is_within =
+            self.begins_with(row) && self.flow.last.duration_since(departure.last) <= delay;
+        is_within.then_some(departure)
     }
 }
 

@@ -178,6 +178,41 @@ fn reused_address_is_not_attributed_to_its_previous_pod() {
 }
 
 #[test]
+fn attempts_that_the_server_has_not_reported_yet_are_not_allowed() {
+    let mut reports = record(&[ATTEMPT; 3], &[FULL; 2]);
+    reports[1].flows[0].count = 2;
+    assert_eq!(
+        summary(&merge(reports.clone()).flows),
+        ["0-2-0 1-2-0 80 refused 3"]
+    );
+    reports[1].flows.clear();
+    reports[1].coverage.until = time(10);
+    assert_eq!(merge(reports).flows, []);
+}
+
+/// The server's node leaves out its allowed row, which is outside of the requested period.
+#[test]
+fn refusals_do_not_extend_the_period_of_allowed_connections() {
+    for second in [5, 50] {
+        let allowed = Connection {
+            fate: Fate::Allowed,
+            second,
+            ..ATTEMPT
+        };
+        let mut reports = record(&[allowed, ATTEMPT], &[FULL; 2]);
+        reports[1]
+            .flows
+            .retain(|flow| flow.verdict == Verdict::Refused);
+        let flows = merge(reports).flows;
+        let allowed = flows
+            .iter()
+            .find(|flow| flow.verdict == Verdict::Allowed)
+            .unwrap();
+        assert_eq!((allowed.first, allowed.last), (time(second), time(second)));
+    }
+}
+
+#[test]
 fn shift_aligns_a_clock() {
     let mut reports = record(
         &[ATTEMPT],
