@@ -310,7 +310,12 @@ fn rules_survive_a_restart_and_a_flush() -> Result {
     let space = testbed.members[0].node.space();
     sh(space, "nft flush ruleset")?;
     wait::until(REPAIR_TIMEOUT, "repaired rules", refused)?;
-    let list = || sh(space, "nft list table inet heddle_policy | grep -v counter");
+    let list = || {
+        sh(
+            space,
+            "nft --stateless --terse list table inet heddle_policy",
+        )
+    };
     let before = list()?;
     sh(space, "nft flush chain inet heddle_policy pods")?;
     wait::until(REPAIR_TIMEOUT, "a repaired chain", || {

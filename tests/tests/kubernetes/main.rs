@@ -17,6 +17,7 @@ mod dns;
 mod flannel;
 mod helm;
 mod ingress;
+mod kubectl_plugin;
 mod manifests;
 mod nodes;
 mod packet_loss;
@@ -60,6 +61,8 @@ fn main() -> ExitCode {
         connectivity::traffic_to_the_outside_is_masqueraded,
         bandwidth::annotations_limit_the_bandwidth,
         advice::suggested_policies_allow_only_what_was_observed,
+        kubectl_plugin::commands_run_on_the_right_nodes,
+        kubectl_plugin::access_needs_only_a_kubeconfig_and_the_documented_roles,
         cluster_policies::administrators_deny_connections_in_all_namespaces,
         conformance::network_tests_pass: conformance::NEEDS,
         conformance::cluster_policies::all_tests_pass:
