@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use crate::attributes::ip;
-use crate::nft::IpFamily;
+use crate::nft::{IpFamily, KeyPart};
 
 /// `IPPROTO_…`.
 const TCP: u8 = 6;
@@ -32,10 +32,6 @@ impl Headers {
     /// The protocols whose ports are read.
     pub const PROTOCOLS_WITH_PORTS: [u8; 3] = [TCP, UDP, SCTP];
 
-    pub(crate) fn excerpt_offset(family: IpFamily) -> u8 {
-        family.choose(12, 32)
-    }
-
     pub(super) fn parse(packet: &[u8]) -> Option<Self> {
         /// Byte 13 of the header (RFC 9293, section 3.1).
         const SYN: u8 = 0x02;
@@ -51,7 +47,7 @@ impl Headers {
             .filter(|_| Self::PROTOCOLS_WITH_PORTS.contains(&protocol));
         let flags = transport.get(13).filter(|_| protocol == TCP);
         let source = ip(source)?;
-        let excerpt = packet.get(Self::excerpt_offset(IpFamily::of(source)).into()..)?;
+        let excerpt = packet.get(KeyPart::excerpt_offset(IpFamily::of(source)).into()..)?;
         Some(Self {
             source,
             destination: ip(destination)?,

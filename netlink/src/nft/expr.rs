@@ -275,7 +275,7 @@ impl Expr {
         Self(vec![Step::new("notrack", Vec::new())])
     }
 
-    /// `log prefix "PREFIX" group GROUP`: copies the packet to the [listener](crate::nflog::Listener) of the group, if it has one.
+    /// `log prefix "PREFIX" group GROUP`: copies the packet to the listener of the group, if it has one.
     pub fn log(group: u16, prefix: &str) -> Self {
         /// `NFTA_LOG_GROUP`, `NFTA_LOG_PREFIX`.
         const GROUP: u16 = 1;

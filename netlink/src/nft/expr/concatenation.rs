@@ -8,7 +8,6 @@ use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
 use super::rewrite::{load_original, load_reply};
 use super::{Expr, NETWORK_HEADER, Step, TRANSPORT_HEADER, attribute, bytes, untyped};
-use crate::nflog::Headers;
 use crate::nft::message::IpFamily;
 
 /// A part of a key. Each one is padded to a multiple of four bytes.
@@ -24,7 +23,7 @@ pub enum KeyPart {
     Protocol,
     /// `th dport`.
     Port,
-    /// `@nh,96,128`, or `@nh,256,128` for IPv6: see [`Headers::excerpt`].
+    /// `@nh,96,128`, or `@nh,256,128` for IPv6: the `excerpt` of a logged packet.
     Excerpt,
     /// `ct original ip saddr`.
     OriginalSource,
@@ -40,6 +39,13 @@ pub enum KeyPart {
     Random(u32),
     /// `meta mark & 0 | N`, because `nft` cannot list an immediate value in a concatenation. It can load this one only for sets.
     Number(u32),
+}
+
+impl KeyPart {
+    /// The position of [`Self::Excerpt`] in the network header, in bytes.
+    pub(crate) fn excerpt_offset(family: IpFamily) -> u8 {
+        family.choose(12, 32)
+    }
 }
 
 /// A key of at most 44 bytes, for packets of one address family.
@@ -140,7 +146,7 @@ impl Concatenation {
                 KeyPart::Port => (at.payload(TRANSPORT_HEADER, 2, 2), 4),
                 KeyPart::OriginalSource => (at.original(ct_source), length),
                 KeyPart::Excerpt => {
-                    let offset = Headers::excerpt_offset(self.family);
+                    let offset = KeyPart::excerpt_offset(self.family);
                     (at.payload(NETWORK_HEADER, offset.into(), 16), 16)
                 }
                 KeyPart::OriginalDestination => (at.original(ct_source + 1), length),
