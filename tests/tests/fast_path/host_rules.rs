@@ -9,7 +9,7 @@ use lab::probe::UdpEcho;
 use lab::{Result, wait};
 
 use self::Expected::{Fast, Slow};
-use crate::fast_path::traffic::{Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, start_cluster};
+use crate::fast_path::traffic::{Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, with_pods};
 
 #[derive(Clone, Copy, Debug)]
 enum Expected {
@@ -287,7 +287,8 @@ struct Testbed {
 
 impl Testbed {
     fn new() -> Result<Self> {
-        let (cluster, pods) = start_cluster()?;
+        // The rules that log new connections are no obstacle.
+        let (cluster, pods) = with_pods(Cluster::fixed("flow_history = true")?)?;
         Ok(Self {
             cluster,
             pods,

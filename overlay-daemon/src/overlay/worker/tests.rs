@@ -313,6 +313,19 @@ fn failed_write_is_retried() {
 }
 
 #[test]
+fn rules_whose_modules_are_missing_are_left_out_in_the_same_pass() {
+    let mut contents = vec![table_with(2).content()];
+    for rejections in [1, 2] {
+        let table = FakeTable::new(TABLE);
+        table.fail_writes_with(rejections, nix::errno::Errno::ENOENT);
+        let passes = FakeHost::new(&table, [(0, Stimulus::Peers(2))]).run(ms(5000));
+        assert_eq!(passes, [FIRST]);
+        assert!(!contents.contains(&table.content()));
+        contents.push(table.content());
+    }
+}
+
+#[test]
 fn rejected_patch_is_followed_by_a_replacement_in_the_same_pass() {
     let table = table_with(2);
     table.fail_writes(1);

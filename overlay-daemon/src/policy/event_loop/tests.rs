@@ -327,14 +327,16 @@ async fn a_failed_write_is_a_problem_and_is_repeated_without_an_input() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_kernel_that_forbids_changes_of_packets_gets_other_rules() {
+async fn a_kernel_that_cannot_change_or_log_packets_gets_other_rules() {
     let daemon = Daemon::in_force().await;
-    let rewriting = daemon.table.content();
-    daemon.table.fail_writes_with(1, Errno::EPERM);
-    daemon.table.drift();
-    assert_eq!(daemon.state().await.problem, None);
-    assert_eq!(daemon.table.writes(), [Write::Replace]);
-    assert_ne!(daemon.table.content(), rewriting);
+    let complete = daemon.table.content();
+    for errno in [Errno::EPERM, Errno::ENOENT] {
+        daemon.table.fail_writes_with(1, errno);
+        daemon.table.drift();
+        assert_eq!(daemon.state().await.problem, None);
+        assert_eq!(daemon.table.writes(), [Write::Replace]);
+        assert_ne!(daemon.table.content(), complete);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -174,5 +174,6 @@ fn restoration(table: &Listing) -> String {
             lines.join("\n")
         );
     }
-    script.replacen("counter drop", "counter accept", 1) + "}\n"
+    let script = script.replacen("counter drop", "counter accept", 1);
+    script.replacen("\ndrop\n", "\naccept\n", 1) + "}\n"
 }
