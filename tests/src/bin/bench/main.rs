@@ -20,6 +20,7 @@ mod comparison;
 mod crowd;
 mod flanneld;
 mod floor;
+mod flows;
 mod foreign;
 mod leases;
 mod lock;
@@ -52,7 +53,7 @@ use crate::side::Side;
 type Section = fn(&[Side]) -> Result<Findings>;
 
 /// The sections, in the order of the table.
-const SECTIONS: [(&str, Section); 22] = [
+const SECTIONS: [(&str, Section); 23] = [
     ("start", start::run),
     ("pod", pod::run),
     ("leases", leases::run),
@@ -70,6 +71,7 @@ const SECTIONS: [(&str, Section); 22] = [
     ("checks", |_| packet::checks::run()),
     ("encryption", |_| packet::encrypted::run()),
     ("policy", |_| policy::run()),
+    ("flows", |_| flows::run()),
     ("services", |_| services::run()),
     ("service_limits", |_| services::limits::run()),
     ("failover", |_| services::failover::run()),

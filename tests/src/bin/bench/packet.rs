@@ -239,7 +239,7 @@ impl TestPath {
     }
 
     /// Round trips of one byte on one connection.
-    fn tcp(&self, times: &mut Times) -> Result {
+    pub fn tcp(&self, times: &mut Times) -> Result {
         let (address, echoing) = self.echo_connections(1)?;
         self.near_end(|| -> Result {
             let mut stream = connect(address)?;
@@ -256,7 +256,7 @@ impl TestPath {
     }
 
     /// Connections with one round trip of one byte each.
-    fn connections(&self, times: &mut Times) -> Result {
+    pub fn connections(&self, times: &mut Times) -> Result {
         let (address, echoing) = self.echo_connections(CONNECTIONS)?;
         self.near_end(|| -> Result {
             for _ in 0..CONNECTIONS {
