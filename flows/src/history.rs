@@ -87,7 +87,11 @@ impl History {
     pub fn flows(&self, filter: &Filter) -> Vec<Arc<Flow>> {
         let matching = self.flows.values().filter(|flow| filter.matches(flow));
         let mut flows: Vec<_> = matching.cloned().collect();
-        flows.sort_unstable_by_key(|flow| flow.last);
+        // The connections of a batch have the same time, and the order of the keys differs from one history to the next.
+        flows.sort_unstable_by_key(|flow| {
+            let ends = (flow.client.address, flow.server.address);
+            (flow.last, ends, flow.protocol, flow.port, flow.verdict)
+        });
         flows
     }
 
