@@ -288,7 +288,8 @@ pub fn history_survives_a_restart_unless_it_is_damaged_or_off() -> Result {
     expect_shown("82/TCP")?;
     expect_shown("gaps in the records of n1")?;
 
-    let (damaged, _) = restart(member, &format!("truncate -s -3 {FILE}"))?;
+    let script = format!("truncate -s -3 {FILE}; sed -i /network_policy/d /etc/heddle/heddle.toml");
+    let (damaged, _) = restart(member, &script)?;
     ensure!(
         damaged.flows.is_empty() && damaged.nodes[0].since > later.until,
         "{damaged:#?}"
@@ -298,6 +299,25 @@ pub fn history_survives_a_restart_unless_it_is_damaged_or_off() -> Result {
         "{}",
         member.log()
     );
+
+    // Without `network_policy`, the lease has the name. The DaemonSet cannot read the results of the runtime.
+    wait::until(TIMEOUT, "the new conflist", || {
+        sh(
+            member.node.space(),
+            "grep -q storeNames /etc/cni/net.d/*.conflist",
+        )
+    })?;
+    let job = member.add_pod_with_args(
+        "job",
+        "IgnoreUnknown=1;K8S_POD_NAMESPACE=shop;K8S_POD_NAME=job",
+    )?;
+    sh(member.node.space(), "rm -r /var/lib/cni/results")?;
+    knock(&job, client.addresses[0], 80)?;
+    wait_for(
+        member,
+        "",
+        &format!("allowed shop/job {} 80/TCP", client.addresses[0]),
+    )?;
 
     let (off, _) = restart(member, "sed -i /flow_history/d /etc/heddle/heddle.toml")?;
     ensure!(!off.nodes[0].history, "{off:#?}");
