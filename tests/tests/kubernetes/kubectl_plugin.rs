@@ -29,7 +29,7 @@ pub fn commands_run_on_the_right_nodes() -> Result {
         let doctor = operator.command("doctor").output()?.stdout;
         for (node, ..) in NODES {
             ensure!(statuses[node]["node"] == node, "{statuses}");
-            contains(&doctor, &format!("[{node}] ok   kernel"))?;
+            contains(&doctor, &format!("[{node}] ok   daemon"))?;
         }
         let status = operator.expect(&format!("status --node {}", server.ips[1]), 0)?;
         contains(&status, "node: n3 ")?;
