@@ -73,6 +73,9 @@ pub fn commands_run_on_the_right_nodes() -> Result {
         })?;
 
         let line = format!("trace {} default/{} -o json", client.name, server.name);
+        // `check` queries the name servers of the node, and the lab does not have those of this machine.
+        let n2 = cluster.kubernetes.worker("n2").processes();
+        n2.sh("mv /etc/resolv.conf /etc/resolv.saved; touch /etc/resolv.conf")?;
         let [trace, check, doctor] = thread::scope(|scope| {
             [&line, "check --node n2", "doctor --privileged --node n3"]
                 .map(|line| {
@@ -81,10 +84,12 @@ pub fn commands_run_on_the_right_nodes() -> Result {
                 })
                 .map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
         });
+        n2.sh("mv /etc/resolv.saved /etc/resolv.conf")?;
         let (trace, check, doctor) = (trace?, check?, doctor?);
         ensure!(trace.status.success(), "{trace:?}");
         contains(&trace.stdout, &format!("\"src\": \"{}\"", client.ip))?;
         ensure!(check.stdout.contains("ok  pod  -> n3"), "{check:?}");
+        ensure!(!check.stdout.contains("DNS"), "{check:?}");
         ensure!(doctor.stdout.contains("ok   pods"), "{doctor:?}");
         operator.expect_no_privileged_pod()
     })
