@@ -22,7 +22,7 @@ pub fn signed_datagrams_of_all_releases_are_accepted() -> Result {
             return Ok(());
         }
         let testbed = start(release)?;
-        send(&testbed, &fs::read(release.path("gossip/datagram"))?)?;
+        peer_socket(&testbed)?.send_to(&fs::read(release.path("gossip/datagram"))?, GOSSIP)?;
         let metrics = wait::until(TIMEOUT, "datagram", || {
             let head = "GET /metrics HTTP/1.1\r\nHost: localhost";
             let request = || http_request(TcpStream::connect(HTTP)?, head);
@@ -50,12 +50,13 @@ pub fn only_authentic_datagrams_keep_routes() -> Result {
             .any(|route| route["dst"] == cidr && route["dev"] == "vxlan.heddle"))
     };
     let informed = start(&release)?;
-    send(&informed, &datagram)?;
+    peer_socket(&informed)?.send_to(&datagram, GOSSIP)?;
     let other = start(&release)?;
+    let socket = peer_socket(&other)?;
     for index in 1..datagram.len() {
         let mut altered = datagram.clone();
         altered[index] ^= 1;
-        send(&other, &altered)?;
+        socket.send_to(&altered, GOSSIP)?;
     }
     wait::until(TIMEOUT, "removal of the peer", || {
         let status = other.first.status()?;
@@ -98,10 +99,10 @@ fn start(release: &Release) -> Result<Testbed> {
     Ok(testbed)
 }
 
-/// Sends a datagram from the second node, whose daemon does not run.
-fn send(testbed: &Testbed, datagram: &[u8]) -> Result {
-    let send = || UdpSocket::bind("192.0.1.12:7946")?.send_to(datagram, GOSSIP);
-    Ok(testbed.second.node.run(send).map(drop)?)
+/// The gossip port of the second node, whose daemon does not run. Bind it once: until its exec, a child of another case keeps a closed socket open.
+fn peer_socket(testbed: &Testbed) -> Result<UdpSocket> {
+    let bind = || UdpSocket::bind("192.0.1.12:7946");
+    Ok(testbed.second.node.run(bind)?)
 }
 
 /// The sum of the series that start with `prefix`; there must be one.
