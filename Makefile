@@ -152,7 +152,7 @@ cargo-install: compiler # The programs of the last commit, as `cargo install` bu
 	$(call cargo_install,$$(git rev-parse HEAD),$(TOOLS)/user/.cargo)
 
 # The suites whose cases depend on features that some kernels lack.
-KERNEL_SUITES := bridge encryption fast_path join links missing_modules multicast network_policy overlay portmap without_ipv6
+KERNEL_SUITES := bridge encryption fast_path flow_log join links missing_modules multicast network_policy overlay portmap without_ipv6
 # A complete run leaves out these cases. They take minutes in an emulated machine, and `make test` runs them on common kernels.
 SLOW_CASES := gigabytes differential:: diagnosis:: rules_of_every_proxy_mode tap:: macvlan::add_is_undone macvlan::del_ macvlan::concurrent macvlan::check
 
