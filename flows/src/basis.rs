@@ -72,6 +72,12 @@ fn problems(objects: &Objects, listing: &Listing) -> Vec<String> {
             node.node
         ));
     }
+    for node in listing.nodes.iter().filter(|node| node.since > node.until) {
+        problems.push(format!(
+            "node {} has no records of this period: select another one",
+            node.node
+        ));
+    }
     for missing in &listing.missing {
         problems.push(format!(
             "the flows of node {} are missing: {}",

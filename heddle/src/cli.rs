@@ -20,6 +20,7 @@ mod install;
 pub mod kubectl;
 mod names;
 mod output;
+mod period;
 mod pods;
 mod policy;
 mod remote;

@@ -10,12 +10,13 @@ use clap::Args;
 use flows::{Coverage, End, Filter, Flow, Listing};
 use heddle::client;
 use itertools::Itertools;
-use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
+use jiff::{SignedDuration, Timestamp};
 use overlay_daemon::config::Config;
 use overlay_daemon::model::escape;
 use tokio::time::sleep;
 
 use super::output::{Failure, Format, Result, exit_code, is_reader_gone, table, wrapped};
+use super::period::Period;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A connection is in the history within this time, so `--follow` asks for this much of the past again.
@@ -32,7 +33,7 @@ pub struct Flows {
     #[arg(long)]
     refused: bool,
     /// Then show each flow that has new connections, until the command is terminated
-    #[arg(short, long)]
+    #[arg(short, long, conflicts_with = "until")]
     follow: bool,
     /// Only flows whose client or server is in this namespace
     #[arg(short, long)]
@@ -43,12 +44,8 @@ pub struct Flows {
     /// Only flows to this port of a server or Service
     #[arg(long)]
     port: Option<u16>,
-    /// Only flows with a connection since this time: an age like 10m or 2d, or 2030-01-31T12:00:00Z
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    since: Option<Timestamp>,
-    /// Only flows with a connection until this time
-    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "follow")]
-    until: Option<Timestamp>,
+    #[command(flatten)]
+    period: Period,
     #[command(flatten)]
     format: Format,
 }
@@ -61,8 +58,7 @@ impl Flows {
             namespace: self.namespace,
             pod: self.pod,
             port: self.port,
-            since: self.since,
-            until: self.until,
+            ..self.period.filter()
         };
         let request = async |filter: &Filter| {
             let path = format!("{route}?{}", filter.to_query());
@@ -91,19 +87,6 @@ impl Flows {
         }
         Ok(ExitCode::SUCCESS)
     }
-}
-
-fn parse_time(text: &str) -> std::result::Result<Timestamp, &'static str> {
-    let ago = || {
-        let span: Span = text.parse().ok()?;
-        let age = span
-            .abs()
-            .to_duration(SpanRelativeTo::days_are_24_hours())
-            .ok()?;
-        Timestamp::now().checked_sub(age).ok()
-    };
-    let remedy = "use an age like 90s, 10m or 2d, or a time like 2030-01-31T12:00:00Z";
-    text.parse().ok().or_else(ago).ok_or(remedy)
 }
 
 /// Prints the flows that have new connections, and new omissions.

@@ -53,6 +53,12 @@ pub fn suggestions_and_previews_hold_for_packets() -> Result {
         Ok(())
     })?;
 
+    let earlier = heddle(&testbed, "preview -f - --until 2020-01-01T00:00:00Z", &deny)?;
+    ensure!(
+        earlier.status.code() == Some(INCOMPLETE) && earlier.stdout.contains("newly refused: 0"),
+        "{earlier:?}"
+    );
+
     let suggested = testbed.members[0]
         .heddle("policy suggest -n default")
         .ok()?;

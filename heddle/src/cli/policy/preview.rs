@@ -14,6 +14,7 @@ use overlay_daemon::config::Config;
 use super::records;
 use crate::cli::flows::table_of;
 use crate::cli::output::{Failure, Format, Result, exit_code, print_error, wrapped};
+use crate::cli::period::Period;
 
 const STANDARD_INPUT: &str = "-";
 
@@ -33,6 +34,8 @@ pub struct PreviewArgs {
     #[arg(short, long, default_value = "default")]
     namespace: String,
     #[command(flatten)]
+    period: Period,
+    #[command(flatten)]
     format: Format,
 }
 
@@ -41,7 +44,7 @@ impl PreviewArgs {
         let proposal = self.proposal()?;
         let objects = records::objects(config).await?;
         proposal.check(&objects).map_err(Failure::invalid_input)?;
-        let (pods, listing) = records::traffic(config).await?;
+        let (pods, listing) = records::traffic(config, self.period).await?;
         let preview = Preview::new(&proposal, &objects, &pods, &listing);
         self.format
             .print(&preview, text)

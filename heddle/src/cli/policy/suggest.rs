@@ -11,12 +11,15 @@ use overlay_daemon::config::Config;
 use super::connection::local_addresses;
 use super::records;
 use crate::cli::output::{Failure, Result, print};
+use crate::cli::period::Period;
 
 #[derive(Debug, Args)]
 pub struct SuggestArgs {
     /// The namespace of the pods
     #[arg(short, long)]
     namespace: String,
+    #[command(flatten)]
+    period: Period,
 }
 
 impl SuggestArgs {
@@ -28,7 +31,7 @@ impl SuggestArgs {
                 "there is no namespace {namespace:?}: kubectl get namespaces shows the names"
             )));
         }
-        let (pods, listing) = records::traffic(config).await?;
+        let (pods, listing) = records::traffic(config, self.period).await?;
         let (_, mut dns_caches) = local_addresses()?;
         dns_caches
             .retain(|address| !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()));
