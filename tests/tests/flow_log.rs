@@ -208,6 +208,8 @@ fn guards_are_recorded_once_the_group_is_free() -> Result {
 fn connections_that_a_paused_daemon_misses_are_counted() -> Result {
     const SOCKETS: u64 = 600;
     const PORTS: u16 = 100;
+    /// The rules also log other packets on the bridge, such as multicast reports, which count if they are lost.
+    const MAX_OTHERS: u64 = 20;
     let cluster = Cluster::fixed("flow_history = true")?;
     let member = &cluster.members[0];
     let Placed { pod, addresses } = member.add_pod("pod")?;
@@ -232,7 +234,7 @@ fn connections_that_a_paused_daemon_misses_are_counted() -> Result {
             sockets += 1;
         }
         ensure!(
-            lost > 0 && recorded + lost == sent,
+            lost > 0 && (sent..=sent + MAX_OTHERS).contains(&(recorded + lost)),
             "{recorded} and {lost} lost of {sent}"
         );
         Ok(())
