@@ -11,6 +11,7 @@ use anyhow::ensure;
 use lab::inspect::sh;
 use lab::overlay::{Member, NEEDS, gossip_config};
 use lab::probe::dns::{self, Client, Server};
+use lab::probe::uninterrupted;
 use lab::{Case, Need, Result, cases, wait};
 
 use self::lifecycle::{
@@ -178,7 +179,7 @@ fn outsiders_and_bad_clients_affect_nobody() -> Result {
         let mut connection = connect(bad.space())?;
         connection.write_all(bytes)?;
         connection.shutdown(std::net::Shutdown::Write).ok();
-        assert_eq!(connection.read(&mut [0; 64])?, 0);
+        assert_eq!(uninterrupted(|| connection.read(&mut [0; 64]))?, 0);
     }
     let mut stalled = Vec::new();
     for _ in 0..40 {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use lab::inspect::{ruleset, sh};
 use lab::podman::{IMAGE, Podman};
-use lab::probe::{TcpEcho, UdpEcho, exchange};
+use lab::probe::{TcpEcho, UdpEcho, exchange, uninterrupted};
 use lab::{Case, Need, Node, Plugins, Pod, Result, Snapshot, Space, cases, chain, oci};
 use serde_json::Value;
 
@@ -125,7 +125,7 @@ fn answers(from: &Space, to: SocketAddr) -> Result<bool> {
         let socket = UdpSocket::bind(any)?;
         socket.set_read_timeout(Some(Duration::from_secs(1)))?;
         socket.send_to(b"hello", to)?;
-        Ok(socket.recv(&mut [0; 16]).is_ok())
+        Ok(uninterrupted(|| socket.recv(&mut [0; 16])).is_ok())
     })
 }
 

@@ -13,7 +13,7 @@ use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
 use ipnetwork::IpNetwork;
 use lab::overlay::{Cluster, Member, Placed};
-use lab::probe::{Capture, LossMeter, TcpEcho, UdpEcho, exchange, ping};
+use lab::probe::{Capture, LossMeter, TcpEcho, UdpEcho, exchange, ping, uninterrupted};
 use lab::report::{Picture, Table, time};
 use lab::{Need, Result, snapshot, wait};
 use netlink::RouteFilter;
@@ -146,7 +146,7 @@ fn resolve(name: &str, server: IpAddr) -> Result<Vec<String>> {
     socket.set_read_timeout(Some(Duration::from_secs(1)))?;
     socket.send_to(&query.to_vec()?, (server, 53))?;
     let mut buffer = [0; 512];
-    let length = socket.recv(&mut buffer)?;
+    let length = uninterrupted(|| socket.recv(&mut buffer))?;
     let answers = Message::from_vec(&buffer[..length])?.answers;
     Ok(answers
         .iter()

@@ -11,6 +11,7 @@ use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 
 use super::udp::{STOP_INTERVAL, enlarge_buffer};
+use crate::probe::uninterrupted;
 use crate::{Result, Space, wait};
 
 /// The port of DNS.
@@ -81,7 +82,7 @@ impl Client {
     /// The [`addresses`] in the next response.
     pub fn receive(&self) -> Result<Vec<IpAddr>> {
         let mut response = [0; 4096];
-        let length = self.0.recv(&mut response).context("no response")?;
+        let length = uninterrupted(|| self.0.recv(&mut response)).context("no response")?;
         addresses(&response[..length])
     }
 

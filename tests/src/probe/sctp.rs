@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 
+use crate::probe::uninterrupted;
+
 /// Chunk types (RFC 9260, section 3.2).
 const INIT: u8 = 1;
 const ABORT: u8 = 6;
@@ -130,7 +132,7 @@ type Content = ([u16; 2], u8);
 /// The content of the next packet, and its sender.
 fn receive(socket: &UdpSocket, is_ipv4: bool) -> io::Result<(Option<Content>, SocketAddr)> {
     let mut buffer = [0; 128];
-    let (length, from) = socket.recv_from(&mut buffer)?;
+    let (length, from) = uninterrupted(|| socket.recv_from(&mut buffer))?;
     // Only for IPv4, the data contain the IP header.
     let header = match is_ipv4 {
         true => usize::from(buffer[0] & 0x0f) * 4,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use nix::sys::socket::{setsockopt, sockopt};
 
+use crate::probe::uninterrupted;
 use crate::{Result, Space};
 
 /// How often an idle receiver checks whether it must stop.
@@ -38,7 +39,7 @@ pub fn exchange_datagram(space: &Space, to: SocketAddr, bytes: &[u8]) -> Result 
         socket.set_read_timeout(Some(ECHO_TIMEOUT))?;
         socket.send(bytes)?;
         let mut buffer = [0; 65536];
-        let length = socket.recv(&mut buffer)?;
+        let length = uninterrupted(|| socket.recv(&mut buffer))?;
         ensure!(
             buffer[..length] == *bytes,
             "{length} different bytes returned"

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use lab::overlay::Member;
+use lab::probe::uninterrupted;
 use lab::{Fabric, Node, Result, find, wait};
 use serde_json::json;
 
@@ -116,7 +117,7 @@ fn next_datagram(member: &mut Member) -> Result<Vec<u8>> {
     let socket = member.node.run(|| UdpSocket::bind(GOSSIP))?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     let mut buffer = [0; 1500];
-    let length = socket.recv(&mut buffer)?;
+    let length = uninterrupted(|| socket.recv(&mut buffer))?;
     Ok(buffer[..length].to_vec())
 }
 

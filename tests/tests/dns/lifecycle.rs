@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use lab::inspect::ruleset;
 use lab::probe::dns::{self, Client, Server};
+use lab::probe::uninterrupted;
 use lab::{Result, repeat_during, wait};
 use nix::sys::signal::Signal;
 use nix::unistd::{Uid, setfsuid};
@@ -162,7 +163,7 @@ fn expect_no_response_from_other_users(testbed: &Testbed) -> Result {
     })?;
     socket.set_read_timeout(Some(wait::TIMEOUT))?;
     testbed.client()?.send(WEB)?;
-    let (_, client) = socket.recv_from(&mut [0; 512])?;
+    let (_, client) = uninterrupted(|| socket.recv_from(&mut [0; 512]))?;
     assert_eq!(
         socket
             .send_to(b"forged", client)

@@ -5,13 +5,13 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use lab::inspect::{conntrack, ip_one, sh, tool};
 use lab::overlay::Cluster;
-use lab::probe::{LossMeter, UdpEcho, ping};
+use lab::probe::{LossMeter, UdpEcho, ping, uninterrupted};
 use lab::{Pod, Result, wait};
 use nix::errno::Errno;
 
 use crate::fast_path::traffic::{
     Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, first_port, has_tcx, start_cluster,
-    uninterrupted, wait_for_links,
+    wait_for_links,
 };
 
 pub fn connections_use_the_fast_path() -> Result {
@@ -117,7 +117,10 @@ pub fn changes_of_the_node_reach_fast_connections() -> Result {
         flow.wait_until_fast(node)?;
         sh(node.space(), &format!("ip route replace {route}"))?;
         wait::until(TIMEOUT, &route, || {
-            let outcome = flow.0.send(&[7; 1400]).and_then(|_| flow.0.recv(&mut [0]));
+            let outcome = flow
+                .0
+                .send(&[7; 1400])
+                .and_then(|_| uninterrupted(|| flow.0.recv(&mut [0])));
             let errno = outcome
                 .as_ref()
                 .err()

@@ -6,9 +6,10 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::ensure;
+use lab::probe::uninterrupted;
 use lab::{Pod, Random, Result};
 
-use crate::fast_path::traffic::{Flow, Streams, TIMEOUT, uninterrupted};
+use crate::fast_path::traffic::{Flow, Streams, TIMEOUT};
 
 /// After this time, the kernel uses the longer timeout for a UDP flow.
 const UDP_STREAM: Duration = Duration::from_millis(2100);

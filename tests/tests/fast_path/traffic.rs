@@ -1,5 +1,5 @@
 //! Clusters with the fast path, and connections whose path can be observed.
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::thread;
 use std::time::Duration;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use lab::inspect::{ip, ip_one, sh};
 use lab::overlay::{Cluster, Member, Placed};
+use lab::probe::uninterrupted;
 use lab::{Node, Pod, Result, Space, wait};
 use nix::libc::linger;
 use nix::sys::socket::{setsockopt, sockopt};
@@ -38,16 +39,6 @@ pub fn wait_for_links(member: &Member, count: u64) -> Result {
     member
         .wait_for(&description, |status| status["fast_path"]["links"] == count)
         .map(drop)
-}
-
-/// Repeats a read that a signal has interrupted. The kernel restarts none with a timeout, and any thread can get the SIGCHLD of another case.
-pub fn uninterrupted<T>(mut read: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    loop {
-        match read() {
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            outcome => return outcome,
-        }
-    }
 }
 
 /// A connection whose client is a pod.

@@ -5,12 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::NODES;
-use lab::probe::UdpEcho;
+use lab::probe::{UdpEcho, uninterrupted};
 use lab::{Result, Space, wait};
 use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::fast_path::traffic::{
-    Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, has_tcx, start_cluster, uninterrupted,
+    Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, has_tcx, start_cluster,
 };
 
 const PORT: u16 = 7000;

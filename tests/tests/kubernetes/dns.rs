@@ -4,6 +4,7 @@ use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use anyhow::ensure;
+use lab::probe::uninterrupted;
 use lab::{Result, Space, find, oci, wait};
 use serde_json::{Value, json};
 
@@ -187,7 +188,7 @@ fn query(
             socket.set_read_timeout(timeout)?;
             socket.send(&request)?;
             let mut buffer = vec![0; usize::from(MAX_RESPONSE)];
-            let length = socket.recv(&mut buffer)?;
+            let length = uninterrupted(|| socket.recv(&mut buffer))?;
             buffer.truncate(length);
             return Ok(buffer);
         }

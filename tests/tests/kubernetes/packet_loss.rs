@@ -6,7 +6,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use lab::probe::{LossMeter, TcpEcho, UdpEcho, exchange};
+use lab::probe::{LossMeter, TcpEcho, UdpEcho, exchange, uninterrupted};
 use lab::{Result, Space, wait};
 
 use crate::shared_cluster::Pod;
@@ -77,7 +77,7 @@ impl Client {
             socket.connect(to)?;
             socket.set_read_timeout(Some(wait::TIMEOUT))?;
             socket.send(b"hello")?;
-            socket.recv(&mut [0; 5])?;
+            uninterrupted(|| socket.recv(&mut [0; 5]))?;
             Ok(())
         })
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::overlay::{Member, Placed};
-use lab::probe::{Capture, Packet};
+use lab::probe::{Capture, Packet, uninterrupted};
 use lab::wait::{self, TIMEOUT};
 use lab::{Result, Space};
 use netlink::link::{MdbEntry, Vxlan, VxlanInfo};
@@ -62,7 +62,7 @@ impl Listener {
 
     pub fn receive(&self) -> Result<(Vec<u8>, SocketAddr)> {
         let mut buffer = vec![0; 65_536];
-        let (length, from) = self.socket.recv_from(&mut buffer)?;
+        let (length, from) = uninterrupted(|| self.socket.recv_from(&mut buffer))?;
         buffer.truncate(length);
         Ok((buffer, from))
     }

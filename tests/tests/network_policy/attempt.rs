@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-use lab::probe::exchange_sctp;
+use lab::probe::{exchange_sctp, uninterrupted};
 
 /// A refused attempt ends immediately, so only a lost packet needs this time.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,5 +54,5 @@ pub fn exchange_datagram(to: SocketAddr) -> io::Result<()> {
     socket.connect(to)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     socket.send(b"x")?;
-    socket.recv(&mut [0]).map(drop)
+    uninterrupted(|| socket.recv(&mut [0])).map(drop)
 }

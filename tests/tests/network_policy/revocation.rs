@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use lab::overlay::Placed;
-use lab::probe::{LossMeter, UdpEcho, ping};
+use lab::probe::{LossMeter, UdpEcho, ping, uninterrupted};
 use lab::{Result, repeat_during};
 use serde_json::json;
 
@@ -74,7 +74,7 @@ fn end_revoked_connections(config: &str) -> Result {
             stream.write_all(b"x")?;
             stream.read_exact(&mut [0])?;
             socket.send(b"x")?;
-            socket.recv(&mut [0])?;
+            uninterrupted(|| socket.recv(&mut [0]))?;
         }
         streams.push((address, stream));
         sockets.push((address, socket));
@@ -85,11 +85,15 @@ fn end_revoked_connections(config: &str) -> Result {
     testbed.wait_in_force()?;
     for (address, socket) in sockets {
         socket.set_read_timeout(Some(SILENCE))?;
-        let echo = socket.send(b"x").and_then(|_| socket.recv(&mut [0]));
+        let echo = socket
+            .send(b"x")
+            .and_then(|_| uninterrupted(|| socket.recv(&mut [0])));
         ensure!(echo.is_err(), "UDP to {address} continues");
     }
     for (address, mut stream) in streams {
-        let echo = stream.write_all(b"x").and_then(|()| stream.read(&mut [0]));
+        let echo = stream
+            .write_all(b"x")
+            .and_then(|()| uninterrupted(|| stream.read(&mut [0])));
         let error = echo
             .err()
             .with_context(|| format!("TCP to {address} continues"))?;
@@ -126,9 +130,9 @@ fn cut_off_udp_servers(config: &str) -> Result {
         let socket = open(&client, *address)?;
         for _ in 0..ROUND_TRIPS {
             socket.send(b"x")?;
-            let (_, from) = sender.recv_from(&mut [0])?;
+            let (_, from) = uninterrupted(|| sender.recv_from(&mut [0]))?;
             sender.send_to(b"x", from)?;
-            socket.recv(&mut [0])?;
+            uninterrupted(|| socket.recv(&mut [0]))?;
         }
         senders.push((sender, socket.local_addr()?));
         sockets.push(socket);
@@ -143,7 +147,7 @@ fn cut_off_udp_servers(config: &str) -> Result {
     };
     repeat_during(send, || {
         for socket in &sockets {
-            socket.recv(&mut [0]).context("without a policy")?;
+            uninterrupted(|| socket.recv(&mut [0])).context("without a policy")?;
         }
         let all = json!({"podSelector": {}, "policyTypes": ["Ingress", "Egress"]});
         testbed.objects.set("networkpolicies", policy("p", &all));
@@ -151,7 +155,7 @@ fn cut_off_udp_servers(config: &str) -> Result {
         for socket in &sockets {
             socket.set_read_timeout(Some(SILENCE))?;
             let start = Instant::now();
-            while socket.recv(&mut [0]).is_ok() {
+            while uninterrupted(|| socket.recv(&mut [0])).is_ok() {
                 ensure!(start.elapsed() < TIMEOUT, "the server is not cut off");
             }
         }

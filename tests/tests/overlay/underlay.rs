@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, NODES};
-use lab::probe::{LossMeter, UdpEcho, ping};
+use lab::probe::{LossMeter, UdpEcho, ping, uninterrupted};
 use lab::{Result, Space};
 
 /// A modem or VPN brings a better default route, and the uplink gets a floating and a deprecated address.
@@ -177,7 +177,7 @@ fn round_trip(from: &Space, own: IpAddr, to: SocketAddr, length: usize) -> Resul
     let socket = from.run(|| UdpSocket::bind((own, 0)))?;
     socket.set_read_timeout(Some(lab::wait::TIMEOUT))?;
     socket.send_to(&vec![7; length], to)?;
-    let received = socket.recv(&mut vec![0; length]).context("no echo")?;
+    let received = uninterrupted(|| socket.recv(&mut vec![0; length])).context("no echo")?;
     ensure!(received == length, "the echo has {received} bytes");
     Ok(())
 }

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use lab::Result;
 use lab::chain::{Attached, Chain};
 use lab::inspect::{conntrack, sh};
-use lab::probe::{SctpServer, TcpEcho, UdpEcho, exchange_sctp};
+use lab::probe::{SctpServer, TcpEcho, UdpEcho, exchange_sctp, uninterrupted};
 use serde_json::json;
 
 use crate::portmap::{portmap, serve, socket_address, source_seen};
@@ -251,7 +251,7 @@ pub fn udp_flows_follow_a_changed_mapping() -> Result {
     client.set_read_timeout(Some(std::time::Duration::from_secs(1)))?;
     let answered = || -> Result<bool> {
         client.send_to(b"hello", "192.0.2.1:5353")?;
-        Ok(client.recv(&mut [0; 64]).is_ok())
+        Ok(uninterrupted(|| client.recv(&mut [0; 64])).is_ok())
     };
     // A flow to the same port number that the mapping does not concern.
     other_client.send_to(b"x", SocketAddr::new(two.address(0)?, 5353))?;

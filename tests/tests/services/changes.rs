@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
-use lab::probe::{TcpEcho, exchange};
+use lab::probe::{TcpEcho, exchange, uninterrupted};
 use lab::{Result, Space, wait};
 use netlink::conntrack;
 use serde_json::json;
@@ -106,7 +106,7 @@ pub fn udp_flows_and_affinities_end_with_their_endpoint() -> Result {
         let expect_flow_to = |node: usize| {
             wait::until(wait::TIMEOUT, "an echo of the endpoint", || {
                 socket.send_to(b"x", to)?;
-                socket.recv(&mut [0])?;
+                uninterrupted(|| socket.recv(&mut [0]))?;
                 let endpoint = endpoint_of(&bed, 17, socket.local_addr()?, to)?;
                 ensure!(endpoint == bed.pods[node].addresses[family], "{endpoint}");
                 Ok(())

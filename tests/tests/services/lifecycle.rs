@@ -6,7 +6,7 @@ use std::{fs, thread};
 
 use anyhow::{Context, ensure};
 use lab::inspect::{ruleset, sh};
-use lab::probe::{LossMeter, exchange};
+use lab::probe::{LossMeter, exchange, uninterrupted};
 use lab::{Daemon, Result, wait};
 use serde_json::json;
 
@@ -57,7 +57,11 @@ pub fn update_is_completed_after_a_kill_at_each_step() -> Result {
     let client = (bed.pods[0].addresses[0], 0);
     let socket = bed.pod(0).run(|| UdpSocket::bind(client))?;
     socket.set_read_timeout(Some(wait::TIMEOUT))?;
-    let echo = || socket.send_to(b"x", to).and_then(|_| socket.recv(&mut [0]));
+    let echo = || {
+        socket
+            .send_to(b"x", to)
+            .and_then(|_| uninterrupted(|| socket.recv(&mut [0])))
+    };
     let has_left = |bed: &Testbed, old| {
         let endpoint = endpoint_of(bed, 17, socket.local_addr()?, to);
         anyhow::Ok(!endpoint.is_ok_and(|endpoint| endpoint == old))

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use lab::inspect::sh;
-use lab::probe::{exchange_datagram, http_request};
+use lab::probe::{exchange_datagram, http_request, uninterrupted};
 use lab::{Result, Space, wait};
 use serde_json::json;
 
@@ -156,7 +156,7 @@ pub fn missing_endpoints_and_addresses_are_refused() -> Result {
     wait::until(wait::TIMEOUT, "an ICMP error", || {
         let error = socket
             .send(b"x")
-            .and_then(|_| socket.recv(&mut [0]))
+            .and_then(|_| uninterrupted(|| socket.recv(&mut [0])))
             .unwrap_err();
         ensure!(error.kind() == ErrorKind::ConnectionRefused, error);
         Ok(())

@@ -3,6 +3,7 @@ use std::io::Read;
 use std::net::{TcpStream, UdpSocket};
 
 use anyhow::{Context, ensure};
+use lab::probe::uninterrupted;
 use lab::{Result, wait};
 
 use crate::systemd::host::{CONFIG, DEB, Host, TIMEOUT};
@@ -50,7 +51,9 @@ pub fn ports_below_1024_and_bgp_options_work() -> Result {
         .with_context(|| host.journal())?;
     ensure!(header[18] == 1, "{header:?}");
     bfd.set_read_timeout(Some(TIMEOUT))?;
-    bfd.recv(&mut [0; 64]).context("no BFD packet").map(drop)
+    uninterrupted(|| bfd.recv(&mut [0; 64]))
+        .context("no BFD packet")
+        .map(drop)
 }
 
 /// The default directory of Nomad works as it is. For others, the daemon names the line that the unit needs.

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use anyhow::{Context, ensure};
 use lab::inspect::{ip_one, sh};
 use lab::overlay::Cluster;
+use lab::probe::uninterrupted;
 use lab::{Node, Plugins, Pod, Result, conf};
 use serde_json::json;
 
@@ -53,7 +54,7 @@ fn expect_own_source(
         let client = bind(sender.space(), (source, 0))?;
         client.set_broadcast(true)?;
         client.send_to(b"x", to)?;
-        let (_, seen) = server.recv_from(&mut [0]).context(to)?;
+        let (_, seen) = uninterrupted(|| server.recv_from(&mut [0])).context(to)?;
         ensure!(seen.ip() == source, "{to} sees {seen}");
     }
     Ok(())

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use anyhow::ensure;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, Placed};
-use lab::probe::{UdpEcho, exchange_datagram};
+use lab::probe::{UdpEcho, exchange_datagram, uninterrupted};
 use lab::{Result, Space, wait};
 use nix::sys::socket::{setsockopt, sockopt};
 
@@ -52,7 +52,7 @@ pub fn connections_of_a_pod_are_limited() -> Result {
         let existing = bind(space, (*from, 0))?;
         let use_existing = || {
             existing.send_to(b"x", remote.address())?;
-            existing.recv(&mut [0])
+            uninterrupted(|| existing.recv(&mut [0]))
         };
         use_existing()?;
         open_flows(space, *from, remote.address().ip(), LIMIT)?;
@@ -118,7 +118,10 @@ fn reset_connections(client: &Placed, server: &Placed, count: u16) -> Result {
             accepted.set_read_timeout(Some(TIMEOUT))?;
             setsockopt(&stream, sockopt::Linger, &abort)?;
             drop(stream);
-            ensure!(accepted.read(&mut [0]).is_err(), "no reset");
+            ensure!(
+                uninterrupted(|| accepted.read(&mut [0])).is_err(),
+                "no reset"
+            );
         }
         Ok(())
     })

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use anyhow::{Context, ensure};
 use lab::inspect::{conntrack, sh};
 use lab::overlay::{Cluster, Member, gossip_config};
+use lab::probe::uninterrupted;
 use lab::{Result, Space, wait};
 
 use super::{TIMEOUT, bind, expect_reported, expect_traced, unspecified};
@@ -29,9 +30,9 @@ fn cluster(config: &str) -> Result<Cluster> {
 fn exchange(client: &UdpSocket, to: SocketAddr, server: &UdpSocket, payload: &[u8]) -> Result {
     let context = || format!("from {:?} to {to}", client.local_addr());
     client.send_to(payload, to)?;
-    let (_, from) = server.recv_from(&mut [0; 64]).with_context(context)?;
+    let (_, from) = uninterrupted(|| server.recv_from(&mut [0; 64])).with_context(context)?;
     server.send_to(payload, from)?;
-    let reply = client.recv_from(&mut [0; 64]).context("no reply");
+    let reply = uninterrupted(|| client.recv_from(&mut [0; 64])).context("no reply");
     let (_, from) = reply.with_context(context)?;
     ensure!(from == to, "{}: reply from {from}", context());
     Ok(())
@@ -226,7 +227,7 @@ pub fn guards_can_be_disabled() -> Result {
     let pod = first.add_pod("pod")?;
     let socket = bind(pod.pod.space(), (pod.addresses[0], 0))?;
     socket.send_to(b"hdl?12345678", ("192.0.1.12", PROBE))?;
-    socket.recv(&mut [0; 64]).context("no reply to a probe")?;
+    uninterrupted(|| socket.recv(&mut [0; 64])).context("no reply to a probe")?;
     let rules = sh(first.node.space(), "nft list table inet heddle")?;
     let drops = |line: &&str| line.split_whitespace().any(|word| word == "drop");
     ensure!(rules.lines().find(drops).is_none(), "{rules}");

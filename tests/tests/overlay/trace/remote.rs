@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member};
+use lab::probe::uninterrupted;
 use lab::{Result, wait};
 use serde_json::{Value, json};
 
@@ -105,7 +106,7 @@ pub fn pods_get_no_response() -> Result {
             let socket = UdpSocket::bind((source, 0))?;
             socket.set_read_timeout(Some(Duration::from_millis(500)))?;
             socket.send_to(&query, "10.32.3.0:7947")?;
-            Ok(socket.recv(&mut vec![0; query.len()]).is_ok())
+            Ok(uninterrupted(|| socket.recv(&mut vec![0; query.len()])).is_ok())
         };
         let pod = pods[0].addresses[0].to_string();
         ensure!(
