@@ -7,6 +7,7 @@ mod forwarding;
 mod history;
 mod host_rules;
 mod loading;
+mod order;
 mod tracking;
 pub mod traffic;
 mod translation;
@@ -43,6 +44,7 @@ pub fn cases() -> Vec<Case> {
         tunnel::ports_are_skipped_unless_they_have_limits_or_filters,
         tunnel::pods_receive_packets_as_through_their_link,
         tunnel::packets_of_strangers_are_not_decapsulated,
+        order::bursts_keep_their_order_behind_a_slow_packet,
         translation::translated_connections_use_the_fast_path: ETHTOOL,
         translation::unusual_datagrams_are_translated: ETHTOOL,
         translation::deleted_entries_move_flows_to_the_new_endpoint: [Need::Program("conntrack")],

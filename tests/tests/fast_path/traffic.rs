@@ -223,6 +223,14 @@ pub fn has_tcx() -> Result<bool> {
     Ok(std::fs::read_to_string("/proc/kallsyms")?.contains(" tcx_link_attach\n"))
 }
 
+/// Packets bypass the host end of a pod's link since Linux 6.7.
+pub fn skips_ports() -> Result<bool> {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease")?;
+    let numbers = release.split(['.', '-']);
+    let version: Vec<u32> = numbers.map_while(|number| number.parse().ok()).collect();
+    Ok(version >= vec![6, 7])
+}
+
 pub fn first_port(node: &Node) -> Result<String> {
     let ports = ip(node.space(), "link show master cbr0")?;
     Ok(ports[0]["ifname"]

@@ -11,7 +11,8 @@ use lab::{Result, Space, wait};
 use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::fast_path::traffic::{
-    Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, first_port, has_tcx, start_cluster, with_pods,
+    Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, first_port, has_tcx, skips_ports,
+    start_cluster, with_pods,
 };
 
 const DEVICE: &str = "vxlan.heddle";
@@ -245,12 +246,7 @@ pub fn ports_are_skipped_unless_they_have_limits_or_filters() -> Result {
     let port = first_port(node)?;
     let echo = UdpEcho::start(pods[2].pod.space(), (pods[2].addresses[0], PORT).into())?;
     let flow = Flow::new(&pods[0].pod, echo.address())?;
-    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease")?;
-    let version: Vec<u32> = release
-        .split(['.', '-'])
-        .map_while(|number| number.parse().ok())
-        .collect();
-    let is_slow = version < vec![6, 7];
+    let is_slow = !skips_ports()?;
     let received = || -> Result<u64> {
         let link = tool(pods[0].pod.space(), "ip", "-j -s link show dev eth0")?;
         link[0]["stats64"]["rx"]["packets"]
