@@ -1,5 +1,6 @@
 //! The truth tables of the policy compiler (`policy/src/tests/truth_tables.rs`) with packets: nine pods on two nodes, TCP, UDP and SCTP,
 //! IPv4 and IPv6. `HEDDLE_POLICY_CASES` names another file in the same format. The flows of the nodes must show each attempt.
+mod oracle;
 mod records;
 
 use std::collections::BTreeMap;

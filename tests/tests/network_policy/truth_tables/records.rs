@@ -1,4 +1,4 @@
-//! Compares the flows of the nodes with the attempts of a truth table, with the objects of the API server, and with `conntrack -E`.
+//! Compares the flows of the nodes with the attempts of a truth table, with the policies that decide them, and with `conntrack -E`.
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 
@@ -11,6 +11,7 @@ use lab::{Daemon, Result};
 use serde_json::Value;
 
 use super::key;
+use super::oracle::Oracle;
 use crate::network_policy::attempt::{Outcome, attempt};
 use crate::network_policy::flows::listing;
 use crate::network_policy::testbed::Testbed;
@@ -27,11 +28,7 @@ pub struct Attempt<'a> {
 
 /// Waits until each attempt since `start` is recorded by the nodes that it has reached.
 pub fn expect_flows(testbed: &Testbed, attempts: &[Attempt], start: Timestamp) -> Result {
-    let pods = testbed.objects.all("pods").into_iter();
-    let objects = Objects {
-        pods: pods.map(|pod| (key(&pod), pod)).collect(),
-        policies: testbed.objects.all("networkpolicies"),
-    };
+    let oracle = Oracle::new(&testbed.objects);
     wait::until(TIMEOUT, "flows of all attempts", || {
         let mut recorded = HashMap::<_, Vec<_>>::new();
         for member in &testbed.members {
@@ -50,94 +47,43 @@ pub fn expect_flows(testbed: &Testbed, attempts: &[Attempt], start: Timestamp) -
         attempts.iter().try_for_each(|attempt| {
             let destination = format!("{}/{}", attempt.to.port(), attempt.protocol);
             let flows = recorded.get(&(attempt.client.to_owned(), attempt.to.ip(), destination));
-            let checked = objects.check(attempt, flows.map_or(&[], Vec::as_slice));
+            let checked = check(&oracle, attempt, flows.map_or(&[], Vec::as_slice));
             checked.with_context(|| format!("{attempt:?}: {flows:#?}"))
         })
     })
 }
 
-struct Objects {
-    pods: BTreeMap<String, Value>,
-    policies: Vec<Value>,
-}
-
-impl Objects {
-    /// `flows` are those of the attempt's cell, with their nodes.
-    fn check(&self, attempt: &Attempt, flows: &[(&str, Flow)]) -> Result {
-        let (client, server) = (&self.pods[attempt.client], &self.pods[attempt.server]);
-        let find = |pod: &Value, verdict| {
-            let mut on_node = flows
-                .iter()
-                .filter(|(node, _)| pod["spec"]["nodeName"] == *node);
-            on_node
-                .find(|(_, flow)| flow.verdict == verdict)
-                .map(|(_, flow)| flow)
-        };
-        let (egress, ingress) = (
-            self.isolating(client, "Egress"),
-            self.isolating(server, "Ingress"),
-        );
-        let is_one_of = |named: &[String], isolating: &[String]| match named {
-            [policy] => isolating.contains(policy),
-            _ => named.is_empty() && isolating.is_empty(),
-        };
-        let is_right = if attempt.expected == Outcome::Connected {
-            find(client, Verdict::Allowed)
-                .is_some_and(|flow| is_one_of(&policies(flow)[0], &egress))
-                && find(server, Verdict::Allowed)
-                    .is_some_and(|flow| is_one_of(&policies(flow)[1], &ingress))
-        } else {
-            let is_refused = |pod, expected: [Vec<String>; 2]| {
-                !expected.concat().is_empty()
-                    && find(pod, Verdict::Refused).map(policies) == Some(expected)
-            };
-            is_refused(client, [egress.clone(), Vec::new()])
-                || is_refused(server, [Vec::new(), ingress.clone()])
-        };
-        ensure!(is_right, "isolated by {egress:?} and {ingress:?}");
-        for (_, flow) in flows {
-            ensure!(
-                is_pod(&flow.client, client) && is_pod(&flow.server, server),
-                "wrong names"
-            );
-        }
-        Ok(())
-    }
-
-    /// The sorted names of the policies that select a pod in a direction.
-    fn isolating(&self, pod: &Value, direction: &str) -> Vec<String> {
-        let isolates = |policy: &&Value| {
-            let spec = &policy["spec"];
-            let has_direction = match list(&spec["policyTypes"]) {
-                [] => direction == "Ingress" || !list(&spec["egress"]).is_empty(),
-                types => types.contains(&direction.into()),
-            };
-            has_direction
-                && policy["metadata"]["namespace"] == pod["metadata"]["namespace"]
-                && selects(&spec["podSelector"], &pod["metadata"]["labels"])
-        };
-        let mut names: Vec<_> = self.policies.iter().filter(isolates).map(key).collect();
-        names.sort();
-        names
-    }
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
-fn selects(selector: &Value, labels: &Value) -> bool {
-    let mut required = selector["matchLabels"].as_object().into_iter().flatten();
-    let is_met = |expression: &Value| {
-        let value = &labels[expression["key"].as_str().unwrap()];
-        match expression["operator"].as_str().unwrap() {
-            "In" => list(&expression["values"]).contains(value),
-            "NotIn" => !list(&expression["values"]).contains(value),
-            operator => value.is_null() == (operator == "DoesNotExist"),
-        }
+/// `flows` are those of the attempt's cell, with their nodes.
+fn check(oracle: &Oracle, attempt: &Attempt, flows: &[(&str, Flow)]) -> Result {
+    let (client, server) = (oracle.pod(attempt.client), oracle.pod(attempt.server));
+    let find = |pod: &Value, verdict| {
+        let mut on_node = flows
+            .iter()
+            .filter(|(node, _)| pod["spec"]["nodeName"] == *node);
+        on_node
+            .find(|(_, flow)| flow.verdict == verdict)
+            .map(|(_, flow)| policies(flow))
     };
-    required.all(|(key, value)| labels[key] == *value)
-        && list(&selector["matchExpressions"]).iter().all(is_met)
+    let [egress, ingress] = oracle.decisions(attempt);
+    let is_right = if attempt.expected == Outcome::Connected {
+        find(client, Verdict::Allowed).is_some_and(|[named, _]| egress.is_allowed_by(&named))
+            && find(server, Verdict::Allowed)
+                .is_some_and(|[_, named]| ingress.is_allowed_by(&named))
+    } else if egress.is_refusal() {
+        find(client, Verdict::Refused) == Some([egress.isolating.clone(), Vec::new()])
+    } else {
+        ingress.is_refusal()
+            && find(server, Verdict::Refused)
+                .is_some_and(|named| named == [Vec::new(), ingress.isolating.clone()])
+    };
+    ensure!(is_right, "egress {egress:?}, ingress {ingress:?}");
+    for (_, flow) in flows {
+        ensure!(
+            is_pod(&flow.client, client) && is_pod(&flow.server, server),
+            "wrong names"
+        );
+    }
+    Ok(())
 }
 
 /// The sorted policies for egress and for ingress.
