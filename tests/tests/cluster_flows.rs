@@ -238,7 +238,7 @@ fn row(flow: &Flow) -> String {
 }
 
 /// Waits until exactly these nodes report.
-fn expect_nodes(member: &Member, expected: &[&str]) -> Result<Listing> {
+pub fn expect_nodes(member: &Member, expected: &[&str]) -> Result<Listing> {
     wait::until(TIMEOUT, "the reporting nodes", || {
         let listing = listing(member, "")?;
         let nodes = listing.nodes.iter().map(|node| &*node.node);
@@ -247,7 +247,7 @@ fn expect_nodes(member: &Member, expected: &[&str]) -> Result<Listing> {
     })
 }
 
-fn expect_cause(listing: &Listing, node: &str, text: &str) -> Result {
+pub fn expect_cause(listing: &Listing, node: &str, text: &str) -> Result {
     let mut missing = listing.missing.iter();
     let is_found = missing.any(|missing| *missing.node == *node && missing.cause.contains(text));
     ensure!(is_found, "{:#?}", listing.missing);

@@ -10,6 +10,10 @@ use lab::overlay::Cluster;
 use lab::{Case, Need, Node, Plugins, Result, cases, conf, wait, with_prev};
 use serde_json::{Value, json};
 
+use crate::network_policy::attempt::Outcome;
+use crate::network_policy::flows::listing;
+use crate::network_policy::testbed::{Testbed, policy};
+
 pub fn cases() -> Vec<Case> {
     cases![
         [Need::HeddleCni, Need::VirtualMachine];
@@ -17,6 +21,7 @@ pub fn cases() -> Vec<Case> {
         errors_name_the_modules_of_rules,
         required_encryption_names_its_module: [Need::Heddle],
         doctor_and_status_name_missing_modules: [Need::Heddle],
+        policies_work_without_the_modules_for_flows: [Need::Heddle],
     ]
 }
 
@@ -87,6 +92,41 @@ fn doctor_and_status_name_missing_modules() -> Result {
         member.plugins.status(&conf)?.done()?;
     }
     Ok(())
+}
+
+/// The remedy in the warning is enough to get the flows.
+fn policies_work_without_the_modules_for_flows() -> Result {
+    fs::write("/proc/sys/kernel/modprobe", "\n")?;
+    let modules = Node::new("modules")?;
+    let load = "modprobe -a veth bridge vxlan br_netfilter nft_ct nft_chain_nat nft_masq nft_nat nft_fib_inet nft_reject_inet \
+        nft_meta_bridge nf_conntrack_netlink; ! grep -E '^(nft|nfnetlink)_log ' /proc/modules";
+    sh(modules.space(), load)?;
+    let mut testbed = Testbed::with(24, "flow_history = true")?;
+    let client = testbed.add(0, "client", "app=client")?;
+    let server = testbed.add(0, "server", "app=server")?;
+    let _servers = testbed.serve(&server, &[80, 81])?;
+    let spec = json!({"podSelector": {}, "ingress": [{"ports": [{"port": 80}]}]});
+    testbed.objects.set("networkpolicies", policy("p", &spec));
+    testbed.wait_in_force()?;
+    testbed.expect(&client, &server, 80, Outcome::Connected)?;
+    testbed.expect(&client, &server, 81, Outcome::Refused)?;
+
+    let member = &mut testbed.members[0];
+    let has_warning = |status: &Value| status["warnings"].to_string().contains("nfnetlink_log");
+    member.wait_for("the warning", has_warning)?;
+    sh(
+        modules.space(),
+        "modprobe -a nft_log nfnetlink_log nft_limit",
+    )?;
+    member.stop(false)?;
+    member.start()?;
+    let member = &testbed.members[0];
+    member.wait_for("the end of the warning", |status| !has_warning(status))?;
+    wait::until(Duration::from_secs(120), "a recorded refusal", || {
+        testbed.expect(&client, &server, 81, Outcome::Refused)?;
+        ensure!(!listing(member, "--refused")?.flows.is_empty());
+        Ok(())
+    })
 }
 
 /// Repeats ADD, and runs the command that each error contains, until ADD succeeds.

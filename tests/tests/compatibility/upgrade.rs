@@ -12,11 +12,12 @@ use serde_json::{Value, json};
 use super::older_pods::attachment_findings;
 use super::programs::{Programs, cnitool};
 use super::testbed::TIMEOUT;
+use crate::cluster_flows::{expect_cause, expect_nodes};
 
 const DATAGRAM_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Node by node, while the pods exchange datagrams. With every mixture of the versions, all peers are established, the node CIDRs stay,
-/// pods of the other version pass CHECK, and new pods reach all others.
+/// pods of the other version pass CHECK, and new pods reach all others. `cluster flows` names the nodes that are too old for it.
 pub fn cluster_is_upgraded_and_returns_without_loss() -> Result {
     let (old, new) = (Programs::before()?, Programs::current()?);
     let electors = ["192.0.1.11", "192.0.1.12", "192.0.2.13"];
@@ -48,6 +49,9 @@ pub fn cluster_is_upgraded_and_returns_without_loss() -> Result {
                     "the node CIDRs have changed"
                 );
                 let member = &cluster.members[index];
+                if (step, index) == ("upgrade", 1) {
+                    expect_cause(&expect_nodes(member, &["n1", "n2"])?, "n3", "older release")?;
+                }
                 let added = member.add_pod(step)?;
                 for address in pods.iter().flat_map(|pod| &pod.addresses) {
                     ping(added.pod.space(), *address)?;

@@ -5,6 +5,7 @@ use lab::overlay::{Cluster, Placed, gossip_config};
 use lab::probe::{Capture, TcpEcho, UdpEcho, exchange, exchange_datagram, ping};
 use lab::{Result, Space};
 
+use crate::cluster_flows::expect_nodes;
 use crate::encryption::{cluster, expect_encrypted, wait_for_path};
 
 const ETHERNET_HEADER: usize = 14;
@@ -31,6 +32,7 @@ pub fn all_packets_between_pods_are_encrypted() -> Result {
         let server = TcpEcho::start(outside, (address.parse::<std::net::IpAddr>()?, 0).into())?;
         exchange(pods[0].pod.space(), server.address(), b"hello")?;
     }
+    expect_nodes(&cluster.members[0], &["n1", "n2", "n3"])?;
     expect_encrypted(capture, "all pairs")?;
     for member in &cluster.members {
         wait_for_path(member, true)?;

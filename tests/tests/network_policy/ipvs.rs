@@ -7,6 +7,7 @@ use lab::ipvs::add_service;
 use serde_json::json;
 
 use crate::network_policy::attempt::Outcome;
+use crate::network_policy::flows::wait_for;
 use crate::network_policy::testbed::{Testbed, connect, policy};
 
 /// The address of a Service, and that of the first node.
@@ -14,7 +15,7 @@ const ADDRESSES: [(&str, &str); 2] = [("10.96.0.7", "192.0.1.11"), ("fd96::7", "
 
 /// Each port of the Service has one backend.
 pub fn policies_apply_to_the_backends_of_ipvs() -> Result {
-    let testbed = Testbed::new()?;
+    let testbed = Testbed::with(24, "flow_history = true")?;
     let backends = [
         (80, testbed.add(0, "near", "app=server")?),
         (81, testbed.add(1, "far", "app=server")?),
@@ -60,5 +61,13 @@ pub fn policies_apply_to_the_backends_of_ipvs() -> Result {
         }
     }
     ensure!(wrong.is_empty(), "{wrong:?}");
+    for flow in [
+        "allowed default/client default/near 8080/TCP egress default/out; ingress default/in",
+        "allowed default/client default/far 8080/TCP egress default/out",
+        "refused default/client default/open 8080/TCP egress default/out",
+        "refused default/stranger default/near 8080/TCP ingress default/in",
+    ] {
+        wait_for(&testbed.members[0], "", flow)?;
+    }
     Ok(())
 }
