@@ -23,7 +23,7 @@
 //! | [`systemd`] | machines that boot Debian |
 //! | `network`, `fabric` | links and routes, the underlay |
 //! | `daemon`, `launcher`, `background` | programs and threads in the background |
-//! | `authority` | certificates |
+//! | `authority`, `browser` | certificates, Chromium |
 //! | [`find`], [`conf`], `plugins` | programs under test, configurations, calls of plugins |
 //! | [`guide`], [`headline`] | the commands in the documentation, and the figures in README |
 //! | [`chain`], [`whole_chain`], [`leases`] | a chained plugin, the chain of a cluster, many leases |
@@ -43,6 +43,7 @@
 
 mod authority;
 mod background;
+mod browser;
 mod cgroups;
 pub mod chain;
 pub mod conf;
@@ -82,6 +83,7 @@ pub mod whole_chain;
 
 pub use authority::Authority;
 pub use background::repeat_during;
+pub use browser::Browser;
 pub use daemon::{Daemon, Work};
 pub use fabric::Fabric;
 pub use launcher::launch_if_requested;

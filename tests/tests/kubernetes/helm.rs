@@ -7,6 +7,7 @@ use lab::kubernetes::{CLUSTER_CIDRS, Kubectl};
 use lab::probe::{exchange, http_request, ping_within};
 use lab::{Result, find, inspect, shipped};
 
+use crate::kubectl_plugin::expect_reports_of_all_nodes;
 use crate::packet_loss::expect_no_loss;
 use crate::shared_cluster::{self, NEXT_IMAGE, SharedCluster, TIMEOUT};
 use crate::uninstall::{delete_manifests, uninstall};
@@ -52,6 +53,7 @@ fn release(cluster: &mut SharedCluster) -> Result {
     );
     ensure!(metrics(cluster).is_err(), "the metrics are on by default");
     expect_fast_path(cluster)?;
+    expect_reports_of_all_nodes(cluster)?;
 
     let values = format!(
         "image={NEXT_IMAGE},metrics.enabled=true,config.grace_seconds=120,admissionPolicy=true"

@@ -6,13 +6,14 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use anyhow::{Context, ensure};
+use flows::Listing;
 use lab::kubernetes::API_SERVER_IP;
 use lab::probe::http_request;
-use lab::{Command, Daemon, Node, Result, find, wait};
+use lab::{Browser, Command, Daemon, Node, Result, find, wait};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::shared_cluster::{self, NODES, SharedCluster, TIMEOUT, conf};
+use crate::shared_cluster::{self, NODES, Pod, SharedCluster, TIMEOUT, conf};
 
 const DIRECTORY: &str = "/run/operator";
 const PLUGIN: &str = "/run/operator/kubectl-heddle";
@@ -38,10 +39,7 @@ pub fn commands_run_on_the_right_nodes() -> Result {
             "apiVersion": "v1", "kind": "Service", "metadata": {"name": "plugin"},
             "spec": {"selector": {"app": "web"}, "ports": [{"port": 8080, "targetPort": 80}]},
         });
-        let policy = json!({
-            "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "closed"},
-            "spec": {"podSelector": {"matchLabels": {"app": "web"}}, "policyTypes": ["Ingress"]},
-        });
+        let policy = closing_policy();
         operator.write("policy.json", &policy.to_string())?;
         let mut changed = policy.clone();
         changed["spec"]["ingress"] = json!([{}]);
@@ -55,13 +53,7 @@ pub fn commands_run_on_the_right_nodes() -> Result {
                 contains(&answers, "is the Service default/plugin")?;
                 contains(&answers, &format!("[n3] {from} -> {to}: {refusal}"))
             })?;
-            let port = SocketAddr::new(to, 80);
-            wait::until(TIMEOUT, "recorded refusal", || {
-                let connect = || TcpStream::connect_timeout(&port, Duration::from_secs(1));
-                ensure!(client.space.run(connect).is_err());
-                let flows = operator.expect("flows --refused -n default --port 80", 0)?;
-                contains(&flows, &server.name)
-            })?;
+            operator.wait_for_refusal(client, server, 80)?;
             for (option, file) in [("--delete", "policy.json"), ("-f", "changed.json")] {
                 let line = format!("policy preview {option} {DIRECTORY}/{file}");
                 let output = operator.command(&line).output()?;
@@ -95,6 +87,23 @@ pub fn commands_run_on_the_right_nodes() -> Result {
     })
 }
 
+/// The plugin finds the daemons, however they were installed, and these accept each other.
+pub fn expect_reports_of_all_nodes(cluster: &SharedCluster) -> Result {
+    let operator = Operator::new(cluster)?;
+    wait::until(TIMEOUT, "flows of all nodes", || {
+        let listing: Listing = serde_json::from_str(&operator.expect("flows -o json", 0)?)?;
+        ensure!(listing.nodes.len() == NODES.len(), "{:?}", listing.nodes);
+        Ok(())
+    })
+}
+
+fn closing_policy() -> Value {
+    json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "closed"},
+        "spec": {"podSelector": {"matchLabels": {"app": "web"}}, "policyTypes": ["Ingress"]},
+    })
+}
+
 /// The container runtime does not end a command whose client has left.
 fn stream_ends_with_its_client(operator: &Operator, pod: &str) -> Result {
     let plugin = operator.start("flows --follow --node n3")?;
@@ -109,6 +118,24 @@ fn stream_ends_with_its_client(operator: &Operator, pod: &str) -> Result {
     wait::until(TIMEOUT, "end of the command", || {
         ensure!(!is_running(), "it still runs");
         Ok(())
+    })
+}
+
+/// The page is that of n2, which has neither end of the connection.
+pub fn map_in_a_browser_shows_the_refusing_policy() -> Result {
+    shared_cluster::with(|cluster| {
+        let operator = Operator::new(cluster)?;
+        let pods = cluster.web_pods()?;
+        cluster.with_objects(&[closing_policy()], || {
+            operator.wait_for_refusal(&pods[0], &pods[2], 4711)?;
+            let (_plugin, address, secret) = operator.start_ui("--node n2")?;
+            let url = format!("http://{address}/{secret}/#map");
+            let mut browser = Browser::open(operator.node, &url)?;
+            browser.click("#map-refused")?;
+            browser.click("#map-diagram [aria-label*='refused'][aria-label*='4711/TCP']")?;
+            browser.wait_for_texts("map-detail", &["NetworkPolicy default/closed", "app: web"])?;
+            browser.screenshot("map-kubectl")
+        })
     })
 }
 
@@ -209,17 +236,7 @@ fn with_each_role(operator: &Operator) -> Result {
 }
 
 fn status_page(operator: &Operator) -> Result {
-    let plugin = operator.start("ui --node n2 --as alice")?;
-    let (address, secret) = wait::until(TIMEOUT, "the URL", || {
-        let log = plugin.log()?;
-        let url = log
-            .strip_prefix("http://")
-            .and_then(|it| it.strip_suffix("/#map\n"));
-        let (address, secret) = url
-            .and_then(|url| url.split_once('/'))
-            .context(log.clone())?;
-        Ok((address.to_owned(), secret.to_owned()))
-    })?;
+    let (_plugin, address, secret) = operator.start_ui("--node n2 --as alice")?;
     for (request, host, expected) in [
         (format!("GET /{secret}/"), &*address, "<html"),
         (format!("GET /{secret}/status"), &address, "\"node\":\"n2\""),
@@ -279,6 +296,32 @@ impl<'a> Operator<'a> {
         let line =
             format!("env NO_PROXY=* {PLUGIN} --kubeconfig /etc/kubernetes/admin.kubeconfig {line}");
         Daemon::start(self.node.space(), &line.split(' ').collect::<Vec<_>>())
+    }
+
+    fn wait_for_refusal(&self, client: &Pod, server: &Pod, port: u16) -> Result {
+        let to = SocketAddr::new(server.ip, port);
+        wait::until(TIMEOUT, "recorded refusal", || {
+            let connect = || TcpStream::connect_timeout(&to, Duration::from_secs(1));
+            ensure!(client.space.run(connect).is_err());
+            let flows = self.expect(&format!("flows --refused -n default --port {port}"), 0)?;
+            contains(&flows, &server.name)
+        })
+    }
+
+    /// Also returns the address and the secret path of the URL.
+    fn start_ui(&self, options: &str) -> Result<(Daemon, String, String)> {
+        let plugin = self.start(&format!("ui {options}"))?;
+        let (address, secret) = wait::until(TIMEOUT, "the URL", || {
+            let log = plugin.log()?;
+            let url = log
+                .strip_prefix("http://")
+                .and_then(|it| it.strip_suffix("/#map\n"));
+            let (address, secret) = url
+                .and_then(|url| url.split_once('/'))
+                .context(log.clone())?;
+            Ok((address.to_owned(), secret.to_owned()))
+        })?;
+        Ok((plugin, address, secret))
     }
 
     fn expect_no_privileged_pod(&self) -> Result {

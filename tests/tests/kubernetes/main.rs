@@ -62,6 +62,7 @@ fn main() -> ExitCode {
         bandwidth::annotations_limit_the_bandwidth,
         advice::suggested_policies_allow_only_what_was_observed,
         kubectl_plugin::commands_run_on_the_right_nodes,
+        kubectl_plugin::map_in_a_browser_shows_the_refusing_policy: [Need::Program("chromium")],
         kubectl_plugin::access_needs_only_a_kubeconfig_and_the_documented_roles,
         cluster_policies::administrators_deny_connections_in_all_namespaces,
         conformance::network_tests_pass: conformance::NEEDS,

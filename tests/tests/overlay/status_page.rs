@@ -1,6 +1,5 @@
 //! The daemon's status page in a headless browser: its content, its reaction to keyboard and mouse, and that it never
 //! interprets the names of nodes as HTML or script.
-mod browser;
 pub mod interaction;
 pub mod map;
 mod server;

@@ -1,11 +1,10 @@
 //! The status page for people: all functions by keyboard with a visible focus, legible texts in both colour schemes, and the links between
 //! the pages of the nodes.
 use anyhow::{bail, ensure};
-use lab::Result;
 use lab::overlay::{Cluster, NODES};
+use lab::{Browser, Result};
 use serde_json::json;
 
-use super::browser::Browser;
 use super::with_200_nodes;
 
 /// Returns the texts with too little contrast.

@@ -2,11 +2,10 @@
 use std::net::TcpStream;
 
 use anyhow::ensure;
-use lab::Result;
 use lab::probe::http_request;
+use lab::{Browser, Result};
 use serde_json::json;
 
-use super::browser::Browser;
 use super::interaction::{expect_legible, tab_to};
 use super::server::{forward, with_server};
 use super::{DAEMON_ADDRESS, MALICIOUS_NAMES, with_200_nodes};

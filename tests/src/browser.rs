@@ -2,19 +2,19 @@
 //! The protocol is <https://chromedevtools.github.io/devtools-protocol/>, with messages that end with a zero byte.
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
-use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use lab::wait::TIMEOUT;
-use lab::{Daemon, Node, Result, wait};
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use serde_json::{Value, json};
 
+use crate::wait::{self, TIMEOUT};
+use crate::{Daemon, Node, Result, find};
+
 /// Chromium reads requests from descriptor 3 and writes responses to descriptor 4.
 const COMMAND: &str = "HOME=/run/chromium exec chromium --headless --no-sandbox --disable-gpu --disable-dev-shm-usage --no-first-run \
-    --user-data-dir=/run/chromium --remote-debugging-pipe 3</run/requests 4>/run/responses";
+    --disable-background-networking --user-data-dir=/run/chromium --remote-debugging-pipe 3</run/requests 4>/run/responses";
 
 /// A page in the browser. It is closed when this is dropped.
 #[derive(Debug)]
@@ -176,7 +176,9 @@ impl Browser {
     pub fn screenshot(&mut self, name: &str) -> Result {
         let result = self.call("Page.captureScreenshot", &json!({"format": "png"}))?;
         let data = result["data"].as_str().context("no screenshot")?;
-        let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}.png"));
+        let directory = find::workspace().join("target/tmp");
+        fs::create_dir_all(&directory)?;
+        let file = directory.join(format!("{name}.png"));
         Ok(fs::write(file, BASE64_STANDARD.decode(data)?)?)
     }
 }
