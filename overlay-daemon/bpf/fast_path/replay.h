@@ -154,6 +154,10 @@ static __always_inline int replay(struct __sk_buff *skb, __u8 is_from_pod)
 				take_turn(scratch, way);
 			return forward(skb, scratch, way, is_from_pod);
 		}
+		// The packet waits for the rest of its batch (`__netif_receive_skb_list_core` in net/core/dev.c), which must not overtake it.
+		// `learn` renews the way when the last one has left. A packet on another link may be forged.
+		if (skb->ifindex == way->arrival.link)
+			way->expires = 0;
 		way->missing_turns = TURNS;
 	}
 	if ((!way || !way->is_permitted) && !packet->unusual_flags && count(scratch))
