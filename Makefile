@@ -14,7 +14,7 @@ TARGET   = $(eval TARGET := $(shell { rustup target list --installed 2>/dev/null
                      || rustup target add $(MUSL) >/dev/null 2>&1; } && echo $(MUSL) || echo $(HOST)))$(TARGET)
 STATIC   = $(if $(filter %-musl,$(TARGET)),,-C target-feature=+crt-static)
 # heddle-cni is linked at a fixed address, which saves a quarter of its start-up time; PIE=1 makes it position independent.
-# The daemon is always position independent. See docs/decisions/0015-fixed-load-address.md.
+# The daemon is always position independent. See docs/develop/decisions/0015-fixed-load-address.md.
 PIE     ?=
 RELOCATION := $(if $(PIE),pic,static)
 # The C code of the TLS library uses no C library, so it needs no compiler for musl.
@@ -198,7 +198,7 @@ policy-conformance: kubernetes ## The tests of network-policy-api for ClusterNet
 SOAK    := crash power_loss faults churn chaos network_policy etcd
 MINUTES ?= 10
 
-soak: build deps ## The long versions of the tests in docs/reliability.md, with figures; MINUTES=10 for each endless one
+soak: build deps ## The long versions of the tests in docs/develop/reliability.md, with figures; MINUTES=10 for each endless one
 	HEDDLE_SOAK=$(MINUTES) cargo test --locked --workspace --test simulation -- --nocapture
 	status=0; for suite in $(SOAK); do $(SHIPPED) $(LONG) HEDDLE_SOAK=$(MINUTES) $(CARGO_TEST) --test suites -- $$suite || status=1; done; \
 	exit $$status
@@ -209,7 +209,7 @@ previous-dist: compiler
 	@test -x $(BEFORE_DIST)/heddle || { source=$$(mktemp -d) && git archive $(PREVIOUS) | tar -x -C $$source && \
 	 env -u CARGO_TARGET_DIR $(MAKE) -C $$source build && install -D -t $(BEFORE_DIST) $$source/dist/heddle && rm -rf $$source; }
 
-bench: kubernetes previous-dist ## Heddle, the reference plugins and the kernel's minimum, into docs/benchmarks (BENCH=pod,chain: only those; BENCH=quick: 3 minutes)
+bench: kubernetes previous-dist ## Heddle, the reference plugins and the kernel's minimum, into docs/develop/benchmarks (BENCH=pod,chain: only those; BENCH=quick: 3 minutes)
 	-@scripts/unpack-deb.sh $(TOOLS) aardvark-dns /usr/lib/podman/aardvark-dns
 	cargo build --locked --quiet --release -p lab --features bench --bin bench
 	@$(SHIPPED) HEDDLE_BEFORE="$(BEFORE_DIST)" HEDDLE_K8S_BIN="$(K8S_BIN)" $(AS_ROOT) $(OUTPUT)/release/bench

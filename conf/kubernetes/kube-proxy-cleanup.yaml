@@ -1,4 +1,4 @@
-# Removes the rules of a stopped kube-proxy from one node. docs/howto/replace-kube-proxy.md has the commands.
+# Removes the rules of a stopped kube-proxy from one node. docs/guides/replace-kube-proxy.md has the commands.
 apiVersion: batch/v1
 kind: Job
 metadata:

@@ -1,4 +1,4 @@
-# The rights of the users of `kubectl heddle` (docs/kubectl.md). This file binds them to nobody.
+# The rights of the users of `kubectl heddle` (docs/operate/kubectl.md). This file binds them to nobody.
 # status, doctor, flows, policy and ui. A user can run any command of `heddle` in the containers of the daemons.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

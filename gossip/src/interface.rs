@@ -180,7 +180,7 @@ pub enum Refusal {
     InProgress,
     /// Too many of the current electors are missing.
     #[error(
-        "a majority of the current electors must agree, but there is no gossip from {}: start the daemon there, or edit \"electors\" as in docs/gossip.md",
+        "a majority of the current electors must agree, but there is no gossip from {}: start the daemon there, or edit \"electors\" as in docs/operate/gossip.md",
         listed(.0)
     )]
     NoMajority(Vec<SocketAddr>),

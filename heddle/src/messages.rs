@@ -1,4 +1,4 @@
-//! The messages in `docs/troubleshooting.md` that our programs print exist in their source code.
+//! The messages in `docs/operate/troubleshooting.md` that our programs print exist in their source code.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -24,7 +24,7 @@ const CRATES: [&str; 8] = [
 #[test]
 fn documented_messages_exist() {
     let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let docs = fs::read_to_string(top.join("docs/troubleshooting.md")).unwrap();
+    let docs = fs::read_to_string(top.join("docs/operate/troubleshooting.md")).unwrap();
     let mut source = String::new();
     for name in CRATES {
         read_source(&top.join(name).join("src"), &mut source);

@@ -1,7 +1,7 @@
 //! The names of containers, and their replication between nodes. This crate performs no I/O and reads no clock.
 //!
 //! Each node writes one [`Table`]. Its [`Replica`] sends the changes to all peers and keeps a copy of their tables, and an [`Index`]
-//! answers lookups. `docs/decisions/0039-one-table-of-names-for-each-node.md` has the reasons.
+//! answers lookups. `docs/develop/decisions/0039-one-table-of-names-for-each-node.md` has the reasons.
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;

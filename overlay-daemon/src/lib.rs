@@ -1,7 +1,7 @@
 //! The node daemon: it programs the kernel so that every pod reaches the pods of all other nodes.
 //!
 //! # Layout
-//! A module uses only those of its own and of later lines. `docs/architecture.md` describes each.
+//! A module uses only those of its own and of later lines. `docs/develop/architecture.md` describes each.
 //!
 //! - [`daemon`]: starts the features, and waits for a signal.
 //! - [`controller`]: a separate process, which assigns the addresses of load balancers.

@@ -2,7 +2,7 @@
 //!
 //! The kernel removes the link, its addresses and routes within a millisecond. It then blocks the sender of the request for several RCU
 //! grace periods, 10 ms or more, until the memory can be freed (`netdev_run_todo`, net/core/dev.c). A second process sends the request,
-//! so that the plugin does not wait, unless that process could stay a zombie. See docs/decisions/0027-delete-links-in-a-second-process.md.
+//! so that the plugin does not wait, unless that process could stay a zombie. See docs/develop/decisions/0027-delete-links-in-a-second-process.md.
 
 mod orphans;
 

@@ -2,7 +2,7 @@
 # `make test-kernels`: for each of Debian's kernels, runs the given command, which starts tests through tests/kernels/boot.sh.
 # Environment: KERNEL, a version such as 6.12 (empty: the newest kernel of each series that apt offers); SUITES, each of which gets its own
 # machine, with a pattern as the last argument of the command; FOCUS, a part of the names of the cases.
-# With the first argument `--features`, only the cases that need a kernel feature run, and the table in docs/kernels.md is updated if
+# With the first argument `--features`, only the cases that need a kernel feature run, and the table in docs/reference/kernels.md is updated if
 # all pass with all kernels.
 set -eu
 cd "$(dirname "$0")/../.."
@@ -77,12 +77,12 @@ prepare() {
     mv "$directory/new" "$directory/initramfs"
 }
 
-# Writes the table of kernel features to docs/kernels.md.
+# Writes the table of kernel features to docs/reference/kernels.md.
 document() {
     for directory; do
         sed "s/^/$(cat "$directory/version")\t/" "$directory/features"
-    done | sort -t "$(printf '\t')" -k 2,2 -k 1,1V | awk -F '\t' -f tests/kernels/table.awk - docs/kernels.md >"$kernels/document"
-    cat "$kernels/document" >docs/kernels.md
+    done | sort -t "$(printf '\t')" -k 2,2 -k 1,1V | awk -F '\t' -f tests/kernels/table.awk - docs/reference/kernels.md >"$kernels/document"
+    cat "$kernels/document" >docs/reference/kernels.md
 }
 
 main "$@"

@@ -5,9 +5,9 @@ use anyhow::{Context, ensure};
 
 use crate::{Result, find};
 
-/// The `sh` blocks of a section of `docs/howto/<name>.md`, in order.
+/// The `sh` blocks of a section of `docs/guides/<name>.md`, in order.
 pub fn commands(name: &str, heading: &str) -> Result<Vec<String>> {
-    let file = find::workspace().join(format!("docs/howto/{name}.md"));
+    let file = find::workspace().join(format!("docs/guides/{name}.md"));
     let guide = fs::read_to_string(&file).with_context(|| file.display().to_string())?;
     let section = guide
         .split("\n## ")

@@ -78,7 +78,7 @@ impl Need {
             .clone()
     }
 
-    /// The kernel feature, as `docs/kernels.md` names it; `None` for programs and files.
+    /// The kernel feature, as `docs/reference/kernels.md` names it; `None` for programs and files.
     pub(crate) fn kernel_feature(self) -> Option<String> {
         match self {
             Need::Link(kind) => Some(format!("links of type {kind}")),

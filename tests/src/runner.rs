@@ -13,7 +13,7 @@ use crate::time_limit::{Times, Watchdog};
 use crate::{Need, Result, launch_if_requested};
 
 /// Only the cases that need a kernel feature run if this variable is set, and the features of those that pass are appended to this
-/// file: `make test-kernels` creates the table in `docs/kernels.md` from it.
+/// file: `make test-kernels` creates the table in `docs/reference/kernels.md` from it.
 const FEATURES: &str = "HEDDLE_FEATURES";
 
 /// A test case: a name, its requirements and a function, which fails by an error or a panic. [`crate::cases!`] makes them.

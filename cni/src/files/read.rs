@@ -1,4 +1,4 @@
-//! Reads files and streams of a limited size. `docs/files.md` lists the limit of each.
+//! Reads files and streams of a limited size. `docs/reference/files.md` lists the limit of each.
 
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind, Read};

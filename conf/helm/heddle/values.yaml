@@ -18,14 +18,14 @@ directories:
 # Enforce NetworkPolicies.
 networkPolicy: true
 
-# `heddle flows` always shows refused connections: docs/flows.md.
+# `heddle flows` always shows refused connections: docs/operate/flows.md.
 flows:
   # Also record allowed ones, and keep both across restarts. Each node then watches all pods of the cluster.
   history: false
   # The nflog group by which the kernel reports connections. No other program on the nodes may use it.
   logGroup: 4839
 
-# Implement Services in place of kube-proxy: docs/howto/replace-kube-proxy.md.
+# Implement Services in place of kube-proxy: docs/guides/replace-kube-proxy.md.
 services:
   enabled: false
 
@@ -33,7 +33,7 @@ services:
 # A node without kube-proxy needs them, because it cannot reach their ClusterIP before the daemon works.
 apiServers: []
 
-# Addresses for Services of the type LoadBalancer: docs/load-balancer.md.
+# Addresses for Services of the type LoadBalancer: docs/guides/load-balancer.md.
 loadBalancer:
   enabled: false
   # Such as [{name: lan, addresses: [192.0.2.200-192.0.2.219]}].

@@ -1,5 +1,5 @@
 #!/bin/sh
-# A step of docs/howto/migrate-from-flannel.md on one node. It runs in a pod with flannel's image, which every node has. Its name is read
+# A step of docs/guides/migrate-from-flannel.md on one node. It runs in a pod with flannel's image, which every node has. Its name is read
 # from kube-flannel.yml in the current directory.
 set -eu
 usage() {

@@ -131,7 +131,7 @@ fn etcd_row(config: &Config) -> Problem {
         return Problem::warning(
             SUBJECT,
             cause,
-            "use https:// in \"etcd_endpoints\", with a client certificate or a user (docs/etcd.md)",
+            "use https:// in \"etcd_endpoints\", with a client certificate or a user (docs/guides/etcd.md)",
         );
     }
     let means = match (&config.etcd_certificate, &config.etcd_user) {
@@ -142,7 +142,7 @@ fn etcd_row(config: &Config) -> Problem {
             return Problem::warning(
                 SUBJECT,
                 cause,
-                "let etcd require a client certificate or a user (docs/etcd.md)",
+                "let etcd require a client certificate or a user (docs/guides/etcd.md)",
             );
         }
     };

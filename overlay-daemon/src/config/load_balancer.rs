@@ -1,4 +1,4 @@
-//! The table `[load_balancer]`. `docs/load-balancer.md` describes it.
+//! The table `[load_balancer]`. `docs/guides/load-balancer.md` describes it.
 
 mod range;
 

@@ -44,7 +44,7 @@ pub async fn run(config: &Config, namespace: &str, http: Option<SocketAddr>) -> 
             "the table is missing, so there are no addresses to assign",
         );
         Error::Configuration(
-            problem.with_remedy("add [[load_balancer.pools]] as in docs/load-balancer.md"),
+            problem.with_remedy("add [[load_balancer.pools]] as in docs/guides/load-balancer.md"),
         )
     })?;
     let listen = |kind| signal(kind).map_err(|error| Problem::new("signals", error));

@@ -1,5 +1,5 @@
 //! What every feature builds on: its entry point, the shared state, conditions, events, metrics, ports and state files.
-//! `docs/howto/add-a-feature.md` shows their use.
+//! `docs/develop/add-a-feature.md` shows their use.
 
 pub mod cache;
 mod cleanup;

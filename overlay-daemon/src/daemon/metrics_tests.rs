@@ -86,7 +86,7 @@ fn dashboard_and_alerts_use_existing_series() {
 
 #[test]
 fn documentation_lists_all_series() {
-    let text = read("docs/metrics.md");
+    let text = read("docs/reference/metrics.md");
     let rows = text.lines().filter(|line| line.starts_with("| `heddle_"));
     let documented: BTreeSet<String> = rows
         .filter_map(|row| row.split('`').nth(1))

@@ -2,7 +2,7 @@
 //!
 //! Queries use the UDP port of the probes. The daemon responds only to addresses of known nodes, and only about the pod
 //! address in the query: a response names no interface, container or other pod. A response is never longer than its query, so
-//! that it cannot be used to amplify a flood with a forged source address. `docs/decisions/0013-path-queries.md` explains why
+//! that it cannot be used to amplify a flood with a forged source address. `docs/develop/decisions/0013-path-queries.md` explains why
 //! they are not encrypted.
 
 pub mod client;

@@ -1,4 +1,4 @@
-//! The guards: rules in the table `inet heddle` that drop packets to protect the cluster. `docs/guards.md` describes them.
+//! The guards: rules in the table `inet heddle` that drop packets to protect the cluster. `docs/concepts/guards.md` describes them.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! The datagrams in which a node tells its peers the addresses of its new pods. `docs/decisions/0020-announcements.md` explains them.
+//! The datagrams in which a node tells its peers the addresses of its new pods. `docs/develop/decisions/0020-announcements.md` explains them.
 
 use std::net::IpAddr;
 

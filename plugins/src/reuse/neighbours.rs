@@ -2,7 +2,7 @@
 //!
 //! They keep a stale entry without a time limit, and notice only eight seconds after their next packet that it is wrong. An announcement
 //! corrects it, but the bridge copies it to every port. It is needless if the previous pod had the same MAC, or if there was none. See
-//! docs/decisions/0028-mac-from-address.md.
+//! docs/develop/decisions/0028-mac-from-address.md.
 
 use std::net::IpAddr;
 

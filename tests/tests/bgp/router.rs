@@ -34,13 +34,14 @@ pub fn prepared_nodes(router_asn: u32, options: impl Fn(&str) -> String) -> Resu
     Ok(cluster)
 }
 
-/// The example in this section of `docs/bgp.md`, for the addresses of the lab.
+/// The example in this section of `docs/guides/bgp.md`, for the addresses of the lab.
 pub fn documented(heading: &str) -> Result<String> {
-    let page = fs::read_to_string(find::workspace().join("docs/bgp.md"))?;
+    let page = fs::read_to_string(find::workspace().join("docs/guides/bgp.md"))?;
     let mut sections = page.split("\n### ");
     let section = sections.find(|section| section.lines().next() == Some(heading));
     let block = section.and_then(|section| section.split("```").nth(1));
-    let block = block.with_context(|| format!("docs/bgp.md has no example for {heading}"))?;
+    let block =
+        block.with_context(|| format!("docs/guides/bgp.md has no example for {heading}"))?;
     let block = block.replace("192.0.2.0/24", "192.0.0.0/16");
     Ok(block.replace("fd00:32::/48", "fd32::/48"))
 }

@@ -1,4 +1,4 @@
-//! The commands and the configuration in `docs/etcd.md`.
+//! The commands and the configuration in `docs/guides/etcd.md`.
 use std::fs;
 
 use anyhow::{Context, ensure};
@@ -111,7 +111,7 @@ struct Reader {
 
 impl Reader {
     fn new(member: &Member) -> Result<Self> {
-        let guide = fs::read_to_string(find::workspace().join("docs/etcd.md"))?;
+        let guide = fs::read_to_string(find::workspace().join("docs/guides/etcd.md"))?;
         let guide = (1..=3).fold(guide, |guide, host| {
             guide.replace(&format!("192.0.2.{host}:2379"), "192.0.1.31:2379")
         });

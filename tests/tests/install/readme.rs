@@ -166,7 +166,7 @@ pub fn nodes_section_starts_a_daemon() -> Result {
     let output = run_commands(
         &node,
         &processes,
-        &commands("docs/join.md", "Configure nodes by hand")?,
+        &commands("docs/start/hosts.md", "Configure nodes by hand")?,
     )?;
     ensure!(output.contains("state: ready"), "{output}");
     let output = run(&node, "--uninstall")?;

@@ -1,4 +1,4 @@
-//! The commands of `docs/howto/migrate-from-flannel.md`, run literally on a cluster with 30 pods.
+//! The commands of `docs/guides/migrate-from-flannel.md`, run literally on a cluster with 30 pods.
 use std::fmt::Write;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};

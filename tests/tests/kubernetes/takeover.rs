@@ -1,4 +1,4 @@
-//! The commands of `docs/howto/replace-kube-proxy.md`, run literally under load. kube-proxy is in nftables mode on n2, and in iptables
+//! The commands of `docs/guides/replace-kube-proxy.md`, run literally under load. kube-proxy is in nftables mode on n2, and in iptables
 //! mode on the other nodes.
 use std::fs;
 use std::net::SocketAddr;

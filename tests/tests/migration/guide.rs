@@ -1,4 +1,4 @@
-//! The commands of `docs/howto/migrate-from-reference-plugins.md`, run literally on a node with running pods.
+//! The commands of `docs/guides/migrate-from-reference-plugins.md`, run literally on a node with running pods.
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 

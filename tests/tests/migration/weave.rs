@@ -1,4 +1,4 @@
-//! The commands of `docs/howto/migrate-from-weave-net.md`, run literally. Weave Net does not run: the test creates what it leaves on a
+//! The commands of `docs/guides/migrate-from-weave-net.md`, run literally. Weave Net does not run: the test creates what it leaves on a
 //! node.
 use std::net::IpAddr;
 

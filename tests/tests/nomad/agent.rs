@@ -74,7 +74,7 @@ fn launch(processes: &Processes) -> Result<Daemon> {
     ])
 }
 
-/// The directories are those of `docs/quick-starts.md`. The agent contacts no update server and no metadata service of a cloud.
+/// The directories are those of `docs/guides/nomad.md`. The agent contacts no update server and no metadata service of a cloud.
 pub fn configuration(name: &str, address: &str) -> String {
     let is_server = address == SERVER;
     format!(

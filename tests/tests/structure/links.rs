@@ -16,8 +16,8 @@ fn links_lead_to_files_and_headings() {
 
 #[test]
 fn broken_links_are_noticed() {
-    let page = Path::new("docs/plugins.md");
-    for link in ["missing.md", "#missing", "../README.md#missing"] {
+    let page = Path::new("docs/reference/plugins.md");
+    for link in ["missing.md", "#missing", "../../README.md#missing"] {
         assert!(!resolves(page, link), "{link}");
     }
 }

@@ -1,4 +1,4 @@
-//! Rules for the source tree and the documents. `docs/architecture.md` explains them.
+//! Rules for the source tree and the documents. `docs/develop/architecture.md` explains them.
 //!
 //! Run them with `make test SUITES=structure`. With `HEDDLE_WRITE_DOCS=1`, they rewrite outdated generated documents.
 #![allow(clippy::panic, clippy::unwrap_used)]
@@ -16,7 +16,7 @@ mod paths;
 mod tokens;
 mod tree;
 
-/// Names that the guides in `docs/howto` let the reader create.
+/// Names that the guides in `docs/develop` let the reader create.
 const EXAMPLES: [&str; 3] = ["allmulti", "blocklist", "my_source"];
 
 fn is_example(text: &str) -> bool {

@@ -1,5 +1,5 @@
 # OpenShift, where Multus runs first and reads the cluster network's configuration from /run/multus. It assigns no pod CIDRs:
-# see docs/kubernetes.md.
+# see docs/start/kubernetes.md.
 clusterCidrs: [10.128.0.0/14]
 directories:
   plugins: /var/lib/cni/bin

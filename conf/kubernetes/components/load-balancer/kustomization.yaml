@@ -1,4 +1,4 @@
-# Addresses for Services of the type LoadBalancer (docs/load-balancer.md). Add it to a kustomization of your own:
+# Addresses for Services of the type LoadBalancer (docs/guides/load-balancer.md). Add it to a kustomization of your own:
 #
 #   resources: [heddle/conf/kubernetes/base]          # or one of ../../overlays
 #   components: [heddle/conf/kubernetes/components/load-balancer]

@@ -1,4 +1,4 @@
-# Services without kube-proxy (docs/howto/replace-kube-proxy.md). Add it to a kustomization of your own:
+# Services without kube-proxy (docs/guides/replace-kube-proxy.md). Add it to a kustomization of your own:
 #
 #   resources: [heddle/conf/kubernetes/base]          # or one of ../../overlays
 #   components: [heddle/conf/kubernetes/components/services]

@@ -7,9 +7,9 @@ data:
   # conf/heddle.toml describes all keys. After a change: kubectl -n heddle rollout restart daemonset heddle
   heddle.toml: |
     membership = "kubernetes"
-    # The value of --cluster-cidr of kube-controller-manager. The daemon discovers ranges that are missing here (docs/kubernetes.md).
+    # The value of --cluster-cidr of kube-controller-manager. The daemon discovers ranges that are missing here (docs/start/kubernetes.md).
     cluster_cidrs = ["10.128.0.0/14"]
-    # Enforce NetworkPolicies (docs/policy.md).
+    # Enforce NetworkPolicies (docs/concepts/policy.md).
     network_policy = true
     # For the health checks of the DaemonSet. The port must be free on each node.
     http = "127.0.0.1:7948"

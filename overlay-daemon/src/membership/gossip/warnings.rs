@@ -58,7 +58,7 @@ pub(super) fn missing_electors(electors: &Electors, config: &Config) -> Option<W
         "no node can join, and this one assigns no new pod addresses after at most {limit} without a majority"
     );
     let restore = format!(
-        "start the daemon there and open UDP port {}, or change \"electors\" as in docs/gossip.md",
+        "start the daemon there and open UDP port {}, or change \"electors\" as in docs/operate/gossip.md",
         config.gossip_port
     );
     let (verdict, text, remedy) = if !electors.have_majority() {
@@ -119,8 +119,9 @@ pub(super) fn older_version(names: &[&str]) -> Warning {
         text: format!(
             "gossip of an older version from {peers}: these nodes exchange no changes with this one, which keeps its routes to them"
         ),
-        remedy: "upgrade them before their \"grace_seconds\" have passed: see docs/upgrade.md"
-            .to_owned(),
+        remedy:
+            "upgrade them before their \"grace_seconds\" have passed: see docs/operate/upgrade.md"
+                .to_owned(),
     }
 }
 

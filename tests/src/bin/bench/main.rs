@@ -1,7 +1,7 @@
 //! `make bench`: compares Heddle with the reference plugins, with flanneld, and with the minimum that the kernel needs.
 //!
 //! `BENCH=pod,chain` selects sections, `BENCH=quick` the most important ones with fewer rounds. A complete run is written to
-//! `docs/benchmarks`, sections only with `KEEP=1`.
+//! `docs/develop/benchmarks`, sections only with `KEEP=1`.
 //!
 //! # Layout
 //!

@@ -11,7 +11,7 @@ use crate::plot;
 use crate::row::{Findings, Plot, Row};
 use crate::side::command_output;
 
-const DIRECTORY: &str = "docs/benchmarks";
+const DIRECTORY: &str = "docs/develop/benchmarks";
 const FIGURES: &str = "\n## Figures\n";
 const PLOTS: &str = "\n## Plots\n";
 const HEADER: [&str; 9] = [
@@ -62,7 +62,7 @@ fn figure(value: f64) -> String {
     }
 }
 
-/// Writes all files in `docs/benchmarks`, and the headline figures in README.
+/// Writes all files in `docs/develop/benchmarks`, and the headline figures in README.
 pub fn keep(findings: &Findings) -> Result {
     write(&findings.rows, &findings.plots, page(findings)?)
 }

@@ -1,4 +1,4 @@
-//! The figures that sections return. They are printed as a table and stored in `docs/benchmarks/latest.json`.
+//! The figures that sections return. They are printed as a table and stored in `docs/develop/benchmarks/latest.json`.
 use serde::{Deserialize, Serialize};
 
 use crate::times::Times;
@@ -112,7 +112,7 @@ impl Findings {
     }
 }
 
-/// A plot, `docs/benchmarks/<file>.svg`. All values must be positive, since the axes are logarithmic.
+/// A plot, `docs/develop/benchmarks/<file>.svg`. All values must be positive, since the axes are logarithmic.
 #[derive(Debug)]
 pub struct Plot {
     pub file: &'static str,
