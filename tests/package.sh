@@ -82,8 +82,8 @@ check_package() {
 
 # `make cargo-install` has run the first command, with this directory as the user's home.
 check_cargo() {
-    grep -q '^cargo install --locked --git URL heddle heddle-cni$' docs/start/plugins.md
-    (HOME=$source/target/tools/user && follow 'Install with cargo' 'cargo install' docs/start/plugins.md)
+    grep -q '^cargo install --locked --git URL heddle heddle-cni$' docs/start/install.md
+    (HOME=$source/target/tools/user && follow 'Install with cargo' 'cargo install' docs/start/install.md)
     follow 'Configure nodes by hand' 'sudo ./install.sh' docs/start/hosts.md
     sudo ip netns add web
     sudo heddle cnitool add heddle /run/netns/web
