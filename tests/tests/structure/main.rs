@@ -8,6 +8,7 @@ mod crates;
 mod daemon;
 mod generated;
 mod help;
+mod index;
 mod keys;
 mod links;
 mod markdown;
