@@ -10,15 +10,11 @@ const START: &str = "<!-- written by make bench -->\n";
 const END: &str = "<!-- end of figures -->\n";
 
 /// The ids of rows in the results, with their descriptions in README.
-const FIGURES: [(&str, &str); 5] = [
+const FIGURES: [(&str, &str); 4] = [
     ("pod.add.v4", "time of ADD with `bridge` and `host-local`"),
     ("pod.del.v4", "time until their DEL returns"),
     ("packet.fast_path.tcp.p50", "TCP round trip through VXLAN"),
     ("packet.direct.tcp.p50", "TCP round trip on a direct route"),
-    (
-        "served.memory.5000",
-        "memory of the daemon with 5,000 peers",
-    ),
 ];
 
 #[derive(Deserialize)]

@@ -79,6 +79,9 @@ const SECTIONS: [(&str, Section); 23] = [
     ("release", |_| release::run()),
 ];
 
+/// This section repeats measurements of other sections, and the stored results have each figure once.
+const PRINTED_ONLY: &str = "release";
+
 /// The value of `BENCH` for a run of less than three minutes.
 const QUICK: &str = "quick";
 const QUICK_SECTIONS: [&str; 3] = ["start", "pod", "crowd"];
@@ -115,8 +118,11 @@ fn bench() -> Result {
     };
     for (name, section) in SECTIONS {
         if picked.is_empty() || picked.contains(&name) {
-            let found = section(&sides).with_context(|| name)?;
+            let mut found = section(&sides).with_context(|| name)?;
             println!("{}", output::table(&found));
+            if name == PRINTED_ONLY {
+                found.rows.clear();
+            }
             findings.extend(found);
         }
     }

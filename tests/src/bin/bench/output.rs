@@ -86,11 +86,27 @@ pub fn keep_sections(sections: &[&str], findings: &Findings) -> Result {
     let is_named = |(what, _): &(&str, String)| ["date", "processor", "heddle"].contains(what);
     let versions = machine().into_iter().filter(is_named);
     let versions: Vec<String> = versions.map(|(_, value)| value).collect();
+    let lines = head.split_inclusive('\n');
+    let head: String = lines.map(|line| without(line, sections)).collect();
     let sections = sections.join(", ");
     let line = format!("| sections {sections} | {} |\n", versions.join("; "));
     let (table, notes) = head.rsplit_once("|\n").context("no machine")?;
     let page = format!("{table}|\n{line}{notes}{}{PLOTS}{plots}", figures(&rows));
     write(&rows, &findings.plots, page)
+}
+
+/// A line of the table of versions without these sections; empty if it names no other section.
+fn without(line: &str, sections: &[&str]) -> String {
+    let cells = line.strip_prefix("| sections ");
+    let Some((names, versions)) = cells.and_then(|cells| cells.split_once(" | ")) else {
+        return line.to_owned();
+    };
+    let is_kept = |name: &&str| !sections.contains(name);
+    let names: Vec<&str> = names.split(", ").filter(is_kept).collect();
+    if names.is_empty() {
+        return String::new();
+    }
+    format!("| sections {} | {versions}", names.join(", "))
 }
 
 fn write(rows: &[Row], plots: &[Plot], page: String) -> Result {

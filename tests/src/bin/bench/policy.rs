@@ -55,7 +55,10 @@ pub fn run() -> Result<Findings> {
         let what = format!("{pods} pods: the kernel's memory for the rules");
         let id = format!("policy.kernel_memory.{pods}");
         let row = Row::new(id, what, "MB", pair.delete_rules()?);
-        findings.rows.push(row);
+        // The rules for the smallest cluster need less than the machine's memory varies.
+        if pods != SIZES[0] {
+            findings.rows.push(row);
+        }
     }
     let mut fast = Pair::new(Some(10_000), "fast_path = true")?;
     let what = "among 10000 pods with fast_path = true";
