@@ -97,7 +97,7 @@ pub use plugins::{
 };
 pub use processes::Processes;
 pub use random::Random;
-pub use runner::{Case, main, main_in_order, matches};
+pub use runner::{Case, Fixture, main, main_in_order, matches};
 pub use snapshot::Snapshot;
 pub use space::{Command, Disk, Output, Space};
 pub use xtask::oci;

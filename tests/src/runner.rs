@@ -15,6 +15,8 @@ use crate::{Need, Result, launch_if_requested};
 /// Only the cases that need a kernel feature run if this variable is set, and the features of those that pass are appended to this
 /// file: `make test-kernels` creates the table in `docs/reference/kernels.md` from it.
 const FEATURES: &str = "HEDDLE_FEATURES";
+/// If this variable is set, only the cases are selected for which the running kernel lacks a feature.
+const LACKING: &str = "HEDDLE_LACKING";
 
 /// A test case: a name, its requirements and a function, which fails by an error or a panic. [`crate::cases!`] makes them.
 #[derive(Clone, Debug)]
@@ -44,6 +46,11 @@ impl Case {
     fn depends_on_kernel(&self) -> bool {
         let mut needs = self.needs.iter();
         needs.any(|need| *need != Need::Link("vxlan") && need.kernel_feature().is_some())
+    }
+
+    fn lacks_kernel_feature(&self) -> bool {
+        let mut needs = self.needs.iter();
+        needs.any(|need| need.kernel_feature().is_some() && need.missing().is_some())
     }
 
     fn kernel_features(&self) -> impl Iterator<Item = String> {
@@ -87,13 +94,7 @@ macro_rules! cases {
 pub fn main(suites: impl IntoIterator<Item = (&'static str, Vec<Case>)>) -> ExitCode {
     launch_if_requested();
     let mut arguments = Arguments::from_args();
-    let cases = suites.into_iter().flat_map(|(suite, cases)| {
-        cases.into_iter().map(move |case| Case {
-            name: format!("{suite}::{}", case.name),
-            ..case
-        })
-    });
-    let mut cases: Vec<Case> = cases.collect();
+    let mut cases = named(suites);
     if let Some(pattern) = arguments.filter.take_if(|_| !arguments.exact) {
         cases.retain(|case| matches(&pattern, &case.name));
         if cases.is_empty() {
@@ -104,7 +105,7 @@ pub fn main(suites: impl IntoIterator<Item = (&'static str, Vec<Case>)>) -> Exit
     // Most cases wait for the kernel or for programs.
     let twice_the_processors = available_parallelism().ok().map(|count| 2 * count.get());
     arguments.test_threads = arguments.test_threads.or(twice_the_processors);
-    run_cases(cases, &arguments)
+    run_cases(cases, &arguments, |_, body| body())
 }
 
 /// `suite` matches all cases of a suite or a crate, and `suite::text` those whose name contains the text.
@@ -114,36 +115,69 @@ pub fn matches(pattern: &str, name: &str) -> bool {
         .is_some_and(|(first, rest)| first == suite && rest.contains(text))
 }
 
-/// As [`main`], but one case after the other in the given order, for cases that share a cluster.
-pub fn main_in_order(cases: impl IntoIterator<Item = Case>) -> ExitCode {
+/// Runs the function of a case, given the name of its suite.
+pub type Fixture = fn(&str, fn() -> Result) -> Result;
+
+/// As [`main`], but one case after the other, for groups of cases that share a cluster. A filter that names no group selects the cases
+/// whose name contains it.
+pub fn main_in_order(
+    groups: impl IntoIterator<Item = (&'static str, Vec<Case>)>,
+    fixture: Fixture,
+) -> ExitCode {
     launch_if_requested();
-    let arguments = Arguments {
+    let mut arguments = Arguments {
         test_threads: Some(1),
         ..Arguments::from_args()
     };
-    run_cases(cases, &arguments)
+    let mut cases = named(groups);
+    if let Some(pattern) = arguments.filter.take_if(|_| !arguments.exact) {
+        if cases.iter().any(|case| matches(&pattern, &case.name)) {
+            cases.retain(|case| matches(&pattern, &case.name));
+        } else {
+            cases.retain(|case| case.name.contains(&pattern));
+        }
+        if cases.is_empty() {
+            eprintln!("no case matches `{pattern}`: name a group, or a part of the name of a case");
+            return ExitCode::FAILURE;
+        }
+    }
+    run_cases(cases, &arguments, fixture)
 }
 
-fn run_cases(cases: impl IntoIterator<Item = Case>, arguments: &Arguments) -> ExitCode {
+/// The cases, with the name of their suite at the start of their own.
+fn named(suites: impl IntoIterator<Item = (&'static str, Vec<Case>)>) -> Vec<Case> {
+    let cases = suites.into_iter().flat_map(|(suite, cases)| {
+        cases.into_iter().map(move |case| Case {
+            name: format!("{suite}::{}", case.name),
+            ..case
+        })
+    });
+    cases.collect()
+}
+
+fn run_cases(mut cases: Vec<Case>, arguments: &Arguments, fixture: Fixture) -> ExitCode {
+    if env::var_os(LACKING).is_some() {
+        cases.retain(Case::lacks_kernel_feature);
+    }
     let needs_feature = env::var_os(FEATURES).is_some();
     let times = Times::default();
     let trials = cases
         .into_iter()
         .filter(|case| !needs_feature || case.depends_on_kernel())
-        .map(|case| trial(case, times.clone()));
+        .map(|case| trial(case, fixture, times.clone()));
     let conclusion = run(arguments, trials.collect());
     times.print_slowest();
     conclusion.exit_code()
 }
 
-fn trial(case: Case, times: Times) -> Trial {
+fn trial(case: Case, fixture: Fixture, times: Times) -> Trial {
     Trial::ignorable_test(case.name.clone(), move || {
         if let Some(reason) = case.needs.iter().find_map(|need| need.missing()) {
             println!("\nskipped: {}: {reason}", case.name);
             return Ok(Completion::ignored());
         }
         let _watchdog = Watchdog::start(&case.name);
-        times.measure(&case.name, || run_case(&case.name, case.body))?;
+        times.measure(&case.name, || run_case(&case.name, case.body, fixture))?;
         record_features(&case)?;
         Ok(Completion::Completed)
     })
@@ -159,8 +193,9 @@ fn record_features(case: &Case) -> Result {
     Ok(file.write_all(lines.as_bytes())?)
 }
 
-fn run_case(name: &str, body: fn() -> Result) -> std::result::Result<(), Failed> {
-    let result = catch_unwind(body).unwrap_or_else(|panic| {
+fn run_case(name: &str, body: fn() -> Result, fixture: Fixture) -> std::result::Result<(), Failed> {
+    let (suite, _) = name.split_once("::").unwrap_or_default();
+    let result = catch_unwind(|| fixture(suite, body)).unwrap_or_else(|panic| {
         keep::wait_for_user(name, "panic, see above");
         resume_unwind(panic)
     });

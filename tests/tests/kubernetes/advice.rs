@@ -7,25 +7,25 @@ use lab::kubernetes::Kubectl;
 use lab::{Result, Space};
 use serde_json::{Value, json};
 
-use crate::shared_cluster::{self, TIMEOUT, pod_spec};
+use crate::fixture;
+use crate::refusal::expect_dropped;
+use crate::shared_cluster::{TIMEOUT, pod_spec};
 
 const NAMESPACE: &str = "advice";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub fn suggested_policies_allow_only_what_was_observed() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let kubectl = cluster.kubectl();
-        // Deleting a namespace takes several seconds, so it stays.
-        kubectl.apply(
-            json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}})
-                .to_string(),
-        )?;
+        let namespace =
+            json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}});
         let service = json!({
             "apiVersion": "v1", "kind": "Service", "metadata": {"name": "back", "namespace": NAMESPACE},
             "spec": {"selector": {"app": "1e3"}, "ports": [{"port": 8080, "targetPort": 80}]},
         });
         // Without quotes, kubectl would read both labels as other types.
         let objects = [
+            namespace,
             deployment("front", "no", "n1"),
             deployment("back", "1e3", "n3"),
             service,
@@ -74,21 +74,13 @@ pub fn suggested_policies_allow_only_what_was_observed() -> Result {
             ensure!(suggested.contains("# Deployment front"), "{suggested}");
             heddle("preview -f -", &suggested)?;
             kubectl.apply(suggested.clone())?;
-            let checked = Kubectl::retry(TIMEOUT, "refused connections", || {
+            Kubectl::retry(TIMEOUT, "refused connections", || {
                 for (from, to) in unobserved {
-                    ensure!(
-                        connect(from, to).is_err(),
-                        "{to:?} is reached with {suggested}"
-                    );
+                    expect_dropped(from, to.into()).with_context(|| suggested.clone())?;
                 }
                 Ok(())
-            });
-            let checked = checked.and_then(|()| connect_observed().context(suggested.clone()));
-            checked.and(
-                kubectl
-                    .run(&format!("-n {NAMESPACE} delete networkpolicies --all"))
-                    .map(drop),
-            )
+            })?;
+            connect_observed().context(suggested)
         })
     })
 }

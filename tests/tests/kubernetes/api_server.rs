@@ -10,8 +10,10 @@ use lab::{Processes, Result, inspect, shipped, soak, wait};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
+use crate::fixture;
 use crate::packet_loss::expect_no_loss;
-use crate::shared_cluster::{self, SharedCluster, TIMEOUT, pod_spec};
+use crate::refusal::expect_dropped;
+use crate::shared_cluster::{SharedCluster, TIMEOUT, pod_spec};
 
 const IDLE_WINDOW: Duration = Duration::from_secs(10);
 /// The time until a change is in force if the daemon follows the API server.
@@ -24,7 +26,7 @@ const STATIC_POD: &str = "/etc/kubernetes/manifests/static.json";
 
 /// Every write to a Node is sent to the watches of all other daemons, so there must be none without a change.
 pub fn idle_cluster_writes_no_node() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         cluster.wait_until_ready()?;
         Kubectl::retry(TIMEOUT, "interval without writes", || {
             let before = node_writes(cluster)?;
@@ -56,7 +58,7 @@ fn node_writes(cluster: &SharedCluster) -> Result<usize> {
 /// The objects of a restored backup have lower versions than those that the daemons have seen, and than their watches continue from.
 /// kubelet has to be restarted after that.
 pub fn changes_are_followed_after_a_new_certificate_and_a_restored_backup() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::consume(|cluster| {
         let pods = cluster.web_pods()?;
         let mut last_version = 0;
         expect_no_loss(&pods[0], &[&pods[1], &pods[2]], || {
@@ -81,8 +83,7 @@ pub fn changes_are_followed_after_a_new_certificate_and_a_restored_backup() -> R
         let connect = || exchange(&pods[0].space, server.address(), b"hello");
         cluster.with_objects(&[policy], || {
             wait::until(CHANGE_TIMEOUT, "effect of the policy", || {
-                ensure!(connect().is_err(), "the connection is accepted");
-                Ok(())
+                expect_dropped(&pods[0].space, server.address())
             })
         })?;
         let version = current_version(cluster)?;
@@ -118,7 +119,7 @@ fn current_version(cluster: &SharedCluster) -> Result<u64> {
 /// Without the API server, kubelet cannot start the pods of a DaemonSet after a reboot, only static pods. Clusters that
 /// must survive this run the daemon as a system service (`conf/heddle.service`), and so does this test.
 pub fn rebooted_node_recovers_without_the_api_server() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::consume(|cluster| {
         let pods = cluster.web_pods()?;
         let static_pod = json!({
             "apiVersion": "v1", "kind": "Pod",

@@ -7,11 +7,12 @@ use lab::inspect::{sh, tool};
 use lab::probe::transfer;
 use lab::{Result, wait};
 
-use crate::shared_cluster::{self, TIMEOUT, single_pod};
+use crate::fixture;
+use crate::shared_cluster::{TIMEOUT, single_pod};
 
 /// The rates of both directions are the annotated ones, and deleting the pod removes its ifb device.
 pub fn annotations_limit_the_bandwidth() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let web = cluster.web_pods()?;
         let other = web.iter().find(|pod| pod.node == "n1");
         let other = other.context("no pod on n1")?;

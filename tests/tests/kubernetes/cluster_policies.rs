@@ -2,12 +2,14 @@
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::Context;
 use lab::kubernetes::Kubectl;
-use lab::{Result, wait};
+use lab::{Result, Space, wait};
 use serde_json::{Value, json};
 
-use crate::shared_cluster::{self, TIMEOUT};
+use crate::fixture;
+use crate::refusal::expect_dropped;
+use crate::shared_cluster::TIMEOUT;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -33,27 +35,19 @@ pub fn definition() -> Value {
 }
 
 pub fn administrators_deny_connections_in_all_namespaces() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let pods = cluster.web_pods()?;
-        let connect = |expected: bool| -> Result {
+        let each_pair = |check: fn(&Space, SocketAddr) -> Result| -> Result {
             for to in &pods {
                 for from in pods.iter().filter(|from| from.name != to.name) {
                     for ip in to.ips {
-                        let to = SocketAddr::new(ip, 80);
-                        let result = from
-                            .space
-                            .run(|| TcpStream::connect_timeout(&to, CONNECT_TIMEOUT));
-                        ensure!(
-                            result.is_ok() == expected,
-                            "{}: {to}: {result:?}",
-                            from.name
-                        );
+                        check(&from.space, SocketAddr::new(ip, 80))?;
                     }
                 }
             }
             Ok(())
         };
-        wait::until(TIMEOUT, "connected pods", || connect(true))?;
+        wait::until(TIMEOUT, "connected pods", || each_pair(connect))?;
         let policy = json!({
             "apiVersion": "policy.networking.k8s.io/v1alpha2", "kind": "ClusterNetworkPolicy",
             "metadata": {"name": "no-web"},
@@ -71,9 +65,15 @@ pub fn administrators_deny_connections_in_all_namespaces() -> Result {
             Kubectl::retry(TIMEOUT, "the new kind of objects", || {
                 kubectl.apply(policy.to_string())
             })?;
-            wait::until(TIMEOUT, "refused connections", || connect(false))
+            wait::until(TIMEOUT, "refused connections", || each_pair(expect_dropped))
         })?;
         // The policy is deleted together with its definition.
-        wait::until(TIMEOUT, "connected pods again", || connect(true))
+        wait::until(TIMEOUT, "connected pods again", || each_pair(connect))
     })
+}
+
+fn connect(from: &Space, to: SocketAddr) -> Result {
+    from.run(|| TcpStream::connect_timeout(&to, CONNECT_TIMEOUT))
+        .map(drop)
+        .with_context(|| format!("{} -> {to}", from.name()))
 }

@@ -13,9 +13,8 @@ use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::{Command, Need, Node, Result, find};
 
-use crate::dns;
-use crate::services::set_proxy_mode;
-use crate::shared_cluster::{self, NO_PROXY, PROXY_MODE, SharedCluster};
+use crate::shared_cluster::{Setup, SharedCluster};
+use crate::{dns, fixture};
 
 /// The requirements of the tests besides those of the cluster.
 pub const NEEDS: [Need; 7] = [
@@ -27,6 +26,9 @@ pub const NEEDS: [Need; 7] = [
     Need::Program("dig"),
     Need::Program("nc"),
 ];
+/// The variable with the mode of kube-proxy, and its value for a cluster that never has one.
+const PROXY_MODE: &str = "HEDDLE_PROXY_MODE";
+const NO_PROXY: &str = "none";
 /// Most tests wait for pods, so several processes run at once.
 const PROCESSES: usize = 6;
 /// The maximum number of tests that a process runs.
@@ -42,6 +44,18 @@ const EXCLUDED: &str = include_str!("conformance/excluded.txt");
 /// Further ones, unless Heddle implements Services and load balancers from the start.
 const EXCLUDED_WITH_KUBE_PROXY: &str = include_str!("conformance/excluded-with-kube-proxy.txt");
 
+pub fn start_cluster() -> Result<SharedCluster> {
+    SharedCluster::start(if has_no_proxy() {
+        Setup::LoadBalancers
+    } else {
+        Setup::FlowHistory
+    })
+}
+
+fn has_no_proxy() -> bool {
+    env::var(PROXY_MODE).is_ok_and(|mode| mode == NO_PROXY)
+}
+
 /// `HEDDLE_CONFORMANCE=1` runs all tests, another value those that it matches. The logs, which can be followed, and the reports
 /// are in `target/conformance`. `HEDDLE_PROXY_MODE` is the mode of kube-proxy, `iptables` by default, or `none`.
 pub fn network_tests_pass() -> Result {
@@ -51,28 +65,24 @@ pub fn network_tests_pass() -> Result {
         Ok("1") => ALL,
         Ok(expression) => expression,
     };
-    let proxy_mode = env::var(PROXY_MODE).ok().filter(|mode| mode != NO_PROXY);
-    if let Some(mode) = &proxy_mode {
-        set_proxy_mode(mode)?;
-    }
-    let result = expect_passed(focus);
-    if proxy_mode.is_some() {
-        set_proxy_mode("iptables")?;
-    }
-    result
+    fixture::consume(|cluster| {
+        if let Some(mode) = env::var(PROXY_MODE).ok().filter(|mode| mode != NO_PROXY) {
+            let mut workers = cluster.kubernetes.workers.iter_mut();
+            workers.try_for_each(|worker| worker.set_proxy_mode(&mode))?;
+        }
+        expect_passed(cluster, focus)
+    })
 }
 
 /// Runs the tests that match an expression.
-pub fn expect_passed(focus: &str) -> Result {
-    shared_cluster::with(|cluster| {
-        images::import(cluster)?;
-        dns::import_image(cluster)?;
-        cluster.with_objects(&dns::objects("kube-system"), || {
-            connect_control_plane(cluster)?;
-            let result = run_tests(cluster.kubernetes.control_plane.node(), focus);
-            disconnect_control_plane(cluster)?;
-            result
-        })
+pub fn expect_passed(cluster: &SharedCluster, focus: &str) -> Result {
+    images::import(cluster)?;
+    dns::import_image(cluster)?;
+    cluster.with_objects(&dns::objects("kube-system"), || {
+        connect_control_plane(cluster)?;
+        let result = run_tests(cluster.kubernetes.control_plane.node(), focus);
+        disconnect_control_plane(cluster)?;
+        result
     })
 }
 
@@ -183,7 +193,7 @@ fn logged(node: &Node, directory: &Path, complete: impl FnOnce(&mut Command)) ->
 }
 
 fn exclusions() -> String {
-    if env::var(PROXY_MODE).is_ok_and(|mode| mode == NO_PROXY) {
+    if has_no_proxy() {
         EXCLUDED.to_owned()
     } else {
         format!("{EXCLUDED}{EXCLUDED_WITH_KUBE_PROXY}")

@@ -1,24 +1,22 @@
 //! Which addresses pods reach, and which source address the other side sees.
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::time::Duration;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::ensure;
 use lab::probe::{Exchange, TcpEcho, exchange, exchange_datagram, ping};
 use lab::{Result, Space, wait};
 use serde_json::{Value, json};
 
-use crate::shared_cluster::{self, TIMEOUT, pod_spec, single_pod};
+use crate::fixture;
+use crate::refusal::expect_closed;
+use crate::shared_cluster::{TIMEOUT, pod_spec, single_pod};
 
 /// The port of echo servers in pods, and the host port that leads to it.
 const ECHO_PORT: u16 = 7000;
 const HOST_PORT: u16 = 18080;
-/// The time limit of a connection that must fail.
-const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 const JOB_PODS: usize = 6;
 
-/// The shared cluster is started by this case, or was by an earlier one.
 pub fn nodes_become_ready_after_apply() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         println!(
             "after `kubectl apply`: all nodes ready after {:.1} s, first packet between pods of different nodes after {:.1} s",
             cluster.ready_after.as_secs_f64(),
@@ -38,7 +36,7 @@ pub fn nodes_become_ready_after_apply() -> Result {
 /// Every pod reaches every pod, also itself, by ICMP, UDP and TCP in both families, and the other side sees the pod's own
 /// address.
 pub fn pods_reach_each_other_without_nat() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let pods = cluster.web_pods()?;
         let servers = pods.iter().map(|pod| pod.echo_servers(ECHO_PORT));
         let _servers = servers.collect::<Result<Vec<_>>>()?;
@@ -65,7 +63,7 @@ pub fn pods_reach_each_other_without_nat() -> Result {
 }
 
 pub fn exec_and_logs_work_on_every_node() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let kubectl = cluster.kubectl();
         for pod in cluster.web_pods()? {
             let address = kubectl.exec(&pod.name, "ip address show dev eth0")?;
@@ -80,7 +78,7 @@ pub fn exec_and_logs_work_on_every_node() -> Result {
 /// A host port for TCP and UDP, used at both addresses of the node from outside of the cluster, from pods of the same and of
 /// another node, and from the node itself, there also at 127.0.0.1. The pod sees the address of clients outside of the cluster.
 pub fn host_ports_reach_their_pod_until_it_is_deleted() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let ports = ["TCP", "UDP"].map(
             |protocol| json!({"containerPort": ECHO_PORT, "hostPort": HOST_PORT, "protocol": protocol}),
         );
@@ -106,17 +104,13 @@ pub fn host_ports_reach_their_pod_until_it_is_deleted() -> Result {
         })?;
         // `kubectl delete` returns before the node has removed a pod without a grace period.
         let to = SocketAddr::new(n1.address().parse()?, HOST_PORT);
-        wait::until(TIMEOUT, "closed host port", || {
-            let connected = outside.run(|| TcpStream::connect_timeout(&to, REFUSAL_TIMEOUT));
-            ensure!(connected.is_err(), "{to} is open");
-            Ok(())
-        })
+        wait::until(TIMEOUT, "closed host port", || expect_closed(outside, to))
     })
 }
 
 /// A pod in the network of its node reaches the pods of other nodes, and they reach it.
 pub fn host_network_pods_are_connected() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let mut pod = single_pod("host-network", "n1", json!({"command": ["sleep", "86400"]}));
         pod["spec"]["hostNetwork"] = true.into();
         cluster.with_objects(&[pod], || {
@@ -140,7 +134,7 @@ pub fn host_network_pods_are_connected() -> Result {
 /// The network is complete before the first instruction of a pod: init containers and containers connect at once to the pods of
 /// all nodes, without a second attempt.
 pub fn jobs_connect_as_their_first_instruction() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let pods = cluster.web_pods()?;
         let addresses = pods.iter().flat_map(|pod| pod.ips);
         let connections = addresses.map(|ip| format!("echo | nc -w 3 {ip} 80 >/dev/null"));
@@ -170,7 +164,7 @@ pub fn jobs_connect_as_their_first_instruction() -> Result {
 
 /// Servers outside of the cluster see the address of the pod's node.
 pub fn traffic_to_the_outside_is_masqueraded() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         // The servers run on the router, at its address on the switch that the pod's node is not connected to.
         for (pod, switch) in cluster.web_pods()?.iter().zip([2, 2, 1]) {
             let router = cluster.kubernetes.fabric.space();

@@ -5,11 +5,12 @@ use lab::drill::{Asked, Mark, mark_in, names};
 use lab::inspect::sh;
 use lab::kubernetes::{Kubectl, Worker};
 
-use crate::shared_cluster::{self, TIMEOUT};
+use crate::fixture;
+use crate::shared_cluster::TIMEOUT;
 
 /// Missing rules of kube-proxy, and an API server that does not run.
 pub fn doctor_reports_faults_of_the_cluster() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::consume(|cluster| {
         let n1 = cluster.kubernetes.worker("n1");
         n1.install_heddle()?;
         expect_healthy(n1)?;

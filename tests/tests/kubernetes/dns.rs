@@ -8,7 +8,8 @@ use lab::probe::uninterrupted;
 use lab::{Result, Space, find, oci, wait};
 use serde_json::{Value, json};
 
-use crate::shared_cluster::{self, SharedCluster, TIMEOUT, pod_spec, single_pod};
+use crate::fixture;
+use crate::shared_cluster::{SharedCluster, TIMEOUT, pod_spec, single_pod};
 
 /// The image exists only on the node of the server.
 const IMAGE: &str = "localhost/coredns:lab";
@@ -39,7 +40,7 @@ struct Response {
 
 /// Names of Services, of the pods of a StatefulSet, and others resolve, and a response that is longer than a packet arrives.
 pub fn names_resolve_on_every_node() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         import_image(cluster)?;
         let mut objects = objects("default").to_vec();
         objects.extend(stateful_set());

@@ -7,14 +7,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use lab::inspect::{ruleset, sh};
-use lab::kubernetes::{CLUSTER_CIDRS, Cluster, flannel};
+use lab::kubernetes::{CLUSTER_CIDRS, flannel};
 use lab::probe::{Loss, LossMeter, TcpEcho, UdpEcho, exchange, ping};
 use lab::{Need, Result, find, guide, wait};
 use serde_json::{Value, json};
 
-use crate::shared_cluster::{
-    NODES, Pod, SharedCluster, TIMEOUT, import_heddle_images, pod_spec, single_pod,
-};
+use crate::shared_cluster::{NODES, Pod, Setup, SharedCluster, TIMEOUT, pod_spec, single_pod};
 
 pub const NEEDS: [Need; 5] = [
     Need::Flannel,
@@ -35,17 +33,11 @@ const HOST_PORT: u16 = 8090;
 
 /// flannel is replaced by Heddle node by node, then Heddle by flannel. All pods keep running with their addresses.
 pub fn pods_stay_connected_during_the_migration_and_the_return() -> Result {
-    let cluster = SharedCluster {
-        kubernetes: Cluster::start(&NODES)?,
-        initial_state: Vec::new(),
-        ready_after: Duration::ZERO,
-        connected_after: Duration::ZERO,
-    };
+    let cluster = SharedCluster::without_heddle(Setup::Default)?;
     migrate(&cluster).with_context(|| cluster.diagnostics())
 }
 
 fn migrate(cluster: &SharedCluster) -> Result {
-    import_heddle_images(&cluster.kubernetes)?;
     let manifest = flannel::prepare(&cluster.kubernetes)?;
     let control = cluster.kubernetes.control_plane.node();
     let source = find::workspace().join("conf");

@@ -7,9 +7,11 @@ use lab::kubernetes::{CLUSTER_CIDRS, Kubectl};
 use lab::probe::{exchange, http_request, ping_within};
 use lab::{Result, find, inspect, shipped};
 
+use crate::fixture;
 use crate::kubectl_plugin::expect_reports_of_all_nodes;
 use crate::packet_loss::expect_no_loss;
-use crate::shared_cluster::{self, NEXT_IMAGE, SharedCluster, TIMEOUT};
+use crate::refusal::expect_closed;
+use crate::shared_cluster::{NEXT_IMAGE, SharedCluster, TIMEOUT};
 use crate::uninstall::{delete_manifests, uninstall};
 
 /// The address of n1 and the default port of the metrics.
@@ -20,7 +22,7 @@ const HTTP_ADDRESS: &str = "127.0.0.1:7948";
 /// With default values, the daemons find kubeadm's CIDRs and pods use the fast path. Changes of a release lose no packet, and each node has its
 /// initial state after the release is removed. Afterwards, Heddle is installed from the manifests again.
 pub fn release_is_installed_changed_and_removed() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::consume(|cluster| {
         let released = uninstall(cluster, delete_manifests).and_then(|()| release(cluster));
         let installed = cluster.install_heddle();
         released.and(installed)
@@ -51,7 +53,7 @@ fn release(cluster: &mut SharedCluster) -> Result {
         cluster.ready_after.as_secs_f64(),
         cluster.connected_after.as_secs_f64()
     );
-    ensure!(metrics(cluster).is_err(), "the metrics are on by default");
+    expect_no_metrics(cluster).context("the metrics are on by default")?;
     expect_fast_path(cluster)?;
     expect_reports_of_all_nodes(cluster)?;
 
@@ -70,7 +72,7 @@ fn release(cluster: &mut SharedCluster) -> Result {
     let response = metrics(cluster)?;
     ensure!(response.contains("\nheddle_ready 1\n"), "{response}");
     change(cluster, &["rollback", "heddle", "1"])?;
-    ensure!(metrics(cluster).is_err(), "the metrics are still on");
+    expect_no_metrics(cluster).context("the metrics are still on")?;
 
     uninstall(cluster, |kubectl| {
         helm(kubectl, &["uninstall", "heddle", "--wait"])
@@ -118,6 +120,11 @@ fn change(cluster: &SharedCluster, arguments: &[&str]) -> Result {
 
 fn helm(kubectl: &Kubectl, arguments: &[&str]) -> Result {
     kubectl.helm().args(arguments).ok().map(drop)
+}
+
+fn expect_no_metrics(cluster: &SharedCluster) -> Result {
+    let n2 = cluster.kubernetes.worker("n2").node().space();
+    expect_closed(n2, METRICS_ADDRESS.parse()?)
 }
 
 /// The response of the daemon on n1 to a request of n2.

@@ -5,8 +5,9 @@ use anyhow::{Context, ensure};
 use lab::{Result, find, oci, wait};
 use serde_json::{Value, json};
 
+use crate::fixture;
 use crate::services::http_response;
-use crate::shared_cluster::{self, SharedCluster, TIMEOUT, single_pod};
+use crate::shared_cluster::{SharedCluster, TIMEOUT, single_pod};
 
 /// The image exists only on the node of the controller.
 const IMAGE: &str = "localhost/traefik:lab";
@@ -18,7 +19,7 @@ printf '#!/bin/sh\necho\necho "$HTTP_X_FORWARDED_FOR"\n' >client && chmod 755 cl
 
 /// Rules by host and path, used through a host port, a node port and a cluster IP. The backend receives the client's address.
 pub fn rules_select_the_service() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         import_image(cluster)?;
         cluster.with_objects(&objects(), || {
             cluster.pods("app=traefik", 1)?;

@@ -2,7 +2,6 @@
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::panic::resume_unwind;
-use std::time::Duration;
 use std::{fs, thread};
 
 use anyhow::{Context, ensure};
@@ -13,7 +12,9 @@ use lab::{Browser, Command, Daemon, Node, Result, find, wait};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::shared_cluster::{self, NODES, Pod, SharedCluster, TIMEOUT, conf};
+use crate::fixture;
+use crate::refusal::expect_dropped;
+use crate::shared_cluster::{NODES, Pod, SharedCluster, TIMEOUT, conf};
 
 const DIRECTORY: &str = "/run/operator";
 const PLUGIN: &str = "/run/operator/kubectl-heddle";
@@ -21,7 +22,7 @@ const PRIVILEGED_PODS: &str = "pods -n heddle -l app.kubernetes.io/name=heddle-d
 
 /// The first web pod is the client. A policy isolates the last one, which is on another node.
 pub fn commands_run_on_the_right_nodes() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let operator = Operator::new(cluster)?;
         let pods = cluster.web_pods()?;
         let (client, server) = (&pods[0], &pods[2]);
@@ -123,7 +124,7 @@ fn stream_ends_with_its_client(operator: &Operator, pod: &str) -> Result {
 
 /// The page is that of n2, which has neither end of the connection.
 pub fn map_in_a_browser_shows_the_refusing_policy() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let operator = Operator::new(cluster)?;
         let pods = cluster.web_pods()?;
         cluster.with_objects(&[closing_policy()], || {
@@ -140,7 +141,7 @@ pub fn map_in_a_browser_shows_the_refusing_policy() -> Result {
 }
 
 pub fn access_needs_only_a_kubeconfig_and_the_documented_roles() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let operator = Operator::new(cluster)?;
         through_a_proxy_with_a_credential_plugin(&operator)?;
         let kubectl = cluster.kubectl();
@@ -301,8 +302,7 @@ impl<'a> Operator<'a> {
     fn wait_for_refusal(&self, client: &Pod, server: &Pod, port: u16) -> Result {
         let to = SocketAddr::new(server.ip, port);
         wait::until(TIMEOUT, "recorded refusal", || {
-            let connect = || TcpStream::connect_timeout(&to, Duration::from_secs(1));
-            ensure!(client.space.run(connect).is_err());
+            expect_dropped(&client.space, to)?;
             let flows = self.expect(&format!("flows --refused -n default --port {port}"), 0)?;
             contains(&flows, &server.name)
         })

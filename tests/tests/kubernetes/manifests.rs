@@ -8,7 +8,8 @@ use lab::kubernetes::Kubectl;
 use lab::{Result, find, oci};
 use serde_json::Value;
 
-use crate::shared_cluster::{self, conf};
+use crate::fixture;
+use crate::shared_cluster::conf;
 
 /// Each overlay with the node's plugin directory and configuration directory. The suite `helm` compares them with the chart.
 const OVERLAYS: [(&str, &str, &str); 7] = [
@@ -27,7 +28,7 @@ const OVERLAYS: [(&str, &str, &str); 7] = [
 
 /// `heddle.yaml` is the rendered base, the base matches the programs, and each overlay sets its directories.
 pub fn all_variants_are_consistent() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let kubectl = cluster.kubectl();
         let base = kustomized(&kubectl, "base")?;
         let rendered = objects(&kubectl, fs::read_to_string(conf("heddle.yaml"))?)?;

@@ -9,8 +9,9 @@ use lab::probe::ping;
 use lab::{Result, inspect, wait};
 use serde_json::{Value, json};
 
+use crate::fixture;
 use crate::shared_cluster::{
-    self, SharedCluster, TIMEOUT, condition, single_pod, snapshot_without_peers,
+    SharedCluster, TIMEOUT, condition, single_pod, snapshot_without_peers,
 };
 
 /// The protocol number of the daemon's routes.
@@ -19,7 +20,7 @@ const ROUTE_PROTOCOL: &str = "176";
 /// NetworkUnavailable is True while another VXLAN device occupies the port, and False afterwards. CNI STATUS fails meanwhile. kubelet reports that
 /// up to 15 s later, so the fault lasts until then: otherwise the Node could become `NotReady` during the next case.
 pub fn condition_reports_an_unavailable_network() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let expect_condition = |kind: &str, expected: &str| {
             let description = format!("{kind}={expected}");
             Kubectl::retry(TIMEOUT, &description, || {
@@ -52,7 +53,7 @@ pub fn condition_reports_an_unavailable_network() -> Result {
 /// With NetworkPolicies, no pod starts without the daemon. The scheduler has to know that, but a Node that is not `Ready` would lose its
 /// running pods from their Services.
 pub fn node_without_a_daemon_stays_ready_but_gets_no_new_pods() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let kubectl = cluster.kubectl();
         let pods = cluster.web_pods()?;
         kubectl.run("-n heddle delete daemonset heddle --cascade=orphan")?;
@@ -76,7 +77,7 @@ pub fn node_without_a_daemon_stays_ready_but_gets_no_new_pods() -> Result {
 
 /// The pods of a drained node are deleted, and the state of the other nodes does not change.
 pub fn draining_a_node_changes_no_other_node() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let kubectl = cluster.kubectl();
         let other_nodes = |cluster: &SharedCluster| -> Result<Vec<_>> {
             let others = ["n1", "n3"].map(|name| cluster.kubernetes.worker(name));
@@ -106,7 +107,7 @@ pub fn draining_a_node_changes_no_other_node() -> Result {
 
 /// The Node n3 is deleted, and the machine registers again with another address. It gets another pod CIDR.
 pub fn node_can_return_with_another_cidr_and_address() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::consume(|cluster| {
         let kubectl = cluster.kubectl();
         let [cidr1, cidr2, old_cidr3] = ["n1", "n2", "n3"].map(|node| pod_cidr(cluster, node));
         let (cidr1, cidr2, old_cidr3) = (cidr1?, cidr2?, old_cidr3?);

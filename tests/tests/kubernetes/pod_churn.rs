@@ -7,7 +7,8 @@ use lab::kubernetes::Kubectl;
 use lab::{Result, Snapshot, soak};
 use serde_json::{Value, json};
 
-use crate::shared_cluster::{self, SharedCluster, TIMEOUT, pod_spec, snapshot_without_peers};
+use crate::fixture;
+use crate::shared_cluster::{SharedCluster, TIMEOUT, pod_spec, snapshot_without_peers};
 
 /// The pods on all nodes.
 const POD_COUNT: usize = 100;
@@ -20,7 +21,7 @@ pub fn simultaneous_pods_get_distinct_addresses() -> Result {
         true => (NODE_POD_COUNT, Some("n2")),
         false => (POD_COUNT, None),
     };
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         cluster.web_pods()?;
         let before = node_states(cluster)?;
         let mut start = Instant::now();
@@ -52,7 +53,7 @@ pub fn simultaneous_pods_get_distinct_addresses() -> Result {
 
 /// The pods are deleted while kubelet is stopped, and then while containerd is killed and restarted.
 pub fn pods_deleted_during_a_runtime_outage_leave_nothing() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         cluster.web_pods()?;
         let before = node_states(cluster)?;
         for stop_kubelet in [true, false] {

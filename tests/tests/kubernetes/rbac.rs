@@ -8,12 +8,12 @@ use lab::kubernetes::Kubectl;
 use lab::probe::http_request_with_body;
 use serde_json::{Value, json};
 
-use crate::cluster_policies;
-use crate::shared_cluster::{self, TIMEOUT, condition, conf};
+use crate::shared_cluster::{TIMEOUT, condition, conf};
+use crate::{cluster_policies, fixture};
 
 /// Removes each verb of the ClusterRole in turn.
 pub fn missing_permissions_are_logged() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let kubectl = cluster.kubectl();
         let role = kubectl.get("clusterrole heddle")?;
         let mut permissions = permissions(&role);
@@ -110,7 +110,7 @@ const PERMITTED_CHANGES: [Change; 2] = [
 /// The token of the service account, as a pod on n1 has it, and the credentials of kubelet, with `admission-policy.yaml`.
 pub fn stolen_token_changes_no_other_node() -> Result {
     const SOCKET: &str = "/run/stolen-token.sock";
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let kubectl = cluster.kubectl();
         let policy = conf("admission-policy.yaml").display().to_string();
         kubectl.run(&format!("apply -f {policy}"))?;

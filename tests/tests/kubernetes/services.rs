@@ -9,7 +9,9 @@ use lab::probe::{Exchange, exchange, exchange_datagram, http_request};
 use lab::{Result, Space, find, wait};
 use serde_json::{Value, json};
 
-use crate::shared_cluster::{self, Pod, SharedCluster, TIMEOUT, single_pod};
+use crate::fixture;
+use crate::refusal::expect_dropped;
+use crate::shared_cluster::{Pod, SharedCluster, TIMEOUT, single_pod};
 
 const HTTP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The port of [`with_backend`]'s Service, and that of its pod.
@@ -17,8 +19,6 @@ const PORT: u16 = 80;
 const TARGET_PORT: u16 = 7000;
 /// The addresses of a load balancer outside of the cluster.
 const LOAD_BALANCER: [&str; 2] = ["198.51.100.10", "2001:db8:100::10"];
-/// The time limit of a connection that must fail.
-const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A Service of several pods, used from a pod of every node. `heddle trace` finds the same backends.
 pub fn all_pods_respond() -> Result {
@@ -127,8 +127,10 @@ pub fn external_traffic_policies_are_respected() -> Result {
                     n1.node().space(),
                     SocketAddr::new(cluster_ip.parse()?, PORT),
                 )?;
-                let connected = outside.run(|| TcpStream::connect_timeout(&to, REFUSAL_TIMEOUT));
-                ensure!(connected.is_err(), "n1 forwards a connection to {to}");
+                expect_dropped(outside, to)?;
+            }
+            for balancer in LOAD_BALANCER {
+                sh(outside, &format!("ip route delete {balancer}"))?;
             }
             Ok(())
         })
@@ -155,7 +157,7 @@ pub fn all_types_work() -> Result {
 
 /// Restarts kube-proxy on every node in this mode, `iptables` or `nftables`.
 pub fn set_proxy_mode(mode: &str) -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let mut workers = cluster.kubernetes.workers.iter_mut();
         workers.try_for_each(|worker| worker.set_proxy_mode(mode))
     })
@@ -166,7 +168,7 @@ fn with_web_service(
     options: Value,
     body: impl FnOnce(&SharedCluster, &[Pod], SocketAddr) -> Result,
 ) -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let mut spec = json!({"selector": {"app": "web"}, "ports": [{"port": PORT}]});
         for (key, value) in options.as_object().into_iter().flatten() {
             spec[key] = value.clone();
@@ -189,7 +191,7 @@ fn with_web_service(
 
 /// Runs `body` with a pod on n2 that echoes TCP and UDP, and a Service of type LoadBalancer with this external traffic policy.
 fn with_backend(policy: &str, body: impl FnOnce(&SharedCluster, &Pod, &Value) -> Result) -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let ports = ["TCP", "UDP"].map(|protocol| {
             let name = protocol.to_lowercase();
             json!({"name": name, "port": PORT, "targetPort": TARGET_PORT, "protocol": protocol})

@@ -1,8 +1,6 @@
-//! The cluster that most cases share: three nodes, the third behind the router, with Heddle installed from
-//! `conf/kubernetes`.
+//! The cluster that the cases of a group share: three nodes, the third behind the router, with Heddle installed.
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -15,18 +13,30 @@ use serde_json::{Value, json};
 pub const NODES: [(&str, u8, u8); 3] = [("n1", 1, 11), ("n2", 1, 12), ("n3", 2, 13)];
 /// A second version of the Heddle image, which differs only in a label.
 pub const NEXT_IMAGE: &str = "localhost/heddle:next";
-/// The variable with the mode of kube-proxy for `make conformance`, and its value for a cluster that never has one.
-pub const PROXY_MODE: &str = "HEDDLE_PROXY_MODE";
-pub const NO_PROXY: &str = "none";
 /// The upper bound for everything that Kubernetes does asynchronously. Usually this takes a few seconds; on a machine
 /// with other load it can take a minute.
 pub const TIMEOUT: Duration = Duration::from_secs(180);
+
+/// How Heddle is installed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Setup {
+    /// From `conf/kubernetes/base`, beside kube-proxy.
+    Default,
+    /// The same with `flow_history`.
+    FlowHistory,
+    /// From the chart, with Services, in a cluster that never has kube-proxy.
+    Services,
+    /// The same with a pool for load balancers. All nodes are in the segment of the pool, so that each can announce an address with
+    /// the policy `Local`.
+    LoadBalancers,
+}
 
 /// The cluster, and the time that the installation of Heddle took.
 #[derive(Debug)]
 pub struct SharedCluster {
     /// The nodes and the control plane.
     pub kubernetes: Cluster,
+    setup: Setup,
     /// The state of each node before Heddle was installed.
     pub initial_state: Vec<Snapshot>,
     /// From the start of the installation until all nodes were ready.
@@ -62,32 +72,6 @@ impl Pod {
     }
 }
 
-static CLUSTER: Mutex<Option<std::result::Result<SharedCluster, String>>> = Mutex::new(None);
-
-/// Runs `body` with the cluster. The first call starts the cluster.
-pub fn with(body: impl FnOnce(&mut SharedCluster) -> Result) -> Result {
-    let mut cluster = CLUSTER
-        .lock()
-        .unwrap_or_else(|poisoned| poisoned.into_inner());
-    match cluster
-        .get_or_insert_with(|| SharedCluster::start().map_err(|error| format!("{error:#}")))
-    {
-        Ok(cluster) => {
-            let result = body(cluster);
-            result.with_context(|| cluster.diagnostics())
-        }
-        Err(error) => anyhow::bail!("the cluster did not start: {error}"),
-    }
-}
-
-/// Stops the cluster if it runs.
-pub fn stop() {
-    let mut cluster = CLUSTER
-        .lock()
-        .unwrap_or_else(|poisoned| poisoned.into_inner());
-    *cluster = None;
-}
-
 /// A directory or file of `conf/kubernetes`.
 pub fn conf(name: &str) -> PathBuf {
     let conf = find::workspace().join("conf/kubernetes").join(name);
@@ -95,74 +79,81 @@ pub fn conf(name: &str) -> PathBuf {
 }
 
 impl SharedCluster {
-    fn start() -> Result<SharedCluster> {
-        if std::env::var(PROXY_MODE).is_ok_and(|mode| mode == NO_PROXY) {
-            return Self::start_without_kube_proxy();
-        }
-        let kubernetes = Cluster::start(&NODES)?;
+    /// Starts a cluster, and installs Heddle.
+    pub fn start(setup: Setup) -> Result<SharedCluster> {
+        let mut cluster = Self::without_heddle(setup)?;
+        cluster.install().with_context(|| cluster.diagnostics())?;
+        Ok(cluster)
+    }
+
+    /// Starts a cluster whose nodes have Heddle's images, but no pod network.
+    pub fn without_heddle(setup: Setup) -> Result<SharedCluster> {
+        let kubernetes = match setup {
+            Setup::Default | Setup::FlowHistory => Cluster::start(&NODES)?,
+            Setup::Services => Cluster::start_prepared(&NODES, Worker::disable_kube_proxy)?,
+            Setup::LoadBalancers => {
+                let nodes = NODES.map(|(name, _, host)| (name, 1, host));
+                Cluster::start_prepared(&nodes, Worker::disable_kube_proxy)?
+            }
+        };
         import_heddle_images(&kubernetes)?;
         // The snapshots must contain the rules of kube-proxy.
-        for worker in &kubernetes.workers {
+        for worker in kubernetes
+            .workers
+            .iter()
+            .filter(|worker| worker.has_kube_proxy())
+        {
             wait::until(TIMEOUT, "rules of kube-proxy", || {
                 let rules = inspect::ruleset(worker.node().space())?;
                 ensure!(rules.contains("KUBE-SEP"), "none on {}", worker.name());
                 Ok(())
             })?;
         }
-        // The cases up to the first reinstallation run with the history, the later ones with the default.
-        Self::install_on(kubernetes, |cluster| {
-            cluster.install_with("flow_history = true")
-        })
-    }
-
-    /// All nodes are in the segment of the pool, so that each can announce an address with the policy `Local`.
-    fn start_without_kube_proxy() -> Result<SharedCluster> {
-        let nodes = NODES.map(|(name, _, host)| (name, 1, host));
-        let kubernetes = Cluster::start_prepared(&nodes, Worker::disable_kube_proxy)?;
-        import_heddle_images(&kubernetes)?;
-        let pool = json!({"name": "lab", "addresses": ["192.0.1.200-192.0.1.239", "fd00:1::200-fd00:1::239"]});
-        let values = json!({
-            "services": {"enabled": true}, "apiServers": [format!("https://{API_SERVER_IP}:6443")],
-            "loadBalancer": {"enabled": true, "pools": [pool]}, "config": {"routing": "vxlan"},
-        });
-        Self::install_on(kubernetes, |cluster| {
-            cluster.install_by(|kubectl| {
-                let mut helm = kubectl.helm();
-                helm.args(["install", "heddle", "--values", "-"])
-                    .arg(conf("../helm/heddle"));
-                helm.stdin(values.to_string()).ok().map(drop)
-            })
-        })
-    }
-
-    fn install_on(
-        kubernetes: Cluster,
-        install: impl FnOnce(&mut Self) -> Result,
-    ) -> Result<SharedCluster> {
         let initial_state = kubernetes.workers.iter().map(snapshot);
-        let mut cluster = SharedCluster {
+        Ok(SharedCluster {
             initial_state: initial_state.collect::<Result<_>>()?,
             kubernetes,
+            setup,
             ready_after: Duration::ZERO,
             connected_after: Duration::ZERO,
-        };
-        install(&mut cluster).with_context(|| cluster.diagnostics())?;
-        Ok(cluster)
+        })
     }
 
-    /// Installs Heddle from `conf/kubernetes/base`.
+    fn install(&mut self) -> Result {
+        match self.setup {
+            Setup::Default | Setup::FlowHistory => self.install_heddle(),
+            Setup::Services => self.install_without_kube_proxy(json!({})),
+            Setup::LoadBalancers => {
+                let pool = json!({"name": "lab", "addresses": ["192.0.1.200-192.0.1.239", "fd00:1::200-fd00:1::239"]});
+                self.install_without_kube_proxy(json!({
+                    "loadBalancer": {"enabled": true, "pools": [pool]}, "config": {"routing": "vxlan"},
+                }))
+            }
+        }
+    }
+
+    /// Installs the chart with Services and further values.
+    fn install_without_kube_proxy(&mut self, mut values: Value) -> Result {
+        values["services"] = json!({"enabled": true});
+        values["apiServers"] = json!([format!("https://{API_SERVER_IP}:6443")]);
+        self.install_by(|kubectl| {
+            let mut helm = kubectl.helm();
+            helm.args(["install", "heddle", "--values", "-"])
+                .arg(conf("../helm/heddle"));
+            helm.stdin(values.to_string()).ok().map(drop)
+        })
+    }
+
+    /// Installs Heddle from `conf/kubernetes/base`, with the configuration of the setup.
     pub fn install_heddle(&mut self) -> Result {
-        self.install_with("")
-    }
-
-    /// The same with a further line in the configuration.
-    fn install_with(&mut self, line: &str) -> Result {
         const FIRST_KEY: &str = "    membership = ";
-        let manifest = self
+        let mut manifest = self
             .kubectl()
             .run(&format!("kustomize {}", conf("base").display()))?;
-        let added: String = line.lines().map(|line| format!("    {line}\n")).collect();
-        let manifest = manifest.replacen(FIRST_KEY, &(added + FIRST_KEY), 1);
+        if self.setup == Setup::FlowHistory {
+            let keys = format!("    flow_history = true\n{FIRST_KEY}");
+            manifest = manifest.replacen(FIRST_KEY, &keys, 1);
+        }
         self.install_by(|kubectl| kubectl.apply(manifest))
     }
 
@@ -293,7 +284,7 @@ impl SharedCluster {
 }
 
 /// Imports the Heddle image into every node, with its own name and as [`NEXT_IMAGE`].
-pub fn import_heddle_images(kubernetes: &Cluster) -> Result {
+fn import_heddle_images(kubernetes: &Cluster) -> Result {
     let directory = tempfile::tempdir()?;
     for (file, name) in [("current.tar", oci::HEDDLE), ("next.tar", NEXT_IMAGE)] {
         let file = directory.path().join(file);

@@ -10,9 +10,10 @@ use lab::kubernetes::API_SERVER_IP;
 use lab::{Need, Result, find, guide, oci};
 use serde_json::{Value, json};
 
+use crate::fixture;
 use crate::packet_loss::expect_no_loss_on;
 use crate::services::connect;
-use crate::shared_cluster::{self, NODES, SharedCluster, TIMEOUT};
+use crate::shared_cluster::{NODES, Setup, SharedCluster, TIMEOUT};
 
 pub const NEEDS: [Need; 2] = [Need::Program("helm"), Need::Program("ss")];
 pub const ECHO_PORT: u16 = 7003;
@@ -31,41 +32,31 @@ enum Proxy {
     KubeProxy,
 }
 
-/// The daemons have no `api_servers`. Afterwards, only Heddle's rules exist.
-pub fn nodes_take_over_without_loss() -> Result {
-    shared_cluster::with(|cluster| {
-        prepare(cluster)?;
-        follow_under_load(cluster, "Take over")?;
-        expect_rules(cluster, Proxy::Heddle)
-    })
+/// Starts a cluster with kube-proxy, which Heddle then replaces. Fails if that loses a packet. The daemons have no `api_servers`.
+pub fn start_cluster() -> Result<SharedCluster> {
+    let mut cluster = SharedCluster::start(Setup::Default)?;
+    prepare(&mut cluster)
+        .and_then(|()| follow_under_load(&cluster, "Take over"))
+        .with_context(|| cluster.diagnostics())?;
+    Ok(cluster)
 }
 
-/// Runs `case` in a cluster in which Heddle has replaced kube-proxy.
-pub fn without_kube_proxy(case: impl FnOnce() -> Result) -> Result {
-    let mut has_kube_proxy = false;
-    shared_cluster::with(|cluster| {
-        has_kube_proxy = cluster.kubernetes.worker("n1").has_kube_proxy();
-        Ok(())
-    })?;
-    if has_kube_proxy {
-        nodes_take_over_without_loss()?;
-    }
-    case()
+/// After [`start_cluster`], only Heddle's rules exist.
+pub fn nodes_take_over_without_loss() -> Result {
+    fixture::with(|cluster| expect_rules(cluster, Proxy::Heddle))
 }
 
 /// The update sets `apiServers`, of which the first does not answer.
 pub fn rolling_update_of_heddle_loses_nothing() -> Result {
-    without_kube_proxy(|| {
-        shared_cluster::with(|cluster| follow_under_load(cluster, "Complete the takeover"))
-    })
+    fixture::consume(|cluster| follow_under_load(cluster, "Complete the takeover"))
 }
 
+/// The return starts from a complete takeover.
 pub fn nodes_return_to_kube_proxy_without_loss() -> Result {
-    without_kube_proxy(|| {
-        shared_cluster::with(|cluster| {
-            follow_under_load(cluster, "Return to kube-proxy")?;
-            expect_rules(cluster, Proxy::KubeProxy)
-        })
+    fixture::consume(|cluster| {
+        follow(cluster, "Complete the takeover")?;
+        follow_under_load(cluster, "Return to kube-proxy")?;
+        expect_rules(cluster, Proxy::KubeProxy)
     })
 }
 

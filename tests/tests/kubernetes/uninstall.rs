@@ -7,13 +7,14 @@ use anyhow::{Context, ensure};
 use lab::kubernetes::Kubectl;
 use lab::{Result, Snapshot, find, inspect};
 
+use crate::fixture;
 use crate::packet_loss::expect_no_loss;
-use crate::shared_cluster::{self, NODES, SharedCluster, TIMEOUT, conf, snapshot};
+use crate::shared_cluster::{NODES, SharedCluster, TIMEOUT, conf, snapshot};
 
 /// Follows the steps in `cleanup.yaml`: deleting the DaemonSet interrupts no connection, and after the cleanup jobs each
 /// node has its initial state. Afterwards Heddle can be installed again.
 pub fn cleanup_restores_every_node() -> Result {
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let removed = uninstall(cluster, delete_manifests);
         let installed = cluster.install_heddle();
         removed.and(installed)

@@ -3,9 +3,10 @@ use std::time::Instant;
 
 use lab::Result;
 
+use crate::fixture;
 use crate::packet_loss::expect_no_loss;
 use crate::services::set_proxy_mode;
-use crate::shared_cluster::{self, NEXT_IMAGE};
+use crate::shared_cluster::NEXT_IMAGE;
 
 /// Updates to another version with kube-proxy in nftables mode, and back in iptables mode.
 pub fn rolling_update_loses_no_packet() -> Result {
@@ -16,7 +17,7 @@ pub fn rolling_update_loses_no_packet() -> Result {
 
 fn update(proxy_mode: &str, image: &str) -> Result {
     set_proxy_mode(proxy_mode)?;
-    shared_cluster::with(|cluster| {
+    fixture::with(|cluster| {
         let pods = cluster.web_pods()?;
         expect_no_loss(&pods[0], &[&pods[1], &pods[2]], || {
             let start = Instant::now();

@@ -9,7 +9,8 @@ use lab::{Need, Result, find, wait};
 use serde_json::{Value, json};
 
 use super::{images, logged};
-use crate::shared_cluster::{self, SharedCluster, TIMEOUT};
+use crate::fixture;
+use crate::shared_cluster::{SharedCluster, TIMEOUT};
 
 /// The variable with the directory that contains [`PROGRAM`] and [`DEFINITION`].
 const DIRECTORY: &str = "HEDDLE_POLICY_CONFORMANCE";
@@ -26,7 +27,7 @@ pub const NEEDS: [Need; 1] = [Need::Variable(DIRECTORY)];
 pub fn all_tests_pass() -> Result {
     let directory = env::var(DIRECTORY)?;
     let directory = Path::new(&directory);
-    shared_cluster::with(|cluster| {
+    fixture::consume(|cluster| {
         images::import(cluster)?;
         let definition = directory.join(DEFINITION);
         let definition = format!("-f {}", definition.display());

@@ -1,4 +1,4 @@
-//! The cluster after Heddle has replaced kube-proxy.
+//! Cases for a cluster in which Heddle implements Services, instead of kube-proxy.
 use anyhow::ensure;
 use lab::inspect::sh;
 use lab::kubernetes::{API_SERVER_IP, API_SERVICE_IP, Kubectl};
@@ -7,33 +7,21 @@ use serde_json::json;
 
 use crate::packet_loss::Client;
 use crate::services::connect;
-use crate::shared_cluster::{self, SharedCluster, TIMEOUT, single_pod};
-use crate::takeover::{ECHO_PORT, echo_addresses, echo_service, without_kube_proxy};
-use crate::{conformance, dns, ingress, services};
+use crate::shared_cluster::{SharedCluster, TIMEOUT, single_pod};
+use crate::takeover::{ECHO_PORT, echo_addresses, echo_service};
+use crate::{conformance, fixture};
 
 /// One test for each of the processes. `make conformance PROXY=none` runs all.
 const NETWORK_TESTS: &str = "should check kube-proxy urls|should set TCP CLOSE_WAIT timeout|should be able to create a functioning NodePort service .Conf|\
                              should serve multiport endpoints from pods|should have session affinity work for NodePort";
 
-pub fn services_work() -> Result {
-    without_kube_proxy(services::all_types_work)
-}
-
-pub fn names_resolve() -> Result {
-    without_kube_proxy(dns::names_resolve_on_every_node)
-}
-
-pub fn ingress_works() -> Result {
-    without_kube_proxy(ingress::rules_select_the_service)
-}
-
 pub fn network_tests_pass() -> Result {
-    without_kube_proxy(|| conformance::expect_passed(NETWORK_TESTS))
+    fixture::with(|cluster| conformance::expect_passed(cluster, NETWORK_TESTS))
 }
 
 /// The backend moves to another node, with the steps of a Deployment: the old pod terminates when the new one is ready.
 pub fn rolling_update_of_backends_loses_nothing() -> Result {
-    without_kube_proxy(|| shared_cluster::with(|cluster| replace_backend(cluster)))
+    fixture::with(|cluster| replace_backend(cluster))
 }
 
 fn replace_backend(cluster: &SharedCluster) -> Result {
@@ -77,30 +65,28 @@ fn replace_backend(cluster: &SharedCluster) -> Result {
 
 /// Without `api_servers`, the daemons use the endpoints of `default/kubernetes`. After a reboot, n3 knows only the stored ones.
 pub fn rebooted_node_needs_no_translation() -> Result {
-    without_kube_proxy(|| {
-        shared_cluster::with(|cluster| {
-            cluster
-                .kubernetes
-                .workers
-                .iter()
-                .try_for_each(|worker| expect_direct_connection(cluster, worker.name()))?;
-            let n3 = cluster.kubernetes.worker_mut("n3");
-            // With this copy, the daemon could translate the ClusterIP itself.
-            sh(n3.node().space(), "rm /var/lib/heddle/proxy.json")?;
-            n3.power_off();
-            n3.boot()?;
-            expect_direct_connection(cluster, "n3")?;
-            cluster.wait_until_ready()?;
-            let pods = cluster.web_pods()?;
-            let _servers = pods
-                .iter()
-                .map(|pod| pod.echo_servers(ECHO_PORT))
-                .collect::<Result<Vec<_>>>()?;
-            cluster.with_objects(&[echo_service(&json!({"app": "web"}))], || {
-                echo_addresses(cluster)?
-                    .into_iter()
-                    .try_for_each(|to| connect(&pods[2].space, to).map(drop))
-            })
+    fixture::with(|cluster| {
+        cluster
+            .kubernetes
+            .workers
+            .iter()
+            .try_for_each(|worker| expect_direct_connection(cluster, worker.name()))?;
+        let n3 = cluster.kubernetes.worker_mut("n3");
+        // With this copy, the daemon could translate the ClusterIP itself.
+        sh(n3.node().space(), "rm /var/lib/heddle/proxy.json")?;
+        n3.power_off();
+        n3.boot()?;
+        expect_direct_connection(cluster, "n3")?;
+        cluster.wait_until_ready()?;
+        let pods = cluster.web_pods()?;
+        let _servers = pods
+            .iter()
+            .map(|pod| pod.echo_servers(ECHO_PORT))
+            .collect::<Result<Vec<_>>>()?;
+        cluster.with_objects(&[echo_service(&json!({"app": "web"}))], || {
+            echo_addresses(cluster)?
+                .into_iter()
+                .try_for_each(|to| connect(&pods[2].space, to).map(drop))
         })
     })
 }
