@@ -2,6 +2,7 @@
 //! the recordings in `tests/fixtures/releases`; those of `upgrade` run the programs of a release.
 
 mod configurations;
+mod feature_state;
 mod interface;
 mod older_gossip;
 mod older_pods;
@@ -11,6 +12,7 @@ mod release;
 mod state;
 mod testbed;
 mod upgrade;
+mod usage;
 
 use std::env;
 
@@ -18,6 +20,9 @@ use lab::overlay::NEEDS;
 use lab::{Case, Need, cases};
 
 const ETCD: [Need; 2] = [Need::Program("etcd"), Need::Program("etcdctl")];
+const BIRD: [Need; 1] = [Need::Program("bird")];
+const BEFORE: Need = Need::Variable(programs::BEFORE);
+const OLDEST: Need = Need::Variable(programs::OLDEST);
 
 pub fn cases() -> Vec<Case> {
     let mut cases = cases![
@@ -27,6 +32,8 @@ pub fn cases() -> Vec<Case> {
         interface::kubernetes_node_offers_everything,
         interface::policy_node_offers_everything,
         interface::etcd_node_offers_everything: ETCD,
+        interface::names_node_offers_everything,
+        interface::services_node_offers_everything: BIRD,
         configurations::recorded_files_are_valid,
         configurations::defaults_of_new_keys_collide_with_nothing,
         state::gossip_state_opens,
@@ -36,20 +43,33 @@ pub fn cases() -> Vec<Case> {
         state::wireguard_key_opens,
         state::leases_and_cached_results_open,
         state::saved_sysctls_are_restored,
+        feature_state::names_open,
+        feature_state::tokens_admit_a_node,
+        feature_state::changed_electors_and_keys_open,
+        feature_state::node_keeps_its_name,
+        feature_state::flows_open,
+        feature_state::services_and_their_owners_open,
+        feature_state::addresses_of_load_balancers_are_announced: BIRD,
+        feature_state::former_bgp_peers_are_contacted,
+        feature_state::api_servers_are_contacted,
+        feature_state::discovered_cluster_cidrs_open,
         older_pods::check_and_doctor_accept_them,
         older_pods::broken_pods_still_fail: [Need::Program("nft")],
         older_pods::forward_rules_of_the_first_release_pass: [Need::Program("iptables-save")],
         older_pods::doctor_accepts_ports_that_a_policy_isolates,
         older_gossip::signed_datagrams_of_all_releases_are_accepted,
         older_gossip::only_authentic_datagrams_keep_routes,
-        upgrade::cluster_is_upgraded_and_returns_without_loss: [Need::Variable(programs::BEFORE)],
-        upgrade::plugins_check_and_delete_each_others_pods: [Need::Variable(programs::BEFORE), Need::Program("nft")],
+        upgrade::cluster_is_upgraded_and_returns_without_loss: [BEFORE],
+        upgrade::plugins_check_and_delete_each_others_pods: [BEFORE, Need::Program("nft")],
+        upgrade::oldest_cluster_is_upgraded_and_returns_without_loss: [OLDEST],
+        upgrade::oldest_plugins_check_and_delete_each_others_pods: [OLDEST, Need::Program("nft")],
     ];
     // These are steps of a release, not tests.
     if env::var_os(record::COMMIT).is_some() {
         cases.extend(cases![
             NEEDS;
-            record::interface_and_state: ETCD,
+            record::interface_and_state: ETCD.into_iter().chain(BIRD),
+            record::api_servers: [Need::Kubernetes],
             record::wireguard_key: [Need::Link("wireguard")],
         ]);
     }

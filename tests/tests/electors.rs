@@ -9,7 +9,7 @@ use lab::{Case, Need, Result, cases, find, wait};
 use serde_json::{Value, json};
 
 /// The directory with the programs of release 322f57a.
-const BEFORE: &str = "HEDDLE_BEFORE";
+const BEFORE: &str = "HEDDLE_OLDEST";
 
 pub fn cases() -> Vec<Case> {
     cases![

@@ -35,6 +35,14 @@ pub fn etcd_node_offers_everything() -> Result {
     node_offers_everything("etcd")
 }
 
+pub fn names_node_offers_everything() -> Result {
+    node_offers_everything("names")
+}
+
+pub fn services_node_offers_everything() -> Result {
+    node_offers_everything("services")
+}
+
 fn node_offers_everything(setup: &'static str) -> Result {
     let mut testbed = Testbed::new(setup, &Programs::current()?)?;
     let _pod = testbed.start()?;

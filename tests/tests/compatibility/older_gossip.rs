@@ -8,7 +8,7 @@ use lab::probe::http_request;
 use lab::{Result, wait};
 
 use super::release::Release;
-use super::testbed::{GOSSIP, HTTP, TIMEOUT, Testbed, read_text};
+use super::testbed::{CONFIG, GOSSIP, HTTP, TIMEOUT, Testbed, read_text};
 
 /// The release with version 1 of the protocol.
 const UNSIGNED: &str = "41f0dad";
@@ -89,11 +89,10 @@ pub fn only_authentic_datagrams_keep_routes() -> Result {
 
 /// Today's daemon with the state of the release, and a grace period of one second.
 fn start(release: &Release) -> Result<Testbed> {
-    const FILE: &str = "/etc/heddle/heddle.toml";
     let mut testbed = Testbed::restored("gossip", release)?;
     let member = &mut testbed.first;
-    let config = read_text(member, FILE)? + "grace_seconds = 1\n";
-    member.node.run(|| fs::write(FILE, config))?;
+    let config = read_text(member, CONFIG)? + "grace_seconds = 1\n";
+    member.node.run(|| fs::write(CONFIG, config))?;
     member.start()?;
     member.wait_for("restored peer", |status| status["peers"]["n2"].is_object())?;
     Ok(testbed)

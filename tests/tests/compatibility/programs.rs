@@ -9,6 +9,8 @@ use lab::{Command, Node, Pod, Result, find};
 
 /// The environment variable with the directory of a release's `heddle` and `heddle-cni`.
 pub const BEFORE: &str = "HEDDLE_BEFORE";
+/// The same for 322f57a, the oldest release that forms a cluster with today's programs.
+pub const OLDEST: &str = "HEDDLE_OLDEST";
 
 pub struct Programs {
     pub heddle: PathBuf,
@@ -23,13 +25,13 @@ impl Programs {
         })
     }
 
-    /// Those in the directory [`BEFORE`], which is absolute or relative to the workspace.
-    pub fn before() -> Result<Self> {
-        let directory = find::workspace().join(env::var_os(BEFORE).context(BEFORE)?);
+    /// Those in the directory that a variable names, which is absolute or relative to the workspace.
+    pub fn of_release(variable: &'static str) -> Result<Self> {
+        let directory = find::workspace().join(env::var_os(variable).context(variable)?);
         let [heddle, heddle_cni] = ["heddle", "heddle-cni"].map(|name| directory.join(name));
         ensure!(
             heddle.is_file() && heddle_cni.is_file(),
-            "{BEFORE}: {} is not a directory with heddle and heddle-cni",
+            "{variable}: {} is not a directory with heddle and heddle-cni",
             directory.display()
         );
         Ok(Self { heddle, heddle_cni })

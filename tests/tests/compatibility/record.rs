@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
+use lab::kubernetes::ControlPlane;
 use lab::overlay::Member;
 use lab::probe::uninterrupted;
 use lab::{Fabric, Node, Result, find, wait};
@@ -13,11 +14,12 @@ use serde_json::json;
 
 use super::configurations::{self, MINIMAL};
 use super::interface::offers::{self, Lines};
-use super::programs::Programs;
-use super::release::{Release, read_files, write_files};
-use super::testbed::{GOSSIP, SETUPS, TIMEOUT, Testbed, json_of, knowledge, read_text};
+use super::programs::{BEFORE, Programs};
+use super::release::{BOOT_ID, Release, output_file, read_files, write_files};
+use super::testbed::{GOSSIP, KUBECONFIG, SETUPS, TIMEOUT, Testbed, json_of, knowledge, read_text};
+use super::usage::{BGP_ADDRESS, LAYER2_ADDRESS};
 
-/// The environment variable with the commit of [`Programs::before`].
+/// The environment variable with the commit of the programs in [`BEFORE`].
 pub const COMMIT: &str = "HEDDLE_RECORD";
 const DIRECTORIES: [&str; 4] = [
     "etc/heddle",
@@ -66,9 +68,24 @@ pub fn wireguard_key() -> Result {
     release.write("wireguard.key", key)
 }
 
+/// The daemon follows the endpoints only of a server with TLS, so this file needs a real one.
+pub fn api_servers() -> Result {
+    let (programs, release) = programs_and_release()?;
+    let mut testbed = Testbed::new("services", &programs)?;
+    let control_plane = ControlPlane::without_controllers(&testbed.fabric)?;
+    let kubeconfig = control_plane.kubectl().run("config view --flatten")?;
+    let member = &mut testbed.first;
+    member.node.run(|| fs::write(KUBECONFIG, kubeconfig))?;
+    member.start()?;
+    let servers = wait::until(TIMEOUT, "endpoints", || {
+        read_text(member, "/var/lib/heddle/api-servers.json")
+    });
+    release.write("api-servers.json", servers.with_context(|| member.log())?)
+}
+
 fn programs_and_release() -> Result<(Programs, Release)> {
     let commit = env::var(COMMIT)?;
-    Ok((Programs::before()?, Release { commit }))
+    Ok((Programs::of_release(BEFORE)?, Release { commit }))
 }
 
 fn record_node(release: &Release, setup: &str, mut testbed: Testbed) -> Result {
@@ -82,6 +99,13 @@ fn record_node(release: &Release, setup: &str, mut testbed: Testbed) -> Result {
         "gossip" => vec![("gossip.json", peer_cidr)],
         "kubernetes" => vec![("kubernetes.json", peer_cidr)],
         "policy" => vec![("kubernetes.json", peer_cidr), ("policy.json", &address)],
+        "names" => vec![("gossip.json", peer_cidr), ("names.json", peer_cidr)],
+        "services" => vec![
+            ("proxy-owners.json", "web"),
+            ("announced.json", LAYER2_ADDRESS),
+            ("services.json", BGP_ADDRESS),
+            ("bgp.json", "192.0.1.1"),
+        ],
         _ => vec![("etcd-nodes.json", peer_cidr)],
     };
     for (file, content) in complete_files {
@@ -90,12 +114,9 @@ fn record_node(release: &Release, setup: &str, mut testbed: Testbed) -> Result {
             Ok(())
         })?;
     }
-    let root = Path::new("/");
-    let files = member.node.run(|| read_files(root, &DIRECTORIES))?;
     if release.path(setup).exists() {
         fs::remove_dir_all(release.path(setup))?;
     }
-    write_files(&release.path(setup), &files)?;
     write("knowledge.json", format!("{known:#}\n"))?;
     write("addresses.json", format!("{}\n", json!(pod.addresses)))?;
     if setup == "policy" {
@@ -105,8 +126,37 @@ fn record_node(release: &Release, setup: &str, mut testbed: Testbed) -> Result {
         write("keys.txt", etcd.ctl(0, "get --prefix /heddle/")?)?;
     }
     write("offers.txt", text(&offers::of_node(member)?))?;
+    if ["names", "services"].contains(&setup) {
+        record_outputs(release, setup, member)?;
+        // The history of flows is written at the exit.
+        testbed.first.stop(false)?;
+    }
+    let root = Path::new("/");
+    let files = testbed.first.node.run(|| read_files(root, &DIRECTORIES))?;
+    write_files(&release.path(setup), &files)?;
     if setup == "gossip" {
         release.write("gossip/datagram", next_datagram(&mut testbed.first)?)?;
+    }
+    Ok(())
+}
+
+/// What the release shows of the state that it stores.
+fn record_outputs(release: &Release, setup: &str, member: &Member) -> Result {
+    let write = |name: &str, content: String| release.write(&format!("{setup}/{name}"), content);
+    let commands: &[&str] = if setup == "names" {
+        write(
+            "token.txt",
+            member.heddle("token create --ttl 36500d --uses 2").ok()?,
+        )?;
+        write("gossip-key.txt", member.heddle("gossip-key show").ok()?)?;
+        write("boot-id.txt", fs::read_to_string(BOOT_ID)?)?;
+        &["flows", "names", "electors", "token list"]
+    } else {
+        &["flows", "services"]
+    };
+    for command in commands {
+        let output = json_of(member, command).context(*command)?;
+        write(&output_file(command), format!("{output:#}\n"))?;
     }
     Ok(())
 }

@@ -7,6 +7,9 @@ use anyhow::{Context, ensure};
 use lab::{Node, Result, find};
 use serde_json::Value;
 
+/// The names beside the leases contain this id.
+pub const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+
 /// Contents by relative path.
 pub type Files = BTreeMap<PathBuf, Vec<u8>>;
 
@@ -55,6 +58,11 @@ impl Release {
         let files = read_files(&self.path(setup), &["etc", "var"])?;
         node.run(|| write_files(Path::new("/"), &files))
     }
+}
+
+/// The name of the file with the JSON output of a command.
+pub fn output_file(command: &str) -> String {
+    format!("{}.json", command.replace(' ', "-"))
 }
 
 fn directory() -> PathBuf {

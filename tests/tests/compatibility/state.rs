@@ -178,7 +178,7 @@ pub fn start_from_files(setup: &'static str, release: &Release) -> Result<Testbe
     Ok(testbed)
 }
 
-fn wait_for_knowledge(testbed: &Testbed, release: &Release, setup: &str) -> Result {
+pub fn wait_for_knowledge(testbed: &Testbed, release: &Release, setup: &str) -> Result {
     let recorded = release.json(&format!("{setup}/knowledge.json"))?;
     let is_known = |status: &Value| knowledge(status) == recorded;
     testbed.first.wait_for("recorded CIDRs", is_known).map(drop)
@@ -195,7 +195,7 @@ fn require_unchanged(testbed: &Testbed, release: &Release, setup: &str, name: &s
 }
 
 /// Whether `new` is `old`, except for added fields.
-fn contains(new: &Value, old: &Value) -> bool {
+pub fn contains(new: &Value, old: &Value) -> bool {
     match (new, old) {
         (_, Value::Null) => true,
         (_, Value::Object(old)) => old.iter().all(|(key, old)| contains(&new[key], old)),

@@ -4,6 +4,7 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use lab::inspect::sh;
 use lab::kubernetes::{FakeApiServer, FakeObjects, node};
 use lab::overlay::{GOSSIP_KEY, Member, Placed};
 use lab::{Fabric, Result};
@@ -13,15 +14,26 @@ use serde_json::{Value, json};
 
 use super::programs::Programs;
 use super::release::Release;
+use super::usage;
+use crate::bgp::router::{ASN, Bird, ROUTER_ASN};
 use crate::etcd::store::Store;
 
 /// For all states that the cases wait for.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
-pub const SETUPS: [&str; 4] = ["gossip", "kubernetes", "policy", "etcd"];
+pub const SETUPS: [&str; 6] = [
+    "gossip",
+    "kubernetes",
+    "policy",
+    "etcd",
+    "names",
+    "services",
+];
 /// The value of `http`.
 pub const HTTP: &str = "127.0.0.1:9946";
 /// The gossip address of the first node.
 pub const GOSSIP: &str = "192.0.1.11:7946";
+pub const CONFIG: &str = "/etc/heddle/heddle.toml";
+pub const KUBECONFIG: &str = "/etc/heddle/kubeconfig";
 const API_SERVER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 1, 1)), 8000);
 
 pub struct Testbed {
@@ -31,16 +43,20 @@ pub struct Testbed {
     setup: &'static str,
     objects: FakeObjects,
     api_server: Option<FakeApiServer>,
-    fabric: Fabric,
+    router: Option<Bird>,
+    pub fabric: Fabric,
 }
 
 impl Testbed {
     /// Nothing runs yet. `setup` is one of [`SETUPS`].
     pub fn new(setup: &'static str, programs: &Programs) -> Result<Self> {
         let kubernetes = "membership = \"kubernetes\"\nkubeconfig = \"/etc/heddle/kubeconfig\"";
+        let gossip = format!("peers = [\"192.0.1.11\"]\nkeys = [\"{GOSSIP_KEY}\"]");
         // With the oldest names of the keys.
         let keys = match setup {
-            "gossip" => format!("peers = [\"192.0.1.11\"]\nkeys = [\"{GOSSIP_KEY}\"]"),
+            "gossip" => gossip,
+            "names" => format!("{gossip}\nnames = true\nflow_history = true"),
+            "services" => format!("{kubernetes}\n{}", usage::services_config()),
             "kubernetes" => format!("{kubernetes}\ningress_policy = \"same-bridge\""),
             "policy" => format!("{kubernetes}\nnetwork_policy = true"),
             _ => "membership = \"etcd\"\netcd_endpoints = [\"http://192.0.1.31:2379\"]".to_owned(),
@@ -53,8 +69,15 @@ impl Testbed {
             programs.install(&member)?;
             if keys.contains("kubeconfig") {
                 let kubeconfig = FakeApiServer::kubeconfig(API_SERVER);
-                let write = || fs::write("/etc/heddle/kubeconfig", kubeconfig);
+                let write = || fs::write(KUBECONFIG, kubeconfig);
                 member.node.run(write)?;
+            }
+            if setup == "services" {
+                // The daemons discover the ranges.
+                sh(
+                    member.node.space(),
+                    &format!("sed -i /^cluster_cidrs/d {CONFIG}"),
+                )?;
             }
             Ok(member)
         };
@@ -65,6 +88,7 @@ impl Testbed {
             setup,
             objects: FakeObjects::default(),
             api_server: None,
+            router: None,
             fabric,
         })
     }
@@ -76,7 +100,7 @@ impl Testbed {
         Ok(testbed)
     }
 
-    /// Starts the membership source and both daemons, and adds a pod to the first node.
+    /// Starts the membership source and both daemons, adds a pod to the first node, and uses the features of the setup.
     pub fn start(&mut self) -> Result<Placed> {
         self.start_source()?;
         self.first.start()?;
@@ -92,7 +116,10 @@ impl Testbed {
             "status": {"phase": "Pending"},
         });
         self.objects.set("pods", pod.clone());
-        let args = "IgnoreUnknown=1;K8S_POD_UID=web";
+        let args = match self.setup {
+            "names" => "IgnoreUnknown=1;K8S_POD_NAME=web",
+            _ => "IgnoreUnknown=1;K8S_POD_UID=web",
+        };
         let placed = self.first.add_pod_with_args("web", args)?;
         let ips: Vec<_> = placed
             .addresses
@@ -101,15 +128,34 @@ impl Testbed {
             .collect();
         pod["status"] = json!({"phase": "Running", "podIPs": ips});
         self.objects.set("pods", pod);
+        match self.setup {
+            "names" => usage::use_names(&self.first, &self.second, &placed)?,
+            "services" => {
+                self.start_router()?;
+                usage::use_services(&self.first, &self.objects, &placed)?;
+            }
+            _ => {}
+        }
         Ok(placed)
     }
 
     pub fn start_source(&mut self) -> Result {
         match self.setup {
-            "gossip" => {}
+            "gossip" | "names" => {}
             "etcd" => self.etcd = Some(Store::new(&self.fabric, 1, None)?),
             _ => self.api_server = Some(self.start_api_server()?),
         }
+        Ok(())
+    }
+
+    /// Starts the BGP peer of the first node.
+    pub fn start_router(&mut self) -> Result {
+        let config = format!(
+            "log stderr all; router id 192.0.1.1; protocol device {{}}\n\
+             protocol bgp n1 {{ local as {ROUTER_ASN}; neighbor 192.0.1.11 as {ASN}; graceful restart on;\n\
+             connect delay time 1; error wait time 1, 2; ipv4 {{ import all; export none; }}; ipv6 {{ import all; export none; }}; }}"
+        );
+        self.router = Some(Bird::with(self.fabric.space(), &config)?);
         Ok(())
     }
 

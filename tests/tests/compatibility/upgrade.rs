@@ -4,22 +4,47 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::inspect::{ruleset, sh};
-use lab::overlay::{Cluster, Placed, gossip_config};
+use lab::overlay::{Cluster, Member, Placed, gossip_config};
 use lab::probe::{LossMeter, UdpEcho, ping};
 use lab::{Node, Plugins, Result, wait};
 use serde_json::{Value, json};
 
 use super::older_pods::attachment_findings;
-use super::programs::{Programs, cnitool};
+use super::programs::{BEFORE, OLDEST, Programs, cnitool};
 use super::testbed::TIMEOUT;
 use crate::cluster_flows::{expect_cause, expect_nodes};
 
 const DATAGRAM_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Node by node, while the pods exchange datagrams. With every mixture of the versions, all peers are established, the node CIDRs stay,
-/// pods of the other version pass CHECK, and new pods reach all others. `cluster flows` names the nodes that are too old for it.
+/// `cluster flows` has the flows of both versions.
 pub fn cluster_is_upgraded_and_returns_without_loss() -> Result {
-    let (old, new) = (Programs::before()?, Programs::current()?);
+    upgrade_and_return(&Programs::of_release(BEFORE)?, |members| {
+        members
+            .iter()
+            .try_for_each(|member| expect_nodes(member, &["n1", "n2", "n3"]).map(drop))
+    })
+}
+
+/// `cluster flows` names the node that is too old for it.
+pub fn oldest_cluster_is_upgraded_and_returns_without_loss() -> Result {
+    upgrade_and_return(&Programs::of_release(OLDEST)?, |members| {
+        let listing = expect_nodes(&members[1], &["n1", "n2"])?;
+        expect_cause(&listing, "n3", "older release")
+    })
+}
+
+pub fn plugins_check_and_delete_each_others_pods() -> Result {
+    exchange_plugins(&Programs::of_release(BEFORE)?)
+}
+
+pub fn oldest_plugins_check_and_delete_each_others_pods() -> Result {
+    exchange_plugins(&Programs::of_release(OLDEST)?)
+}
+
+/// Node by node, while the pods exchange datagrams. With every mixture of the versions, all peers are established, the node CIDRs stay,
+/// pods of the other version pass CHECK, and new pods reach all others. `check_mixture` runs when only n3 has the old version.
+fn upgrade_and_return(old: &Programs, check_mixture: fn(&[Member]) -> Result) -> Result {
+    let new = Programs::current()?;
     let electors = ["192.0.1.11", "192.0.1.12", "192.0.2.13"];
     let mut cluster = Cluster::new(&gossip_config(&electors, ""))?;
     cluster
@@ -36,7 +61,7 @@ pub fn cluster_is_upgraded_and_returns_without_loss() -> Result {
         .iter()
         .map(|member| member.add_pod("before"))
         .collect::<Result<Vec<_>>>()?;
-    for (step, programs) in [("upgrade", &new), ("return", &old)] {
+    for (step, programs) in [("upgrade", &new), ("return", old)] {
         for index in 0..pods.len() {
             let mut replace = || -> Result {
                 let member = &mut cluster.members[index];
@@ -50,7 +75,7 @@ pub fn cluster_is_upgraded_and_returns_without_loss() -> Result {
                 );
                 let member = &cluster.members[index];
                 if (step, index) == ("upgrade", 1) {
-                    expect_cause(&expect_nodes(member, &["n1", "n2"])?, "n3", "older release")?;
+                    check_mixture(&cluster.members)?;
                 }
                 let added = member.add_pod(step)?;
                 for address in pods.iter().flat_map(|pod| &pod.addresses) {
@@ -99,8 +124,8 @@ fn start_traffic(pods: &[Placed]) -> Result<Vec<(LossMeter, UdpEcho)>> {
 }
 
 /// With all plugins that create rules or files. Today's plugins also remove everything that those of the release created.
-pub fn plugins_check_and_delete_each_others_pods() -> Result {
-    let (old, new) = (Programs::before()?, Programs::current()?);
+fn exchange_plugins(old: &Programs) -> Result {
+    let new = Programs::current()?;
     let node = Node::new("n1")?;
     Plugins::heddle(&node)?;
     let ipam = |number: u8| {

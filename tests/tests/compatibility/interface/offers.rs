@@ -17,23 +17,42 @@ use crate::compatibility::testbed::{HTTP, json_of, read_text};
 pub type Lines = BTreeSet<String>;
 
 /// Those for POST answer a GET with 405.
-const ROUTES: [&str; 10] = [
+const ROUTES: [&str; 23] = [
     "/",
+    "/cluster/flows",
+    "/cluster/map",
+    "/create-token/1/1",
+    "/electors",
+    "/electors/set",
     "/events",
+    "/flows",
     "/forget/n9",
+    "/gossip-key/rotation",
     "/healthz",
+    "/leave",
     "/metrics",
+    "/names",
     "/pods",
+    "/pods/names",
     "/policy",
     "/readyz",
+    "/revoke-token/00000000",
     "/rotate-key",
+    "/services",
     "/status",
+    "/tokens",
 ];
 /// Commands whose exit code is compared.
-const COMMANDS: [&str; 13] = [
+const COMMANDS: [&str; 19] = [
     "status",
     "peers",
     "events",
+    "bgp",
+    "electors",
+    "flows",
+    "names",
+    "services",
+    "token list",
     "gc --dry-run",
     "config check",
     "completion bash",
@@ -45,6 +64,8 @@ const COMMANDS: [&str; 13] = [
     "--config /run/none config check",
     "status --unknown",
 ];
+/// Headings in a help text that precede no commands.
+const OTHER_HEADINGS: [&str; 3] = ["Options:", "Global options:", "Examples:"];
 /// Commands whose JSON has no schema.
 const WITHOUT_SCHEMA: [&str; 2] = ["policy", "version"];
 
@@ -96,7 +117,10 @@ fn add_command(node: &Node, programs: &Programs, words: &[&str], lines: &mut Lin
         let flags = flags.filter(|flag| flag.len() > 1 && line.starts_with("  "));
         lines.extend(flags.map(|flag| format!("command {name} {flag}")));
         if !line.starts_with(' ') {
-            is_in_commands = line == "Commands:";
+            // The commands of `heddle` itself may be in groups, each with its own heading.
+            let is_group =
+                words.is_empty() && line.ends_with(':') && !OTHER_HEADINGS.contains(&line);
+            is_in_commands = line == "Commands:" || is_group;
         } else if is_in_commands && !line.starts_with("   ") {
             for subcommand in tokens.take(1).filter(|word| *word != "help") {
                 add_command(node, programs, &[words, &[subcommand]].concat(), lines)?;
