@@ -1,8 +1,8 @@
 # Heddle's everyday commands. `make demo` and `make test` require root (or sudo) to create namespaces.
 .DEFAULT_GOAL := build
-.PHONY: build other-architecture sbom release packages image demo programs test test-all try fresh test-package test-systemd test-runtimes test-kernels \
-        kubernetes test-k8s conformance policy-conformance soak bench bench-encryption bench-peers fast-path lint \
-        compiler test-deps deps lint-deps machine-deps previous-release previous-dist cargo-install install clean
+.PHONY: build other-architecture sbom release packages image demo programs test test-all test-part test-docs try fresh test-package test-systemd \
+        test-runtimes test-kernels test-lacking kubernetes test-k8s conformance policy-conformance soak bench bench-encryption bench-peers \
+        fast-path lint compiler test-deps deps lint-deps machine-deps kernel-deps previous-release oldest-release previous-dist cargo-install install clean
 
 # The directory of the built programs.
 DIST    := dist
@@ -40,17 +40,18 @@ SEND_FRAME_OBJECT ?= $(SEND_FRAME).o
 # With `--workspace`, all commands use the same features of the dependencies, which are then compiled once.
 # The tests find the programs that cargo builds for debugging; these variables select the shipped ones.
 SHIPPED := HEDDLE_CNI="$(CURDIR)/dist/heddle-cni" HEDDLE="$(CURDIR)/dist/heddle"
+PACKAGES := HEDDLE_RELEASE="$(CURDIR)/dist/release"
 CARGO_TEST = cargo --config 'target.$(HOST).runner="$(RUNNER)"' test --locked --workspace
 RUNNER   = $(AS_ROOT) $(WITH_TOOLS)
-# Arguments: what to build, and what to run.
+# Arguments: what to build, what to run, and further variables.
 run_tests = cargo test --locked --workspace --no-run --message-format json-render-diagnostics $(1) | \
-            $(AS_ROOT) $(WITH_TOOLS) HEDDLE_BEFORE="$(BEFORE)" $(OUTPUT)/debug/run-tests $(2)
-# The release from which the tests upgrade a cluster.
-PREVIOUS := 322f57a
-BEFORE   = $(TOOLS)/$(PREVIOUS)/bin
-# Arguments: a commit, and the directory in which `bin` is created. Without optimisation, so that most dependencies are already built.
-cargo_install = CARGO_BUILD_BUILD_DIR=$(OUTPUT) CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false \
-                cargo install --locked --git file://$(CURDIR) --rev $(1) heddle heddle-cni --debug --root $(2) --target-dir $(TOOLS)/cargo
+            $(AS_ROOT) $(WITH_TOOLS) $(OF_RELEASES) $(3) $(OUTPUT)/debug/run-tests $(2)
+# The releases from which the tests upgrade a cluster: the last one, and the first one that forms a cluster with today's programs.
+PREVIOUS := 8ead46c2
+OLDEST  := 322f57a
+# The programs of a release never change, so several checkouts can share this directory.
+RELEASES ?= $(TOOLS)
+OF_RELEASES = HEDDLE_BEFORE="$(RELEASES)/$(PREVIOUS)/bin" HEDDLE_OLDEST="$(RELEASES)/$(OLDEST)/bin"
 # For the cases that take longer than the usual limit.
 LONG    := HEDDLE_TIME_LIMIT=86400
 CNITOOL := github.com/containernetworking/cni/cnitool@v1.3.0
@@ -74,7 +75,7 @@ FOR_TEST := ip:iproute2 nft:nftables iptables:iptables conntrack:conntrack sysct
             /etc/ssl/certs/ca-certificates.crt:ca-certificates
 RUNTIME  := containerd:containerd runc:runc etcd:etcd-server
 FOR_ALL  := $(RUNTIME) git:git podman:podman dockerd:docker.io etcdctl:etcd-client chromium:chromium prometheus:prometheus bird:bird2 \
-            /usr/lib/frr/bgpd:frr gobgpd:gobgpd rpmbuild:rpm qemu-aarch64-static:qemu-user-static valgrind:valgrind \
+            /usr/lib/frr/bgpd:frr gobgpd:gobgpd valgrind:valgrind \
             curl:curl dig:bind9-dnsutils musl-gcc:musl-tools nc:netcat-openbsd ipvsadm:ipvsadm ethtool:ethtool tshark:tshark
 FOR_LINT := clang:clang llvm-strip:llvm /usr/include/bpf/bpf_helpers.h:libbpf-dev shellcheck:shellcheck
 
@@ -110,15 +111,16 @@ packages: build # The archive and the packages for this machine, in dist/release
 test-package: machine-deps packages cargo-install ## Packs the programs, then installs and removes them in a bare Debian 12, in each documented way
 	@$(AS_ROOT) tests/fresh.sh package
 
-test-systemd: machine-deps packages ## The packages on machines with systemd: a cluster from installation to removal, and the unit (CASE=name: one case)
+test-systemd: machine-deps programs packages ## The packages on machines with systemd: a cluster from installation to removal, and the unit (CASE=name: one case)
+	@scripts/require.sh bird:bird2
 	@$(AS_ROOT) tests/fresh.sh systemd
-	HEDDLE_SYSTEM="$(CURDIR)/target/fresh/systemd" HEDDLE_RELEASE="$(CURDIR)/dist/release" $(CARGO_TEST) --test suites -- systemd::$(CASE)
+	@$(call run_tests,,$(if $(CASE),systemd::$(CASE),--part systemd),HEDDLE_SYSTEM="$(CURDIR)/target/fresh/systemd" $(PACKAGES) RUST_TEST_THREADS=4)
 
-test-runtimes: machine-deps packages ## Three machines with systemd: Docker, podman 5 and Nomad reach each other by name
+test-runtimes: machine-deps programs packages ## Three machines with systemd: Docker, podman 5 and Nomad reach each other by name
 	@scripts/conda-forge.sh $(TOOLS) nomad
 	@scripts/conda-forge.sh $(TOOLS)/podman5/bin libseccomp netavark podman
 	@$(AS_ROOT) tests/fresh.sh runtimes
-	HEDDLE_RUNTIMES="$(CURDIR)/target/fresh/runtimes" HEDDLE_RELEASE="$(CURDIR)/dist/release" $(CARGO_TEST) --test suites -- --nocapture systemd::runtimes
+	@$(call run_tests,,--part runtimes,HEDDLE_RUNTIMES="$(CURDIR)/target/fresh/runtimes" $(PACKAGES))
 
 image: build ## The container image for Kubernetes, dist/heddle-image.tar (`ctr image import`, `podman load`)
 	cargo xtask image
@@ -137,30 +139,45 @@ test: test-deps programs ## The tests of all crates except for those in tests/sl
 	@$(if $(SUITES),$(call run_tests,--test suites --test structure,$(SUITES)),$(call run_tests,,--quick))
 
 # After `make test`, `make test-all -o test` runs the rest.
-test-all: test programs deps build previous-release ## The same, then the examples in the documentation and the slow tests
-	cargo test --locked --workspace --doc --quiet
+test-all: test test-docs programs deps build previous-release oldest-release ## The same, then the examples in the documentation and the slow tests
 	@$(call run_tests,,--slow)
+
+test-part: programs ## One part of tests/slow.txt (PART=name). It prepares nothing else: the steps in .ci do
+	@$(call run_tests,,--part $(PART))
+
+test-docs: compiler # The examples in the documentation of the crates.
+	cargo test --locked --workspace --doc --quiet
 
 try: test-deps programs ## Cases of the lab, with their output: T=suite::case
 	@test -n "$(T)" || { echo 'usage: make try T=suite::case, for example T=isolation::files_of_a_node_are_private'; exit 2; }
-	HEDDLE_BEFORE="$(BEFORE)" $(CARGO_TEST) $(if $(filter structure%,$(T)),--test structure -- $(subst ::,,$(T:structure%=%)),--test suites -- $(T))
+	$(OF_RELEASES) $(CARGO_TEST) $(if $(filter structure%,$(T)),--test structure -- $(subst ::,,$(T:structure%=%)),--test suites -- $(T))
 
 previous-release: compiler # The programs of that release.
-	@test -x $(BEFORE)/heddle -a -x $(BEFORE)/heddle-cni || $(call cargo_install,$(PREVIOUS),$(dir $(BEFORE)))
+	@scripts/build-release.sh $(PREVIOUS) $(RELEASES)/$(PREVIOUS)/bin
 
+oldest-release: compiler
+	@scripts/build-release.sh $(OLDEST) $(RELEASES)/$(OLDEST)/bin
+
+# Without optimisation, so that most dependencies are already built.
 cargo-install: compiler # The programs of the last commit, as `cargo install` builds them for a user.
-	$(call cargo_install,$$(git rev-parse HEAD),$(TOOLS)/user/.cargo)
+	CARGO_BUILD_BUILD_DIR=$(OUTPUT) cargo install --locked --git file://$(CURDIR) --rev $$(git rev-parse HEAD) heddle heddle-cni \
+	--debug --root $(TOOLS)/user/.cargo --target-dir $(TOOLS)/cargo
 
 # The suites whose cases depend on features that some kernels lack.
 KERNEL_SUITES := bridge encryption fast_path flow_log join links missing_modules multicast network_policy overlay portmap without_ipv6
-# A complete run leaves out these cases. They take minutes in an emulated machine, and `make test` runs them on common kernels.
+# A complete run leaves out these cases. They take minutes in an emulated machine, and common kernels have their features.
 SLOW_CASES := gigabytes differential:: diagnosis:: rules_of_every_proxy_mode tap:: macvlan::add_is_undone macvlan::del_ macvlan::concurrent macvlan::check
 
 # The shipped programs need a third of the time in an emulated processor.
 test-kernels: RUNNER = $(AS_ROOT) $(CURDIR)/tests/kernels/boot.sh
-test-kernels: machine-deps build test-deps ## Suites in virtual machines with Debian's kernels (KERNEL=6.12, SUITES="links", FOCUS=case: only those; SKIP=case: not those)
+test-kernels: kernel-deps build test-deps ## Suites in virtual machines with Debian's kernels (KERNEL=6.12, SUITES="links", FOCUS=case: only those; SKIP=case: not those)
 	@KERNEL="$(KERNEL)" SUITES="$(or $(SUITES),$(KERNEL_SUITES))" FOCUS="$(FOCUS)" tests/kernels/run.sh $(if $(SUITES)$(FOCUS),,--features) \
 	$(WITH_TOOLS) $(SHIPPED) $(CARGO_TEST) --test suites -- $(if $(SUITES)$(FOCUS),,$(SLOW_CASES:%=--skip %)) $(SKIP:%=--skip %)
+
+test-lacking: test-deps programs ## The cases for which this machine's kernel lacks a feature, and which `make test-kernels` leaves out, on Linux 6.12
+	@lacking=$$(HEDDLE_LACKING=1 $(CARGO_TEST) --quiet --test suites -- --list) && lacking=$$(echo "$$lacking" | sed -n 's/: test$$//p') && \
+	 cases=$$({ echo "$$lacking" | grep -v $(KERNEL_SUITES:%=-e ^%::); echo "$$lacking" | grep $(SLOW_CASES:%=-e %); } | sort -u | xargs) && \
+	 if [ -n "$$cases" ]; then $(MAKE) test-kernels KERNEL=$(or $(KERNEL),6.12) SUITES="$$cases"; else echo "no such case"; fi
 
 fresh: machine-deps ## README's first commands in a bare Debian 12; SUITES= runs all of `make test` there
 	@$(AS_ROOT) tests/fresh.sh
@@ -176,12 +193,12 @@ ifndef HEDDLE_K8S_BIN
 endif
 	@scripts/conda-forge.sh $(TOOLS) kubernetes-helm || true
 
-test-k8s: kubernetes ## The Kubernetes suite (CASE=name: one case; HEDDLE_K8S_BIN=dir: with these programs of Kubernetes)
+test-k8s: kubernetes ## The Kubernetes suite (CASE=name: one group or case; HEDDLE_K8S_BIN=dir: with these programs of Kubernetes)
 	$(SHIPPED) HEDDLE_K8S_BIN="$(K8S_BIN)" $(CARGO_TEST) --test kubernetes -- $(CASE)
 
 conformance: kubernetes ## The network tests of Kubernetes, with reports in target/conformance (FOCUS=regex: only those; PROXY=nftables or none)
 	$(SHIPPED) $(LONG) HEDDLE_K8S_BIN="$(K8S_BIN)" HEDDLE_CONFORMANCE="$(or $(FOCUS),1)" $(PROXY:%=HEDDLE_PROXY_MODE=%) \
-	$(CARGO_TEST) --test kubernetes -- conformance::network
+	$(CARGO_TEST) --test kubernetes -- upstream
 
 # A command in a pod can take more than 10 s on a busy machine. The project sets no upper limit for conformance.
 policy-conformance: kubernetes ## The tests of network-policy-api for ClusterNetworkPolicies (requires Go; FOCUS=regex: only those)
@@ -192,7 +209,7 @@ policy-conformance: kubernetes ## The tests of network-policy-api for ClusterNet
 	go test -c -o ../conformance.test ./conformance && cp config/crd/experimental/policy.*.yaml ../definition.yaml
 	rm -rf $(POLICY_TESTS)/source
 	$(SHIPPED) $(LONG) HEDDLE_K8S_BIN="$(K8S_BIN)" HEDDLE_CONFORMANCE="$(FOCUS)" HEDDLE_POLICY_CONFORMANCE=$(POLICY_TESTS) \
-	$(CARGO_TEST) --test kubernetes -- conformance::cluster_policies
+	$(CARGO_TEST) --test kubernetes -- upstream_policies
 
 # Tests that have a long version, and the minutes for each of those that have no end.
 SOAK    := crash power_loss faults churn chaos network_policy etcd
@@ -214,7 +231,7 @@ bench: kubernetes previous-dist ## Heddle, the reference plugins and the kernel'
 	cargo build --locked --quiet --release -p lab --features bench --bin bench
 	@$(SHIPPED) HEDDLE_BEFORE="$(BEFORE_DIST)" HEDDLE_K8S_BIN="$(K8S_BIN)" $(AS_ROOT) $(OUTPUT)/release/bench
 
-bench-encryption: machine-deps build test-deps ## WireGuard with Heddle and with flanneld, in virtual machines with Debian's kernels (KERNEL=6.12: only that)
+bench-encryption: kernel-deps build test-deps ## WireGuard with Heddle and with flanneld, in virtual machines with Debian's kernels (KERNEL=6.12: only that)
 	cargo build --locked --quiet --release -p lab --features bench --bin bench
 	@KERNEL="$(KERNEL)" SUITES= tests/kernels/run.sh env $(SHIPPED) BENCH=encryption $(AS_ROOT) tests/kernels/boot.sh $(OUTPUT)/release/bench
 
@@ -262,9 +279,11 @@ deps: ## The programs for `make test-all`: Debian's packages, cnitool, Helm, kub
 	@scripts/conda-forge.sh $(TOOLS) nomad || echo "nomad is not installed: its tests are skipped"
 	@scripts/conda-forge.sh $(TOOLS)/podman5/bin libseccomp netavark podman || echo "podman 5 is not installed: its tests are skipped"
 
-machine-deps: # For the tests in a new Debian and in virtual machines.
-	@scripts/require.sh debootstrap:debootstrap ip:iproute2 nft:nftables unshare:util-linux git:git rpmbuild:rpm \
-	qemu-system-x86_64:qemu-system-x86 busybox:busybox-static depmod:kmod
+machine-deps: # For the tests in a new Debian.
+	@scripts/require.sh debootstrap:debootstrap ip:iproute2 nft:nftables unshare:util-linux git:git rpmbuild:rpm
+
+kernel-deps: # For the tests in virtual machines.
+	@scripts/require.sh qemu-system-x86_64:qemu-system-x86 busybox:busybox-static depmod:kmod
 
 lint-deps: ## The programs for `make lint`
 	@scripts/require.sh $(FOR_LINT)

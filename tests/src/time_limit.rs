@@ -1,5 +1,7 @@
 //! The time limit of a case, and the list of the slowest cases. The limit only ends a case that hangs: it is no measure of speed.
 use std::cmp::Reverse;
+use std::fs::OpenOptions;
+use std::io::Write;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -10,6 +12,8 @@ use crate::space::keep;
 /// The limit in seconds, instead of [`DEFAULT`].
 const VARIABLE: &str = "HEDDLE_TIME_LIMIT";
 const DEFAULT: Duration = Duration::from_secs(600);
+/// The variable with a file, to which the duration of each case is appended.
+pub const DURATIONS: &str = "HEDDLE_DURATIONS";
 /// The length of the list of the slowest cases.
 const LISTED: usize = 10;
 
@@ -58,7 +62,15 @@ impl Times {
         let start = Instant::now();
         let result = case();
         let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        times.push((start.elapsed(), name.to_owned()));
+        let time = start.elapsed();
+        times.push((time, name.to_owned()));
+        if let Some(path) = env::var_os(DURATIONS) {
+            let file = OpenOptions::new().create(true).append(true).open(path);
+            let text = line(time, name) + "\n";
+            if let Err(error) = file.and_then(|mut file| file.write_all(text.as_bytes())) {
+                eprintln!("{DURATIONS}: {error}");
+            }
+        }
         result
     }
 
@@ -71,7 +83,11 @@ impl Times {
         times.sort_by_key(|(time, _)| Reverse(*time));
         println!("slowest cases:");
         for (time, name) in times.iter().take(LISTED) {
-            println!("{:8.1} s  {name}", time.as_secs_f64());
+            println!("{}", line(*time, name));
         }
     }
+}
+
+fn line(time: Duration, name: &str) -> String {
+    format!("{:8.1} s  {name}", time.as_secs_f64())
 }

@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 /// The executable with the suites of the lab. The names of its cases need no prefix.
 const SUITES: &str = "suites";
-/// Its cases share a cluster, and therefore a process: `make test-k8s` runs it.
+/// The executable whose cases share clusters, and therefore a process: `make test-k8s` runs it.
 const KUBERNETES: &str = "kubernetes";
 
 /// A message of cargo about a file that it has built.
@@ -100,6 +100,8 @@ impl Executable {
         let mut command = Command::new("nice");
         command.arg(format!("-n{niceness}")).arg(&self.executable);
         command.current_dir(self.directory()).stdin(Stdio::null());
+        // This program records the duration, under the full name of the case.
+        command.env_remove(time_limit::DURATIONS);
         command
     }
 }

@@ -1,12 +1,12 @@
 //! Which cases run, and in which order.
 use std::fs;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use lab::{Result, find, matches};
 
 use crate::executable::Case;
 
-/// The patterns of the cases that `make test` leaves out.
+/// The patterns of the cases that `make test` leaves out, in parts.
 const SLOW: &str = "tests/slow.txt";
 
 /// The arguments of the program.
@@ -16,15 +16,26 @@ pub enum Selection {
     Quick,
     /// `--slow`: the others.
     Slow,
+    /// `--part NAME`: the cases of one part of [`SLOW`].
+    Part(String),
     /// The cases that match one of these patterns.
     Patterns(Vec<String>),
 }
 
+/// A pattern in [`SLOW`].
+#[derive(Debug)]
+struct Entry<'a> {
+    part: &'a str,
+    pattern: &'a str,
+    line: usize,
+}
+
 impl Selection {
     pub fn from_arguments(arguments: Vec<String>) -> Selection {
-        match &*arguments.join(" ") {
-            "--quick" => Selection::Quick,
-            "--slow" => Selection::Slow,
+        match &arguments[..] {
+            [option] if option == "--quick" => Selection::Quick,
+            [option] if option == "--slow" => Selection::Slow,
+            [option, name] if option == "--part" => Selection::Part(name.clone()),
             _ => Selection::Patterns(arguments),
         }
     }
@@ -32,32 +43,82 @@ impl Selection {
     /// The selected cases. Long ones come first, so that none runs alone at the end.
     pub fn apply(&self, mut cases: Vec<Case>) -> Result<Vec<Case>> {
         let list = fs::read_to_string(find::workspace().join(SLOW)).context(SLOW)?;
-        let lines = list.lines().map(str::trim);
-        let slow: Vec<&str> = lines
-            .filter(|line| !line.is_empty() && !line.starts_with('#'))
-            .collect();
-        let rank = |case: &Case| slow.iter().position(|line| matches(line, &case.name));
+        let entries = parse(&list).context(SLOW)?;
+        let entry = |case: &Case| entry_of(&entries, &case.name);
+        if let Selection::Slow | Selection::Part(_) = self {
+            require_cases(entries.iter().map(|entry| entry.pattern), &cases).context(SLOW)?;
+        }
         match self {
-            Selection::Quick => cases.retain(|case| rank(case).is_none()),
-            Selection::Slow => {
-                require_cases(&slow, &cases).context(SLOW)?;
-                cases.retain(|case| rank(case).is_some());
+            Selection::Quick => cases.retain(|case| entry(case).is_none()),
+            Selection::Slow => cases.retain(|case| entry(case).is_some()),
+            Selection::Part(name) => {
+                cases.retain(|case| entry(case).is_some_and(|entry| entry.part == name));
+                ensure!(!cases.is_empty(), "{SLOW} has no cases in a part [{name}]");
             }
             Selection::Patterns(patterns) => {
-                require_cases(patterns, &cases)?;
+                require_cases(patterns.iter().map(String::as_str), &cases)?;
                 cases.retain(|case| patterns.iter().any(|text| matches(text, &case.name)));
             }
         }
-        cases.sort_by_key(|case| (rank(case).unwrap_or(usize::MAX), !case.is_in_lab()));
+        cases.sort_by_key(|case| {
+            let line = entry(case).map_or(usize::MAX, |entry| entry.line);
+            (line, !case.is_in_lab())
+        });
         Ok(cases)
     }
 }
 
-fn require_cases(patterns: &[impl AsRef<str>], cases: &[Case]) -> Result {
-    for pattern in patterns.iter().map(AsRef::as_ref) {
+fn parse(list: &str) -> Result<Vec<Entry<'_>>> {
+    let (mut part, mut entries) = (None, Vec::new());
+    for (line, text) in list.lines().map(str::trim).enumerate() {
+        if let Some(header) = text.strip_prefix('[') {
+            part = header.strip_suffix(']');
+        } else if !text.is_empty() && !text.starts_with('#') {
+            entries.push(Entry {
+                part: part.with_context(|| format!("`{text}` follows no line [PART]"))?,
+                pattern: text,
+                line,
+            });
+        }
+    }
+    Ok(entries)
+}
+
+/// The longest pattern that matches decides, so each case is in one part at most.
+fn entry_of<'a>(entries: &'a [Entry<'a>], case: &str) -> Option<&'a Entry<'a>> {
+    entries
+        .iter()
+        .filter(|entry| matches(entry.pattern, case))
+        .max_by_key(|entry| entry.pattern.len())
+}
+
+fn require_cases<'a>(patterns: impl Iterator<Item = &'a str>, cases: &[Case]) -> Result {
+    for pattern in patterns {
         if !cases.iter().any(|case| matches(pattern, &case.name)) {
             bail!("no case matches `{pattern}`: name a suite, or use suite::text");
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_pattern_selects_the_part() -> Result {
+        let entries = parse("# Text.\n[lab]\nchaos::security\netcd\n\n[long]\nchaos\netcd::scale")?;
+        let part = |case| entry_of(&entries, case).map(|entry| entry.part);
+        assert_eq!(part("chaos::security::socket"), Some("lab"));
+        assert_eq!(part("chaos::clock::jumps"), Some("long"));
+        assert_eq!(part("etcd::scale::nodes"), Some("long"));
+        assert_eq!(part("bridge::scale"), None);
+        Ok(())
+    }
+
+    #[test]
+    fn a_pattern_needs_a_part() {
+        let error = parse("etcd\n[lab]").err().map(|error| error.to_string());
+        assert_eq!(error.as_deref(), Some("`etcd` follows no line [PART]"));
+    }
 }

@@ -1,0 +1,74 @@
+#!/usr/bin/env bash
+# What .ci/run and .ci/release share. A step is a function `step_NAME`, with `_` for each `-` in the name.
+# In $logs, a step leaves its output in NAME.log, the duration of each case in NAME.cases, and a line in `results`.
+set -u
+cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
+export CARGO_INCREMENTAL=0 # No code changes between the steps, and a build without this information is faster.
+export RELEASES=${RELEASES:-${XDG_CACHE_HOME:-$HOME/.cache}/heddle/releases}
+
+# Usage: begin DIRECTORY: installs what every step needs. Earlier logs stay, unless their step runs again.
+begin() {
+    logs=$PWD/$1
+    mkdir -p "$logs" && : >"$logs/results" && scripts/require.sh make:make xz:xz-utils git:git && make --silent compiler || exit
+}
+
+# Usage: step NAME: runs a step, and prints its output when it has ended. It fails at its first failed command, or if it skips
+# something that .ci/skips.txt does not allow.
+step() {
+    local name=$1 start=$SECONDS log=$logs/$1.log result=passed unlisted TIMEFORMAT='%0U + %0S'
+    rm -f "$logs/$name.cases"
+    # Not in a condition, where bash would ignore `set -e`.
+    { time (
+        set -e
+        export HEDDLE_DURATIONS=$logs/$name.cases
+        "step_${name//-/_}" >"$log" 2>&1 </dev/null
+    ); } 2>"$logs/$name.time"
+    # shellcheck disable=SC2181
+    [ $? = 0 ] || result=FAILED
+    unlisted=$(grep -E '^([0-9.]+: )?skipped: ' "$log" | sed "s/^/$name: /" | grep -vEf <(sed -E '/^(#|$)/d; s/^/^/' .ci/skips.txt))
+    if [ -n "$unlisted" ]; then
+        result=FAILED
+        printf 'not in .ci/skips.txt:\n%s\n' "$unlisted" >>"$log"
+    fi
+    echo "$name: $result in $((SECONDS - start)) s, from $start to $SECONDS s; processor: $(tail -n 1 "$logs/$name.time") s" >>"$logs/results"
+    rm "$logs/$name.time"
+    { echo "=== $name" && grep -vE '^ +(Compiling|Checking|Download(ed|ing)|Executable) ' "$log"; } | flock "$logs/results" cat
+    [ $result = passed ]
+}
+
+# Prints the results of the steps, then the last lines of their test runners. Fails if a step has failed.
+finish() {
+    local name
+    echo "=== after $SECONDS s; the logs and the duration of each case are in $logs"
+    cat "$logs/results"
+    while IFS=: read -r name _; do
+        grep -E '^([0-9.]+: )?test result: ' "$logs/$name.log"
+    done <"$logs/results"
+    ! grep FAILED "$logs/results"
+}
+
+# Usage: test_part NAME [ARGUMENT...]: one part of tests/slow.txt. The arguments are for make.
+test_part() {
+    make test-part PART="$1" "${@:2}"
+}
+
+# Usage: test_kubernetes GROUP [ARGUMENT...]
+test_kubernetes() {
+    make_with_kubernetes test-k8s CASE="$1" "${@:2}"
+}
+
+make_with_kubernetes() {
+    unpack_kubernetes
+    make HEDDLE_K8S_BIN="${HEDDLE_K8S_BIN:-$PWD/target/kubernetes}" "$@"
+}
+
+# Without HEDDLE_K8S_BIN, archives with the programs of Kubernetes 1.37, its conformance tests and an ingress controller are expected
+# beside the checkout.
+unpack_kubernetes() {
+    local archive
+    if [ -n "${HEDDLE_K8S_BIN:-}" ] || [ -d target/kubernetes ]; then return; fi
+    rm -rf target/kubernetes.new
+    mkdir -p target/kubernetes.new
+    for archive in ../shared/k8s/v1.37/*.tar.xz; do tar -xJf "$archive" -C target/kubernetes.new; done
+    mv target/kubernetes.new target/kubernetes
+}
