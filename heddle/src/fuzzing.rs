@@ -10,7 +10,7 @@ pub fn docker(bytes: &[u8]) {
     crate::docker::protocol::fuzz(bytes);
 }
 
-/// kube-proxy's rules, in each format.
+/// kube-proxy's virtual servers in `/proc/net/ip_vs`.
 pub fn services(bytes: &[u8]) {
-    trace::parse_as_all(&String::from_utf8_lossy(bytes));
+    trace::parse_ipvs(&String::from_utf8_lossy(bytes));
 }

@@ -1,20 +1,15 @@
 //! Packet filters of other programs that drop forwarded packets of pods, in the words of `doctor`, `check` and `trace`.
 
-mod legacy;
-pub mod save;
-
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 use netlink::Handle;
-use netlink::nft::{self, Family, FilterHook, FirstPacket, Refusal, RefusingChain};
+use netlink::nft::{self, Family, IpFamily};
+use netlink::ruleset::{self, FilterHook, FirstPacket, LegacyTable, Refusal, RefusingChain, TCP};
 use overlay_daemon::config::Config;
-use overlay_daemon::diagnostics::packet_filter::{TCP, refusing_chains};
-use overlay_daemon::model::names::DEVICE;
+use overlay_daemon::model::names::{DEVICE, TABLE};
 use overlay_daemon::status::Status;
-
-pub use self::legacy::has_table as has_legacy_table;
 
 /// The number of peers whose routes are looked up to find the interfaces that lead to pods.
 const MAX_SAMPLED_PEERS: usize = 16;
@@ -31,11 +26,8 @@ pub struct Obstacle {
 
 /// The chains of nftables and iptables-legacy that refuse to forward the packet.
 pub fn obstacles(nft: &mut nft::Handle, config: &Config, packet: &FirstPacket) -> Vec<Obstacle> {
-    let program = if packet.source.is_ipv4() {
-        "iptables"
-    } else {
-        "ip6tables"
-    };
+    let family = IpFamily::of(packet.source);
+    let program = family.choose("iptables", "ip6tables");
     let chains = refusing_chains(nft, FilterHook::Forward, packet);
     let chains = chains.iter().map(|chain| {
         if chain.family == Family::Inet || (&*chain.table, &*chain.name) != ("filter", "FORWARD") {
@@ -51,7 +43,8 @@ pub fn obstacles(nft: &mut nft::Handle, config: &Config, packet: &FirstPacket) -
     let mut found: Vec<_> = chains.collect();
 
     let legacy = format!("{program}-legacy");
-    match legacy::refusal(program, packet) {
+    let table = LegacyTable::read(family, "filter");
+    match table.map(|table| table?.refusal(FilterHook::Forward, packet)) {
         Ok(refusal) => found.extend(refusal.map(|refusal| {
             let mut cidrs = config.cluster_cidrs.iter();
             let cidr = cidrs.find(|cidr| cidr.is_ipv4() == packet.source.is_ipv4());
@@ -68,6 +61,40 @@ pub fn obstacles(nft: &mut nft::Handle, config: &Config, packet: &FirstPacket) -
         }),
     }
     found
+}
+
+/// The chains in the nftables tables of other programs that refuse the packet; none if the ruleset cannot be read.
+pub fn refusing_chains(
+    nft: &mut nft::Handle,
+    hook: FilterHook,
+    packet: &FirstPacket,
+) -> Vec<RefusingChain> {
+    ruleset::refusing_chains(nft, hook, packet, TABLE.name).unwrap_or_default()
+}
+
+/// The tables of iptables-legacy in which kube-proxy has its chains.
+pub struct LegacyProxyTables {
+    pub nat: LegacyTable,
+    pub filter: Option<LegacyTable>,
+}
+
+impl LegacyProxyTables {
+    /// `None` if there is no table `nat`.
+    pub fn read(family: IpFamily) -> netlink::Result<Option<Self>> {
+        let Some(nat) = LegacyTable::read(family, "nat")? else {
+            return Ok(None);
+        };
+        let filter = LegacyTable::read(family, "filter")?;
+        Ok(Some(Self { nat, filter }))
+    }
+
+    /// The number of rules in the chains with this name; `None` if neither table has such a chain.
+    pub fn chain_length(&self, chain: &str) -> Option<usize> {
+        let tables = std::iter::once(&self.nat).chain(&self.filter);
+        tables
+            .filter_map(|table| table.chain_length(chain))
+            .reduce(|sum, length| sum + length)
+    }
 }
 
 fn iptables_obstacle(program: &str, refusal: &Refusal, policy_remedy: String) -> Obstacle {

@@ -33,7 +33,7 @@ pub use self::result::{
 };
 use self::service::ProxiedService;
 #[cfg(any(test, feature = "fuzzing"))]
-pub(crate) use self::service::parse_as_all;
+pub(crate) use self::service::parse_ipvs;
 use self::tracer::{Step, Tracer};
 
 /// The number of backends of a Service that are traced.

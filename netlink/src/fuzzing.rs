@@ -48,16 +48,17 @@ fn payload(bytes: &[u8]) {
     }
     let _ = nft::rule::parse(bytes);
     let _ = nft::rule::parse_handle(bytes);
-    for family in [nft::Family::Ipv4, nft::Family::Ipv6] {
-        let _ = nft::nat_rule::Decoder::read(bytes, family);
-    }
     let _ = route::read::parse(bytes);
     let _ = route::reject::parse(bytes);
     let _ = rule::parse(bytes);
     let _ = conntrack::state::parse(bytes);
     let _ = ruleset::nftables::parse_chain(bytes);
     let elements = ruleset::nftables::parse_elements(bytes);
-    let _ = ruleset::nftables::parse_rule(bytes, &mut |_| Ok(elements.clone()));
+    if let Ok(rule) = ruleset::nftables::parse_rule(bytes, &mut |_| Ok(elements.clone())) {
+        for family in [Family::Ipv4, Family::Ipv6] {
+            let _ = ruleset::NatRule::of(family.number(), String::new(), &rule);
+        }
+    }
     for layout in &ruleset::legacy::LAYOUTS {
         let _ = layout.parse("filter", bytes, bytes);
     }

@@ -13,7 +13,7 @@
 //! - [`link`], [`address`], [`route`], `rule`, `nexthop`, `neighbour`, `fdb`: objects of `ip` and `bridge`
 //! - [`tc`]: queueing disciplines and redirection
 //! - [`nft`]: tables, chains, rules, sets and transactions
-//! - [`ruleset`]: which rules of other programs must see each packet of a connection
+//! - [`ruleset`]: the rules of other programs, and what they do with a packet
 //! - [`nflog`]: packets that rules log
 //! - [`conntrack`]: conntrack entries
 //! - [`wireguard`]: keys and peers of WireGuard devices

@@ -18,11 +18,9 @@ pub(crate) mod chain;
 mod deferred_close;
 pub(crate) mod element;
 mod expr;
-mod filter;
 mod fingerprint;
 mod handle;
 pub(crate) mod message;
-pub(crate) mod nat_rule;
 pub(crate) mod notifications;
 pub(crate) mod rule;
 mod set;
@@ -35,13 +33,9 @@ pub use self::expr::concatenation::{Concatenation, KeyPart};
 pub use self::expr::frame::FrameSource;
 pub use self::expr::service::ServiceKey;
 pub use self::expr::{Expr, Op};
-pub use self::filter::{
-    Action, FilterHook, FilterRules, FirstPacket, Match, Refusal, RefusingChain,
-};
 pub use self::fingerprint::Fingerprint;
 pub use self::handle::Handle;
 pub use self::message::{Family, IpFamily, Table};
-pub use self::nat_rule::NatRule;
 pub use self::notifications::{Notification, Notifications, TablePart};
 pub use self::rule::{RuleHandle, RuleInfo};
 pub use self::set::{DataMap, DynamicMap, DynamicSet, Key, NetworkSet, Set, Type};

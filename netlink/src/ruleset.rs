@@ -1,35 +1,49 @@
-//! Finds the rules of other programs that must see each packet of an established connection.
+//! The rules of other programs: reads nftables, which includes iptables-nft, and iptables-legacy from the kernel, and evaluates them.
 //!
-//! Most rules treat all packets of a connection alike, and only accept, drop or mark them: one packet shows what happens to the others.
-//! This module looks for the rest: rate limits, quotas, logs, counters, changes of the packet, and conditions that differ between
-//! packets. It reads nftables, which includes iptables-nft, and iptables-legacy. What it does not understand counts as such a rule.
+//! | question | answer | module |
+//! |---|---|---|
+//! | Must a rule see each packet of a connection? | [`Ruleset::packet_rule`] | `per_packet` |
+//! | Does a chain refuse a new connection? | [`refusing_chains`], [`LegacyTable::refusal`] | `refusal` |
+//! | Where are connections translated to? | [`nat_rules`], [`LegacyTable::nat_rules`] | `nat` |
+//! | Which packets are exempt from source NAT? | [`nat_exemptions`] | `exemptions` |
 //!
-//! - `nftables`, `legacy`, `extension`: the kernel's rules as the `steps` that both have in common
-//! - `passage`, `bits`: what is known about the packets
-//! - `evaluate`: follows a chain with this knowledge
-//! - `exemptions`: the rules that exempt packets from source NAT
+//! - `nftables`, `legacy`, `extension`: decode the kernel's rules into the `steps` that both have in common
+//! - `passage`, `first_packet`, `bits`: what is known about the packets
+//! - `evaluate`: evaluates a rule with this knowledge
 
 mod bits;
 mod evaluate;
 mod exemptions;
 mod extension;
+mod first_packet;
 pub(crate) mod legacy;
+mod nat;
 pub(crate) mod nftables;
 mod passage;
+mod per_packet;
+mod refusal;
 mod steps;
 
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
-use self::evaluate::Evaluation;
 pub use self::exemptions::{Exemption, nat_exemptions};
-use self::legacy::LegacyTable;
+pub use self::first_packet::FirstPacket;
+pub use self::legacy::LegacyTable;
+pub use self::nat::{NatRule, nat_rules};
 use self::passage::BaseChain;
 pub use self::passage::{Interface, Passage, Role};
+use self::per_packet::Evaluation;
+pub use self::refusal::{FilterHook, Refusal, RefusingChain, refusing_chains};
 use self::steps::Rule;
 use crate::error::Result;
 use crate::socket::Socket;
+
+/// `IPPROTO_TCP`.
+pub const TCP: u8 = 6;
+/// `IPPROTO_UDP`.
+pub const UDP: u8 = 17;
 
 /// A rule that must see each packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +52,7 @@ pub struct PacketRule {
     pub chain: String,
     /// The position in the chain, from 1.
     pub position: usize,
-    /// Why it must see them.
+    /// Why the rule must see each packet.
     pub need: Need,
 }
 
@@ -97,7 +111,9 @@ impl Ruleset {
     /// # Errors
     /// The kernel's error.
     pub fn read_nftables(&mut self) -> Result<()> {
-        self.base_chains = nftables::base_chains(&mut self.socket, self.own_tables)?;
+        self.base_chains = nftables::base_chains(&mut self.socket)?;
+        self.base_chains
+            .retain(|base| !self.own_tables.contains(&base.table.as_str()));
         self.chains.clear();
         Ok(())
     }
@@ -107,7 +123,10 @@ impl Ruleset {
     /// # Errors
     /// The kernel's error.
     pub fn read_legacy(&mut self) -> Result<bool> {
-        let tables = legacy::tables(|name| name != "nat")?;
+        let mut tables = Vec::new();
+        for layout in &legacy::LAYOUTS {
+            tables.extend(layout.tables(|name| name != "nat")?);
+        }
         let has_changed = tables != self.legacy;
         self.legacy = tables;
         Ok(has_changed)
@@ -135,7 +154,7 @@ impl Ruleset {
             }
         }
         for table in &self.legacy {
-            let mut rules = |chain: &str| Ok(table.chains.get(chain).cloned().unwrap_or_default());
+            let mut rules = |chain: &str| Ok(table.rules(chain));
             for base in &table.base_chains {
                 if let Some(mut found) = Evaluation::run(base, passage, &mut rules)? {
                     found.chain = format!("{} ({} -t {})", found.chain, table.program, base.table);

@@ -45,6 +45,7 @@ mod power_loss;
 mod probes;
 mod reference_defects;
 mod replay;
+mod ruleset;
 mod runtimes;
 mod services;
 mod symlinks;
@@ -99,6 +100,7 @@ fn main() -> ExitCode {
         ("probes", probes::cases()),
         ("reference_defects", reference_defects::cases()),
         ("replay", replay::cases()),
+        ("ruleset", ruleset::cases()),
         ("runtimes", runtimes::cases()),
         ("services", services::cases()),
         ("symlinks", symlinks::cases()),

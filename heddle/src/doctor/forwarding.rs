@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use netlink::nft::{FilterHook, FirstPacket, RefusingChain};
+use netlink::ruleset::{FilterHook, FirstPacket, RefusingChain, UDP};
 use overlay_daemon::config::Config;
-use overlay_daemon::diagnostics::packet_filter::{UDP, refusing_chains};
 
 use super::context::Context;
 use super::problem::Problem;
-use crate::packet_filter::{self, Obstacle};
+use crate::packet_filter::{self, Obstacle, refusing_chains};
 
 pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     let (config, status) = (context.config, context.status.as_ref().ok());

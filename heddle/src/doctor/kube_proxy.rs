@@ -1,26 +1,20 @@
 //! The rules of kube-proxy in each of its modes and address families.
 
-use netlink::nft::{Family, Table};
+use netlink::nft::{Family, IpFamily, Table};
 
 use super::context::Context;
-use crate::packet_filter::has_legacy_table;
-use crate::packet_filter::save::save;
+use crate::packet_filter::LegacyProxyTables;
 
 /// The chain of the mode `iptables` with the rules of all Services. The mode `ipvs` has it too.
 pub const CHAIN: &str = "KUBE-SERVICES";
 const IPVS_INTERFACE: &str = "kube-ipvs0";
-/// With the names that `nft` and iptables have for them.
-const FAMILIES: [(Family, &str, &str); 2] = [
-    (Family::Ipv4, "ip", "iptables"),
-    (Family::Ipv6, "ip6", "ip6tables"),
-];
 
 /// Objects of kube-proxy in the kernel.
 pub struct Objects {
     pub mode: &'static str,
     /// `Inet` for both.
     pub family: Family,
-    /// What they are.
+    /// A description of the objects.
     pub name: String,
     /// The command that removes them.
     pub removal: String,
@@ -38,7 +32,11 @@ pub struct Found {
 
 pub fn find(context: &mut Context) -> Found {
     let mut found = Found::default();
-    for (family, nft_family, program) in FAMILIES {
+    for ip_family in IpFamily::ALL {
+        let (family, nft_family, program) = ip_family.choose(
+            (Family::Ipv4, "ip", "iptables"),
+            (Family::Ipv6, "ip6", "ip6tables"),
+        );
         let table = |name| Table { family, name };
         if let Ok(Some(_)) = context.nft.chain(table("nat"), CHAIN) {
             let rules = context.nft.rule_handles(table("nat"), CHAIN);
@@ -56,18 +54,11 @@ pub fn find(context: &mut Context) -> Found {
                 is_empty: chains.is_ok_and(|chains| chains.is_empty()),
             });
         }
-        // iptables-legacy creates its tables when it is called, so it is called only if they exist.
-        if has_legacy_table(program, "nat") {
-            let legacy = format!("{program}-legacy");
-            match save(program, "legacy") {
-                Ok(text) if text.contains(CHAIN) => {
-                    let is_empty = !text.contains(&format!("-A {CHAIN} "));
-                    let objects = chains(family, &legacy, is_empty);
-                    found.objects.push(objects);
-                }
-                Ok(_) => {}
-                Err(_) => found.unreadable.push(legacy),
-            }
+        let legacy = format!("{program}-legacy");
+        match LegacyProxyTables::read(ip_family).map(|tables| tables?.chain_length(CHAIN)) {
+            Ok(Some(length)) => found.objects.push(chains(family, &legacy, length == 0)),
+            Ok(None) => {}
+            Err(_) => found.unreadable.push(legacy),
         }
     }
     if let Ok(Some(_)) = context.route.link(IPVS_INTERFACE) {

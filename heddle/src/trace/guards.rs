@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use netlink::nft;
-use overlay_daemon::diagnostics::packet_filter::UDP;
+use netlink::ruleset::UDP;
 use overlay_daemon::model::names::TABLE;
 use overlay_daemon::model::{Guard, node_addresses};
 use overlay_daemon::overlay::firewall::{self, limits, overlay_ports};

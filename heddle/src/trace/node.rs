@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use netlink::nft::FirstPacket;
+use netlink::ruleset::FirstPacket;
 use netlink::{Route, RouteFilter, nft};
 use overlay_daemon::model::names::PROTOCOL;
 use overlay_daemon::system::forwarding::{disabled_by, global_key};

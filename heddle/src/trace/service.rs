@@ -6,14 +6,14 @@ mod ipvs;
 mod nftables;
 mod port;
 mod rules;
-mod saved;
 mod table;
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
 
-use netlink::nft::{self, Family, Table};
+use netlink::nft::{self, Family, IpFamily, Table};
+use netlink::ruleset::{LegacyTable, nat_rules};
 use overlay_daemon::services::{Origin, ServiceNames};
 
 use self::chains::Chains;
@@ -23,19 +23,7 @@ use self::port::{backends, count_backends};
 use self::rules::{CHAIN, Match, Port, Rules};
 use super::result::{Hop, Packet, ProxyMode, Service};
 use super::tracer::{Step, Tracer};
-use crate::packet_filter::has_legacy_table;
-use crate::packet_filter::save::{self, save};
-
-/// Why the rules of the Services cannot be read.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The kernel does not provide them.
-    #[error(transparent)]
-    Kernel(#[from] netlink::Error),
-    /// `iptables-legacy-save` is missing or fails.
-    #[error(transparent)]
-    Program(#[from] save::Error),
-}
+use crate::packet_filter::LegacyProxyTables;
 
 /// The ports of Services at an address: a cluster IP, an external address, or one of `node_addresses` with the node ports.
 ///
@@ -46,7 +34,7 @@ pub fn ports_at(
     client: Client,
     node_addresses: &[IpAddr],
     names: &ServiceNames,
-) -> Result<Vec<ClientPort>, Error> {
+) -> netlink::Result<Vec<ClientPort>> {
     let (mut ports, passes_others) = table::ports_at(address, client, names)?;
     let rules = if passes_others { read(address)? } else { None };
     let own: BTreeSet<_> = ports
@@ -139,16 +127,13 @@ impl Tracer<'_> {
 }
 
 /// kube-proxy's rules for the family of an address. `None` if there are none.
-fn read(dst: IpAddr) -> Result<Option<Rules>, Error> {
-    let (family, program) = match dst {
-        IpAddr::V4(_) => (Family::Ipv4, "iptables"),
-        IpAddr::V6(_) => (Family::Ipv6, "ip6tables"),
-    };
+fn read(dst: IpAddr) -> netlink::Result<Option<Rules>> {
+    let family = IpFamily::of(dst).choose(Family::Ipv4, Family::Ipv6);
     let table = |name| Table { family, name };
     let mut nft = nft::Handle::new()?;
     let mut found = Vec::new();
     if nft.chain(table("nat"), CHAIN)?.is_some() {
-        let mut chains = |name| nft.nat_rules(table(name)).map(Chains::from_iter);
+        let mut chains = |name| nat_rules(&mut nft, table(name)).map(Chains::from_iter);
         let (nat, filter) = (chains("nat")?, chains("filter")?);
         found.push(iptables::interpret(&nat, &filter, ProxyMode::Iptables));
     }
@@ -157,11 +142,10 @@ fn read(dst: IpAddr) -> Result<Option<Rules>, Error> {
     }
     let ipvs = fs::read_to_string("/proc/net/ip_vs").ok();
     let ipvs = ipvs.and_then(|text| ipvs::parse(&text));
-    // iptables-legacy creates its tables when it is called, so it is called only if they exist.
-    if found.is_empty() && has_legacy_table(program, "nat") {
-        match save(program, "legacy") {
-            Ok(text) => found.extend(text.contains(CHAIN).then(|| legacy_rules(&text))),
-            Err(error) if ipvs.is_none() => return Err(error.into()),
+    if found.is_empty() {
+        match LegacyProxyTables::read(IpFamily::of(dst)) {
+            Ok(tables) => found.extend(tables.as_ref().and_then(legacy_rules)),
+            Err(error) if ipvs.is_none() => return Err(error),
             Err(_) => {}
         }
     }
@@ -170,15 +154,25 @@ fn read(dst: IpAddr) -> Result<Option<Rules>, Error> {
     Ok(found.into_iter().min_by_key(|rules| rules.ports.is_empty()))
 }
 
-fn legacy_rules(text: &str) -> Rules {
-    let [nat, filter] = ["nat", "filter"].map(|table| saved::parse(text, table));
-    iptables::interpret(&nat, &filter, ProxyMode::LegacyIptables)
+fn legacy_rules(tables: &LegacyProxyTables) -> Option<Rules> {
+    tables.chain_length(CHAIN)?;
+    let nat = Chains::from_iter(tables.nat.nat_rules());
+    let filter = tables
+        .filter
+        .iter()
+        .flat_map(LegacyTable::nat_rules)
+        .collect();
+    Some(iptables::interpret(
+        &nat,
+        &filter,
+        ProxyMode::LegacyIptables,
+    ))
 }
 
-/// Parses a text in every format. For tests and for `fuzz/`.
+/// Parses a text as `/proc/net/ip_vs`. For tests and for `fuzz/`.
 #[cfg(any(test, feature = "fuzzing"))]
-pub(crate) fn parse_as_all(text: &str) {
-    for rules in std::iter::once(legacy_rules(text)).chain(ipvs::parse(text)) {
+pub(crate) fn parse_ipvs(text: &str) {
+    if let Some(rules) = ipvs::parse(text) {
         // Each port results from a separate line.
         assert!(rules.ports.len() + rules.incomplete.len() <= text.len());
         for port in &rules.ports {

@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 use std::ops::ControlFlow;
 
+use netlink::ruleset::{TCP, UDP};
 use netlink::{Handle, Link};
 use overlay_daemon::config::Config;
-use overlay_daemon::diagnostics::packet_filter::{TCP, UDP};
 use overlay_daemon::services::ServiceNames;
 use overlay_daemon::status::Status;
 

@@ -6,10 +6,8 @@ use netlink_packet_netfilter::nftables::{GenAttribute, GenMessage};
 use super::chain::{self, ChainInfo};
 use super::deferred_close::{self, DeferredClose};
 use super::element::{self, Element};
-use super::filter::{self, FilterHook, FirstPacket, RefusingChain};
 use super::fingerprint::{self, Fingerprint};
 use super::message::{Attributes, Family, GET_GENERATION, Table, body, message};
-use super::nat_rule::{self, NatRule};
 use super::rule::{self, RuleHandle, RuleInfo};
 use super::set::Key;
 use super::transaction::Transaction;
@@ -41,6 +39,10 @@ impl Handle {
     /// If the namespace cannot be entered.
     pub fn in_netns(netns: &Netns) -> Result<Self> {
         netns.run(Self::new)?
+    }
+
+    pub(crate) fn socket(&mut self) -> &mut Socket {
+        &mut self.0
     }
 
     /// Executes all changes of `transaction` or none. Equals `nft -f FILE`.
@@ -154,34 +156,12 @@ impl Handle {
         chain::list(&mut self.0, table)
     }
 
-    /// The base chains at a hook that drop or reject a packet, in all tables. Evaluates `nft list ruleset`, without
-    /// sending the packet.
-    ///
-    /// # Errors
-    /// The kernel's error.
-    pub fn refusing_chains(
-        &mut self,
-        hook: FilterHook,
-        packet: &FirstPacket,
-    ) -> Result<Vec<RefusingChain>> {
-        filter::refusing_chains(&mut self.0, hook, packet)
-    }
-
     /// The rules of a table; empty if it does not exist. Equals `nft list table`.
     ///
     /// # Errors
     /// The kernel's error.
     pub fn rules(&mut self, table: Table) -> Result<Vec<RuleInfo>> {
         rule::list(&mut self.0, table)
-    }
-
-    /// The rules of a table of the family `ip` or `ip6`, as far as they translate destinations; empty if it does not exist. Equals
-    /// `nft list table`.
-    ///
-    /// # Errors
-    /// The kernel's error.
-    pub fn nat_rules(&mut self, table: Table) -> Result<Vec<NatRule>> {
-        nat_rule::list(&mut self.0, table)
     }
 
     /// The rules of a chain with their handles; empty if it does not exist. Equals `nft --handle list chain`.

@@ -89,7 +89,7 @@ pub struct Table {
 
 impl Family {
     /// `NFPROTO_…`.
-    pub(super) fn number(self) -> u8 {
+    pub(crate) fn number(self) -> u8 {
         self.protocol().into()
     }
 
@@ -199,7 +199,7 @@ pub(super) fn comment(text: &str) -> Vec<u8> {
 }
 
 /// The comment in user data; `None` if there is none.
-pub(super) fn read_comment(user_data: &[u8]) -> Option<String> {
+pub(crate) fn read_comment(user_data: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(find_user_data(user_data, 0)?);
     Some(text.trim_end_matches('\0').to_owned())
 }

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use ipnetwork::IpNetwork;
 
 use super::passage::{BaseChain, IPV4, IPV6};
-use super::steps::{Field, Header, Rule, Step, Verdict};
-use super::{legacy, nftables};
+use super::steps::{Field, Header, Rule, Step, Verdict, equalities};
+use super::{LegacyTable, nftables};
 use crate::error::Result;
+use crate::nft::IpFamily;
 use crate::socket::Socket;
 
 const TABLE: &str = "nat";
@@ -18,7 +19,7 @@ const BASE_CHAIN: &str = "POSTROUTING";
 /// A rule that keeps packets from the later NAT rules of its table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exemption {
-    /// The variant of iptables that shows it.
+    /// The variant of iptables that shows the rule.
     pub program: &'static str,
     /// Its chain.
     pub chain: String,
@@ -46,12 +47,10 @@ pub fn nat_exemptions(sources: IpNetwork) -> Result<Vec<Exemption>> {
     let mut found = search(program, sources, |chain| {
         Ok(nftables::rules(&mut socket, &base, chain)?.into())
     })?;
-    for table in legacy::tables(|name| name == TABLE)? {
-        if table.base_chains.iter().any(|base| base.family == family) {
-            found.extend(search(table.program, sources, |chain| {
-                Ok(table.chains.get(chain).cloned().unwrap_or_default())
-            })?);
-        }
+    if let Some(table) = LegacyTable::read(IpFamily::of(sources.ip()), TABLE)? {
+        found.extend(search(table.program, sources, |chain| {
+            Ok(table.rules(chain))
+        })?);
     }
     Ok(found)
 }
@@ -82,7 +81,7 @@ fn search(
                 }
                 (Some(Step::Verdict(Verdict::Accept | Verdict::Return)), to) => match to {
                     Some(Selector::In(network)) => Some(network),
-                    // The chains of other programs return for many reasons, and each policy in iptables-legacy is such a rule.
+                    // The chains of other programs return for many reasons.
                     _ if chain != BASE_CHAIN || !has_condition(rule) => continue,
                     _ => None,
                 },
@@ -106,7 +105,7 @@ fn search(
 
 fn has_condition(rule: &Rule) -> bool {
     rule.iter()
-        .any(|step| !matches!(step, Step::Counter | Step::Verdict(_)))
+        .any(|step| !matches!(step, Step::Comment(_) | Step::Counter | Step::Verdict(_)))
 }
 
 /// A condition on one address of the packet.
@@ -131,23 +130,10 @@ impl Selector {
 
 /// The condition on the address at `offset`, which has the family of `like`. iptables-nft loads only the bytes of a prefix if it can.
 fn selector(rule: &Rule, offset: usize, like: IpNetwork) -> Option<Selector> {
-    let mut steps = rule.iter().skip_while(|step| {
-        !matches!(step, Step::Load(_, Field::Header(Header::Network, at, _)) if *at == offset)
-    });
-    let (mask, comparison) = match steps.nth(1)? {
-        Step::Mask { mask, .. } => (Some(mask), steps.next()?),
-        step => (None, step),
-    };
-    let Step::Compare {
-        ranges,
-        is_inverted,
-        ..
-    } = comparison
-    else {
-        return None;
-    };
-    let value = ranges.first().filter(|it| it.start() == it.end())?.start();
-    let prefix = match mask {
+    let equality = equalities(rule)
+        .find(|it| matches!(it.field, Field::Header(Header::Network, at, _) if *at == offset))?;
+    let value = equality.value;
+    let prefix = match equality.mask {
         Some(mask) => mask.iter().map(|byte| byte.count_ones() as usize).sum(),
         None => 8 * value.len(),
     };
@@ -158,7 +144,7 @@ fn selector(rule: &Rule, offset: usize, like: IpNetwork) -> Option<Selector> {
         IpNetwork::V6(_) => IpAddr::from(bytes),
     };
     let network = IpNetwork::new(address, prefix.try_into().ok()?).ok()?;
-    Some(if *is_inverted {
+    Some(if equality.is_inverted {
         Selector::NotIn(network)
     } else {
         Selector::In(network)

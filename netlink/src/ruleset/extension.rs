@@ -1,12 +1,15 @@
 //! The matches and targets of iptables. Their structures are in include/uapi/linux/netfilter/xt_NAME.h.
 
+use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
 use super::bits::Truth;
+use super::passage::IPV6;
 use super::steps::{Field, Header, Step, Verdict, masked};
+use crate::attributes::{ip, text};
 
 /// Matches without a state whose result is the same for all packets of a direction, or changes only with the time of day.
-const CONSTANT: [&str; 27] = [
+const CONSTANT: [&str; 25] = [
     "addrtype",
     "ah",
     "cgroup",
@@ -24,8 +27,6 @@ const CONSTANT: [&str; 27] = [
     "ipv6header",
     "ipvs",
     "mac",
-    "mark",
-    "physdev",
     "pkttype",
     "policy",
     "rpfilter",
@@ -49,7 +50,12 @@ const VARYING: [&str; 8] = [
 
 pub(super) fn condition(name: &str, revision: u32, info: &[u8]) -> Vec<Step> {
     let steps = match name {
-        "comment" => Some(Vec::new()),
+        "comment" => Some(vec![Step::Comment(text(info))]),
+        // `source` in `struct xt_addrtype_info_v1`.
+        "addrtype" if half(info, 0) != Some(0) => Some(origin()),
+        "physdev" => Some(origin()),
+        "mark" => mark(info),
+        "sctp" => sctp(info),
         "conntrack" => conntrack(revision, info),
         "state" => word(info)
             .map(|states| masked(Field::State, &states.to_ne_bytes(), &[0; 4], true).into()),
@@ -63,12 +69,53 @@ pub(super) fn condition(name: &str, revision: u32, info: &[u8]) -> Vec<Step> {
     steps.unwrap_or_else(|| vec![Step::Effect(name.to_owned())])
 }
 
-pub(super) fn target(name: &str) -> Step {
+pub(super) fn target(name: &str, revision: u32, info: &[u8], family: u8) -> Step {
     match name {
         "REJECT" => Step::Verdict(Verdict::Refuse),
+        "DNAT" => Step::Translate(destination(revision, info, family).into_iter().collect()),
         "MARK" | "CONNMARK" | "CLASSIFY" => Step::Assign(None),
         _ => Step::Effect(name.to_owned()),
     }
+}
+
+/// The first address and port in `struct nf_nat_ipv4_multi_range_compat` (revision 0) or `struct nf_nat_range`; `None` without a port.
+fn destination(revision: u32, info: &[u8], family: u8) -> Option<SocketAddr> {
+    let (address, port) = match (revision, family) {
+        (0, _) => (8..12, 16),
+        (_, IPV6) => (4..20, 36),
+        _ => (4..8, 36),
+    };
+    let port = half(info, port).filter(|port| *port != 0)?;
+    Some((ip(info.get(address)?)?, u16::from_be(port)).into())
+}
+
+fn origin() -> Vec<Step> {
+    vec![Step::Load(0, Field::Origin), Step::Test(0)]
+}
+
+/// `struct xt_mark_mtinfo1`.
+fn mark(info: &[u8]) -> Option<Vec<Step>> {
+    let (value, mask, inverted) = (info.get(..4)?, info.get(4..8)?, info.get(8)?);
+    Some(masked(Field::Mark, mask, value, *inverted != 0).into())
+}
+
+/// `struct xt_sctp_info`.
+fn sctp(info: &[u8]) -> Option<Vec<Step>> {
+    /// `XT_SCTP_SRC_PORTS` and `XT_SCTP_DEST_PORTS`, each with the offset of its range; `XT_SCTP_CHUNK_TYPES`.
+    const PORTS: [(u32, usize); 2] = [(1, 4), (2, 0)];
+    const CHUNK_TYPES: u32 = 4;
+    let (flags, inverted) = (word(info.get(284..)?)?, word(info.get(288..)?)?);
+    let mut steps = Vec::new();
+    for (side, (flag, offset)) in PORTS.into_iter().enumerate() {
+        if flags & flag != 0 {
+            let range = half(info, offset)?..=half(info, offset + 2)?;
+            steps.extend(port_in(side, vec![range], inverted & flag != 0));
+        }
+    }
+    if flags & CHUNK_TYPES != 0 {
+        steps.push(Step::Condition(Truth::Varying));
+    }
+    Some(steps)
 }
 
 /// `struct xt_conntrack_mtinfo1` to `3`.
@@ -120,7 +167,11 @@ fn ports(info: &[u8], inverted: u8) -> Option<Vec<Step>> {
     let mut steps = Vec::new();
     for side in 0..2 {
         let range = half(info, side * 4)?..=half(info, side * 4 + 2)?;
-        steps.extend(port_in(side, vec![range], inverted & (1 << side) != 0));
+        let is_inverted = inverted & (1 << side) != 0;
+        // The range of all ports also matches an unknown port.
+        if is_inverted || range != (0..=u16::MAX) {
+            steps.extend(port_in(side, vec![range], is_inverted));
+        }
     }
     Some(steps)
 }

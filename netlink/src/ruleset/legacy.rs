@@ -1,5 +1,7 @@
 //! Reads the tables of iptables-legacy. The structures are in include/uapi/linux/netfilter_ipv4/ip_tables.h and
 //! netfilter_ipv6/ip6_tables.h; the offsets are those of 64-bit machines.
+//!
+//! Reading needs `CAP_NET_ADMIN`. Unlike `iptables-legacy-save`, it needs no raw socket and no lock, loads no module and creates no table.
 
 mod socket;
 
@@ -14,10 +16,14 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType};
 
 use self::socket::get_option;
 use super::extension::{self, half, word};
+use super::first_packet::FirstPacket;
+use super::nat::NatRule;
 use super::passage::{BaseChain, IPV4, IPV6};
+use super::refusal::{FilterHook, Refusal};
 use super::steps::{Field, Header, Rule, Step, Verdict, masked};
 use crate::attributes::text;
 use crate::error::{Error, Result};
+use crate::nft::IpFamily;
 
 /// `IPT_SO_GET_INFO` and `IPT_SO_GET_ENTRIES`.
 const GET_INFO: i32 = 64;
@@ -28,12 +34,52 @@ const INFO_LENGTH: usize = 84;
 const ENTRIES_HEADER: usize = 40;
 const EXTENSION_HEADER: usize = 32;
 const HOOKS: [&str; 5] = ["PREROUTING", "INPUT", "FORWARD", "OUTPUT", "POSTROUTING"];
+/// Reads of a table that another program replaces meanwhile.
+const READ_ATTEMPTS: usize = 5;
 
+/// A table of iptables-legacy, which the kernel evaluates in addition to nftables, and which netlink does not show.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct LegacyTable {
-    pub program: &'static str,
-    pub base_chains: Vec<BaseChain>,
-    pub chains: BTreeMap<String, Arc<[Rule]>>,
+pub struct LegacyTable {
+    pub(super) program: &'static str,
+    family: u8,
+    pub(super) base_chains: Vec<BaseChain>,
+    chains: BTreeMap<String, Arc<[Rule]>>,
+}
+
+impl LegacyTable {
+    /// `None` if the table does not exist. Equals `iptables-legacy-save -t NAME`.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn read(family: IpFamily, name: &str) -> Result<Option<Self>> {
+        let [ipv4, ipv6] = &LAYOUTS;
+        Ok(family.choose(ipv4, ipv6).tables(|it| it == name)?.pop())
+    }
+
+    /// The number of rules in a chain; `None` if the chain does not exist.
+    pub fn chain_length(&self, chain: &str) -> Option<usize> {
+        self.chains.get(chain).map(|rules| rules.len())
+    }
+
+    /// Why the chain at a hook refuses the packet, if it does.
+    pub fn refusal(&self, hook: FilterHook, packet: &FirstPacket) -> Option<Refusal> {
+        let mut chains = self.base_chains.iter();
+        let base = chains.find(|base| base.hook == hook.number())?;
+        Refusal::find(base, packet, &mut |chain| Ok(self.rules(chain))).ok()?
+    }
+
+    /// All rules, as far as they translate destinations.
+    pub fn nat_rules(&self) -> Vec<NatRule> {
+        let chains = self.chains.iter();
+        chains
+            .flat_map(|(chain, rules)| rules.iter().map(move |rule| (chain, rule)))
+            .map(|(chain, rule)| NatRule::of(self.family, chain.clone(), rule))
+            .collect()
+    }
+
+    pub(super) fn rules(&self, chain: &str) -> Arc<[Rule]> {
+        self.chains.get(chain).cloned().unwrap_or_default()
+    }
 }
 
 /// What differs between `struct ipt_entry` and `struct ip6t_entry`.
@@ -83,27 +129,29 @@ pub(crate) const LAYOUTS: [Layout; 2] = [
     },
 ];
 
-/// The wanted tables that exist. A request for any other table would create it.
-pub(super) fn tables(is_wanted: impl Fn(&str) -> bool) -> Result<Vec<LegacyTable>> {
-    let mut tables = Vec::new();
-    for layout in &LAYOUTS {
-        let names = fs::read_to_string(layout.names_file).unwrap_or_default();
-        for name in names.lines().filter(|name| is_wanted(name)) {
-            let failed = |errno: Errno| {
-                Error::io(format!("read the table {name} of {}", layout.program))(errno.into())
-            };
-            let (info, entries) = layout.read(name).map_err(failed)?;
-            tables.push(
-                layout
-                    .parse(name, &info, &entries)
-                    .ok_or_else(|| failed(Errno::EBADMSG))?,
-            );
-        }
-    }
-    Ok(tables)
-}
-
 impl Layout {
+    /// The wanted tables that exist. A request for any other table would load its module and create it.
+    pub(super) fn tables(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<LegacyTable>> {
+        let names = fs::read_to_string(self.names_file).unwrap_or_default();
+        let table = |name: &str| {
+            let failed = |errno: Errno| {
+                Error::io(format!("read the table {name} of {}", self.program))(errno.into())
+            };
+            let mut attempts = std::iter::repeat_with(|| self.read(name)).take(READ_ATTEMPTS);
+            let (info, entries) = attempts
+                .find(|result| !matches!(result, Err(Errno::EAGAIN)))
+                .unwrap_or(Err(Errno::EAGAIN))
+                .map_err(failed)?;
+            self.parse(name, &info, &entries)
+                .ok_or_else(|| failed(Errno::EBADMSG))
+        };
+        names
+            .lines()
+            .filter(|name| is_wanted(name))
+            .map(table)
+            .collect()
+    }
+
     /// `struct ipt_getinfo`, and the entries.
     fn read(&self, table: &str) -> nix::Result<(Vec<u8>, Vec<u8>)> {
         let socket = nix::sys::socket::socket(
@@ -138,6 +186,7 @@ impl Layout {
                 table: table.to_owned(),
                 name: name.to_owned(),
                 hook,
+                drops: false,
                 devices: Vec::new(),
             });
         }
@@ -148,7 +197,7 @@ impl Layout {
             let entry = bytes.get(offset..offset + length)?;
             let (name, _, data) =
                 split_extension(entry.get(usize::from(half(entry, self.target)?)..)?)?;
-            // It precedes a chain of the user, and contains its name.
+            // This entry precedes a chain of the user, and contains the name of that chain.
             if name == "ERROR" {
                 starts.insert(offset + length, text(data));
             } else {
@@ -164,8 +213,15 @@ impl Layout {
                 .or_default()
                 .push(self.rule(entry, &starts)?);
         }
+        for (name, rules) in &mut chains {
+            let policy = rules.pop()?;
+            if let Some(base) = base_chains.iter_mut().find(|base| base.name == *name) {
+                base.drops = policy.last() == Some(&Step::Verdict(Verdict::Refuse));
+            }
+        }
         Some(LegacyTable {
             program: self.program,
+            family: self.family,
             base_chains,
             chains: chains
                 .into_iter()
@@ -184,9 +240,9 @@ impl Layout {
             matches = matches.get(EXTENSION_HEADER + info.len()..)?;
         }
         rule.push(Step::Counter);
-        let (name, _, data) = split_extension(entry.get(target..)?)?;
+        let (name, revision, data) = split_extension(entry.get(target..)?)?;
         if !name.is_empty() {
-            rule.push(extension::target(&name));
+            rule.push(extension::target(&name, revision.into(), data, self.family));
             return Some(rule);
         }
         let is_goto = entry.get(self.flags)? & self.goto != 0;

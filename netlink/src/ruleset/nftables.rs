@@ -1,22 +1,36 @@
 //! Reads chains of nftables. The numbers are those of include/uapi/linux/netfilter/nf_tables.h.
 
-use netlink_packet_core::{DefaultNla, NlasIterator};
+use std::net::SocketAddr;
+
+use netlink_packet_core::DefaultNla;
 
 use super::evaluate::REGISTERS;
 use super::extension;
 use super::passage::{BRIDGE, BaseChain, INET, IPV4, IPV6};
 use super::steps::{Field, Header, Register, Rule, Step, Verdict};
-use crate::attributes::text;
+use crate::attributes::{ip, text};
 use crate::error::Result;
-use crate::nft::message::{GET_CHAIN, GET_ELEMENT, GET_RULE, body};
+use crate::nft::message::{GET_CHAIN, GET_ELEMENT, GET_RULE, body, each_attribute, read_comment};
 use crate::request::emit;
 use crate::socket::Socket;
 
 /// The name that `nft` gives to a set in braces. Its elements cannot change.
-const ANONYMOUS: &str = "__set";
+const ANONYMOUS_SET: &str = "__set";
+/// The name that `nft` gives to a map in braces.
+const ANONYMOUS_MAP: &str = "__map";
 
-/// A key, unless the element is an interval or a default, and the verdict in a verdict map.
-type Element = (Option<Vec<u8>>, Option<Verdict>);
+#[derive(Clone)]
+pub(crate) struct Element {
+    /// `None` for an interval or a default.
+    key: Option<Vec<u8>>,
+    /// In a verdict map.
+    verdict: Option<Verdict>,
+    /// In any other map.
+    value: Vec<u8>,
+}
+
+/// Returns the elements of a set in the same table.
+type Elements<'a> = &'a mut dyn FnMut(&str) -> Result<Vec<Element>>;
 
 pub(super) fn family_name(family: u8) -> &'static str {
     match family {
@@ -28,15 +42,15 @@ pub(super) fn family_name(family: u8) -> &'static str {
     }
 }
 
-/// The base chains of all families, without NAT chains and those of the tables `own`.
-pub(super) fn base_chains(socket: &mut Socket, own: &[&str]) -> Result<Vec<BaseChain>> {
+/// The base chains of all families, without NAT chains.
+pub(super) fn base_chains(socket: &mut Socket) -> Result<Vec<BaseChain>> {
     socket.dump(GET_CHAIN, &query(0, &[]), "chains", |_, payload| {
-        Ok(parse_chain(payload).filter(|chain| !own.contains(&chain.table.as_str())))
+        Ok(parse_chain(payload))
     })
 }
 
 pub(crate) fn parse_chain(payload: &[u8]) -> Option<BaseChain> {
-    // `NFTA_CHAIN_*`: 1 table, 3 name, 4 hook, 7 type. `NFTA_HOOK_*`: 1 number, 3 device, 4 devices.
+    // `NFTA_CHAIN_*`: 1 table, 3 name, 4 hook, 5 policy, 7 type. `NFTA_HOOK_*`: 1 number, 3 device, 4 devices.
     let chain = Attributes(body(payload));
     let hook = chain.get(4)?;
     let devices = hook
@@ -49,30 +63,51 @@ pub(crate) fn parse_chain(payload: &[u8]) -> Option<BaseChain> {
         table: chain.text(1),
         name: chain.text(3),
         hook: hook.number(1)?,
+        // `NF_DROP`.
+        drops: chain.number(5) == Some(0),
         devices: devices.map(|name| text(name.0)).collect(),
     })
     .filter(|_| chain.text(7) != "nat")
 }
 
-/// The rules of a chain in the table of `base`; none if it has been deleted.
+/// The rules of a chain in the table of `base`; none if the chain has been deleted.
 pub(super) fn rules(socket: &mut Socket, base: &BaseChain, chain: &str) -> Result<Vec<Rule>> {
-    let rules = list(socket, GET_RULE, base, chain)?;
-    let mut elements = |set: &str| {
-        let messages = list(socket, GET_ELEMENT, base, set)?;
+    let messages = list(socket, GET_RULE, base.family, &[&base.table, chain])?;
+    messages
+        .iter()
+        .map(|message| read_rule(socket, base.family, &base.table, message))
+        .collect()
+}
+
+/// The rules of a table, each with its chain; none if the table does not exist.
+pub(super) fn all_rules(
+    socket: &mut Socket,
+    family: u8,
+    table: &str,
+) -> Result<Vec<(String, Rule)>> {
+    let messages = list(socket, GET_RULE, family, &[table])?;
+    let rule = |message: Vec<u8>| {
+        // `NFTA_RULE_CHAIN`.
+        let chain = Attributes(body(&message)).text(2);
+        Ok((chain, read_rule(socket, family, table, &message)?))
+    };
+    messages.into_iter().map(rule).collect()
+}
+
+/// Parses a rule, and requests the elements that it needs.
+fn read_rule(socket: &mut Socket, family: u8, table: &str, message: &[u8]) -> Result<Rule> {
+    parse_rule(message, &mut |set| {
+        let messages = list(socket, GET_ELEMENT, family, &[table, set])?;
         Ok(messages
             .iter()
             .flat_map(|message| parse_elements(message))
             .collect())
-    };
-    rules
-        .iter()
-        .map(|rule| parse_rule(rule, &mut elements))
-        .collect()
+    })
 }
 
-/// The messages about the rules of a chain, or the elements of a set.
-fn list(socket: &mut Socket, kind: u16, base: &BaseChain, name: &str) -> Result<Vec<Vec<u8>>> {
-    let query = query(base.family, &[&base.table, name]);
+/// The messages about rules or elements. `names` are the table, and optionally the chain or the set.
+fn list(socket: &mut Socket, kind: u16, family: u8, names: &[&str]) -> Result<Vec<Vec<u8>>> {
+    let query = query(family, names);
     match socket.dump(kind, &query, "rules", |_, payload| {
         Ok(Some(payload.to_vec()))
     }) {
@@ -94,33 +129,43 @@ pub(crate) fn parse_elements(payload: &[u8]) -> Vec<Element> {
     let elements = Attributes(body(payload)).nested(3).all();
     let element = |(_, element): (u16, Attributes<'_>)| {
         let is_single = element.number(3).unwrap_or(0) == 0 && element.get(10).is_none();
-        (
-            Some(element.value(1)).filter(|_| is_single),
-            verdict(element.nested(2)),
-        )
+        Element {
+            key: Some(element.value(1)).filter(|_| is_single),
+            verdict: verdict(element.nested(2)),
+            value: element.value(2),
+        }
     };
     elements.map(element).collect()
 }
 
-pub(crate) fn parse_rule(
-    payload: &[u8],
-    elements: &mut dyn FnMut(&str) -> Result<Vec<Element>>,
-) -> Result<Rule> {
-    let mut rule = Rule::new();
-    // `NFTA_RULE_EXPRESSIONS`, and in each `NFTA_EXPR_NAME` and `NFTA_EXPR_DATA`.
-    for (_, expression) in Attributes(body(payload)).nested(4).all() {
+pub(crate) fn parse_rule(payload: &[u8], elements: Elements<'_>) -> Result<Rule> {
+    // `NFTA_RULE_*`: 4 expressions, 7 user data. `NFTA_EXPR_*`: 1 name, 2 data.
+    let attributes = Attributes(body(payload));
+    let family = payload.first().copied().unwrap_or_default();
+    let mut rule = Rule::from_iter(read_comment(attributes.nested(7).0).map(Step::Comment));
+    let mut last_set = String::new();
+    for (_, expression) in attributes.nested(4).all() {
         let (name, data) = (expression.text(1), expression.nested(2));
+        // `NFTA_MATCH_*` and `NFTA_TARGET_*`: 1 name, 2 revision, 3 structure.
+        let (revision, info) = (data.number(2).unwrap_or(0), data.nested(3).0);
         let step = match name.as_str() {
             "match" => {
-                let revision = data.number(2).unwrap_or(0);
-                rule.extend(extension::condition(
-                    &data.text(1),
-                    revision,
-                    data.nested(3).0,
-                ));
+                rule.extend(extension::condition(&data.text(1), revision, info));
                 continue;
             }
-            "lookup" => lookup(data, elements)?,
+            "target" => Some(extension::target(&data.text(1), revision, info, family)),
+            "lookup" => {
+                last_set = data.text(1);
+                lookup(data, elements)?
+            }
+            // `NFTA_NAT_TYPE` with `NFT_NAT_DNAT`.
+            "nat" if data.number(1) == Some(1) => {
+                let mut destinations = Vec::from_iter(constant_destination(&rule, data));
+                if last_set.starts_with(ANONYMOUS_MAP) {
+                    destinations.extend(elements(&last_set)?.iter().filter_map(mapped_destination));
+                }
+                Some(Step::Translate(destinations))
+            }
             _ => step(&name, data),
         };
         rule.push(step.unwrap_or(Step::Effect(name)));
@@ -128,11 +173,26 @@ pub(crate) fn parse_rule(
     Ok(rule)
 }
 
+/// The constants that `earlier` has loaded into `NFTA_NAT_REG_ADDR_MIN` and `NFTA_NAT_REG_PROTO_MIN`.
+fn constant_destination(earlier: &[Step], nat: Attributes<'_>) -> Option<SocketAddr> {
+    let constant = |register: Register| {
+        earlier.iter().rev().find_map(|step| match step {
+            Step::Load(to, Field::Value(bytes)) if *to == register => Some(bytes),
+            _ => None,
+        })
+    };
+    let (address, port) = (constant(nat.register(3)?)?, constant(nat.register(5)?)?);
+    Some((ip(address)?, u16::from_be_bytes(*port.first_chunk()?)).into())
+}
+
+/// The value is an address, and a port that is padded to four bytes.
+fn mapped_destination(element: &Element) -> Option<SocketAddr> {
+    let (address, &[high, low, _, _]) = element.value.split_last_chunk()?;
+    Some((ip(address)?, u16::from_be_bytes([high, low])).into())
+}
+
 /// `NFTA_LOOKUP_*`: 1 set, 2 source, 3 destination, 5 flags.
-fn lookup(
-    data: Attributes<'_>,
-    elements: &mut dyn FnMut(&str) -> Result<Vec<Element>>,
-) -> Result<Option<Step>> {
+fn lookup(data: Attributes<'_>, elements: Elements<'_>) -> Result<Option<Step>> {
     let (set, Some(register)) = (data.text(1), data.register(2)) else {
         return Ok(None);
     };
@@ -140,16 +200,15 @@ fn lookup(
         Some(0) => {
             let elements = elements(&set)?;
             // Only the end of an interval shows that its start is no single value.
-            let has_intervals = elements.iter().any(|(key, _)| key.is_none());
-            let element =
-                |(key, verdict): Element| Some((key.filter(|_| !has_intervals), verdict?));
+            let has_intervals = elements.iter().any(|element| element.key.is_none());
+            let element = |it: Element| Some((it.key.filter(|_| !has_intervals), it.verdict?));
             Step::Dispatch(register, elements.into_iter().filter_map(element).collect())
         }
         Some(to) => Step::Derive { from: register, to },
-        None if set.starts_with(ANONYMOUS) => {
+        None if set.starts_with(ANONYMOUS_SET) => {
             let ranges = elements(&set)?
                 .into_iter()
-                .map(|(key, _)| key.map(|key| key.clone()..=key));
+                .map(|element| element.key.map(|key| key.clone()..=key));
             ranges
                 .collect::<Option<_>>()
                 .map_or(Step::Test(register), |ranges| Step::Compare {
@@ -223,6 +282,10 @@ fn step(name: &str, data: Attributes<'_>) -> Option<Step> {
             from: data.register(1)?,
             to: data.register(2)?,
         },
+        // `NFTA_FIB_FLAGS` with `NFTA_FIB_F_SADDR`.
+        "fib" if data.number(3).is_some_and(|flags| flags & 1 != 0) => {
+            Step::Load(data.register(1)?, Field::Origin)
+        }
         "fib" | "rt" | "xfrm" => Step::Load(data.register(1)?, Field::Constant),
         // The packets have no extension headers of IPv6 (operation 0), but options of TCP.
         "exthdr" if data.number(6).unwrap_or(0) == 0 => {
@@ -232,7 +295,6 @@ fn step(name: &str, data: Attributes<'_>) -> Option<Step> {
         "counter" => Step::Counter,
         "log" => Step::Log,
         "reject" => Step::Verdict(Verdict::Refuse),
-        "target" => extension::target(&data.text(1)),
         _ => return None,
     })
 }
@@ -241,6 +303,7 @@ fn step(name: &str, data: Attributes<'_>) -> Option<Step> {
 fn meta_field(key: u32) -> Field {
     match key {
         1 => Field::EtherType,
+        3 => Field::Mark,
         4 => Field::InputIndex,
         5 => Field::OutputIndex,
         6 => Field::InputName,
@@ -285,21 +348,7 @@ struct Attributes<'a>(&'a [u8]);
 
 impl<'a> Attributes<'a> {
     fn all(self) -> impl Iterator<Item = (u16, Attributes<'a>)> {
-        /// `struct nlattr`.
-        const HEADER: usize = 4;
-        let attributes = NlasIterator::new(self.0).map_while(std::result::Result::ok);
-        attributes.map(|attribute| {
-            let (kind, length) = (attribute.kind(), attribute.length().into());
-            (
-                kind,
-                Self(
-                    attribute
-                        .into_inner()
-                        .get(HEADER..length)
-                        .unwrap_or_default(),
-                ),
-            )
-        })
+        each_attribute(self.0).map(|(kind, value)| (kind, Self(value)))
     }
 
     fn get(self, kind: u16) -> Option<Self> {

@@ -2,7 +2,9 @@
 
 use std::net::IpAddr;
 
+use super::TCP;
 use super::bits::{Byte, known};
+use super::evaluate::Packets;
 use super::steps::{Field, Header};
 use crate::conntrack::Tuple;
 
@@ -13,9 +15,9 @@ pub(super) const NETDEV: u8 = 5;
 pub(super) const BRIDGE: u8 = 7;
 pub(super) const IPV6: u8 = 10;
 /// `enum nf_inet_hooks`, which bridges share, and `enum nf_dev_hooks`.
-const PREROUTING: u32 = 0;
-const INPUT: u32 = 1;
-const FORWARD: u32 = 2;
+pub(super) const PREROUTING: u32 = 0;
+pub(super) const INPUT: u32 = 1;
+pub(super) const FORWARD: u32 = 2;
 const OUTPUT: u32 = 3;
 const POSTROUTING: u32 = 4;
 const INET_INGRESS: u32 = 5;
@@ -27,9 +29,8 @@ const UNTRACKED: u32 = 1 << 6;
 /// `XT_CONNTRACK_STATE_SNAT` and `XT_CONNTRACK_STATE_DNAT`; `XT_CONNTRACK_STATE_UNTRACKED`.
 const IPTABLES_NAT: u32 = 0b11 << 6;
 const IPTABLES_UNTRACKED: u32 = 1 << 8;
-const TCP: u8 = 6;
 /// `IFNAMSIZ`, and the size of a register.
-const NAME_LENGTH: usize = 16;
+pub(super) const NAME_LENGTH: usize = 16;
 
 /// The packets of one direction of an established connection that a host forwards from or to a port of a bridge, or those of a tunnel.
 ///
@@ -83,6 +84,8 @@ pub(crate) struct BaseChain {
     pub table: String,
     pub name: String,
     pub hook: u32,
+    /// Whether its policy is `drop`.
+    pub drops: bool,
     /// For the hooks of links: their names, or the start of these.
     pub devices: Vec<String>,
 }
@@ -133,11 +136,7 @@ impl<'a> Passage<'a> {
     }
 
     fn family(&self) -> u8 {
-        if self.packets.source.is_ipv4() {
-            IPV4
-        } else {
-            IPV6
-        }
+        family_of(self.packets.source)
     }
 
     fn ether_type(&self) -> Vec<Byte> {
@@ -200,8 +199,8 @@ impl<'a> Passage<'a> {
     }
 }
 
-impl View<'_> {
-    pub fn load(&self, field: &Field) -> Vec<Byte> {
+impl Packets for View<'_> {
+    fn load(&self, field: &Field) -> Vec<Byte> {
         /// `IPS_SEEN_REPLY` and `IPS_CONFIRMED`; `IPS_NAT_MASK`; `IPS_SEQ_ADJUST`.
         const STATUS_SET: u32 = 0x0a;
         const STATUS_NAT: u32 = 0x30;
@@ -216,11 +215,7 @@ impl View<'_> {
         };
         let index =
             |link: Option<&Interface>| known(&link.map_or(0, |link| link.index).to_ne_bytes());
-        let name = |link: Option<&Interface>| {
-            let mut bytes = known(link.map_or("", |link| &link.name).as_bytes());
-            bytes.resize(NAME_LENGTH, Byte::default());
-            bytes
-        };
+        let name = |link: Option<&Interface>| interface_name(link.map_or("", |link| &link.name));
         match field {
             Field::Value(bytes) => known(bytes),
             Field::Header(header, offset, length) => {
@@ -256,8 +251,19 @@ impl View<'_> {
                 STATUS_SET,
                 !(STATUS_SET | STATUS_NAT | STATUS_CLEAR) | if_translated(STATUS_NAT),
             ),
-            Field::Constant => vec![Byte::CONSTANT; NAME_LENGTH],
+            Field::Mark | Field::Origin | Field::Constant => vec![Byte::CONSTANT; NAME_LENGTH],
             Field::Varying => vec![Byte::VARYING; NAME_LENGTH],
         }
     }
+}
+
+/// `NFPROTO_IPV4` or `NFPROTO_IPV6`.
+pub(super) fn family_of(address: IpAddr) -> u8 {
+    if address.is_ipv4() { IPV4 } else { IPV6 }
+}
+
+pub(super) fn interface_name(name: &str) -> Vec<Byte> {
+    let mut bytes = known(name.as_bytes());
+    bytes.resize(NAME_LENGTH, Byte::default());
+    bytes
 }

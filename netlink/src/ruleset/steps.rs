@@ -1,5 +1,6 @@
 //! Rules as programs for the registers of nftables, without the details that do not matter for the evaluation.
 
+use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
 use super::bits::Truth;
@@ -37,10 +38,13 @@ pub(crate) enum Step {
     Condition(Truth),
     /// Sets a mark or the priority, to the value of a register or else to a constant.
     Assign(Option<Register>),
+    Comment(String),
     Counter,
     Log,
     /// A statement that has a state or an effect for each packet, with its name.
     Effect(String),
+    /// Destination NAT to one of these addresses.
+    Translate(Vec<SocketAddr>),
     Verdict(Verdict),
     /// A verdict map. An element without a key is an interval or a default.
     Dispatch(Register, Vec<(Option<Vec<u8>>, Verdict)>),
@@ -59,13 +63,16 @@ pub(crate) enum Field {
     InputName,
     OutputName,
     State,
-    /// The same as the match `conntrack` of iptables numbers it, with the states for NAT.
+    /// The state as the match `conntrack` of iptables numbers it, with the states for NAT.
     IptablesState,
     Direction,
     Status,
+    Mark,
+    /// A property of the source or of the input port, such as the type of the address. The same for all packets of a direction.
+    Origin,
     /// Anything else that is the same for all packets of a direction.
     Constant,
-    /// Anything that differs between them.
+    /// Anything that differs between the packets of a direction.
     Varying,
 }
 
@@ -85,6 +92,57 @@ pub(crate) enum Verdict {
     Return,
     Jump(String),
     Goto(String),
+}
+
+impl Step {
+    /// The value of a comparison with a single value.
+    pub(super) fn compared_value(&self) -> Option<&[u8]> {
+        let Self::Compare { ranges, .. } = self else {
+            return None;
+        };
+        match &ranges[..] {
+            [range] if range.start() == range.end() => Some(range.start()),
+            _ => None,
+        }
+    }
+}
+
+/// A condition that compares a field with one value.
+pub(super) struct Equality<'a> {
+    pub field: &'a Field,
+    /// The bits that are compared; `None` for all.
+    pub mask: Option<&'a [u8]>,
+    pub value: &'a [u8],
+    pub is_inverted: bool,
+}
+
+impl Equality<'_> {
+    /// Whether all bits of the field are compared.
+    pub fn is_exact(&self) -> bool {
+        self.mask.into_iter().flatten().all(|byte| *byte == 0xff)
+    }
+}
+
+/// `nft` and iptables compare each field before they load the next one.
+pub(super) fn equalities(rule: &[Step]) -> impl Iterator<Item = Equality<'_>> {
+    (0..rule.len()).filter_map(|position| {
+        let (field, mask, comparison) = match &rule[position..] {
+            [Step::Load(_, field), Step::Mask { mask, .. }, next, ..] => {
+                (field, Some(&mask[..]), next)
+            }
+            [Step::Load(_, field), next, ..] => (field, None, next),
+            _ => return None,
+        };
+        let Step::Compare { is_inverted, .. } = comparison else {
+            return None;
+        };
+        Some(Equality {
+            field,
+            mask,
+            value: comparison.compared_value()?,
+            is_inverted: *is_inverted,
+        })
+    })
 }
 
 /// The steps that compare a field with a value in the bits of a mask.

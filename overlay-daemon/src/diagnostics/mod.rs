@@ -2,7 +2,6 @@
 //! and the counters of dropped packets.
 
 pub mod drops;
-pub mod packet_filter;
 pub mod path_query;
 mod peers;
 pub mod probe;

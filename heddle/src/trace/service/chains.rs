@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use itertools::Itertools;
-use netlink::nft::NatRule;
+use netlink::ruleset::NatRule;
 
 use super::rules::Backends;
 
@@ -63,5 +63,25 @@ impl Chains {
         }
         // The kernel lists the elements of a map in any order.
         found.into_iter().sorted().dedup().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A recursive search would overflow the stack.
+    #[test]
+    fn long_sequence_of_chains_is_followed() {
+        const LAST: usize = 200_000;
+        let endpoint = SocketAddr::from(([10, 32, 1, 2], 8080));
+        let rule = |number: usize| NatRule {
+            chain: format!("KUBE-{number}"),
+            targets: vec![format!("KUBE-{}", number + 1)],
+            translations: Vec::from_iter((number == LAST).then_some(endpoint)),
+            ..NatRule::default()
+        };
+        let chains: Chains = (0..=LAST).map(rule).collect();
+        assert_eq!(chains.backends(&["KUBE-0".into()]).all, [endpoint]);
     }
 }

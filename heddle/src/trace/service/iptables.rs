@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use netlink::nft::NatRule;
+use netlink::ruleset::NatRule;
 
 use super::chains::Chains;
 use super::rules::{Backends, CHAIN, Port, Rules};

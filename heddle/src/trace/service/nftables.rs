@@ -1,6 +1,7 @@
 //! kube-proxy's table in its mode `nftables` (kubernetes: `pkg/proxy/nftables/proxier.go`).
 
 use netlink::nft::{Element, Handle, Table, Value};
+use netlink::ruleset::nat_rules;
 
 use super::chains::Chains;
 use super::rules::{Port, Rules};
@@ -15,7 +16,7 @@ const MAPS: [&str; 4] = [
 ];
 
 pub fn read(nft: &mut Handle, table: Table) -> netlink::Result<Rules> {
-    let chains: Chains = nft.nat_rules(table)?.into_iter().collect();
+    let chains: Chains = nat_rules(nft, table)?.into_iter().collect();
     let mut ports = Vec::new();
     for map in MAPS {
         let elements = nft.elements(table, map)?.into_iter();

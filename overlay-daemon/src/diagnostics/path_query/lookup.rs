@@ -3,14 +3,14 @@
 use std::net::IpAddr;
 
 use cni::identity;
-use netlink::nft::{self, FilterHook, FirstPacket};
+use netlink::nft;
+use netlink::ruleset::{FilterHook, FirstPacket, TCP, refusing_chains};
 use netlink::sysctl::Tree;
 use netlink::{Handle, Link, Route, RouteFilter};
 
 use super::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
 use crate::config::Config;
-use crate::diagnostics::packet_filter::{TCP, refusing_chains};
-use crate::model::names::{DEVICES, PROTOCOL, TUNNELS};
+use crate::model::names::{DEVICES, PROTOCOL, TABLE, TUNNELS};
 use crate::overlay::Report;
 use crate::system::forwarding;
 use crate::system::leases::leases;
@@ -125,8 +125,8 @@ fn is_forward_dropped(config: &Config, handle: &mut Handle, query: &PathQuery) -
         port: None,
     };
     nft::Handle::new().is_ok_and(|mut nft| {
-        let chains = refusing_chains(&mut nft, FilterHook::Forward, &packet);
-        chains.iter().any(|chain| !chain.refusal.has_exceptions)
+        let chains = refusing_chains(&mut nft, FilterHook::Forward, &packet, TABLE.name);
+        chains.is_ok_and(|chains| chains.iter().any(|chain| !chain.refusal.has_exceptions))
     })
 }
 
