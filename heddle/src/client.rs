@@ -4,15 +4,15 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Empty};
 use hyper::body::Bytes;
-use hyper::{Method, Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use hyper::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use overlay_daemon::config::SOCKET;
+
+use crate::http::{self, Connection};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// For requests that the daemon passes on to other nodes or to the API server, and for large responses.
@@ -41,13 +41,22 @@ pub enum Error {
     Rejected(String),
     /// The request or the response was interrupted.
     #[error("the request to the daemon failed: {0}")]
-    Request(#[from] hyper::Error),
+    Request(#[source] http::Error),
     /// The path contains characters that a URI cannot have.
     #[error("invalid request path: {0}")]
-    Path(#[from] hyper::http::Error),
+    Path(#[source] hyper::http::Error),
     /// The response is not the expected JSON document.
     #[error("cannot decode the daemon's response: {0}: use `heddle` and the daemon of one version")]
     Decode(#[from] serde_json::Error),
+}
+
+impl From<http::Error> for Error {
+    fn from(error: http::Error) -> Self {
+        match error {
+            http::Error::Path(source) => Self::Path(source),
+            other => Self::Request(other),
+        }
+    }
 }
 
 fn remedy(error: &io::Error) -> &'static str {
@@ -122,16 +131,7 @@ async fn send(socket: &Path, method: Method, path: &str) -> Result<(StatusCode, 
             socket: socket.to_owned(),
             source,
         })?;
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(connection);
-    let request = Request::builder()
-        .method(method)
-        .uri(path)
-        .header("host", "heddle")
-        .body(Empty::<Bytes>::new())?;
-    let response = sender.send_request(request).await?;
-    let status = response.status();
-    let body = response.into_body().collect().await?;
-    Ok((status, body.to_bytes()))
+    let mut connection = Connection::over(stream, usize::MAX).await?;
+    let response = connection.send(method, path, None).await?;
+    Ok((response.status(), response.into_body()))
 }

@@ -13,6 +13,7 @@
 //! - [`manifests`]: policies in the files that kubectl takes
 //! - [`kubectl`]: the same commands from another machine, through the Kubernetes API
 //! - [`report`]: an archive for bug reports
+//! - `http`: the HTTP client of `client`, `docker` and `kubectl`
 //! - `inventory`, `namespaces`, `packet_filter`, `runtime`: leases, network namespaces, foreign packet filters and the CNI runtime of
 //!   this node
 
@@ -24,6 +25,7 @@ pub mod doctor;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod gc;
+mod http;
 mod inventory;
 pub mod kubectl;
 pub mod manifests;

@@ -4,10 +4,8 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
-use hyper::{Method, Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use hyper::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::UnixStream;
@@ -15,6 +13,7 @@ use tokio::time::timeout;
 
 use super::error::Error;
 use super::protocol::MAX_MESSAGE;
+use crate::http::Connection;
 
 const SOCKET: &str = "/run/docker.sock";
 const PID_FILE: &str = "/run/docker.pid";
@@ -28,18 +27,18 @@ pub fn is_running() -> bool {
 
 /// `None` if the object does not exist.
 pub async fn get<T: DeserializeOwned>(path: &str) -> Result<Option<T>, Error> {
-    match request(Method::GET, path, String::new()).await? {
+    match request(Method::GET, path, None).await? {
         (StatusCode::NOT_FOUND, _) => Ok(None),
         response => Ok(Some(serde_json::from_slice(&successful(response)?)?)),
     }
 }
 
 pub async fn post(path: &str, body: &Value) -> Result<(), Error> {
-    successful(request(Method::POST, path, body.to_string()).await?).map(drop)
+    successful(request(Method::POST, path, Some(body)).await?).map(drop)
 }
 
 pub async fn delete(path: &str) -> Result<(), Error> {
-    successful(request(Method::DELETE, path, String::new()).await?).map(drop)
+    successful(request(Method::DELETE, path, None).await?).map(drop)
 }
 
 fn successful((status, body): (StatusCode, Bytes)) -> Result<Bytes, Error> {
@@ -51,31 +50,22 @@ fn successful((status, body): (StatusCode, Bytes)) -> Result<Bytes, Error> {
     Err(Error::Docker(message.to_owned()))
 }
 
-async fn request(method: Method, path: &str, body: String) -> Result<(StatusCode, Bytes), Error> {
+async fn request(
+    method: Method,
+    path: &str,
+    body: Option<&Value>,
+) -> Result<(StatusCode, Bytes), Error> {
     let response = timeout(RESPONSE_TIMEOUT, send(method, path, body)).await;
     let response = response.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()));
     response.map_err(Error::io(format!("use Docker's API at {SOCKET}")))
 }
 
-async fn send(method: Method, path: &str, body: String) -> io::Result<(StatusCode, Bytes)> {
-    let stream = TokioIo::new(UnixStream::connect(SOCKET).await?);
-    let handshake = hyper::client::conn::http1::handshake(stream).await;
-    let (mut sender, connection) = handshake.map_err(io::Error::other)?;
-    tokio::spawn(connection);
-    let request = Request::builder()
-        .method(method)
-        .uri(path)
-        .header("host", "docker")
-        .header("content-type", "application/json")
-        .body(Full::<Bytes>::from(body))
-        .map_err(io::Error::other)?;
-    let response = sender
-        .send_request(request)
-        .await
-        .map_err(io::Error::other)?;
-    let status = response.status();
-    let body = Limited::new(response.into_body(), MAX_MESSAGE)
-        .collect()
-        .await;
-    Ok((status, body.map_err(io::Error::other)?.to_bytes()))
+async fn send(method: Method, path: &str, body: Option<&Value>) -> io::Result<(StatusCode, Bytes)> {
+    let stream = UnixStream::connect(SOCKET).await?;
+    let exchange = async {
+        let mut connection = Connection::over(stream, MAX_MESSAGE).await?;
+        connection.send(method, path, body).await
+    };
+    let response = exchange.await.map_err(io::Error::other)?;
+    Ok((response.status(), response.into_body()))
 }

@@ -2,12 +2,8 @@
 
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Empty, Limited};
 use hyper::body::Bytes;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper::header::HOST;
-use hyper::{Request, Response};
-use hyper_util::rt::TokioIo;
+use hyper::{Method, Response};
 use overlay_daemon::model::error_chain;
 use tokio::io::{duplex, sink, split};
 use tokio::sync::{Mutex, Semaphore};
@@ -15,14 +11,13 @@ use tokio::time::timeout;
 
 use super::daemons::Daemons;
 use super::error::Error;
+use crate::http::{self, Connection};
 
 /// Each connection is a process in the daemon's container.
 const MAX_CONNECTIONS: usize = 4;
 const BUFFER_SIZE: usize = 64 << 10;
 const MAX_RESPONSE: usize = 64 << 20;
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-type Connection = SendRequest<Empty<Bytes>>;
 
 #[derive(Debug)]
 pub struct Tunnel {
@@ -70,10 +65,8 @@ impl Tunnel {
             let relay = process.communicate(Some(&mut requests), &mut responses, &mut errors);
             relay.await.ok()
         });
-        let handshake = http1::handshake(TokioIo::new(near)).await;
-        let (sender, connection) = handshake.map_err(|error| failed(&error))?;
-        tokio::spawn(connection);
-        Ok(sender)
+        let connection = Connection::over(near, MAX_RESPONSE).await;
+        connection.map_err(|error| failed(&error))
     }
 
     async fn send(
@@ -81,19 +74,14 @@ impl Tunnel {
         mut connection: Connection,
         target: &str,
     ) -> Result<Response<Bytes>, Error> {
-        let request = Request::get(target).header(HOST, "localhost");
-        let request = request.body(Empty::new()).map_err(|error| failed(&error))?;
-        connection.ready().await.map_err(|error| failed(&error))?;
-        let response = connection.send_request(request).await;
-        let (head, body) = response.map_err(|error| failed(&error))?.into_parts();
-        let body = Limited::new(body, MAX_RESPONSE).collect().await;
-        let body = body.map_err(|error| failed(&*error))?.to_bytes();
+        let response = connection.send(Method::GET, target, None).await;
+        let response = response.map_err(|error| failed(&error))?;
         self.idle.lock().await.push(connection);
-        Ok(Response::from_parts(head, body))
+        Ok(response)
     }
 }
 
-fn failed(error: &dyn std::error::Error) -> Error {
+fn failed(error: &http::Error) -> Error {
     Error::Process(format!(
         "{}: the daemon must be running, and as new as this program",
         error_chain(error)
