@@ -1,4 +1,4 @@
 //! A datagram with the multicast groups of a peer.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| overlay_daemon::multicast::fuzz(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| overlay_daemon::fuzzing::groups(bytes));

@@ -1,4 +1,4 @@
 //! The messages between a new node and the issuer of its token.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| overlay_daemon::join::fuzzing::exchange(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| overlay_daemon::fuzzing::join(bytes));

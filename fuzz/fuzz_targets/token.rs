@@ -1,4 +1,4 @@
 //! The text of a join token.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| overlay_daemon::join::fuzzing::token(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| overlay_daemon::fuzzing::token(bytes));

@@ -10,9 +10,9 @@ use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use itertools::Itertools;
-use overlay_daemon::config::Config;
-use overlay_daemon::services::ServiceNames;
-use overlay_daemon::status::Status;
+use model::config::Config;
+use model::socket::services::ServiceNames;
+use model::status::Status;
 use serde::Serialize;
 
 use self::echo::EchoServer;

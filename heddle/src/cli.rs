@@ -43,7 +43,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 use heddle::trace::{Packet, Protocol};
-use overlay_daemon::config::Config;
+use model::config::Config;
 use serde::Serialize;
 
 use self::output::{Failure, Format, Result, print_verbatim};
@@ -374,7 +374,7 @@ impl Command {
             Self::Remote(remote) => remote.run(settings).await,
             Self::Daemon => daemon::run(settings).await,
             Self::KeepSockets => {
-                overlay_daemon::dns::keep_sockets()?;
+                overlay_daemon::commands::keep_sockets()?;
                 Ok(ExitCode::SUCCESS)
             }
             Self::Controller(controller) => controller.run(&settings.load()?).await,

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use hyper::body::Bytes;
 use hyper::{Method, StatusCode};
+use model::config::SOCKET;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
-
-use overlay_daemon::config::SOCKET;
 
 use crate::http::{self, Connection};
 

@@ -7,9 +7,8 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use overlay_daemon::diagnostics::summaries::summary;
-use overlay_daemon::diagnostics::summary::{MAX_LENGTH, Summary, query};
-use overlay_daemon::status::Status;
+use model::channel::summary::{MAX_LENGTH, Summary, query};
+use model::status::Status;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use serde::Serialize;
@@ -52,7 +51,7 @@ pub async fn nodes(status: &Status, probe_port: u16) -> io::Result<Vec<Node>> {
     }
     let own = Node {
         name: status.node.clone(),
-        summary: Some(summary(status)),
+        summary: Some(Summary::of(status)),
     };
     let peers = status.peers.keys().map(|name| Node {
         name: name.clone(),

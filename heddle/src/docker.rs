@@ -25,7 +25,7 @@ mod upkeep;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_daemon::config::Config;
+use model::config::Config;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 

@@ -24,10 +24,10 @@ mod services;
 mod source_validation;
 mod sysctls;
 
+use model::Severity;
+use model::config::Config;
+use model::status::Status;
 use netlink::sysctl::Tree;
-use overlay_daemon::config::Config;
-use overlay_daemon::model::Severity;
-use overlay_daemon::status::Status;
 use serde::Serialize;
 
 use self::context::Context;

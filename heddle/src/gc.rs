@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 
 use cni::runtime::Conflist;
+use model::config::Config;
 use netlink::Handle;
-use overlay_daemon::cni::conflist;
-use overlay_daemon::config::Config;
 use serde::Serialize;
 
 use crate::inventory::{self, Inventory};
@@ -54,7 +53,7 @@ pub fn gc(config: &Config, dry_run: bool) -> Result<Vec<Leftover>, Error> {
     if dry_run {
         return Ok(leftovers);
     }
-    let path = conflist::Conflist::new(config).path();
+    let path = config.conflist_path();
     let list = Conflist::load(&path).map_err(|source| Error::Conflist { path, source })?;
     let existing: Vec<_> = inventory.attachments().into_iter().collect();
     runtime::local()

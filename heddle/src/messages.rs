@@ -10,12 +10,15 @@ const SECTIONS: [&str; 3] = [
     "## Messages of the daemon and the commands",
     "## Messages of the installer",
 ];
-const CRATES: [&str; 8] = [
+const CRATES: [&str; 11] = [
     "cni",
+    "controller",
     "gossip",
     "heddle",
     "installer",
     "ipam",
+    "k8s-client",
+    "model",
     "netlink",
     "plugins",
     "overlay-daemon",

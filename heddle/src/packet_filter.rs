@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
+use model::config::Config;
+use model::names::{DEVICE, TABLE};
+use model::status::Status;
 use netlink::Handle;
 use netlink::nft::{self, Family, IpFamily};
 use netlink::ruleset::{self, FilterHook, FirstPacket, LegacyTable, Refusal, RefusingChain, TCP};
-use overlay_daemon::config::Config;
-use overlay_daemon::model::names::{DEVICE, TABLE};
-use overlay_daemon::status::Status;
 
 /// The number of peers whose routes are looked up to find the interfaces that lead to pods.
 const MAX_SAMPLED_PEERS: usize = 16;

@@ -10,12 +10,11 @@ use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use cni::files;
-use overlay_daemon::cni::conflist::Conflist;
-use overlay_daemon::config::{Config, REDACTED};
-use overlay_daemon::core::events::Event;
-use overlay_daemon::membership::gossip::keys_in_force;
-use overlay_daemon::model::escape;
-use overlay_daemon::status::{ListedService, Status};
+use model::config::{Config, REDACTED};
+use model::escape;
+use model::socket::events::Event;
+use model::status::{ListedService, Status};
+use overlay_daemon::inspect::keys_in_force;
 use serde::Serialize;
 use tar::{Builder, Header};
 
@@ -119,7 +118,7 @@ fn write(
     archive.add("doctor.json", &json(&doctor::examine(config, status)))?;
     archive.add("leftovers.json", &json(&gc::gc(config, true)))?;
     archive.add("config.toml", &text(toml::to_string(config)))?;
-    let conflist = files::read_text(&Conflist::new(config).path());
+    let conflist = files::read_text(&config.conflist_path());
     archive.add("conflist.json", &text(conflist))?;
     archive.add("conf-dir.txt", &listing(&config.cni_conf_dir))?;
     for (file, command) in COMMANDS {

@@ -4,7 +4,8 @@
 use std::fs;
 use std::path::Path;
 
-use overlay_daemon::{core::events, status};
+use model::socket::{electors, events, names};
+use model::status;
 use schemars::{JsonSchema, schema_for};
 
 use crate::{check, cluster, doctor, gc, pods, trace};
@@ -37,9 +38,9 @@ fn json_output_is_documented() {
     expect_documented::<flows::Preview>("policy-preview");
     expect_documented::<Vec<gc::Leftover>>("gc");
     expect_documented::<Vec<pods::Pod>>("pods");
-    expect_documented::<Vec<overlay_daemon::names::listing::ListedName>>("names");
+    expect_documented::<Vec<names::ListedName>>("names");
     expect_documented::<Vec<status::ListedService>>("services");
-    expect_documented::<overlay_daemon::membership::gossip::api::ElectorsStatus>("electors");
+    expect_documented::<electors::ElectorsStatus>("electors");
     expect_documented::<Vec<cluster::Node>>("cluster");
     expect_documented::<cluster::Connectivity>("cluster-check");
 }

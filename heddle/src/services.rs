@@ -3,11 +3,11 @@
 use std::net::IpAddr;
 
 use hyper::{Method, StatusCode};
+use model::config::Config;
+use model::names::SERVICES_TABLE;
+use model::socket::services::{Selection, ServiceNames};
+use model::status::{ListedService, ServicePage};
 use netlink::nft;
-use overlay_daemon::config::Config;
-use overlay_daemon::model::names::SERVICES_TABLE;
-use overlay_daemon::services::{Selection, ServiceNames};
-use overlay_daemon::status::{ListedService, ServicePage};
 
 use crate::client;
 
@@ -57,7 +57,7 @@ pub async fn names(config: &Config, destination: &str) -> ServiceNames {
     match client::request(&config.run_dir, Method::GET, &path).await {
         Ok((StatusCode::OK, body)) => serde_json::from_slice(&body).unwrap_or_default(),
         Ok((StatusCode::NOT_FOUND, _)) => ServiceNames::default(),
-        _ if are_expected(config) => ServiceNames::stored(config, address),
+        _ if are_expected(config) => overlay_daemon::inspect::stored_service_names(config, address),
         _ => ServiceNames::default(),
     }
 }

@@ -20,10 +20,10 @@ mod underlay;
 
 use std::net::{IpAddr, SocketAddr};
 
+use model::config::Config;
+use model::socket::services::ServiceNames;
+use model::status::Status;
 use netlink::{Handle, Link};
-use overlay_daemon::config::Config;
-use overlay_daemon::services::ServiceNames;
-use overlay_daemon::status::Status;
 
 pub use self::live::live;
 use self::lookup::{NODE, Pod};

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use overlay_daemon::diagnostics::probe::{REPLY_MAGIC, REQUEST_MAGIC, payload};
+use model::channel::Kind;
+use model::channel::probe::{self, payload};
 
 /// Longer than the second after which ARP and neighbour discovery repeat a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_100);
@@ -50,9 +51,8 @@ impl EchoServer {
             let mut bytes = vec![0; MAX_DATAGRAM];
             while !stopped.load(Ordering::Relaxed) {
                 if let Ok((length, from)) = socket.recv_from(&mut bytes) {
-                    bytes[..REPLY_MAGIC.len()].copy_from_slice(REPLY_MAGIC);
                     // If this fails, the client reports a missing response.
-                    let _ = socket.send_to(&bytes[..length], from);
+                    let _ = socket.send_to(&probe::reply(&bytes[..length]), from);
                 }
             }
         });
@@ -88,16 +88,14 @@ pub fn request(to: SocketAddr, size: u32) -> Result<Duration, Error> {
         .map_err(failed)?;
     let mut response = vec![0; MAX_DATAGRAM];
     for number in 0..ATTEMPTS {
-        let request = payload(REQUEST_MAGIC, number, to.ip(), size);
+        let request = payload(Kind::ProbeRequest, number, to.ip(), size);
         let start = Instant::now();
         socket.send_to(&request, to).map_err(failed)?;
         while start.elapsed() < RESPONSE_TIMEOUT {
             let Ok((length, _)) = socket.recv_from(&mut response) else {
                 break;
             };
-            if length == request.len()
-                && response[REPLY_MAGIC.len()..length] == request[REQUEST_MAGIC.len()..]
-            {
+            if response[..length] == probe::reply(&request) {
                 return Ok(start.elapsed());
             }
         }

@@ -5,9 +5,8 @@ use std::path::PathBuf;
 
 use cni::Attachment;
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
+use model::config::Config;
 use netlink::netns::Netns;
-use overlay_daemon::cni::conflist;
-use overlay_daemon::config::Config;
 
 use crate::runtime;
 
@@ -47,7 +46,7 @@ pub struct TestPods {
 
 /// Creates two pods with the daemon's conflist.
 pub fn create(config: &Config) -> Result<TestPods, Error> {
-    let path = conflist::Conflist::new(config).path();
+    let path = config.conflist_path();
     let mut pods = TestPods {
         runtime: runtime::local(),
         conflist: Conflist::load(&path).map_err(|source| Error::Conflist { path, source })?,

@@ -4,8 +4,8 @@ use std::fmt::Write;
 use std::process::ExitCode;
 
 use itertools::Itertools;
-use overlay_daemon::config::Config;
-use overlay_daemon::status::BgpSession;
+use model::config::Config;
+use model::status::BgpSession;
 
 use super::output::{Format, Result, exit_code, table, wrapped};
 use super::status::request;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use heddle::check::{self, Connection};
 use heddle::client;
-use overlay_daemon::config::Config;
+use model::config::Config;
 
 use super::output::{Failure, Format, Result, exit_code, wrapped};
 

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use heddle::cluster::{Connectivity, Node, check as evaluate, nodes};
 use itertools::Itertools;
-use overlay_daemon::config::Config;
+use model::config::Config;
 
 use super::output::{Format, Result, exit_code, table, wrapped};
 use super::status::request;

@@ -6,10 +6,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::ExitCode;
 
-use overlay_daemon::config::{Config, MembershipKind, new_configuration};
-use overlay_daemon::kube::check_kubeconfig;
-use overlay_daemon::membership::{etcd, static_file};
-use overlay_daemon::model::Problem;
+use model::config::{Config, new_configuration};
+use overlay_daemon::commands::check_membership_files;
 
 use super::output::{Failure, Result, print, print_error};
 
@@ -17,19 +15,10 @@ pub fn check(config: &Config) -> Result {
     config.check_mistakes().map_err(Failure::configuration)?;
     match config.missing_file().map_err(Failure::configuration)? {
         Some(missing) => print_error(&format!("warning: {missing}")),
-        None => check_files(config).map_err(Failure::configuration)?,
+        None => check_membership_files(config).map_err(Failure::configuration)?,
     }
     print(config.to_toml()?.trim_end())?;
     Ok(ExitCode::SUCCESS)
-}
-
-fn check_files(config: &Config) -> std::result::Result<(), Problem> {
-    match (config.membership, &config.kubeconfig) {
-        (MembershipKind::Static, _) => static_file::check(config),
-        (MembershipKind::Etcd, _) => etcd::check_tls(config),
-        (MembershipKind::Kubernetes, Some(file)) => check_kubeconfig(file),
-        (MembershipKind::Kubernetes | MembershipKind::Gossip, _) => Ok(()),
-    }
 }
 
 /// Does not replace an existing file.

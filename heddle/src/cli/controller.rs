@@ -4,9 +4,7 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 
 use clap::Args;
-use overlay_daemon::config::Config;
-use overlay_daemon::controller;
-use overlay_daemon::core::Error;
+use model::config::Config;
 
 use super::daemon::start_log;
 use super::output::{Failure, Result};
@@ -24,10 +22,9 @@ pub struct Controller {
 impl Controller {
     pub async fn run(self, config: &Config) -> Result {
         start_log(config.log_format);
-        match controller::run(config, &self.namespace, self.http).await {
-            Ok(()) => Ok(ExitCode::SUCCESS),
-            Err(Error::Configuration(error)) => Err(Failure::configuration(error)),
-            Err(Error::Host(error)) => Err(Failure::unavailable(error)),
-        }
+        controller::run(config, &self.namespace, self.http)
+            .await
+            .map_err(Failure::fatal)?;
+        Ok(ExitCode::SUCCESS)
     }
 }

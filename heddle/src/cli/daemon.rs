@@ -6,10 +6,9 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
-use overlay_daemon::config::{Config, LogFormat, block_reload_signal};
-use overlay_daemon::core::{Error, Exit};
-use overlay_daemon::daemon::{self, paths, service_manager};
-use overlay_daemon::system::access;
+use model::config::{Config, LogFormat};
+use model::host::access;
+use overlay_daemon::Exit;
 use tracing_subscriber::EnvFilter;
 
 use super::Settings;
@@ -22,12 +21,10 @@ pub async fn run(settings: &Settings) -> Result {
     };
     let config = load().map_err(Failure::configuration)?;
     start_log(config.log_format);
-    let reload = || load().and_then(|new| paths::check_credentials(&new).map(|()| new));
-    match daemon::run(config.clone(), config.wait_for_reload(reload)).await {
+    match overlay_daemon::run(config, load).await {
         Ok(Exit::Stop) => Ok(ExitCode::SUCCESS),
         Ok(Exit::Reload) => Err(execute_again()),
-        Err(Error::Configuration(error)) => Err(Failure::configuration(error)),
-        Err(Error::Host(error)) => Err(Failure::unavailable(error)),
+        Err(error) => Err(Failure::fatal(error)),
     }
 }
 
@@ -45,8 +42,6 @@ pub fn start_log(format: LogFormat) {
 
 /// Replaces this process by a new daemon with the same process id. Returns only if this fails.
 fn execute_again() -> Failure {
-    block_reload_signal();
-    service_manager::report_reload();
     // The path is invalid if an upgrade has replaced the file.
     let program = env::current_exe().ok().filter(|path| path.is_file());
     #[allow(

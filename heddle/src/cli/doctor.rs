@@ -4,8 +4,8 @@ use std::fmt::Write;
 
 use heddle::client;
 use heddle::doctor::{self, Finding};
-use overlay_daemon::config::Config;
-use overlay_daemon::model::Severity;
+use model::Severity;
+use model::config::Config;
 
 use super::output::{Format, Result, exit_code, label, print, wrapped};
 

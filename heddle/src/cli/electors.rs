@@ -8,9 +8,9 @@ use clap::Subcommand;
 use heddle::client;
 use hyper::Method;
 use itertools::Itertools;
-use overlay_daemon::config::{Config, MembershipKind};
-use overlay_daemon::membership::gossip::api::{ChangeState, ElectorsStatus, Verb};
-use overlay_daemon::membership::gossip::{RotationProgress, keys_in_force};
+use model::config::{Config, MembershipKind};
+use model::socket::electors::{ChangeState, ElectorsStatus, RotationProgress, Verb};
+use overlay_daemon::inspect::keys_in_force;
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 

@@ -4,10 +4,8 @@ use std::process::ExitCode;
 
 use heddle::client;
 use hyper::{Method, StatusCode};
-use overlay_daemon::config::{Config, Encryption};
-use overlay_daemon::model::netlink_problem;
-use overlay_daemon::multicast;
-use overlay_daemon::overlay::wireguard::fail_closed;
+use model::config::{Config, Encryption};
+use overlay_daemon::commands;
 
 use super::output::{Failure, Result, print};
 
@@ -32,9 +30,7 @@ pub async fn rotate_key(config: &Config) -> Result {
 /// Only the daemon and `heddle cleanup` remove the barriers.
 pub fn block_unencrypted(config: &Config) -> Result {
     if config.encryption == Encryption::Required {
-        fail_closed::apply_at_start(config)
-            .and_then(|_| multicast::remove())
-            .map_err(|error| Failure::unavailable(netlink_problem(&error)))?;
+        commands::block_unencrypted(config).map_err(Failure::unavailable)?;
         print("unencrypted packets of pods are dropped")?;
     } else {
         print("nothing to do: \"encryption\" is not \"required\"")?;

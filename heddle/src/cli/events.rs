@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use heddle::client;
-use overlay_daemon::config::Config;
-use overlay_daemon::core::events::Event;
+use model::config::Config;
+use model::socket::events::Event;
 use tokio::time::sleep;
 
 use super::output::{Failure, Format, Result, is_reader_gone, label, wrapped};

@@ -11,8 +11,8 @@ use flows::{Coverage, End, Filter, Flow, Listing};
 use heddle::client;
 use itertools::Itertools;
 use jiff::{SignedDuration, Timestamp};
-use overlay_daemon::config::Config;
-use overlay_daemon::model::escape;
+use model::config::Config;
+use model::escape;
 use tokio::time::sleep;
 
 use super::output::{Failure, Format, Result, exit_code, is_reader_gone, table, wrapped};

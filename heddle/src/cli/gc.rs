@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use heddle::gc::{self, Leftover};
-use overlay_daemon::config::Config;
+use model::config::Config;
 
 use super::output::{Format, Result, wrapped};
 

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use itertools::Itertools;
-use overlay_daemon::config::{Config, MembershipKind};
-use overlay_daemon::membership::etcd::{Imported, import_flannel};
+use model::config::{Config, MembershipKind};
+use overlay_daemon::commands::{Imported, import_flannel};
 
 use super::output::{Failure, Format, Result, table};
 

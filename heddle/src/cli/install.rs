@@ -9,8 +9,7 @@ use std::process::ExitCode;
 use clap::Args;
 use heddle::docker;
 use installer::{Notice, Options};
-use overlay_daemon::cni::conflist::Conflist;
-use overlay_daemon::model::escape;
+use model::escape;
 
 use super::Settings;
 use super::output::{Result, print};
@@ -124,5 +123,5 @@ fn run_installer(options: &Options, is_printed: impl Fn(&Notice) -> bool) -> Res
 /// An invalid configuration must not prevent an installation, which can be an upgrade that makes it valid.
 fn conflist(settings: &Settings) -> Option<PathBuf> {
     let config = settings.load_optional().ok()?;
-    Some(Conflist::new(&config).path())
+    Some(config.conflist_path())
 }

@@ -8,8 +8,8 @@ use heddle::client;
 use hyper::Method;
 use hyper::body::Bytes;
 use itertools::Itertools;
-use overlay_daemon::config::Config;
-use overlay_daemon::names::listing::{ListedName, NameOrigin, NameState, PATH, Selection};
+use model::config::Config;
+use model::socket::names::{ListedName, NameOrigin, NameState, PATH, Selection};
 
 use super::Settings;
 use super::output::{Failure, Format, Result, print, table};

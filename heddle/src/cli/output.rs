@@ -6,8 +6,9 @@ use std::os::fd::AsFd;
 use std::process::ExitCode;
 
 use clap::{Args, ValueEnum};
+use model::Fatal;
+use model::{Severity, escape};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use overlay_daemon::model::{Severity, escape};
 use serde::Serialize;
 use terminal_size::{Width, terminal_size_of};
 
@@ -64,6 +65,14 @@ impl Failure {
         Self {
             code: EX_CONFIG,
             ..Self::new(error)
+        }
+    }
+
+    /// The daemon or the controller cannot start or continue.
+    pub fn fatal(error: Fatal) -> Self {
+        match error {
+            Fatal::Configuration(problem) => Self::configuration(problem),
+            Fatal::Host(problem) => Self::unavailable(problem),
         }
     }
 

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use heddle::pods::{Pod, pods};
 use itertools::Itertools;
-use overlay_daemon::config::Config;
+use model::config::Config;
 
 use super::output::{Format, Result, table};
 

@@ -11,8 +11,8 @@ use std::process::ExitCode;
 
 use heddle::client;
 use itertools::Itertools;
-use overlay_daemon::config::Config;
-use overlay_daemon::policy::Description;
+use model::config::Config;
+use model::socket::policy::Description;
 use policy::{ChainName, RuleSet, Verdict};
 
 pub use self::connection::trace;

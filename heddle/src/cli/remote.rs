@@ -11,8 +11,8 @@ use std::thread;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
+use model::config::SOCKET;
 use nix::sched::{CloneFlags, setns};
-use overlay_daemon::config::SOCKET;
 
 use super::output::{Failure, Result};
 use super::{Cli, Settings};

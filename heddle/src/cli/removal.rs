@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use heddle::client;
 use hyper::{Method, StatusCode};
-use overlay_daemon::config::{Config, MembershipKind};
-use overlay_daemon::status::Status;
+use model::config::{Config, MembershipKind};
+use model::status::Status;
 
 use super::output::{Failure, Result, print};
 
@@ -58,7 +58,7 @@ fn obstacle(status: &Status, node: &str, force: bool) -> Option<String> {
 }
 
 pub fn check_cleanup(config: &Config) -> Result {
-    overlay_daemon::daemon::cleanup::check(config)?;
+    overlay_daemon::commands::check_cleanup(config)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -80,12 +80,12 @@ pub async fn clean_node(config: &Config, force: bool) -> Result<Vec<String>> {
             "the daemon is running and would restore what is removed: stop it first (systemctl stop heddle), or use --force",
         ));
     }
-    overlay_daemon::daemon::cleanup::cleanup(config).map_err(Failure::new)
+    overlay_daemon::commands::cleanup(config).map_err(Failure::new)
 }
 
 #[cfg(test)]
 mod tests {
-    use overlay_daemon::status::Peer;
+    use model::status::Peer;
 
     use super::*;
 

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use heddle::report::{Responses, report};
 use heddle::{client, cluster, services};
-use overlay_daemon::config::Config;
+use model::config::Config;
 
 use super::output::{Result, print};
 

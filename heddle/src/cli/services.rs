@@ -5,9 +5,9 @@ use std::process::ExitCode;
 
 use heddle::services;
 use itertools::Itertools;
-use overlay_daemon::config::Config;
-use overlay_daemon::model::escape;
-use overlay_daemon::status::{
+use model::config::Config;
+use model::escape;
+use model::status::{
     EndpointState, ExternalAddress, ListedEndpoint, ListedFrontend, ListedPort, ListedService,
 };
 

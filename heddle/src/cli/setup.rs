@@ -10,7 +10,7 @@ mod token;
 use clap::Subcommand;
 use heddle::client;
 use hyper::{Method, StatusCode};
-use overlay_daemon::config::Config;
+use model::config::Config;
 use serde::de::DeserializeOwned;
 
 use super::Settings;

@@ -9,14 +9,14 @@ use heddle::cluster::{Node, check as check_cluster};
 use heddle::doctor::Finding;
 use heddle::gc::Leftover;
 use heddle::pods::Pod;
-use overlay_daemon::config::BgpPeer;
-use overlay_daemon::core::events::{Event, EventDetails, EventKind};
-use overlay_daemon::diagnostics::summaries::summary;
-use overlay_daemon::model::Severity;
-use overlay_daemon::status::BgpSession;
-use overlay_daemon::status::Received;
-use overlay_daemon::status::{About, Warning};
-use overlay_daemon::status::{ListedService, Peer, PeerPath, PeerState, Status};
+use model::Severity;
+use model::channel::summary::Summary;
+use model::config::BgpPeer;
+use model::socket::events::{Event, EventDetails, EventKind};
+use model::status::BgpSession;
+use model::status::Received;
+use model::status::{About, Warning};
+use model::status::{ListedService, Peer, PeerPath, PeerState, Status};
 use serde_json::json;
 
 use super::{bgp, check, cluster, doctor, events, gc, pods, services, status};
@@ -128,7 +128,7 @@ fn status_and_peers() {
 fn nodes_of_a_cluster() {
     let node = |name: &str, status: Option<&Status>| Node {
         name: name.into(),
-        summary: status.map(summary),
+        summary: status.map(Summary::of),
     };
     let mut nodes = vec![
         node("n1", Some(&healthy_status())),
@@ -151,12 +151,12 @@ fn paths_of_a_cluster() {
         status.peers.insert("n1".into(), other);
         Node {
             name: name.into(),
-            summary: Some(summary(&status)),
+            summary: Some(Summary::of(&status)),
         }
     };
     let own = Node {
         name: "n1".into(),
-        summary: Some(summary(&status)),
+        summary: Some(Summary::of(&status)),
     };
     let mut nodes = vec![
         own,
@@ -173,7 +173,7 @@ fn paths_of_a_cluster() {
 
 #[test]
 fn contradictory_numbers_of_another_node_are_accepted() {
-    let mut contradictory = summary(&faulty_status());
+    let mut contradictory = Summary::of(&faulty_status());
     (contradictory.peers, contradictory.established) = (0, 7);
     let node = Node {
         name: "n2".into(),

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use heddle::client;
 use itertools::Itertools;
-use overlay_daemon::config::{Config, Encryption};
-use overlay_daemon::status::{Peer, PeerState, Status};
+use model::config::{Config, Encryption};
+use model::status::{Peer, PeerState, Status};
 use tokio::time::sleep;
 
 use super::output::{Failure, Format, Result, exit_code, is_reader_gone, table, wrapped};

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use heddle::trace::{self, Counters, Hop, Packet, Trace};
 use heddle::{client, services};
-use overlay_daemon::config::Config;
+use model::config::Config;
 
 use super::output::{Format, Result, exit_code, print_error, wrapped};
 

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use heddle::client;
-use overlay_daemon::config::Config;
-use overlay_daemon::status::Status;
+use model::config::Config;
+use model::status::Status;
 use serde::Serialize;
 
 use super::output::{Format, Result};

@@ -8,8 +8,8 @@ use std::fmt;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
-use overlay_daemon::diagnostics::summary::{Losses, Summary};
-use overlay_daemon::status::Status;
+use model::channel::summary::{Losses, Summary};
+use model::status::Status;
 use serde::Serialize;
 
 use super::Node;

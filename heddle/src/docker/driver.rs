@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -20,11 +21,10 @@ use cni::runtime::{Conflist, Runtime, RuntimeConf};
 use cni::{Attachment, identity};
 use ipam::{Lease, NameStore, Owner};
 use ipnetwork::IpNetwork;
+use model::config::Config;
+use model::host::leases;
 use netlink::netns::Netns;
 use netlink::{Handle, Mac, link};
-use overlay_daemon::cni::conflist;
-use overlay_daemon::config::Config;
-use overlay_daemon::system::leases;
 use tracing::{info, warn};
 
 use super::endpoint::Endpoint;
@@ -40,7 +40,8 @@ const CREATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub struct Driver {
-    conflist: conflist::Conflist,
+    conflist: PathBuf,
+    disabled_conflist: PathBuf,
     names_port: u16,
     runtime: Runtime,
     scratch: Netns,
@@ -53,7 +54,8 @@ impl Driver {
     pub fn new(config: &Config) -> Result<Self, Error> {
         Netns::remove(Path::new(SCRATCH))?;
         Ok(Self {
-            conflist: conflist::Conflist::new(config),
+            conflist: config.conflist_path(),
+            disabled_conflist: config.disabled_conflist_path(),
             names_port: config.names_port,
             runtime: runtime::local(),
             scratch: Netns::create(Path::new(SCRATCH))?,
@@ -75,15 +77,15 @@ impl Driver {
 
     pub fn conflist(&self) -> Result<Conflist, Error> {
         if !self.conflist.exists() {
-            return Err(Error::NoConflist(self.conflist.path()));
+            return Err(Error::NoConflist(self.conflist.clone()));
         }
-        Ok(Conflist::load(&self.conflist.path())?)
+        Ok(Conflist::load(&self.conflist)?)
     }
 
     /// The conflist, also while the node must not allocate addresses: it may be waiting for the deletion of its pods.
     fn stored_conflist(&self) -> Result<Conflist, Error> {
         self.conflist()
-            .or_else(|error| Conflist::load(&self.conflist.disabled_path()).map_err(|_| error))
+            .or_else(|error| Conflist::load(&self.disabled_conflist).map_err(|_| error))
     }
 
     /// Returns the address of the endpoint with this MAC in the family of `pool`.

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use cni::files;
-use overlay_daemon::dns::parse_servers;
+use model::host::resolver_files::parse_servers;
 use serde_json::Value;
 use tokio::time::sleep;
 

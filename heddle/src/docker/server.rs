@@ -15,7 +15,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use ipnetwork::IpNetwork;
-use overlay_daemon::model::gateway;
+use model::gateway;
 use serde_json::{Value, json};
 use tokio::net::UnixListener;
 use tokio::time::sleep;

@@ -5,7 +5,6 @@ use cni::Code;
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
 use itertools::Itertools;
 use netlink::netns::Netns;
-use overlay_daemon::cni::conflist;
 use serde_json::Value;
 
 use super::context::Context;
@@ -18,7 +17,7 @@ const LISTED: usize = 5;
 const PROTECTIONS: [&str; 2] = ["sourceCheck", "policySocket"];
 
 pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
-    let list = Conflist::load(&conflist::Conflist::new(context.config).path()).ok()?;
+    let list = Conflist::load(&context.config.conflist_path()).ok()?;
     let runtime = runtime::local();
     let mut attachments = runtime.attachments(&context.config.network);
     attachments.retain(has_netns);

@@ -5,7 +5,6 @@ use std::fs;
 use std::path::Path;
 
 use cni::files;
-use overlay_daemon::cni::conflist::Conflist;
 use serde_json::Value;
 
 use super::context::Context;
@@ -19,7 +18,7 @@ const MULTUS: [&str; 2] = ["multus", "multus-shim"];
 
 pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     let directory = &context.config.cni_conf_dir;
-    let own = Conflist::new(context.config).path();
+    let own = context.config.conflist_path();
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let first = entries
         .map(|entry| entry.path())

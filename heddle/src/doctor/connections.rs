@@ -2,15 +2,15 @@
 
 use std::net::IpAddr;
 
-use overlay_daemon::overlay::firewall::limits;
-use overlay_daemon::system::leases;
+use model::host::leases;
+use overlay_daemon::inspect;
 
 use super::context::Context;
 use super::problem::Problem;
 
 pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
-    let limit = limits::connection_limit(context.config)?;
-    let addresses = limits::blocked_addresses(&mut context.nft).unwrap_or_default();
+    let limit = context.config.connection_limit()?;
+    let addresses = inspect::blocked_addresses(&mut context.nft).unwrap_or_default();
     let leases = leases::leases(&context.config.network).unwrap_or_default();
     let problem = |address: IpAddr| {
         let mut leases = leases.iter();

@@ -1,10 +1,10 @@
 //! What checks read from: the configuration, the daemon's status, and the kernel.
 
+use model::config::Config;
+use model::status::Status;
 use netlink::sysctl::Tree;
 use netlink::{Handle, nft};
-use overlay_daemon::config::Config;
-use overlay_daemon::overlay::underlay::Underlay;
-use overlay_daemon::status::Status;
+use overlay_daemon::inspect;
 
 use crate::{client, services};
 
@@ -23,7 +23,7 @@ pub struct Context<'a> {
 impl<'a> Context<'a> {
     pub fn new(config: &'a Config, status: Result<Status, client::Error>) -> netlink::Result<Self> {
         let mut route = Handle::new()?;
-        let local = Underlay::find(&mut route, config);
+        let local = inspect::uplink(&mut route, config);
         Ok(Self {
             config,
             status,

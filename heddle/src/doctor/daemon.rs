@@ -1,7 +1,7 @@
 //! What the daemon reports: its own problems, and those of the membership source and of the fast path.
 
-use overlay_daemon::config::MembershipKind;
-use overlay_daemon::status::About;
+use model::config::MembershipKind;
+use model::status::About;
 
 use super::context::Context;
 use super::problem::Problem;

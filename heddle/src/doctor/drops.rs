@@ -1,11 +1,10 @@
 //! Packets that the kernel or a guard dropped recently, and a connection tracking table that is almost full.
 
 use itertools::Itertools;
-use overlay_daemon::config::Config;
-use overlay_daemon::diagnostics::drops::{CHECKSUM, CONNTRACK, REVERSE_PATH, VXLAN};
-use overlay_daemon::model::Guard;
-use overlay_daemon::model::names::DEVICE;
-use overlay_daemon::overlay::firewall::overlay_ports::guarded_ports;
+use model::Guard;
+use model::config::Config;
+use model::names::DEVICE;
+use model::status::drops::{CHECKSUM, CONNTRACK, REVERSE_PATH, VXLAN};
 
 use super::context::Context;
 use super::problem::Problem;
@@ -78,7 +77,8 @@ fn explain_guard(guard: Guard, count: u64, config: &Config) -> Problem {
         Guard::OverlayPorts => (
             format!(
                 "datagrams from pods to the UDP ports {} of nodes",
-                guarded_ports(config)
+                config
+                    .guarded_ports()
                     .iter()
                     .map(|(_, port)| port)
                     .join(", ")

@@ -1,11 +1,11 @@
 //! Encryption: unencrypted packets are dropped if it is required, and the peers to which packets are not encrypted.
 
 use itertools::Itertools;
-use overlay_daemon::config::{Encryption, MembershipKind};
-use overlay_daemon::model::names::{ENCRYPTION_TABLE, PROTOCOL};
-use overlay_daemon::overlay::wireguard::fail_closed;
-use overlay_daemon::overlay::wireguard::keys::key_age_days;
-use overlay_daemon::status::PeerPath;
+use model::config::{Encryption, MembershipKind};
+use model::names::{ENCRYPTION_TABLE, PROTOCOL};
+use model::status::PeerPath;
+use overlay_daemon::inspect;
+use overlay_daemon::inspect::key_age_days;
 
 use super::context::Context;
 use super::problem::Problem;
@@ -70,7 +70,7 @@ fn barriers(context: &mut Context) -> Vec<Problem> {
 }
 
 fn dropped_packets(context: &mut Context) -> Option<Problem> {
-    match fail_closed::dropped_packets(&mut context.nft) {
+    match inspect::unencrypted_drops(&mut context.nft) {
         Ok((0, 0)) => None,
         Ok((sent, received)) => Some(Problem::warning(
             SUBJECT,

@@ -1,8 +1,8 @@
 //! The kernel features that the daemon and its conflist use with this configuration.
 
+use model::Severity;
+use model::config::{Config, Encryption, FastPath};
 use netlink::features::{self, Feature};
-use overlay_daemon::config::{Config, Encryption, FastPath};
-use overlay_daemon::model::Severity;
 
 use super::context::Context;
 use super::problem::Problem;

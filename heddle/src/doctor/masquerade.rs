@@ -2,7 +2,6 @@
 
 use ipnetwork::IpNetwork;
 use netlink::ruleset::{Exemption, nat_exemptions};
-use overlay_daemon::overlay::firewall::excluded_destinations;
 
 use super::context::Context;
 use super::problem::Problem;
@@ -12,7 +11,7 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     let status = status.filter(|_| context.config.masquerade)?;
     let peers = status.peers.values().flat_map(|peer| &peer.pod_cidrs);
     let pods = status.pod_cidrs.iter().chain(peers).copied();
-    let excluded: Vec<_> = excluded_destinations(context.config).chain(pods).collect();
+    let excluded: Vec<_> = context.config.excluded_destinations().chain(pods).collect();
     let is_excluded = |network: IpNetwork| {
         let mut excluded = excluded.iter();
         excluded.any(|it| it.prefix() <= network.prefix() && it.contains(network.ip()))

@@ -7,8 +7,9 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use overlay_daemon::diagnostics::probe::{REQUEST_MAGIC, payload};
-use overlay_daemon::status::{Peer, PeerState, Status};
+use model::channel::Kind;
+use model::channel::probe::payload;
+use model::status::{Peer, PeerState, Status};
 
 use super::context::Context;
 use super::problem::Problem;
@@ -141,7 +142,7 @@ fn probe_underlay(endpoint: IpAddr, port: u16) -> Response {
         let socket = UdpSocket::bind((any, 0))?;
         socket.set_read_timeout(Some(UNDERLAY_TIMEOUT))?;
         socket.connect(SocketAddr::new(endpoint, port))?;
-        socket.send(&payload(REQUEST_MAGIC, 0, endpoint, PROBE_SIZE))?;
+        socket.send(&payload(Kind::ProbeRequest, 0, endpoint, PROBE_SIZE))?;
         socket.recv(&mut [0; 1_500])
     };
     match exchange() {

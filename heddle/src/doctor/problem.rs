@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use overlay_daemon::model::Severity;
+use model::Severity;
 
 /// Something that is wrong on this node. It is printed as `SUBJECT: CAUSE`, with the remedy on the next line.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,11 +1,11 @@
 //! The rules without which pods of this node cannot reach a Service: Heddle's with `services`, otherwise kube-proxy's.
 
 use ipnetwork::IpNetwork;
+use model::config::MembershipKind;
+use model::names::SERVICES_TABLE;
+use model::status::About;
 use netlink::nft::Family;
-use overlay_daemon::config::MembershipKind;
-use overlay_daemon::model::names::SERVICES_TABLE;
-use overlay_daemon::services::InstalledTable;
-use overlay_daemon::status::About;
+use overlay_daemon::inspect::InstalledTable;
 
 use super::context::Context;
 use super::kube_proxy::{self, CHAIN, Found};

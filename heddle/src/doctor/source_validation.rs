@@ -2,11 +2,11 @@
 //!
 //! Rules of the kernel are looked up in its current ruleset. The daemon itself validates claims, so they are enforced while it runs.
 
+use model::Guard;
+use model::config::{Config, MembershipKind};
+use model::host::source_check;
+use model::names::TABLE;
 use netlink::nft::{Family, Table};
-use overlay_daemon::config::{Config, MembershipKind};
-use overlay_daemon::model::Guard;
-use overlay_daemon::model::names::TABLE;
-use overlay_daemon::system::source_check;
 
 use super::context::Context;
 use super::problem::Problem;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hyper::body::Bytes;
 use hyper::{Method, Response};
-use overlay_daemon::model::error_chain;
+use model::error_chain;
 use tokio::io::{duplex, sink, split};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::timeout;

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 
 use flows::Suggestion;
 use itertools::Itertools;
-use overlay_daemon::model::escape;
+use model::escape;
 use serde_json::Value;
 
 use super::NAMESPACED;

@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
+use model::names::TABLE;
+use model::{Guard, node_addresses};
 use netlink::nft;
 use netlink::ruleset::UDP;
-use overlay_daemon::model::names::TABLE;
-use overlay_daemon::model::{Guard, node_addresses};
-use overlay_daemon::overlay::firewall::{self, limits, overlay_ports};
+use overlay_daemon::inspect;
 
 use super::result::Hop;
 use super::tracer::{Step, Tracer};
@@ -22,7 +22,7 @@ impl Tracer<'_> {
         let mut nft = self.require("node", "nftables", nft)?;
         let hop =
             |guard: Guard| Hop::new("node", format!("guard {}", guard.name()), "").owned(true);
-        if limits::blocked_addresses(&mut nft).is_ok_and(|blocked| blocked.contains(&src)) {
+        if inspect::blocked_addresses(&mut nft).is_ok_and(|blocked| blocked.contains(&src)) {
             let limit = self.config.max_connections_per_pod;
             self.pass(hop(Guard::ConnectionLimit).lost(
                 format!(
@@ -33,7 +33,7 @@ impl Tracer<'_> {
                 ),
             ))?;
         }
-        let ports = overlay_ports::guarded_ports(self.config);
+        let ports = self.config.guarded_ports();
         let port = self.packet.port.filter(|_| self.protocol() == UDP);
         let Some((key, port)) = ports.into_iter().find(|(_, own)| Some(*own) == port) else {
             return Step::Continue(());
@@ -61,6 +61,6 @@ impl Tracer<'_> {
         let mut cidrs = peers.flat_map(|peer| &peer.pod_cidrs);
         route.is_some_and(|route| route.local)
             || cidrs.any(|cidr| node_addresses(*cidr).contains(&address))
-            || firewall::accepted_peers(nft).is_ok_and(|peers| peers.contains(&address))
+            || inspect::accepted_peers(nft).is_ok_and(|peers| peers.contains(&address))
     }
 }

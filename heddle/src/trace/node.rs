@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
+use model::host::forwarding::{disabled_by, global_key};
+use model::names::PROTOCOL;
 use netlink::ruleset::FirstPacket;
 use netlink::{Route, RouteFilter, nft};
-use overlay_daemon::model::names::PROTOCOL;
-use overlay_daemon::system::forwarding::{disabled_by, global_key};
 
 use super::reject_route;
 use super::result::Hop;

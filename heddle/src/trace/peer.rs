@@ -1,16 +1,16 @@
 //! The part of the path on the destination's node, as the daemon there describes it.
 
+mod query;
+
 use std::net::IpAddr;
 use std::time::Duration;
 
-use overlay_daemon::diagnostics::path_query::client::{self, AddressPair, QueryResult};
-use overlay_daemon::diagnostics::path_query::{
-    InterfaceState, PathQuery, PathReply, PodState, RouteTarget,
-};
-use overlay_daemon::model::names::{DEVICES, TUNNELS};
-use overlay_daemon::status::{Peer, PeerState};
-use overlay_daemon::system::forwarding::global_key;
+use model::channel::path_query::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
+use model::host::forwarding::global_key;
+use model::names::{DEVICES, TUNNELS};
+use model::status::{Peer, PeerState};
 
+use self::query::{AddressPair, QueryResult};
 use super::result::Hop;
 use super::tracer::{Step, Tracer};
 use super::underlay::Egress;
@@ -82,7 +82,7 @@ impl Tracer<'_> {
             true => [overlay, underlay],
             false => [underlay, None],
         };
-        client::query(
+        query::query(
             paths.map(|path| {
                 path.map(|(own, other)| AddressPair {
                     local: own,

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
+use model::host::leases::leases;
 use netlink::{Handle, Link, link};
-use overlay_daemon::system::leases::leases;
 
 use super::lookup::Pod;
 use super::reject_route;

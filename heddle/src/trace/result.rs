@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use model::names::{DEVICES, TUNNELS};
 use netlink::{Link, link};
-use overlay_daemon::model::names::{DEVICES, TUNNELS};
 use serde::Serialize;
 
 /// The port and protocol of the traced packet.

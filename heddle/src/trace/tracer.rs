@@ -3,11 +3,11 @@
 use std::net::IpAddr;
 use std::ops::ControlFlow;
 
+use model::config::Config;
+use model::socket::services::ServiceNames;
+use model::status::Status;
 use netlink::ruleset::{TCP, UDP};
 use netlink::{Handle, Link};
-use overlay_daemon::config::Config;
-use overlay_daemon::services::ServiceNames;
-use overlay_daemon::status::Status;
 
 use super::result::{Hop, Packet, Problem, Protocol, Service};
 

@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
+use model::names::{DEVICES, PROTOCOL, TUNNELS};
+use model::status::Peer;
 use netlink::Link;
-use overlay_daemon::model::names::{DEVICES, PROTOCOL, TUNNELS};
-use overlay_daemon::status::Peer;
 
 use super::reject_route;
 use super::result::Hop;

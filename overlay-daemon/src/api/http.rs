@@ -19,17 +19,17 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use itertools::Itertools;
+use model::Problem;
+use model::config::{Config, SOCKET};
+use model::status::Status;
+use tasks::http_connections;
 use tokio::net::{TcpListener, UnixListener};
 
 use self::host_header::for_this_host;
 use crate::api::page;
-use crate::config::{Config, SOCKET};
 use crate::core::State as DaemonState;
 use crate::core::events::Event;
 use crate::core::ports::{Alternatives, Port};
-use crate::model::Problem;
-use crate::status::Status;
-use crate::system::http_connections;
 use crate::system::port_holder::Protocol;
 
 /// Serves the API. Does not return unless there is an error.

@@ -7,6 +7,8 @@ use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use bgp::{BfdSession, BfdState, Family, bfd};
+use model::config::BgpPeer;
+use model::names::bfd_discriminator;
 use nix::libc::{c_int, in6_pktinfo};
 use nix::sys::socket::{
     ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, setsockopt, sockopt,
@@ -22,9 +24,7 @@ use tracing::debug;
 use super::connection::now;
 use super::shutdown::Shutdown;
 use super::socket::{self, MAX_TTL, RETRY_INTERVAL, family, scope, set_max_ttl, with_scope};
-use crate::config::BgpPeer;
 use crate::core::ports::{Alternatives, Port, UnavailablePorts};
-use crate::model::names::bfd_discriminator;
 use crate::system::port_holder::Protocol;
 use crate::system::sockets;
 

@@ -1,10 +1,10 @@
 //! Events of the sessions.
 
 use itertools::Itertools;
+use model::Severity;
+use model::status::{BgpSession, Status};
 
 use crate::core::events::{EventDetails, EventKind};
-use crate::model::Severity;
-use crate::status::{BgpSession, Status};
 
 /// Sessions that were established or have ended, and new errors of those that cannot start.
 pub(super) fn between(old: &Status, new: &Status) -> Vec<EventDetails> {

@@ -8,6 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use bgp::{Notification, Session};
+use model::config::Config;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -17,7 +18,6 @@ use super::records::{Record, RecordStore};
 use super::session::settings;
 use super::socket::{self, RETRY_INTERVAL};
 use super::state::BgpState;
-use crate::config::Config;
 use crate::core::State;
 
 /// How long former sessions stay for those with new peers, which may replace them.

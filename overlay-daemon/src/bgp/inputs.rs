@@ -3,12 +3,12 @@
 use std::future::pending;
 
 use ipnetwork::IpNetwork;
+use model::config::{Bgp, Config};
 use tokio::sync::watch;
 
 use super::announced::Announced;
 use super::services::ServiceAddresses;
 use super::state::BgpState;
-use crate::config::{Bgp, Config};
 use crate::core::State;
 use crate::core::health::{Health, Verdict};
 use crate::membership::Membership;

@@ -5,12 +5,12 @@ use std::io;
 use std::net::SocketAddr;
 
 use bgp::Family;
+use model::config::BgpPeer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tracing::debug;
 
 use super::socket;
-use crate::config::BgpPeer;
 use crate::core::ports::{Alternatives, Port, UnavailablePorts};
 use crate::system::port_holder::Protocol;
 

@@ -24,17 +24,18 @@ mod state;
 
 use std::sync::Arc;
 
+use model::config::Config;
+use model::status::Status;
+
 use self::announced::Announced;
 use self::inputs::Inputs;
 use self::records::RecordStore;
 use self::shutdown::Shutdown;
 use self::speaker::Speaker;
 use self::state::BgpState;
-use crate::config::Config;
 use crate::core::conditions::Conditions;
 use crate::core::events::EventDetails;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
-use crate::status::Status;
 
 /// The entry point.
 #[derive(Debug)]

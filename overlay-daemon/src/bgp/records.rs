@@ -2,10 +2,10 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use model::config::{BgpPeer, Config, Secret};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::config::{BgpPeer, Config, Secret};
 use crate::core::State;
 use crate::core::cache::Cache;
 

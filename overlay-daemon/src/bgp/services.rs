@@ -6,15 +6,16 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::IpAddr;
 
+use k8s_client::Client;
+use model::Problem;
+use model::config::{Bgp, Config};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::config::{Bgp, Config};
 use crate::core::cache::Cache;
 use crate::core::{self, State};
-use crate::kube::Client;
+use crate::kube;
 use crate::load_balancer::service_watch::{ExternalService, Ranges, Readiness, ServiceWatch};
-use crate::model::Problem;
 
 /// What the API server has reported.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -43,7 +44,7 @@ pub(super) async fn run(
         config.state_dir.join("services.json"),
         "after a restart, the addresses of Services are announced only when the API server is reachable",
     );
-    match Client::shared(state, config).await {
+    match kube::client(state, config).await {
         Ok(client) => follow(&client, &config.node_name, speaker, &cache, &out).await,
         // The membership source reports the same problem and ends the daemon.
         Err(_) => std::future::pending().await,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bgp::{BfdState, Failure, Notification, Session, Settings, State};
+use model::config::BgpPeer;
 use netlink::Address;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
@@ -15,9 +16,8 @@ use super::connection::{self, now};
 use super::next_hops::Link;
 use super::records::{Record, RecordStore};
 use super::shutdown::Shutdown;
-use super::state::missing_routes;
+use super::state::{missing_routes, update_status};
 use super::{Announced, BgpState, socket};
-use crate::config::BgpPeer;
 use crate::core::{ExitGuard, publish};
 
 /// How long a session that has just started delays the exit of the daemon.
@@ -219,7 +219,13 @@ impl SessionTask {
         let bfd = path.filter(|_| self.peer.bfd_milliseconds.is_some());
         let missing = missing_routes(&self.peer, &self.session, &self.announced.borrow().prefixes);
         self.state.send_if_modified(|state| {
-            state.sessions[self.index].update(&self.peer, &self.session, bfd, missing)
+            update_status(
+                &mut state.sessions[self.index],
+                &self.peer,
+                &self.session,
+                bfd,
+                missing,
+            )
         });
         if let Some(record) = self.record(path) {
             self.records.set(self.index, Some(record));

@@ -4,7 +4,8 @@ use std::env;
 use std::fs;
 use std::path::PathBuf;
 
-use crate::config::Config;
+use model::config::Config;
+
 use crate::core::State;
 use crate::membership::Membership;
 

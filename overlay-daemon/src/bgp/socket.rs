@@ -6,14 +6,13 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 use bgp::Family;
+use model::config::BgpPeer;
 use nix::libc;
 use nix::net::if_::if_nametoindex;
 use nix::sys::socket::sockopt::{self, SetStruct};
 use nix::sys::socket::{SetSockOpt, setsockopt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
-
-use crate::config::BgpPeer;
 
 /// The port of BGP.
 pub(super) const PORT: u16 = 179;

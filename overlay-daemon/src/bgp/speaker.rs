@@ -7,6 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bgp::{Family, Session};
+use model::config::{Bgp, Config};
+use model::names::router_id_of;
+use model::status::BgpSession;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -22,10 +25,7 @@ use super::services::ServiceAddresses;
 use super::session::{SessionTask, settings};
 use super::shutdown::Shutdown;
 use super::state::BgpState;
-use crate::config::{Bgp, Config};
 use crate::core::State;
-use crate::model::names::router_id_of;
-use crate::status::BgpSession;
 
 /// How long sessions wait for the API server to report the Services, at most.
 const SERVICES_TIMEOUT: Duration = Duration::from_secs(30);

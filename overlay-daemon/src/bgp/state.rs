@@ -5,10 +5,9 @@ use std::io::ErrorKind;
 use bgp::{BfdState, Failure, Family, Session, State};
 use ipnetwork::IpNetwork;
 use jiff::Timestamp;
-
-use crate::config::{BgpPeer, PeerAddress};
-use crate::model::{Problem, Severity};
-use crate::status::{About, BgpSession, Warning};
+use model::config::BgpPeer;
+use model::status::{About, BgpSession, Warning};
+use model::{Problem, Severity};
 
 /// The announcements of this node.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -27,69 +26,37 @@ pub(super) struct MissingRoutes {
     remedy: String,
 }
 
-impl BgpSession {
-    /// A session that has not started.
-    pub fn new(peer: &BgpPeer) -> Self {
-        Self {
-            address: peer.address.ip,
-            interface: peer.address.interface.clone(),
-            asn: peer.asn,
-            state: State::Idle,
-            bfd: None,
-            since: Timestamp::now(),
-            prefixes: Vec::new(),
-            received_routes: 0,
-            missing_routes: None,
-            last_error: None,
-            remedy: None,
-        }
-    }
-
-    /// Returns whether something has changed that concerns the operator.
-    pub(super) fn update(
-        &mut self,
-        peer: &BgpPeer,
-        session: &Session,
-        bfd: Option<BfdState>,
-        missing: Option<MissingRoutes>,
-    ) -> bool {
-        self.received_routes = session.received();
-        let failure = session.failure();
-        let (missing_routes, for_routes) = missing
-            .map(|missing| (missing.text, missing.remedy))
-            .unzip();
-        let new = Self {
-            interface: self.interface.clone(),
-            missing_routes,
-            state: session.state(),
-            bfd,
-            since: if self.is_established() == (session.state() == State::Established) {
-                self.since
-            } else {
-                Timestamp::now()
-            },
-            prefixes: session.announced().keys().copied().collect(),
-            last_error: failure.map(ToString::to_string),
-            remedy: for_routes.or_else(|| failure.map(|failure| remedy(failure, peer))),
-            ..*self
-        };
-        let has_changed = new != *self;
-        *self = new;
-        has_changed
-    }
-
-    /// The address as in the configuration.
-    pub fn peer(&self) -> PeerAddress {
-        PeerAddress {
-            ip: self.address,
-            interface: self.interface.clone(),
-        }
-    }
-
-    /// Whether the peer can have routes.
-    pub fn is_established(&self) -> bool {
-        self.state == State::Established
-    }
+/// Updates the status of a session. Returns whether something has changed that concerns the operator.
+pub(super) fn update_status(
+    status: &mut BgpSession,
+    peer: &BgpPeer,
+    session: &Session,
+    bfd: Option<BfdState>,
+    missing: Option<MissingRoutes>,
+) -> bool {
+    status.received_routes = session.received();
+    let failure = session.failure();
+    let (missing_routes, for_routes) = missing
+        .map(|missing| (missing.text, missing.remedy))
+        .unzip();
+    let new = BgpSession {
+        interface: status.interface.clone(),
+        missing_routes,
+        state: session.state(),
+        bfd,
+        since: if status.is_established() == (session.state() == State::Established) {
+            status.since
+        } else {
+            Timestamp::now()
+        },
+        prefixes: session.announced().keys().copied().collect(),
+        last_error: failure.map(ToString::to_string),
+        remedy: for_routes.or_else(|| failure.map(|failure| remedy(failure, peer))),
+        ..*status
+    };
+    let has_changed = new != *status;
+    *status = new;
+    has_changed
 }
 
 /// Compares the routes of a session with the prefixes that all peers should get.

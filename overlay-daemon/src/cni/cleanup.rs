@@ -1,13 +1,13 @@
 //! Removes the conflist, and what the plugins have left for its network.
 
+use model::Problem;
+use model::config::Config;
+use model::host::leases;
+use model::names::{BRIDGE_ALIAS, is_pod_port};
 use netlink::{Handle, link};
 
 use super::conflist::Conflist;
-use crate::config::Config;
 use crate::core::Cleanup;
-use crate::model::Problem;
-use crate::model::names::{BRIDGE_ALIAS, is_pod_port};
-use crate::system::leases;
 
 pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
     let conflist = Conflist::new(config);

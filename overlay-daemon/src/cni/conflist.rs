@@ -8,19 +8,16 @@ use cni::files::{self, Durability};
 use cni::identity;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
+use model::config::{Config, FastPath, IngressPolicy, SOCKET, SourceExemption};
+use model::names::is_pod_port;
+use model::{Problem, gateway, same_family};
 use netlink::{Handle, features, link};
 use serde_json::{Value, json};
 use tracing::warn;
 
 use super::foreign_plugins;
 use super::status_file::StatusFile;
-use crate::config::{Config, FastPath, IngressPolicy, SOCKET, SourceExemption};
-use crate::model::names::is_pod_port;
-use crate::model::{Problem, gateway, same_family};
 
-const FILE: &str = "10-heddle.conflist";
-/// The name of the file while the node must not allocate addresses. Runtimes ignore this extension.
-const DISABLED_FILE: &str = "10-heddle.conflist.fenced";
 const TEMPORARY_DIRECTORY: &str = ".heddle";
 /// The number of pods that a message lists.
 const LISTED_PODS: usize = 5;
@@ -29,6 +26,8 @@ const LISTED_PODS: usize = 5;
 #[derive(Clone, Debug)]
 pub struct Conflist {
     directory: PathBuf,
+    path: PathBuf,
+    disabled_path: PathBuf,
     network: String,
     bridge: String,
     status_file: PathBuf,
@@ -57,6 +56,8 @@ impl Conflist {
     pub fn new(config: &Config) -> Self {
         Self {
             directory: config.cni_conf_dir.clone(),
+            path: config.conflist_path(),
+            disabled_path: config.disabled_conflist_path(),
             network: config.network.clone(),
             bridge: config.bridge.clone(),
             status_file: StatusFile::new(config).path().clone(),
@@ -83,12 +84,7 @@ impl Conflist {
 
     /// Its path.
     pub fn path(&self) -> PathBuf {
-        self.directory.join(FILE)
-    }
-
-    /// Its path while it is [disabled](Self::disable).
-    pub fn disabled_path(&self) -> PathBuf {
-        self.directory.join(DISABLED_FILE)
+        self.path.clone()
     }
 
     /// Whether the file exists.
@@ -132,7 +128,7 @@ impl Conflist {
         fs::create_dir_all(&self.directory).map_err(failed)?;
         self.replace(&content).map_err(failed)?;
         // If this fails, the next call of `disable` replaces the file.
-        let _ = fs::remove_file(self.directory.join(DISABLED_FILE));
+        let _ = fs::remove_file(&self.disabled_path);
         Ok(())
     }
 
@@ -154,7 +150,7 @@ impl Conflist {
     /// The content of the file, also if it is disabled.
     fn stored(&self) -> Value {
         read(&self.path())
-            .or_else(|| read(&self.directory.join(DISABLED_FILE)))
+            .or_else(|| read(&self.disabled_path))
             .unwrap_or_default()
     }
 
@@ -178,7 +174,7 @@ impl Conflist {
     fn replace(&self, content: &str) -> io::Result<()> {
         let directory = self.directory.join(TEMPORARY_DIRECTORY);
         fs::create_dir_all(&directory)?;
-        let file = directory.join(FILE);
+        let file = directory.join(self.path.file_name().unwrap_or_default());
         let moved = files::replace(&file, content.as_bytes(), 0o644, Durability::Fsync)
             .and_then(|()| fs::rename(&file, self.path()));
         let removed = fs::remove_dir_all(&directory);
@@ -190,7 +186,7 @@ impl Conflist {
     /// # Errors
     /// If the file cannot be renamed.
     pub fn disable(&self) -> Result<bool, Problem> {
-        match fs::rename(self.path(), self.directory.join(DISABLED_FILE)) {
+        match fs::rename(self.path(), &self.disabled_path) {
             Ok(()) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(Problem::new(
@@ -206,7 +202,7 @@ impl Conflist {
     /// If the file cannot be deleted.
     pub fn remove(&self) -> Result<bool, Problem> {
         let mut removed = false;
-        for path in [self.path(), self.directory.join(DISABLED_FILE)] {
+        for path in [self.path(), self.disabled_path.clone()] {
             if read(&path).is_some_and(|conflist| !self.cidrs_of(&conflist).is_empty()) {
                 remove_file(&path)?;
                 removed = true;

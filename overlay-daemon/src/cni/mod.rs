@@ -12,16 +12,16 @@ use std::net::IpAddr;
 
 use axum::routing::get;
 use axum::{Json, Router, extract};
+use model::Problem;
+use model::config::Config;
+use model::host::leases::leases;
+use model::status::Status;
 
 use self::plugin_calls::CallDurations;
 use self::status_file::StatusFile;
 use self::writer::ConflistState;
-use crate::config::Config;
 use crate::core::conditions::{Conditions, Impact};
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
-use crate::model::Problem;
-use crate::status::Status;
-use crate::system::leases::leases;
 
 /// The entry point.
 #[derive(Debug)]

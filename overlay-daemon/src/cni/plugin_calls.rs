@@ -9,14 +9,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use cni::files;
+use model::config::Config;
 use nix::fcntl::OFlag;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
+use tasks::ticks;
 use tracing::warn;
-
-use crate::config::Config;
-use crate::system::ticks;
 
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 /// A plugin that opened the file before it was replaced finishes its line within this time.

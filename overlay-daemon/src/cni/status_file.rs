@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use cni::files::{self, Durability};
+use model::Problem;
+use model::config::Config;
 use serde_json::json;
 
-use crate::config::Config;
 use crate::core::conditions::{Condition, Impact};
 use crate::core::health::Verdict;
-use crate::model::Problem;
 
 /// The file. It is below `/run`, so that it survives a restart of the daemon, but not a reboot.
 #[derive(Debug)]

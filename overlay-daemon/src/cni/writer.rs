@@ -4,21 +4,21 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use ipnetwork::IpNetwork;
+use model::config::{Config, FastPath};
+use model::{Problem, Severity};
+use tasks::ticks;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use super::conflist::Conflist;
 use super::status_file::StatusFile;
-use crate::config::{Config, FastPath};
 use crate::core::events::{EventDetails, EventKind};
 use crate::core::health::{Health, Verdict};
 use crate::core::{State, publish};
 use crate::fast_path::{Availability, PluginChain};
 use crate::membership::Membership;
-use crate::model::{Problem, Severity};
 use crate::overlay::Report;
 use crate::overlay::underlay::Underlay;
-use crate::system::ticks;
 
 /// The interval at which the files are checked without another reason.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -70,8 +70,9 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Cache<T> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use model::config::Config;
+
     use super::*;
-    use crate::config::Config;
     use crate::core::{Context, Exit};
 
     #[tokio::test]

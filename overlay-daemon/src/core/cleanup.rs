@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::{fs, io};
 
-use crate::model::Problem;
+use model::Problem;
 
 /// What has been removed, and what could not be.
 #[derive(Debug, Default)]

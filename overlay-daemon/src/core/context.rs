@@ -5,6 +5,10 @@ use std::future::pending;
 use std::thread;
 use std::time::Duration;
 
+use model::Problem;
+use model::config::Config;
+use model::status::Status;
+use tasks::ticks;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -12,10 +16,6 @@ use tracing::warn;
 
 use super::state_files::PendingWrites;
 use super::{Exit, Feature, State};
-use crate::config::Config;
-use crate::model::Problem;
-use crate::status::Status;
-use crate::system::ticks;
 
 /// The DaemonSet allows five seconds for the exit, which includes the last write of the caches.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);

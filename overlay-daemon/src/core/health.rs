@@ -109,8 +109,9 @@ fn delay(impact: Impact) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use model::Problem;
+
     use super::*;
-    use crate::model::Problem;
 
     fn with(impact: Impact) -> Conditions {
         let mut conditions = Conditions::default();

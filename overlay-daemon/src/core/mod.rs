@@ -14,6 +14,11 @@ pub mod state_files;
 pub mod sysctls;
 
 use axum::Router;
+pub use model::Fatal as Error;
+use model::Problem;
+use model::config::Config;
+use model::status::Status;
+pub use tasks::publish;
 
 pub use self::cleanup::Cleanup;
 use self::conditions::Conditions;
@@ -21,9 +26,6 @@ pub use self::context::Context;
 use self::events::EventDetails;
 pub use self::metrics::Metrics;
 pub use self::state::{Exit, ExitGuard, State};
-use crate::config::Config;
-use crate::model::Problem;
-use crate::status::Status;
 
 /// A feature of the daemon. Its data are in the [`State`], where they have their default values while the feature is off.
 #[allow(unused_variables, reason = "the default methods do nothing")]
@@ -64,26 +66,4 @@ pub trait Feature: Sync + std::fmt::Debug {
 
     /// Removes what the feature has created outside `state_dir` and `run_dir`, with this or an earlier configuration.
     fn cleanup(&self, config: &Config, cleanup: &mut Cleanup) {}
-}
-
-/// Why the daemon cannot start or continue.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The configuration conflicts with the network of this host.
-    #[error("{0}")]
-    Configuration(Problem),
-    /// Something is missing on this host: privileges, a port, a kernel feature, disk space.
-    #[error(transparent)]
-    Host(#[from] Problem),
-}
-
-/// Replaces the value of an output, and notifies its receivers only if it differs.
-pub fn publish<T: PartialEq>(output: &tokio::sync::watch::Sender<T>, value: T) {
-    output.send_if_modified(|current| {
-        let has_changed = *current != value;
-        if has_changed {
-            *current = value;
-        }
-        has_changed
-    });
 }

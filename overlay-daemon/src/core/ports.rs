@@ -6,11 +6,11 @@ use std::future::Future;
 use std::io;
 use std::time::Duration;
 
+use model::Severity;
+use model::status::{About, Warning};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use crate::model::Severity;
-use crate::status::{About, Warning};
 use crate::system::port_holder::{Protocol, bind_error};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);

@@ -5,6 +5,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use axum::Router;
+use model::config::Config;
+use model::status::Status;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
@@ -13,8 +15,6 @@ use super::events::{self, EventDetails, EventLog};
 use super::health::{Health, HealthTracker};
 use super::ports::UnavailablePorts;
 use super::{Feature, Metrics};
-use crate::config::Config;
-use crate::status::Status;
 
 /// The state of the daemon: one value for each type. Clones share it.
 #[derive(Clone, Debug)]

@@ -7,13 +7,12 @@ use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
 use cni::files::{self, Durability};
+use model::Problem;
+use model::config::Config;
+use model::names::{DEVICE, TUNNEL};
 use netlink::sysctl::Tree;
 use serde::{Deserialize, Serialize};
 use tracing::info;
-
-use crate::config::Config;
-use crate::model::Problem;
-use crate::model::names::{DEVICE, TUNNEL};
 
 /// Held while a thread changes the file.
 static SAVING: Mutex<()> = Mutex::new(());

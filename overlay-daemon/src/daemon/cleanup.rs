@@ -1,16 +1,16 @@
 //! `heddle cleanup`: removes everything that the daemon created on this node.
 
 use itertools::Itertools;
+use model::Problem;
+use model::config::Config;
 
 use super::FEATURES;
-use crate::config::Config;
 use crate::core::Cleanup;
-use crate::model::Problem;
 
 /// What could not be removed.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.iter().join("; "))]
-pub struct Error(pub Vec<Problem>);
+pub struct CleanupError(pub Vec<Problem>);
 
 /// Removes the conflist, the kernel objects and the files of the daemon, and restores the sysctls. Returns what was removed.
 ///
@@ -20,8 +20,8 @@ pub struct Error(pub Vec<Problem>);
 /// # Errors
 /// If there are pods on the bridge: a runtime needs the conflist to delete them, so nothing is removed. Otherwise everything
 /// that could not be removed; the rest has been removed.
-pub fn cleanup(config: &Config) -> Result<Vec<String>, Error> {
-    check(config).map_err(|problem| Error(vec![problem]))?;
+pub fn cleanup(config: &Config) -> Result<Vec<String>, CleanupError> {
+    check_cleanup(config).map_err(|problem| CleanupError(vec![problem]))?;
     let mut cleanup = Cleanup::default();
     for feature in FEATURES.iter().rev() {
         feature.cleanup(config, &mut cleanup);
@@ -31,7 +31,7 @@ pub fn cleanup(config: &Config) -> Result<Vec<String>, Error> {
     if cleanup.problems.is_empty() {
         Ok(cleanup.removed)
     } else {
-        Err(Error(cleanup.problems))
+        Err(CleanupError(cleanup.problems))
     }
 }
 
@@ -39,7 +39,7 @@ pub fn cleanup(config: &Config) -> Result<Vec<String>, Error> {
 ///
 /// # Errors
 /// If there are pods on the bridge.
-pub fn check(config: &Config) -> Result<(), Problem> {
+pub fn check_cleanup(config: &Config) -> Result<(), Problem> {
     FEATURES
         .iter()
         .try_for_each(|feature| feature.check_cleanup(config))

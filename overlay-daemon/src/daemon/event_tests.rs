@@ -2,12 +2,12 @@
 #![allow(clippy::unwrap_used)]
 
 use bgp::State;
+use model::config::{BgpPeer, Config};
+use model::status::{About, BgpSession, Peer, PeerPath, PeerState, Status, Warning};
+use model::{Problem, Severity};
 
 use super::FEATURES;
-use crate::config::{BgpPeer, Config};
 use crate::core::events::{EventDetails, EventKind};
-use crate::model::{Problem, Severity};
-use crate::status::{About, BgpSession, Peer, PeerPath, PeerState, Status, Warning};
 
 fn diff(old: &Status, new: &Status) -> Vec<EventDetails> {
     crate::core::State::new(&Config::default(), FEATURES).events_between(old, new)

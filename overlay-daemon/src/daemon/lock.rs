@@ -3,10 +3,9 @@
 use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::OpenOptionsExt;
 
+use model::Problem;
+use model::config::Config;
 use nix::fcntl::OFlag;
-
-use crate::config::Config;
-use crate::model::Problem;
 
 /// Processes without privileges must not be able to open the file: flock(2) requires no write access, so they could keep the
 /// daemon from starting.

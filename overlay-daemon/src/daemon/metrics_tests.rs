@@ -5,17 +5,18 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use model::Severity;
+use model::config::{BgpPeer, Config, Encryption};
+use model::status::{
+    BgpSession, EncryptionState, FastPathState, Peer, PolicyState, ServicesState, Status,
+};
+
 use super::FEATURES;
 use crate::cni::plugin_calls::CallCounter;
-use crate::config::{BgpPeer, Config, Encryption};
 use crate::core::State;
 use crate::core::events::{EventDetails, EventKind};
 use crate::membership::RequestCounts;
-use crate::model::Severity;
 use crate::overlay::Report;
-use crate::status::{
-    BgpSession, EncryptionState, FastPathState, Peer, PolicyState, ServicesState, Status,
-};
 
 /// The metrics of a node on which every series has a value.
 fn complete_text() -> String {

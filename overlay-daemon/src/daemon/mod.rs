@@ -6,17 +6,18 @@ mod event_tests;
 mod lock;
 #[cfg(test)]
 mod metrics_tests;
-pub mod paths;
-pub mod service_manager;
+mod paths;
+mod reload;
+mod service_manager;
 
+use model::config::Config;
+use model::{Problem, Severity};
 use nix::sys::resource::{Resource, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::info;
 
-use crate::config::Config;
 use crate::core::events::{EventDetails, EventKind, EventLog};
 use crate::core::{Context, Error, Exit, Feature};
-use crate::model::{Problem, Severity};
 
 /// In the order of their start, and of their problems in the status: causes before effects. Cleanup uses the reverse order.
 pub(crate) const FEATURES: &[&dyn Feature] = &[
@@ -38,20 +39,24 @@ pub(crate) const FEATURES: &[&dyn Feature] = &[
     &crate::api::Api,
 ];
 
-/// Runs the daemon until SIGTERM or SIGINT, or until `reload` returns. The kernel objects, the conflist and the claim stay in place.
+/// Runs the daemon until SIGTERM or SIGINT, or until `load` returns a changed configuration after SIGHUP. The kernel objects, the conflist
+/// and the claim stay in place. After [`Exit::Reload`], the caller has to replace the process.
 ///
 /// # Errors
 /// If the daemon cannot start or continue.
 pub async fn run(
     config: Config,
-    reload: impl Future<Output = std::io::Result<()>>,
+    load: impl Fn() -> Result<Config, Problem>,
 ) -> Result<Exit, Error> {
     // The memory contains keys. Lowering this limit does not fail.
     let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
     paths::check_directories(&config)?;
     paths::check_credentials(&config)?;
     let _lock = lock::lock(&config)?;
-    let mut context = Context::new(config, FEATURES);
+    let load = || load().and_then(|new| paths::check_credentials(&new).map(|()| new));
+    let reload = reload::requested(&config, load);
+    let mut context = Context::new(config.clone(), FEATURES);
+    crate::peers::start(&mut context);
     for feature in FEATURES {
         feature.start(&mut context)?;
     }
@@ -65,6 +70,10 @@ pub async fn run(
         result = reload => result.map(|()| Exit::Reload).map_err(signal_problem),
     };
     context.exit(result.clone().unwrap_or(Exit::Stop)).await;
+    if result == Ok(Exit::Reload) {
+        reload::block_signal();
+        service_manager::report_reload();
+    }
     Ok(result?)
 }
 

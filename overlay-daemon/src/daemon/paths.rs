@@ -3,12 +3,12 @@
 use std::fs;
 
 use cni::files;
+use model::Problem;
+use model::config::{Config, MembershipKind};
+use model::host::access;
 use tracing::warn;
 
 use crate::cni::conflist::Conflist;
-use crate::config::{Config, MembershipKind};
-use crate::model::Problem;
-use crate::system::access;
 
 /// Checks the credentials of the membership source.
 ///

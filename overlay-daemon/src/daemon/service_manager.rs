@@ -3,12 +3,12 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use model::escape;
 use nix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::core::health::{Health, Verdict};
-use crate::model::escape;
 use crate::system::notify::notify;
 
 /// Container runtimes start after the daemon. They wait this long for a node that cannot get ready, for example without its electors.
@@ -49,9 +49,10 @@ fn status(verdict: &Verdict) -> String {
 
 #[cfg(test)]
 mod tests {
+    use model::Problem;
+
     use super::*;
     use crate::core::conditions::{Condition, Impact};
-    use crate::model::Problem;
 
     #[test]
     fn a_reason_cannot_add_an_assignment() {

@@ -8,12 +8,12 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use model::Guard;
+use model::host::source_check;
+use model::names::{DEVICES, TABLE};
+use model::status::drops::{CHECKSUM, CONNTRACK, REVERSE_PATH, SOURCE_CHECK, VXLAN};
 use netlink::nft;
-
-use crate::model::Guard;
-use crate::model::names::{DEVICES, TABLE};
-use crate::system::source_check;
-use crate::system::ticks;
+use tasks::ticks;
 
 /// The counters are read at this interval, and for each request unless the last reading is younger than [`MAX_AGE`].
 const READ_INTERVAL: Duration = Duration::from_secs(5);
@@ -21,16 +21,6 @@ const MAX_AGE: Duration = Duration::from_secs(1);
 /// The age of the oldest reading for [`Drops::recent`].
 const RECENT: Duration = Duration::from_secs(10);
 
-/// UDP packets with a wrong checksum (`InCsumErrors` in /proc/net/snmp and snmp6).
-pub const CHECKSUM: &str = "checksum";
-/// Packets dropped by the reverse path filter (`IPReversePathFilter` in /proc/net/netstat).
-pub const REVERSE_PATH: &str = "reverse_path";
-/// Packets dropped because the connection tracking table was full (`drop` in /proc/net/stat/nf_conntrack).
-pub const CONNTRACK: &str = "conntrack";
-/// Packets that the VXLAN devices could not send or receive.
-pub const VXLAN: &str = "vxlan";
-/// Frames dropped by the source check of the plugin `bridge`. The other guards have [their names](Guard::name).
-pub const SOURCE_CHECK: &str = "source_check";
 const SOURCE_CHECK_CHAIN: &str = "sources-check-drop";
 
 /// The number of dropped packets by reason.

@@ -1,19 +1,17 @@
 //! Measurements for the operator and the overlay: probes of the peers, path queries of `heddle trace`, summaries for `heddle cluster`,
 //! and the counters of dropped packets.
 
-pub mod drops;
-pub mod path_query;
+mod drops;
+mod path_query;
 mod peers;
-pub mod probe;
-pub mod summaries;
-pub mod summary;
+mod probe;
+mod summaries;
+
+use model::status::Status;
 
 use self::drops::DropCounters;
 use self::probe::ProbeTable;
 use crate::core::{Context, Error, Feature, Metrics, State};
-use crate::status::Status;
-
-const MAX_QUEUED_SUMMARY_QUERIES: usize = 16;
 
 /// The entry point. It tells the overlay which paths lose packets, and the membership source which peers answer.
 #[derive(Debug)]
@@ -22,12 +20,12 @@ pub struct Diagnostics;
 impl Feature for Diagnostics {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let (config, state) = (context.config.clone(), context.state.clone());
-        let queries = state.open_queue(MAX_QUEUED_SUMMARY_QUERIES);
         context.track::<ProbeTable>();
-        context.spawn_endless(probe::run(config, state.clone()));
+        context.spawn_endless(probe::run(config.clone(), state.clone()));
+        context.spawn_endless(path_query::run(config, state.clone()));
         context.spawn_endless(peers::publish_results(state.clone()));
         context.spawn_endless(state.shared::<DropCounters>().run());
-        context.spawn_endless(summaries::run(state, queries));
+        context.spawn_endless(summaries::run(state));
         Ok(())
     }
 

@@ -1,186 +1,42 @@
-//! Path queries: `heddle trace` on one node asks the daemon of another node how it would forward a packet.
-//!
-//! Queries use the UDP port of the probes. The daemon responds only to addresses of known nodes, and only about the pod
-//! address in the query: a response names no interface, container or other pod. A response is never longer than its query, so
-//! that it cannot be used to amplify a flood with a forged source address. `docs/develop/decisions/0013-path-queries.md` explains why
-//! they are not encrypted.
+//! Responds to the path queries of `heddle trace` on other nodes.
 
-pub mod client;
-pub mod lookup;
-pub mod server;
+mod lookup;
 
-use std::net::IpAddr;
+use std::convert::Infallible;
+use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use model::channel::Kind;
+use model::channel::path_query::PathQuery;
+use model::config::Config;
+use tokio::sync::Semaphore;
+use tokio::task;
 
+use crate::core::State;
 use crate::overlay::Report;
+use crate::peers::Channel;
 
-/// The first bytes of a query. An id (8 bytes), a [`PathQuery`] and zeros follow.
-pub const QUERY_MAGIC: &[u8; 4] = b"hdl:";
-/// The first bytes of a response. The id of the query and a [`PathReply`] follow.
-pub const REPLY_MAGIC: &[u8; 4] = b"hdl;";
-/// Length of a query in bytes, which no response exceeds.
-const QUERY_LENGTH: usize = 128;
-/// Length of the magic number and the id in bytes.
-const HEADER_LENGTH: usize = 12;
+/// Each lookup occupies a thread for about a millisecond. Queries above this limit are dropped, and the client repeats them.
+const MAX_CONCURRENT_LOOKUPS: usize = 4;
 
-/// A packet that would arrive at the queried node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PathQuery {
-    /// Source address.
-    pub src: IpAddr,
-    /// Destination address.
-    pub dst: IpAddr,
-    /// Whether it arrives through VXLAN, not directly on the underlay.
-    pub is_vxlan: bool,
-}
-
-/// How the queried node would forward the packet. It does not enter network namespaces of pods to find out.
-///
-/// The encoding is positional: a change of the fields requires new magic numbers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PathReply {
-    /// Whether `rp_filter` accepts the packet.
-    pub passes_rp_filter: bool,
-    /// Where the route to the destination leads.
-    pub route: RouteTarget,
-    /// Whether forwarding is enabled.
-    pub forwards: bool,
-    /// Whether another program's chain for forwarded packets drops the packet.
-    pub is_forward_dropped: bool,
-    /// The bridge of the pods, if it exists.
-    pub bridge: Option<InterfaceState>,
-    /// The destination pod.
-    pub pod: PodState,
-    /// Whether there is a route of ours back to the source. True for sources that are not in the pod CIDR of a peer.
-    pub has_return_route: bool,
-}
-
-/// Where a route leads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RouteTarget {
-    /// To an address of the node itself.
-    Node,
-    /// To the bridge of the pods.
-    Pods,
-    /// To another interface.
-    Elsewhere,
-    /// There is no route.
-    Missing,
-    /// A blackhole, unreachable or prohibit route.
-    Rejected,
-}
-
-/// The state of an interface.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct InterfaceState {
-    /// MTU in bytes.
-    pub mtu: u32,
-    /// Whether it is administratively up.
-    pub is_up: bool,
-    /// Whether it has a carrier. True for bridges, which take the carrier of their ports.
-    pub has_carrier: bool,
-    /// Whether it is in the forwarding state, if it is a bridge port; otherwise true.
-    pub is_forwarding: bool,
-    /// Whether Heddle created it.
-    pub is_ours: bool,
-}
-
-/// What the node knows of a pod address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PodState {
-    /// The address is not leased.
-    NotLeased,
-    /// There is a lease, but no interface.
-    LeaseOnly,
-    /// The host end of the pod's veth pair.
-    Interface(InterfaceState),
-}
-
-impl PathQuery {
-    /// The datagram of a query.
-    pub fn encode(&self, id: u64) -> Vec<u8> {
-        let mut bytes = [&QUERY_MAGIC[..], &id.to_be_bytes()].concat();
-        // Serialization into a vector cannot fail.
-        bytes.extend(postcard::to_allocvec(self).unwrap_or_default());
-        bytes.resize(QUERY_LENGTH, 0);
-        bytes
-    }
-
-    /// The id and the query of a datagram that begins with [`QUERY_MAGIC`]. `None` if it is malformed.
-    pub fn decode(bytes: &[u8]) -> Option<(u64, Self)> {
-        let (id, rest) = split_header(bytes)?;
-        (bytes.len() == QUERY_LENGTH).then_some(())?;
-        let (query, _) = postcard::take_from_bytes(rest).ok()?;
-        Some((id, query))
-    }
-}
-
-impl PathReply {
-    /// The datagram of a response.
-    pub fn encode(&self, id: u64) -> Vec<u8> {
-        let mut bytes = [&REPLY_MAGIC[..], &id.to_be_bytes()].concat();
-        bytes.extend(postcard::to_allocvec(self).unwrap_or_default());
-        bytes.truncate(QUERY_LENGTH);
-        bytes
-    }
-
-    /// The response to the query with this id. `None` if the datagram is anything else.
-    pub fn decode(bytes: &[u8], id: u64) -> Option<Self> {
-        let (found, rest) = split_header(bytes).filter(|_| bytes.starts_with(REPLY_MAGIC))?;
-        postcard::from_bytes(rest).ok().filter(|_| found == id)
-    }
-}
-
-fn split_header(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    let (header, rest) = bytes.split_at_checked(HEADER_LENGTH)?;
-    let id = header[4..].try_into().map(u64::from_be_bytes).ok()?;
-    Some((id, rest))
-}
-
-/// Whether an address belongs to a peer itself: its underlay address, or the first address of one of its pod CIDRs, which is
-/// that of its VXLAN device.
-pub fn is_node_address(report: &Report, address: IpAddr) -> bool {
-    report.peers.values().any(|peer| {
-        peer.endpoint == Some(address) || peer.cidrs().any(|cidr| cidr.network() == address)
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use super::*;
-
-    #[test]
-    fn replies_are_shorter_than_queries() {
-        let query = PathQuery {
-            src: "fd32::1".parse().unwrap(),
-            dst: "fd32::2".parse().unwrap(),
-            is_vxlan: true,
+pub(super) async fn run(config: Config, state: State) -> Infallible {
+    let (channel, report) = (state.shared::<Channel>(), state.watch::<Report>());
+    let mut queries = channel.register(&[Kind::PathQuery], MAX_CONCURRENT_LOOKUPS);
+    let lookups = Arc::new(Semaphore::new(MAX_CONCURRENT_LOOKUPS));
+    while let Some(datagram) = queries.recv().await {
+        let Some((id, query)) = PathQuery::decode(&datagram.bytes) else {
+            continue;
         };
-        let encoded_query = query.encode(u64::MAX);
-        assert_eq!(PathQuery::decode(&encoded_query), Some((u64::MAX, query)));
-        assert_eq!(PathQuery::decode(&encoded_query[..QUERY_LENGTH - 1]), None);
-        let interface = InterfaceState {
-            mtu: u32::MAX,
-            is_up: true,
-            has_carrier: true,
-            is_forwarding: true,
-            is_ours: true,
+        let Ok(permit) = Arc::clone(&lookups).try_acquire_owned() else {
+            continue;
         };
-        let reply = PathReply {
-            passes_rp_filter: true,
-            route: RouteTarget::Rejected,
-            forwards: true,
-            is_forward_dropped: true,
-            bridge: Some(interface),
-            pod: PodState::Interface(interface),
-            has_return_route: true,
-        };
-        let encoded = reply.encode(7);
-        assert!(encoded.len() < encoded_query.len());
-        assert_eq!(PathReply::decode(&encoded, 7), Some(reply));
-        assert_eq!(PathReply::decode(&encoded, 8), None);
+        let (channel, config, report) = (channel.clone(), config.clone(), report.borrow().clone());
+        tokio::spawn(async move {
+            let lookup = task::spawn_blocking(move || lookup::lookup(&config, &report, &query));
+            if let Ok(Some(reply)) = lookup.await {
+                channel.send(None, datagram.from, &reply.encode(id)).await;
+            }
+            drop(permit);
+        });
     }
+    std::future::pending().await
 }

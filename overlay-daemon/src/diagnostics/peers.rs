@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ipnetwork::IpNetwork;
+use model::status::{Peer, PeerPath, PeerState, Status};
 
 use super::probe::ProbeTable;
 use crate::core::{State, publish};
 use crate::membership::OwnNode;
 use crate::overlay::Report;
 use crate::overlay::underlay::ProbeFindings;
-use crate::status::{Peer, PeerPath, PeerState, Status};
 
 pub(super) async fn publish_results(state: State) -> Infallible {
     let mut probes = state.watch::<ProbeTable>();

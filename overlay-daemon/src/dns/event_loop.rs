@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use itertools::Itertools;
+use model::config::Config;
+use model::{Problem, gateway};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -18,11 +20,9 @@ use super::redirect;
 use super::server::Server;
 use super::sockets::Listener;
 use super::store::SocketStore;
-use crate::config::Config;
 use crate::core::ports::{Alternatives, Port};
 use crate::core::{ExitGuard, State, publish};
 use crate::membership::source::Membership;
-use crate::model::{Problem, gateway};
 use crate::nft::Monitor;
 use crate::system::port_holder::Protocol;
 

@@ -4,9 +4,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use hickory_proto::op::{Message, ResponseCode};
+use model::host::resolver_files::parse_servers;
 use names::{Entry, Origin, Record, Table};
 
-use super::host_files::{Hosts, parse_servers};
+use super::host_files::Hosts;
 use super::message::Query;
 use super::zone::{Lookup, Zone, look_up_in_hosts};
 use crate::names::directory::Directory;

@@ -6,15 +6,13 @@
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::Read;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
+use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use nix::net::if_::if_nametoindex;
-
-use super::DNS_PORT;
+use model::host::resolver_files::words;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The rest of a larger file is ignored.
@@ -80,27 +78,6 @@ impl<T> Followed<T> {
     }
 }
 
-/// The servers of resolv.conf(5), which are the local one by default. Other lines do not matter, even invalid ones.
-pub fn parse_servers(text: &str) -> Vec<SocketAddr> {
-    let server = |line| match words(line).collect::<Vec<_>>()[..] {
-        ["nameserver", address, ..] => parse_server(address),
-        _ => None,
-    };
-    let mut servers: Vec<_> = text.lines().filter_map(server).collect();
-    if servers.is_empty() {
-        servers.push((Ipv4Addr::LOCALHOST, DNS_PORT).into());
-    }
-    servers
-}
-
-fn parse_server(text: &str) -> Option<SocketAddr> {
-    let Some((address, scope)) = text.split_once('%') else {
-        return Some(SocketAddr::new(text.parse().ok()?, DNS_PORT));
-    };
-    let index = if_nametoindex(scope).ok().or_else(|| scope.parse().ok())?;
-    Some(SocketAddrV6::new(address.parse().ok()?, DNS_PORT, 0, index).into())
-}
-
 /// The entries of hosts(5) that mean the same in a container.
 #[derive(Debug, Default)]
 pub struct Hosts {
@@ -140,11 +117,4 @@ fn is_global(address: &IpAddr) -> bool {
     let address = address.to_canonical();
     let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
     !(address.is_loopback() || address.is_unspecified() || address.is_multicast() || is_link_local)
-}
-
-fn words(line: &str) -> impl Iterator<Item = &str> {
-    line.split(['#', ';'])
-        .next()
-        .unwrap_or_default()
-        .split_whitespace()
 }

@@ -26,6 +26,10 @@ mod zone;
 
 use std::sync::Arc;
 
+use model::config::Config;
+use model::host::resolver_files::DNS_PORT;
+use model::status::{About, Status, Warning};
+use model::{Problem, Severity};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use rand::SeedableRng;
 use rand::rngs::{StdRng, SysRng};
@@ -34,19 +38,13 @@ use tracing::debug;
 
 use self::counters::QueryCounters;
 use self::event_loop::{EventLoop, ServerFailure};
-pub use self::host_files::parse_servers;
 use self::keeper::Keeper;
 pub use self::keeper::keep_sockets;
 use self::resolver::Resolver;
 use self::server::Server;
 use self::store::SocketStore;
-use crate::config::Config;
 use crate::core::conditions::Conditions;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
-use crate::model::{Problem, Severity};
-use crate::status::{About, Status, Warning};
-
-const DNS_PORT: u16 = 53;
 
 /// The entry point.
 #[derive(Debug)]

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use hickory_proto::op::ResponseCode;
 use ipnetwork::IpNetwork;
+use model::config::Config;
+use model::gateway;
+use model::host::resolver_files::parse_servers;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -13,12 +16,10 @@ use tokio::time::{Instant, sleep};
 
 use super::counters::{Outcome, QueryCounters};
 use super::forward::Forwarder;
-use super::host_files::{Followed, Hosts, MAX_SERVERS, parse_servers};
+use super::host_files::{Followed, Hosts, MAX_SERVERS};
 use super::message::Query;
 use super::zone::{Lookup, Zone, look_up_in_hosts};
-use crate::config::Config;
 use crate::core::State;
-use crate::model::gateway;
 
 /// How long a query for an unknown name waits for the names of the other nodes, after the start of the daemon.
 const MAX_WAIT_FOR_NAMES: Duration = Duration::from_secs(2);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use hickory_proto::op::ResponseCode;
 use ipnetwork::IpNetwork;
+use model::config::Config;
 use socket2::{SockRef, Socket};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
@@ -18,7 +19,6 @@ use super::limit::{Limit, Permit};
 use super::message::{MAX_QUERY, Query};
 use super::resolver::Resolver;
 use super::stream;
-use crate::config::Config;
 use crate::core::State;
 use crate::membership::source::{Membership, OwnNode};
 use crate::system::port_holder::Protocol;

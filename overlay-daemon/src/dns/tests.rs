@@ -2,9 +2,10 @@
 
 use hickory_proto::op::{self, Message, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
+use model::host::resolver_files::parse_servers;
 
 use super::fuzzing::zone;
-use super::host_files::{Hosts, parse_servers};
+use super::host_files::Hosts;
 use super::message::Query;
 use super::zone::Zone;
 use crate::system::port_holder::Protocol;

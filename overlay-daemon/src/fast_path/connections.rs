@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use aya::maps::{MapData, RingBuf};
 use ipnetwork::IpNetwork;
+use model::config::Config;
 use netlink::conntrack::{self, BE_LIBERAL, Connection, TcpChange, TcpState, Tracked};
 use netlink::sysctl::Tree;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -27,7 +28,6 @@ use super::Publisher;
 use super::correction::{Course, correct};
 use super::maps::{Ends, Flow, MAX_CONNECTIONS, Mode, RecordedPaths, Report};
 use super::obstacles::{Clearance, Obstacle, Obstacles};
-use crate::config::Config;
 
 /// The time until the check that follows an admission or a report.
 const FIRST_CHECK: Duration = Duration::from_millis(50);

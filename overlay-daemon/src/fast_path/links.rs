@@ -5,6 +5,8 @@ use std::os::fd::AsFd;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use model::config::Config;
+use model::names::DEVICES;
 use netlink::{Event, Handle, Link, Monitor};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use tokio::sync::watch;
@@ -12,8 +14,6 @@ use tracing::warn;
 
 use super::programs::{AttachedPrograms, Hook, LinkKind, Programs, prepare};
 use super::{FastPathState, PluginChain, Publisher};
-use crate::config::Config;
-use crate::model::names::DEVICES;
 
 /// The time after which all plugins have probably been executed for a new pod. Those of other projects, for example the reference
 /// plugin `bandwidth`, can fail if a link already has filters.

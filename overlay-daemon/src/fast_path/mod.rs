@@ -18,6 +18,9 @@ mod shortcuts;
 use std::thread;
 
 use aya::EbpfLoader;
+use model::Problem;
+use model::config::{Config, Encryption, FastPath};
+use model::status::{FastPathState, Status};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
@@ -26,11 +29,8 @@ use self::connections::Connections;
 use self::links::Links;
 pub use self::maps::RecordedPaths;
 use self::programs::Programs;
-use crate::config::{Config, Encryption, FastPath};
 use crate::core::{Context, Error, Feature, Metrics, State};
-use crate::model::Problem;
 use crate::overlay::Report;
-use crate::status::{FastPathState, Status};
 use crate::system::ebpf;
 
 /// The entry point. Its outputs are the [`Availability`] and the [`RecordedPaths`].

@@ -3,6 +3,9 @@
 use std::time::{Duration, Instant};
 
 use itertools::Itertools;
+use model::config::Config;
+use model::host::source_check;
+use model::names::{FLOWS_TABLE, MULTICAST_TABLE, POLICY_TABLE, SERVICES_TABLE, TABLE};
 use netlink::conntrack::{Connection, Tracked};
 use netlink::ruleset::{Interface, PacketRule, Passage, Role, Ruleset};
 use netlink::{Handle, nft};
@@ -11,9 +14,6 @@ use nix::time::ClockId;
 
 use super::maps::{End, Ends, Shortcuts};
 use super::shortcuts::Bypasses;
-use crate::config::Config;
-use crate::model::names::{FLOWS_TABLE, MULTICAST_TABLE, POLICY_TABLE, SERVICES_TABLE, TABLE};
-use crate::system::source_check;
 
 /// Their rules treat all packets of a connection alike. The plugins use the same name in each family.
 const OWN_TABLES: [&str; 6] = [

@@ -7,11 +7,11 @@ use aya::programs::tc::{
 };
 use aya::programs::{LinkOrder, Program, ProgramError};
 use aya::{Ebpf, EbpfLoader, include_bytes_aligned};
+use model::{Problem, error_chain};
 use nix::errno::Errno;
 use tracing::debug;
 
 use super::maps::RecordedPaths;
-use crate::model::{Problem, error_chain};
 use crate::system::ebpf;
 
 /// `make fast-path` compiles it from `bpf/fast_path.c`.

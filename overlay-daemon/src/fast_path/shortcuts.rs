@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use aya::programs::{SchedClassifier, TcAttachType};
 use aya::util::KernelVersion;
+use model::names::DEVICES;
 use netlink::conntrack::Tuple;
 use netlink::ruleset::{Interface, Passage, Role, Ruleset};
 use netlink::tc::Qdisc;
@@ -14,7 +15,6 @@ use tracing::debug;
 
 use super::maps::Shortcuts;
 use super::programs::PRIORITY;
-use crate::model::names::DEVICES;
 
 pub struct Bypasses {
     vxlan_port: u16,

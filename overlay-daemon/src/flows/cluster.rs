@@ -26,6 +26,8 @@ use ::flows::{Filter, Listing, MissingNode, NodeReport};
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Router, extract};
+use model::config::MembershipKind;
+use model::view::printable_name;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, timeout_at};
@@ -34,10 +36,8 @@ use self::client::Client;
 use self::failure::Failure;
 use self::messages::Period;
 use super::routes::{Query, respond};
-use crate::config::MembershipKind;
 use crate::core::{Context, State};
 use crate::membership::{Membership, OwnNode};
-use crate::model::view::printable_name;
 
 /// For all nodes together.
 const TIMEOUT: Duration = Duration::from_secs(20);

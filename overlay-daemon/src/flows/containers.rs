@@ -11,13 +11,13 @@ use cni::runtime::{CACHE_DIR, Runtime};
 use flows::Pod;
 use ipam::NameStore;
 use jiff::{SignedDuration, Timestamp};
+use model::config::{Config, MembershipKind};
+use model::host::leases;
+use model::host::pod_name::PodName;
 use policy::{Labels, unknown_labels};
 
-use crate::config::{Config, MembershipKind};
 use crate::core::State;
 use crate::names::directory::Directory;
-use crate::system::leases;
-use crate::system::pod_name::PodName;
 
 /// The length of a container id as runtimes print it.
 const SHORT_ID: usize = 12;

@@ -15,14 +15,14 @@ mod table;
 use std::thread;
 
 use ::flows::Sighting;
+use model::names::FLOWS_TABLE;
+use model::status::{About, Warning};
+use model::{Problem, Severity};
 
 use self::reader::Reader;
 use crate::core::conditions::Conditions;
 use crate::core::{Cleanup, Context, State};
-use crate::model::names::FLOWS_TABLE;
-use crate::model::{Problem, Severity};
 use crate::nft::delete_table;
-use crate::status::{About, Warning};
 
 /// What the kernel has reported since the previous batch.
 #[derive(Debug, Default)]

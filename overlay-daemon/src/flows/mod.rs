@@ -21,6 +21,8 @@ mod service_names;
 mod stored;
 
 use axum::Router;
+use model::config::{Config, MembershipKind};
+use model::status::Status;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub use self::cluster::fuzzing::flow_report;
@@ -28,10 +30,8 @@ use self::recorder::{Inbox, Recorder};
 use self::records::{Records, SharedRecords};
 use self::service_names::ServiceNames;
 use self::stored::HistoryFile;
-use crate::config::{Config, MembershipKind};
 use crate::core::conditions::Conditions;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
-use crate::status::Status;
 
 /// The entry point.
 #[derive(Debug)]

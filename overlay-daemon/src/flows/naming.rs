@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use flows::{End, Flow, Outcome, Service, Sighting, Verdict};
 use jiff::Timestamp;
+use model::config::Config;
 use tokio::time::timeout;
 
 use super::containers::Containers;
 use super::nodes::NodeIndex;
-use crate::config::Config;
 use crate::core::State;
 use crate::policy::{Explainer, Explanation, Owner};
 

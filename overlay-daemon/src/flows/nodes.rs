@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use flows::End;
 use ipnetwork::IpNetwork;
+use model::{Interner, overlay_addresses};
 use tokio::sync::watch;
 
 use crate::core::State;
 use crate::membership::{Membership, OwnNode};
-use crate::model::{Interner, overlay_addresses};
 
 /// An index of all nodes. It is built on demand, so that a node without flows has none.
 #[derive(Debug)]

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use flows::{End, Filter, Listing, Tenancy};
 use jiff::Timestamp;
+use model::config::Config;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::sleep;
 
@@ -13,7 +14,6 @@ use super::kernel::{Batch, Health};
 use super::naming::Naming;
 use super::records::SharedRecords;
 use super::service_names::ServiceNames;
-use crate::config::Config;
 use crate::core::State;
 
 /// Further sightings are lost while the recorder is busy.

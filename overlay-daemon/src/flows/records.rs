@@ -4,8 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flows::{Coverage, Filter, Flow, Gap, History, Verdict};
 use jiff::Timestamp;
-
-use crate::config::Config;
+use model::config::Config;
 
 /// Further gaps are joined with the oldest one.
 const MAX_GAPS: usize = 32;

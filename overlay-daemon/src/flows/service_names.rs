@@ -8,16 +8,17 @@ use std::time::Duration;
 use flows::Flow;
 use futures_util::FutureExt;
 use jiff::{SignedDuration, Timestamp};
+use k8s_client::{Event, Key, Kind, Resource, Subscription};
+use model::Problem;
+use model::config::Config;
 use policy::Protocol;
 use serde::Deserialize;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
 use super::records::SharedRecords;
-use crate::config::Config;
 use crate::core::State;
-use crate::kube::{Client, Event, Key, Kind, Resource, Subscription};
-use crate::model::Problem;
+use crate::kube;
 
 /// The watch ends after this time without a translated connection.
 const IDLE_TIME: Duration = Duration::from_secs(3600);
@@ -60,7 +61,7 @@ impl ServiceNames {
     pub async fn run(self, config: Config, state: State) -> Result<(), Problem> {
         loop {
             self.used.notified().await;
-            let services = Client::shared(&state, &config).await?.subscribe();
+            let services = kube::client(&state, &config).await?.subscribe();
             self.follow(services, &state.shared()).await;
             *self.frontends() = HashMap::new();
         }

@@ -15,17 +15,17 @@ use flate2::Compression;
 use flate2::bufread::GzDecoder;
 use flate2::write::GzEncoder;
 use flows::{Coverage, Filter, Flow, History, Pod};
+use model::Interner;
+use model::config::Config;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tasks::ticks;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use super::records::SharedRecords;
-use crate::config::Config;
 use crate::core::state_files;
-use crate::model::Interner;
-use crate::system::ticks;
 
 const VERSION: u32 = 1;
 /// After a crash, the connections of this time are missing.

@@ -4,11 +4,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
+use model::Node;
+use model::config::Config;
+use model::names::vtep_mac;
+use model::view::View;
 
-use crate::config::Config;
-use crate::model::Node;
-use crate::model::names::vtep_mac;
-use crate::model::view::View;
 use crate::overlay::plan::plan;
 use crate::overlay::underlay::{Underlay, UplinkRoute};
 
@@ -64,7 +64,7 @@ pub fn check_plan<N: Into<Arc<Node>>>(nodes: Vec<N>) {
             |range: &IpNetwork| range.contains(route.ip()) && range.prefix() <= route.prefix();
         assert!(config.cluster_cidrs.iter().any(inside), "{route}");
         for other in routes[n + 1..].iter().chain(&own.pod_cidrs) {
-            assert!(!crate::model::overlap(*route, *other), "{route} {other}");
+            assert!(!model::overlap(*route, *other), "{route} {other}");
         }
         assert!(
             desired

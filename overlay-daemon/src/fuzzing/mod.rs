@@ -10,19 +10,22 @@ use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
+use model::channel::path_query::{PathQuery, PathReply};
+use model::config::Config;
 use serde_json::json;
 
 pub use self::check_plan::check_plan;
 use self::check_plan::test_config;
 use crate::api::http;
 use crate::cni::plugin_calls::{CallCounter, CallDurations};
-use crate::config::Config;
 use crate::core::State;
 use crate::core::events::Event;
 use crate::daemon::FEATURES;
-use crate::diagnostics::path_query::{PathQuery, PathReply};
 pub use crate::dns::fuzzing::dns;
+pub use crate::flows::flow_report;
+pub use crate::join::fuzzing::{exchange as join, token};
 use crate::membership::{kubernetes, static_file};
+pub use crate::multicast::fuzz as groups;
 
 /// Secret in the corpus of the configuration.
 const SECRET: &str = "a secret of the lab's, of enough letters";

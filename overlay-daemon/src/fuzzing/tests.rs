@@ -8,11 +8,11 @@ mod runner;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnetwork::IpNetwork;
+use model::Node;
 use proptest::prelude::*;
 
 use self::runner::{Change, changed, corpus, targets};
 use super::*;
-use crate::model::Node;
 
 targets! {
     config config, 256;

@@ -4,14 +4,14 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use model::Problem;
+use model::config::shorten;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::messages::{self, Admission, Answer, MAX_ANSWER, Refusal, Request};
 use super::tls;
 use super::token::Token;
-use crate::config::shorten;
-use crate::model::Problem;
 use crate::system::clocks::wall_time;
 use crate::system::raw_keys::is_other_key;
 
@@ -23,7 +23,7 @@ const NEW_TOKEN: &str = "run `heddle token create` on a node of the cluster for 
 ///
 /// # Errors
 /// If the issuer cannot be reached, is another one, or refuses.
-pub async fn fetch(token: &Token, node_name: &str) -> Result<Admission, Problem> {
+pub async fn request_admission(token: &Token, node_name: &str) -> Result<Admission, Problem> {
     let mut first_problem = None;
     for ip in &token.addresses {
         let issuer = SocketAddr::new(*ip, token.port);

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use futures_util::FutureExt;
+use model::config::{Config, ConfigText};
 
 use super::messages::{self, Answer, CLUSTER_KEYS, MAX_ANSWER, MAX_REQUEST, Request};
 use super::token::{self, Token};
-use crate::config::{Config, ConfigText};
 
 /// The text of a token, or its fields without the checksum: an accepted token has a text with the same meaning.
 pub fn token(bytes: &[u8]) {
@@ -31,7 +31,7 @@ pub fn exchange(bytes: &[u8]) {
     }
 }
 
-fn configure(settings: &toml::Table) -> Result<Config, crate::model::Problem> {
+fn configure(settings: &toml::Table) -> Result<Config, model::Problem> {
     let mut text = ConfigText::example(Path::new("heddle.toml"))?;
     text.set(settings)?;
     text.parse()

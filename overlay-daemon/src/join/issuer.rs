@@ -8,8 +8,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cni::files;
+use model::Problem;
+use model::config::Config;
+use model::socket::tokens::ListedToken;
 use rand::TryRng;
 use rand::rngs::SysRng;
+use tasks::http_connections::Connections;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
@@ -17,15 +21,12 @@ use tokio_rustls::TlsAcceptor;
 use tracing::{debug, info, warn};
 
 use super::messages::{self, Admission, Answer, CLUSTER_KEYS, MAX_REQUEST, Refusal, Request};
-use super::store::{Applicant, ListedToken, Store};
+use super::store::{Applicant, Store};
 use super::tls;
 use super::token::{self, Token};
-use crate::config::Config;
 use crate::core::{State, state_files};
 use crate::membership::source::{GossipInForce, Membership, OwnNode, PeerLiveness};
-use crate::model::Problem;
 use crate::system::clocks::wall_time;
-use crate::system::http_connections::Connections;
 use crate::system::port_holder::{Protocol, bind_error};
 use crate::system::sockets::listen_tcp;
 

@@ -25,13 +25,12 @@ mod tls;
 mod token;
 
 use axum::Router;
+use model::config::MembershipKind;
 
-pub use self::client::fetch;
+pub use self::client::request_admission;
 use self::issuer::Issuer;
 pub use self::messages::Admission;
-pub use self::store::ListedToken;
 pub use self::token::{InvalidToken, Token};
-use crate::config::MembershipKind;
 use crate::core::{Context, Error, Feature, State};
 
 const MAX_QUEUED_COMMANDS: usize = 8;

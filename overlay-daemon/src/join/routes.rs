@@ -4,12 +4,12 @@ use axum::extract::{self, Path};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use model::Problem;
+use model::socket::tokens::ListedToken;
 
 use super::issuer::{Command, Limits, ask};
-use super::store::ListedToken;
 use crate::core::State;
 use crate::membership::source::{self, GossipInForce, Membership};
-use crate::model::Problem;
 
 type Response<T> = Result<Json<T>, (StatusCode, String)>;
 

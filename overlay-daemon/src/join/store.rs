@@ -5,6 +5,7 @@
 
 use std::net::IpAddr;
 
+use model::socket::tokens::ListedToken;
 use serde::{Deserialize, Serialize};
 
 use super::messages::Refusal;
@@ -33,17 +34,6 @@ struct Issued {
 pub(super) struct Applicant {
     pub name: String,
     pub address: IpAddr,
-}
-
-/// A token in `heddle token list`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ListedToken {
-    /// For `heddle token revoke`.
-    pub id: String,
-    /// The number of seconds until it expires.
-    pub expires_in_s: u64,
-    /// The number of further nodes that can use it; null for any number.
-    pub uses_left: Option<u16>,
 }
 
 impl Store {

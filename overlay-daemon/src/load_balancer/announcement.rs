@@ -8,10 +8,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use aya::programs::SchedClassifier;
 use aya::{Ebpf, EbpfLoader, TestRun, TestRunOptions, include_bytes_aligned};
+use model::{Problem, error_chain};
 use netlink::Mac;
 use tracing::debug;
 
-use crate::model::{Problem, error_chain};
 use crate::system::ebpf;
 
 static OBJECT: &[u8] = include_bytes_aligned!("../../bpf/send_frame.o");

@@ -7,6 +7,8 @@ use std::net::IpAddr;
 
 use aya::EbpfLoader;
 use ipnetwork::IpNetwork;
+use model::Problem;
+use model::config::Config;
 use netlink::{Handle, LeasedAddress, Monitor};
 use tokio::sync::watch::Receiver;
 use tokio::time::{MissedTickBehavior, interval};
@@ -19,11 +21,9 @@ use super::leases::{self, LIFETIME, Leases, SOLE_LIFETIME};
 use super::report::{self, Report};
 use super::segment::Segment;
 use super::wanted::Wanted;
-use crate::config::Config;
 use crate::core::health::{Health, Verdict};
 use crate::core::{State, publish};
 use crate::membership::Membership;
-use crate::model::Problem;
 
 /// Ticks between renewals of the leases. Changed routes are noticed then too.
 const RENEWAL: u64 = 50;

@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use model::names::PROTOCOL;
 use netlink::nft::{self, Chain, Expr, Family, Hook, Table, Transaction};
 use netlink::{Handle, LeasedAddress};
 use tracing::warn;
 
 use crate::core::State;
-use crate::model::names::PROTOCOL;
 use crate::nft::{KernelTable, ManagedTable, Monitor, delete_table};
 
 /// How long the addresses outlive a daemon that crashes or hangs.

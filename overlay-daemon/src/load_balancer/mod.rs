@@ -20,13 +20,14 @@ mod segment;
 pub(crate) mod service_watch;
 mod wanted;
 
+use model::Problem;
+use model::config::{Announce, Config};
+use model::status::Status;
+
 use self::event_loop::EventLoop;
 use self::report::Report;
-use crate::config::{Announce, Config};
 use crate::core::conditions::Conditions;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
-use crate::model::Problem;
-use crate::status::Status;
 use crate::system::ebpf;
 
 /// The entry point. Its output is the [`holders::Holders`].

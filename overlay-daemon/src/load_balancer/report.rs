@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use itertools::Itertools;
+use model::status::{About, Warning};
+use model::{Problem, Severity};
 
 use super::heartbeat::PORT;
 use super::holders::{Holder, Holders};
 use crate::core::events::{EventDetails, EventKind};
-use crate::model::{Problem, Severity};
-use crate::status::{About, Warning};
 
 /// The number of addresses that a message lists.
 const LISTED: usize = 4;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::mem::take;
 use std::net::IpAddr;
 
+use model::Problem;
 use netlink::{Handle, Reachability, Solicitation};
 use tracing::debug;
 
@@ -11,7 +12,6 @@ use super::announcement::Announcer;
 use super::election::{Actions, Answers, Election};
 use super::heartbeat::{HeartbeatSocket, PORT};
 use super::interfaces::Interface;
-use crate::model::Problem;
 
 /// The number of routers, and that of nodes, that are asked whether this node is cut off.
 const WITNESSES: usize = 2;

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
+use k8s_client::{Client, Event, Key, Subscription};
+use model::Problem;
 
 use self::objects::{EndpointSlice, Service};
-use crate::kube::{Client, Event, Key, Subscription};
-use crate::model::Problem;
 
 /// The addresses of interest. Controllers assign those of load balancers, but everyone who may create a Service can choose its
 /// `externalIPs`. Therefore both have their own ranges.

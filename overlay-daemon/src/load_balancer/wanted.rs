@@ -5,15 +5,15 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
+use model::Problem;
+use model::config::Config;
 use serde::{Deserialize, Serialize};
 
 use super::service_watch::{ExternalService, Ranges, Readiness, ServiceWatch};
-use crate::config::Config;
 use crate::core::cache::Cache;
 use crate::core::{State, publish};
-use crate::kube::Client;
+use crate::kube;
 use crate::membership::Membership;
-use crate::model::Problem;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Wanted {
@@ -39,7 +39,7 @@ pub(super) async fn run(state: State, config: Config, pools: Vec<IpNetwork>) -> 
         config.state_dir.join("announced.json"),
         "after a restart, this node takes addresses of load balancers only when the API server is reachable",
     );
-    let Ok(client) = Client::shared(&state, &config).await else {
+    let Ok(client) = kube::client(&state, &config).await else {
         // The membership source reports the same problem and ends the daemon.
         return std::future::pending().await;
     };

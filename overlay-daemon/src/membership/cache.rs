@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use ipnetwork::IpNetwork;
+use model::{KnownAddresses, Node};
 use serde::{Deserialize, Serialize};
 
 use super::source::Membership;
 use crate::core::State;
 use crate::core::cache::Cache;
-use crate::model::{KnownAddresses, Node};
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

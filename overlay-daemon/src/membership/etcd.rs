@@ -34,6 +34,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use model::Problem;
+use model::config::Config;
+use model::host::identity::{Identity, is_copied};
 use tokio::sync::{mpsc, watch as channel};
 use tokio::time::{sleep, timeout};
 
@@ -50,11 +53,7 @@ use self::watch::{Changes, Watch};
 use super::cache;
 use super::reachability::Reachability;
 use super::source::{Command, Inputs, Membership, publish_problem, wait_for_endpoint};
-use crate::config::Config;
-use crate::model::Problem;
 use crate::system::clocks::boot_time;
-use crate::system::identity::{Identity, is_copied};
-
 pub use flannel::{Imported, import_flannel};
 
 /// How long the record of a node exists after its last contact to etcd.

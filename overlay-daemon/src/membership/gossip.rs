@@ -1,6 +1,6 @@
 //! `gossip` membership: runs the state machine of the crate [`gossip`] with a UDP socket, the clocks and a state file.
 
-pub mod api;
+pub(super) mod api;
 mod orders;
 mod report;
 mod state_file;
@@ -10,9 +10,11 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-pub use gossip::RotationProgress;
 use gossip::{Counters, Gossip, Input, Key, Keyring, Output, PersistentState, Settings, Time};
 use ipnetwork::IpNetwork;
+use model::config::Config;
+use model::names::vtep_mac;
+use model::{Problem, TunnelKeys};
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 
@@ -22,10 +24,7 @@ use super::reachability::Reachability;
 use super::source::{
     Command, GossipInForce, Inputs, Membership, OwnNode, publish_problem, wait_for_endpoint,
 };
-use crate::config::Config;
 use crate::core::{ExitGuard, publish};
-use crate::model::names::vtep_mac;
-use crate::model::{Problem, TunnelKeys};
 use crate::system::clocks::{boot_time, wall_time};
 use crate::system::port_holder::{Protocol, bind_error};
 

@@ -3,11 +3,12 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use model::Problem;
+use model::config::{Config, MembershipKind};
+use model::host::identity::{Identity, listed_original};
+
 use super::source::{Inputs, Membership, OwnNode, publish_problem};
-use crate::config::{Config, MembershipKind};
 use crate::core::{State, state_files};
-use crate::model::Problem;
-use crate::system::identity::{Identity, listed_original};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 

@@ -3,12 +3,12 @@
 use std::io::{self, ErrorKind};
 
 use gossip::PrivateKey;
+use model::Problem;
+use model::config::Config;
 use rand::TryRng;
 use rand::rngs::SysRng;
 
-use crate::config::Config;
 use crate::core::state_files;
-use crate::model::Problem;
 
 /// Reads the key, or creates it at the first start. A damaged file is replaced: peers get the new public key from the membership source.
 ///

@@ -15,6 +15,12 @@ use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 use jiff::Timestamp;
+use k8s_client::{ApiError, Event, Failure, Key, Subscription};
+use model::config::Config;
+use model::status::{About, Warning};
+use model::view::validate_pod_cidr;
+use model::{Problem, Severity, node_lists};
+use tasks::ticks;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -26,13 +32,8 @@ use self::publish::{Published, PublisherInputs};
 use super::cache::{self, Cached};
 use super::own_record;
 use super::source::{Inputs, Membership};
-use crate::config::Config;
 use crate::core::{self, State};
-use crate::kube::{ApiError, Client, Event, Failure, Key, Subscription};
-use crate::model::view::validate_pod_cidr;
-use crate::model::{Problem, Severity, node_lists};
-use crate::status::{About, Warning};
-use crate::system::ticks;
+use crate::kube;
 
 /// The first change is published at once; further changes within this time are published together.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(50);
@@ -47,7 +48,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         out,
         ..
     } = inputs;
-    let client = Client::shared(&state, &config).await?;
+    let client = kube::client(&state, &config).await?;
     let (published_sender, published) = watch::channel(None);
     let (error_sender, publish_error) = watch::channel(None);
     let inputs = PublisherInputs {

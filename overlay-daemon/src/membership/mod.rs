@@ -25,15 +25,15 @@ pub mod static_file;
 use axum::http::StatusCode;
 use axum::routing::post;
 use axum::{Router, extract};
+use model::Problem;
+use model::config::MembershipKind;
+use model::status::Status;
 use tracing::warn;
 
 pub use self::request_counts::RequestCounts;
 pub use self::source::{Command, Inputs, Membership, OwnNode, PeerLiveness};
-use crate::config::MembershipKind;
 use crate::core::conditions::{Conditions, Impact};
 use crate::core::{Context, Error, Feature, Metrics, State};
-use crate::model::Problem;
-use crate::status::Status;
 
 /// The entry point. Its input is the [`OwnNode`], its output the [`Membership`].
 #[derive(Debug)]

@@ -1,10 +1,11 @@
 //! Checks this node's own entry at a source that assigns its pod CIDRs: a file or Kubernetes.
 
+use model::config::{Config, Encryption};
+use model::status::{About, Warning};
+use model::view::InvalidNode;
+use model::{Problem, Severity, same_family};
+
 use super::source::Membership;
-use crate::config::{Config, Encryption};
-use crate::model::view::InvalidNode;
-use crate::model::{Problem, Severity, same_family};
-use crate::status::{About, Warning};
 
 /// The problem of a node whose entry the other nodes reject.
 pub(super) fn rejection(subject: impl ToString, reason: &InvalidNode) -> Problem {

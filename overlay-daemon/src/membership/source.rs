@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use gossip::{PrivateKey, PublicKey};
 use ipnetwork::IpNetwork;
+use model::config::Config;
+use model::status::Warning;
+use model::view::InvalidNode;
+use model::{KnownAddresses, Node, Problem, TunnelKeys};
 use policy::LabeledNodes;
 use tokio::sync::{mpsc, watch};
 
 use super::request_counts::RequestCounts;
-use crate::config::Config;
 use crate::core::State;
-use crate::model::view::InvalidNode;
-use crate::model::{KnownAddresses, Node, Problem, TunnelKeys};
-use crate::status::Warning;
 
 const MAX_QUEUED_COMMANDS: usize = 8;
 

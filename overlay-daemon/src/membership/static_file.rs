@@ -12,16 +12,17 @@ use std::time::Duration;
 
 use cni::files::{self, Limit};
 use itertools::{EitherOrBoth, Itertools};
+use model::config::{Config, shorten};
+use model::host::access;
+use model::view::{validate_node, validate_pod_cidr};
+use model::{KnownAddresses, Node, Problem};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use tasks::ticks;
 use tokio::sync::Notify;
 
 use self::entries::{Entries, invalid};
 use super::own_record;
 use super::source::{Inputs, Membership, publish_problem};
-use crate::config::{Config, shorten};
-use crate::model::view::{validate_node, validate_pod_cidr};
-use crate::model::{KnownAddresses, Node, Problem};
-use crate::system::{access, ticks};
 
 /// How often the file's metadata are compared, in case inotify is not available.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

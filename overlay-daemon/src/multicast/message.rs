@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use crate::diagnostics::probe::{GROUPS_MAGIC, MAX_MESSAGE};
+use model::channel::{Kind, MAX_MESSAGE};
 
 const HEADER: usize = 12;
 /// The bytes that all groups of a node may have together.
@@ -67,7 +67,7 @@ impl Message {
         }
         let count = |count| u16::try_from(count).unwrap_or(u16::MAX).to_be_bytes();
         let parts: [&[u8]; 6] = [
-            GROUPS_MAGIC,
+            Kind::Groups.magic(),
             &[flags, 0, 0, 0],
             &count(v4.len()),
             &count(v6.len()),
@@ -78,8 +78,9 @@ impl Message {
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (&[flags, _, _, _, a, b, c, d], groups) =
-            bytes.strip_prefix(GROUPS_MAGIC)?.split_first_chunk::<8>()?;
+        let (&[flags, _, _, _, a, b, c, d], groups) = bytes
+            .strip_prefix(Kind::Groups.magic())?
+            .split_first_chunk::<8>()?;
         let count = |bytes| usize::from(u16::from_be_bytes(bytes));
         let (v4, v6) = groups.split_at_checked(4 * count([a, b]))?;
         if groups.len() > MAX_GROUP_BYTES || v6.len() != 16 * count([c, d]) {

@@ -14,18 +14,20 @@ mod port;
 mod report;
 mod worker;
 
+use model::channel::Kind;
+use model::config::{Config, Encryption};
+use model::names::{MULTICAST_DEVICE, MULTICAST_TABLE};
+use model::status::Status;
 use netlink::Handle;
 use tracing::warn;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub use self::message::fuzz;
 use self::report::MulticastReport;
-use crate::config::{Config, Encryption};
 use crate::core::conditions::Conditions;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
-use crate::model::names::{MULTICAST_DEVICE, MULTICAST_TABLE};
 use crate::nft::delete_table;
-use crate::status::Status;
+use crate::peers::Channel;
 
 /// Peers repeat the datagrams that do not fit.
 const MAX_QUEUED_DATAGRAMS: usize = 1024;
@@ -47,7 +49,9 @@ impl Feature for Multicast {
             return Ok(());
         }
         let (config, state) = (context.config.clone(), context.state.clone());
-        let datagrams = state.open_queue(MAX_QUEUED_DATAGRAMS);
+        let datagrams = state
+            .shared::<Channel>()
+            .register(&[Kind::Groups], MAX_QUEUED_DATAGRAMS);
         context.track::<MulticastReport>();
         Ok(context.spawn_thread("multicast", worker::run(config, state, datagrams))?)
     }

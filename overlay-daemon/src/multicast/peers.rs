@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
+use model::same_family;
 
 use crate::membership::Membership;
-use crate::model::same_family;
 use crate::overlay::plan::Peers;
 
 /// The peers that the overlay reaches.
@@ -30,7 +30,9 @@ impl Reachable {
             };
             let mut endpoints = peer.endpoint.into_iter().chain(peer.other_endpoint);
             match endpoints.find(|endpoint| endpoint.is_ipv4() == local.is_ipv4()) {
-                Some(endpoint) => drop(reachable.endpoints.insert(cidr.network(), endpoint)),
+                Some(endpoint) => {
+                    reachable.endpoints.insert(cidr.network(), endpoint);
+                }
                 None => reachable.other_family.push(name.to_string()),
             }
         }

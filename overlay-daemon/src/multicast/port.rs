@@ -3,13 +3,13 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use model::config::Config;
+use model::names::{DEVICE, MULTICAST_DEVICE, MULTICAST_VNI_BIT, vtep_mac};
 use netlink::link::{self, QueryIntervals, Vxlan, VxlanInfo};
 use netlink::{Handle, Link, Mac, Request};
 use tracing::info;
 
-use crate::config::Config;
 use crate::core::sysctls;
-use crate::model::names::{DEVICE, MULTICAST_DEVICE, MULTICAST_VNI_BIT, vtep_mac};
 
 /// Shorter than the kernel's. A new pod gets a query at once, and no neighbour solicitation until it has answered. The second query matters
 /// when snooping starts: the bridge floods the first answers, which suppresses those of other listeners (RFC 2236, section 3).

@@ -1,10 +1,10 @@
 //! The output of the feature, and how the status shows it.
 
 use itertools::Itertools;
+use model::status::{About, Warning};
+use model::{Problem, Severity};
 
 use super::forwarding::Delivery;
-use crate::model::{Problem, Severity};
-use crate::status::{About, Warning};
 
 /// The number of peers that a warning lists.
 const LISTED_PEERS: usize = 5;

@@ -3,13 +3,16 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io::ErrorKind;
-use std::net::{IpAddr, UdpSocket};
+use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ipnetwork::IpNetwork;
+use model::Problem;
+use model::config::Config;
+use model::names::MULTICAST_TABLE;
 use netlink::{Event, Handle};
+use tasks::ticks;
 use tokio::net::UnixDatagram;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep};
@@ -22,15 +25,11 @@ use super::message::{Interest, Message, is_published};
 use super::peers::{self, Reachable};
 use super::port::{self, Links, Port};
 use super::report::MulticastReport;
-use crate::config::Config;
 use crate::core::{State, publish};
-use crate::diagnostics::probe::GroupsDatagram;
 use crate::membership::Membership;
-use crate::model::Problem;
-use crate::model::names::MULTICAST_TABLE;
 use crate::nft::{KernelTable, ManagedTable, Monitor};
 use crate::overlay::Report;
-use crate::system::ticks;
+use crate::peers::{Channel, Datagram, Sockets};
 
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -43,7 +42,7 @@ const PAUSE_PER_DATAGRAM: Duration = Duration::from_micros(200);
 pub(super) async fn run(
     config: Config,
     state: State,
-    mut datagrams: mpsc::Receiver<GroupsDatagram>,
+    mut datagrams: mpsc::Receiver<Datagram>,
 ) -> Infallible {
     loop {
         let Err(problem) = follow(&config, &state, &mut datagrams).await;
@@ -56,7 +55,7 @@ pub(super) async fn run(
 async fn follow(
     config: &Config,
     state: &State,
-    datagrams: &mut mpsc::Receiver<GroupsDatagram>,
+    datagrams: &mut mpsc::Receiver<Datagram>,
 ) -> Result<Infallible, Problem> {
     let failed = |error| Problem::new("kernel", format!("cannot wait for events: {error}"));
     let mut monitor = netlink::Monitor::multicast()?;
@@ -73,8 +72,9 @@ async fn follow(
         output: state.output(),
         exchange: Exchange::default(),
         port: None,
-        sockets: Vec::new(),
-        own_cidrs: Vec::new(),
+        channel: state.shared(),
+        sockets: Sockets::for_bursts()
+            .map_err(|error| Problem::new("kernel", format!("cannot open a socket: {error}")))?,
         other_family: Vec::new(),
         members: None,
         links: None,
@@ -129,9 +129,8 @@ struct Worker<'a> {
     exchange: Exchange,
     /// `None` until the overlay has written its guards.
     port: Option<Port>,
-    own_cidrs: Vec<IpNetwork>,
-    /// Bound to the first address of a pod CIDR, by which the peers recognise this node.
-    sockets: Vec<(IpAddr, UdpSocket)>,
+    channel: Channel,
+    sockets: Sockets,
     other_family: Vec<String>,
     members: Option<BTreeSet<IpAddr>>,
     links: Option<Links>,
@@ -153,17 +152,13 @@ impl Worker<'_> {
             (self.port, self.other_family) = (Some(port), reachable.other_family);
             self.next_pass = Instant::now();
         }
-        if self.own_cidrs != *own_cidrs {
-            self.own_cidrs.clone_from(own_cidrs);
-            self.sockets.clear();
-        }
         Ok(())
     }
 
-    fn receive(&mut self, datagram: &GroupsDatagram) {
+    fn receive(&mut self, datagram: &Datagram) {
         if let Some(message) = Message::decode(&datagram.bytes) {
             self.exchange
-                .receive(datagram.from, message, Instant::now());
+                .receive(datagram.from.ip(), message, Instant::now());
         }
     }
 
@@ -241,23 +236,11 @@ impl Worker<'_> {
     fn send(&mut self) -> u32 {
         let (mut count, port) = (0, self.config.probe_port);
         for (to, bytes) in self.exchange.datagrams(Instant::now()) {
-            if let Some(socket) = self.socket(to) {
-                count += u32::from(socket.send_to(&bytes, (to, port)).is_ok());
+            if let source @ Some(_) = self.channel.overlay_address(to) {
+                count += u32::from(self.sockets.try_send(source, (to, port).into(), &bytes));
             }
         }
         count
-    }
-
-    fn socket(&mut self, to: IpAddr) -> Option<&UdpSocket> {
-        let mut sources = self.own_cidrs.iter().map(IpNetwork::network);
-        let source = sources.find(|source| source.is_ipv4() == to.is_ipv4())?;
-        if self.sockets.iter().all(|(bound, _)| *bound != source) {
-            let socket = UdpSocket::bind((source, 0)).ok()?;
-            socket.set_nonblocking(true).ok()?;
-            self.sockets.push((source, socket));
-        }
-        let found = self.sockets.iter().find(|(bound, _)| *bound == source);
-        found.map(|(_, socket)| socket)
     }
 }
 

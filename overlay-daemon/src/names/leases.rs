@@ -8,13 +8,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ipam::NameStore;
+use model::host::leases;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
-
-use crate::system::leases;
 
 /// The files are also read at this interval, for example because of a new mount.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);

@@ -1,7 +1,7 @@
 //! The names of the containers of all nodes. The crate `names` has the protocol.
 //!
 //! ```text
-//! files of host-local ─▶ leases ─▶ own ─▶ replication ◀─▶ peers, through the probe port
+//! files of host-local ─▶ leases ─▶ own ─▶ replication ◀─▶ peers/
 //!        heddle names ─▶ routes ─▶ ┘│        │
 //!                                   ▼        ▼
 //!                                   directory ◀─▶ stored
@@ -9,7 +9,6 @@
 
 pub mod directory;
 mod leases;
-pub mod listing;
 mod manual;
 mod own;
 mod peers;
@@ -18,6 +17,9 @@ mod routes;
 mod stored;
 
 use axum::Router;
+use model::Severity;
+use model::channel::Kind;
+use model::status::{About, Status, Warning};
 use names::Counters;
 
 use self::directory::Directory;
@@ -26,7 +28,7 @@ use self::replication::{RefusedRecords, Replication};
 use self::stored::Stored;
 use crate::core::conditions::Conditions;
 use crate::core::{Context, Error, Feature, Metrics, State};
-use crate::status::Status;
+use crate::peers::Channel;
 
 /// The entry point. Its output is the [`Directory`], which has the stored names before any task runs.
 #[derive(Debug)]
@@ -75,12 +77,23 @@ impl Feature for NamesFeature {
         let help = "Datagrams that replicate names";
         metrics.counters_by_direction("name_datagrams", help, counters.sent, counters.received);
         let help = "Datagrams with names that were malformed or not from a peer";
-        metrics.counter("name_datagrams_rejected", help, counters.rejected);
+        let rejected = counters.rejected + state.shared::<Channel>().rejected(Kind::Names);
+        metrics.counter("name_datagrams_rejected", help, rejected);
         let help = "Whole tables of names that were fetched from peers";
         metrics.counter("name_tables_fetched", help, counters.fetched);
     }
 
     fn routes(&self) -> Router<State> {
         routes::router()
+    }
+}
+
+/// A warning about records, for the status.
+fn warning(text: String, remedy: &str) -> Warning {
+    Warning {
+        about: About::Addresses,
+        verdict: Severity::Warning,
+        text,
+        remedy: remedy.to_owned(),
     }
 }

@@ -8,20 +8,21 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
+use model::Problem;
+use model::config::Config;
+use model::socket::names::{ListedName, NameState, Selection};
+use model::status::Warning;
 use names::{Entry, MAX_TABLE_SIZE, Record, Table, is_valid_name};
 use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
 use super::directory::Directory;
 use super::leases::{LeaseNames, LeaseWatch};
-use super::listing::{ListedName, NameState, Selection, warning};
 use super::manual::Manual;
-use crate::config::Config;
+use super::warning;
 use crate::core::cache::Cache;
 use crate::core::{State, publish, state_files};
 use crate::membership::Membership;
-use crate::model::Problem;
-use crate::status::Warning;
 
 const MANUAL_FILE: &str = "manual-names.json";
 const MAX_QUEUED_COMMANDS: usize = 8;

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
+use model::{Node, same_family};
 
 use crate::membership::{Membership, PeerLiveness};
-use crate::model::{Node, same_family};
 use crate::overlay::Report;
 
 #[derive(Debug)]

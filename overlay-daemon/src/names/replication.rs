@@ -1,4 +1,4 @@
-//! Connects the [`Replica`] to membership, the probe port and the directory.
+//! Connects the [`Replica`] to membership, the channel to the peers and the directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -6,6 +6,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use model::Problem;
+use model::channel::Kind;
+use model::config::Config;
+use model::status::Warning;
 use names::{Counters, Entry, Output, PeerTable, Replica};
 use rand::TryRng;
 use rand::rngs::SysRng;
@@ -13,17 +17,14 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::directory::Directory;
-use super::listing::warning;
 use super::own::OwnTable;
 use super::peers::{NamePeer, peers};
 use super::stored::Stored;
-use crate::config::Config;
+use super::warning;
 use crate::core::State;
-use crate::diagnostics::probe::{NamesDatagram, OutgoingDatagram};
 use crate::membership::Membership;
-use crate::model::Problem;
 use crate::overlay::Report;
-use crate::status::Warning;
+use crate::peers::{Channel, Datagram};
 
 const MAX_QUEUED_DATAGRAMS: usize = 256;
 /// The file grows with the cluster, and a large one changes all the time. With 1,000 peers it is written once per minute.
@@ -57,7 +58,9 @@ pub(super) struct Replication {
     replica: Replica,
     /// The origin of the replica's clock.
     start: Instant,
-    datagrams: mpsc::Receiver<NamesDatagram>,
+    channel: Channel,
+    port: u16,
+    datagrams: mpsc::Receiver<Datagram>,
     peers: BTreeMap<IpAddr, NamePeer>,
     /// Whether `peers` are all peers.
     is_settled: bool,
@@ -72,6 +75,7 @@ impl Replication {
         let mut seed = [0; 32];
         let no_seed = |error| Problem::new("names", format!("no random numbers: {error}"));
         SysRng.try_fill_bytes(&mut seed).map_err(no_seed)?;
+        let channel = state.shared::<Channel>();
         Ok(Self {
             state: state.clone(),
             node: config.node_name.clone(),
@@ -82,7 +86,9 @@ impl Replication {
                 Duration::ZERO,
             ),
             start: Instant::now(),
-            datagrams: state.open_queue(MAX_QUEUED_DATAGRAMS),
+            datagrams: channel.register(&[Kind::Names], MAX_QUEUED_DATAGRAMS),
+            channel,
+            port: config.probe_port,
             peers: BTreeMap::new(),
             is_settled: false,
             refused: state.output(),
@@ -99,10 +105,10 @@ impl Replication {
         let counters = self.state.output::<Counters>();
         loop {
             tokio::select! {
-                Some(NamesDatagram(from, bytes)) = self.datagrams.recv() => {
+                Some(Datagram { from, bytes, .. }) = self.datagrams.recv() => {
                     // A peer that has no route yet repeats its request.
-                    if self.peers.get(&from).is_none_or(|peer| peer.is_routed) {
-                        self.replica.receive(from, &bytes, self.start.elapsed());
+                    if self.peers.get(&from.ip()).is_none_or(|peer| peer.is_routed) {
+                        self.replica.receive(from.ip(), &bytes, self.start.elapsed());
                     }
                 }
                 Ok(()) = own.changed() => {
@@ -160,7 +166,7 @@ impl Replication {
         changed
             .into_iter()
             .for_each(|address| self.update_entry(address));
-        // Until then, a stored node may only be unknown.
+        // Before membership has settled, a stored node that is no peer may still exist.
         if self.is_settled {
             self.remove_former_nodes();
         }
@@ -190,8 +196,10 @@ impl Replication {
                 Output::Changed(address) => self.update_entry(address),
                 Output::Send(to, bytes) => {
                     if self.peers.get(&to).is_some_and(|peer| peer.is_routed) {
-                        // Until the probe port is open, this has the same result as a lost packet.
-                        let _ = self.state.queue().send(OutgoingDatagram(to, bytes)).await;
+                        let source = self.channel.overlay_address(to);
+                        self.channel
+                            .send(source, (to, self.port).into(), &bytes)
+                            .await;
                     }
                 }
             }
@@ -223,7 +231,7 @@ impl Replication {
         self.is_stored = false;
     }
 
-    /// A complete directory stays so: otherwise each node that joins would fail the lookups of unknown names on all others.
+    /// Never resets `is_complete`: otherwise every join would make lookups of unknown names fail on the other nodes.
     fn update_completeness(&mut self) {
         if self.is_settled
             && !self.directory.read().is_complete

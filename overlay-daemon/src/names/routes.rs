@@ -4,10 +4,10 @@ use axum::extract::{self, RawQuery};
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
+use model::socket::names::{ListedName, NameState, PATH, Selection};
 use tokio::sync::oneshot;
 
 use super::directory::Directory;
-use super::listing::{ListedName, NameState, PATH, Selection};
 use super::own::{Action, NameCommand, OwnReport};
 use crate::core::State;
 

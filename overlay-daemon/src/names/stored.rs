@@ -5,11 +5,11 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use ipnetwork::IpNetwork;
+use model::config::Config;
 use names::{Entry, Table};
 use serde::{Deserialize, Serialize};
 
 use super::directory::Directory;
-use crate::config::Config;
 use crate::core::State;
 use crate::core::cache::Cache;
 

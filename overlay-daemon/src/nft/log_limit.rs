@@ -6,11 +6,10 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use model::names::{DEVICE, TUNNEL};
 use netlink::nft::{
     Concatenation, DynamicSet, Expr, Handle, IpFamily, KeyPart, Op, Table, Transaction, Type,
 };
-
-use crate::model::names::{DEVICE, TUNNEL};
 
 /// The chain for [`rules`].
 pub const CHAIN: &str = "report";

@@ -1,14 +1,14 @@
 //! Removes the kernel objects of the overlay, and restores the sysctls.
 
 use itertools::Itertools;
+use model::config::Config;
+use model::names::{OWN_CIDR_METRIC, TABLE};
 use netlink::{Handle, link, nft};
 
 use super::firewall::forward;
 use super::observed::Observed;
 use super::{reject_routes, wireguard};
-use crate::config::Config;
 use crate::core::{Cleanup, sysctls};
-use crate::model::names::{OWN_CIDR_METRIC, TABLE};
 use crate::nft::delete_table;
 
 pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {

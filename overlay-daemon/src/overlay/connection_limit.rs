@@ -11,17 +11,17 @@ use std::time::{Duration, Instant};
 
 use ipam::Owner;
 use ipnetwork::IpNetwork;
+use model::host::leases::leases;
+use model::names::TABLE;
+use model::{Problem, node_addresses};
 use netlink::nft::{self, Element, Key};
 use netlink::{conntrack, sysctl};
+use tasks::ticks;
 use tracing::{debug, info, warn};
 
 use crate::core::Context;
-use crate::model::names::TABLE;
-use crate::model::{Problem, node_addresses};
 use crate::overlay::Report;
 use crate::overlay::firewall::limits::{self, BLOCK_TIMEOUT, POD_CONNECTIONS, blocked_set};
-use crate::system::leases::leases;
-use crate::system::ticks;
 
 const TABLE_SIZE: &str = "net/netfilter/nf_conntrack_count";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -42,7 +42,7 @@ const MAX_ADDRESSES: usize = 65_536;
 /// If the thread cannot be created.
 pub fn start(context: &mut Context) -> Result<(), Problem> {
     let (config, report) = (&context.config, context.state.watch::<Report>());
-    let Some(limit) = limits::connection_limit(config) else {
+    let Some(limit) = config.connection_limit() else {
         return Ok(());
     };
     let mut limiter = Limiter {

@@ -5,19 +5,19 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use model::Node;
+use model::config::{Config, MembershipKind};
+use model::names::vtep_mac;
+use model::view::ViewTracker;
+use tasks::ticks;
 use tokio::sync::watch;
 use tracing::debug;
 
 use super::underlay::ProbeFindings;
 use super::wireguard::devices::OwnKeys;
 use super::{Reconciler, ReconcilerInput, Report};
-use crate::config::{Config, MembershipKind};
 use crate::core::{State, publish};
 use crate::membership::{Membership, OwnNode};
-use crate::model::Node;
-use crate::model::names::vtep_mac;
-use crate::model::view::ViewTracker;
-use crate::system::ticks;
 
 /// The first input is sent without a view: the membership source needs the addresses that the first pass reads.
 pub(super) async fn run(config: Config, state: State, reconciler: Reconciler) -> Infallible {

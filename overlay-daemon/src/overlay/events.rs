@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use itertools::{EitherOrBoth, Itertools};
+use model::Severity;
+use model::status::{Peer, PeerState, Status};
 
 use crate::core::events::{EventDetails, EventKind};
-use crate::model::Severity;
-use crate::status::{Peer, PeerState, Status};
 
 /// If the same happens to more peers, there is one event for all of them.
 const MAX_EVENTS_PER_CHANGE: usize = 8;

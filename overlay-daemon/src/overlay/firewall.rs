@@ -19,13 +19,13 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
+use model::channel::Kind;
+use model::config::{Config, Encryption};
+use model::names::{MULTICAST_VNI_BIT, TABLE};
+use model::{Guard, Node};
 use netlink::nft::{Chain, Element, Expr, Handle, Hook, Key, Set, Transaction, Type};
 
-pub use self::masquerade::excluded_destinations;
 use self::rules::Rules;
-use crate::config::{Config, Encryption};
-use crate::model::names::{DIRECT_TEST_MAGIC, MULTICAST_VNI_BIT, TABLE};
-use crate::model::{Guard, Node};
 use crate::nft::log_limit;
 use crate::overlay::rule_comment::rule_comment;
 use crate::overlay::underlay::Underlay;
@@ -97,7 +97,7 @@ pub struct Firewall {
 impl Firewall {
     /// The table without peers.
     pub fn new(own: &Node, underlay: &Underlay, config: &Config) -> Self {
-        let ports = overlay_ports::guarded_ports(config).into_iter();
+        let ports = config.guarded_ports().into_iter();
         let mut firewall = Self {
             pod_cidrs: own.pod_cidrs.clone(),
             sources: if config.masquerade {
@@ -105,7 +105,7 @@ impl Firewall {
             } else {
                 Vec::new()
             },
-            exclude: excluded_destinations(config).collect(),
+            exclude: config.excluded_destinations().collect(),
             cluster_cidrs: config.cluster_cidrs.clone(),
             vxlan_port: config.vxlan_port,
             local_vxlan_port: underlay.vxlan_port,
@@ -119,7 +119,7 @@ impl Firewall {
             probe_port: config.probe_port,
             status_port: config.http.map(|address| address.port()),
             is_encryption_optional: config.encryption == Encryption::Preferred,
-            connection_limit: limits::connection_limit(config),
+            connection_limit: config.connection_limit(),
             has_forward_rules: config.forward_rules,
             disabled_guards: config.disabled_guards.clone(),
             log_group: config.flow_log_group,
@@ -227,7 +227,7 @@ impl Firewall {
 
     /// The tests of direct paths, which have addresses of VXLAN devices but do not use the route to them.
     fn direct_test(&self) -> Expr {
-        Expr::udp_payload(self.probe_port, *DIRECT_TEST_MAGIC)
+        Expr::udp_payload(self.probe_port, *Kind::DirectTest.magic())
     }
 }
 

@@ -9,6 +9,8 @@
 
 mod cleanup;
 mod connection_limit;
+#[cfg(test)]
+mod convergence_tests;
 mod coordinator;
 pub mod diff;
 mod events;
@@ -20,6 +22,7 @@ pub mod plan;
 mod reconciler;
 mod reject_routes;
 mod report;
+mod roster;
 mod rule_comment;
 mod stale;
 mod status;
@@ -30,14 +33,16 @@ pub mod wireguard;
 mod worker;
 
 use axum::Router;
+use model::config::Config;
+use model::status::Status;
 
 use self::reconciler::Reconciler;
-pub use self::report::{PassDurations, ReconcilerInput, Report};
-use crate::config::Config;
+pub use self::report::{ReconcilerInput, Report};
+use self::roster::RoutedNodes;
 use crate::core::conditions::Conditions;
 use crate::core::events::EventDetails;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
-use crate::status::Status;
+use crate::peers::Channel;
 
 /// The entry point. Its output is the [`Report`].
 #[derive(Debug)]
@@ -50,6 +55,8 @@ impl Feature for Overlay {
         let (config, state) = (context.config.clone(), context.state.clone());
         let reconciler = Reconciler::start(config.clone(), &state)?;
         connection_limit::start(context)?;
+        let roster = RoutedNodes::new(state.watch(), state.watch());
+        state.shared::<Channel>().set_roster(roster);
         context.track::<Report>();
         context.spawn_endless(coordinator::run(config, state, reconciler));
         Ok(())

@@ -1,14 +1,14 @@
 //! Rejects cluster CIDRs that overlap the networks of this host.
 
 use ipnetwork::IpNetwork;
+use model::Problem;
+use model::config::Config;
+use model::names::PROTOCOL;
 use netlink::Handle;
 
 use super::underlay::Underlay;
 use super::uplink::main_table;
-use crate::config::Config;
 use crate::core::Error;
-use crate::model::Problem;
-use crate::model::names::PROTOCOL;
 
 pub(super) fn check_routes(config: &Config) -> Result<(), Error> {
     let mut handle = Handle::new().map_err(Problem::from)?;

@@ -4,11 +4,11 @@
 //! route would return each packet to the router until its TTL expires.
 
 use ipnetwork::IpNetwork;
+use model::config::{Config, Routing};
+use model::names::OWN_CIDR_METRIC;
 use netlink::Handle;
 
 use super::reject_routes;
-use crate::config::{Config, Routing};
-use crate::model::names::OWN_CIDR_METRIC;
 
 /// The writer of the routes.
 #[derive(Debug, Default)]

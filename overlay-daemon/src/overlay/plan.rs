@@ -9,16 +9,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
+use model::config::{Config, Encryption, Routing};
+use model::names::{DEVICES, TUNNEL, nexthop_id, vtep_gateway, vtep_mac};
+use model::view::View;
+use model::{Node, TunnelKeys, overlap};
 use netlink::Mac;
 use netlink::link::VxlanInfo;
 
 pub use self::affected::AffectedKeys;
 pub use self::incremental::Plan;
 pub use self::peers::{Path, PeerChange, PeerPaths, Peers, changed_peers};
-use crate::config::{Config, Encryption, Routing};
-use crate::model::names::{DEVICES, TUNNEL, nexthop_id, vtep_gateway, vtep_mac};
-use crate::model::view::View;
-use crate::model::{Node, TunnelKeys, overlap};
 use crate::overlay::firewall::Firewall;
 use crate::overlay::underlay::{Underlay, Vtep};
 use crate::overlay::wireguard::state::{TunnelPeer, TunnelState};

@@ -2,11 +2,12 @@
 
 use std::thread;
 
+use model::Problem;
+use model::config::Config;
+
 use super::ReconcilerInput;
 use super::worker::{self, Inbox, KernelHost};
-use crate::config::Config;
 use crate::core::State;
-use crate::model::Problem;
 
 /// The handle of the reconciler's thread.
 #[derive(Debug)]

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
+use model::view::View;
+use model::{KnownAddresses, Node, Problem};
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::plan::Peers;
 use super::underlay::{ProbeFindings, Underlay};
 use super::wireguard::devices::OwnKeys;
 use super::wireguard::encryption::TunnelSummary;
-use crate::model::view::View;
-use crate::model::{KnownAddresses, Node, Problem};
 
 /// Upper bounds in seconds: a pass over one peer takes less than a millisecond, one over 5,000 peers about 0.1 s.
 const PASS_BUCKETS: [f64; 9] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.05, 0.1, 0.5, 2.5];

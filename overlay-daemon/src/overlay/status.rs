@@ -1,6 +1,8 @@
 //! What the operator learns about the overlay: conditions, status and metrics.
 
 use itertools::Itertools;
+use model::Severity;
+use model::status::{About, Peer, PeerPath, PeerState, Status, Warning};
 
 use super::Report;
 use super::plan::{Path, PeerPaths};
@@ -9,8 +11,6 @@ use super::wireguard::counters::TunnelCounters;
 use crate::core::conditions::{Conditions, Impact};
 use crate::core::{Metrics, State};
 use crate::membership::{Membership, PeerLiveness};
-use crate::model::Severity;
-use crate::status::{About, Peer, PeerPath, PeerState, Status, Warning};
 
 /// A peer that cannot be programmed is no condition: otherwise one invalid node would make all others unready.
 pub(super) fn conditions(state: &State, conditions: &mut Conditions) {

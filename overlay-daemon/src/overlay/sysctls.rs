@@ -1,13 +1,13 @@
 //! The sysctls that forwarding requires.
 
+use model::Problem;
+use model::config::Config;
+use model::host::forwarding;
+use model::names::{DEVICES, TUNNELS};
 use netlink::sysctl::Tree;
 
 use super::underlay::Underlay;
-use crate::config::Config;
 use crate::core::sysctls::ensure;
-use crate::model::Problem;
-use crate::model::names::{DEVICES, TUNNELS};
-use crate::system::forwarding;
 
 /// Enables forwarding and the settings that it requires. Returns the sysctls that could not be set.
 pub fn configure(underlay: &Underlay, config: &Config) -> Vec<Problem> {

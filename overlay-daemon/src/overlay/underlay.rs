@@ -5,14 +5,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
+use model::config::{Config, Encryption, Routing};
+use model::names::{DEVICES, PROTOCOL, TUNNELS};
+use model::{KnownAddresses, Node, Problem};
 use netlink::sysctl::Tree;
 use netlink::{Handle, RouteFilter};
 
 use super::uplink;
 use super::wireguard::state::TunnelState;
-use crate::config::{Config, Encryption, Routing};
-use crate::model::names::{DEVICES, PROTOCOL, TUNNELS};
-use crate::model::{KnownAddresses, Node, Problem};
 
 /// The uplink.
 #[derive(Clone, Debug, PartialEq, Eq)]

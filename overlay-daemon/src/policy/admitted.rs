@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use cni::files::{self, Durability, Limit};
+use model::Problem;
+use model::host::leases::leases;
 use policy::Pod;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::new_pod::NewPod;
-use crate::model::Problem;
-use crate::system::leases::leases;
 
 /// Addresses that plugins have reported since the last boot. The file is on the tmpfs `/run`, so that a reboot removes it with the pods.
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use model::Problem;
+use model::socket::policy::Description;
+use model::status::PolicyState;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-use super::description::Description;
 use super::input::Input;
 use super::new_pod::{AdmissionRequest, NewPod};
-use crate::model::Problem;
-use crate::status::PolicyState;
 
 /// How long ADD waits for the policies of its pod. The watch normally reports the pod before the runtime calls the plugin.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(5);

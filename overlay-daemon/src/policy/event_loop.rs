@@ -14,13 +14,16 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use model::config::Config;
+use model::socket::policy::{Description, PodScope, Versions};
+use model::status::PolicyState;
+use tasks::ticks;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, Interval};
 use tracing::warn;
 
 use super::admission::Admissions;
 use super::admitted::AdmittedPods;
-use super::description::{Description, PodScope, Versions};
 use super::explanation::ExplanationRequest;
 use super::host::Host;
 use super::input::{Input, WatchEvent};
@@ -28,12 +31,9 @@ use super::inventory::Inventory;
 use super::progress::{Origin, WatchProgress};
 use super::store::{Source, Store};
 use super::writer::{TableWriter, Written};
-use crate::config::Config;
 use crate::core::cache::Cache;
 use crate::core::{State, publish};
 use crate::nft::ManagedTable;
-use crate::status::PolicyState;
-use crate::system::ticks;
 
 /// The period of [`EventLoop::maintain`].
 pub(super) const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
+use model::socket::policy::{Description, PodScope};
 use netlink::conntrack::Connection;
 use tokio::sync::oneshot;
 
-use super::description::{Description, PodScope};
 use super::explanation::ExplanationRequest;
 use super::new_pod::{AdmissionRequest, NewPod};
 use super::store::{Object, Source};

@@ -8,18 +8,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnetwork::IpNetwork;
+use model::config::Config;
+use model::socket::policy::PodScope;
 use policy::{Changes, Compiler, Family, Pod, RuleSet, UnlistedPods, unknown_labels};
 use tokio::time::Instant;
 
 use self::owners::Doubts;
 use super::admitted::AdmittedPods;
-use super::description::PodScope;
 use super::new_pod::{AdmissionRequest, NewPod};
 use super::remote_pods::RemotePods;
 use super::shared::SharedParts;
 use super::static_pods::{has_static_name, has_static_uid};
 use super::store::{Object, Source, Store};
-use crate::config::Config;
 
 /// How long a static pod of another node outlasts its mirror pod, which kubelet recreates if the pod still runs.
 pub(super) const MIRROR_GRACE: Duration = Duration::from_secs(30);

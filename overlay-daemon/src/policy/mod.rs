@@ -15,7 +15,6 @@
 mod admission;
 mod admitted;
 mod connections;
-mod description;
 mod enforcer;
 mod event_loop;
 mod explainer;
@@ -24,7 +23,6 @@ mod host;
 mod input;
 mod inventory;
 mod new_pod;
-mod notification;
 mod notifier;
 mod objects;
 mod ports;
@@ -44,10 +42,14 @@ mod writer;
 use std::fmt::Display;
 
 use axum::Router;
+use model::Problem;
+use model::config::Config;
+use model::names::POLICY_TABLE;
+use model::status::{PolicyState, Status};
+use tasks::ticks;
 use tokio::sync::mpsc;
 
 use self::connections::Connections;
-pub use self::description::{Description, PodScope, Versions};
 use self::enforcer::Enforcer;
 use self::event_loop::{EventLoop, MAINTENANCE_INTERVAL};
 pub use self::explainer::Explainer;
@@ -57,17 +59,13 @@ use self::input::Input;
 pub use self::new_pod::NewPod;
 use self::ports::BridgePorts;
 use self::scope::ScopeSelector;
-use crate::config::Config;
 use crate::core::conditions::Conditions;
 use crate::core::events::EventDetails;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
-use crate::kube::Client;
+use crate::kube;
 use crate::membership::OwnNode;
-use crate::model::Problem;
-use crate::model::names::POLICY_TABLE;
 use crate::nft::{self, KernelTable};
-use crate::status::{PolicyState, Status};
-use crate::system::ticks;
+use crate::peers::{Channel, Sockets};
 
 /// The length of the notifier's queues in both directions. If one is full, peers learn the addresses from the API server.
 const MAX_QUEUED_NOTIFICATIONS: usize = 256;
@@ -100,7 +98,7 @@ impl Feature for Policy {
                 .run(receiver, ticks::every(MAINTENANCE_INTERVAL))
                 .await
         })?;
-        start_notifier(context, &enforcer, admitted_pods);
+        start_notifier(context, &enforcer, admitted_pods)?;
         context.spawn_endless(topology::run(
             enforcer.clone(),
             state.watch(),
@@ -109,7 +107,7 @@ impl Feature for Policy {
         let at_exit = enforcer.clone();
         context.at_exit(async move { at_exit.store().await });
         context.spawn(async move {
-            let client = Client::shared(&state, &config).await?;
+            let client = kube::client(&state, &config).await?;
             match watch::run(&client, &config.node_name, &enforcer, scopes).await {}
         });
         Ok(())
@@ -164,19 +162,22 @@ fn kernel_loop(
 }
 
 /// Without a key, this node only receives notifications.
-fn start_notifier(context: &mut Context, enforcer: &Enforcer, new_pods: mpsc::Receiver<NewPod>) {
+fn start_notifier(
+    context: &mut Context,
+    enforcer: &Enforcer,
+    new_pods: mpsc::Receiver<NewPod>,
+) -> Result<(), Problem> {
     let state = context.state.clone();
-    let datagrams = state.open_queue(MAX_QUEUED_NOTIFICATIONS);
-    context.spawn_endless(notifier::receive(
-        datagrams,
-        enforcer.clone(),
-        state.watch(),
-        state.watch(),
-    ));
+    let inbox = state
+        .shared::<Channel>()
+        .register_signed(MAX_QUEUED_NOTIFICATIONS);
+    context.spawn_endless(notifier::receive(inbox, enforcer.clone()));
     if let Some(key) = state.shared::<OwnNode>().key.borrow().clone() {
         let port = context.config.probe_port;
-        context.spawn_endless(notifier::send(key, new_pods, port, state.watch()));
+        let sockets = Sockets::for_bursts().map_err(cannot_start)?;
+        context.spawn_endless(notifier::send(key, new_pods, sockets, port, state.watch()));
     }
+    Ok(())
 }
 
 fn cannot_start(error: impl Display) -> Problem {

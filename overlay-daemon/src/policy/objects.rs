@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use flows::Workload;
 use jiff::Timestamp;
+use k8s_client::{Identity, Key, Kind, Resource};
 use policy::{
     ClusterNetworkPolicy, ClusterPolicySpec, Labels, NamedPort, Namespace, NetworkPolicy, Pod,
     PolicySpec, Protocol,
@@ -11,7 +12,6 @@ use policy::{
 use serde::Deserialize;
 
 use super::store::{Object, Source};
-use crate::kube::{Identity, Key, Kind, Resource};
 
 pub(super) trait Watched: Resource {
     const SOURCE: Source;

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::description::{PodScope, Versions};
+use model::socket::policy::{PodScope, Versions};
+
 use super::input::FailureKind;
 use super::store::Source;
 
@@ -57,12 +58,21 @@ impl WatchProgress {
     }
 
     pub fn raise_version(&mut self, source: Source, version: Option<u64>) {
-        let current = self.versions.of(source);
+        let current = self.version_mut(source);
         *current = version.unwrap_or_default().max(*current);
     }
 
     pub fn reset_version(&mut self, source: Source) {
-        *self.versions.of(source) = 0;
+        *self.version_mut(source) = 0;
+    }
+
+    fn version_mut(&mut self, source: Source) -> &mut u64 {
+        match source {
+            Source::Namespaces => &mut self.versions.namespaces,
+            Source::Policies => &mut self.versions.network_policies,
+            Source::ClusterPolicies => &mut self.versions.cluster_network_policies,
+            Source::Pods => &mut self.versions.pods,
+        }
     }
 
     pub fn record_failure(&mut self, source: Source, kind: FailureKind, message: String) {

@@ -1,10 +1,11 @@
 //! What the operator learns about the policies: conditions and events.
 
+use model::status::{About, PolicyState, Status, Warning};
+use model::{Problem, Severity};
+
 use crate::core::State;
 use crate::core::conditions::{Conditions, Impact};
 use crate::core::events::{EventDetails, EventKind};
-use crate::model::{Problem, Severity};
-use crate::status::{About, PolicyState, Status, Warning};
 
 /// The kernel searches a set among all of its table for each change.
 const MAX_POLICY_SETS: usize = 500;

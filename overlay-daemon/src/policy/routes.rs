@@ -6,15 +6,15 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router, extract};
 use flows::{Objects, Pod};
+use model::socket::policy::Description;
 
-use super::description::Description;
 use super::enforcer::Enforcer;
 use super::input::Input;
 use super::new_pod::AdmissionRequest;
 use super::objects::{ApiPod, Watched};
 use super::store::Object;
 use crate::core::State;
-use crate::kube::Client;
+use crate::kube;
 use crate::membership::Membership;
 
 /// A status, and a sentence for the operator.
@@ -70,7 +70,7 @@ async fn objects(extract::State(state): extract::State<State>) -> Result<Json<Ob
 /// The pods in the pod network of all nodes. The API server is asked, because the daemon may watch only those of its own node.
 async fn pods(extract::State(state): extract::State<State>) -> Result<Json<Vec<Pod>>, Rejection> {
     enforcer(&state).ok_or_else(not_enforced)?;
-    let client = Client::existing(&state).ok_or_else(not_listed)?;
+    let client = kube::existing_client(&state).ok_or_else(not_listed)?;
     let mut pods = Vec::new();
     let listed = client.list(|key, object: ApiPod| {
         if let Object::Pod { pod, workload, .. } = object.convert(&key, "")

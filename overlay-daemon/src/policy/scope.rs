@@ -3,11 +3,10 @@
 use std::future::pending;
 use std::time::Duration;
 
+use model::socket::policy::PodScope;
+use tasks::ticks;
 use tokio::sync::watch;
 use tokio::time::Instant;
-
-use super::description::PodScope;
-use crate::system::ticks;
 
 /// A policy that is deleted and created again within this time causes neither a list nor provisional rules.
 const NARROWING_DELAY: Duration = Duration::from_secs(60);

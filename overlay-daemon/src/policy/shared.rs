@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
+use model::Interner;
 use policy::{Labels, NamedPort, Pod};
-
-use crate::model::Interner;
 
 /// The parts of the stored pods.
 #[derive(Debug, Default)]

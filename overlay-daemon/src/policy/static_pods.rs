@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::kube::Key;
+use k8s_client::Key;
 
 /// Whether kubelet has derived the UID from a manifest: a hash of 128 bits in hexadecimal (`applyDefaults`, pkg/kubelet/config/common.go).
 /// The UIDs of the API server contain hyphens.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
+use model::names::POLICY_LOG_PREFIX;
 use netlink::nft::{
     Chain, Element, Expr, Hook, IpFamily, Key, NetworkSet, Op, Set, Transaction, Type, Value,
 };
@@ -16,7 +17,6 @@ use policy::{
     SetName, Verdict,
 };
 
-use crate::model::names::POLICY_LOG_PREFIX;
 use crate::nft::{destinations, log_limit};
 
 const FORWARD: &str = "forward";

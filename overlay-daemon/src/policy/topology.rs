@@ -3,12 +3,12 @@
 use std::convert::Infallible;
 use std::future::pending;
 
+use model::{Node, overlay_addresses};
 use tokio::sync::watch;
 
 use super::enforcer::Enforcer;
 use super::input::Input;
 use crate::membership::Membership;
-use crate::model::{Node, overlay_addresses};
 use crate::overlay::Report;
 
 pub(super) async fn run(

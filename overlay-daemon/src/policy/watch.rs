@@ -2,14 +2,15 @@
 
 use std::convert::Infallible;
 
-use super::description::PodScope;
+use k8s_client::{Client, ErrorKind, Event, Scope, Subscription};
+use model::socket::policy::PodScope;
+
 use super::enforcer::Enforcer;
 use super::input::{FailureKind, Input, WatchEvent};
 use super::objects::{ApiClusterPolicy, ApiNamespace, ApiPod, ApiPolicy, Watched};
 use super::scope::ScopeSelector;
 use super::static_pods::StaticPods;
 use super::store::Object;
-use crate::kube::{Client, ErrorKind, Event, Scope, Subscription};
 
 /// `node` is the name of this node.
 pub(super) async fn run(

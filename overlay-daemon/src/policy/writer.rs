@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
+use model::config::Config;
 use nix::errno::Errno;
 use policy::{Changes, RuleSet};
 use tracing::debug;
 
 use super::table::{self, LocalNetwork, Operation, ServiceReset};
-use crate::config::Config;
 use crate::nft::{ManagedTable, lacks_feature};
 
 pub(super) struct TableWriter<T> {

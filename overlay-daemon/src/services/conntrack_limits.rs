@@ -1,10 +1,10 @@
 //! The settings of connection tracking that kube-proxy would make.
 
+use model::config::Config;
 use netlink::sysctl::Tree;
 use procfs::{CpuInfo, Current};
 use tracing::info;
 
-use crate::config::Config;
 use crate::core::sysctls;
 
 const ENTRIES_PER_CORE: usize = 32_768;

@@ -7,7 +7,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use jiff::Timestamp;
+use model::config::Config;
+use model::names::SERVICES_TABLE;
+use model::{Problem, Severity, netlink_problem};
 use services::{Changes, Compiler};
+use tasks::ticks;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 use tracing::{debug, warn};
@@ -18,13 +22,9 @@ use super::outputs::{HealthAnswers, Progress, SharedCompiler};
 use super::stale::StaleState;
 use super::statistics::Statistics;
 use super::writer::{Writer, Written};
-use crate::config::Config;
 use crate::core::events::{EventDetails, EventKind};
 use crate::core::{State, publish};
-use crate::model::names::SERVICES_TABLE;
-use crate::model::{Problem, Severity, netlink_problem};
 use crate::nft::Monitor;
-use crate::system::ticks;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum number of events in one transaction.

@@ -12,13 +12,13 @@ use axum::{Json, Router};
 use jiff::Timestamp;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::json;
+use tasks::http_connections::Connections;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::outputs::{BlockedPorts, HealthAnswers, Progress};
 use crate::core::{State, publish};
-use crate::system::http_connections::Connections;
 
 const NODE_PORT: u16 = 10_256;
 /// kube-proxy's port for metrics, on the loopback interface.

@@ -5,18 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use itertools::Itertools;
-use services::api::{ApiService, ApiSlice};
+use k8s_client::{Client, Event, Key, Subscription};
+use model::Problem;
+use model::config::Config;
 use services::{Compiler, Frontend, Snapshot};
+use tasks::ticks;
 use tokio::time::Instant;
 
-use super::objects::{ApiNode, ApiServiceCidr};
+use super::objects::{ApiNode, ApiServiceCidr, WatchedService, WatchedSlice};
 use super::outputs::SharedCompiler;
-use crate::config::Config;
 use crate::core::State;
 use crate::core::cache::Cache;
-use crate::kube::{Client, Event, Key, Subscription};
-use crate::model::Problem;
-use crate::system::ticks;
 
 /// In `state_dir`.
 pub(super) const OBJECTS_FILE: &str = "proxy.json";
@@ -34,8 +33,8 @@ pub(super) fn forget(config: &Config) {
 
 #[derive(Debug)]
 pub(super) struct Watches {
-    services: Subscription<ApiService>,
-    slices: Subscription<ApiSlice>,
+    services: Subscription<WatchedService>,
+    slices: Subscription<WatchedSlice>,
     nodes: Subscription<ApiNode>,
     ranges: Subscription<ApiServiceCidr>,
 }
@@ -120,12 +119,12 @@ impl Inputs {
         tokio::select! {
             () = ticks::until(self.store_at) => self.store(),
             event = self.watches.services.next() => match self.services.apply(event) {
-                Effect::Set(key, object) => self.compiler.lock().set_service(key, object.and_then(ApiService::into_model).map(Arc::new)),
+                Effect::Set(key, object) => self.compiler.lock().set_service(key, object.and_then(|it| it.0.into_model()).map(Arc::new)),
                 Effect::Restore => self.restore(),
                 Effect::Nothing => {}
             },
             event = self.watches.slices.next() => match self.slices.apply(event) {
-                Effect::Set(key, object) => self.compiler.lock().set_slice(key, object.and_then(ApiSlice::into_model).map(Arc::new)),
+                Effect::Set(key, object) => self.compiler.lock().set_slice(key, object.and_then(|it| it.0.into_model()).map(Arc::new)),
                 Effect::Restore => self.restore(),
                 Effect::Nothing => {}
             },

@@ -3,12 +3,12 @@
 use std::net::{IpAddr, SocketAddr};
 
 use ipnetwork::IpNetwork;
+use model::names::SERVICES_TABLE;
 use netlink::nft::{self, IpFamily, Key, Value};
 use services::{Element, Frontend, Group};
 
 use super::rules::REQUIRED_CHAINS;
 use super::sets::{self, Set};
-use crate::model::names::SERVICES_TABLE;
 
 /// The table of the Services in the caller's network namespace. All methods fail with the kernel's error.
 #[derive(Debug)]

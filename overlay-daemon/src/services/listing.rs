@@ -4,70 +4,20 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Bound;
 
+use model::socket::services::Selection;
+use model::status::{
+    BgpSession, EndpointState, ExternalAddress, ListedEndpoint, ListedFrontend, ListedPort,
+    ListedProblem, ListedService, ServicePage,
+};
 use services::{Compiler, Endpoint, Extract, FrontendKind, Key, PortUse};
 
 use super::outputs::SharedCompiler;
 use crate::load_balancer::holders::{Holder, Holders};
-use crate::status::{
-    BgpSession, EndpointState, ExternalAddress, ListedEndpoint, ListedFrontend, ListedPort,
-    ListedProblem, ListedService, ServicePage,
-};
 
 /// A page ends with the Service that reaches this number of items: Services, ports, addresses, endpoints, ranges and problems.
 const PAGE_ITEMS: usize = 5_000;
 /// The same for the ports and endpoints of one Service.
 const SERVICE_ITEMS: usize = 50_000;
-
-/// The parameters of `GET /services`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Selection {
-    /// `NAMESPACE` or `NAMESPACE/NAME`; `None` for all.
-    pub scope: Option<String>,
-    /// [`ServicePage::next`] of the previous page.
-    pub after: Option<String>,
-}
-
-impl Selection {
-    /// The path of the request.
-    pub fn path(&self) -> String {
-        let pairs = [("scope", &self.scope), ("after", &self.after)]
-            .into_iter()
-            .filter_map(|(name, value)| Some((name, value.as_ref()?)));
-        let mut query = form_urlencoded::Serializer::new(String::new());
-        format!("/services?{}", query.extend_pairs(pairs).finish())
-    }
-
-    pub(super) fn parse(query: &str) -> Self {
-        let value = |name: &str| {
-            form_urlencoded::parse(query.as_bytes())
-                .find(|(key, _)| key == name)
-                .map(|(_, value)| value.into_owned())
-        };
-        Self {
-            scope: value("scope"),
-            after: value("after"),
-        }
-    }
-
-    fn first(&self, compiler: &Compiler) -> Option<(Key, Extract)> {
-        let (prefix, is_exact) = match &self.scope {
-            Some(name) if name.contains('/') => (name.clone(), true),
-            Some(namespace) => (format!("{namespace}/"), false),
-            None => (String::new(), false),
-        };
-        let start = match self.after.as_deref() {
-            Some(after) if after >= prefix.as_str() => Bound::Excluded(after),
-            _ => Bound::Included(prefix.as_str()),
-        };
-        let (key, _) = compiler
-            .services()
-            .range::<str, _>((start, Bound::Unbounded))
-            .next()?;
-        let rest = key.strip_prefix(&prefix)?;
-        let key = Some(key).filter(|_| !is_exact || rest.is_empty())?;
-        Some((key.clone(), compiler.extract(key)?))
-    }
-}
 
 /// Who announces the external addresses.
 #[derive(Debug, Default)]
@@ -109,7 +59,7 @@ pub(super) fn page(
 ) -> ServicePage {
     let (mut services, mut items) = (Vec::new(), 0);
     while items < PAGE_ITEMS {
-        let found = selection.first(&compiler.lock());
+        let found = first(&selection, &compiler.lock());
         selection.after = found.as_ref().map(|(key, _)| key.to_string());
         let Some((key, extract)) = found else { break };
         let service = service(&key, &extract, announcers);
@@ -159,6 +109,26 @@ fn service(name: &str, extract: &Extract, announcers: &Announcers) -> ListedServ
         is_truncated,
         problems: problems.collect(),
     }
+}
+
+/// The first Service of a selection.
+fn first(selection: &Selection, compiler: &Compiler) -> Option<(Key, Extract)> {
+    let (prefix, is_exact) = match &selection.scope {
+        Some(name) if name.contains('/') => (name.clone(), true),
+        Some(namespace) => (format!("{namespace}/"), false),
+        None => (String::new(), false),
+    };
+    let start = match selection.after.as_deref() {
+        Some(after) if after >= prefix.as_str() => Bound::Excluded(after),
+        _ => Bound::Included(prefix.as_str()),
+    };
+    let (key, _) = compiler
+        .services()
+        .range::<str, _>((start, Bound::Unbounded))
+        .next()?;
+    let rest = key.strip_prefix(&prefix)?;
+    let key = Some(key).filter(|_| !is_exact || rest.is_empty())?;
+    Some((key.clone(), compiler.extract(key)?))
 }
 
 fn port(used: &PortUse) -> ListedPort {

@@ -27,23 +27,21 @@ mod statistics;
 mod writer;
 
 use axum::Router;
-pub use services::{Frontend, Protocol};
+use model::config::Config;
+use model::names::SERVICES_TABLE;
+use model::status::{About, ServicesState, Status, Warning};
+use model::{Problem, Severity};
 use tokio::sync::oneshot;
 
 use self::inputs::Watches;
 pub use self::installed::{Choice, InstalledTable, Origin, Treatment};
-pub use self::listing::Selection;
-pub use self::names::ServiceNames;
+pub use self::names::stored_service_names;
 use self::outputs::{BlockedPorts, Progress};
 use self::statistics::Statistics;
-use crate::config::Config;
 use crate::core::conditions::{Conditions, Impact};
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
-use crate::kube::Client;
-use crate::model::names::SERVICES_TABLE;
-use crate::model::{Problem, Severity};
+use crate::kube;
 use crate::nft::delete_table;
-use crate::status::{About, ServicesState, Status, Warning};
 
 /// The entry point.
 #[derive(Debug)]
@@ -68,7 +66,7 @@ impl Feature for Services {
         context.spawn_endless(health::run(state.clone()));
         context.spawn(async move {
             // The thread ends only with the daemon.
-            let _ = sender.send(Watches::new(&Client::shared(&state, &config).await?));
+            let _ = sender.send(Watches::new(&kube::client(&state, &config).await?));
             Ok(())
         });
         Ok(())

@@ -4,19 +4,24 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
+use k8s_client::{Kind, Resource};
 use serde::Deserialize;
 use services::api::{ApiService, ApiSlice};
-
-use crate::kube::{Kind, Resource};
 
 /// The cluster autoscaler sets it before it deletes a Node.
 const DELETION_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
 
-impl Resource for ApiService {
+#[derive(Debug, Deserialize)]
+pub(super) struct WatchedService(pub ApiService);
+
+impl Resource for WatchedService {
     const KIND: Kind = Kind::new("/api/v1/services").paged_by(1000);
 }
 
-impl Resource for ApiSlice {
+#[derive(Debug, Deserialize)]
+pub(super) struct WatchedSlice(pub ApiSlice);
+
+impl Resource for WatchedSlice {
     const KIND: Kind = Kind::new("/apis/discovery.k8s.io/v1/endpointslices").paged_by(500);
 }
 

@@ -5,10 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use itertools::Itertools;
 use jiff::Timestamp;
+use model::status::{About, Warning};
+use model::{Problem, Severity};
 use services::{Compiler, HealthCheck};
-
-use crate::model::{Problem, Severity};
-use crate::status::{About, Warning};
 
 /// The number of ports that a warning lists.
 const LISTED_PORTS: usize = 5;

@@ -6,14 +6,15 @@ use axum::extract::{self, Path, RawQuery};
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
+use model::socket::services::{Selection, ServiceNames};
+use model::status::ServicePage;
 use tokio::task::spawn_blocking;
 
-use super::listing::{self, Announcers, Selection};
-use super::names::ServiceNames;
+use super::listing::{self, Announcers};
+use super::names::names_at;
 use super::outputs::{Progress, SharedCompiler};
 use crate::core::State;
 use crate::load_balancer::holders::Holders;
-use crate::status::ServicePage;
 
 pub(super) fn router() -> Router<State> {
     Router::new()
@@ -38,10 +39,7 @@ async fn names(
     extract::State(state): extract::State<State>,
     Path(address): Path<IpAddr>,
 ) -> Result<Json<ServiceNames>, StatusCode> {
-    respond(&state, move |compiler| {
-        ServiceNames::of(compiler.lock(), address)
-    })
-    .await
+    respond(&state, move |compiler| names_at(compiler.lock(), address)).await
 }
 
 /// Fails with 404 if the feature is off, and with 503 until the objects are complete.

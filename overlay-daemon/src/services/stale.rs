@@ -5,12 +5,12 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use model::names::SERVICES_TABLE;
 use netlink::conntrack::{self, Connection};
 use netlink::nft::{self, IpFamily};
 use services::{Changes, Compiler, Frontend, FrontendKind, Protocol, Route};
 
 use super::sets::{self, Operation, Set};
-use crate::model::names::SERVICES_TABLE;
 
 pub(super) struct StaleState {
     conntrack: conntrack::Handle,

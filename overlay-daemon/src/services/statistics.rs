@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use model::status::ServicesState;
 use prometheus_client::metrics::histogram::Histogram;
 use services::{Changes, Compiler, FrontendKind};
 
 use crate::core::Metrics;
-use crate::status::ServicesState;
 
 const UPDATE_BUCKETS: [f64; 9] = [0.000_3, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0];
 

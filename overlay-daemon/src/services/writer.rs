@@ -3,13 +3,13 @@
 
 use std::collections::HashMap;
 
+use model::names::SERVICES_TABLE;
 use netlink::nft::{Handle, IpFamily, Transaction};
 use services::{Changes, Compiler, Frontend};
 use tracing::debug;
 
 use super::rules::Layout;
 use super::sets::{self, Operation, Set};
-use crate::model::names::SERVICES_TABLE;
 use crate::nft::{KernelTable, ManagedTable};
 
 pub(super) struct Writer {

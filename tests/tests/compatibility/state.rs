@@ -7,9 +7,9 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::{Result, wait};
-use overlay_daemon::config::{Config, Encryption};
-use overlay_daemon::model::tunnel_keys::encode_key;
-use overlay_daemon::overlay::wireguard::keys::load_keys;
+use model::config::{Config, Encryption};
+use model::tunnel_keys::encode_key;
+use overlay_daemon::testing::load_keys;
 use serde_json::Value;
 
 use super::programs::cnitool;

@@ -7,9 +7,9 @@ use anyhow::ensure;
 use ipnetwork::IpNetwork;
 use lab::overlay::CLUSTER;
 use lab::{Fabric, Node, Result, wait};
-use overlay_daemon::config::{Config, MembershipKind};
-use overlay_daemon::core::State;
-use overlay_daemon::membership::{self, Inputs, Membership, OwnNode};
+use model::config::{Config, MembershipKind};
+use overlay_daemon::testing::State;
+use overlay_daemon::testing::{Inputs, Membership, OwnNode, run_membership};
 use tokio::runtime::Builder;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
@@ -127,7 +127,7 @@ async fn run(config: Config, address: [u8; 4], state: State) {
         .endpoints
         .send_replace(vec![address.into()]);
     // A node that ends is missing in `wait_until_complete`.
-    membership::run(Inputs::new(config, state)).await.ok();
+    run_membership(Inputs::new(config, state)).await.ok();
 }
 
 async fn record_owner((name, mut membership): (String, watch::Receiver<Membership>), all: Owners) {

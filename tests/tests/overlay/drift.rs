@@ -13,10 +13,10 @@ use anyhow::{Context, ensure};
 use lab::inspect::{sh, wait_for_final_addresses};
 use lab::overlay::{CLUSTER, Cluster, Member, NODES, REPAIR_TIMEOUT};
 use lab::{Node, Random, Result, wait};
-use overlay_daemon::config::{Config, Encryption};
-use overlay_daemon::model::names::{ENCRYPTION_TABLE, POLICY_TABLE, TABLE};
+use model::config::{Config, Encryption};
+use model::names::{ENCRYPTION_TABLE, POLICY_TABLE, TABLE};
 use overlay_daemon::nft::Monitor;
-use overlay_daemon::overlay::wireguard::fail_closed;
+use overlay_daemon::testing::fail_closed;
 use serde_json::json;
 
 use self::changes::{Change, GENERAL, OF_MAPS_AND_INTERVALS, OF_SETS};

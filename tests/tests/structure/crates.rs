@@ -7,45 +7,45 @@ use lab::find::workspace;
 use crate::{expect_none, modules, tokens, tree};
 
 /// The crates of the product, with the crates of this workspace that each may use.
-const CRATES: [(&str, &[&str]); 13] = [
-    ("cni", &[]),
-    ("netlink", &[]),
-    ("gossip", &[]),
-    ("names", &["gossip"]),
-    ("ipam", &["cni"]),
-    ("plugins", &["cni", "ipam", "netlink"]),
-    ("installer", &["cni", "netlink"]),
-    ("policy", &[]),
-    ("flows", &["policy"]),
-    ("services", &[]),
-    ("bgp", &[]),
+const CRATES: [(&str, &str); 17] = [
+    ("cni", ""),
+    ("netlink", ""),
+    ("gossip", ""),
+    ("names", "gossip"),
+    ("ipam", "cni"),
+    ("plugins", "cni ipam netlink"),
+    ("installer", "cni netlink"),
+    ("policy", ""),
+    ("flows", "policy"),
+    ("services", ""),
+    ("bgp", ""),
+    ("model", "bgp cni gossip ipam names netlink policy services"),
+    ("tasks", ""),
+    ("k8s-client", "cni model tasks"),
+    ("controller", "k8s-client model tasks"),
     (
         "overlay-daemon",
-        &[
-            "bgp", "cni", "flows", "gossip", "ipam", "names", "netlink", "policy", "services",
-        ],
+        "bgp cni flows gossip ipam k8s-client model names netlink policy services tasks",
     ),
     (
         "heddle",
-        &[
-            "cni",
-            "flows",
-            "installer",
-            "ipam",
-            "netlink",
-            "overlay-daemon",
-            "policy",
-        ],
+        "cni controller flows installer ipam k8s-client model netlink overlay-daemon policy",
     ),
 ];
 
 /// The crates that may use the asynchronous runtime.
-const ASYNCHRONOUS: [&str; 2] = ["overlay-daemon", "heddle"];
+const ASYNCHRONOUS: [&str; 5] = [
+    "tasks",
+    "k8s-client",
+    "controller",
+    "overlay-daemon",
+    "heddle",
+];
 
 #[test]
 fn modules_have_no_cycles() {
     let mut cycles = Vec::new();
-    for (name, _) in CRATES.iter().chain([&("tests", &[][..])]) {
+    for (name, _) in CRATES.iter().chain([&("tests", "")]) {
         let found = modules::cycles(&workspace().join(name).join("src"));
         cycles.extend(found.into_iter().map(|cycle| format!("{name}: {cycle}")));
     }
@@ -60,7 +60,8 @@ fn crates_use_allowed_crates_only() {
         let manifest: toml::Table = manifest.parse().unwrap();
         for dependency in manifest["dependencies"].as_table().unwrap().keys() {
             assert!(
-                allowed.contains(&dependency.as_str()) || !local.contains(dependency.as_str()),
+                allowed.split(' ').any(|name| name == dependency)
+                    || !local.contains(dependency.as_str()),
                 "{name} must not use {dependency}"
             );
             assert!(

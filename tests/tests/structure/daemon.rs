@@ -3,13 +3,16 @@ use std::collections::BTreeSet;
 
 use lab::find::workspace;
 
-use crate::{expect_none, modules};
+use crate::{expect_none, modules, tree};
 
 /// The folders below the features. Each may use only earlier ones.
-const SHARED: [&str; 7] = ["model", "system", "config", "status", "core", "nft", "kube"];
+const SHARED: [&str; 5] = ["system", "core", "nft", "kube", "peers"];
+
+/// The modules that other crates use. They select items of any feature.
+const ENTRY_POINTS: [&str; 4] = ["commands", "fuzzing", "inspect", "testing"];
 
 /// The modules with the outputs of a feature and their types, which other features may use.
-const PUBLISHED: [&str; 14] = [
+const PUBLISHED: [&str; 13] = [
     "names::directory",
     "policy::explainer",
     "policy::explanation",
@@ -23,7 +26,6 @@ const PUBLISHED: [&str; 14] = [
     "fast_path::maps",
     "cni",
     "cni::conflist",
-    "diagnostics::probe",
 ];
 
 #[test]
@@ -38,14 +40,31 @@ fn folders_use_shared_parts_and_published_outputs_only() {
     expect_none(violations.into_iter().collect());
 }
 
+/// The compiler rejects an import of a private module.
+#[test]
+fn features_are_private() {
+    let root = tree::read("overlay-daemon/src/lib.rs");
+    let public = root
+        .lines()
+        .filter_map(|line| line.strip_prefix("pub mod ")?.strip_suffix(';'));
+    let features = public.filter(|name| !ENTRY_POINTS.contains(name) && !SHARED.contains(name));
+    expect_none(
+        features
+            .map(|name| format!("{name} must be private"))
+            .collect(),
+    );
+}
+
 #[test]
 fn rules_reject_each_kind_of_violation() {
     for (user, target) in [
-        ("core::state", "kube::client"),
-        ("kube::client", "membership::source"),
+        ("core::state", "kube"),
+        ("kube", "membership::source"),
         ("policy::table", "overlay::worker"),
         ("daemon", "overlay::report"),
         ("new_feature", "daemon"),
+        ("new_feature", "inspect"),
+        ("names::replication", "diagnostics::probe"),
     ] {
         assert!(!is_allowed(user, target), "{user} uses {target}");
     }
@@ -56,7 +75,7 @@ fn is_allowed(user: &str, target: &str) -> bool {
     let folder = |module: &str| module.split("::").next().unwrap_or_default().to_owned();
     let (from, to) = (folder(user), folder(target));
     let layer = |folder: &str| SHARED.iter().position(|shared| *shared == folder);
-    if from == to || from.is_empty() || from == "fuzzing" || user.ends_with("tests") {
+    if from == to || from.is_empty() || ENTRY_POINTS.contains(&&*from) || user.ends_with("tests") {
         return true;
     }
     match (layer(&from), layer(&to)) {

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use anyhow::{Context, ensure};
 use lab::Result;
-use overlay_daemon::config::{Bgp, BgpPeer, Config, LoadBalancer, Pool, SourceExemption};
+use model::config::{Bgp, BgpPeer, Config, LoadBalancer, Pool, SourceExemption};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ struct Member<'a> {
 
 /// A section for each table of the configuration.
 pub fn sections() -> Result<String> {
-    let source = tree::read_all("overlay-daemon/src", "rs");
+    let source = tree::read_all("model/src", "rs");
     let peer = json!({"address": "192.0.2.1", "asn": 1});
     let pool = json!({"name": "", "addresses": []});
     Ok([

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap_complete::Shell;
 use installer::NewFile;
-use overlay_daemon::config::new_configuration;
+use model::config::new_configuration;
 
 use crate::cli::documents::{completion_script, manual_pages};
 use crate::cli::output::{Failure, Result};

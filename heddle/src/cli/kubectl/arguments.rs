@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, CommandFactory, FromArgMatches};
-use overlay_daemon::kube::Login;
+use k8s_client::Login;
 
 use crate::cli::Cli;
 use crate::cli::output::Format;

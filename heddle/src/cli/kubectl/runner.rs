@@ -6,7 +6,7 @@ use std::process::{self, ExitCode};
 
 use futures_util::{StreamExt, stream};
 use heddle::kubectl::{Daemon, Daemons, Error, HostPod, Output, Process};
-use overlay_daemon::model::escape;
+use model::escape;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, DuplexStream, duplex};
 use tokio::signal::unix::{SignalKind, signal};

@@ -5,10 +5,11 @@ use std::net::IpAddr;
 use heddle::services;
 use heddle::trace::service::{self, Client, ClientPort};
 use itertools::Itertools;
-use overlay_daemon::config::Config;
-use overlay_daemon::model::escape;
-use overlay_daemon::policy::Description;
-use overlay_daemon::services::{Origin, ServiceNames};
+use model::config::Config;
+use model::escape;
+use model::socket::policy::Description;
+use model::socket::services::ServiceNames;
+use overlay_daemon::inspect::Origin;
 use policy::{Decision, Direction, Protocol, Rule};
 
 use super::request;

@@ -9,7 +9,7 @@ use clap::{ArgGroup, Args};
 use flows::{Flow, Preview, Proposal};
 use heddle::manifests;
 use itertools::Itertools;
-use overlay_daemon::config::Config;
+use model::config::Config;
 
 use super::records;
 use crate::cli::flows::table_of;

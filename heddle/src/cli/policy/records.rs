@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use flows::{Listing, Objects, Pod};
 use heddle::client;
-use overlay_daemon::config::Config;
+use model::config::Config;
 use serde::de::DeserializeOwned;
 
 use crate::cli::output::{Failure, Result};

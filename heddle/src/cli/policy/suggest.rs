@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::Args;
 use flows::Suggestion;
 use heddle::manifests;
-use overlay_daemon::config::Config;
+use model::config::Config;
 
 use super::connection::local_addresses;
 use super::records;

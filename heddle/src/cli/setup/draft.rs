@@ -2,12 +2,11 @@
 
 use std::net::IpAddr;
 
+use model::Problem;
+use model::config::{Config, ConfigText, Encryption};
+use model::host::identity::Identity;
 use netlink::{Handle, features};
-use overlay_daemon::config::{Config, ConfigText, Encryption};
-use overlay_daemon::model::Problem;
-use overlay_daemon::overlay::overlap;
-use overlay_daemon::overlay::underlay::Underlay;
-use overlay_daemon::system::identity::Identity;
+use overlay_daemon::inspect;
 use toml::Table;
 
 use crate::cli::Settings;
@@ -44,7 +43,7 @@ impl Draft {
         local.electors.clear();
         Ok(Self {
             text,
-            endpoints: Underlay::find(&mut Handle::new()?, &local).map(|uplink| uplink.endpoints),
+            endpoints: inspect::uplink(&mut Handle::new()?, &local).map(|uplink| uplink.endpoints),
             node_name: local.node_name,
         })
     }
@@ -57,8 +56,8 @@ impl Draft {
         self.text.set(values)?;
         let config = self.text.parse()?;
         let mut handle = Handle::new()?;
-        let endpoints = Underlay::find(&mut handle, &config)?.endpoints;
-        config.validate_for_host(&endpoints, &overlap::foreign_routes(&mut handle, &config)?)?;
+        let endpoints = inspect::uplink(&mut handle, &config)?.endpoints;
+        config.validate_for_host(&endpoints, &inspect::foreign_routes(&mut handle, &config)?)?;
         if config.encryption == Encryption::Required && !handle.supports_link_kind("wireguard")? {
             let problem = Problem::new("\"encryption\"", "this kernel has no WireGuard");
             return Err(problem.with_remedy(features::WIREGUARD.remedy()));

@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use clap::Args;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
+use model::config::{Config, ConfigText, Encryption, MembershipKind};
+use model::names::PROTOCOL;
+use model::overlap;
 use netlink::{Handle, RouteFilter, sysctl};
-use overlay_daemon::config::{Config, ConfigText, Encryption, MembershipKind};
-use overlay_daemon::model::names::PROTOCOL;
-use overlay_daemon::model::overlap;
 use toml::Table;
 
 use super::draft::Draft;

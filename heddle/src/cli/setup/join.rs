@@ -5,11 +5,11 @@ use std::process::ExitCode;
 
 use clap::Args;
 use itertools::Itertools;
-use overlay_daemon::config::{Config, ConfigText, Secret};
-use overlay_daemon::join::{Token, fetch};
-use overlay_daemon::membership::gossip::keys_in_force;
-use overlay_daemon::model::Problem;
-use overlay_daemon::status::Status;
+use model::Problem;
+use model::config::{Config, ConfigText, Secret};
+use model::status::Status;
+use overlay_daemon::commands::{Token, request_admission};
+use overlay_daemon::inspect::keys_in_force;
 
 use super::draft::{Draft, expect_unchanged};
 use super::service::Start;
@@ -42,7 +42,7 @@ impl Join {
             return Ok(ExitCode::SUCCESS);
         }
         let draft = Draft::new(text, settings)?;
-        let admission = fetch(&token, &draft.node_name).await?;
+        let admission = request_admission(&token, &draft.node_name).await?;
         let (text, config, endpoints) = draft.complete(&admission.settings).map_err(unsuitable)?;
         if let Some(own) = endpoints.iter().find(|ip| {
             config

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use clap::Args;
 use hyper::Method;
-use overlay_daemon::config::{Config, ConfigText, MembershipKind};
-use overlay_daemon::daemon::cleanup;
-use overlay_daemon::status::PeerState;
-use overlay_daemon::system::identity::Identity;
+use model::config::{Config, ConfigText, MembershipKind};
+use model::host::identity::Identity;
+use model::status::PeerState;
+use overlay_daemon::commands::check_cleanup;
 use tokio::time::sleep;
 
 use super::{ask_daemon, service};
@@ -67,7 +67,7 @@ fn check(config: &Config) -> Result<()> {
             "cannot leave: \"membership\" is not \"gossip\": stop the daemon, and run `heddle cleanup`",
         ));
     }
-    cleanup::check(config).map_err(|problem| {
+    check_cleanup(config).map_err(|problem| {
         let problem = problem.with_remedy(
             "remove the containers that `heddle pods` lists, then repeat this command",
         );

@@ -8,10 +8,10 @@ use clap::Args;
 use heddle::client;
 use hyper::Method;
 use itertools::Itertools;
+use model::config::{Config, ConfigText, SOCKET};
+use model::status::Status;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use overlay_daemon::config::{Config, ConfigText, SOCKET};
-use overlay_daemon::status::Status;
 use tokio::net::UnixStream;
 use tokio::time::sleep;
 

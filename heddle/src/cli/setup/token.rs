@@ -4,8 +4,9 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use hyper::Method;
-use overlay_daemon::config::Config;
-use overlay_daemon::join::{ListedToken, Token};
+use model::config::Config;
+use model::socket::tokens::ListedToken;
+use overlay_daemon::commands::Token;
 
 use super::ask_daemon;
 use crate::cli::output::{Failure, Format, Result, print, table};

@@ -1,7 +1,7 @@
 //! Which reports of the nodes lead to which problems.
 
-use overlay_daemon::diagnostics::summary::LossesByPeer;
-use overlay_daemon::status::Peer;
+use model::channel::summary::LossesByPeer;
+use model::status::Peer;
 
 use super::*;
 

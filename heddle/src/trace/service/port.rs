@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use overlay_daemon::services::Origin;
+use overlay_daemon::inspect::Origin;
 
 use crate::trace::result::{Backend, Protocol, Service};
 

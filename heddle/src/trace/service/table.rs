@@ -3,10 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 
 use itertools::Itertools;
-use overlay_daemon::model::names::SERVICES_TABLE;
-use overlay_daemon::services::{
-    self, Choice, Frontend, InstalledTable, Origin, ServiceNames, Treatment,
-};
+use model::names::SERVICES_TABLE;
+use model::socket::services::{self, Frontend, ServiceNames};
+use overlay_daemon::inspect::{Choice, InstalledTable, Origin, Treatment};
 
 use super::port::{Client, ClientPort, ProxiedService, backends, count_backends};
 use crate::trace::result::{Hop, Problem, Protocol, ProxyMode, Service};

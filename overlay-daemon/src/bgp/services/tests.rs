@@ -4,12 +4,12 @@
 use std::path::Path;
 use std::time::Duration;
 
+use k8s_client::testing::Server;
 use serde_json::json;
 use tokio::time::sleep;
 
 use super::*;
 use crate::core::{Context, Exit};
-use crate::kube::tests::server::Server;
 
 fn start(file: &Path, range: &str) -> (Context, Server, watch::Receiver<ServiceAddresses>) {
     let (server, client) = Server::http1();

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use model::Severity;
 
 use super::{Event, EventDetails, EventKind};
-use crate::model::Severity;
 
 /// A later event is not an effect. Within this time, a peer that fails is suspect, down and removed.
 const MAX_DELAY: Duration = Duration::from_secs(600);

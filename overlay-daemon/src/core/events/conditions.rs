@@ -1,8 +1,9 @@
 //! Events of the node's problems and its readiness.
 
+use model::status::Status;
+use model::{Problem, Severity};
+
 use super::{EventDetails, EventKind};
-use crate::model::{Problem, Severity};
-use crate::status::Status;
 
 /// Problems of the node, and its readiness. Problems of peers are part of the events of peers.
 pub fn of_conditions(old: &Status, new: &Status) -> Vec<EventDetails> {

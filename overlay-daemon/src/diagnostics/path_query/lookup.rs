@@ -3,17 +3,16 @@
 use std::net::IpAddr;
 
 use cni::identity;
-use netlink::nft;
+use model::channel::path_query::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
+use model::config::Config;
+use model::host::forwarding;
+use model::host::leases::leases;
+use model::names::{DEVICES, PROTOCOL, TABLE, TUNNELS};
 use netlink::ruleset::{FilterHook, FirstPacket, TCP, refusing_chains};
 use netlink::sysctl::Tree;
-use netlink::{Handle, Link, Route, RouteFilter};
+use netlink::{Handle, Link, Route, RouteFilter, nft};
 
-use super::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
-use crate::config::Config;
-use crate::model::names::{DEVICES, PROTOCOL, TABLE, TUNNELS};
 use crate::overlay::Report;
-use crate::system::forwarding;
-use crate::system::leases::leases;
 
 /// How this node would forward the packet. `None` if the kernel cannot be queried.
 pub fn lookup(config: &Config, report: &Report, query: &PathQuery) -> Option<PathReply> {

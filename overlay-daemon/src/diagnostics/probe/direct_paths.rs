@@ -17,9 +17,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use model::channel::Kind;
+
 use super::endpoints::Addresses;
 use super::{SMALL_PAYLOAD, headers, payload, random_id};
-use crate::model::names::DIRECT_TEST_MAGIC;
 
 /// The time until the first test. The path may have been lost because a node was overloaded.
 const FIRST_INTERVAL: Duration = Duration::from_secs(10);
@@ -103,7 +104,7 @@ impl DirectPaths {
             self.last_id += 1;
             let id = random_id(self.last_id);
             let size = headers(path.destination) + SMALL_PAYLOAD;
-            let datagram = payload(DIRECT_TEST_MAGIC, id, path.destination, size);
+            let datagram = payload(Kind::DirectTest, id, path.destination, size);
             datagrams.push((path.destination, datagram));
             path.sent.insert(id);
             path.rounds += 1;

@@ -16,7 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use super::{HEADER_LENGTH, REQUEST_MAGIC, SMALL_PAYLOAD, headers, payload, random_id};
+use model::channel::Kind;
+
+use super::{HEADER_LENGTH, SMALL_PAYLOAD, headers, payload, random_id};
 
 /// The number of times that datagrams are sent in a test.
 const ROUNDS: u32 = 3;
@@ -138,7 +140,7 @@ impl EndpointTests {
                 let id = ID_BIT | random_id(*last_id);
                 test.sent.insert(id, address);
                 let size = headers(address) + SMALL_PAYLOAD;
-                let mut datagram = payload(REQUEST_MAGIC, id, address, size);
+                let mut datagram = payload(Kind::ProbeRequest, id, address, size);
                 if test.reason == Reason::OwnChange {
                     datagram[HEADER_LENGTH] = ADDRESSES_CHANGED;
                 }

@@ -10,13 +10,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ipnetwork::IpNetwork;
+use model::channel::Kind;
+use model::status::Received;
 
 use super::{MAX_PROBES_PER_SECOND, SMALL_PAYLOAD, headers, payload};
 use crate::overlay::plan::{PeerPaths, Peers, changed_peers};
-use crate::status::Received;
 
-/// The first bytes of a datagram. Zeros follow.
-pub(super) const MAGIC: &[u8; 4] = b"hdl>";
 /// In a small cluster, a peer sends three datagrams of each family within this time.
 const MIN_TIMEOUT: Duration = Duration::from_secs(7);
 
@@ -126,7 +125,7 @@ pub(super) fn datagrams(
     let datagram = |address| {
         let small = headers(address) + SMALL_PAYLOAD;
         let size = paths.mtu.filter(|_| !is_small).unwrap_or(small);
-        (address, payload(MAGIC, 0, address, size))
+        (address, payload(Kind::OneWayProbe, 0, address, size))
     };
     common(paths, own).map(datagram).collect()
 }

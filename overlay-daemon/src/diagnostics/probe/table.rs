@@ -6,14 +6,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use model::channel::Kind;
+use model::status::Received;
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::direct_paths::DirectPaths;
 use super::endpoints::{Addresses, EndpointTests, Reason};
 use super::one_way::OneWayProbes;
-use super::{MAX_PROBES_PER_SECOND, REQUEST_MAGIC, SMALL_PAYLOAD, headers, payload, random_id};
+use super::{MAX_PROBES_PER_SECOND, SMALL_PAYLOAD, headers, payload, random_id};
 use crate::overlay::plan::{Path, PeerChange, PeerPaths, Peers, changed_peers};
-use crate::status::Received;
 
 /// The minimum time between two probes of one peer. Slightly less than two send intervals, whose length varies.
 const PROBE_INTERVAL: Duration = Duration::from_millis(1900);
@@ -452,7 +453,7 @@ impl PeerProbe {
             self.target_mtu.max(small_size)
         };
         self.last_sent = Some((now, size));
-        (address, payload(REQUEST_MAGIC, id, address, size))
+        (address, payload(Kind::ProbeRequest, id, address, size))
     }
 
     /// Updates the path MTU after a reply to a packet of `size` bytes.

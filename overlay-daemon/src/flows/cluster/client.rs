@@ -8,6 +8,7 @@ use std::time::Duration;
 use ::flows::NodeReport;
 use gossip::{PrivateKey, PublicKey};
 use jiff::{SignedDuration, Timestamp};
+use model::{Node, same_family};
 use tokio::io::BufStream;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
@@ -16,7 +17,6 @@ use super::failure::Failure;
 use super::messages::{self, Greeting, Period, Quota};
 use super::tls;
 use crate::membership::Membership;
-use crate::model::{Node, same_family};
 
 /// For each address. It includes one retransmission.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

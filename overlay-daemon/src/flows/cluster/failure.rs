@@ -4,9 +4,9 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use gossip::PublicKey;
+use model::view::InvalidNode;
 use rustls::AlertDescription;
 
-use crate::model::view::InvalidNode;
 use crate::system::raw_keys::{is_other_key, tls_error};
 
 #[derive(Debug)]

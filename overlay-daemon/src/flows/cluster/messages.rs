@@ -5,11 +5,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use ::flows::{CLOCK_TOLERANCE, Coverage, Filter, Flow, NodeReport, Tenancy};
 use jiff::{SignedDuration, Timestamp};
+use model::Interner;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-
-use crate::model::Interner;
 
 /// A flow contains two pods, and Kubernetes limits an object to 1.5 MiB.
 const MAX_LINE: u64 = 4 << 20;

@@ -8,6 +8,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use model::Problem;
+use tasks::http_connections::Connections;
 use tokio::io::BufStream;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -21,8 +23,6 @@ use super::{own_report, tls};
 use crate::core::State;
 use crate::core::ports::{Alternatives, Port};
 use crate::membership::{Membership, OwnNode};
-use crate::model::Problem;
-use crate::system::http_connections::Connections;
 use crate::system::port_holder::Protocol;
 use crate::system::sockets::listen_tcp;
 

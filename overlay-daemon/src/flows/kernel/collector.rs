@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use ::flows::{Outcome, Sighting};
 use jiff::Timestamp;
+use model::Guard;
+use model::names::{FLOWS_TABLE, POLICY_LOG_PREFIX, POLICY_TABLE};
 use netlink::nflog::{Headers, Packet};
 use netlink::nft::Table;
 
 use super::table::{DIRECT, TRANSLATED};
-use crate::model::Guard;
-use crate::model::names::{FLOWS_TABLE, POLICY_LOG_PREFIX, POLICY_TABLE};
 
 /// Packets are combined only within such a period, in milliseconds, because an address may pass to another pod while they are queued.
 const PERIOD: i64 = 10;

@@ -5,6 +5,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
+use model::config::Config;
+use model::names::{FLOWS_TABLE, POLICY_TABLE, TABLE};
 use netlink::features;
 use netlink::nflog::Listener;
 use netlink::nft::{Handle, Table, Transaction};
@@ -14,9 +16,7 @@ use tracing::warn;
 
 use super::collector::Collector;
 use super::{Batch, Health, table};
-use crate::config::Config;
 use crate::core::{State, publish};
-use crate::model::names::{FLOWS_TABLE, POLICY_TABLE, TABLE};
 use crate::nft::{KernelTable, ManagedTable, Monitor, destinations, log_limit};
 use crate::system::poll::wait_readable;
 

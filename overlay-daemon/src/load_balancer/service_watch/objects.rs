@@ -1,8 +1,7 @@
 //! The fields of Services and EndpointSlices that decide which addresses are announced.
 
+use k8s_client::{Kind, Resource};
 use serde::Deserialize;
-
-use crate::kube::{Kind, Resource};
 
 #[derive(Default, Deserialize)]
 #[serde(default)]

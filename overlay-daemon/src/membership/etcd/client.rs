@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use model::config::Config;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -13,7 +14,6 @@ use super::messages::{
 };
 use super::session::Session;
 use super::watch::Watch;
-use crate::config::Config;
 use crate::membership::RequestCounts;
 
 const PAGE_SIZE: i64 = 1000;

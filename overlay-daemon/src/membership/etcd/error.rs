@@ -1,9 +1,10 @@
 //! Why a request to etcd fails.
 
+use model::{Problem, error_chain};
+
 use super::messages::Status;
 use super::refusal::Refusal;
 use super::tls::HandshakeError;
-use crate::model::{Problem, error_chain};
 
 /// Maximum length of a text from an endpoint.
 const MAX_MESSAGE_LENGTH: usize = 200;

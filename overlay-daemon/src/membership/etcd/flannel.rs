@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
+use model::Problem;
+use model::config::Config;
 use serde::{Deserialize, Serialize};
 
 use super::client::{Client, Update};
@@ -11,9 +13,7 @@ use super::error::Error;
 use super::messages::KeyState;
 use super::records::{Claim, Records, Stored};
 use super::registration::{claim_key, create_cluster};
-use crate::config::Config;
 use crate::membership::RequestCounts;
-use crate::model::Problem;
 
 /// A subnet of flannel.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

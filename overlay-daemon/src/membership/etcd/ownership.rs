@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use cni::files;
 use ipnetwork::IpNetwork;
+use model::Problem;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use serde::{Deserialize, Serialize};
 
 use crate::core::state_files;
-use crate::model::Problem;
 use crate::system::clocks::{boot_time, wall_time};
 
 /// Where the state directory was written.

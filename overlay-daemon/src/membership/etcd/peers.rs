@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnetwork::IpNetwork;
+use model::Node;
 
 use super::records::Records;
 use crate::membership::reachability::Reachability;
 use crate::membership::source::{Membership, PeerLiveness};
-use crate::model::Node;
 
 #[derive(Debug)]
 struct Known {

@@ -14,13 +14,13 @@ use std::sync::Arc;
 
 use gossip::PublicKey;
 use ipnetwork::IpNetwork;
+use model::Node;
+use model::names::vtep_mac;
+use model::view::{InvalidNode, printable_name};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::messages::KeyState;
-use crate::model::Node;
-use crate::model::names::vtep_mac;
-use crate::model::view::{InvalidNode, printable_name};
 
 /// The owner of a node CIDR.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,10 +15,10 @@ use std::net::IpAddr;
 
 use gossip::SlotOrder;
 use ipnetwork::IpNetwork;
+use model::config::Config;
 
 use super::client::Update;
 use super::records::{Claim, NodeRecord, Records, Stored};
-use crate::config::Config;
 
 /// This node as it registers itself.
 #[derive(Clone, Debug)]

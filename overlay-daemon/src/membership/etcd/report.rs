@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use model::status::{About, Warning};
+use model::{Problem, Severity};
+
 use super::Driver;
 use super::failure::Failure;
 use super::registration::Obstacle;
 use crate::membership::source::Membership;
-use crate::model::{Problem, Severity};
-use crate::status::{About, Warning};
 use crate::system::clocks::boot_time;
 use crate::system::name_conflict;
 

@@ -4,6 +4,8 @@
 //! request succeeded.
 
 use hyper::body::{Bytes, Incoming};
+use model::Problem;
+use model::config::{Config, Secret};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use serde::Serialize;
@@ -12,9 +14,7 @@ use super::error::Error;
 use super::http::{self, Http};
 use super::messages::{AuthenticateRequest, AuthenticateResponse};
 use super::refusal::Refusal;
-use crate::config::{Config, Secret};
 use crate::membership::RequestCounts;
-use crate::model::Problem;
 
 #[derive(Debug, PartialEq, Eq)]
 enum Login {

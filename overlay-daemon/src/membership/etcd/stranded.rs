@@ -7,15 +7,15 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnetwork::IpNetwork;
+use model::Severity;
+use model::config::Config;
+use model::host::leases::leases;
+use model::status::{About, Warning};
+use model::view::printable_name;
 use tokio::task::spawn_blocking;
 
 use super::records::Records;
-use crate::config::Config;
-use crate::model::Severity;
-use crate::model::view::printable_name;
-use crate::status::{About, Warning};
 use crate::system::clocks::boot_time;
-use crate::system::leases::leases;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -7,6 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cni::files;
+use model::Problem;
+use model::config::Config;
 use rustls::ClientConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -15,8 +17,6 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 pub(super) use self::handshake::HandshakeError;
 use self::verifier::Verifier;
-use crate::config::Config;
-use crate::model::Problem;
 
 const NAME_PEM: &str = "name a readable file in PEM format";
 

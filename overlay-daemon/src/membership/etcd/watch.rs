@@ -2,6 +2,7 @@
 
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use model::error_chain;
 
 use super::error::Error;
 use super::http::in_time;
@@ -9,7 +10,6 @@ use super::messages::{
     Bytes, Element, Event, EventKind, Int64, KeyState, Status, WatchCreateRequest, WatchRequest,
     WatchResponse, parse,
 };
-use crate::model::error_chain;
 
 /// A message contains the changes of one or more revisions. etcd accepts requests of up to 1.5 MB by default.
 const MAX_MESSAGE_SIZE: usize = 16 << 20;

@@ -3,9 +3,10 @@
 use std::net::{IpAddr, SocketAddr};
 
 use gossip::{AbsentNodes, Gossip, Input, Key, Liveness, Member, Time};
+use model::Problem;
+use model::socket::electors::{ChangeState, ElectorsStatus, ListedElector, Verb};
 
-use super::api::{ChangeState, ElectorsStatus, ListedElector, Order, Responder, Verb};
-use crate::model::Problem;
+use super::api::{Order, Responder};
 
 /// Responds to an order. `obstacle` is the reason why this node cannot store a change.
 pub(super) fn input(order: Order, gossip: &Gossip, obstacle: Option<&Problem>, now: Time) -> Input {

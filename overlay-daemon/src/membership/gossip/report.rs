@@ -8,15 +8,15 @@ use std::time::Duration;
 use gossip::keyring::Phase;
 use gossip::{ClaimState, Gossip, Liveness, Member, NameConflict, Time};
 use ipnetwork::IpNetwork;
+use model::config::Config;
+use model::status::{About, Warning};
+use model::view::InvalidNode;
+use model::{Problem, Severity};
 
 use super::state_file::StateFile;
 use super::warnings::{ignored_edit, missing_electors, no_gossip, older_version, warnings};
-use crate::config::Config;
 use crate::membership::reachability::Reachability;
 use crate::membership::source::{GossipInForce, Membership, PeerLiveness};
-use crate::model::view::InvalidNode;
-use crate::model::{Problem, Severity};
-use crate::status::{About, Warning};
 use crate::system::name_conflict;
 
 /// After this time a node knows all others: 1,000 nodes that start simultaneously need half of it in the simulation.

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use cni::files::{self, Limit};
 use gossip::{PersistentState, StateWriter};
+use model::Problem;
 use tokio::task::JoinHandle;
 
 use crate::core::state_files;
-use crate::model::Problem;
 
 /// Interval between attempts to read or write a file that cannot be accessed.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use gossip::{Electors, Gossip, NameConflict, Time};
 use itertools::Itertools;
-
-use crate::config::Config;
-use crate::model::Severity;
-use crate::status::{About, Warning};
+use model::Severity;
+use model::config::Config;
+use model::status::{About, Warning};
 
 /// Tolerated clock difference: a small fraction of the quarantine, which is measured with the clocks.
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(30);

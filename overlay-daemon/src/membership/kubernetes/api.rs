@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use k8s_client::{Kind, Resource};
 use serde::{Deserialize, Deserializer};
-
-use crate::kube::{Kind, Resource};
 
 /// Annotation on a Node: its underlay addresses, separated by commas.
 pub(super) const ENDPOINTS: &str = "heddle.dev/endpoints";

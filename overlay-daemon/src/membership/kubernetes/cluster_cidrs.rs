@@ -11,14 +11,14 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
+use k8s_client::Client;
+use model::config::{Config, Encryption};
+use model::{Problem, contains, same_family};
 use tokio::time::timeout;
 use tracing::{debug, info};
 
 use super::node_set::NodeSet;
-use crate::config::{Config, Encryption};
 use crate::core::state_files;
-use crate::kube::Client;
-use crate::model::{Problem, contains, same_family};
 
 /// ConfigMaps in `kube-system`, each with the key of a YAML document and the field in it.
 const CONFIG_MAPS: [(&str, &str, &str); 2] = [

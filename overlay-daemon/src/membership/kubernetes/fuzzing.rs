@@ -2,28 +2,21 @@
 
 use std::sync::Arc;
 
-use hyper::body::Bytes;
+use model::Node;
+use model::config::Config;
 
 use super::api::KubeNode;
 use super::cache::Cached;
 use super::node_set::NodeSet;
 use super::publish::Published;
-use crate::config::Config;
-use crate::kube::messages::{Metadata, Page, WatchEvent};
-use crate::model::Node;
 
 /// The nodes that result from these bytes, interpreted as the cache file, a list or a watch event.
 pub(crate) fn nodes(bytes: &[u8], config: &Config) -> Vec<Arc<Node>> {
     if let Ok(cached) = serde_json::from_slice::<Cached>(bytes) {
         return cached.nodes;
     }
-    let bytes = Bytes::copy_from_slice(bytes);
-    let listed: Vec<KubeNode> = Page::decode(&bytes)
-        .map(|page| page.items)
-        .or_else(|_| WatchEvent::decode(&bytes).map(|event| vec![event.object]))
-        .unwrap_or_default()
+    let listed: Vec<KubeNode> = k8s_client::objects_in(bytes)
         .iter()
-        .filter(|object| Metadata::of(object).is_some())
         .filter_map(|object| serde_json::from_slice(object).ok())
         .collect();
     let mut set = NodeSet::default();

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use itertools::Itertools;
+use k8s_client::Key;
+use model::{Interner, overlay_addresses};
 use policy::{LabeledNode, LabeledNodes};
 
 use super::api::KubeNode;
 use super::node_set::pod_cidrs;
-use crate::kube::Key;
-use crate::model::{Interner, overlay_addresses};
 
 #[derive(Debug, Default)]
 pub(super) struct NodeLabels {

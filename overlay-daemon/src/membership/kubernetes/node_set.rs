@@ -8,17 +8,17 @@ use std::sync::Arc;
 use gossip::PublicKey;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
+use model::config::Config;
+use model::names::vtep_mac;
+use model::tunnel_keys::decode_keys;
+use model::view::{InvalidNode, UniqueValue, validate_node};
+use model::{KnownAddresses, Node};
 use netlink::Mac;
 
 use super::api::{
     Availability, CAPABILITIES, CONDITION, Condition, ENDPOINTS, KubeNode, PUBLIC_KEY, VTEP_MAC,
     WIREGUARD_KEYS,
 };
-use crate::config::Config;
-use crate::model::names::vtep_mac;
-use crate::model::tunnel_keys::decode_keys;
-use crate::model::view::{InvalidNode, UniqueValue, validate_node};
-use crate::model::{KnownAddresses, Node};
 
 mod update;
 
@@ -206,7 +206,7 @@ impl NodeSet {
     }
 
     /// Determines the peers of the node to which `config` belongs. Each Node is validated alone. Conflicts between valid Nodes are left to
-    /// [`crate::model::view::ViewTracker`], except that a Node that is gone is excluded if another one has its address or CIDR.
+    /// [`model::view::ViewTracker`], except that a Node that is gone is excluded if another one has its address or CIDR.
     pub fn evaluate(&self, config: &Config) -> Evaluation {
         let mut evaluation = Evaluation::default();
         let valid = self.0.values().filter(|entry| entry.invalid.is_none());

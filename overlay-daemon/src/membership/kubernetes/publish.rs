@@ -8,8 +8,14 @@ use std::time::Duration;
 
 use gossip::PublicKey;
 use jiff::Timestamp;
+use k8s_client::{ApiError, Backoff, Client};
+use model::config::Config;
+use model::names::vtep_mac;
+use model::tunnel_keys::encode_keys;
+use model::{Problem, TunnelKeys};
 use netlink::Mac;
 use serde_json::{Value, json};
+use tasks::ticks;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -17,15 +23,9 @@ use super::api::{
     CAPABILITIES, CONDITION, ENDPOINTS, KubeNode, PUBLIC_KEY, VTEP_MAC, WIREGUARD_KEYS,
 };
 use super::node_set;
-use crate::config::Config;
 use crate::core::conditions::Impact;
 use crate::core::health::{Health, Verdict};
 use crate::core::{self, State};
-use crate::kube::{ApiError, Backoff, Client};
-use crate::model::names::vtep_mac;
-use crate::model::tunnel_keys::encode_keys;
-use crate::model::{Problem, TunnelKeys};
-use crate::system::ticks;
 
 /// Maximum time until the watch reports a write. Then the write is repeated.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(60);

@@ -9,13 +9,12 @@ use std::sync::Arc;
 use gossip::PublicKey;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
+use model::config::{locate, plain_type, shorten};
+use model::names::vtep_mac;
+use model::tunnel_keys::decode_key;
+use model::view::printable_name;
+use model::{Node, Problem, TunnelKeys};
 use serde::Deserialize;
-
-use crate::config::{locate, plain_type, shorten};
-use crate::model::names::vtep_mac;
-use crate::model::tunnel_keys::decode_key;
-use crate::model::view::printable_name;
-use crate::model::{Node, Problem, TunnelKeys};
 
 const KEYS: [&str; 5] = [
     "name",

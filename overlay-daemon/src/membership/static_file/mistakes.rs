@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
+use model::view::{Conflict, InvalidNode, UniqueValue, View};
+use model::{Node, Problem};
 
 use super::entries::{EXAMPLE, invalid_key};
-use crate::model::view::{Conflict, InvalidNode, UniqueValue, View};
-use crate::model::{Node, Problem};
 
 /// A pod CIDR needs addresses for the network, the gateway and a pod.
 const MIN_HOST_BITS: u8 = 2;

@@ -1,10 +1,10 @@
 //! The chains in which the guards count, log and drop their packets.
 
+use model::Guard;
 use netlink::nft::{Expr, Op};
 
 use super::rules::Rules;
 use super::{Extras, Firewall};
-use crate::model::Guard;
 use crate::nft::log_limit;
 
 impl Firewall {

@@ -7,12 +7,11 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use model::Guard;
 use netlink::nft::{DynamicSet, Expr, Handle, Hook, Op, Transaction, Type};
 
 use super::rules::Rules;
 use super::{Extras, Firewall, NEW_CONNECTIONS, OUTPUT, addresses_in};
-use crate::config::Config;
-use crate::model::Guard;
 
 /// The first packets of connections to this host.
 const LOCAL_CONNECTIONS: &str = "local-connections";
@@ -42,12 +41,6 @@ const MIN_CONNECTION_RATE: u32 = 65_536;
 /// kubelet's probes from being answered.
 const MAX_STATUS_RATE: u64 = 50;
 const MAX_STATUS_BURST: u32 = 100;
-
-/// The limit for the connections of a pod; `None` if there is none.
-pub fn connection_limit(config: &Config) -> Option<u32> {
-    let is_enabled = config.masquerade && !config.disabled_guards.contains(&Guard::ConnectionLimit);
-    Some(config.max_connections_per_pod).filter(|limit| is_enabled && *limit > 0)
-}
 
 /// The addresses whose new connections are dropped.
 ///

@@ -1,29 +1,13 @@
 //! Source NAT for packets that leave the cluster, and for those of the host that enter the overlay.
 
-use ipnetwork::IpNetwork;
+use model::names::{DEVICE, TUNNEL};
 use netlink::nft::{Expr, Hook, Op};
 
 use super::Firewall;
 use super::rules::Rules;
-use crate::config::Config;
-use crate::model::names::{DEVICE, TUNNEL};
 
 const SOURCE_NAT: &str = "source-nat";
 pub(super) const CHAINS: [(&str, Option<Hook>); 1] = [(SOURCE_NAT, Some(Hook::SNAT_POSTROUTING))];
-
-/// Multicast, limited broadcast and link-local destinations. With `br_netfilter`, packets to them pass the NAT chains on their way to
-/// other pods of the bridge.
-const ON_LINK: [&str; 4] = ["224.0.0.0/4", "255.255.255.255", "ff00::/8", "fe80::/10"];
-
-/// The destinations to which packets of pods keep their source address.
-pub fn excluded_destinations(config: &Config) -> impl Iterator<Item = IpNetwork> {
-    let configured = config
-        .cluster_cidrs
-        .iter()
-        .chain(&config.masquerade_exclude);
-    let on_link = ON_LINK.into_iter().filter_map(|text| text.parse().ok());
-    configured.copied().chain(on_link)
-}
 
 impl Firewall {
     pub(super) fn add_masquerading(&self, rules: &mut Rules) {

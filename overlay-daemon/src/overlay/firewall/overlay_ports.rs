@@ -10,13 +10,12 @@ use std::ops::RangeInclusive;
 
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
+use model::names::{DEVICE, TUNNEL};
+use model::{Guard, node_addresses};
 use netlink::nft::{Expr, Hook, Op};
 
 use super::rules::Rules;
 use super::{Firewall, NEW_CONNECTIONS, to_peers};
-use crate::config::{Config, MembershipKind};
-use crate::model::names::{DEVICE, TUNNEL};
-use crate::model::{Guard, node_addresses};
 
 const GUARD: Guard = Guard::OverlayPorts;
 /// Below every range of ephemeral ports, from which VXLAN devices take their source ports, and above the well-known ports that filters
@@ -43,20 +42,6 @@ pub(super) const CHAINS: [(&str, Option<Hook>); 6] = [
     (REMOTE_PORTS, None),
     (INPUT, Some(Hook::LATE_INPUT)),
 ];
-
-/// The ports with their keys.
-pub fn guarded_ports(config: &Config) -> Vec<(&'static str, u16)> {
-    let mut ports = vec![
-        ("vxlan_port", config.vxlan_port),
-        ("probe_port", config.probe_port),
-    ];
-    if config.membership == MembershipKind::Gossip {
-        ports.push(("gossip_port", config.gossip_port));
-    }
-    let wireguard = config.wireguard_ports().into_iter();
-    ports.extend(wireguard.map(|port| ("wireguard_port", port)));
-    ports
-}
 
 impl Firewall {
     pub(super) fn add_port_guard(&self, rules: &mut Rules) {

@@ -5,13 +5,13 @@
 
 use std::net::IpAddr;
 
+use model::Guard;
+use model::names::{DEVICE, TUNNEL};
 use netlink::nft::{Expr, Hook, Op};
 
 use super::overlay_ports::{FROM_PODS, POD_SOURCE_PORTS};
 use super::rules::Rules;
 use super::{Firewall, OUTPUT, PEERS_V4, PEERS_V6, to_peers};
-use crate::model::Guard;
-use crate::model::names::{DEVICE, TUNNEL};
 
 const SOURCE_CHECK: &str = "source-check";
 const FROM_UPLINK: &str = "from-uplink";

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use model::names::TABLE;
 use tracing::{debug, info, warn};
 
 use super::{Extras, Firewall, PEER_SETS, peer_elements};
-use crate::model::names::TABLE;
 use crate::nft::{ManagedTable, lacks_feature};
 use crate::overlay::stale::StaleObjects;
 

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
+use model::Node;
+use model::names::vtep_gateway;
 use netlink::Mac;
 
 use super::Desired;
-use crate::model::Node;
-use crate::model::names::vtep_gateway;
 
 /// The keys of the objects of changed peers. All other objects are the same in both plans.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,10 +4,11 @@
 
 use std::sync::Arc;
 
+use model::Node;
+use model::config::Config;
+use model::view::View;
+
 use super::{AffectedKeys, Desired, Interface, plan};
-use crate::config::Config;
-use crate::model::Node;
-use crate::model::view::View;
 use crate::overlay::underlay::Underlay;
 
 /// A desired state with the input from which it was computed.

@@ -4,6 +4,11 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use model::TunnelKeys;
+use model::config::Encryption;
+use model::names::TUNNELS;
+use model::status::{EncryptionState, Tunnel};
+use model::tunnel_keys::encode_key;
 use netlink::wireguard::{self, Peer, PublicKey};
 use netlink::{Handle, nft};
 use tokio::sync::watch;
@@ -11,13 +16,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::debug;
 
-use crate::config::Encryption;
 use crate::core::State;
-use crate::model::TunnelKeys;
-use crate::model::names::TUNNELS;
-use crate::model::tunnel_keys::encode_key;
 use crate::overlay::wireguard::fail_closed;
-use crate::status::{EncryptionState, Tunnel};
 use crate::system::clocks::wall_time;
 
 const MIN_READ_INTERVAL: Duration = Duration::from_secs(5);
@@ -90,6 +90,6 @@ fn read() -> netlink::Result<TunnelCounters> {
             *peers = device.unwrap_or_default().peers;
         }
     }
-    counters.dropped = fail_closed::dropped_packets(&mut nft::Handle::new()?)?;
+    counters.dropped = fail_closed::unencrypted_drops(&mut nft::Handle::new()?)?;
     Ok(counters)
 }

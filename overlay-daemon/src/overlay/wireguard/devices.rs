@@ -9,13 +9,13 @@ use std::time::Instant;
 use curve25519_dalek::MontgomeryPoint;
 use gossip::TunnelKeys;
 use ipnetwork::IpNetwork;
+use model::names::TUNNELS;
 use netlink::link::{self, Wireguard};
 use netlink::wireguard::{self, Change, Device, PrivateKey, PublicKey};
 use netlink::{Handle, Link, address};
 use nix::errno::Errno;
 use tracing::info;
 
-use crate::model::names::TUNNELS;
 use crate::overlay::stale::StaleObjects;
 use crate::overlay::wireguard::first_handshakes::FirstHandshakes;
 use crate::overlay::wireguard::state::{TunnelPeer, TunnelState};

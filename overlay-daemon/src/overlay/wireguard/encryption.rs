@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
+use model::TunnelKeys;
+use model::config::{Config, Encryption};
+use model::names::ENCRYPTION_TABLE;
 use netlink::Handle;
 
 use super::devices::{self, DesiredTunnels, Tunnels};
 use super::fail_closed;
 use super::state::{TunnelPeer, TunnelState};
-use crate::config::{Config, Encryption};
-use crate::model::TunnelKeys;
-use crate::model::names::ENCRYPTION_TABLE;
 use crate::nft::{KernelTable, Monitor};
 
 /// The delay until the first check for missing handshakes, which cause no event. It doubles with each check.

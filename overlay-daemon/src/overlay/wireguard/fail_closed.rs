@@ -4,12 +4,12 @@
 //! There are two independent barriers. Routes reject packets to the cluster CIDRs that have no route to a peer. An nftables table drops
 //! packets on all interfaces except the bridge of the pods and the WireGuard devices. Both stay when the daemon ends.
 
+use model::config::{Config, Encryption};
+use model::names::{BARRIER_METRIC, ENCRYPTION_TABLE, TUNNEL};
 use netlink::Handle;
 use netlink::nft::{self, Chain, Expr, Hook, Op, Transaction};
 use tracing::info;
 
-use crate::config::{Config, Encryption};
-use crate::model::names::{BARRIER_METRIC, ENCRYPTION_TABLE, TUNNEL};
 use crate::nft::{KernelTable, ManagedTable};
 use crate::overlay::reject_routes;
 use crate::overlay::rule_comment::rule_comment;
@@ -48,7 +48,7 @@ pub fn apply(
 ///
 /// # Errors
 /// The kernel's error.
-pub fn dropped_packets(nft: &mut nft::Handle) -> netlink::Result<(u64, u64)> {
+pub fn unencrypted_drops(nft: &mut nft::Handle) -> netlink::Result<(u64, u64)> {
     let mut count = |chain| -> netlink::Result<u64> {
         let rules = nft.rule_handles(ENCRYPTION_TABLE, chain)?;
         Ok(rules.iter().map(|rule| rule.packets).sum())

@@ -14,6 +14,10 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use cni::files;
+use model::Problem;
+use model::config::{Config, Encryption, MembershipKind};
+use model::host::identity;
+use model::tunnel_keys::{decode_key, encode_key};
 use netlink::wireguard::PrivateKey;
 use rand::TryRng;
 use rand::rngs::SysRng;
@@ -23,12 +27,8 @@ use tracing::{info, warn};
 
 use super::devices::OwnKeys;
 use super::encryption::TunnelSummary;
-use crate::config::{Config, Encryption, MembershipKind};
 use crate::core::{State, state_files};
 use crate::membership::OwnNode;
-use crate::model::Problem;
-use crate::model::tunnel_keys::{decode_key, encode_key};
-use crate::system::identity;
 
 const FILE: &str = "wireguard.key";
 /// Peers that have not completed a handshake within this time are probably down.

@@ -11,15 +11,15 @@ pub mod state;
 use axum::http::StatusCode;
 use axum::routing::post;
 use axum::{Router, extract};
+use model::Problem;
+use model::config::{Config, Encryption, MembershipKind};
+use model::status::Status;
 use netlink::Handle;
 use tokio::sync::mpsc::error::TrySendError;
 use tracing::warn;
 
 use self::keys::RotateKey;
-use crate::config::{Config, Encryption, MembershipKind};
 use crate::core::{Cleanup, Context, Error, Metrics, State};
-use crate::model::Problem;
-use crate::status::Status;
 
 /// Sets up the barriers before anything else, then the keys.
 pub(super) fn start(context: &mut Context) -> Result<(), Error> {

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
+use model::TunnelKeys;
 use netlink::wireguard::PublicKey;
-
-use crate::model::TunnelKeys;
 
 /// A peer of the devices.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,11 +1,11 @@
 //! Sends changes of links, routes and neighbours to the kernel, and explains its errors.
 
+use model::{Problem, netlink_problem};
 use netlink::Handle;
 use nix::errno::Errno;
 use tracing::info;
 
 use super::vxlan_port::VxlanPort;
-use crate::model::{Problem, netlink_problem};
 use crate::overlay::diff::Change;
 use crate::overlay::plan::Desired;
 

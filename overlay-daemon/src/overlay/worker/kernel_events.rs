@@ -6,10 +6,9 @@
 
 use std::os::fd::{AsFd, BorrowedFd};
 
+use model::config::Config;
+use model::names::PROTOCOL;
 use netlink::{Event, Monitor};
-
-use crate::config::Config;
-use crate::model::names::PROTOCOL;
 
 /// After more writes, a resync follows in any case.
 const MAX_EXPECTED: usize = 128;

@@ -8,6 +8,10 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Instant;
 
+use model::config::Config;
+use model::names::TABLE;
+use model::netlink_problem;
+use model::view::View;
 use netlink::Handle;
 use tracing::{debug, debug_span, warn};
 
@@ -17,11 +21,7 @@ use super::reporter::Reporter;
 use super::schedule::{PassOutcome, Resync};
 use super::vxlan_port::VxlanPort;
 use super::{Host, Wakeup, changes};
-use crate::config::Config;
 use crate::core::State;
-use crate::model::names::TABLE;
-use crate::model::netlink_problem;
-use crate::model::view::View;
 use crate::nft::{KernelTable, Monitor};
 use crate::overlay::diff::{self, Change};
 use crate::overlay::firewall::forward::ForwardRules;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use model::Problem;
 use tokio::sync::watch;
 
 use crate::core::State;
-use crate::model::Problem;
 use crate::overlay::plan::{Peers, changed_peers};
 use crate::overlay::wireguard::encryption::TunnelSummary;
 use crate::overlay::{ReconcilerInput, Report};

@@ -4,12 +4,13 @@ use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use model::Node;
+use model::config::Config;
+use model::names::{TABLE, vtep_mac};
+use model::view::View;
+
 use super::schedule::{MAX_RESYNC_GAP, RESYNC_INTERVAL, RETRY_DELAY, ResyncReason};
 use super::*;
-use crate::config::Config;
-use crate::model::Node;
-use crate::model::names::{TABLE, vtep_mac};
-use crate::model::view::View;
 use crate::nft::fake::{FakeTable, Write};
 use crate::overlay::firewall::writer::TableWriter;
 use crate::overlay::plan::plan;
@@ -187,7 +188,7 @@ fn input(peers: u8) -> ReconcilerInput {
     ReconcilerInput {
         revision: 0,
         own: node(200),
-        known_addresses: crate::model::KnownAddresses::default(),
+        known_addresses: model::KnownAddresses::default(),
         view: Some(Arc::new(View::new((1..=peers).map(node), &[]))),
         is_complete: true,
         findings: Arc::default(),

@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 use std::sync::Mutex;
 
+use model::names::POLICY_TABLE;
 use netlink::conntrack::Connection;
 use nix::errno::Errno;
 use policy::{Changes, Decision, Protocol, RuleSet};
@@ -13,7 +14,6 @@ use tokio::time::{interval, sleep};
 
 use super::*;
 use crate::core::{Context, Exit};
-use crate::model::names::POLICY_TABLE;
 use crate::nft::fake::{FakeTable, Write};
 use crate::policy::enforcer::Enforcer;
 use crate::policy::input::FailureKind;

@@ -12,10 +12,10 @@ use std::sync::Arc;
 use flows::{Sighting, Workload};
 use itertools::Itertools;
 use jiff::{SignedDuration, Timestamp};
+use model::socket::policy::PodScope;
 use policy::Pod;
 
 use super::Inventory;
-use crate::policy::description::PodScope;
 use crate::policy::explanation::{self, Explanation, Owner};
 
 /// Sightings are explained within this time.

@@ -4,11 +4,11 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use model::config::BgpPeer;
 use serde_json::{Value, json};
 use services::api::{ApiService, ApiSlice};
 
 use super::*;
-use crate::config::BgpPeer;
 use crate::services::statistics::Statistics;
 
 /// A node `n1` in the zone `a`.

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use model::config::MembershipKind;
 use proptest::prelude::*;
 
 use super::super::messages::KeyState;
 use super::*;
-use crate::config::MembershipKind;
 
 fn config(name: &str) -> Config {
     Config {

@@ -3,14 +3,14 @@
 
 use std::net::IpAddr;
 
+use model::config::Config;
+use model::tunnel_keys::encode_key;
+use model::view::InvalidNode;
 use proptest::prelude::*;
 use serde_json::json;
 
 use super::{NodeSet, condition, pod_cidrs};
-use crate::config::Config;
 use crate::membership::kubernetes::api::KubeNode;
-use crate::model::tunnel_keys::encode_key;
-use crate::model::view::InvalidNode;
 
 /// A Node as returned by the API server, including unused fields.
 fn node(name: &str, cidr: &str, endpoint: &str, is_deleting: bool) -> KubeNode {

@@ -1,11 +1,11 @@
-//! Incremental evaluation after few changes, see [the module `view`](crate::model::view).
+//! Incremental evaluation after few changes, see [the module `view`](model::view).
 
 use std::sync::Arc;
 
 use itertools::Either;
+use model::config::Config;
 
 use super::{Evaluation, NodeEntry, NodeSet, different_settings};
-use crate::config::Config;
 
 /// Up to this many changed Nodes are compared with all others one by one.
 const MAX_CHANGES: usize = 16;

@@ -1,10 +1,11 @@
 //! Tests of the Node's condition against a scripted API server, with a paused clock.
 #![allow(clippy::unwrap_used)]
 
+use k8s_client::testing::{Exchange, Server};
+
 use super::*;
 use crate::core::conditions::Conditions;
 use crate::core::{Context, Error, Exit, Feature};
-use crate::kube::tests::server::{Exchange, Server};
 
 const STOPPED: &str = "policies: the daemon has stopped";
 const UP: &str = "Heddle carries this node's pod traffic";

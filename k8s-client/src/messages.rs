@@ -1,0 +1,169 @@
+//! The JSON of lists, watch events and errors. Objects stay undecoded, because each subscriber has its own model.
+
+use std::fmt;
+
+use hyper::body::Bytes;
+use serde::de::{self, IgnoredAny, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
+
+use super::{Identity, Key};
+
+/// A page of a list.
+#[derive(Debug)]
+pub(super) struct Page {
+    /// The version of the snapshot that is listed.
+    pub version: String,
+    /// The token for the next page, unless this is the last one.
+    pub next: Option<String>,
+    /// The JSON of each object.
+    pub items: Vec<Bytes>,
+}
+
+impl Page {
+    pub fn decode(body: &Bytes) -> serde_json::Result<Self> {
+        #[derive(Deserialize)]
+        struct List<'a> {
+            metadata: ListMeta,
+            #[serde(borrow)]
+            items: Option<Vec<&'a RawValue>>,
+        }
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct ListMeta {
+            resource_version: String,
+            r#continue: Option<String>,
+        }
+        let List { metadata, items } = serde_json::from_slice(body)?;
+        Ok(Self {
+            version: metadata.resource_version,
+            next: metadata.r#continue.filter(|token| !token.is_empty()),
+            items: items
+                .into_iter()
+                .flatten()
+                .map(|item| body.slice_ref(item.get().as_bytes()))
+                .collect(),
+        })
+    }
+}
+
+/// A line of a watch.
+#[derive(Debug)]
+pub(super) struct WatchEvent {
+    pub kind: WatchEventType,
+    /// The JSON of the object, or of a [`Status`].
+    pub object: Bytes,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub(crate) enum WatchEventType {
+    Added,
+    Modified,
+    Deleted,
+    Bookmark,
+    Error,
+}
+
+impl WatchEvent {
+    pub fn decode(line: &Bytes) -> serde_json::Result<Self> {
+        #[derive(Deserialize)]
+        struct Line<'a> {
+            r#type: WatchEventType,
+            #[serde(borrow)]
+            object: &'a RawValue,
+        }
+        let Line { r#type, object } = serde_json::from_slice(line)?;
+        Ok(Self {
+            kind: r#type,
+            object: line.slice_ref(object.get().as_bytes()),
+        })
+    }
+}
+
+/// The body of an error response, or the object of an `ERROR` event.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Status {
+    pub code: u16,
+    pub message: String,
+    pub details: Option<StatusDetails>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct StatusDetails {
+    pub retry_after_seconds: u64,
+}
+
+/// The fields of `ObjectMeta` that identify an object and its version.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Metadata {
+    name: String,
+    namespace: String,
+    uid: String,
+    pub resource_version: String,
+}
+
+impl Metadata {
+    /// Reads an object only up to the end of its metadata, which precedes the much larger specification and status.
+    pub fn of(object: &[u8]) -> Option<Self> {
+        let mut metadata = None;
+        // The deserializer reports the unread rest as an error.
+        let _ = serde_json::Deserializer::from_slice(object)
+            .deserialize_map(MetadataVisitor(&mut metadata));
+        metadata
+    }
+
+    /// `None` if the object has no name.
+    pub fn key(&self, identity: Identity) -> Option<Key> {
+        if identity == Identity::Uid && !self.uid.is_empty() {
+            Some(self.uid.as_str().into())
+        } else {
+            (!self.name.is_empty()).then(|| self.to_string().into())
+        }
+    }
+}
+
+impl fmt::Display for Metadata {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.namespace.is_empty() {
+            write!(formatter, "{}/", self.namespace)?;
+        }
+        formatter.write_str(&self.name)
+    }
+}
+
+struct MetadataVisitor<'a>(&'a mut Option<Metadata>);
+
+impl<'de> Visitor<'de> for MetadataVisitor<'_> {
+    type Value = ();
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
+        while let Some(name) = fields.next_key::<String>()? {
+            if name == "metadata" {
+                *self.0 = Some(fields.next_value()?);
+                return Ok(());
+            }
+            fields.next_value::<IgnoredAny>()?;
+        }
+        Err(de::Error::missing_field("metadata"))
+    }
+}
+
+/// The objects that a subscriber would get from a page of a list or from a watch event; none for other bytes.
+#[cfg(feature = "testing")]
+pub fn objects_in(bytes: &[u8]) -> Vec<Bytes> {
+    let bytes = Bytes::copy_from_slice(bytes);
+    let mut objects = Page::decode(&bytes)
+        .map(|page| page.items)
+        .or_else(|_| WatchEvent::decode(&bytes).map(|event| vec![event.object]))
+        .unwrap_or_default();
+    objects.retain(|object| Metadata::of(object).is_some());
+    objects
+}

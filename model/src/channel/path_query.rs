@@ -1,0 +1,162 @@
+//! Path queries: `heddle trace` on one node asks the daemon of another node how it would forward a packet.
+//!
+//! Queries use the UDP port of the probes. The daemon responds only to addresses of known nodes, and only about the pod
+//! address in the query: a response names no interface, container or other pod. A response is never longer than its query, so
+//! that it cannot be used to amplify a flood with a forged source address. `docs/develop/decisions/0013-path-queries.md` explains why
+//! they are not encrypted.
+
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::Kind;
+
+/// Length of a query in bytes, which no response exceeds.
+pub const QUERY_LENGTH: usize = 128;
+
+/// A packet that would arrive at the queried node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PathQuery {
+    /// Source address.
+    pub src: IpAddr,
+    /// Destination address.
+    pub dst: IpAddr,
+    /// Whether it arrives through VXLAN, not directly on the underlay.
+    pub is_vxlan: bool,
+}
+
+/// How the queried node would forward the packet. It does not enter network namespaces of pods to find out.
+///
+/// The encoding is positional: a change of the fields requires new magic numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PathReply {
+    /// Whether `rp_filter` accepts the packet.
+    pub passes_rp_filter: bool,
+    /// Where the route to the destination leads.
+    pub route: RouteTarget,
+    /// Whether forwarding is enabled.
+    pub forwards: bool,
+    /// Whether another program's chain for forwarded packets drops the packet.
+    pub is_forward_dropped: bool,
+    /// The bridge of the pods, if it exists.
+    pub bridge: Option<InterfaceState>,
+    /// The destination pod.
+    pub pod: PodState,
+    /// Whether there is a route of ours back to the source. True for sources that are not in the pod CIDR of a peer.
+    pub has_return_route: bool,
+}
+
+/// Where a route leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RouteTarget {
+    /// To an address of the node itself.
+    Node,
+    /// To the bridge of the pods.
+    Pods,
+    /// To another interface.
+    Elsewhere,
+    /// There is no route.
+    Missing,
+    /// A blackhole, unreachable or prohibit route.
+    Rejected,
+}
+
+/// The state of an interface.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InterfaceState {
+    /// MTU in bytes.
+    pub mtu: u32,
+    /// Whether it is administratively up.
+    pub is_up: bool,
+    /// Whether it has a carrier. True for bridges, which take the carrier of their ports.
+    pub has_carrier: bool,
+    /// Whether it is in the forwarding state, if it is a bridge port; otherwise true.
+    pub is_forwarding: bool,
+    /// Whether Heddle created it.
+    pub is_ours: bool,
+}
+
+/// What the node knows of a pod address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PodState {
+    /// The address is not leased.
+    NotLeased,
+    /// There is a lease, but no interface.
+    LeaseOnly,
+    /// The host end of the pod's veth pair.
+    Interface(InterfaceState),
+}
+
+impl PathQuery {
+    /// The datagram of a query.
+    pub fn encode(&self, id: u64) -> Vec<u8> {
+        let mut bytes = Kind::PathQuery.header(id);
+        // Serialization into a vector cannot fail.
+        bytes.extend(postcard::to_allocvec(self).unwrap_or_default());
+        bytes.resize(QUERY_LENGTH, 0);
+        bytes
+    }
+
+    /// The id and the query of a datagram. `None` if the datagram is anything else.
+    pub fn decode(bytes: &[u8]) -> Option<(u64, Self)> {
+        let (id, rest) = Kind::PathQuery.split(bytes)?;
+        (bytes.len() == QUERY_LENGTH).then_some(())?;
+        let (query, _) = postcard::take_from_bytes(rest).ok()?;
+        Some((id, query))
+    }
+}
+
+impl PathReply {
+    /// The datagram of a response.
+    pub fn encode(&self, id: u64) -> Vec<u8> {
+        let mut bytes = Kind::PathReply.header(id);
+        bytes.extend(postcard::to_allocvec(self).unwrap_or_default());
+        bytes.truncate(QUERY_LENGTH);
+        bytes
+    }
+
+    /// The response to the query with this id. `None` if the datagram is anything else.
+    pub fn decode(bytes: &[u8], id: u64) -> Option<Self> {
+        let (found, rest) = Kind::PathReply.split(bytes)?;
+        postcard::from_bytes(rest).ok().filter(|_| found == id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn replies_are_shorter_than_queries() {
+        let query = PathQuery {
+            src: "fd32::1".parse().unwrap(),
+            dst: "fd32::2".parse().unwrap(),
+            is_vxlan: true,
+        };
+        let encoded_query = query.encode(u64::MAX);
+        assert_eq!(PathQuery::decode(&encoded_query), Some((u64::MAX, query)));
+        assert_eq!(PathQuery::decode(&encoded_query[..QUERY_LENGTH - 1]), None);
+        let interface = InterfaceState {
+            mtu: u32::MAX,
+            is_up: true,
+            has_carrier: true,
+            is_forwarding: true,
+            is_ours: true,
+        };
+        let reply = PathReply {
+            passes_rp_filter: true,
+            route: RouteTarget::Rejected,
+            forwards: true,
+            is_forward_dropped: true,
+            bridge: Some(interface),
+            pod: PodState::Interface(interface),
+            has_return_route: true,
+        };
+        let encoded = reply.encode(7);
+        assert!(encoded.len() < encoded_query.len());
+        assert_eq!(PathReply::decode(&encoded, 7), Some(reply));
+        assert_eq!(PathReply::decode(&encoded, 8), None);
+    }
+}

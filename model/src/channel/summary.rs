@@ -1,0 +1,227 @@
+//! Summaries: `heddle cluster` on one node asks the daemons of all others for their state.
+//!
+//! Like [path queries](super::path_query), they use the UDP port of the probes. The daemon responds only to addresses of known nodes, and a
+//! response is never longer than its query. Later versions may add fields to a [`Summary`]: unknown ones are ignored, and those that an
+//! earlier version does not send are optional.
+
+use serde::{Deserialize, Serialize};
+
+use super::{HEADER_LENGTH, Kind};
+use crate::status::{PeerState, Received, Status};
+
+/// Length of a query in bytes, which no response exceeds. It fits the minimum MTU of IPv6.
+pub const MAX_LENGTH: usize = 1200;
+/// The maximum length of the name of a node in Kubernetes, with the quotes and the comma of JSON.
+const MAX_NAME_LENGTH: usize = 256;
+
+/// The state of a node, as its daemon reports it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct Summary {
+    /// The version of the daemon.
+    pub version: String,
+    /// Whether the node is ready.
+    pub ready: bool,
+    /// The number of its peers.
+    pub peers: usize,
+    /// The number of peers that respond to its probes.
+    pub established: usize,
+    /// The first of the other peers.
+    pub unreachable: Vec<String>,
+    /// The first of its problems.
+    pub problem: Option<String>,
+    /// The packets of its peers that do not arrive. Null if its daemon has an earlier version, which does not report them.
+    #[serde(default)]
+    pub losses: Option<Losses>,
+}
+
+/// The packets that do not arrive at a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct Losses {
+    /// IPv4 packets.
+    pub ipv4: LossesByPeer,
+    /// IPv6 packets.
+    pub ipv6: LossesByPeer,
+    /// The number of peers, counted for each address family, that are too new for a result.
+    pub untested: usize,
+    /// The number of names that are missing in the lists, because there was no space for them.
+    pub left_out: usize,
+}
+
+/// The peers whose packets of one address family do not arrive.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct LossesByPeer {
+    /// All packets of these peers are lost.
+    pub all: Vec<String>,
+    /// Small packets of these peers arrive, but not those of the size that the path should carry.
+    pub large: Vec<String>,
+}
+
+/// The datagram of a query.
+pub fn query(id: u64) -> Vec<u8> {
+    let mut bytes = Kind::SummaryQuery.header(id);
+    bytes.resize(MAX_LENGTH, 0);
+    bytes
+}
+
+/// The id of a query. `None` if the datagram is anything else.
+pub fn query_id(bytes: &[u8]) -> Option<u64> {
+    let (id, _) = Kind::SummaryQuery.split(bytes)?;
+    (bytes.len() == MAX_LENGTH).then_some(id)
+}
+
+/// The datagram of a response with an [encoded](Summary::encode) summary.
+pub fn reply(id: u64, summary: &[u8]) -> Vec<u8> {
+    [&Kind::SummaryReply.header(id), summary].concat()
+}
+
+impl Summary {
+    /// The most important values of a status.
+    pub fn of(status: &Status) -> Self {
+        let peers = status.peers.iter();
+        let others = peers.filter(|(_, peer)| peer.state != PeerState::Established);
+        let unreachable: Vec<String> = others.map(|(name, _)| name.clone()).collect();
+        Self {
+            version: status.version.clone(),
+            ready: status.ready,
+            peers: status.peers.len(),
+            established: status.peers.len() - unreachable.len(),
+            unreachable,
+            problem: status.problems.first().cloned(),
+            losses: Some(losses(status)),
+        }
+    }
+
+    /// The content of a response. Names and the problem are left out if there is no space for them.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut summary = self.clone();
+        loop {
+            // Serialization into a vector cannot fail.
+            let bytes = serde_json::to_vec(&summary).unwrap_or_default();
+            let Some(excess) = bytes.len().checked_sub(MAX_LENGTH - HEADER_LENGTH + 1) else {
+                return bytes;
+            };
+            for _ in 0..=excess / MAX_NAME_LENGTH {
+                if !summary.remove_name() {
+                    summary.problem = None;
+                }
+            }
+        }
+    }
+
+    /// Removes a name from the longest list. Returns whether there was one.
+    fn remove_name(&mut self) -> bool {
+        let Some(losses) = &mut self.losses else {
+            return self.unreachable.pop().is_some();
+        };
+        let (ipv4, ipv6) = (&mut losses.ipv4, &mut losses.ipv6);
+        let lists = [
+            &mut ipv4.all,
+            &mut ipv4.large,
+            &mut ipv6.all,
+            &mut ipv6.large,
+        ];
+        let longest = lists
+            .into_iter()
+            .max_by_key(|names| names.len())
+            .filter(|names| names.len() >= self.unreachable.len());
+        match longest.and_then(Vec::pop) {
+            Some(_) => {
+                losses.left_out += 1;
+                true
+            }
+            None => self.unreachable.pop().is_some(),
+        }
+    }
+
+    /// The id and the content of a response. `None` if the datagram is anything else.
+    pub fn decode(bytes: &[u8]) -> Option<(u64, Self)> {
+        let (id, summary) = Kind::SummaryReply.split(bytes)?;
+        Some((id, serde_json::from_slice(summary).ok()?))
+    }
+}
+
+fn losses(status: &Status) -> Losses {
+    let mut losses = Losses::default();
+    for (name, peer) in &status.peers {
+        let families = [
+            (peer.received_ipv4, &mut losses.ipv4),
+            (peer.received_ipv6, &mut losses.ipv6),
+        ];
+        for (received, lost) in families {
+            match received {
+                Some(Received::None) => lost.all.push(name.clone()),
+                Some(Received::Small) => lost.large.push(name.clone()),
+                Some(Received::Untested) => losses.untested += 1,
+                Some(Received::All) | None => {}
+            }
+        }
+    }
+    losses
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replies_are_not_longer_than_queries() {
+        let names: Vec<String> = (0..5000).map(|number| format!("node-{number}")).collect();
+        let mut summary = Summary {
+            version: "0.1.0".into(),
+            peers: 5000,
+            unreachable: names.clone(),
+            problem: Some("no address".into()),
+            ..Summary::default()
+        };
+        let decoded = transfer(&summary);
+        assert_eq!((decoded.peers, &decoded.problem), (5000, &summary.problem));
+        assert!(decoded.unreachable.len() > 50);
+
+        let lost = LossesByPeer {
+            all: names,
+            large: Vec::new(),
+        };
+        summary.losses = Some(Losses {
+            ipv4: lost.clone(),
+            ipv6: lost,
+            ..Losses::default()
+        });
+        let decoded = transfer(&summary);
+        let losses = decoded.losses.expect("losses");
+        let listed = [&losses.ipv4, &losses.ipv6].map(|lost| lost.all.len());
+        assert!(listed.iter().all(|count| *count > 20), "{listed:?}");
+        assert_eq!(listed.iter().sum::<usize>() + losses.left_out, 10_000);
+        assert!(decoded.unreachable.len() > 20);
+
+        summary.problem = Some("x".repeat(5000));
+        assert_eq!(transfer(&summary).problem, None);
+        assert_eq!(Summary::decode(&query(7)), None);
+    }
+
+    /// The summary as the client receives it.
+    fn transfer(summary: &Summary) -> Summary {
+        let bytes = reply(7, &summary.encode());
+        assert!(bytes.len() <= query(7).len());
+        let (id, decoded) = Summary::decode(&bytes).expect("a response");
+        assert_eq!(id, 7);
+        decoded
+    }
+
+    #[test]
+    fn earlier_and_later_versions_are_understood() {
+        let summary = |fields: &str| {
+            let bytes = format!(
+                "hdl&12345678{{\"version\":\"0\",\"ready\":true,\"peers\":0,\"established\":0,\"unreachable\":[]{fields}}}"
+            );
+            Summary::decode(bytes.as_bytes()).expect("a response").1
+        };
+        assert_eq!(summary("").losses, None);
+        let later = summary(r#","losses":{"untested":1,"new":2},"new":[3]"#);
+        assert_eq!(later.losses.map(|losses| losses.untested), Some(1));
+    }
+}

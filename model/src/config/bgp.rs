@@ -1,0 +1,312 @@
+//! The table `[bgp]`.
+
+mod address;
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+
+use bgp::Community;
+use bgp::update::MAX_COMMUNITIES;
+use ipnetwork::IpNetwork;
+use serde::{Deserialize, Serialize};
+
+pub use self::address::PeerAddress;
+use super::validate::invalid;
+use super::{MembershipKind, Secret};
+use crate::Problem;
+
+/// The maximum length of a password in bytes (`TCP_MD5SIG_MAXKEYLEN`).
+const MAX_PASSWORD_LENGTH: usize = 80;
+/// The restart time has 12 bits (RFC 4724, section 3).
+const MAX_RESTART_SECONDS: u16 = 4095;
+/// Shorter intervals would cause false alarms on a busy node.
+const BFD_MILLISECONDS: std::ops::RangeInclusive<u32> = 50..=60_000;
+/// Reserved (RFC 7607 and RFC 6793).
+const RESERVED_ASNS: [u32; 2] = [0, 23456];
+
+/// To which routers the node's pod CIDRs are announced.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Bgp {
+    /// The AS number of this node.
+    pub asn: u32,
+    /// The BGP identifier, unique in the AS. Default: the node's IPv4 address on the underlay.
+    pub router_id: Option<Ipv4Addr>,
+    /// `kubernetes`: the ranges from which addresses of LoadBalancer Services are announced. None by default.
+    #[serde(default)]
+    pub services: Vec<IpNetwork>,
+    /// `kubernetes`: the ranges from which `externalIPs` of Services are announced. None by default.
+    #[serde(default)]
+    pub external_ips: Vec<IpNetwork>,
+    /// `kubernetes`: whether the addresses of Services are withdrawn while the Node is cordoned.
+    #[serde(default)]
+    pub withdraw_if_cordoned: bool,
+    /// `kubernetes`: whether the addresses of Services are announced although the Node has the label `node.kubernetes.io/exclude-from-external-load-balancers`.
+    #[serde(default)]
+    pub announce_if_excluded: bool,
+    /// The routers.
+    pub peers: Vec<BgpPeer>,
+}
+
+/// A router.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BgpPeer {
+    /// Its address. A link-local one is on the uplink, unless it names an interface: `fe80::1%eth1`.
+    pub address: PeerAddress,
+    /// Its AS number. If it is that of the node, the session is internal (iBGP).
+    pub asn: u32,
+    /// The names of the nodes that use this peer; `rack1-*` means all names that start with `rack1-`. Default: all nodes.
+    #[serde(default)]
+    pub nodes: Vec<String>,
+    /// The AS number of the node in this session, if it differs from that of [`Bgp`].
+    pub local_asn: Option<u32>,
+    /// The password for TCP MD5 signatures (RFC 2385), up to 80 bytes.
+    pub password: Option<Secret>,
+    /// The address of this node that the session uses. Default: that of the route to the peer.
+    pub source_address: Option<IpAddr>,
+    /// Whether only packets of the same network segment are accepted (RFC 5082). The peer has to send them with a TTL of 255.
+    #[serde(default)]
+    pub ttl_security: bool,
+    /// Whether the node waits until the peer connects, except while the peer keeps the routes of a lost connection.
+    #[serde(default)]
+    pub passive: bool,
+    /// Time without a message after which the session ends; 0 for no limit, otherwise at least 3.
+    #[serde(default = "default_hold_seconds")]
+    pub hold_seconds: u16,
+    /// Interval of BFD packets, of which three have to be lost until the session ends. Default: no BFD.
+    pub bfd_milliseconds: Option<u32>,
+    /// How long the peer keeps the routes while the daemon does not run, up to 4095.
+    #[serde(default = "default_restart_seconds")]
+    pub restart_seconds: u16,
+    /// Preference of the routes within the AS, for internal sessions.
+    #[serde(default = "default_local_preference")]
+    pub local_preference: u32,
+    /// Multi-exit discriminator of the routes.
+    pub med: Option<u32>,
+    /// Communities of the routes, at most 64.
+    #[serde(default)]
+    pub communities: Vec<Community>,
+}
+
+fn default_hold_seconds() -> u16 {
+    90
+}
+
+fn default_restart_seconds() -> u16 {
+    120
+}
+
+fn default_local_preference() -> u32 {
+    100
+}
+
+impl Bgp {
+    /// Whether a peer has a password.
+    pub(super) fn has_secrets(&self) -> bool {
+        self.peers.iter().any(|peer| peer.password.is_some())
+    }
+
+    /// The peers of a node.
+    pub fn peers_of(&self, node_name: &str) -> Vec<&BgpPeer> {
+        let peers = self.peers.iter();
+        peers.filter(|peer| peer.is_used_by(node_name)).collect()
+    }
+
+    /// Whether addresses of Services can be announced.
+    pub fn has_services(&self) -> bool {
+        !self.services.is_empty() || !self.external_ips.is_empty()
+    }
+
+    pub(super) fn validate(
+        &self,
+        membership: MembershipKind,
+        node_name: &str,
+    ) -> Result<(), Problem> {
+        validate_asn("bgp.asn", self.asn)?;
+        for (key, is_set) in [
+            ("bgp.services", !self.services.is_empty()),
+            ("bgp.external_ips", !self.external_ips.is_empty()),
+            ("bgp.withdraw_if_cordoned", self.withdraw_if_cordoned),
+            ("bgp.announce_if_excluded", self.announce_if_excluded),
+        ] {
+            if is_set && membership != MembershipKind::Kubernetes {
+                let cause =
+                    "Services come from the API server, but \"membership\" is not \"kubernetes\"";
+                return Err(invalid(key, cause, "remove it"));
+            }
+        }
+        if self.router_id == Some(Ipv4Addr::UNSPECIFIED) {
+            let remedy = "use an IPv4 address of this node";
+            return Err(invalid("bgp.router_id", "0.0.0.0 is reserved", remedy));
+        }
+        if self.peers.is_empty() {
+            let remedy = "add [[bgp.peers]] with \"address\" and \"asn\", or remove [bgp]";
+            return Err(invalid("bgp.peers", "there are none", remedy));
+        }
+        self.peers.iter().try_for_each(BgpPeer::validate)?;
+        let mut addresses = BTreeSet::new();
+        let peers = self.peers_of(node_name);
+        let repeated = peers.iter().find(|peer| !addresses.insert(&peer.address));
+        repeated.map_or(Ok(()), |peer| {
+            let cause = format!("{} occurs twice", peer.address);
+            let remedy = "remove one of them, or select different \"nodes\"";
+            Err(invalid("bgp.peers.address", cause, remedy))
+        })
+    }
+}
+
+impl BgpPeer {
+    /// A peer with the default values of all other keys.
+    pub fn new(address: IpAddr, asn: u32) -> Self {
+        Self {
+            address: PeerAddress {
+                ip: address,
+                interface: None,
+            },
+            asn,
+            nodes: Vec::new(),
+            local_asn: None,
+            password: None,
+            source_address: None,
+            ttl_security: false,
+            passive: false,
+            hold_seconds: default_hold_seconds(),
+            bfd_milliseconds: None,
+            restart_seconds: default_restart_seconds(),
+            local_preference: default_local_preference(),
+            med: None,
+            communities: Vec::new(),
+        }
+    }
+
+    fn is_used_by(&self, node_name: &str) -> bool {
+        let matches = |pattern: &String| match pattern.strip_suffix('*') {
+            Some(start) => node_name.starts_with(start),
+            None => pattern == node_name,
+        };
+        self.nodes.is_empty() || self.nodes.iter().any(matches)
+    }
+
+    fn validate(&self) -> Result<(), Problem> {
+        validate_asn("bgp.peers.asn", self.asn)?;
+        if let Some(asn) = self.local_asn {
+            validate_asn("bgp.peers.local_asn", asn)?;
+        }
+        if let Some(pattern) = self.nodes.iter().find(|pattern| !is_node_pattern(pattern)) {
+            let cause = format!("{pattern:?} matches no node name");
+            let remedy = "write one name in each entry, with \"*\" only at its end";
+            return Err(invalid("bgp.peers.nodes", cause, remedy));
+        }
+        let address = self.address.ip;
+        if !is_host(address) {
+            let cause = format!("{address} is not the address of another host");
+            let remedy = "use the address of the router";
+            return Err(invalid("bgp.peers.address", cause, remedy));
+        }
+        let source = self.source_address;
+        if let Some(source) = source.filter(|source| source.is_ipv4() != address.is_ipv4()) {
+            let cause = format!("{source} cannot connect to {address}");
+            let remedy = "use addresses of the same family";
+            return Err(invalid("bgp.peers.source_address", cause, remedy));
+        }
+        if let Some(source) = source
+            .filter(|source| *source == address || !(is_host(*source) || source.is_unspecified()))
+        {
+            let cause =
+                format!("{source} cannot be the address of this node in a session with {address}");
+            let remedy = "use an address that `ip address` shows, or remove the key";
+            return Err(invalid("bgp.peers.source_address", cause, remedy));
+        }
+        let length = self.password.as_ref().map(|text| text.reveal().len());
+        if length.is_some_and(|length| !(1..=MAX_PASSWORD_LENGTH).contains(&length)) {
+            let cause = "it is empty or too long";
+            return Err(invalid("bgp.peers.password", cause, "use 1 to 80 bytes"));
+        }
+        if matches!(self.hold_seconds, 1 | 2) {
+            let cause = format!("{} is too short", self.hold_seconds);
+            let remedy = "write 3 or more, or 0 for no limit";
+            return Err(invalid("bgp.peers.hold_seconds", cause, remedy));
+        }
+        let interval = self.bfd_milliseconds;
+        if let Some(interval) = interval.filter(|interval| !BFD_MILLISECONDS.contains(interval)) {
+            let cause = format!("{interval} is not supported");
+            let remedy = "write 50 to 60000, for example 300";
+            return Err(invalid("bgp.peers.bfd_milliseconds", cause, remedy));
+        }
+        if self.restart_seconds > MAX_RESTART_SECONDS {
+            let cause = format!("{} is too long", self.restart_seconds);
+            return Err(invalid(
+                "bgp.peers.restart_seconds",
+                cause,
+                "write up to 4095",
+            ));
+        }
+        if self.communities.len() > MAX_COMMUNITIES {
+            let cause = format!("there are {}", self.communities.len());
+            return Err(invalid("bgp.peers.communities", cause, "use up to 64"));
+        }
+        Ok(())
+    }
+}
+
+fn is_node_pattern(pattern: &str) -> bool {
+    let start = pattern.strip_suffix('*').unwrap_or(pattern);
+    !pattern.is_empty() && !start.contains(|c: char| c.is_whitespace() || "*?,[]".contains(c))
+}
+
+/// Whether another host can connect to this address.
+fn is_host(address: IpAddr) -> bool {
+    let is_broadcast = address == Ipv4Addr::BROADCAST;
+    let is_mapped = address != address.to_canonical();
+    !(address.is_unspecified()
+        || address.is_multicast()
+        || address.is_loopback()
+        || is_broadcast
+        || is_mapped)
+}
+
+fn validate_asn(key: &str, asn: u32) -> Result<(), Problem> {
+    if RESERVED_ASNS.contains(&asn) {
+        let remedy = "use a private one from 64512 to 65534";
+        return Err(invalid(
+            key,
+            format!("the AS number {asn} is reserved"),
+            remedy,
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peers_that_cannot_work_are_rejected() {
+        for (address, line, key) in [
+            ("255.255.255.255", "", "address"),
+            ("::ffff:192.0.2.1", "", "address"),
+            (
+                "192.0.2.1",
+                "source_address = '192.0.2.1'",
+                "source_address",
+            ),
+            (
+                "192.0.2.1",
+                "source_address = '127.0.0.1'",
+                "source_address",
+            ),
+            ("192.0.2.1", "nodes = ['a,b']", "nodes"),
+            ("192.0.2.1", "nodes = ['*-1']", "nodes"),
+        ] {
+            let peer: BgpPeer =
+                toml::from_str(&format!("asn = 1\naddress = '{address}'\n{line}")).unwrap();
+            assert_eq!(
+                peer.validate().unwrap_err().subject,
+                format!("\"bgp.peers.{key}\"")
+            );
+        }
+    }
+}

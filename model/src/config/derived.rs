@@ -1,0 +1,51 @@
+//! Values that follow from the configuration, on which the daemon and the commands have to agree.
+
+use std::path::PathBuf;
+
+use ipnetwork::IpNetwork;
+
+use super::{Config, MembershipKind};
+use crate::Guard;
+
+/// Multicast, limited broadcast and link-local destinations. With `br_netfilter`, packets to them pass the NAT chains on their way to
+/// other pods of the bridge.
+const ON_LINK: [&str; 4] = ["224.0.0.0/4", "255.255.255.255", "ff00::/8", "fe80::/10"];
+
+impl Config {
+    /// The conflist that the daemon writes.
+    pub fn conflist_path(&self) -> PathBuf {
+        self.cni_conf_dir.join("10-heddle.conflist")
+    }
+
+    /// The conflist while the node must not allocate addresses. Runtimes ignore this extension.
+    pub fn disabled_conflist_path(&self) -> PathBuf {
+        self.conflist_path().with_extension("conflist.fenced")
+    }
+
+    /// The destinations to which packets of pods keep their source address.
+    pub fn excluded_destinations(&self) -> impl Iterator<Item = IpNetwork> {
+        let configured = self.cluster_cidrs.iter().chain(&self.masquerade_exclude);
+        let on_link = ON_LINK.into_iter().filter_map(|text| text.parse().ok());
+        configured.copied().chain(on_link)
+    }
+
+    /// The limit for the connections of a pod; `None` if there is none.
+    pub fn connection_limit(&self) -> Option<u32> {
+        let is_enabled = self.masquerade && !self.disabled_guards.contains(&Guard::ConnectionLimit);
+        Some(self.max_connections_per_pod).filter(|limit| is_enabled && *limit > 0)
+    }
+
+    /// The UDP ports that the guard `overlay_ports` protects, with their keys.
+    pub fn guarded_ports(&self) -> Vec<(&'static str, u16)> {
+        let mut ports = vec![
+            ("vxlan_port", self.vxlan_port),
+            ("probe_port", self.probe_port),
+        ];
+        if self.membership == MembershipKind::Gossip {
+            ports.push(("gossip_port", self.gossip_port));
+        }
+        let wireguard = self.wireguard_ports().into_iter();
+        ports.extend(wireguard.map(|port| ("wireguard_port", port)));
+        ports
+    }
+}

@@ -1,0 +1,43 @@
+//! Cluster CIDRs that the daemon has found in Kubernetes. They complete `cluster_cidrs` for the daemon and for the commands.
+
+use std::fs;
+use std::path::PathBuf;
+
+use cni::files;
+use ipnetwork::IpNetwork;
+
+use super::{Config, MembershipKind};
+use crate::same_family;
+
+impl Config {
+    /// The file with the discovered ranges, as a JSON list.
+    pub fn discovered_cidrs_file(&self) -> PathBuf {
+        self.state_dir.join("cluster-cidrs.json")
+    }
+
+    /// The ranges in that file. A damaged file has none, and is replaced when they are discovered again.
+    pub fn stored_cidrs(&self) -> Vec<IpNetwork> {
+        let bytes = files::read(&self.discovered_cidrs_file()).unwrap_or_default();
+        serde_json::from_slice(&bytes).unwrap_or_default()
+    }
+
+    /// Adds the stored ranges of the families for which none is configured.
+    pub(super) fn add_discovered_cidrs(&mut self) {
+        if self.membership != MembershipKind::Kubernetes {
+            return;
+        }
+        for range in self.stored_cidrs() {
+            if range.ip() == range.network() && same_family(&self.cluster_cidrs, range).is_none() {
+                self.cluster_cidrs.push(range);
+                self.discovered_cidrs.push(range);
+            }
+        }
+    }
+
+    /// Makes the next daemon discover the ranges again, if the file can be deleted.
+    pub fn forget_discovered_cidrs(&self) {
+        if !self.discovered_cidrs.is_empty() {
+            let _ = fs::remove_file(self.discovered_cidrs_file());
+        }
+    }
+}

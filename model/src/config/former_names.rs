@@ -1,0 +1,58 @@
+//! Keys that were renamed. Their former names stay valid in the file and in the environment, and `heddle config check` prints both.
+
+use std::path::Path;
+
+use serde::Deserialize;
+use toml::{Table, Value};
+
+use super::{Config, Routing};
+use crate::Problem;
+
+/// Former names with the current ones.
+pub(super) const ALIASES: [(&str, &str); 2] =
+    [("peers", "electors"), ("direct_routing", "routing")];
+
+/// Renames the keys of a file. It may have both names with the same meaning, as the output of [`Config::to_toml`] does.
+pub(super) fn rename(table: &mut Table, file: &Path) -> Result<(), Problem> {
+    for (alias, key) in ALIASES {
+        let Some(former) = table.remove(alias) else {
+            continue;
+        };
+        if !is_equivalent(table.entry(key).or_insert(former.clone()), &former) {
+            let cause = format!("\"{key}\" and its former name \"{alias}\" have different values");
+            let remedy = format!("remove \"{alias}\"");
+            return Err(Problem::new(file.display(), cause).with_remedy(remedy));
+        }
+    }
+    Ok(())
+}
+
+fn is_equivalent(one: &Value, other: &Value) -> bool {
+    let routing = |value: &Value| Routing::deserialize(value.clone()).ok();
+    one == other || routing(one).is_some_and(|one| routing(other) == Some(one))
+}
+
+impl Config {
+    /// All keys with their values, also under their former names. Secrets are redacted.
+    ///
+    /// # Errors
+    /// If a path is not UTF-8.
+    pub fn to_toml(&self) -> Result<String, toml::ser::Error> {
+        #[derive(serde::Serialize)]
+        struct WithFormerNames<'a> {
+            #[serde(flatten)]
+            config: &'a Config,
+            peers: &'a [String],
+            direct_routing: &'static str,
+        }
+        toml::to_string(&WithFormerNames {
+            config: self,
+            peers: &self.electors,
+            direct_routing: match self.routing {
+                Routing::Vxlan => "never",
+                Routing::Auto => "auto",
+                Routing::Native => "always",
+            },
+        })
+    }
+}

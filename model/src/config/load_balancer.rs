@@ -1,0 +1,233 @@
+//! The table `[load_balancer]`. `docs/guides/load-balancer.md` describes it.
+
+mod range;
+
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+use itertools::Itertools;
+use serde::{Deserialize, Serialize};
+
+pub use self::range::AddressRange;
+use super::validate::invalid;
+use super::{Bgp, Config, MembershipKind};
+use crate::Problem;
+
+const POOLS: &str = "load_balancer.pools";
+const ADDRESSES: &str = "load_balancer.pools.addresses";
+/// Of all pools together. Lookups are linear in this number.
+const MAX_RANGES: usize = 256;
+/// Of a name in Kubernetes, and of the prefix of a qualified one.
+const MAX_NAME_LENGTH: usize = 63;
+const MAX_PREFIX_LENGTH: usize = 253;
+/// Unspecified, loopback, link-local, multicast, broadcast and IPv4-mapped addresses.
+const SPECIAL_RANGES: [&str; 9] = [
+    "0.0.0.0/8",
+    "127.0.0.0/8",
+    "169.254.0.0/16",
+    "224.0.0.0/4",
+    "255.255.255.255/32",
+    "::/127",
+    "::ffff:0:0/96",
+    "fe80::/10",
+    "ff00::/8",
+];
+
+/// The addresses for Services of the type LoadBalancer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LoadBalancer {
+    /// The `loadBalancerClass` of the Services that get addresses. Default: the Services without a class.
+    pub class: Option<String>,
+    /// Whether Nodes with the label `node.kubernetes.io/exclude-from-external-load-balancers` also answer ARP and NDP.
+    #[serde(default)]
+    pub announce_if_excluded: bool,
+    /// The pools, in the order in which they are used.
+    pub pools: Vec<Pool>,
+}
+
+/// A named set of addresses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Pool {
+    /// The name by which a Service selects it.
+    pub name: String,
+    /// CIDRs and ranges such as `192.0.2.10-192.0.2.19`, of both families.
+    pub addresses: Vec<AddressRange>,
+    /// How the nodes attract the packets to these addresses.
+    #[serde(default)]
+    pub announce: Announce,
+    /// Whether Services get these addresses without requesting the pool or the address.
+    #[serde(default = "default_auto_assign")]
+    pub auto_assign: bool,
+}
+
+/// How the nodes attract the packets to an address.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Announce {
+    /// One node of the segment answers ARP and NDP.
+    #[default]
+    Layer2,
+    /// The nodes announce it to the peers in `[bgp]`.
+    Bgp,
+    /// Not at all: the routers have their own routes.
+    None,
+}
+
+fn default_auto_assign() -> bool {
+    true
+}
+
+impl LoadBalancer {
+    /// The pool that contains an address.
+    pub fn pool_of(&self, address: IpAddr) -> Option<&Pool> {
+        self.pools.iter().find(|pool| pool.contains(address))
+    }
+
+    /// Whether Services with this `loadBalancerClass` get addresses from the pools.
+    pub fn serves_class(&self, class: Option<&str>) -> bool {
+        self.class.as_deref() == class
+    }
+}
+
+impl Pool {
+    /// Whether an address is in one of its ranges.
+    pub fn contains(&self, address: IpAddr) -> bool {
+        self.addresses.iter().any(|range| range.contains(address))
+    }
+
+    fn validate(&self, config: &Config) -> Result<(), Problem> {
+        let name = &self.name;
+        if !is_name(name, MAX_NAME_LENGTH) {
+            let cause = format!("{name:?} is not a valid name");
+            let remedy = r#"use up to 63 letters, digits, "-", "." and "_", with a letter or digit at both ends"#;
+            return Err(invalid("load_balancer.pools.name", cause, remedy));
+        }
+        if self.addresses.is_empty() {
+            let remedy = r#"write them as in ["192.0.2.10-192.0.2.19", "2001:db8::100/120"]"#;
+            return Err(invalid(
+                ADDRESSES,
+                format!("the pool {name:?} has none"),
+                remedy,
+            ));
+        }
+        if self.announce == Announce::Bgp && config.bgp.is_none() {
+            let cause = format!("it is \"bgp\" for the pool {name:?}, but there is no table [bgp]");
+            let remedy = r#"add [bgp] with its peers, or write "layer2" or "none""#;
+            return Err(invalid("load_balancer.pools.announce", cause, remedy));
+        }
+        let special = SPECIAL_RANGES.iter().filter_map(|text| text.parse().ok());
+        let forbidden = special
+            .map(|network| (network, "whose addresses have a special purpose"))
+            .chain(
+                config
+                    .cluster_cidrs
+                    .iter()
+                    .map(|network| (*network, "which is in \"cluster_cidrs\"")),
+            );
+        for ((network, reason), range) in forbidden.cartesian_product(&self.addresses) {
+            let network: IpNetwork = network;
+            if range.overlaps(&network.into()) {
+                let cause = format!("{range} of the pool {name:?} overlaps {network}, {reason}");
+                return Err(invalid(ADDRESSES, cause, "choose another range"));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Config {
+    /// The CIDRs that make up the pools with this kind of announcement.
+    pub fn pool_networks(&self, announce: Announce) -> Vec<IpNetwork> {
+        self.load_balancer
+            .iter()
+            .flat_map(|table| &table.pools)
+            .filter(|pool| pool.announce == announce)
+            .flat_map(|pool| &pool.addresses)
+            .flat_map(AddressRange::networks)
+            .collect()
+    }
+
+    /// The table `[bgp]`, whose `services` also contain the pools that are announced by BGP.
+    pub fn bgp_with_pools(&self) -> Option<Bgp> {
+        let mut bgp = self.bgp.clone()?;
+        bgp.services.extend(self.pool_networks(Announce::Bgp));
+        Some(bgp)
+    }
+
+    pub(super) fn validate_load_balancer(&self) -> Result<(), Problem> {
+        let Some(LoadBalancer { class, pools, .. }) = &self.load_balancer else {
+            return Ok(());
+        };
+        if self.membership != MembershipKind::Kubernetes {
+            let cause =
+                "Services come from the API server, but \"membership\" is not \"kubernetes\"";
+            return Err(invalid("load_balancer", cause, "remove the table"));
+        }
+        if let Some(class) = class.as_ref().filter(|class| !is_qualified_name(class)) {
+            let cause = format!("no Service can have the loadBalancerClass {class:?}");
+            let remedy = r#"write it as in "heddle.dev/load-balancer", or remove the key"#;
+            return Err(invalid("load_balancer.class", cause, remedy));
+        }
+        if pools.is_empty() {
+            let remedy = r#"add [[load_balancer.pools]] with "name" and "addresses", or remove [load_balancer]"#;
+            return Err(invalid(POOLS, "there are none", remedy));
+        }
+        let mut ranges = pools
+            .iter()
+            .flat_map(|pool| pool.addresses.iter().map(|range| (range, &pool.name)))
+            .collect_vec();
+        if ranges.len() > MAX_RANGES {
+            let cause = format!("the pools have {} ranges", ranges.len());
+            return Err(invalid(
+                ADDRESSES,
+                cause,
+                format!("use at most {MAX_RANGES}"),
+            ));
+        }
+        pools.iter().try_for_each(|pool| pool.validate(self))?;
+        let mut pairs = pools.iter().tuple_combinations();
+        if let Some((pool, _)) = pairs.find(|(one, other)| one.name == other.name) {
+            let cause = format!("{:?} occurs twice", pool.name);
+            return Err(invalid(
+                "load_balancer.pools.name",
+                cause,
+                "give each pool its own name",
+            ));
+        }
+        ranges.sort_by_key(|(range, _)| range.first());
+        for ((range, pool), (next, next_pool)) in ranges.into_iter().tuple_windows() {
+            if range.overlaps(next) {
+                let cause = format!(
+                    "{range} of the pool {pool:?} overlaps {next} of the pool {next_pool:?}"
+                );
+                return Err(invalid(ADDRESSES, cause, "name each address once"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The form of a label's key in Kubernetes: a name with an optional DNS prefix.
+fn is_qualified_name(text: &str) -> bool {
+    let Some((prefix, name)) = text.split_once('/') else {
+        return is_name(text, MAX_NAME_LENGTH);
+    };
+    is_name(prefix, MAX_PREFIX_LENGTH)
+        && !prefix.contains(|c: char| c == '_' || c.is_ascii_uppercase())
+        && is_name(name, MAX_NAME_LENGTH)
+}
+
+fn is_name(text: &str, max_length: usize) -> bool {
+    let is_alphanumeric = |c: char| c.is_ascii_alphanumeric();
+    text.len() <= max_length
+        && text.starts_with(is_alphanumeric)
+        && text.ends_with(is_alphanumeric)
+        && text
+            .chars()
+            .all(|c| is_alphanumeric(c) || "-._".contains(c))
+}
+
+#[cfg(test)]
+mod tests;

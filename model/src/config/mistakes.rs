@@ -1,0 +1,288 @@
+//! Values that cannot do what they are meant to, but with which the daemon may start. `heddle config check` rejects them. The daemon
+//! only reports them, so that an upgrade does not stop a node that runs with one.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::Path;
+
+use http::Uri;
+
+use super::host::{self, Host};
+use super::validate::{check_interface_name, invalid};
+use super::{Config, MembershipKind, SOCKET};
+use crate::Problem;
+use crate::names::{DEVICES, TUNNELS};
+use crate::view::validate_pod_cidr;
+
+/// `NAME_MAX`: the leases are in a directory with the name of the network.
+const MAX_NETWORK_LENGTH: usize = 255;
+/// The size of `sun_path` without the terminating null byte (unix(7)).
+const MAX_SOCKET_PATH_LENGTH: usize = 107;
+/// Longer times overflow when they are added to a clock.
+const MAX_SECONDS: u64 = 1 << 62;
+/// `MaxLeaseTTL` of etcd.
+const MAX_LEASE_SECONDS: u64 = 9_000_000_000;
+
+impl Config {
+    /// Checks a valid configuration for such values.
+    ///
+    /// # Errors
+    /// The first one.
+    pub fn check_mistakes(&self) -> Result<(), Problem> {
+        self.check_interfaces()
+            .and_then(|()| self.check_ranges())
+            .and_then(|()| self.check_limits())
+            .and_then(|()| self.check_http())
+            .and_then(|()| self.check_directories())
+            .and_then(|()| match self.membership {
+                MembershipKind::Gossip => self.check_electors(),
+                MembershipKind::Etcd => self.check_etcd(),
+                MembershipKind::Static | MembershipKind::Kubernetes => Ok(()),
+            })
+            .map_err(super::shorten)
+    }
+
+    fn check_interfaces(&self) -> Result<(), Problem> {
+        let underlay = self.underlay.iter().map(|name| ("underlay", name));
+        let previous = self
+            .previous_devices
+            .iter()
+            .map(|name| ("previous_devices", name));
+        for (key, name) in underlay.chain(previous).chain([("bridge", &self.bridge)]) {
+            check_interface_name(key, name)?;
+            let cause = if name.parse::<IpAddr>().is_ok() {
+                "is an address"
+            } else if name.contains([',', '*']) {
+                "is a list or a pattern"
+            } else if name == "lo" {
+                "is the loopback interface"
+            } else if DEVICES.iter().chain(&TUNNELS).any(|own| own == name) {
+                "is a device that the daemon creates"
+            } else if key == "previous_devices"
+                && (*name == self.bridge || self.underlay.as_ref() == Some(name))
+            {
+                "is not a VXLAN device, but the value of \"bridge\" or \"underlay\""
+            } else {
+                continue;
+            };
+            let remedy = "write the name of one interface, as `ip link` shows it";
+            return Err(invalid(key, format!("{name:?} {cause}"), remedy));
+        }
+        Ok(())
+    }
+
+    fn check_ranges(&self) -> Result<(), Problem> {
+        let mut ranges = self.cluster_cidrs.iter();
+        if let Some(range) = ranges.find(|range| validate_pod_cidr(**range, &[]).is_err()) {
+            let cause = format!("pods cannot have the addresses of {range}");
+            let remedy = "write a private range, such as 10.32.0.0/12 or fd00:32::/48";
+            return Err(invalid("cluster_cidrs", cause, remedy));
+        }
+        for (key, prefix, bits, usual) in [
+            ("node_prefix_v4", self.node_prefix_v4, 32, "write 16 to 30"),
+            (
+                "node_prefix_v6",
+                self.node_prefix_v6,
+                128,
+                "write 48 to 120",
+            ),
+        ] {
+            if prefix > bits {
+                return Err(invalid(
+                    key,
+                    format!("{prefix} is not a prefix length"),
+                    usual,
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_limits(&self) -> Result<(), Problem> {
+        if self.network.len() > MAX_NETWORK_LENGTH {
+            let cause = format!("the name has {} characters", self.network.len());
+            return Err(invalid("network", cause, "use at most 255"));
+        }
+        let max_quarantine = match self.membership {
+            MembershipKind::Etcd => MAX_LEASE_SECONDS,
+            _ => MAX_SECONDS,
+        };
+        for (key, seconds, max) in [
+            ("grace_seconds", self.grace_seconds, MAX_SECONDS),
+            (
+                "quarantine_seconds",
+                self.quarantine_seconds,
+                max_quarantine,
+            ),
+        ] {
+            if seconds > max {
+                let remedy = "write a shorter time, such as 3153600000 for 100 years";
+                return Err(invalid(key, format!("{seconds} is too long"), remedy));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_http(&self) -> Result<(), Problem> {
+        let Some(http) = self.http else {
+            return Ok(());
+        };
+        host::parse(&http.to_string()).map(drop).map_err(|error| {
+            invalid(
+                "http",
+                format!("\"{http}\" {error}"),
+                "write it as in http = \"127.0.0.1:9946\"",
+            )
+        })
+    }
+
+    fn check_directories(&self) -> Result<(), Problem> {
+        for (key, path) in [
+            ("state_dir", &self.state_dir),
+            ("run_dir", &self.run_dir),
+            ("cni_conf_dir", &self.cni_conf_dir),
+            ("sysctl_dir", &self.sysctl_dir),
+        ] {
+            let existing = path.ancestors().find(|path| path.exists());
+            if !path.is_absolute() || path.as_os_str().as_encoded_bytes().contains(&0) {
+                return Err(not_absolute(key, path));
+            } else if let Some(file) = existing.filter(|path| !path.is_dir()) {
+                return Err(invalid(
+                    key,
+                    format!("{file:?} is not a directory"),
+                    "write the path of a directory",
+                ));
+            }
+        }
+        if self.run_dir.join(SOCKET).as_os_str().len() > MAX_SOCKET_PATH_LENGTH {
+            let cause = format!("{:?} is too long for the path of a socket", self.run_dir);
+            return Err(invalid("run_dir", cause, "use at most 95 bytes"));
+        }
+        for (key, path) in [("state_dir", &self.state_dir), ("run_dir", &self.run_dir)] {
+            if *path == self.cni_conf_dir {
+                let cause = format!(
+                    "{path:?} is also \"cni_conf_dir\", where runtimes read each JSON file as a network"
+                );
+                return Err(invalid(key, cause, "choose different directories"));
+            }
+        }
+        if self.sysctl_dir.exists() && !self.sysctl_dir.join("net").is_dir() {
+            let cause = format!("{:?} has no directory \"net\"", self.sysctl_dir);
+            return Err(invalid(
+                "sysctl_dir",
+                cause,
+                "write \"/proc/sys\", or the path where it is mounted",
+            ));
+        }
+        Ok(())
+    }
+
+    fn check_electors(&self) -> Result<(), Problem> {
+        let mut seen = BTreeSet::new();
+        for elector in &self.electors {
+            let Ok((host, port)) = host::parse(elector) else {
+                continue;
+            };
+            let (cause, remedy) = match host {
+                Host::Address(ip) if ip.is_unspecified() => (
+                    "is not the address of a host",
+                    "write the address of a node",
+                ),
+                Host::Address(IpAddr::V6(ip))
+                    if ip.is_unicast_link_local() && !elector.contains('%') =>
+                {
+                    (
+                        "is a link-local address",
+                        "write another address of that node",
+                    )
+                }
+                Host::Address(ip) if self.cluster_cidrs.iter().any(|range| range.contains(ip)) => (
+                    "is within \"cluster_cidrs\", the range of the pods",
+                    "write the address of a node, or choose another range",
+                ),
+                _ if !seen.insert((host, port.unwrap_or(self.gossip_port))) => {
+                    ("occurs twice", "name each elector once")
+                }
+                _ => continue,
+            };
+            return Err(invalid("electors", format!("{elector:?} {cause}"), remedy));
+        }
+        Ok(())
+    }
+
+    fn check_etcd(&self) -> Result<(), Problem> {
+        for endpoint in &self.etcd_endpoints {
+            let uri = endpoint.parse::<Uri>().unwrap_or_default();
+            let authority = uri.authority().map_or("", |authority| authority.as_str());
+            if authority.contains('@') {
+                let remedy = "write them in \"etcd_user\" and \"etcd_password\"";
+                return Err(invalid(
+                    "etcd_endpoints",
+                    "a URL contains credentials",
+                    remedy,
+                ));
+            }
+            host::parse(authority).map_err(|error| {
+                let remedy = "write each URL as in \"https://192.0.2.1:2379\"";
+                invalid(
+                    "etcd_endpoints",
+                    format!("the host in {endpoint:?} {error}"),
+                    remedy,
+                )
+            })?;
+        }
+        if self.etcd_user.as_deref() == Some("") {
+            return Err(invalid(
+                "etcd_user",
+                "it is empty",
+                "write the name of a user, or remove it and \"etcd_password\"",
+            ));
+        }
+        Ok(())
+    }
+
+    /// The files that the membership source reads, each with its key.
+    pub fn membership_files(&self) -> Vec<(&'static str, &Path)> {
+        let files = match self.membership {
+            MembershipKind::Etcd => vec![
+                ("etcd_ca", self.etcd_ca.as_deref()),
+                ("etcd_certificate", self.etcd_certificate.as_deref()),
+                ("etcd_key", self.etcd_key.as_deref()),
+            ],
+            MembershipKind::Kubernetes => vec![("kubeconfig", self.kubeconfig.as_deref())],
+            MembershipKind::Static => vec![("nodes_file", Some(&*self.nodes_file))],
+            MembershipKind::Gossip => Vec::new(),
+        };
+        let files = files.into_iter();
+        files.filter_map(|(key, file)| Some((key, file?))).collect()
+    }
+
+    /// The first of [`Self::membership_files`] that does not exist. It may be created later, or exist only on the node.
+    ///
+    /// # Errors
+    /// If its path is relative, so that it does not name the intended file anywhere.
+    pub fn missing_file(&self) -> Result<Option<Problem>, Problem> {
+        let mut files = self.membership_files().into_iter();
+        match files.find(|(_, path)| !path.exists()) {
+            Some((key, path)) if path.is_relative() => Err(not_absolute(key, path)),
+            Some((key, path)) => {
+                let cause = format!("{path:?} does not exist, so its content was not checked");
+                Ok(Some(invalid(
+                    key,
+                    cause,
+                    "create it before the daemon starts",
+                )))
+            }
+            None => Ok(None),
+        }
+    }
+}
+
+fn not_absolute(key: &str, path: &Path) -> Problem {
+    let cause = format!("{path:?} is not an absolute path");
+    invalid(
+        key,
+        cause,
+        "write it from \"/\", without \"~\" and variables",
+    )
+}

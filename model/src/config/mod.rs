@@ -1,0 +1,451 @@
+//! The daemon's configuration: a TOML file, overridden by environment variables, overridden by command line flags.
+
+mod api_servers;
+mod bgp;
+mod chained_plugins;
+mod derived;
+mod discovered;
+mod fast_path;
+mod former_names;
+mod host;
+mod load_balancer;
+mod messages;
+mod mistakes;
+mod multicast;
+mod names;
+mod new;
+mod prefix_lengths;
+mod secret;
+mod services;
+mod source_check;
+mod text;
+mod validate;
+
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use cni::files;
+use figment::Figment;
+use figment::providers::{Env, Serialized};
+use ipnetwork::IpNetwork;
+use itertools::Itertools;
+use serde::{Deserialize, Serialize};
+
+pub use self::bgp::{Bgp, BgpPeer, PeerAddress};
+use self::former_names::ALIASES;
+pub use self::messages::{locate, plain_type, shorten};
+use self::messages::{syntax_error, value_error};
+use crate::host::identity;
+use crate::{Guard, Problem, contains};
+pub use chained_plugins::{ChainedPlugin, MANAGED_PLUGINS};
+pub use fast_path::FastPath;
+pub use load_balancer::{AddressRange, Announce, LoadBalancer, Pool};
+pub use new::new_configuration;
+pub use secret::{REDACTED, Secret};
+pub use source_check::SourceExemption;
+pub use text::ConfigText;
+
+/// The name of the Unix socket of the status API in `run_dir`.
+pub const SOCKET: &str = "heddle.sock";
+
+/// All keys. Each can also be set as `HEDDLE_<KEY>` in the environment. `conf/heddle.toml` is a commented example.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Config {
+    /// This node's name, unique in the cluster. Default: the host name, which is kept if that changes later.
+    pub node_name: String,
+    /// Interface to the other nodes. Default: the one with the address under which they know this node, or that of the default route.
+    pub underlay: Option<String>,
+    /// Cluster CIDRs, at most one per address family. With `kubernetes` membership, missing ones are discovered.
+    pub cluster_cidrs: Vec<IpNetwork>,
+    /// Prefix length of an IPv4 node CIDR, 16–30.
+    pub node_prefix_v4: u8,
+    /// Prefix length of an IPv6 node CIDR, 48–120.
+    pub node_prefix_v6: u8,
+    /// Name of the CNI network, which identifies leases and rules of pods.
+    pub network: String,
+    /// Bridge to which pods are attached.
+    pub bridge: String,
+    /// VXLAN devices of the overlay that Heddle replaces. Their routes have precedence until they are removed.
+    pub previous_devices: Vec<String>,
+    /// VXLAN network identifier, 1–16777215.
+    pub vni: u32,
+    /// UDP port of VXLAN, the same on all nodes.
+    pub vxlan_port: u16,
+    /// Which peers are reached without VXLAN.
+    pub routing: Routing,
+    /// Whether packets between pods of different nodes are encrypted by WireGuard.
+    pub encryption: Encryption,
+    /// UDP port of WireGuard, the same on all nodes. The next port is used as well.
+    pub wireguard_port: u16,
+    /// Age at which the WireGuard key is replaced; 0 for never.
+    pub key_rotation_days: u16,
+    /// Whether traffic from pods to destinations outside the cluster gets the node's source address.
+    pub masquerade: bool,
+    /// Destinations outside the cluster that are exempt from masquerading.
+    pub masquerade_exclude: Vec<IpNetwork>,
+    /// Number of tracked connections at which new ones of a pod are dropped; 0 for no limit. Requires `masquerade`.
+    pub max_connections_per_pod: u32,
+    /// Guards that drop no packets.
+    pub disabled_guards: Vec<Guard>,
+    /// Whether frames of a pod are dropped if their source is not its MAC and one of its addresses.
+    pub source_check: bool,
+    /// The other sources that pods may request.
+    pub source_exemptions: Vec<SourceExemption>,
+    /// Whether packets of pods are accepted at the end of the iptables chain FORWARD if its policy is DROP.
+    pub forward_rules: bool,
+    /// Whether eBPF programs forward busy connections of pods past the bridge and netfilter.
+    pub fast_path: FastPath,
+    /// Whether multicast of pods reaches the pods of other nodes.
+    pub multicast: bool,
+    /// `gossip` and `etcd`: whether a DNS server on the gateway address resolves the names of the containers of all nodes.
+    pub names: bool,
+    /// The domain of these names, the same on all nodes.
+    pub names_domain: String,
+    /// UDP and TCP port of the DNS server, to which port 53 of the gateway address is redirected.
+    pub names_port: u16,
+    /// Membership source.
+    pub membership: MembershipKind,
+    /// `static`: the file with all nodes. Changes are applied immediately.
+    pub nodes_file: PathBuf,
+    /// `gossip`: 1, 3 or 5 electors as `ADDRESS`, `ADDRESS:PORT`, `NAME` or `NAME:PORT`; the same list on all nodes. `heddle electors set` replaces it.
+    pub electors: Vec<String>,
+    /// `gossip`: secrets. The first one encrypts, all decrypt.
+    pub keys: Vec<Secret>,
+    /// `gossip`: UDP port.
+    pub gossip_port: u16,
+    /// `gossip` and `etcd`: time without contact after which a node's CIDR may be granted to another node; at least 60.
+    pub quarantine_seconds: u64,
+    /// Time after which the kernel state for a failed node is removed.
+    pub grace_seconds: u64,
+    /// `etcd`: client URLs of the members.
+    pub etcd_endpoints: Vec<String>,
+    /// `etcd`: all keys of the cluster start with it and a slash.
+    pub etcd_prefix: String,
+    /// `etcd`: certificate authority of the members, for `https`.
+    pub etcd_ca: Option<PathBuf>,
+    /// `etcd`: certificate of this client.
+    pub etcd_certificate: Option<PathBuf>,
+    /// `etcd`: private key of this client.
+    pub etcd_key: Option<PathBuf>,
+    /// `etcd`: user name.
+    pub etcd_user: Option<String>,
+    /// `etcd`: password of the user.
+    pub etcd_password: Option<Secret>,
+    /// `kubernetes`: credentials for the API server. Default: the pod's service account.
+    pub kubeconfig: Option<PathBuf>,
+    /// `kubernetes`: URLs of the API servers, in place of the one in `kubeconfig` or of the ClusterIP. If one fails, the next is used.
+    pub api_servers: Vec<String>,
+    /// UDP port of the probes through the overlay, and TCP port for the flows of the cluster, the same on all nodes.
+    pub probe_port: u16,
+    /// TCP address of the status page, `/status`, `/events`, `/healthz`, `/readyz` and `/metrics`, in addition to the socket in
+    /// `run_dir`.
+    pub http: Option<SocketAddr>,
+    /// TCP port of `/metrics` on this node's underlay addresses.
+    pub metrics_port: Option<u16>,
+    /// Directory for persistent state.
+    pub state_dir: PathBuf,
+    /// Directory for the socket and the lock.
+    pub run_dir: PathBuf,
+    /// Directory for the conflist.
+    pub cni_conf_dir: PathBuf,
+    /// Adds the plugin `firewall` with this `ingressPolicy` to the conflist.
+    pub ingress_policy: Option<IngressPolicy>,
+    /// Further plugins in the conflist, each a table with `type` and the keys of that plugin.
+    pub chained_plugins: Vec<ChainedPlugin>,
+    /// `kubernetes`: whether NetworkPolicies are enforced.
+    pub network_policy: bool,
+    /// Whether allowed connections are recorded as well as refused ones, and both are stored in `state_dir`.
+    pub flow_history: bool,
+    /// The nflog group by which the kernel reports connections. No other program on the node may use it.
+    pub flow_log_group: u16,
+    /// `kubernetes`: whether the daemon implements Services, in place of kube-proxy.
+    pub services: bool,
+    /// Directory for writing sysctls. Differs from `/proc/sys` in a container, where that is read-only.
+    pub sysctl_dir: PathBuf,
+    /// Format of the log. `HEDDLE_LOG` selects its content.
+    pub log_format: LogFormat,
+    /// The routers to which the node's pod CIDRs are announced by BGP.
+    pub bgp: Option<Bgp>,
+    /// `kubernetes`: the addresses for Services of the type LoadBalancer.
+    pub load_balancer: Option<LoadBalancer>,
+    /// The configuration file, if it contains secrets and users other than root can access it.
+    #[serde(skip)]
+    pub exposed: Option<PathBuf>,
+    /// The elements of `cluster_cidrs` that are not configured.
+    #[serde(skip)]
+    pub discovered_cidrs: Vec<IpNetwork>,
+}
+
+/// Format of the daemon's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogFormat {
+    /// Lines of text.
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+/// Which peers are reached without VXLAN.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Routing {
+    /// None.
+    #[serde(alias = "never")]
+    Vxlan,
+    /// Those in the same layer 2 segment.
+    Auto,
+    /// All. The routers of the underlay need routes to the pod CIDRs.
+    #[serde(alias = "always")]
+    Native,
+}
+
+/// Whether packets between pods of different nodes are encrypted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum Encryption {
+    /// Never.
+    Off,
+    /// With peers that support it.
+    Preferred,
+    /// Always. Unencrypted packets are dropped.
+    Required,
+}
+
+/// Membership source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MembershipKind {
+    /// A file.
+    Static,
+    /// The gossip protocol between the nodes.
+    Gossip,
+    /// An etcd cluster.
+    Etcd,
+    /// The Kubernetes API server.
+    Kubernetes,
+}
+
+/// `ingressPolicy` of the plugin `firewall`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum IngressPolicy {
+    /// Accept all connections.
+    Open,
+    /// Accept connections from pods of the same bridge, and replies.
+    SameBridge,
+    /// Accept no connections from other pods.
+    Isolated,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            node_name: host_name(),
+            underlay: None,
+            cluster_cidrs: Vec::new(),
+            node_prefix_v4: 24,
+            node_prefix_v6: 64,
+            network: "heddle".into(),
+            bridge: "cbr0".into(),
+            previous_devices: Vec::new(),
+            vni: 1,
+            vxlan_port: 8472,
+            routing: Routing::Auto,
+            encryption: Encryption::Off,
+            wireguard_port: 7950,
+            key_rotation_days: 30,
+            masquerade: true,
+            masquerade_exclude: Vec::new(),
+            max_connections_per_pod: 65_536,
+            disabled_guards: Vec::new(),
+            source_check: true,
+            source_exemptions: Vec::new(),
+            forward_rules: true,
+            fast_path: FastPath::Auto,
+            multicast: false,
+            names: false,
+            names_domain: "heddle.internal".into(),
+            names_port: 7954,
+            membership: MembershipKind::Gossip,
+            nodes_file: "/etc/heddle/nodes.toml".into(),
+            electors: Vec::new(),
+            keys: Vec::new(),
+            gossip_port: 7946,
+            quarantine_seconds: 86_400,
+            grace_seconds: 300,
+            etcd_endpoints: Vec::new(),
+            etcd_prefix: "/heddle".into(),
+            etcd_ca: None,
+            etcd_certificate: None,
+            etcd_key: None,
+            etcd_user: None,
+            etcd_password: None,
+            kubeconfig: None,
+            api_servers: Vec::new(),
+            probe_port: 7947,
+            http: None,
+            metrics_port: None,
+            state_dir: "/var/lib/heddle".into(),
+            run_dir: "/run/heddle".into(),
+            cni_conf_dir: "/etc/cni/net.d".into(),
+            ingress_policy: None,
+            chained_plugins: Vec::new(),
+            network_policy: false,
+            flow_history: false,
+            flow_log_group: 4839,
+            services: false,
+            sysctl_dir: "/proc/sys".into(),
+            log_format: LogFormat::Text,
+            bgp: None,
+            load_balancer: None,
+            exposed: None,
+            discovered_cidrs: Vec::new(),
+        }
+    }
+}
+
+impl Config {
+    /// The UDP ports of the WireGuard devices; none if encryption is off.
+    pub fn wireguard_ports(&self) -> Vec<u16> {
+        match self.encryption {
+            Encryption::Off => Vec::new(),
+            _ => vec![self.wireguard_port, self.wireguard_port.wrapping_add(1)],
+        }
+    }
+
+    /// Whether packets to a network outside the cluster CIDRs are masqueraded.
+    pub fn masquerades(&self, network: IpNetwork) -> bool {
+        self.masquerade
+            && !self
+                .masquerade_exclude
+                .iter()
+                .any(|excluded| contains(*excluded, network))
+    }
+
+    /// Reads and validates the configuration: the file, overridden by the environment, overridden by `flags`.
+    ///
+    /// # Errors
+    /// The first problem, with the key and its value.
+    pub fn load(file: &Path, flags: impl Serialize) -> Result<Self, Problem> {
+        let text = files::read_text(file).map_err(|error| {
+            if files::is_missing(&error) {
+                return Problem::new(file.display(), "there is no such file")
+                    .with_remedy("copy conf/heddle.toml there, or pass the path with --config");
+            }
+            Problem::new(file.display(), format!("cannot read it: {error}"))
+        })?;
+        let mut config = Self::parse(&text, file, flags).map_err(shorten)?;
+        let mode = file.metadata().map(|meta| meta.permissions().mode());
+        let is_private = mode.is_ok_and(|mode| mode & 0o077 == 0);
+        let has_secrets = !config.keys.is_empty()
+            || config.etcd_password.is_some()
+            || config.bgp.as_ref().is_some_and(Bgp::has_secrets);
+        config.exposed = (has_secrets && !is_private).then(|| file.to_path_buf());
+        config.add_discovered_cidrs();
+        Ok(config)
+    }
+
+    /// Like [`Config::load`] with the file's content.
+    pub fn parse(text: &str, file: &Path, flags: impl Serialize) -> Result<Self, Problem> {
+        // Other programs of Heddle use variables with the same prefix: read only those that are keys.
+        let keys = serde_json::to_value(Self::default()).unwrap_or_default();
+        let keys: Vec<&str> = keys
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(key, _)| key.as_str())
+            .collect();
+        let mut table: toml::Table =
+            toml::from_str(text).map_err(|error| syntax_error(&error, text, file))?;
+        former_names::rename(&mut table, file)?;
+        let environment = Env::prefixed("HEDDLE_")
+            .map(|name| {
+                let alias = ALIASES.iter().find(|(alias, _)| name == *alias);
+                alias.map_or_else(|| name.into(), |(_, key)| (*key).into())
+            })
+            .only(&keys);
+        let sources = Figment::from(Serialized::defaults(table))
+            .merge(environment)
+            .merge(Serialized::defaults(flags));
+        let written: serde_json::Value = sources.extract().unwrap_or_default();
+        let mut config: Self = sources
+            .extract()
+            .map_err(|error| value_error(&error, &written, &keys, file))?;
+        let understood = serde_json::to_value(&config).unwrap_or_default();
+        prefix_lengths::require("", &written, &understood)?;
+        if written["node_name"].is_null() && config.membership != MembershipKind::Kubernetes {
+            let is_static = config.membership == MembershipKind::Static;
+            let nodes_file = is_static.then_some(config.nodes_file.as_path());
+            config.node_name = identity::default_name(&config.state_dir, host_name(), nodes_file);
+        }
+        config.validate()?;
+        Ok(config)
+    }
+
+    /// Number of node CIDRs in the cluster CIDR; with two address families the smaller number.
+    pub fn slots(&self) -> u32 {
+        let counts = self.cluster_cidrs.iter().map(|range| {
+            let bits = self.node_prefix(*range).saturating_sub(range.prefix());
+            1_u32 << bits.min(24)
+        });
+        counts.min().unwrap_or_default()
+    }
+
+    /// The node CIDRs with the given index, which must be below [`Config::slots`].
+    pub fn cidrs_of_slot(&self, slot: u32) -> Vec<IpNetwork> {
+        let node_cidr = |range: &IpNetwork| {
+            let prefix = self.node_prefix(*range);
+            match range {
+                IpNetwork::V4(v4) => {
+                    let first = u32::from(v4.network()) + (slot << (32 - prefix));
+                    IpNetwork::new(std::net::Ipv4Addr::from(first).into(), prefix)
+                }
+                IpNetwork::V6(v6) => {
+                    let first = u128::from(v6.network()) + (u128::from(slot) << (128 - prefix));
+                    IpNetwork::new(std::net::Ipv6Addr::from(first).into(), prefix)
+                }
+            }
+        };
+        self.cluster_cidrs
+            .iter()
+            .filter_map(|range| node_cidr(range).ok())
+            .collect()
+    }
+
+    /// Whether a CIDR is one of the node CIDRs in `range`, one of the cluster CIDRs.
+    pub fn is_node_cidr(&self, cidr: IpNetwork, range: IpNetwork) -> bool {
+        cidr.prefix() == self.node_prefix(range)
+            && cidr.ip() == cidr.network()
+            && range.contains(cidr.ip())
+    }
+
+    /// Nodes can only cooperate if they divide the same range into the same node CIDRs.
+    pub fn cluster_identity(&self) -> String {
+        let ranges = self.cluster_cidrs.iter().map(ToString::to_string);
+        format!(
+            "{} /{} /{}",
+            ranges.sorted().join(" "),
+            self.node_prefix_v4,
+            self.node_prefix_v6
+        )
+    }
+
+    fn node_prefix(&self, range: IpNetwork) -> u8 {
+        match range {
+            IpNetwork::V4(_) => self.node_prefix_v4,
+            IpNetwork::V6(_) => self.node_prefix_v6,
+        }
+    }
+}
+
+fn host_name() -> String {
+    let name = nix::unistd::gethostname().unwrap_or_default();
+    name.to_string_lossy().into_owned()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,103 @@
+//! Validation of `names` and its keys.
+
+use super::validate::invalid;
+use super::{Config, MembershipKind};
+use crate::Problem;
+
+/// A name in DNS has up to 253 characters, and that of a container up to 128.
+const MAX_DOMAIN_LENGTH: usize = 124;
+
+impl Config {
+    pub(super) fn validate_name_server(&self) -> Result<(), Problem> {
+        if !self.names {
+            return Ok(());
+        }
+        if !matches!(
+            self.membership,
+            MembershipKind::Gossip | MembershipKind::Etcd
+        ) {
+            let cause = "it is true, but \"membership\" is neither \"gossip\" nor \"etcd\"";
+            return Err(invalid("names", cause, "set it to false"));
+        }
+        let domain = &self.names_domain;
+        if domain.len() > MAX_DOMAIN_LENGTH || !::names::is_valid_name(domain) {
+            let cause = format!("{domain:?} is not a valid domain");
+            let remedy = r#"use up to 124 lower-case letters, digits, "-" and inner dots, as in "heddle.internal""#;
+            return Err(invalid("names_domain", cause, remedy));
+        }
+        self.validate_names_port()
+    }
+
+    fn validate_names_port(&self) -> Result<(), Problem> {
+        const KEY: &str = "names_port";
+        let port = self.names_port;
+        if port == 0 {
+            return Err(invalid(KEY, "0 is not a valid port", "write 1 to 65535"));
+        }
+        let wireguard = self.wireguard_ports().into_iter();
+        let mut others = [
+            ("vxlan_port", Some(self.vxlan_port)),
+            ("gossip_port", Some(self.gossip_port)),
+            ("probe_port", Some(self.probe_port)),
+            ("metrics_port", self.metrics_port),
+            ("http", self.http.map(|address| address.port())),
+        ]
+        .into_iter()
+        .chain(wireguard.map(|port| ("wireguard_port", Some(port))));
+        match others.find(|(_, other)| *other == Some(port)) {
+            Some((other, _)) => {
+                let cause = format!("{port} is also used for \"{other}\"");
+                Err(invalid(KEY, cause, "choose different ports"))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_values_are_named() {
+        let rejected_key = |change: fn(&mut Config)| {
+            let mut config = Config {
+                names: true,
+                ..Config::default()
+            };
+            change(&mut config);
+            let key = config
+                .validate_name_server()
+                .err()
+                .map(|problem| problem.subject);
+            config.names = false;
+            assert_eq!(config.validate_name_server(), Ok(()));
+            key.unwrap_or_default().replace('"', "")
+        };
+        assert_eq!(
+            rejected_key(|config| config.names_domain = "weave.local".into()),
+            ""
+        );
+        assert_eq!(
+            rejected_key(|config| config.membership = MembershipKind::Static),
+            "names"
+        );
+        assert_eq!(
+            rejected_key(|config| config.names_domain.clear()),
+            "names_domain"
+        );
+        assert_eq!(
+            rejected_key(|config| config.names_domain = "a..b".into()),
+            "names_domain"
+        );
+        assert_eq!(
+            rejected_key(|config| config.names_domain = "a.".repeat(62) + "b"),
+            "names_domain"
+        );
+        assert_eq!(rejected_key(|config| config.names_port = 0), "names_port");
+        assert_eq!(
+            rejected_key(|config| config.names_port = config.probe_port),
+            "names_port"
+        );
+    }
+}

@@ -1,0 +1,96 @@
+//! The keys `source_check` and `source_exemptions`. `docs/guides/source-check.md` describes them.
+
+use ipnetwork::IpNetwork;
+use serde::{Deserialize, Serialize};
+
+use super::validate::invalid;
+use super::{Config, Encryption, IngressPolicy, MembershipKind};
+use crate::Problem;
+
+const EXEMPTIONS: &str = "source_exemptions";
+/// Of a label in DNS, which the name of a namespace is.
+const MAX_NAMESPACE_LENGTH: usize = 63;
+
+/// What pods may request besides their own MAC and addresses. The plugin `bridge` has the same keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct SourceExemption {
+    /// The Kubernetes namespaces of the pods; empty for all pods.
+    pub namespaces: Vec<String>,
+    /// They may request addresses within these ranges.
+    pub ranges: Vec<IpNetwork>,
+    /// They may request MACs.
+    pub macs: bool,
+    /// They may request anything, also no check at all.
+    pub any: bool,
+}
+
+impl Config {
+    /// The key whose promise does not hold if a pod can use the addresses of others.
+    pub fn source_check_required_by(&self) -> Option<&'static str> {
+        if self.network_policy {
+            Some("network_policy")
+        } else if self
+            .ingress_policy
+            .is_some_and(|policy| policy != IngressPolicy::Open)
+        {
+            Some("ingress_policy")
+        } else {
+            (self.encryption == Encryption::Required).then_some("encryption")
+        }
+    }
+
+    pub(super) fn validate_source_check(&self) -> Result<(), Problem> {
+        let required_by = self.source_check_required_by();
+        if !self.source_check
+            && let Some(key) = required_by
+        {
+            let cause = format!("it is false, but \"{key}\" relies on the addresses of pods");
+            let remedy = format!("set it to true, and exempt single pods by \"{EXEMPTIONS}\"");
+            return Err(invalid("source_check", cause, remedy));
+        }
+        for exemption in &self.source_exemptions {
+            exemption.validate()?;
+            if let Some(key) = required_by
+                && self.membership == MembershipKind::Kubernetes
+                && exemption.namespaces.is_empty()
+            {
+                let cause = format!(
+                    "an entry applies to all pods, so that each one could bypass \"{key}\" by an annotation"
+                );
+                return Err(invalid(EXEMPTIONS, cause, "add \"namespaces\" to it"));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl SourceExemption {
+    fn validate(&self) -> Result<(), Problem> {
+        if self.ranges.is_empty() && !self.macs && !self.any {
+            let remedy = "add \"ranges\", \"macs = true\" or \"any = true\"";
+            return Err(invalid(EXEMPTIONS, "an entry allows nothing", remedy));
+        }
+        let mut ranges = self.ranges.iter();
+        if let Some(range) = ranges.find(|range| range.ip() != range.network()) {
+            let remedy = format!("write {}/{}", range.network(), range.prefix());
+            return Err(invalid(
+                EXEMPTIONS,
+                format!("{range} has host bits"),
+                remedy,
+            ));
+        }
+        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+        let is_name = |name: &str| {
+            (1..=MAX_NAMESPACE_LENGTH).contains(&name.len()) && name.chars().all(is_allowed)
+        };
+        match self.namespaces.iter().find(|name| !is_name(name)) {
+            Some(name) => Err(invalid(
+                EXEMPTIONS,
+                format!("{name:?} is not the name of a namespace"),
+                "write complete names, or remove \"namespaces\" for all pods",
+            )),
+            None => Ok(()),
+        }
+    }
+}

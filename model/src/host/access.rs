@@ -1,0 +1,90 @@
+//! Explains why the daemon cannot use a path that root can use in a shell.
+//!
+//! The unit and the DaemonSet mount all but a few directories read-only. The unit grants neither `CAP_DAC_OVERRIDE` nor
+//! `CAP_DAC_READ_SEARCH`, so that the permissions of other users' files apply (capabilities(7)).
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Display, Path};
+
+use nix::errno::Errno;
+use nix::unistd::{AccessFlags, access, geteuid};
+
+use crate::Problem;
+
+/// Checks that no restriction prevents reading a file. `subject` is its configuration key or option.
+///
+/// # Errors
+/// If one does. Other errors, such as a missing file, are left to the code that reads the file.
+pub fn check_readable(subject: &str, file: &Path) -> Result<(), Problem> {
+    check_file(subject, file, |obstacle| {
+        format!(
+            "run `chgrp 0 {obstacle} && chmod g+rX {obstacle}`, or use a copy that belongs to root"
+        )
+    })
+}
+
+/// As [`check_readable`] for the configuration, which no other user may read.
+///
+/// # Errors
+/// As [`check_readable`].
+pub fn check_configuration(file: &Path) -> Result<(), Problem> {
+    check_file("configuration", file, |obstacle| {
+        format!("run `chown root {obstacle} && chmod u+rX {obstacle}`")
+    })
+}
+
+fn check_file(subject: &str, file: &Path, remedy: fn(Display) -> String) -> Result<(), Problem> {
+    if access(file, AccessFlags::R_OK) != Err(Errno::EACCES) || !geteuid().is_root() {
+        return Ok(());
+    }
+    let (obstacle, owner) = last_visible(file);
+    let cause = format!(
+        "cannot read {}, because {}",
+        file.display(),
+        foreign(obstacle, owner)
+    );
+    Err(Problem::new(subject, cause).with_remedy(remedy(obstacle.display())))
+}
+
+/// Checks that no restriction prevents creating files in a directory, or the directory itself.
+///
+/// # Errors
+/// If one does.
+pub fn check_writable(subject: &str, directory: &Path) -> Result<(), Problem> {
+    let (obstacle, owner) = last_visible(directory);
+    let result = access(obstacle, AccessFlags::W_OK | AccessFlags::X_OK);
+    let directory = directory.display();
+    let (cause, remedy) = match result {
+        Err(Errno::EROFS) => (
+            "it is read-only for the daemon".to_owned(),
+            format!(
+                "create it, and add `ReadWritePaths={directory}` to the section [Service] with `systemctl edit heddle`, or in a pod mount \
+                 a hostPath volume there"
+            ),
+        ),
+        Err(Errno::EACCES) if geteuid().is_root() => (
+            foreign(obstacle, owner),
+            format!(
+                "on the node, run `chown root {0} && chmod u+rwx {0}`",
+                obstacle.display()
+            ),
+        ),
+        _ => return Ok(()),
+    };
+    let cause = format!("cannot write to {directory}, because {cause}");
+    Err(Problem::new(subject, cause).with_remedy(remedy))
+}
+
+/// The path itself, or the nearest directory above it whose metadata the daemon can read, with the id of its owner.
+fn last_visible(path: &Path) -> (&Path, u32) {
+    path.ancestors()
+        .find_map(|path| Some((path, path.metadata().ok()?.uid())))
+        .unwrap_or((path, 0))
+}
+
+fn foreign(path: &Path, owner: u32) -> String {
+    format!(
+        "{} belongs to user {owner} and the daemon cannot override permissions",
+        path.display()
+    )
+}

@@ -1,0 +1,91 @@
+//! The name and the addresses with which this node last owned its CIDRs. They distinguish a host whose name changed from a clone.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use cni::files::{self, Limit};
+use netlink::Handle;
+use serde::{Deserialize, Serialize};
+
+use crate::names::{BRIDGE_ALIAS, DEVICES, TUNNELS};
+
+/// The content of the file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Identity {
+    /// The node name.
+    pub name: String,
+    /// The underlay addresses.
+    pub endpoints: Vec<IpAddr>,
+}
+
+impl Identity {
+    /// The path of the file.
+    pub fn path(state_dir: &Path) -> PathBuf {
+        state_dir.join("node.json")
+    }
+
+    /// `None` if the file is missing or damaged.
+    pub fn load(state_dir: &Path) -> Option<Self> {
+        serde_json::from_slice(&files::read(&Self::path(state_dir)).ok()?).ok()
+    }
+
+    /// Whether a host with these addresses may be another one. Without a global address, its network is not configured yet.
+    pub fn is_elsewhere(&self, addresses: &[IpAddr]) -> bool {
+        let is_global = |ip: &IpAddr| match ip {
+            IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local(),
+            IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local(),
+        };
+        addresses.iter().any(is_global) && !addresses.iter().any(|ip| self.endpoints.contains(ip))
+    }
+}
+
+/// The name of a node without `node_name`: the stored one, also if the host name has changed. The host name applies on another host, and
+/// if `nodes_file` lists it.
+pub fn default_name(state_dir: &Path, host_name: String, nodes_file: Option<&Path>) -> String {
+    Identity::load(state_dir)
+        .filter(|stored| stored.name != host_name && !stored.is_elsewhere(&host_addresses()))
+        .filter(|_| nodes_file.is_none_or(|file| listed_endpoints(file, &host_name).is_none()))
+        .map_or(host_name, |stored| stored.name)
+}
+
+/// Whether the state is that of a node with another name and other addresses, whose keys and claims this one must not use.
+pub fn is_copied(state_dir: &Path, name: &str) -> bool {
+    Identity::load(state_dir)
+        .is_some_and(|stored| stored.name != name && stored.is_elsewhere(&host_addresses()))
+}
+
+/// The address at which `nodes_file` lists this node, if the stored state is from a host with this address, and this host lacks it.
+pub fn listed_original(state_dir: &Path, name: &str, nodes_file: &Path) -> Option<IpAddr> {
+    let stored = Identity::load(state_dir)
+        .filter(|stored| stored.name == name && stored.is_elsewhere(&host_addresses()))?;
+    let mut listed = listed_endpoints(nodes_file, name)?.into_iter();
+    listed.find(|ip| stored.endpoints.contains(ip))
+}
+
+/// Without those of Heddle's own links.
+fn host_addresses() -> Vec<IpAddr> {
+    let read = || -> netlink::Result<_> {
+        let mut handle = Handle::new()?;
+        let mut own = handle.links()?;
+        own.retain(|link| {
+            [DEVICES, TUNNELS].concat().contains(&&*link.name)
+                || link.alias.as_deref() == Some(BRIDGE_ALIAS)
+        });
+        let mut addresses = handle.addresses(None)?;
+        addresses.retain(|address| own.iter().all(|link| link.index != address.index));
+        Ok(addresses.iter().map(|it| it.network.ip()).collect())
+    };
+    read().unwrap_or_default()
+}
+
+/// The source of members validates the file.
+fn listed_endpoints(nodes_file: &Path, name: &str) -> Option<Vec<IpAddr>> {
+    #[derive(Deserialize)]
+    struct File {
+        node: Vec<Identity>,
+    }
+    let text = files::read_text_up_to(nodes_file, Limit::Nodes).ok()?;
+    let file: File = toml::from_str(&text).ok()?;
+    let entry = file.node.into_iter().find(|entry| entry.name == name)?;
+    Some(entry.endpoints)
+}

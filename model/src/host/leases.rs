@@ -1,0 +1,31 @@
+//! The leases of the pods on this node.
+
+use std::path::{Path, PathBuf};
+
+use ipam::Lease;
+
+use crate::Problem;
+
+/// The default directory of `host-local`.
+const LEASE_DIRECTORY: &str = "/var/lib/cni/networks";
+
+/// The directory with the leases of a network.
+pub fn directory(network: &str) -> PathBuf {
+    Path::new(LEASE_DIRECTORY).join(network)
+}
+
+/// Reads the leases of a network. There are none before the first pod.
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn leases(network: &str) -> Result<Vec<Lease>, Problem> {
+    let directory = directory(network);
+    match ipam::read_leases(&directory) {
+        Ok(leases) => Ok(leases),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(Problem::new(
+            directory.display(),
+            format!("cannot read the leases: {error}"),
+        )),
+    }
+}

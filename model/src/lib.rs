@@ -1,0 +1,34 @@
+//! What the daemon and the commands share. It knows no feature's code, and does no asynchronous I/O.
+//!
+//! - [`config`]: the configuration, its validation, and what follows from it
+//! - [`status`], [`socket`]: the documents and requests of the daemon's HTTP API
+//! - [`channel`]: the datagrams between nodes
+//! - [`host`]: readers of this host's files and settings
+//! - the other modules: nodes, the names of kernel objects, and problems
+
+pub mod channel;
+pub mod config;
+mod escape;
+mod guard;
+pub mod host;
+mod interner;
+mod known_addresses;
+pub mod names;
+mod networks;
+pub mod node_lists;
+mod problem;
+mod severity;
+pub mod socket;
+pub mod status;
+pub mod tunnel_keys;
+pub mod view;
+
+pub use gossip::{Node, TunnelKeys};
+
+pub use escape::escape;
+pub use guard::Guard;
+pub use interner::Interner;
+pub use known_addresses::KnownAddresses;
+pub use networks::{contains, gateway, node_addresses, overlap, overlay_addresses, same_family};
+pub use problem::{Fatal, Problem, error_chain, netlink_problem};
+pub use severity::Severity;

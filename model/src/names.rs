@@ -1,0 +1,118 @@
+//! Names and numbers that identify the overlay's own kernel objects.
+
+use netlink::nft::{Family, Table};
+use netlink::{Link, Mac};
+use sha2::{Digest, Sha256};
+
+/// The first VXLAN device. The names of all VXLAN devices start with it.
+pub const DEVICE: &str = "vxlan.heddle";
+/// The VXLAN devices. The outer packets of each one have a single address family: that of the underlay address of this node with the same
+/// position. The second device exists only while a peer can be reached through no other.
+pub const DEVICES: [&str; 2] = [DEVICE, "vxlan.heddle2"];
+/// The VXLAN device for multicast, a port of the pods' bridge.
+pub const MULTICAST_DEVICE: &str = "vxlan.heddle-mc";
+/// Its VNI differs from that of the other devices in this bit only, so that one rule can match both.
+pub const MULTICAST_VNI_BIT: u32 = 1 << 23;
+/// The first WireGuard device. The names of all WireGuard devices start with it.
+pub const TUNNEL: &str = "wg.heddle";
+/// The WireGuard devices. Traffic uses the second one only while the key of the first one is replaced.
+pub const TUNNELS: [&str; 2] = [TUNNEL, "wg.heddle2"];
+/// Protocol number of our routes, nexthops and neighbours; not assigned in iproute2's `rt_protos`.
+pub const PROTOCOL: u8 = 176;
+/// Metric of the unreachable routes to the cluster CIDRs with `encryption = "required"`.
+pub const BARRIER_METRIC: u32 = 1 << 31;
+/// Metric of the unreachable routes to this node's pod CIDRs.
+pub const OWN_CIDR_METRIC: u32 = BARRIER_METRIC + 1;
+/// Alias of a bridge that the plugin `bridge` created.
+pub const BRIDGE_ALIAS: &str = "heddle";
+/// Our nftables table.
+pub const TABLE: Table = Table {
+    family: Family::Inet,
+    name: "heddle",
+};
+/// Our nftables table with the rules of NetworkPolicies.
+pub const POLICY_TABLE: Table = Table {
+    family: Family::Inet,
+    name: "heddle_policy",
+};
+/// The prefix of the packets that it logs.
+pub const POLICY_LOG_PREFIX: &str = "policy";
+/// Our nftables table that logs allowed connections.
+pub const FLOWS_TABLE: Table = Table {
+    family: Family::Inet,
+    name: "heddle_flows",
+};
+/// Our nftables table that translates the addresses of Services.
+pub const SERVICES_TABLE: Table = Table {
+    family: Family::Inet,
+    name: "heddle_services",
+};
+/// Our nftables table that drops unencrypted packets.
+pub const ENCRYPTION_TABLE: Table = Table {
+    family: Family::Inet,
+    name: "heddle_encryption",
+};
+/// Our nftables table that filters the frames of [`MULTICAST_DEVICE`].
+pub const MULTICAST_TABLE: Table = Table {
+    family: Family::Bridge,
+    name: "heddle_multicast",
+};
+
+/// Whether a link is a port of the bridge with this index that leads to a pod.
+pub fn is_pod_port(link: &Link, bridge: u32) -> bool {
+    link.master == Some(bridge) && link.name != MULTICAST_DEVICE
+}
+
+/// MAC address of a node's VTEP: a unicast, locally administered address that is derived from the node's name.
+pub fn vtep_mac(node_name: &str) -> [u8; 6] {
+    let [a, b, c, d, e, f] = digest(&["vtep", node_name]);
+    [a & 0xfc | 0x02, b, c, d, e, f]
+}
+
+/// Link-local address of a VTEP (RFC 4291, appendix A), the gateway of routes of both address families.
+pub fn vtep_gateway(mac: Mac) -> std::net::Ipv6Addr {
+    let [a, b, c, d, e, f] = mac.bytes();
+    std::net::Ipv6Addr::from([
+        0xfe,
+        0x80,
+        0,
+        0,
+        0,
+        0,
+        0,
+        0,
+        a ^ 0x02,
+        b,
+        c,
+        0xff,
+        0xfe,
+        d,
+        e,
+        f,
+    ])
+}
+
+/// Id of the nexthop object for a path to a node, at least 2³⁰ to avoid ids that administrators choose.
+pub fn nexthop_id(node_name: &str, path: &str) -> u32 {
+    let [a, b, c, d, ..] = digest(&["nexthop", node_name, path]);
+    u32::from_be_bytes([a & 0x3f | 0x40, b, c, d])
+}
+
+/// BGP identifier of a node without an IPv4 address: any number that is unique in the AS (RFC 6286).
+pub fn router_id_of(node_name: &str) -> std::net::Ipv4Addr {
+    let [a, b, c, d, ..] = digest(&["bgp", node_name]);
+    std::net::Ipv4Addr::from([a | 1, b, c, d])
+}
+
+/// Identifies the BFD session of a node with a peer until the host is restarted.
+pub fn bfd_discriminator(boot_id: &str, node_name: &str, peer: &str) -> u32 {
+    let [a, b, c, d, ..] = digest(&["bfd", boot_id, node_name, peer]);
+    u32::from_be_bytes([a | 1, b, c, d])
+}
+
+fn digest(parts: &[&str]) -> [u8; 6] {
+    let digest = Sha256::digest(parts.join("\n"));
+    let mut first = [0; 6];
+    first.copy_from_slice(&digest[..6]);
+    first
+}

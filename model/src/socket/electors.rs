@@ -1,0 +1,69 @@
+//! The requests of `heddle electors` and `heddle gossip-key`.
+
+use std::net::SocketAddr;
+
+pub use gossip::RotationProgress;
+use serde::{Deserialize, Serialize};
+
+/// The list of electors in force.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct ElectorsStatus {
+    /// 0 for the list of the configuration; each change by command adds one.
+    pub number: u64,
+    /// The state of the last change, as this node knows it.
+    pub change: ChangeState,
+    /// The electors.
+    pub electors: Vec<ListedElector>,
+}
+
+/// The state of a change of the electors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum ChangeState {
+    /// This node asks the electors to accept the next list.
+    Proposed,
+    /// The electors copy the grants of the previous list.
+    Handover,
+    /// No change is in progress.
+    Complete,
+}
+
+/// An elector.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct ListedElector {
+    /// Its gossip address.
+    pub address: SocketAddr,
+    /// The name of the member with this address.
+    pub node: Option<String>,
+    /// Whether gossip is received from it.
+    pub up: bool,
+}
+
+/// What a command does with the nodes that it names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verb {
+    /// They become the only electors.
+    Set,
+    /// They become electors.
+    Add,
+    /// They cease to be electors.
+    Remove,
+}
+
+impl Verb {
+    /// The path of the POST request. The response is the list of addresses that the daemon has proposed.
+    pub fn path(self, nodes: &[String]) -> String {
+        let verb = match self {
+            Self::Set => "set",
+            Self::Add => "add",
+            Self::Remove => "remove",
+        };
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        query.extend_pairs(nodes.iter().map(|node| ("node", node)));
+        format!("/electors/{verb}?{}", query.finish())
+    }
+}

@@ -1,0 +1,8 @@
+//! The requests and responses on the daemon's Unix socket, besides the [status](crate::status).
+
+pub mod electors;
+pub mod events;
+pub mod names;
+pub mod policy;
+pub mod services;
+pub mod tokens;

@@ -1,0 +1,98 @@
+//! What `heddle names` exchanges with the daemon.
+
+use std::net::IpAddr;
+
+use names::{Origin, Record};
+use serde::{Deserialize, Serialize};
+
+/// `GET` lists the names, `PUT` adds a [`Selection`] and `DELETE` removes one.
+pub const PATH: &str = "/names";
+
+/// A name with one address.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct ListedName {
+    /// Without the domain.
+    pub name: String,
+    /// An address in a CIDR of the node.
+    pub address: IpAddr,
+    /// The node that publishes the record.
+    pub node: String,
+    /// Who has provided the name.
+    pub origin: NameOrigin,
+    /// Whether it resolves.
+    pub state: NameState,
+}
+
+/// Who has provided a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum NameOrigin {
+    /// The runtime, as the first name of a container.
+    Container,
+    /// The runtime, as a further name.
+    Alias,
+    /// `heddle names add`.
+    Manual,
+}
+
+/// Whether a name resolves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum NameState {
+    /// It does.
+    Active,
+    /// Its node is down, or does not answer.
+    Down,
+    /// `heddle names remove` has withdrawn it from a running container. Only its own node lists it.
+    Removed,
+}
+
+impl ListedName {
+    /// A record that `node` publishes.
+    pub fn new(record: Record, node: &str, state: NameState) -> Self {
+        let origin = match record.origin {
+            Origin::Container => NameOrigin::Container,
+            Origin::Alias => NameOrigin::Alias,
+            Origin::Manual => NameOrigin::Manual,
+        };
+        Self {
+            name: record.name.to_owned(),
+            address: record.address,
+            node: node.to_owned(),
+            origin,
+            state,
+        }
+    }
+}
+
+/// The records that a command is for.
+#[derive(Debug)]
+pub struct Selection {
+    /// As the operator has typed it.
+    pub name: String,
+    /// `None` for all addresses of the name on this node.
+    pub address: Option<IpAddr>,
+}
+
+impl Selection {
+    /// The path of a request, with its query.
+    pub fn path(&self) -> String {
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        query.append_pair("name", &self.name);
+        query.extend_pairs(self.address.map(|address| ("address", address.to_string())));
+        format!("{PATH}?{}", query.finish())
+    }
+
+    /// The selection in the query of a request. `None` if the query is malformed.
+    pub fn parse(query: &str) -> Option<Self> {
+        let value = |key| form_urlencoded::parse(query.as_bytes()).find(|(other, _)| other == key);
+        let address = value("address").map(|(_, address)| address.parse());
+        Some(Self {
+            name: value("name")?.1.into_owned(),
+            address: address.transpose().ok()?,
+        })
+    }
+}

@@ -1,0 +1,47 @@
+//! The response to `GET /policy`.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use policy::RuleSet;
+use serde::{Deserialize, Serialize};
+
+/// What is in force on this node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Description {
+    /// The pods of this node, as `namespace/name`, with their addresses.
+    pub pods: BTreeMap<String, Vec<IpAddr>>,
+    /// The compiled rules.
+    pub rules: RuleSet,
+    /// The changes that the rules contain.
+    pub versions: Versions,
+    /// The pods that `versions.pods` follows. Other pods have no effect on the rules.
+    #[serde(default)]
+    pub pod_scope: PodScope,
+}
+
+/// Which pods are watched.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PodScope {
+    /// Those of this node.
+    Node,
+    /// Those of all nodes.
+    #[default]
+    Cluster,
+}
+
+/// The newest `metadata.resourceVersion` by kind of object. Since Kubernetes 1.35, the API guarantees that they are numbers and
+/// increase. 0 before the first change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Versions {
+    /// Namespaces.
+    pub namespaces: u64,
+    /// NetworkPolicies.
+    pub network_policies: u64,
+    /// ClusterNetworkPolicies; 0 without their CustomResourceDefinition.
+    pub cluster_network_policies: u64,
+    /// Pods; 0 while a policy waits for the list of all pods.
+    pub pods: u64,
+}

@@ -1,0 +1,96 @@
+//! The status document, as `GET /status` and `heddle status --json` return it.
+//!
+//! It is a released interface with one schema, so its types are in one place. Each feature fills its own fields.
+
+pub mod drops;
+mod peer;
+mod sections;
+mod services;
+mod warning;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+use serde::{Deserialize, Serialize};
+
+pub use self::peer::{Peer, PeerPath, PeerState, Received, Tunnel};
+pub use self::sections::{BgpSession, EncryptionState, FastPathState, PolicyState};
+pub use self::services::{
+    EndpointState, ExternalAddress, ListedEndpoint, ListedFrontend, ListedPort, ListedProblem,
+    ListedService, ServicePage, ServicesState,
+};
+pub use self::warning::{About, Warning};
+use crate::Problem;
+
+/// The state of this node and its peers.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct Status {
+    /// This node's name.
+    pub node: String,
+    /// The version of the daemon.
+    pub version: String,
+    /// Whether new pods can start and running ones are connected. A problem of a single peer does not change it.
+    pub ready: bool,
+    /// What is wrong with this node or a peer, with the remedy; one sentence each.
+    pub problems: Vec<String>,
+    /// The problems of the node itself, without those of single peers. Events are derived from them.
+    #[serde(skip)]
+    pub node_problems: Vec<Problem>,
+    /// Other information for the operator.
+    pub notes: Vec<String>,
+    /// Problems that do not affect this node's readiness.
+    #[serde(default)]
+    pub warnings: Vec<Warning>,
+    /// Packets that the host or a guard dropped in the last ten seconds, by reason.
+    #[serde(default)]
+    pub drops: BTreeMap<String, u64>,
+    /// This node's pod CIDRs.
+    #[cfg_attr(feature = "schemas", schemars(with = "Vec<String>"))]
+    pub pod_cidrs: Vec<IpNetwork>,
+    /// The name of the uplink.
+    pub underlay: Option<String>,
+    /// This node's underlay addresses.
+    pub endpoints: Vec<IpAddr>,
+    /// The MTU of the overlay in bytes.
+    pub mtu: Option<u32>,
+    /// The path of the conflist, if it exists.
+    pub conflist: Option<String>,
+    /// Whether packets between pods of different nodes are encrypted; null if encryption is off.
+    #[serde(default)]
+    pub encryption: Option<EncryptionState>,
+    /// The state of the fast path, if it is enabled.
+    #[serde(default)]
+    pub fast_path: Option<FastPathState>,
+    /// Whether NetworkPolicies are in force, if `network_policy` is on.
+    #[serde(default)]
+    pub network_policy: Option<PolicyState>,
+    /// The Services, if `services` is on.
+    #[serde(default)]
+    pub services: Option<ServicesState>,
+    /// The sessions with BGP peers.
+    #[serde(default)]
+    pub bgp: Vec<BgpSession>,
+    /// The peers by name.
+    pub peers: BTreeMap<String, Peer>,
+    /// The number of reconciler passes since the daemon started.
+    pub passes: u64,
+    /// The number of changed kernel objects since the daemon started.
+    pub writes: u64,
+    /// The same by kind of object.
+    #[serde(default)]
+    pub changes: BTreeMap<String, u64>,
+}
+
+impl Status {
+    /// The number of addresses for pods in this node's IPv4 CIDRs. The network, gateway and broadcast addresses are not used.
+    /// IPv6 CIDRs have practically unlimited addresses.
+    pub fn ipv4_capacity(&self) -> u64 {
+        let sizes = self.pod_cidrs.iter().filter_map(|cidr| match cidr.size() {
+            ipnetwork::NetworkSize::V4(size) => Some(u64::from(size.saturating_sub(3))),
+            ipnetwork::NetworkSize::V6(_) => None,
+        });
+        sizes.sum()
+    }
+}

@@ -1,0 +1,145 @@
+//! The sections of the status document for optional features.
+
+use std::net::IpAddr;
+
+use bgp::{BfdState, State};
+use ipnetwork::IpNetwork;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::config::{BgpPeer, Encryption, PeerAddress};
+
+/// The encryption of packets between pods.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct EncryptionState {
+    /// The value of `encryption`.
+    pub mode: Encryption,
+    /// The public key of this node.
+    pub public_key: String,
+    /// Received bytes.
+    pub received_bytes: u64,
+    /// Sent bytes.
+    pub sent_bytes: u64,
+    /// Unencrypted packets from this node that were dropped, because encryption is required.
+    #[serde(default)]
+    pub dropped_sent: u64,
+    /// The same for packets from other hosts.
+    #[serde(default)]
+    pub dropped_received: u64,
+    /// Changes with the key of any node. Events are derived from it.
+    #[serde(skip)]
+    pub keys_hash: u64,
+}
+
+/// The state of the fast path.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct FastPathState {
+    /// The number of pods that can use it.
+    pub links: usize,
+    /// The number of connections that use it.
+    #[serde(default)]
+    pub connections: usize,
+    /// The number of packets that it has forwarded since the start of the daemon.
+    #[serde(default)]
+    pub packets: u64,
+    /// What has kept busy connections on the slow path in the last minute, the latest first.
+    #[serde(default)]
+    pub obstacles: Vec<String>,
+    /// Why it is not available.
+    pub problem: Option<String>,
+}
+
+/// Whether the policies are in force.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct PolicyState {
+    /// The number of pods of this node that a policy isolates.
+    pub isolated_pods: usize,
+    /// The number of sets in the nftables table.
+    pub sets: usize,
+    /// The number of pods that bypass the policies within this node, because they are older than `network_policy = true`.
+    #[serde(default)]
+    pub unprotected_pods: usize,
+    /// The static pods whose labels are unknown because they have no mirror pod, as `namespace/name`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pods_without_labels: Vec<String>,
+    /// Parts of policies that cannot be enforced.
+    pub invalid: Vec<String>,
+    /// Why changes of policies, namespaces or pods do not arrive. The last known ones are in force.
+    #[serde(default)]
+    pub outdated: Option<String>,
+    /// Whether a policy waits for the list of the pods of other nodes. New connections that depend on them are dropped until then.
+    #[serde(default)]
+    pub provisional: bool,
+    /// Why the policies are not in force, or cannot be for a new pod.
+    pub problem: Option<String>,
+}
+
+/// The session with a BGP peer.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct BgpSession {
+    /// The address of the peer.
+    pub address: IpAddr,
+    /// The interface of a link-local peer, if the configuration names one.
+    #[serde(default)]
+    pub interface: Option<String>,
+    /// Its AS number.
+    pub asn: u32,
+    /// The state as RFC 4271 defines it, in lower case.
+    #[cfg_attr(feature = "schemas", schemars(with = "String"))]
+    pub state: State,
+    /// Whether BFD packets arrive in both directions; null without BFD.
+    #[serde(default)]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
+    pub bfd: Option<BfdState>,
+    /// Since when the session is established, or not established, in UTC (RFC 3339).
+    #[cfg_attr(feature = "schemas", schemars(with = "String"))]
+    pub since: Timestamp,
+    /// The prefixes that the peer has received.
+    #[cfg_attr(feature = "schemas", schemars(with = "Vec<String>"))]
+    pub prefixes: Vec<IpNetwork>,
+    /// The number of routes that the peer has announced in this session. They are not used.
+    pub received_routes: u64,
+    /// Which routes the peer does not get although the session is established, and why.
+    #[serde(default)]
+    pub missing_routes: Option<String>,
+    /// Why the last session ended, or why it could not start.
+    pub last_error: Option<String>,
+    /// What to do about the missing routes, or else about the error.
+    pub remedy: Option<String>,
+}
+
+impl BgpSession {
+    /// A session that has not started.
+    pub fn new(peer: &BgpPeer) -> Self {
+        Self {
+            address: peer.address.ip,
+            interface: peer.address.interface.clone(),
+            asn: peer.asn,
+            state: State::Idle,
+            bfd: None,
+            since: Timestamp::now(),
+            prefixes: Vec::new(),
+            received_routes: 0,
+            missing_routes: None,
+            last_error: None,
+            remedy: None,
+        }
+    }
+
+    /// The address as in the configuration.
+    pub fn peer(&self) -> PeerAddress {
+        PeerAddress {
+            ip: self.address,
+            interface: self.interface.clone(),
+        }
+    }
+
+    /// Whether the peer can have routes.
+    pub fn is_established(&self) -> bool {
+        self.state == State::Established
+    }
+}

@@ -1,0 +1,101 @@
+//! Protects existing peers from conflicting or invalid data of other nodes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ipnetwork::IpNetwork;
+
+use super::update::conflict;
+use super::validate::InvalidNode;
+use super::{Conflict, View};
+use crate::Node;
+
+/// Computes the view after each change of the membership.
+///
+/// A node keeps its addresses and CIDRs until its source removes it or it publishes others: a node that claims them later is
+/// excluded. If an existing peer is excluded, because its new data are invalid or in conflict, its previous data stay in use for the
+/// grace period.
+#[derive(Debug)]
+pub struct ViewTracker {
+    cluster_cidrs: Vec<IpNetwork>,
+    grace: Duration,
+    view: Arc<View>,
+    /// A copy of `view` for the next update to modify. The reconciler shares `view` itself.
+    copy: Option<View>,
+    /// The last valid data of excluded nodes, and until when they are used.
+    retained: BTreeMap<String, (Arc<Node>, Instant)>,
+}
+
+impl ViewTracker {
+    /// Starts without any nodes.
+    pub fn new(cluster_cidrs: Vec<IpNetwork>, grace: Duration) -> Self {
+        Self {
+            cluster_cidrs,
+            grace,
+            view: Arc::default(),
+            copy: None,
+            retained: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the view for the nodes, which must be sorted by name for an incremental update, and for the nodes that the source
+    /// rejected.
+    pub fn update(
+        &mut self,
+        nodes: &[Arc<Node>],
+        rejected: &BTreeMap<String, InvalidNode>,
+        now: Instant,
+    ) -> Arc<View> {
+        let previous = Arc::clone(&self.view);
+        self.prepare();
+        let mut view = View::apply_changes(self.copy.take(), nodes, &self.cluster_cidrs);
+        if !view.conflicts.is_empty() || !rejected.is_empty() {
+            view = View::with_incumbents(nodes.iter().cloned(), &self.cluster_cidrs, &previous);
+            let rejected = rejected.iter();
+            view.conflicts.extend(
+                rejected.map(|(name, reason)| (name.clone(), Conflict::from(reason.clone()))),
+            );
+        }
+        self.retain_excluded(&previous, &mut view, now);
+        self.view = Arc::new(view);
+        Arc::clone(&self.view)
+    }
+
+    /// Copies the view for the next update in advance. Copying thousands of nodes would otherwise delay that update.
+    pub fn prepare(&mut self) {
+        self.copy.get_or_insert_with(|| View::clone(&self.view));
+    }
+
+    fn retain_excluded(&mut self, previous: &View, view: &mut View, now: Instant) {
+        self.retained
+            .retain(|name, _| view.conflicts.contains_key(name));
+        for name in view.conflicts.keys() {
+            let index = previous.nodes.binary_search_by(|node| node.name.cmp(name));
+            if let Ok(index) = index {
+                let node = &previous.nodes[index];
+                self.retained
+                    .entry(name.clone())
+                    .or_insert_with(|| (Arc::clone(node), now + self.grace));
+            }
+        }
+        for (node, _) in self.retained.values().filter(|(_, until)| *until > now) {
+            let index = view
+                .nodes
+                .binary_search_by(|other| other.name.cmp(&node.name));
+            let Err(index) = index else { continue };
+            if !view.nodes.iter().any(|other| conflict(node, other)) {
+                view.nodes.insert(index, Arc::clone(node));
+            }
+        }
+    }
+
+    /// When the grace period of an excluded node ends, so that [`ViewTracker::update`] must be called again.
+    pub fn next_expiry(&self, now: Instant) -> Option<Instant> {
+        let deadlines = self.retained.values().map(|(_, until)| *until);
+        deadlines.filter(|until| *until > now).min()
+    }
+}
+
+#[cfg(test)]
+mod tests;

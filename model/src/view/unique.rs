@@ -1,0 +1,53 @@
+//! The values that no two nodes may have in common.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+use netlink::Mac;
+
+use crate::Node;
+use crate::tunnel_keys::encode_key;
+
+/// A value that must be unique among the nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum UniqueValue {
+    /// Node name.
+    Name(String),
+    /// MAC address of the VTEP.
+    VtepMac(Mac),
+    /// Underlay address.
+    Endpoint(IpAddr),
+    /// Node CIDR.
+    PodCidr(IpNetwork),
+    /// Key of a WireGuard device.
+    TunnelKey([u8; 32]),
+}
+
+impl fmt::Display for UniqueValue {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        match self {
+            Self::Name(name) => write!(f, "name {name}"),
+            Self::VtepMac(mac) => write!(f, "VTEP MAC {mac}"),
+            Self::Endpoint(ip) => write!(f, "underlay address {ip}"),
+            Self::PodCidr(cidr) => write!(f, "pod CIDR {cidr}"),
+            Self::TunnelKey(key) => write!(f, "WireGuard key {}", encode_key(key)),
+        }
+    }
+}
+
+/// The values of a node that must be unique, except its CIDRs, which may also overlap partially.
+pub(super) fn unique_values(node: &Node) -> impl Iterator<Item = UniqueValue> + use<'_> {
+    let endpoints = node.endpoints.iter().map(|ip| UniqueValue::Endpoint(*ip));
+    [
+        UniqueValue::Name(node.name.clone()),
+        UniqueValue::VtepMac(Mac::from(node.vtep_mac)),
+    ]
+    .into_iter()
+    .chain(endpoints)
+    .chain(tunnel_keys(node).map(UniqueValue::TunnelKey))
+}
+
+pub(super) fn tunnel_keys(node: &Node) -> impl Iterator<Item = [u8; 32]> + use<'_> {
+    node.tunnel_keys.iter().flat_map(|keys| keys.keys)
+}

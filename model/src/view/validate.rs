@@ -1,0 +1,145 @@
+//! Validation of a single node. Whatever its source, invalid data must not reach the kernel.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnetwork::IpNetwork;
+use netlink::Mac;
+
+use crate::{Node, contains, same_family};
+
+/// Maximum length of a node name (RFC 1123 subdomain).
+const MAX_NAME_LENGTH: usize = 253;
+/// Maximum length of an invalid name in messages.
+const MAX_SHOWN_LENGTH: usize = 64;
+
+/// Why the data of a node is invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidNode {
+    /// The name has characters or a length that node names cannot have.
+    #[error("this is not a valid node name")]
+    Name,
+    /// The VTEP MAC is zero or a group address.
+    #[error("its VTEP MAC {0} is not a unicast address")]
+    VtepMac(Mac),
+    /// An underlay address is not that of a host.
+    #[error("its underlay address {0} is not a unicast address of a host")]
+    Endpoint(IpAddr),
+    /// No published underlay address belongs to the node according to Kubernetes.
+    #[error(
+        "its annotation contains the underlay address {0}, which is not in the Node's status.addresses"
+    )]
+    ForeignEndpoint(IpAddr),
+    /// The node publishes a CIDR that does not correspond to its slot.
+    #[error("it claims the pod CIDR {0}, which the electors have not granted to it")]
+    NotGranted(IpNetwork),
+    /// The record of the node in etcd cannot be read.
+    #[error("its record in etcd is malformed")]
+    MalformedRecord,
+    /// An underlay address belongs to the cluster CIDR.
+    #[error("its underlay address {0} is within \"cluster_cidrs\", the range of the pods")]
+    EndpointInClusterCidr(IpAddr),
+    /// There are several underlay addresses of one address family.
+    #[error("it has more than one underlay address of the same address family")]
+    SeveralEndpoints,
+    /// There are several node CIDRs of one address family.
+    #[error("it has more than one pod CIDR of the same address family")]
+    SeveralPodCidrs,
+    /// A node CIDR is not a range of unicast addresses.
+    #[error("its pod CIDR {0} is not a range of unicast addresses")]
+    PodCidr(IpNetwork),
+    /// A node CIDR is outside the cluster CIDR.
+    #[error("its pod CIDR {0} is not within \"cluster_cidrs\"")]
+    OutsideClusterCidr(IpNetwork),
+}
+
+/// Returns the node with its CIDRs in the form that routes have, without host bits.
+///
+/// # Errors
+/// Why every node rejects it.
+pub fn validate(
+    mut node: Arc<Node>,
+    cluster_cidrs: &[IpNetwork],
+) -> Result<Arc<Node>, InvalidNode> {
+    if !is_name(&node.name) {
+        return Err(InvalidNode::Name);
+    }
+    let [first, ..] = node.vtep_mac;
+    if first & 1 != 0 || node.vtep_mac == [0; 6] {
+        return Err(InvalidNode::VtepMac(Mac::from(node.vtep_mac)));
+    }
+    if let Some(ip) = node.endpoints.iter().find(|ip| !is_host(**ip)) {
+        return Err(InvalidNode::Endpoint(*ip));
+    }
+    let is_pod_address = |ip: &&IpAddr| {
+        let mut ranges = cluster_cidrs.iter();
+        ranges.any(|range| range.contains(**ip))
+    };
+    if let Some(ip) = node.endpoints.iter().find(is_pod_address) {
+        return Err(InvalidNode::EndpointInClusterCidr(*ip));
+    }
+    for index in 0..node.pod_cidrs.len() {
+        let cidr = validate_pod_cidr(node.pod_cidrs[index], cluster_cidrs)?;
+        // Copy the shared node only if necessary.
+        if cidr != node.pod_cidrs[index] {
+            Arc::make_mut(&mut node).pod_cidrs[index] = cidr;
+        }
+    }
+    for is_ipv6 in [false, true] {
+        let endpoints = node.endpoints.iter().filter(|ip| ip.is_ipv6() == is_ipv6);
+        if endpoints.count() > 1 {
+            return Err(InvalidNode::SeveralEndpoints);
+        }
+        let cidrs = node
+            .pod_cidrs
+            .iter()
+            .filter(|cidr| cidr.is_ipv6() == is_ipv6);
+        if cidrs.count() > 1 {
+            return Err(InvalidNode::SeveralPodCidrs);
+        }
+    }
+    Ok(node)
+}
+
+/// Returns a node CIDR without host bits.
+///
+/// # Errors
+/// If pods cannot have addresses of this CIDR.
+pub fn validate_pod_cidr(
+    cidr: IpNetwork,
+    cluster_cidrs: &[IpNetwork],
+) -> Result<IpNetwork, InvalidNode> {
+    let network = IpNetwork::new(cidr.network(), cidr.prefix()).unwrap_or(cidr);
+    if network.prefix() == 0 || !is_host(network.ip()) {
+        return Err(InvalidNode::PodCidr(network));
+    }
+    if same_family(cluster_cidrs, network).is_none_or(|range| contains(range, network)) {
+        Ok(network)
+    } else {
+        Err(InvalidNode::OutsideClusterCidr(network))
+    }
+}
+
+/// The name in a form that is safe to print: invalid names may contain terminal control sequences.
+pub fn printable_name(name: &str) -> String {
+    if is_name(name) {
+        return name.to_owned();
+    }
+    name.escape_default().take(MAX_SHOWN_LENGTH).collect()
+}
+
+fn is_name(name: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+    !name.is_empty() && name.len() <= MAX_NAME_LENGTH && name.chars().all(is_allowed)
+}
+
+fn is_host(ip: IpAddr) -> bool {
+    let is_special = match ip {
+        IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast() || v4.octets()[0] == 0,
+        IpAddr::V6(v6) => v6.is_unicast_link_local() || v6.to_ipv4_mapped().is_some(),
+    };
+    !is_special && !ip.is_loopback() && !ip.is_multicast() && !ip.is_unspecified()
+}
+
+#[cfg(test)]
+mod tests;

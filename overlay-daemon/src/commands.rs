@@ -1,0 +1,35 @@
+//! What commands do with the code of a feature, outside a running daemon.
+
+use model::Problem;
+use model::config::{Config, MembershipKind};
+
+pub use crate::daemon::cleanup::{CleanupError, check_cleanup, cleanup};
+pub use crate::dns::keep_sockets;
+pub use crate::join::{Admission, InvalidToken, Token, request_admission};
+pub use crate::membership::etcd::{Imported, import_flannel};
+use crate::membership::{etcd, static_file};
+use crate::multicast;
+use crate::overlay::wireguard::fail_closed;
+
+/// Checks the content of the files that the membership source reads.
+///
+/// # Errors
+/// The first problem.
+pub fn check_membership_files(config: &Config) -> Result<(), Problem> {
+    match (config.membership, &config.kubeconfig) {
+        (MembershipKind::Static, _) => static_file::check(config),
+        (MembershipKind::Etcd, _) => etcd::check_tls(config),
+        (MembershipKind::Kubernetes, Some(file)) => k8s_client::check_kubeconfig(file),
+        (MembershipKind::Kubernetes | MembershipKind::Gossip, _) => Ok(()),
+    }
+}
+
+/// Creates the barriers of `encryption = "required"`, and removes the port for multicast, which would bypass them.
+///
+/// # Errors
+/// The kernel's error.
+pub fn block_unencrypted(config: &Config) -> Result<(), Problem> {
+    fail_closed::apply_at_start(config)?;
+    multicast::remove()?;
+    Ok(())
+}

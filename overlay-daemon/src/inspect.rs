@@ -1,0 +1,36 @@
+//! Reads what features have written to the kernel and to `state_dir`, for diagnosis. Nothing here needs a running daemon, or changes anything.
+
+use std::net::IpAddr;
+
+use model::Problem;
+use model::config::Config;
+use netlink::Handle;
+
+pub use crate::membership::gossip::keys_in_force;
+pub use crate::overlay::firewall::accepted_peers;
+pub use crate::overlay::firewall::limits::blocked_addresses;
+pub use crate::overlay::overlap::foreign_routes;
+use crate::overlay::underlay::Underlay;
+pub use crate::overlay::wireguard::fail_closed::unencrypted_drops;
+pub use crate::overlay::wireguard::keys::key_age_days;
+pub use crate::services::{Choice, InstalledTable, Origin, Treatment, stored_service_names};
+
+/// The interface that connects this node to the underlay.
+#[derive(Clone, Debug)]
+pub struct Uplink {
+    /// Interface name.
+    pub name: String,
+    /// The addresses that peers can reach: at most one of each family, IPv4 first.
+    pub endpoints: Vec<IpAddr>,
+}
+
+/// The uplink that the VXLAN devices use, or else the one that a daemon would choose without a membership source.
+///
+/// # Errors
+/// If there is no such interface, or if it has no usable address.
+pub fn uplink(handle: &mut Handle, config: &Config) -> Result<Uplink, Problem> {
+    let Underlay {
+        name, endpoints, ..
+    } = Underlay::find(handle, config)?;
+    Ok(Uplink { name, endpoints })
+}

@@ -1,0 +1,225 @@
+//! The channel to the other nodes: UDP `probe_port`, and the authentication of what arrives there.
+//!
+//! ```text
+//! socket ──▶ kind ──▶ proof of the sender ──▶ queue of the feature that has registered the kind
+//!                           ▲
+//!                        Roster, from the overlay
+//! ```
+//!
+//! [`Kind`] is the list of all messages. A feature [registers](Channel::register) its kinds, and defines their content.
+
+mod roster;
+mod signed;
+mod sockets;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use model::channel::{Kind, MAX_MESSAGE};
+use tokio::sync::{SetOnce, mpsc};
+use tokio::task::yield_now;
+
+pub use self::roster::{Roster, Signer};
+pub use self::signed::{SignedInbox, SignedMessage, sign};
+pub use self::sockets::Sockets;
+use crate::core::Context;
+use crate::core::ports::{Alternatives, Port, UnavailablePorts};
+use crate::system::port_holder::Protocol;
+
+/// Binds the port, and passes on its datagrams.
+pub fn start(context: &mut Context) {
+    let channel = context.state.shared::<Channel>();
+    context.spawn_endless(channel.run(context.config.probe_port, context.state.ports()));
+}
+
+/// The channel. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct Channel(Arc<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    sockets: SetOnce<Sockets>,
+    roster: OnceLock<Box<dyn Roster>>,
+    registrations: Mutex<BTreeMap<Kind, Registration>>,
+}
+
+#[derive(Debug)]
+struct Registration {
+    queue: mpsc::Sender<Datagram>,
+    rejected: u64,
+}
+
+/// A received datagram.
+#[derive(Debug)]
+pub struct Datagram {
+    /// Its kind.
+    pub kind: Kind,
+    /// Its source.
+    pub from: SocketAddr,
+    /// Its payload, with the magic number.
+    pub bytes: Vec<u8>,
+}
+
+/// What the sender of a datagram has to show.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Proof {
+    /// Nothing: probes test the paths to nodes that may not know this one yet. A reply is no longer than its request, whose random id it
+    /// repeats.
+    None,
+    /// The address of a peer as the source. The guards keep pods from using such an address.
+    PeerAddress,
+    /// A signature, which [`SignedInbox`] verifies.
+    Signature,
+}
+
+impl Proof {
+    fn required_for(kind: Kind) -> Self {
+        match kind {
+            Kind::ProbeRequest | Kind::ProbeReply | Kind::OneWayProbe | Kind::DirectTest => {
+                Self::None
+            }
+            Kind::PathQuery
+            | Kind::PathReply
+            | Kind::SummaryQuery
+            | Kind::SummaryReply
+            | Kind::Groups
+            | Kind::Names => Self::PeerAddress,
+            Kind::PodAddresses => Self::Signature,
+        }
+    }
+}
+
+impl Channel {
+    /// Makes the caller the receiver of these kinds. A datagram that finds `capacity` others in the queue is dropped. The queue never gets
+    /// a signed kind: see [`Self::register_signed`].
+    pub fn register(&self, kinds: &[Kind], capacity: usize) -> mpsc::Receiver<Datagram> {
+        let unsigned = kinds
+            .iter()
+            .copied()
+            .filter(|kind| Proof::required_for(*kind) != Proof::Signature);
+        self.open_queue(unsigned, capacity)
+    }
+
+    /// As [`Self::register`], for a signed message.
+    pub fn register_signed<M: SignedMessage>(&self, capacity: usize) -> SignedInbox<M> {
+        SignedInbox::new(self.clone(), self.open_queue([M::KIND], capacity))
+    }
+
+    /// Sets the source of knowledge about the nodes. Until then, the channel knows no peer.
+    pub fn set_roster(&self, roster: impl Roster + 'static) {
+        self.0.roster.get_or_init(|| Box::new(roster));
+    }
+
+    /// Returns when the port is bound, which another process can delay.
+    pub async fn opened(&self) {
+        self.0.sockets.wait().await;
+    }
+
+    /// Sends a datagram from the port, as [`Sockets::send`] does. Until the port is bound, the datagram is lost.
+    pub async fn send(&self, source: Option<IpAddr>, to: SocketAddr, bytes: &[u8]) {
+        if let Some(sockets) = self.0.sockets.get() {
+            sockets.send(source, to, bytes).await;
+        }
+    }
+
+    /// The address by which peers recognise this node in the overlay, in the family of `to`.
+    pub fn overlay_address(&self, to: IpAddr) -> Option<IpAddr> {
+        self.roster()?.overlay_address(to)
+    }
+
+    /// The number of datagrams of a registered kind that were too long, or did not come from a peer.
+    pub fn rejected(&self, kind: Kind) -> u64 {
+        self.registrations()
+            .get(&kind)
+            .map_or(0, |registration| registration.rejected)
+    }
+
+    async fn run(self, number: u16, ports: UnavailablePorts) -> Infallible {
+        let port = Port {
+            key: "probe_port",
+            protocol: Protocol::Udp,
+            number,
+            effect: "peers are not probed, and report this node as unreachable",
+            alternatives: Alternatives::SameOnAllNodes,
+        };
+        let _ = self
+            .0
+            .sockets
+            .set(ports.bind(port, async || Sockets::bind(number)).await);
+        let sockets = self.0.sockets.wait().await;
+        let mut buffer = vec![0; 65_536];
+        loop {
+            if let Ok((length, from)) = sockets.receive(&mut buffer).await {
+                self.dispatch(&buffer[..length], from).await;
+            }
+        }
+    }
+
+    async fn dispatch(&self, bytes: &[u8], from: SocketAddr) {
+        let Some((kind, queue)) = self.admit(bytes, from.ip()) else {
+            return;
+        };
+        if queue.capacity() == 0 {
+            // Most receivers share this thread, and have not run since the burst began.
+            yield_now().await;
+        }
+        // Each protocol copes with lost datagrams.
+        if let Ok(slot) = queue.try_reserve() {
+            slot.send(Datagram {
+                kind,
+                from,
+                bytes: bytes.to_vec(),
+            });
+        }
+    }
+
+    /// The kind and the queue of a datagram that may be delivered.
+    fn admit(&self, bytes: &[u8], from: IpAddr) -> Option<(Kind, mpsc::Sender<Datagram>)> {
+        let kind = Kind::of(bytes)?;
+        let mut registrations = self.registrations();
+        let registration = registrations.get_mut(&kind)?;
+        let fits = bytes.len() <= MAX_MESSAGE;
+        let is_admitted = match Proof::required_for(kind) {
+            Proof::None => true,
+            Proof::PeerAddress => {
+                fits && self
+                    .roster()
+                    .is_some_and(|roster| roster.is_peer_address(from))
+            }
+            Proof::Signature => fits,
+        };
+        registration.rejected += u64::from(!is_admitted);
+        is_admitted.then(|| (kind, registration.queue.clone()))
+    }
+
+    fn open_queue(
+        &self,
+        kinds: impl IntoIterator<Item = Kind>,
+        capacity: usize,
+    ) -> mpsc::Receiver<Datagram> {
+        let (queue, receiver) = mpsc::channel(capacity);
+        for kind in kinds {
+            let registration = Registration {
+                queue: queue.clone(),
+                rejected: 0,
+            };
+            self.registrations().insert(kind, registration);
+        }
+        receiver
+    }
+
+    fn roster(&self) -> Option<&dyn Roster> {
+        self.0.roster.get().map(Box::as_ref)
+    }
+
+    fn registrations(&self) -> MutexGuard<'_, BTreeMap<Kind, Registration>> {
+        self.0
+            .registrations
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}

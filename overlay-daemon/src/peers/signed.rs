@@ -1,0 +1,114 @@
+//! Statements of a node about addresses in its pod CIDRs, signed with its key.
+//!
+//! ```text
+//! magic number (4) | signature (64) | message, in the encoding of `postcard`
+//! ```
+
+use std::collections::BTreeMap;
+use std::marker::PhantomData;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use gossip::PrivateKey;
+use gossip::signature::{Purpose, Signature};
+use model::channel::Kind;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+
+use super::{Channel, Datagram};
+
+/// The verification of a signature takes about 0.1 ms.
+const MIN_VERIFICATION_INTERVAL: Duration = Duration::from_millis(1);
+
+/// A message that only the owner of its addresses may send.
+pub trait SignedMessage: Serialize + DeserializeOwned {
+    /// Its kind.
+    const KIND: Kind;
+    /// Keeps the signature from being valid for another kind.
+    const PURPOSE: Purpose;
+
+    /// The addresses that the message is about. They identify the sender.
+    fn addresses(&self) -> Vec<IpAddr>;
+
+    /// Increases with each message of a node, so that an old one cannot be repeated.
+    fn sequence(&self) -> u64;
+}
+
+/// The datagram of a message.
+pub fn sign<M: SignedMessage>(message: &M, key: &PrivateKey) -> Vec<u8> {
+    // Serialization into a vector cannot fail.
+    let content = postcard::to_allocvec(message).unwrap_or_default();
+    let signature = key.sign(M::PURPOSE, &content);
+    [&M::KIND.magic()[..], signature.bytes(), &content].concat()
+}
+
+/// The authentic messages of one kind.
+#[derive(Debug)]
+pub struct SignedInbox<M> {
+    channel: Channel,
+    datagrams: mpsc::Receiver<Datagram>,
+    /// The sequence number of the last message of each peer.
+    sequences: BTreeMap<Arc<str>, u64>,
+    next_verification: Option<Instant>,
+    message: PhantomData<fn() -> M>,
+}
+
+impl<M: SignedMessage> SignedInbox<M> {
+    pub(super) fn new(channel: Channel, datagrams: mpsc::Receiver<Datagram>) -> Self {
+        Self {
+            channel,
+            datagrams,
+            sequences: BTreeMap::new(),
+            next_verification: None,
+            message: PhantomData,
+        }
+    }
+
+    /// The next message, with the name of its sender.
+    pub async fn recv(&mut self) -> Option<(Arc<str>, M)> {
+        loop {
+            if let Some(next) = self.next_verification {
+                sleep_until(next).await;
+            }
+            let datagram = self.datagrams.recv().await?;
+            let verified = self.verify(&datagram.bytes);
+            self.next_verification = Some(Instant::now() + MIN_VERIFICATION_INTERVAL);
+            if verified.is_some() {
+                return verified;
+            }
+        }
+    }
+
+    pub(super) fn verify(&mut self, datagram: &[u8]) -> Option<(Arc<str>, M)> {
+        let roster = self.channel.roster()?;
+        let (signature, content) = datagram
+            .strip_prefix(M::KIND.magic())?
+            .split_first_chunk()?;
+        let message: M = postcard::from_bytes(content).ok()?;
+        let signer = roster.signer_for(&message.addresses())?;
+        let last = self
+            .sequences
+            .get(&signer.name)
+            .copied()
+            .unwrap_or_default();
+        if message.sequence() <= last
+            || !signer
+                .key
+                .verify(M::PURPOSE, content, &Signature::new(*signature))
+        {
+            return None;
+        }
+        // Only a new entry makes the map grow.
+        if self
+            .sequences
+            .insert(Arc::clone(&signer.name), message.sequence())
+            .is_none()
+        {
+            self.sequences.retain(|name, _| roster.has_peer(name));
+        }
+        Some((signer.name, message))
+    }
+}

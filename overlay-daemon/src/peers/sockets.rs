@@ -1,0 +1,127 @@
+//! A UDP socket for each address family.
+
+use std::future::poll_fn;
+use std::io::{self, IoSlice};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::fd::AsRawFd;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
+
+use nix::libc::{in_addr, in_pktinfo, in6_addr, in6_pktinfo};
+use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrStorage, sendmsg};
+use tokio::io::{Interest, ReadBuf};
+use tokio::net::UdpSocket;
+
+use crate::system::sockets::bind_udp_v6;
+
+/// Sockets for all addresses of this host.
+#[derive(Debug)]
+pub struct Sockets {
+    v4: UdpSocket,
+    /// `None` if the kernel has no IPv6.
+    v6: Option<UdpSocket>,
+    /// Alternates, so that a flood in one family does not starve the other.
+    is_v6_first: AtomicBool,
+}
+
+impl Sockets {
+    /// Sockets for a feature that sends to all peers at once. The kernel holds datagrams to unreachable neighbours for seconds, so they would
+    /// fill the send buffer of the channel's own sockets, and delay the probes.
+    ///
+    /// # Errors
+    /// If the process cannot open another socket.
+    pub fn for_bursts() -> io::Result<Self> {
+        Self::bind(0)
+    }
+
+    pub(super) fn bind(port: u16) -> io::Result<Self> {
+        let v4 = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?;
+        v4.set_nonblocking(true)?;
+        Ok(Self {
+            v4: UdpSocket::from_std(v4)?,
+            v6: bind_udp_v6(port).ok(),
+            is_v6_first: AtomicBool::default(),
+        })
+    }
+
+    /// Sends a datagram from the address `source`, or from the one that the kernel selects. Waits for space in the send buffer. An error has
+    /// the same result as a lost packet.
+    pub async fn send(&self, source: Option<IpAddr>, to: SocketAddr, bytes: &[u8]) {
+        if let Some(socket) = self.socket(to) {
+            let _ = socket
+                .async_io(Interest::WRITABLE, || send_from(socket, source, to, bytes))
+                .await;
+        }
+    }
+
+    /// As [`Self::send`], without waiting. Returns whether the kernel has taken the datagram.
+    pub fn try_send(&self, source: Option<IpAddr>, to: SocketAddr, bytes: &[u8]) -> bool {
+        self.socket(to)
+            .is_some_and(|socket| send_from(socket, source, to, bytes).is_ok())
+    }
+
+    /// The length and the source of the next datagram of any family.
+    pub(super) async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
+        let mut sockets = [Some(&self.v4), self.v6.as_ref()];
+        if self.is_v6_first.fetch_not(Ordering::Relaxed) {
+            sockets.reverse();
+        }
+        let mut buffer = ReadBuf::new(buffer);
+        let from = poll_fn(|context| {
+            let mut polls = sockets
+                .iter()
+                .flatten()
+                .map(|socket| socket.poll_recv_from(context, &mut buffer));
+            polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
+        })
+        .await?;
+        Ok((buffer.filled().len(), from))
+    }
+
+    fn socket(&self, to: SocketAddr) -> Option<&UdpSocket> {
+        match to {
+            SocketAddr::V4(_) => Some(&self.v4),
+            SocketAddr::V6(_) => self.v6.as_ref(),
+        }
+    }
+}
+
+/// ip(7), `IP_PKTINFO`. Fails if this host does not have the address `source`.
+fn send_from(
+    socket: &UdpSocket,
+    source: Option<IpAddr>,
+    to: SocketAddr,
+    bytes: &[u8],
+) -> io::Result<usize> {
+    let (v4, v6);
+    let control = match source {
+        Some(IpAddr::V4(source)) => {
+            v4 = in_pktinfo {
+                ipi_ifindex: 0,
+                ipi_spec_dst: in_addr {
+                    s_addr: u32::from_ne_bytes(source.octets()),
+                },
+                ipi_addr: in_addr { s_addr: 0 },
+            };
+            Some(ControlMessage::Ipv4PacketInfo(&v4))
+        }
+        Some(IpAddr::V6(source)) => {
+            v6 = in6_pktinfo {
+                ipi6_addr: in6_addr {
+                    s6_addr: source.octets(),
+                },
+                ipi6_ifindex: 0,
+            };
+            Some(ControlMessage::Ipv6PacketInfo(&v6))
+        }
+        None => None,
+    };
+    let (content, to) = ([IoSlice::new(bytes)], SockaddrStorage::from(to));
+    Ok(sendmsg(
+        socket.as_raw_fd(),
+        &content,
+        control.as_slice(),
+        MsgFlags::empty(),
+        Some(&to),
+    )?)
+}
