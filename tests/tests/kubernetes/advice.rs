@@ -8,7 +8,7 @@ use lab::{Result, Space};
 use serde_json::{Value, json};
 
 use crate::fixture;
-use crate::refusal::expect_dropped;
+use crate::refusal::expect_refused;
 use crate::shared_cluster::{TIMEOUT, pod_spec};
 
 const NAMESPACE: &str = "advice";
@@ -76,7 +76,7 @@ pub fn suggested_policies_allow_only_what_was_observed() -> Result {
             kubectl.apply(suggested.clone())?;
             Kubectl::retry(TIMEOUT, "refused connections", || {
                 for (from, to) in unobserved {
-                    expect_dropped(from, to.into()).with_context(|| suggested.clone())?;
+                    expect_refused(from, to.into()).with_context(|| suggested.clone())?;
                 }
                 Ok(())
             })?;

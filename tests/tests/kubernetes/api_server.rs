@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::fixture;
 use crate::packet_loss::expect_no_loss;
-use crate::refusal::expect_dropped;
+use crate::refusal::expect_refused;
 use crate::shared_cluster::{SharedCluster, TIMEOUT, pod_spec};
 
 const IDLE_WINDOW: Duration = Duration::from_secs(10);
@@ -83,7 +83,7 @@ pub fn changes_are_followed_after_a_new_certificate_and_a_restored_backup() -> R
         let connect = || exchange(&pods[0].space, server.address(), b"hello");
         cluster.with_objects(&[policy], || {
             wait::until(CHANGE_TIMEOUT, "effect of the policy", || {
-                expect_dropped(&pods[0].space, server.address())
+                expect_refused(&pods[0].space, server.address())
             })
         })?;
         let version = current_version(cluster)?;

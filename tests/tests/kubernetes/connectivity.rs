@@ -7,7 +7,7 @@ use lab::{Result, Space, wait};
 use serde_json::{Value, json};
 
 use crate::fixture;
-use crate::refusal::expect_closed;
+use crate::refusal::expect_refused;
 use crate::shared_cluster::{TIMEOUT, pod_spec, single_pod};
 
 /// The port of echo servers in pods, and the host port that leads to it.
@@ -104,7 +104,7 @@ pub fn host_ports_reach_their_pod_until_it_is_deleted() -> Result {
         })?;
         // `kubectl delete` returns before the node has removed a pod without a grace period.
         let to = SocketAddr::new(n1.address().parse()?, HOST_PORT);
-        wait::until(TIMEOUT, "closed host port", || expect_closed(outside, to))
+        wait::until(TIMEOUT, "closed host port", || expect_refused(outside, to))
     })
 }
 

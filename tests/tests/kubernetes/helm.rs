@@ -10,7 +10,7 @@ use lab::{Result, find, inspect, shipped};
 use crate::fixture;
 use crate::kubectl_plugin::expect_reports_of_all_nodes;
 use crate::packet_loss::expect_no_loss;
-use crate::refusal::expect_closed;
+use crate::refusal::expect_refused;
 use crate::shared_cluster::{NEXT_IMAGE, SharedCluster, TIMEOUT};
 use crate::uninstall::{delete_manifests, uninstall};
 
@@ -124,7 +124,7 @@ fn helm(kubectl: &Kubectl, arguments: &[&str]) -> Result {
 
 fn expect_no_metrics(cluster: &SharedCluster) -> Result {
     let n2 = cluster.kubernetes.worker("n2").node().space();
-    expect_closed(n2, METRICS_ADDRESS.parse()?)
+    expect_refused(n2, METRICS_ADDRESS.parse()?)
 }
 
 /// The response of the daemon on n1 to a request of n2.

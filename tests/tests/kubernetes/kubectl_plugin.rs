@@ -13,7 +13,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::fixture;
-use crate::refusal::expect_dropped;
+use crate::refusal::expect_refused;
 use crate::shared_cluster::{NODES, Pod, SharedCluster, TIMEOUT, conf};
 
 const DIRECTORY: &str = "/run/operator";
@@ -302,7 +302,7 @@ impl<'a> Operator<'a> {
     fn wait_for_refusal(&self, client: &Pod, server: &Pod, port: u16) -> Result {
         let to = SocketAddr::new(server.ip, port);
         wait::until(TIMEOUT, "recorded refusal", || {
-            expect_dropped(&client.space, to)?;
+            expect_refused(&client.space, to)?;
             let flows = self.expect(&format!("flows --refused -n default --port {port}"), 0)?;
             contains(&flows, &server.name)
         })

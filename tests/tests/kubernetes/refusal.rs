@@ -8,13 +8,13 @@ use lab::{Result, Space};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The packets of a connection are dropped without a response, as by a NetworkPolicy.
+/// The packets of a connection are dropped without a response, as by a ClusterNetworkPolicy.
 pub fn expect_dropped(from: &Space, to: SocketAddr) -> Result {
     expect_error(from, to, ErrorKind::TimedOut)
 }
 
-/// The destination responds that nothing listens on the port.
-pub fn expect_closed(from: &Space, to: SocketAddr) -> Result {
+/// The connection is reset at once, as by a closed port or a NetworkPolicy.
+pub fn expect_refused(from: &Space, to: SocketAddr) -> Result {
     expect_error(from, to, ErrorKind::ConnectionRefused)
 }
 
