@@ -18,11 +18,7 @@ step() {
     local name=$1 start=$SECONDS log=$logs/$1.log result=passed unlisted TIMEFORMAT='%0U + %0S'
     rm -f "$logs/$name.cases"
     # Not in a condition, where bash would ignore `set -e`.
-    { time (
-        set -e
-        export HEDDLE_DURATIONS=$logs/$name.cases
-        "step_${name//-/_}" >"$log" 2>&1 </dev/null
-    ); } 2>"$logs/$name.time"
+    { time HEDDLE_DURATIONS=$logs/$name.cases until_failure "step_${name//-/_}" >"$log" 2>&1 </dev/null; } 2>"$logs/$name.time"
     # shellcheck disable=SC2181
     [ $? = 0 ] || result=FAILED
     unlisted=$(grep -E '^([0-9.]+: )?skipped: ' "$log" | sed "s/^/$name: /" | grep -vEf <(sed -E '/^(#|$)/d; s/^/^/' .ci/skips.txt))
@@ -35,6 +31,11 @@ step() {
     { echo "=== $name" && grep -vE '^ +(Compiling|Checking|Download(ed|ing)|Executable) ' "$log"; } | flock "$logs/results" cat
     [ $result = passed ]
 }
+
+until_failure() (
+    set -e
+    "$@"
+)
 
 # Prints the results of the steps, then the last lines of their test runners. Fails if a step has failed.
 finish() {

@@ -61,7 +61,7 @@ pub fn cases(messages: impl BufRead) -> Result<Vec<Case>> {
     let executables = messages
         .iter()
         .filter_map(|line| serde_json::from_str::<Executable>(line).ok())
-        .filter(|file| file.profile.test && file.target.name != KUBERNETES);
+        .filter(|file| file.profile.test && !file.is_kubernetes_suite());
     let mut cases = Vec::new();
     for executable in executables.map(Arc::new) {
         let output = executable.command().arg("--list").output()?;
@@ -78,6 +78,13 @@ pub fn cases(messages: impl BufRead) -> Result<Vec<Case>> {
 }
 
 impl Executable {
+    /// A crate may have the same name.
+    fn is_kubernetes_suite(&self) -> bool {
+        self.target.name == KUBERNETES
+            && self.target.kind == ["test"]
+            && self.directory().ends_with("tests")
+    }
+
     fn directory(&self) -> PathBuf {
         self.manifest_path.with_file_name("")
     }
