@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::packet_loss::Client;
 use crate::services::connect;
 use crate::shared_cluster::{SharedCluster, TIMEOUT, single_pod};
-use crate::takeover::{ECHO_PORT, echo_addresses, echo_service};
+use crate::takeover::{ECHO_PORT, echo_addresses, echo_servers, echo_service};
 use crate::{conformance, fixture};
 
 /// One test for each of the processes. `make conformance PROXY=none` runs all.
@@ -79,10 +79,7 @@ pub fn rebooted_node_needs_no_translation() -> Result {
         expect_direct_connection(cluster, "n3")?;
         cluster.wait_until_ready()?;
         let pods = cluster.web_pods()?;
-        let _servers = pods
-            .iter()
-            .map(|pod| pod.echo_servers(ECHO_PORT))
-            .collect::<Result<Vec<_>>>()?;
+        let _servers = echo_servers(&pods)?;
         cluster.with_objects(&[echo_service(&json!({"app": "web"}))], || {
             echo_addresses(cluster)?
                 .into_iter()

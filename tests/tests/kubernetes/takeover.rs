@@ -7,13 +7,14 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 use lab::inspect::{ruleset, sh};
 use lab::kubernetes::API_SERVER_IP;
+use lab::probe::{TcpEcho, UdpEcho};
 use lab::{Need, Result, find, guide, oci};
 use serde_json::{Value, json};
 
 use crate::fixture;
 use crate::packet_loss::expect_no_loss_on;
 use crate::services::connect;
-use crate::shared_cluster::{NODES, Setup, SharedCluster, TIMEOUT};
+use crate::shared_cluster::{NODES, Pod, Setup, SharedCluster, TIMEOUT};
 
 pub const NEEDS: [Need; 2] = [Need::Program("helm"), Need::Program("ss")];
 pub const ECHO_PORT: u16 = 7003;
@@ -67,6 +68,11 @@ pub fn echo_service(selector: &Value) -> Value {
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": "echo", "namespace": "default"},
         "spec": {"type": "NodePort", "ipFamilyPolicy": "RequireDualStack", "selector": selector, "ports": ports},
     })
+}
+
+/// The servers behind [`echo_service`]. They stop when dropped.
+pub fn echo_servers(pods: &[Pod]) -> Result<Vec<Vec<(TcpEcho, UdpEcho)>>> {
+    pods.iter().map(|pod| pod.echo_servers(ECHO_PORT)).collect()
 }
 
 /// The ClusterIPs of [`echo_service`], and its NodePort on n3.
@@ -155,10 +161,7 @@ fn image() -> Result<oci::Image> {
 /// Each node translates for one client: a pod over IPv4, a pod over IPv6, and a host outside the cluster.
 fn follow_under_load(cluster: &SharedCluster, heading: &str) -> Result {
     let pods = cluster.web_pods()?;
-    let _servers = pods
-        .iter()
-        .map(|pod| pod.echo_servers(ECHO_PORT))
-        .collect::<Result<Vec<_>>>()?;
+    let _servers = echo_servers(&pods)?;
     cluster.with_objects(&[echo_service(&json!({"app": "web"}))], || {
         let clients = [
             &pods[0].space,
