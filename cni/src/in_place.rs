@@ -1,7 +1,7 @@
 //! Opens files that are changed in place, where a replacement would be too slow. Such a write must not reach another file through a
 //! link, nor wait for a FIFO.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, Metadata, OpenOptions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
@@ -16,6 +16,10 @@ use crate::files;
 /// # Errors
 /// `InvalidInput` for a symbolic link, a hard link and a special file; otherwise those of open(2).
 pub fn open(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
+    open_with_metadata(path, options).map(|(file, _)| file)
+}
+
+fn open_with_metadata(path: &Path, options: &mut OpenOptions) -> io::Result<(File, Metadata)> {
     let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
     let file = options.custom_flags(flags.bits()).open(path);
     // A symbolic link; a socket, or a FIFO without a reader.
@@ -23,8 +27,8 @@ pub fn open(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
         Some(Errno::ELOOP | Errno::ENXIO) => not_own(),
         _ => error,
     })?;
-    require_own(&file)?;
-    Ok(file)
+    let metadata = require_own(&file)?;
+    Ok((file, metadata))
 }
 
 /// As [`open`], but creates the file with `mode` if it is missing, and in the place of a link or a special file.
@@ -32,12 +36,13 @@ pub fn open(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
 /// # Errors
 /// If the file cannot be opened or created.
 pub fn open_or_replace(path: &Path, options: &mut OpenOptions, mode: u32) -> io::Result<File> {
-    let opened = open(path, options.create(true).mode(mode)).and_then(|file| {
-        // A hard link may have been removed between open(2) and the count of the links.
-        let named = path.symlink_metadata()?;
-        let is_own = named.nlink() == 1 && named.ino() == file.metadata()?.ino();
-        is_own.then_some(file).ok_or_else(not_own)
-    });
+    let opened =
+        open_with_metadata(path, options.create(true).mode(mode)).and_then(|(file, metadata)| {
+            // A hard link may have been removed between open(2) and the count of the links.
+            let named = path.symlink_metadata()?;
+            let is_own = named.nlink() == 1 && named.ino() == metadata.ino();
+            is_own.then_some(file).ok_or_else(not_own)
+        });
     match opened {
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
             files::create(path, mode)?;
@@ -47,14 +52,14 @@ pub fn open_or_replace(path: &Path, options: &mut OpenOptions, mode: u32) -> io:
     }
 }
 
-/// Checks that an open file is a regular one without another name.
+/// Checks that an open file is a regular one without another name, and returns its metadata.
 ///
 /// # Errors
 /// `InvalidInput` if it is not.
-pub fn require_own(file: &File) -> io::Result<()> {
+pub fn require_own(file: &File) -> io::Result<Metadata> {
     let metadata = file.metadata()?;
     if metadata.is_file() && metadata.nlink() <= 1 {
-        Ok(())
+        Ok(metadata)
     } else {
         Err(not_own())
     }

@@ -109,11 +109,16 @@ impl Netns {
     /// # Errors
     /// If `/proc` is not mounted.
     pub fn current() -> Result<Self> {
+        thread_local! {
+            // The thread that continues after `fork` becomes a main thread, and both paths are valid for those.
+            static IS_MAIN_THREAD: bool = gettid() == getpid();
+        }
         // For the main thread, `/proc/self` is cheaper than `/proc/thread-self`: the kernel creates each directory of
         // the path on access.
-        let path = match gettid() == getpid() {
-            true => "/proc/self/ns/net",
-            false => "/proc/thread-self/ns/net",
+        let path = if IS_MAIN_THREAD.with(|is_main| *is_main) {
+            "/proc/self/ns/net"
+        } else {
+            "/proc/thread-self/ns/net"
         };
         File::open(path)
             .map(Self)

@@ -10,6 +10,9 @@ use crate::error::{Error, Result};
 /// The usual mount point.
 const PROC_SYS: Tree<&str> = Tree("/proc/sys");
 
+/// The size of the first read, in bytes. Most settings are shorter.
+const FIRST_READ: usize = 64;
+
 /// A directory with kernel settings. In most containers `/proc/sys` is read-only, and the host's settings are mounted
 /// at another path.
 #[derive(Clone, Copy, Debug)]
@@ -28,9 +31,14 @@ impl<P: AsRef<Path>> Tree<P> {
     /// If the setting does not exist or cannot be read.
     pub fn get(&self, key: &str) -> Result<String> {
         let text = self.path(key).and_then(|path| {
-            // The size of these files is reported as 0; one read returns most settings completely.
-            let mut text = Vec::with_capacity(64);
-            File::open(path)?.take(u64::MAX).read_to_end(&mut text)?;
+            let mut file = File::open(path)?;
+            let mut text = vec![0; FIRST_READ];
+            let length = file.read(&mut text)?;
+            text.truncate(length);
+            // The kernel returns as much of a setting as fits, so a shorter read has reached the end.
+            if length == FIRST_READ {
+                file.read_to_end(&mut text)?;
+            }
             String::from_utf8(text)
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
         });
@@ -99,6 +107,17 @@ pub fn ensure(key: &str, value: &str) -> Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn settings_of_any_length_are_read_completely() {
+        let directory = tempfile::tempdir().unwrap();
+        let tree = Tree::new(directory.path());
+        for length in [0, FIRST_READ - 1, FIRST_READ, 100 * FIRST_READ] {
+            let value = "1".repeat(length);
+            tree.set("key", &value).unwrap();
+            assert_eq!(tree.get("key").unwrap(), value);
+        }
+    }
 
     #[test]
     fn no_key_leads_out_of_the_tree() {

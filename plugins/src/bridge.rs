@@ -147,7 +147,7 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
     if conf.disable_container_interface {
         port::set_up(&mut host, &veth.host_name)?;
     } else {
-        let pod = pod.insert(Handle::in_netns(&netns).map_err(kernel)?);
+        let mut handle = Handle::in_netns(&netns).map_err(kernel)?;
         let interface = ContainerInterface {
             netns: &netns,
             name: &call.attachment.ifname,
@@ -159,7 +159,10 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
             mac: announcement.derived_mac,
         };
         // The port is set up last, when it has a carrier: the bridge then updates the state of all ports once instead of three times.
-        interface.configure(pod, &result, || port::set_up(&mut host, &veth.host_name))?;
+        let index = interface.configure(&mut handle, &result, || {
+            port::set_up(&mut host, &veth.host_name)
+        })?;
+        pod = Some((handle, index));
     }
     if conf.ip_masq && !addresses.is_empty() {
         undo.push("the masquerade rules", || {
@@ -167,9 +170,9 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
         });
         masquerade::add(nft.open()?, call, &addresses)?;
     }
-    if let Some(pod) = &mut pod {
+    if let Some((pod, index)) = &mut pod {
         port::wait_until_forwarding(&mut host, &veth.host_name)?;
-        announcement.send(pod, &netns, &call.attachment.ifname, container_mac)?;
+        announcement.send(pod, &netns, &call.attachment.ifname, *index, container_mac)?;
     }
     // The gateway addresses come last, because they are not undone: other pods may use them immediately.
     let vlan_gateway = gateways.apply(&mut host, conf, &bridge)?;

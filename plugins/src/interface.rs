@@ -56,7 +56,7 @@ pub struct ContainerInterface<'a> {
 
 impl ContainerInterface<'_> {
     /// Adds the addresses and routes of `result`, brings `lo` and the interface up, calls `connect`, and waits until the addresses are usable. `pod`
-    /// is a handle in the pod's namespace. `connect` completes the path to other hosts.
+    /// is a handle in the pod's namespace. `connect` completes the path to other hosts. Returns the index of the interface.
     ///
     /// # Errors
     /// The kernel's error for the first request that fails.
@@ -65,17 +65,22 @@ impl ContainerInterface<'_> {
         pod: &mut Handle,
         result: &AddResult,
         connect: impl FnOnce() -> Result<()>,
-    ) -> Result<()> {
+    ) -> Result<u32> {
         let index = links::require(pod, self.name)?.index;
-        if self.ignore_router_advertisements {
-            let key = format!("net/ipv6/conf/{}/accept_ra", self.name);
-            let written = self.netns.run(|| sysctl::set(&key, "0"));
-            ignore_missing(written.map_err(kernel)?)?;
-        }
-        if result.ips.iter().any(|ip| ip.address.is_ipv6()) {
-            self.netns
-                .run(|| self.set_ipv6_sysctls())
-                .map_err(kernel)??;
+        let has_ipv6 = result.ips.iter().any(|ip| ip.address.is_ipv6());
+        if self.ignore_router_advertisements || has_ipv6 {
+            let set_sysctls = || {
+                if self.ignore_router_advertisements {
+                    let key = format!("net/ipv6/conf/{}/accept_ra", self.name);
+                    ignore_missing(sysctl::set(&key, "0"))?;
+                }
+                if has_ipv6 {
+                    self.set_ipv6_sysctls()
+                } else {
+                    Ok(())
+                }
+            };
+            self.netns.run(set_sysctls).map_err(kernel)??;
         }
         let flags = address::Flags {
             nodad: !self.duplicate_address_detection,
@@ -111,11 +116,11 @@ impl ContainerInterface<'_> {
         })?;
         connect()?;
         let addresses: Vec<IpAddr> = result.ips.iter().map(|ip| ip.address.ip()).collect();
-        if addresses.iter().all(IpAddr::is_ipv4) {
-            return Ok(());
+        if has_ipv6 {
+            let wait = || links::wait_for_addresses(pod, index, addresses);
+            self.netns.run(wait).map_err(kernel)??;
         }
-        let wait = || links::wait_for_addresses(pod, index, addresses);
-        self.netns.run(wait).map_err(kernel)?
+        Ok(index)
     }
 
     /// Sets the IPv6 options that have no netlink attribute.

@@ -42,9 +42,13 @@ fn allocate_sets(
     attachment: &Attachment,
     leased: &mut Vec<IpAddr>,
 ) -> Result<Vec<(IpNetwork, IpAddr)>> {
-    // After a reboot, a runtime may restart a container under the same id without DEL. It keeps its address.
-    let previous = store.release_from_earlier_boot(attachment)?;
-    let existing = store.addresses_of(attachment)?;
+    let mut existing = store.addresses_of(attachment)?;
+    let mut previous = Vec::new();
+    if !existing.is_empty() {
+        // After a reboot, a runtime may restart a container under the same id without DEL. The container keeps its address.
+        previous = store.release_from_earlier_boot(attachment)?;
+        existing = store.addresses_of(attachment)?;
+    }
     let mut requested = conf.requested.clone();
     let mut addresses = Vec::new();
     for (index, set) in conf.sets.iter().enumerate() {

@@ -8,7 +8,6 @@ use netlink::{Handle, Mac, link, sysctl};
 
 use super::conf::BridgeConf;
 use crate::error::kernel;
-use crate::links;
 use crate::reuse::neighbours;
 
 /// What the neighbours of a new pod have to learn.
@@ -53,16 +52,23 @@ impl Announcement {
         }
     }
 
-    /// Sends gratuitous ARP and unsolicited neighbour advertisements, as far as necessary, from the container interface, which has `mac`.
+    /// Sends gratuitous ARP and unsolicited neighbour advertisements, as far as necessary, from the container interface, which has `name`,
+    /// `index` and `mac`.
     /// The port must be forwarding and the addresses usable.
     ///
     /// # Errors
     /// The kernel's error.
-    pub fn send(&self, pod: &mut Handle, netns: &Netns, name: &str, mac: Mac) -> Result<()> {
+    pub fn send(
+        &self,
+        pod: &mut Handle,
+        netns: &Netns,
+        name: &str,
+        index: u32,
+        mac: Mac,
+    ) -> Result<()> {
         if self.stale.is_empty() {
             return Ok(());
         }
-        let index = links::require(pod, name)?.index;
         let mut requests = Vec::new();
         if self.stale.iter().any(IpAddr::is_ipv4) {
             requests.push(link::enable_arp_notify(index));

@@ -18,7 +18,7 @@ pub struct AddressFlags(File);
 impl AddressFlags {
     /// `None` if writes would change another file.
     pub fn new(file: File) -> Option<Self> {
-        cni::in_place::require_own(&file).ok().map(|()| Self(file))
+        cni::in_place::require_own(&file).ok().map(|_| Self(file))
     }
 
     /// Changes the flag of an address and returns its previous value.
