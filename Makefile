@@ -223,8 +223,8 @@ soak: build deps ## The long versions of the tests in docs/develop/reliability.m
 # The optimised programs of the previous release, built as it was shipped.
 BEFORE_DIST = $(TOOLS)/$(PREVIOUS)/dist
 previous-dist: compiler
-	@test -x $(BEFORE_DIST)/heddle || { source=$$(mktemp -d) && git archive $(PREVIOUS) | tar -x -C $$source && \
-	 env -u CARGO_TARGET_DIR $(MAKE) -C $$source build && install -D -t $(BEFORE_DIST) $$source/dist/heddle && rm -rf $$source; }
+	@test -x $(BEFORE_DIST)/heddle-cni || { source=$$(mktemp -d) && git archive $(PREVIOUS) | tar -x -C $$source && \
+	 env -u CARGO_TARGET_DIR $(MAKE) -C $$source build && install -D -t $(BEFORE_DIST) $$source/dist/heddle $$source/dist/heddle-cni && rm -rf $$source; }
 
 bench: kubernetes previous-dist ## Heddle, the reference plugins and the kernel's minimum, into docs/develop/benchmarks (BENCH=pod,chain: only those; BENCH=quick: 3 minutes)
 	-@scripts/unpack-deb.sh $(TOOLS) aardvark-dns /usr/lib/podman/aardvark-dns

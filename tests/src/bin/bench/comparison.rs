@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use lab::Result;
 
-use crate::is_quick;
 use crate::row::{Line, Row};
 use crate::side::SideNode;
 use crate::times::Times;
+use crate::{is_quick, release};
 
 /// Measured times by operation.
 #[derive(Clone, Debug, Default)]
@@ -88,6 +88,10 @@ impl<'a> Comparison<'a> {
             false => rounds,
         };
         for _ in 0..rounds {
+            // Two builds differ by less than the cost of running behind the other one.
+            if release::is_only_peer() {
+                self.0.reverse();
+            }
             for participant in &mut self.0 {
                 (participant.round)(&mut participant.samples)?;
             }

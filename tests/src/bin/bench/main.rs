@@ -1,7 +1,8 @@
 //! `make bench`: compares Heddle with the reference plugins, with flanneld, and with the minimum that the kernel needs.
 //!
 //! `BENCH=pod,chain` selects sections, `BENCH=quick` the most important ones with fewer rounds. A complete run is written to
-//! `docs/develop/benchmarks`, sections only with `KEEP=1`.
+//! `docs/develop/benchmarks`, sections only with `KEEP=1`. With `PEER=release`, the only peer of `pod` and `packet` is the release in the
+//! directory `HEDDLE_BEFORE`.
 //!
 //! # Layout
 //!
@@ -33,6 +34,7 @@ mod plot;
 mod pod;
 mod policy;
 mod release;
+mod repair;
 mod row;
 mod served;
 mod services;
@@ -44,7 +46,7 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 use std::time::Instant;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use lab::{Result, find};
 
 use crate::row::Findings;
@@ -53,7 +55,7 @@ use crate::side::Side;
 type Section = fn(&[Side]) -> Result<Findings>;
 
 /// The sections, in the order of the table.
-const SECTIONS: [(&str, Section); 23] = [
+const SECTIONS: [(&str, Section); 24] = [
     ("start", start::run),
     ("pod", pod::run),
     ("leases", leases::run),
@@ -76,6 +78,7 @@ const SECTIONS: [(&str, Section); 23] = [
     ("service_limits", |_| services::limits::run()),
     ("failover", |_| services::failover::run()),
     ("names", |_| names::run()),
+    ("repair", |_| repair::run()),
     ("release", |_| release::run()),
 ];
 
@@ -110,6 +113,11 @@ fn bench() -> Result {
             known.join(", ")
         );
     }
+    let keeps = picked.is_empty() || std::env::var_os("KEEP").is_some();
+    ensure!(
+        !(keeps && release::is_only_peer()),
+        "PEER=release: the results cannot be kept: select sections with BENCH, and unset KEEP"
+    );
     let plugins = tempfile::tempdir_in(find::workspace().join("target"))?;
     let (sides, missing) = Side::all(plugins.path())?;
     let mut findings = Findings {
@@ -120,6 +128,9 @@ fn bench() -> Result {
         if picked.is_empty() || picked.contains(&name) {
             let mut found = section(&sides).with_context(|| name)?;
             println!("{}", output::table(&found));
+            if release::is_only_peer() {
+                println!("{name}: {}", release::summary(&found.rows));
+            }
             if name == PRINTED_ONLY {
                 found.rows.clear();
             }
@@ -131,7 +142,7 @@ fn bench() -> Result {
     }
     if picked.is_empty() {
         output::keep(&findings)?;
-    } else if std::env::var_os("KEEP").is_some() {
+    } else if keeps {
         output::keep_sections(&picked, &findings)?;
     }
     Ok(())

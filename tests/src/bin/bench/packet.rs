@@ -1,5 +1,6 @@
 //! Latency and throughput between pods. Both ends are pinned to one CPU, and so is the kernel's work for their packets. The results
 //! therefore contain the cost of the complete path, also on machines with few CPUs.
+mod against_release;
 pub mod busy_pod;
 pub mod checks;
 pub mod encrypted;
@@ -23,7 +24,7 @@ pub use self::paths::cable;
 use self::streams::Transfer;
 use crate::row::{Findings, Row};
 use crate::times::{MEDIAN, Times};
-use crate::{flanneld, progress};
+use crate::{flanneld, progress, release};
 
 /// Many short rounds, because the speed of a shared machine changes within seconds.
 const ROUNDS: usize = 31;
@@ -111,7 +112,41 @@ const SIDES: [(&str, &str, &str, &[&str]); 8] = [
     ),
 ];
 
+/// The last part of the id, the title, the unit and the figure.
+const MEASURES: [(&str, &str, &str, Figure); 8] = [
+    ("udp.p50", "UDP round trip", "µs", |of| {
+        of.udp.micros(MEDIAN)
+    }),
+    ("udp.p99", "UDP round trip, p99", "µs", |of| {
+        of.udp.micros(99)
+    }),
+    ("tcp.p50", "TCP round trip", "µs", |of| {
+        of.tcp.micros(MEDIAN)
+    }),
+    ("tcp.p99", "TCP round trip, p99", "µs", |of| {
+        of.tcp.micros(99)
+    }),
+    (
+        "crr.p50",
+        "TCP connection with one round trip",
+        "µs",
+        |of| of.connect.micros(MEDIAN),
+    ),
+    ("stream", "one TCP stream", "Gbit/s", |of| {
+        median(of.stream.iter().map(Transfer::gigabits))
+    }),
+    ("streams", "eight TCP streams", "Gbit/s", |of| {
+        median(of.streams.iter().map(Transfer::gigabits))
+    }),
+    ("cpu", "CPU time of one TCP stream", "ms/GB", |of| {
+        median(of.stream.iter().map(Transfer::cpu_per_gigabyte))
+    }),
+];
+
 pub fn run() -> Result<Findings> {
+    if release::is_only_peer() {
+        return against_release::run();
+    }
     let mut paths = Paths::new()?;
     let mut figures: Vec<Figures> = paths.all.iter().map(|_| Figures::default()).collect();
     for round in 1..=ROUNDS {
@@ -141,36 +176,7 @@ pub fn run() -> Result<Findings> {
         findings.skipped.push(why);
     }
     for (ours, id, what, peers) in SIDES {
-        let measures: [(&str, &str, &str, Figure); 8] = [
-            ("udp.p50", "UDP round trip", "µs", |of| {
-                of.udp.micros(MEDIAN)
-            }),
-            ("udp.p99", "UDP round trip, p99", "µs", |of| {
-                of.udp.micros(99)
-            }),
-            ("tcp.p50", "TCP round trip", "µs", |of| {
-                of.tcp.micros(MEDIAN)
-            }),
-            ("tcp.p99", "TCP round trip, p99", "µs", |of| {
-                of.tcp.micros(99)
-            }),
-            (
-                "crr.p50",
-                "TCP connection with one round trip",
-                "µs",
-                |of| of.connect.micros(MEDIAN),
-            ),
-            ("stream", "one TCP stream", "Gbit/s", |of| {
-                median(of.stream.iter().map(Transfer::gigabits))
-            }),
-            ("streams", "eight TCP streams", "Gbit/s", |of| {
-                median(of.streams.iter().map(Transfer::gigabits))
-            }),
-            ("cpu", "CPU time of one TCP stream", "ms/GB", |of| {
-                median(of.stream.iter().map(Transfer::cpu_per_gigabyte))
-            }),
-        ];
-        for (measure, title, unit, figure) in measures {
+        for (measure, title, unit, figure) in MEASURES {
             let of = |wanted: &str| {
                 let found = named.iter().find(|(name, _)| *name == wanted);
                 found.map(|(_, figures)| figure(figures))

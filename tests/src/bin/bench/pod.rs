@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 
 use crate::comparison::{Comparison, Samples};
 use crate::floor::Floor;
-use crate::progress;
 use crate::row::{Findings, Row};
 use crate::side::{Side, SideNode};
 use crate::times::MEDIAN;
+use crate::{progress, release};
 
 const ROUNDS: usize = 100;
 const COLD_ROUNDS: usize = 30;
@@ -50,7 +50,9 @@ pub fn run(sides: &[Side]) -> Result<Findings> {
         progress(&format!("pod: {what}"));
         let side_nodes = side_nodes(sides, &conf, &mut findings)?;
         // The minimum has one address and no rules, so it is comparable with the first configuration only.
-        let floor = (id == "v4").then(Floor::new).transpose()?;
+        let floor = (id == "v4" && !release::is_only_peer())
+            .then(Floor::new)
+            .transpose()?;
         let mut comparison = Comparison::default();
         for side_node in &side_nodes {
             comparison.add(side_node, |side_node, samples| {
@@ -61,7 +63,7 @@ pub fn run(sides: &[Side]) -> Result<Findings> {
             comparison.floor(|samples| floor.round(samples));
         }
         comparison.warm_up()?;
-        comparison.run(ROUNDS)?;
+        comparison.run(rounds(ROUNDS))?;
         for verb in ["ADD", "CHECK", "DEL"] {
             let id = format!("pod.{}.{id}", verb.to_lowercase());
             let what = format!("{what}: {verb}");
@@ -80,6 +82,15 @@ pub fn run(sides: &[Side]) -> Result<Findings> {
     }
     findings.rows.extend(cold(sides)?);
     Ok(findings)
+}
+
+/// Differences of a few percent between two builds need more rounds.
+fn rounds(usual: usize) -> usize {
+    if release::is_only_peer() {
+        3 * usual
+    } else {
+        usual
+    }
 }
 
 /// A node with a pod for each side that supports the configuration.
@@ -187,7 +198,7 @@ fn cold(sides: &[Side]) -> Result<Vec<Row>> {
         });
     }
     comparison.warm_up()?;
-    comparison.run(COLD_ROUNDS)?;
+    comparison.run(rounds(COLD_ROUNDS))?;
     Ok(comparison.rows(
         "pod.add.cold",
         "bridge + host-local: ADD, executables not in the page cache",

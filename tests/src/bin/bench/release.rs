@@ -1,4 +1,5 @@
 //! The daemon beside that of the last release, with the default configuration. The two take turns, so that both see the same machine.
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
@@ -27,16 +28,74 @@ const SETTLING: Duration = Duration::from_secs(3);
 /// This build, then the release.
 type Both<T> = [T; 2];
 
+/// Both programs of a build.
+pub struct Programs {
+    heddle: Vec<u8>,
+    pub heddle_cni: Vec<u8>,
+}
+
+impl Programs {
+    pub fn built() -> Result<Self> {
+        Ok(Self {
+            heddle: fs::read(find::heddle()?)?,
+            heddle_cni: fs::read(find::heddle_cni()?)?,
+        })
+    }
+
+    /// Those in the directory `HEDDLE_BEFORE`.
+    pub fn released() -> Result<Self> {
+        let directory = directory().context("HEDDLE_BEFORE is not set")?;
+        Ok(Self {
+            heddle: read(&directory, "heddle")?,
+            heddle_cni: read(&directory, "heddle-cni")?,
+        })
+    }
+
+    /// Replaces the programs of a node whose daemon is not started.
+    pub fn install(&self, member: &Member) -> Result {
+        member.replace_program(&self.heddle)?;
+        let write = || fs::write("/opt/cni/bin/heddle-cni", &self.heddle_cni);
+        Ok(member.node.run(write)?)
+    }
+}
+
+/// Whether `PEER=release` was requested.
+pub fn is_only_peer() -> bool {
+    env::var_os("PEER").is_some_and(|peer| peer == "release")
+}
+
 /// The released `heddle` in the directory `HEDDLE_BEFORE`. Without one, `section` is recorded as skipped.
 pub fn program(section: &str, findings: &mut Findings) -> Result<Option<Vec<u8>>> {
-    let Some(directory) = env::var_os("HEDDLE_BEFORE").filter(|path| !path.is_empty()) else {
+    let Some(directory) = directory() else {
         let reason = format!("{section}: the comparison with {RELEASE}: HEDDLE_BEFORE is not set");
         findings.skipped.push(reason);
         return Ok(None);
     };
-    let path = find::workspace().join(directory).join("heddle");
-    let program = fs::read(&path).with_context(|| format!("HEDDLE_BEFORE: {}", path.display()))?;
-    Ok(Some(program))
+    read(&directory, "heddle").map(Some)
+}
+
+fn directory() -> Option<PathBuf> {
+    let directory = env::var_os("HEDDLE_BEFORE").filter(|path| !path.is_empty())?;
+    Some(find::workspace().join(directory))
+}
+
+fn read(directory: &Path, program: &str) -> Result<Vec<u8>> {
+    let path = directory.join(program);
+    fs::read(&path).with_context(|| format!("HEDDLE_BEFORE: {}", path.display()))
+}
+
+/// The geometric mean and the lowest of the ratios. A p99 varies too much between runs, and is left out.
+pub fn summary(rows: &[Row]) -> String {
+    let medians = rows.iter().filter(|row| !row.id.contains("p99"));
+    let ratios: Vec<_> = medians
+        .filter_map(|row| Some((row.ratio_peer?, &row.id)))
+        .collect();
+    let Some((lowest, id)) = ratios.iter().min_by(|one, other| one.0.total_cmp(&other.0)) else {
+        return "no comparison".to_owned();
+    };
+    let logarithms: f64 = ratios.iter().map(|(ratio, _)| ratio.ln()).sum();
+    let mean = (logarithms / ratios.len() as f64).exp();
+    format!("× better than {RELEASE}: geometric mean {mean:.3}, lowest {lowest:.3} ({id})")
 }
 
 pub fn run() -> Result<Findings> {
@@ -67,10 +126,7 @@ fn from_file(programs: &Both<Vec<u8>>, size: u16) -> Result<Vec<Row>> {
             empty[side].push(large.start()?);
             unchanged[side].push(large.restart()?.0);
             churn[side].push(large.churn()?);
-            // The release needs seconds for thousands of peers.
-            if side == 0 || round == 0 {
-                listing[side].push(list_peers(&large.member, size)?);
-            }
+            listing[side].push(list_peers(&large.member, size)?);
             large.member.stop(true)?;
         }
     }
@@ -192,7 +248,7 @@ fn with_policies(programs: &Both<Vec<u8>>) -> Result<Vec<Row>> {
 }
 
 /// Each side is first in every other round.
-fn turns(round: u8) -> Both<usize> {
+pub fn turns(round: u8) -> Both<usize> {
     let first = usize::from(round % 2);
     [first, 1 - first]
 }

@@ -1,7 +1,7 @@
 //! Services with five endpoints each, beside kube-proxy in nftables and iptables mode, with a real API server.
 pub mod failover;
 pub mod limits;
-mod objects;
+pub mod objects;
 mod proxy;
 
 use std::net::{Ipv4Addr, SocketAddr};

@@ -9,10 +9,12 @@ use anyhow::{Context, ensure};
 use lab::{Node, Plugins, Result, find};
 use serde_json::Value;
 
+use crate::release::{self, Programs, RELEASE};
+
 /// A set of plugins.
 #[derive(Clone, Debug)]
 pub struct Side {
-    /// `Heddle`, or `reference` with a version.
+    /// `Heddle`, the last release, or `reference` with a version.
     pub name: String,
     directory: PathBuf,
     pub ours: bool,
@@ -26,7 +28,7 @@ pub struct SideNode {
 }
 
 impl Side {
-    /// Heddle's plugins, then the installed sets of reference plugins. Also returns which ones are not installed.
+    /// Heddle's plugins, then the installed sets of reference plugins, or else those of the last release. Also returns which ones are not installed.
     ///
     /// Heddle's are installed in `directory`, which should be on a disk as the others are. Programs start more slowly from the overlay
     /// file system of a node.
@@ -38,6 +40,17 @@ impl Side {
             ours: true,
         }];
         let mut missing = Vec::new();
+        if release::is_only_peer() {
+            let directory = directory.join(RELEASE);
+            fs::create_dir(&directory)?;
+            Plugins::copy_to(&directory, &Programs::released()?.heddle_cni)?;
+            sides.push(Side {
+                name: RELEASE.into(),
+                directory,
+                ours: false,
+            });
+            return Ok((sides, missing));
+        }
         for (directory, version, remedy) in [
             (
                 find::reference_dir(),

@@ -18,6 +18,7 @@ use super::TestPath;
 use super::services::ServiceNodes;
 use crate::flanneld::{self, Backend, Flanneld};
 use crate::peers::TIMEOUT;
+use crate::release::Programs;
 
 pub const BARE: &str = "two pods on a bare link";
 pub const SLOW: &str = "Heddle";
@@ -53,12 +54,6 @@ impl Paths {
         tunnel(&plain)?;
         let near = flannel[0].0.pod("near")?;
         plug(&flannel[0].0, &near, 1, 3)?;
-        let clusters = vec![
-            heddle("routing = \"vxlan\"\nfast_path = false")?,
-            heddle("routing = \"vxlan\"")?,
-            heddle("")?,
-            heddle("fast_path = false")?,
-        ];
         let mut all = vec![
             bare_link()?,
             between_pair(BY_HAND, &plain),
@@ -71,24 +66,12 @@ impl Paths {
             address: NEAR_POD,
             service: None,
         });
-        for (name, cluster) in [SLOW, FAST, DIRECT, DIRECT_SLOW].into_iter().zip(&clusters) {
-            all.push(between_pods(name, cluster)?);
-        }
-        let [from, to] = ["from", "to"].map(|name| clusters[2].members[0].add_pod(name));
-        clusters[2].members[0]
-            .wait_for("the fast path", |status| status["fast_path"]["links"] == 3)?;
-        let to = to?;
-        all.push(TestPath {
-            name: NEAR,
-            from: from?.pod.space().clone(),
-            to: to.pod.space().clone(),
-            address: to.addresses[0],
-            service: None,
-        });
+        let own = OwnPaths::new(None)?;
+        all.extend(own.all);
         let services = ServiceNodes::add_paths(&mut all)?;
         Ok(Paths {
             all,
-            clusters,
+            clusters: own.clusters,
             by_hand: [plain, flannel],
             _near: near,
             services,
@@ -121,6 +104,40 @@ impl Paths {
             .chain(&mut self.services.clusters)
             .flat_map(|cluster| &mut cluster.members);
         members.try_for_each(|member| member.stop(false))
+    }
+}
+
+/// The paths between pods on nodes with Heddle, and their clusters.
+pub struct OwnPaths {
+    pub all: Vec<TestPath>,
+    pub clusters: Vec<Cluster>,
+}
+
+impl OwnPaths {
+    /// `programs` replace those of this build.
+    pub fn new(programs: Option<&Programs>) -> Result<Self> {
+        let (mut all, mut clusters) = (Vec::new(), Vec::new());
+        for (name, config) in [
+            (SLOW, "routing = \"vxlan\"\nfast_path = false"),
+            (FAST, "routing = \"vxlan\""),
+            (DIRECT, ""),
+            (DIRECT_SLOW, "fast_path = false"),
+        ] {
+            let cluster = started(programs, config)?;
+            all.push(between_pods(name, &cluster)?);
+            clusters.push(cluster);
+        }
+        let member = &clusters[2].members[0];
+        let (from, to) = (member.add_pod("from")?, member.add_pod("to")?);
+        member.wait_for("the fast path", |status| status["fast_path"]["links"] == 3)?;
+        all.push(TestPath {
+            name: NEAR,
+            from: from.pod.space().clone(),
+            to: to.pod.space().clone(),
+            address: to.addresses[0],
+            service: None,
+        });
+        Ok(Self { all, clusters })
     }
 }
 
@@ -182,18 +199,27 @@ pub fn cable(fabric: &Fabric, nodes: [&Node; 2]) -> Result {
 
 /// Two nodes with the daemon.
 pub fn heddle(config: &str) -> Result<Cluster> {
-    let mut cluster = not_started(&gossip_config(&["192.0.1.11"], config))?;
+    started(None, config)
+}
+
+fn started(programs: Option<&Programs>, config: &str) -> Result<Cluster> {
+    let mut cluster = not_started(programs, &gossip_config(&["192.0.1.11"], config))?;
     cluster.start()?;
     cluster.ready()?;
     Ok(cluster)
 }
 
-/// Two nodes whose daemons have this configuration, and are not started.
-pub fn not_started(config: &str) -> Result<Cluster> {
+/// Two nodes whose daemons have this configuration, and are not started. `programs` replace those of this build.
+pub fn not_started(programs: Option<&Programs>, config: &str) -> Result<Cluster> {
     let fabric = Fabric::new()?;
     fabric.switch(1)?;
     let member = |name, host| Member::new(&fabric, name, 1, host, config);
     let members = vec![member("n1", 11)?, member("n2", 12)?];
+    if let Some(programs) = programs {
+        members
+            .iter()
+            .try_for_each(|member| programs.install(member))?;
+    }
     cable(&fabric, [&members[0].node, &members[1].node])?;
     Ok(Cluster { fabric, members })
 }

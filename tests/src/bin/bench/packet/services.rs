@@ -11,6 +11,7 @@ use lab::{Daemon, Node, Pod, Result, find, wait};
 use serde_json::json;
 
 use super::{TestPath, paths};
+use crate::release::Programs;
 
 pub const OWN: &str = "Heddle's Services";
 pub const OWN_SLOW: &str = "Heddle's Services, without eBPF";
@@ -38,12 +39,7 @@ pub struct ServiceNodes {
 impl ServiceNodes {
     /// Creates the nodes and appends their paths; those with kube-proxy only if it is installed.
     pub fn add_paths(all: &mut Vec<TestPath>) -> Result<Self> {
-        let (mut clusters, mut _flannel) = (Vec::new(), None);
-        for (name, config) in [(OWN, ""), (OWN_SLOW, "fast_path = false")] {
-            let (cluster, path) = with_own_services(name, config).context(name)?;
-            clusters.push(cluster);
-            all.push(path);
-        }
+        let (mut clusters, mut _flannel) = (add_own_paths(None, all)?, None);
         if find::kubernetes().is_ok() {
             let cluster = paths::heddle(VXLAN)?;
             let path = paths::between_pods(KUBE_PROXY, &cluster)?;
@@ -60,10 +56,28 @@ impl ServiceNodes {
     }
 }
 
-fn with_own_services(name: &'static str, config: &str) -> Result<(Cluster, TestPath)> {
-    let mut cluster = paths::not_started(&format!(
-        "membership = \"kubernetes\"\nkubeconfig = \"{KUBECONFIG}\"\nservices = true\n{VXLAN}\n{config}"
-    ))?;
+/// Appends the paths through Heddle's Services, and returns their clusters. `programs` replace those of this build.
+pub fn add_own_paths(programs: Option<&Programs>, all: &mut Vec<TestPath>) -> Result<Vec<Cluster>> {
+    let mut clusters = Vec::new();
+    for (name, config) in [(OWN, ""), (OWN_SLOW, "fast_path = false")] {
+        let (cluster, path) = with_own_services(programs, name, config).context(name)?;
+        clusters.push(cluster);
+        all.push(path);
+    }
+    Ok(clusters)
+}
+
+fn with_own_services(
+    programs: Option<&Programs>,
+    name: &'static str,
+    config: &str,
+) -> Result<(Cluster, TestPath)> {
+    let mut cluster = paths::not_started(
+        programs,
+        &format!(
+            "membership = \"kubernetes\"\nkubeconfig = \"{KUBECONFIG}\"\nservices = true\n{VXLAN}\n{config}"
+        ),
+    )?;
     let nodes = NODES[..2]
         .iter()
         .map(|(name, endpoints, number)| kubernetes::new_node(name, &endpoints.join(","), *number));

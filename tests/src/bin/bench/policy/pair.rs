@@ -224,7 +224,7 @@ fn add_objects(objects: &FakeObjects, pods: usize) {
     );
 }
 
-fn pod_object(namespace: &str, name: &str, app: &str, node: &str) -> Value {
+pub fn pod_object(namespace: &str, name: &str, app: &str, node: &str) -> Value {
     json!({
         "metadata": {"namespace": namespace, "name": name, "uid": format!("{namespace}-{name}"), "labels": {"app": app}},
         "spec": {"nodeName": node, "containers": [{"name": "c", "ports": [{"name": "http", "containerPort": 80}]}]},
@@ -232,7 +232,7 @@ fn pod_object(namespace: &str, name: &str, app: &str, node: &str) -> Value {
     })
 }
 
-fn set_address(pod: &mut Value, address: IpAddr) {
+pub fn set_address(pod: &mut Value, address: IpAddr) {
     pod["status"] = json!({"phase": "Running", "podIPs": [{"ip": address}]});
 }
 

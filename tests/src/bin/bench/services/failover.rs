@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use lab::inspect::{addresses, sh};
-use lab::kubernetes::FakeObjects;
+use lab::kubernetes::{FakeApiServer, FakeObjects};
 use lab::overlay::Cluster;
 use lab::probe::{LossMeter, UdpEcho};
 use lab::{Result, wait};
@@ -71,20 +71,17 @@ fn objects(count: u8) -> FakeObjects {
     objects
 }
 
-/// In the echoes for the last address of each family.
-fn longest_gaps(count: u8) -> Result<[Duration; 2]> {
+/// Ready nodes that announce this number of addresses of each family on the segment of the first two.
+pub fn cluster(count: u8) -> Result<(Cluster, FakeApiServer)> {
     let config = format!(
         "services = true\nload_balancer = {{ pools = [{{ name = \"lan\", addresses = {POOLS:?} }}] }}"
     );
-    let (mut cluster, _server) = Cluster::on_kubernetes(&config, &objects(count), |_| {})?;
-    let router = cluster.fabric.space().clone();
-    let mut echoes = Vec::new();
-    for (pool, (_, endpoint)) in POOLS.into_iter().zip(ENDPOINTS) {
-        echoes.push(UdpEcho::start(
-            &router,
-            SocketAddr::new(endpoint.parse()?, 8080),
-        )?);
-        sh(&router, &format!("ip route add {pool} dev sw1"))?;
+    let (mut cluster, server) = Cluster::on_kubernetes(&config, &objects(count), |_| {})?;
+    for pool in POOLS {
+        sh(
+            cluster.fabric.space(),
+            &format!("ip route add {pool} dev sw1"),
+        )?;
         for member in &cluster.members[..2] {
             sh(
                 member.node.space(),
@@ -94,6 +91,20 @@ fn longest_gaps(count: u8) -> Result<[Duration; 2]> {
     }
     cluster.start()?;
     cluster.ready()?;
+    Ok((cluster, server))
+}
+
+/// In the echoes for the last address of each family.
+fn longest_gaps(count: u8) -> Result<[Duration; 2]> {
+    let (cluster, _server) = cluster(count)?;
+    let router = cluster.fabric.space().clone();
+    let mut echoes = Vec::new();
+    for (_, endpoint) in ENDPOINTS {
+        echoes.push(UdpEcho::start(
+            &router,
+            SocketAddr::new(endpoint.parse()?, 8080),
+        )?);
+    }
     let wait_until_held = |node: usize, expected: usize| {
         wait::until(wait::TIMEOUT, "the addresses", || {
             let all = addresses(cluster.members[node].node.space(), "eth0")?;
