@@ -28,7 +28,7 @@
 //! | [`guide`], [`headline`] | the commands in the documentation, and the figures in README |
 //! | [`chain`], [`whole_chain`], [`leases`] | a chained plugin, the chain of a cluster, many leases |
 //! | [`overlay`], [`shipped`], [`drill`] | nodes with a daemon, its capabilities, diagnosis of injected faults |
-//! | [`probe`] | packets between namespaces |
+//! | [`probe`], [`failure`] | packets between namespaces, and why they do not arrive |
 //! | [`inspect`], [`snapshot`] | the state of a namespace, read by `ip`, `tc` and `nft` |
 //! | [`podman`], [`kubernetes`], [`ipvs`], [`oci`] | container runtimes, a Kubernetes cluster, its Services, images |
 //! | [`wait`], [`soak`], `random`, [`report`] | conditions, long versions of tests, random numbers, tables and diagrams |
@@ -51,6 +51,7 @@ mod daemon;
 pub mod docker;
 pub mod drill;
 mod fabric;
+pub mod failure;
 pub mod find;
 pub mod guide;
 pub mod headline;

@@ -17,6 +17,7 @@ use serde_json::Value;
 pub use reply::{Reply, result_address};
 pub use strace::{Effect, Fault, Trace};
 
+use crate::failure::Failure;
 use crate::{Node, Pod, Result, find};
 
 /// Heddle's plugins, with the names of the reference plugins.
@@ -268,7 +269,10 @@ impl Call {
             .stdin(self.stdin.clone())
             .deadline(after)
             .output();
-        Ok(output.is_err())
+        match output {
+            Err(error) if Failure::of(&error) == Some(Failure::TimedOut) => Ok(true),
+            output => output.map(|_| false),
+        }
     }
 
     /// Makes the call.

@@ -8,6 +8,7 @@ use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpStream, UdpSocket};
 
 use anyhow::ensure;
+use lab::failure::{Failure, ensure_fails};
 use lab::inspect::sh;
 use lab::overlay::{Member, NEEDS, gossip_config};
 use lab::probe::dns::{self, Client, Server};
@@ -140,7 +141,7 @@ fn outsiders_and_bad_clients_affect_nobody() -> Result {
         [WEB, "example.test."].map(|name| failure(&outsider, name)),
         ["Refused"; 2]
     );
-    assert!(resolve_by_tcp(router).is_err());
+    ensure_fails(resolve_by_tcp(router), Failure::Closed)?;
 
     // Another node, with its underlay address.
     let mut peer = Member::new(

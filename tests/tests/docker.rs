@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::docker::{self, Docker, IMAGE};
+use lab::failure::{Failure, ensure_fails};
 use lab::inspect::{ruleset, sh};
 use lab::overlay::{self, Cluster, Member, Placed, gossip_config};
 use lab::probe::{TcpEcho, exchange, ping, ping_within};
@@ -105,7 +106,10 @@ impl Site {
                 self.gateway()?
             ),
         )?;
-        assert!(ping_within(&web, self.gateway()?, Duration::from_millis(300)).is_err());
+        ensure_fails(
+            ping_within(&web, self.gateway()?, Duration::from_millis(300)),
+            Failure::TimedOut,
+        )?;
         sh(&web, &format!("ip address del {forged}/32 dev eth0"))?;
 
         if self.local().status()?["fast_path"]["problem"].is_null() {
@@ -301,7 +305,8 @@ impl Site {
         self.docker.wait_for_network()?;
         self.docker.stop_driver(Signal::SIGTERM)?;
         assert!(self.heddle("docker --remove")?.contains("removed"));
-        assert!(self.docker.run("network inspect heddle").is_err());
+        let networks = self.docker.run("network ls")?;
+        assert!(!networks.contains("heddle"), "{networks}");
 
         let node = &self.local().node;
         let state = ruleset(node.space())?

@@ -3,7 +3,8 @@
 mod chain;
 mod stale_generation;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
+use lab::failure::ensure_fails_with;
 use lab::inspect::sh;
 use lab::whole_chain::NEEDS;
 use lab::{Case, Fault, Need, Node, Plugins, Result, Snapshot, Trace, cases, conf, wait};
@@ -123,7 +124,7 @@ fn fail_one_call(conf: &Value, first_pod: bool, fault: Fault) -> Result {
             snapshot(&node)?.same_as(&before)?;
         }
         let eth0 = lab::inspect::ip(pod.space(), "link show dev eth0");
-        anyhow::ensure!(eth0.is_err(), "eth0 is left in the pod");
+        ensure_fails_with(eth0, "does not exist").context("eth0 is left in the pod")?;
     }
     let result = plugins.add(conf, &pod)?.result()?;
     plugins.check(conf, &pod, &result)?.done()?;

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, ensure};
 use lab::chain::{Attached, Chain};
+use lab::failure::{Failure, ensure_fails};
 use lab::inspect::{ruleset, sh};
 use lab::probe::{TcpEcho, exchange};
 use lab::{Case, Need, Result, Space, cases, conf, with_prev};
@@ -126,7 +127,10 @@ fn host_ports_are_forwarded_when_the_forward_policy_is_drop() -> Result {
     chain.add(&ports, &pod)?;
     chain.add(&firewall(json!({"ingressPolicy": "isolated"})), &pod)?;
     exchange(chain.world.space(), "192.0.2.1:8080".parse()?, b"hello")?;
-    ensure!(exchange(chain.world.space(), server.address(), b"hello").is_err());
+    ensure_fails(
+        exchange(chain.world.space(), server.address(), b"hello"),
+        Failure::TimedOut,
+    )?;
     Ok(())
 }
 
@@ -274,6 +278,9 @@ fn rules_of_the_administrator_take_precedence() -> Result {
     )?;
     // ADD moves its rules for host ports behind those of the administrator.
     chain.add(&conf, &pod)?;
-    ensure!(exchange(chain.world.space(), host_port, b"hello").is_err());
+    ensure_fails(
+        exchange(chain.world.space(), host_port, b"hello"),
+        Failure::TimedOut,
+    )?;
     chain.del(&conf, &pod)
 }

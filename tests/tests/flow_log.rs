@@ -208,11 +208,16 @@ fn guards_are_recorded_once_the_group_is_free() -> Result {
 fn connections_that_a_paused_daemon_misses_are_counted() -> Result {
     const SOCKETS: u64 = 600;
     const PORTS: u16 = 100;
-    /// The rules also log other packets on the bridge, such as multicast reports, which count if they are lost.
-    const MAX_OTHERS: u64 = 20;
     let cluster = Cluster::fixed("flow_history = true")?;
     let member = &cluster.members[0];
     let Placed { pod, addresses } = member.add_pod("pod")?;
+    // The guards log to the same group, and a lost packet has no addresses. So only the datagrams of this case may reach the rules.
+    let only_own = format!(
+        "table inet only_own {{ chain c {{ type filter hook prerouting priority -500; policy drop; \
+         iif lo accept; ip saddr {} udp dport 1-{PORTS} accept; }}; }}",
+        addresses[0]
+    );
+    member.node.command("nft").arg(only_own).ok()?;
     let from_port = |source: u64, ports: Range<u16>| {
         pod.space().run(|| {
             let socket = UdpSocket::bind((addresses[0], 10_000 + u16::try_from(source).unwrap()))?;
@@ -224,17 +229,19 @@ fn connections_that_a_paused_daemon_misses_are_counted() -> Result {
     member.pause(true)?;
     (0..SOCKETS).try_for_each(|source| from_port(source, 1..1 + PORTS))?;
     member.pause(false)?;
-    let mut sockets = SOCKETS;
+    let (mut sockets, mut previous) = (SOCKETS, None);
     expect(member, "every connection in a count", |listing| {
-        let (recorded, lost) = (count(listing, |_| true), listing.nodes[0].lost);
+        let is_own = |flow: &Flow| flow.verdict == Verdict::Allowed;
+        let (recorded, lost) = (count(listing, is_own), listing.nodes[0].lost);
         let sent = sockets * u64::from(PORTS);
         // Only a later packet shows the size of the gap.
-        if recorded + lost + u64::from(PORTS) < sent {
+        let has_stalled = previous.replace(recorded + lost) == Some(recorded + lost);
+        if has_stalled && recorded + lost < sent {
             from_port(sockets, 1..1 + PORTS)?;
             sockets += 1;
         }
         ensure!(
-            lost > 0 && (sent..=sent + MAX_OTHERS).contains(&(recorded + lost)),
+            lost > 0 && recorded + lost == sent,
             "{recorded} and {lost} lost of {sent}"
         );
         Ok(())

@@ -15,24 +15,21 @@ use serde_json::json;
 
 /// What each plugin of a chain needs for one pod: processes, netlink messages, and system calls ([`Trace::work`]).
 const COUNTS: [(&str, &str, [usize; 3]); 10] = [
-    ("ADD", "bridge", [0, 34, 184]),
-    ("ADD", "portmap", [0, 16, 61]),
+    ("ADD", "bridge", [0, 33, 168]),
+    ("ADD", "portmap", [0, 16, 60]),
     ("ADD", "firewall", [0, 40, 61]),
     ("ADD", "bandwidth", [0, 14, 36]),
-    ("ADD", "tuning", [0, 10, 91]),
-    ("DEL", "tuning", [0, 6, 55]),
-    ("DEL", "bandwidth", [1, 8, 66]),
+    ("ADD", "tuning", [0, 10, 83]),
+    ("DEL", "tuning", [0, 6, 51]),
+    ("DEL", "bandwidth", [1, 7, 41]),
     ("DEL", "firewall", [0, 44, 58]),
     ("DEL", "portmap", [0, 32, 52]),
-    ("DEL", "bridge", [1, 27, 104]),
+    ("DEL", "bridge", [1, 26, 81]),
 ];
 
 /// Thousands of instructions for the same calls of the shipped program on x86_64.
 #[cfg(target_arch = "x86_64")]
 const INSTRUCTIONS: [usize; 10] = [754, 394, 779, 326, 388, 233, 220, 854, 417, 504];
-
-/// On a busy machine, ADD of `bridge` sometimes needs further calls. Load only adds work, so the least of these counts applies.
-const MEASUREMENTS: usize = 5;
 
 pub fn cases() -> Vec<Case> {
     let shipped = Need::Shipped("heddle-cni");
@@ -154,21 +151,12 @@ fn expect_within<const N: usize>(
     program: &Path,
     measure: Measure<N>,
 ) -> Result {
-    let mut least = vec![[usize::MAX; N]; limits.len()];
     let mut lines = Vec::new();
-    for _ in 0..MEASUREMENTS {
-        for (least, found) in least.iter_mut().zip(measure_chain(program, measure)?) {
-            *least = std::array::from_fn(|position| least[position].min(found[position]));
-        }
-        lines.clear();
-        for ((found, limits), (verb, kind, _)) in least.iter().zip(limits).zip(COUNTS) {
-            let mut pairs = found.iter().zip(limits);
-            if pairs.any(|(count, limit)| count * 100 > limit * 105) {
-                lines.push(format!("{verb} of {kind}: {found:?} instead of {limits:?}"));
-            }
-        }
-        if lines.is_empty() {
-            break;
+    let all = measure_chain(program, measure)?;
+    for ((found, limits), (verb, kind, _)) in all.iter().zip(limits).zip(COUNTS) {
+        let mut pairs = found.iter().zip(limits);
+        if pairs.any(|(count, limit)| count * 100 > limit * 105) {
+            lines.push(format!("{verb} of {kind}: {found:?} instead of {limits:?}"));
         }
     }
     ensure!(lines.is_empty(), "{lines:#?}");
@@ -220,10 +208,9 @@ fn second_add(leases: u32) -> Result<Trace> {
 }
 
 fn leases() -> Result {
-    // The total varies, because the plugin waits for the carrier of the port.
     let cost = |trace: &Trace| {
         let files = ["open", "read", "readlink", "stat", "getdents64", "linkat"];
-        (trace.count(&files), trace.names().count())
+        (trace.count(&files), trace.work())
     };
     let (few, many) = (second_add(10)?, second_add(5_000)?);
     let ((few_files, few_all), (many_files, many_all)) = (cost(&few), cost(&many));
@@ -232,7 +219,7 @@ fn leases() -> Result {
         "{few_files} file operations with 10 leases, {many_files} with 5000"
     );
     ensure!(
-        few_all.abs_diff(many_all) < 30,
+        few_all == many_all,
         "{few_all} system calls with 10 leases, {many_all} with 5000"
     );
     Ok(())

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::net::TcpStream;
 
 use anyhow::{Context, ensure};
+use lab::failure::{Failure, ensure_fails};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, NEEDS, gossip_config};
 use lab::probe::ping;
@@ -39,7 +40,7 @@ fn wrong_tokens_and_hosts_change_nothing() -> Result {
         .run(|| fs::remove_file("/var/lib/heddle/tokens.json"))?;
     n1.start()?;
     n1.wait_ready(0)?;
-    ensure!(connect(n2).is_err(), "the port is open without a token");
+    ensure_fails(connect(n2), Failure::Refused).context("the port is open without a token")?;
 
     let (revoked, expired) = (token(n1, "")?, token(n1, "--ttl 1s")?);
     let valid = token(n1, "--uses 1")?;
@@ -104,7 +105,7 @@ fn wrong_tokens_and_hosts_change_nothing() -> Result {
     sh(n2.node.space(), "ip route del 192.0.1.11")?;
     n2.wait_ready(1)?;
     wait::until(wait::TIMEOUT, "the end of the token", || {
-        ensure!(connect(n3).is_err(), "the port is open");
+        ensure_fails(connect(n3), Failure::Refused).context("the port is open")?;
         Ok(())
     })?;
     ensure!(n2.heddle(&join(&valid, "n2")).ok()?.contains("n2 is ready"));

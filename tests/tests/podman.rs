@@ -6,6 +6,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use lab::failure::{Failure, ensure_fails};
 use lab::inspect::{ruleset, sh};
 use lab::podman::{IMAGE, Podman};
 use lab::probe::{TcpEcho, UdpEcho, exchange, uninterrupted};
@@ -161,17 +162,19 @@ fn published_ports_are_reachable_from_everywhere() -> Result {
             "udp, 127.0.0.1 after {round}"
         );
         exchange(node, socket_address("127.0.0.1", 9090)?, b"hello")?;
-        ensure!(
-            exchange(world, socket_address("192.0.2.1", 9090)?, b"hello").is_err(),
-            "a port published on 127.0.0.1 is reachable from outside"
-        );
+        ensure_fails(
+            exchange(world, socket_address("192.0.2.1", 9090)?, b"hello"),
+            Failure::Refused,
+        )
+        .context("a port published on 127.0.0.1 is reachable from outside")?;
         testbed.podman.run(&["network", "reload", "web"])?;
     }
     testbed.remove(&["web", "other"])?;
-    ensure!(
-        exchange(world, socket_address("192.0.2.1", 8080)?, b"hello").is_err(),
-        "the port is reachable after removal"
-    );
+    ensure_fails(
+        exchange(world, socket_address("192.0.2.1", 8080)?, b"hello"),
+        Failure::Refused,
+    )
+    .context("the port is reachable after removal")?;
     Ok(())
 }
 

@@ -3,6 +3,8 @@ use std::net::IpAddr;
 use std::thread::sleep;
 use std::time::Duration;
 
+use anyhow::Context;
+use lab::failure::{Failure, ensure_fails};
 use lab::probe::{Capture, LossMeter, TcpEcho, UdpEcho, exchange, ping, ping_within};
 use lab::{Case, Need, Pod, Result, cases, wait};
 
@@ -49,19 +51,19 @@ fn tcp_and_icmp_probes_report_reachability() -> Result {
         );
         let address = server.address();
         drop(server);
-        assert!(
-            exchange(one.space(), address, b"x").is_err(),
-            "a stopped server answered"
-        );
+        ensure_fails(exchange(one.space(), address, b"x"), Failure::Refused)
+            .context("a stopped server answered")?;
     }
-    assert!(
-        ping_within(one.space(), "10.9.0.3".parse()?, Duration::from_millis(300)).is_err(),
-        "an unused address answered"
-    );
-    assert!(
-        ping(one.space(), "192.0.2.1".parse()?).is_err(),
-        "an address without a route answered"
-    );
+    ensure_fails(
+        ping_within(one.space(), "10.9.0.3".parse()?, Duration::from_millis(300)),
+        Failure::TimedOut,
+    )
+    .context("an unused address answered")?;
+    ensure_fails(
+        ping(one.space(), "192.0.2.1".parse()?),
+        Failure::Unreachable,
+    )
+    .context("an address without a route answered")?;
     Ok(())
 }
 

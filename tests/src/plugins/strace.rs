@@ -220,12 +220,12 @@ impl Trace {
     }
 
     /// The number of system calls of the plugin's own process from reading its input to its exit. Calls that depend on timing or on the
-    /// C library are not counted: those that wait, and those that manage memory.
+    /// C library are not counted: those of a wait for the kernel, and those that manage memory.
     pub fn work(&self) -> usize {
         let plugin = self.lines.first().map(|line| process(line));
         let own = self
-            .lines
-            .iter()
+            .without_waits()
+            .into_iter()
             .filter(|line| Some(process(line)) == plugin);
         let names = own
             .skip_while(|line| !line.contains(" read(0, "))
@@ -233,11 +233,32 @@ impl Trace {
         names.filter(|name| !UNCOUNTED.contains(name)).count()
     }
 
-    /// The number of netlink messages; one system call can send several.
+    /// The number of netlink messages; one system call can send several. The queries during a wait are not counted.
     pub fn netlink_messages(&self) -> usize {
         let is_send = |line: &&String| matches!(name(line), Some("sendto" | "sendmsg"));
-        let sends = self.lines.iter().filter(is_send);
+        let sends = self.without_waits().into_iter().filter(is_send);
         sends.map(|line| line.matches("{nlmsg_len=").count()).sum()
+    }
+
+    /// The lines outside of waits for a worker of the kernel, which are necessary only if that worker is late. A wait lasts from the
+    /// creation of a socket that subscribes to events until that socket is closed.
+    fn without_waits(&self) -> Vec<&String> {
+        let mut kept: Vec<&String> = Vec::new();
+        let mut lines = self.lines.iter();
+        while let Some(line) = lines.next() {
+            let socket = line.split_once(" setsockopt(").and_then(|(_, arguments)| {
+                arguments.split_once(", SOL_NETLINK, NETLINK_ADD_MEMBERSHIP")
+            });
+            let Some((socket, _)) = socket else {
+                kept.push(line);
+                continue;
+            };
+            let creation = kept.iter().rposition(|line| name(line) == Some("socket"));
+            kept.truncate(creation.unwrap_or(kept.len()));
+            let close = format!(" close({socket})");
+            lines.find(|line| line.contains(&close));
+        }
+        kept
     }
 
     /// The name of each call, in order.
@@ -311,4 +332,27 @@ fn with(log: &str, injected: Option<String>) -> Vec<String> {
             .flat_map(|injected| ["-e".to_owned(), format!("inject={injected}")]),
     );
     arguments
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_for_the_kernel_is_no_work() {
+        let query = "1 sendto(7, [{nlmsg_len=44}]) = 44";
+        let lines = [
+            "1 read(0, \"\", 8192) = 0",
+            query,
+            "1 socket(AF_NETLINK, SOCK_DGRAM, NETLINK_ROUTE) = 8",
+            "1 setsockopt(8, SOL_NETLINK, NETLINK_ADD_MEMBERSHIP, [11], 4) = 0",
+            query,
+            "1 close(8) = 0",
+            "1 close(7) = 0",
+        ];
+        let trace = Trace {
+            lines: lines.map(String::from).into(),
+        };
+        assert_eq!((trace.work(), trace.netlink_messages()), (3, 1));
+    }
 }

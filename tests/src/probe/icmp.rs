@@ -1,10 +1,11 @@
 //! ICMP and ICMPv6 echo by raw sockets.
+use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrStorage, recvfrom, sendto,
@@ -37,7 +38,10 @@ pub fn ping_within(space: &Space, to: IpAddr, timeout: Duration) -> Result<Echo>
             if let Some(echo) = pinger.once(end.min(Instant::now() + Duration::from_millis(200)))? {
                 return Ok(echo);
             }
-            ensure!(Instant::now() < end, "no reply within {timeout:?}");
+            if Instant::now() >= end {
+                let message = format!("no reply within {timeout:?}");
+                return Err(io::Error::new(ErrorKind::TimedOut, message).into());
+            }
         }
     };
     space

@@ -167,10 +167,9 @@ impl Command {
             let output = child.wait_with_output();
             drop(done);
             if overdue.join().unwrap_or(false) {
-                bail!(
-                    "{line} on {} was killed after {deadline:?}",
-                    self.space.name()
-                );
+                let node = self.space.name();
+                let message = format!("{line} on {node} was killed after {deadline:?}");
+                return Err(std::io::Error::new(ErrorKind::TimedOut, message).into());
             }
             let output = output.with_context(|| line.clone())?;
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

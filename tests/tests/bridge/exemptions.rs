@@ -2,6 +2,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use lab::failure::{Failure, ensure_fails, ensure_fails_with};
 use lab::inspect::{ruleset, sh};
 use lab::overlay::Cluster;
 use lab::probe::{ping, ping_within};
@@ -66,7 +67,8 @@ pub fn pod_uses_the_sources_that_it_has_requested() -> Result {
     }
     for address in ["10.88.0.201", "fd88::111"] {
         let reply = ping_within(client.space(), address.parse()?, SILENCE);
-        ensure!(reply.is_err(), "{address} was not requested");
+        ensure_fails(reply, Failure::TimedOut)
+            .with_context(|| format!("{address} was not requested"))?;
     }
     let check = testbed
         .plugins
@@ -151,7 +153,10 @@ pub fn exempt_pods_reach_other_nodes_and_commands_name_the_others() -> Result {
         pods[0].pod.space(),
         "ip address add 10.32.1.201/32 dev eth0",
     )?;
-    ensure!(ping_within(vpn.pod.space(), "10.32.1.201".parse()?, SILENCE).is_err());
+    ensure_fails(
+        ping_within(vpn.pod.space(), "10.32.1.201".parse()?, SILENCE),
+        Failure::TimedOut,
+    )?;
     for route in ["10.32.1.201 10.32.3.2", "node 10.32.1.201"] {
         let trace = n1.heddle(&format!("trace {route}")).output()?.stdout;
         ensure!(trace.contains("source check drops"), "{trace}");
@@ -197,7 +202,10 @@ pub fn rules_of_an_earlier_release_are_replaced() -> Result {
                 ping(new.space(), result_address(&result, family)?)?;
             }
             sh(old.space(), "ip address add 10.88.0.77/32 dev eth0")?;
-            ensure!(ping_within(new.space(), "10.88.0.77".parse()?, SILENCE).is_err());
+            ensure_fails(
+                ping_within(new.space(), "10.88.0.77".parse()?, SILENCE),
+                Failure::TimedOut,
+            )?;
             testbed.plugins.check(&checked(), &old, &result)?.done()?;
             testbed.plugins.del(&checked(), &new)?.done()?;
         }
@@ -252,7 +260,7 @@ pub fn pods_start_without_the_bridge_family_unless_the_check_is_required() -> Re
                 output.stdout.contains("CONFIG_NF_TABLES_BRIDGE"),
                 "{output:?}"
             );
-            ensure!(sh(pod.space(), "ip link show dev eth0").is_err());
+            ensure_fails_with(sh(pod.space(), "ip link show dev eth0"), "does not exist")?;
         }
     }
     Ok(())

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use anyhow::ensure;
+use lab::failure::{Failure, ensure_fails};
 use lab::inspect::{ip_one, sh};
 use lab::probe::{ping, ping_within};
 use lab::{Daemon, Result, Snapshot, conf, result_address, wait};
@@ -35,10 +36,11 @@ pub fn port_settings_are_applied() -> Result {
 
     let (alone, _) = testbed.add(&conf::bridge(json!({"portIsolation": true})), "alone")?;
     let to = result_address(&set, 0)?;
-    assert!(
-        ping_within(alone.space(), to, Duration::from_millis(400)).is_err(),
-        "isolated ports can communicate"
-    );
+    ensure_fails(
+        ping_within(alone.space(), to, Duration::from_millis(400)),
+        Failure::TimedOut,
+    )
+    .context("isolated ports can communicate")?;
     ping(alone.space(), result_address(&plain, 0)?)?;
 
     let (_, _) = testbed.add(&conf::bridge(json!({"promiscMode": true})), "promisc")?;
@@ -55,10 +57,11 @@ pub fn frames_with_a_spoofed_mac_are_dropped() -> Result {
     ping(one.space(), gateway)?;
     testbed.plugins.check(&conf, &one, &result)?.done()?;
     sh(one.space(), "ip link set eth0 address 02:00:00:00:00:99")?;
-    assert!(
-        ping_within(one.space(), gateway, Duration::from_millis(400)).is_err(),
-        "a frame with a spoofed MAC address was forwarded"
-    );
+    ensure_fails(
+        ping_within(one.space(), gateway, Duration::from_millis(400)),
+        Failure::TimedOut,
+    )
+    .context("a frame with a spoofed MAC address was forwarded")?;
     sh(
         one.space(),
         &format!(

@@ -2,7 +2,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
+use lab::failure::{Failure, ensure_fails};
 use lab::inspect::sh;
 use lab::probe::{ping, ping_within};
 use lab::{Need, Pod, Result, Snapshot, conf, result_address};
@@ -48,7 +49,7 @@ pub fn only_pods_of_the_same_vlan_communicate() -> Result {
     let (stranger, _) = add("stranger", 200)?;
     ping(two.space(), address)?;
     let reached = ping_within(stranger.space(), address, Duration::from_secs(1));
-    ensure!(reached.is_err(), "a pod in VLAN 200 reaches VLAN 100");
+    ensure_fails(reached, Failure::TimedOut).context("a pod in VLAN 200 reaches VLAN 100")?;
     Ok(())
 }
 

@@ -80,7 +80,10 @@ impl Scenario {
         self.write_nodes_file(&format!("{}{new_peers}", self.initial_nodes_file))?;
         let complete = with_new_peers(&initial);
         wait::until(TIMEOUT, "end of the daemon by the limit", || {
-            ensure!(self.cluster.members[0].pid().is_err(), "it is running");
+            ensure!(
+                !self.cluster.members[0].running()?.is_running(),
+                "the daemon is running"
+            );
             Ok(())
         })?;
         let mut deaths = 0;

@@ -2,7 +2,8 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
+use lab::failure::ensure_fails_with;
 use lab::inspect::sh;
 use lab::{Result, wait};
 
@@ -138,7 +139,10 @@ fn check_libraries(testbed: &Testbed, many: &BTreeSet<String>) -> Result {
         .iter()
         .map(ToString::to_string)
         .collect();
-    for program in ["getent ahosts", "/run/resolve"] {
+    for (program, not_found) in [
+        ("getent ahosts", "exit status: 2"),
+        ("/run/resolve", "exit status: 1"),
+    ] {
         assert_eq!(
             first_words(&run(&format!("{program} web"))?),
             web,
@@ -147,7 +151,8 @@ fn check_libraries(testbed: &Testbed, many: &BTreeSet<String>) -> Result {
         assert!(
             first_words(&run(&format!("{program} example.test."))?).contains(&OUTSIDE.to_string())
         );
-        assert!(run(&format!("{program} {MISSING}")).is_err(), "{program}");
+        ensure_fails_with(run(&format!("{program} {MISSING}")), not_found)
+            .with_context(|| format!("{program}"))?;
     }
     assert_eq!(
         first_words(&run("getent ahosts many.prod.heddle.internal")?),

@@ -3,7 +3,8 @@ use std::fs;
 use std::net::UdpSocket;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
+use lab::failure::{Failure, ensure_fails};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Placed, REPAIR_TIMEOUT, gossip_config};
 use lab::probe::{Capture, LossMeter, UdpEcho, exchange_datagram, ping_within};
@@ -166,7 +167,8 @@ pub fn nodes_without_a_key_are_not_reached() -> Result {
     for (from, to) in [(0, 2), (1, 2), (2, 0), (2, 1)] {
         for address in &pods[to].addresses {
             let echo = ping_within(pods[from].pod.space(), *address, PING_TIMEOUT);
-            ensure!(echo.is_err(), "n{} reaches {address}", from + 1);
+            ensure_fails(echo, Failure::TimedOut)
+                .with_context(|| format!("n{} reaches {address}", from + 1))?;
         }
     }
     let sources: Vec<_> = pods[..2].iter().flat_map(|pod| &pod.addresses).collect();
@@ -207,7 +209,7 @@ pub fn nodes_without_a_key_are_not_reached() -> Result {
         sh(&node, command)?;
         let capture = Capture::start(pods[0].pod.space(), None)?;
         let echo = ping_within(pods[2].pod.space(), pods[0].addresses[0], PING_TIMEOUT);
-        ensure!(echo.is_err(), "n3 reaches a pod on n1");
+        ensure_fails(echo, Failure::TimedOut).context("n3 reaches a pod on n1")?;
         let sender = pods[2].addresses[0];
         let packets = capture.stop()?;
         let mut sources = packets.iter().filter_map(|packet| packet.ips);

@@ -3,6 +3,7 @@ use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use lab::failure::{Failure, ensure_fails};
 use lab::inspect::{conntrack, ip_one, sh, tool};
 use lab::overlay::Cluster;
 use lab::probe::{LossMeter, UdpEcho, ping, uninterrupted};
@@ -74,10 +75,8 @@ pub fn new_rules_reach_fast_connections() -> Result {
     node.command("nft").arg(rules).ok()?;
     flow.0.set_read_timeout(Some(Duration::from_millis(500)))?;
     wait::until(TIMEOUT, "effect of the new rule", || {
-        ensure!(
-            flow.round_trip(&[7; 64]).is_err(),
-            "packets are not dropped"
-        );
+        ensure_fails(flow.round_trip(&[7; 64]), Failure::TimedOut)
+            .context("packets are not dropped")?;
         Ok(())
     })?;
     node.command("nft").arg("delete table inet deny").ok()?;

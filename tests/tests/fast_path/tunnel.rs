@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use lab::failure::{Failure, ensure_fails};
 use lab::inspect::{sh, tool};
 use lab::overlay::{Cluster, NODES, Placed};
 use lab::probe::{Capture, UdpEcho};
@@ -231,10 +232,8 @@ pub fn rules_for_outer_packets_keep_their_effect() -> Result {
     sh(node.space(), &table("input", "udp dport 8472 drop"))?;
     flow.0.set_read_timeout(Some(Duration::from_millis(300)))?;
     wait::until(TIMEOUT, "effect of the rule", || {
-        ensure!(
-            flow.round_trip(&[7; 64]).is_err(),
-            "packets are not dropped"
-        );
+        ensure_fails(flow.round_trip(&[7; 64]), Failure::TimedOut)
+            .context("packets are not dropped")?;
         Ok(())
     })
 }

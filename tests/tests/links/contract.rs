@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, ensure};
 use lab::chain::world;
+use lab::failure::ensure_fails_with;
 use lab::inspect::sh;
 use lab::probe::{Exchange, TcpEcho, exchange};
 use lab::{
@@ -278,18 +279,19 @@ impl Testbed {
     }
 }
 
-/// A defect of the reference plugins: a description, and a test that fails with it.
-pub type Defect = (&'static str, fn(&Testbed) -> Result);
+/// A defect of the reference plugins: a description, a part of the error that the defect causes, and a test that has this error.
+pub type Defect = (&'static str, &'static str, fn(&Testbed) -> Result);
+
+/// The start of the error of a call that must succeed.
+pub const PLUGIN_FAILS: &str = "the plugin failed with";
 
 /// Each test must fail with the reference plugins and pass with Heddle's.
 pub fn ensure_defects_are_absent(defects: &[Defect]) -> Result {
-    for (what, test) in defects {
+    for (what, symptom, test) in defects {
         test(&Testbed::new()?).context(*what)?;
         let reference = test(&Testbed::with_reference()?);
-        ensure!(
-            reference.is_err(),
-            "the reference plugin no longer has this defect: {what}"
-        );
+        ensure_fails_with(reference, symptom)
+            .with_context(|| format!("the reference plugin no longer has this defect: {what}"))?;
     }
     Ok(())
 }

@@ -453,27 +453,35 @@ fn lease_count(testbed: &Testbed) -> Result<String> {
 
 pub fn reference_defects_are_absent() -> Result {
     contract::ensure_defects_are_absent(&[
-        ("DEL fails when the namespace is gone", |testbed| {
-            add_device(testbed, "dev0")?;
-            let (pod, _) = testbed.attach(&reference_configuration(json!({})), "pod")?;
-            pod.unmount(false)?;
-            testbed
-                .plugins
-                .del(&reference_configuration(json!({})), &pod)?
-                .done()
-        }),
-        ("DEL without a namespace keeps the lease", |testbed| {
-            add_device(testbed, "dev0")?;
-            let (pod, _) = testbed.attach(&reference_configuration(json!({})), "pod")?;
-            let call = testbed
-                .plugins
-                .call("DEL", &reference_configuration(json!({})))
-                .pod(&pod);
-            call.netns("").send()?.done()?;
-            ensure!(lease_count(testbed)? == "0\n");
-            Ok(())
-        }),
-        ("a second DEL fails", |testbed| {
+        (
+            "DEL fails when the namespace is gone",
+            contract::PLUGIN_FAILS,
+            |testbed| {
+                add_device(testbed, "dev0")?;
+                let (pod, _) = testbed.attach(&reference_configuration(json!({})), "pod")?;
+                pod.unmount(false)?;
+                testbed
+                    .plugins
+                    .del(&reference_configuration(json!({})), &pod)?
+                    .done()
+            },
+        ),
+        (
+            "DEL without a namespace keeps the lease",
+            "the lease is left",
+            |testbed| {
+                add_device(testbed, "dev0")?;
+                let (pod, _) = testbed.attach(&reference_configuration(json!({})), "pod")?;
+                let call = testbed
+                    .plugins
+                    .call("DEL", &reference_configuration(json!({})))
+                    .pod(&pod);
+                call.netns("").send()?.done()?;
+                ensure!(lease_count(testbed)? == "0\n", "the lease is left");
+                Ok(())
+            },
+        ),
+        ("a second DEL fails", contract::PLUGIN_FAILS, |testbed| {
             add_device(testbed, "dev0")?;
             let (pod, _) = testbed.attach(&reference_configuration(json!({})), "pod")?;
             testbed
@@ -485,25 +493,37 @@ pub fn reference_defects_are_absent() -> Result {
                 .del(&reference_configuration(json!({})), &pod)?
                 .done()
         }),
-        ("DEL fails when the PCI device is gone", |testbed| {
-            add_device(testbed, "dev0")?;
-            mount_buses(testbed)?;
-            let conf = reference_configuration(json!({"device": null, "pciBusID": "0000:03:00.0"}));
-            let (pod, _) = testbed.attach(&conf, "pod")?;
-            sh(
-                testbed.node.space(),
-                "rm -r /sys/bus/pci/devices/0000:03:00.0",
-            )?;
-            testbed.plugins.del(&conf, &pod)?.done()
-        }),
-        ("the DNS settings of the IPAM plugin are lost", |testbed| {
-            add_device(testbed, "dev0")?;
-            let ipam = json!({"type": "static", "addresses": [{"address": "198.51.100.9/24"}], "dns": {"nameservers": ["192.0.2.53"]}});
-            let (_, result) =
-                testbed.attach(&reference_configuration(json!({"ipam": ipam})), "pod")?;
-            ensure!(result["dns"]["nameservers"][0] == "192.0.2.53", "{result}");
-            Ok(())
-        }),
+        (
+            "DEL fails when the PCI device is gone",
+            contract::PLUGIN_FAILS,
+            |testbed| {
+                add_device(testbed, "dev0")?;
+                mount_buses(testbed)?;
+                let conf =
+                    reference_configuration(json!({"device": null, "pciBusID": "0000:03:00.0"}));
+                let (pod, _) = testbed.attach(&conf, "pod")?;
+                sh(
+                    testbed.node.space(),
+                    "rm -r /sys/bus/pci/devices/0000:03:00.0",
+                )?;
+                testbed.plugins.del(&conf, &pod)?.done()
+            },
+        ),
+        (
+            "the DNS settings of the IPAM plugin are lost",
+            "no name server",
+            |testbed| {
+                add_device(testbed, "dev0")?;
+                let ipam = json!({"type": "static", "addresses": [{"address": "198.51.100.9/24"}], "dns": {"nameservers": ["192.0.2.53"]}});
+                let (_, result) =
+                    testbed.attach(&reference_configuration(json!({"ipam": ipam})), "pod")?;
+                ensure!(
+                    result["dns"]["nameservers"][0] == "192.0.2.53",
+                    "no name server: {result}"
+                );
+                Ok(())
+            },
+        ),
     ])
 }
 

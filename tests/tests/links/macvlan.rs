@@ -1,5 +1,6 @@
 //! `macvlan`: pods in the layer 2 network of the node's uplink.
 use anyhow::{Context, ensure};
+use lab::failure::{Failure, ensure_fails};
 use lab::inspect::{ip_one, sh};
 use lab::{Result, conf, result_address};
 use serde_json::{Value, json};
@@ -70,7 +71,11 @@ pub fn modes_decide_which_pods_can_communicate() -> Result {
             result_address(&second, 0)?,
             std::time::Duration::from_millis(500),
         );
-        assert_eq!(reply.is_ok(), connected, "{mode}: {reply:?}");
+        if connected {
+            reply.context(mode)?;
+        } else {
+            ensure_fails(reply, Failure::TimedOut).context(mode)?;
+        }
         testbed.plugins.check(&conf, &one, &first)?.done()?;
         for pod in [&one, &two] {
             testbed.plugins.del(&conf, pod)?.done()?;
@@ -352,29 +357,47 @@ pub fn status_reports_an_invalid_master() -> Result {
 
 pub fn reference_defects_are_absent() -> Result {
     contract::ensure_defects_are_absent(&[
-        ("the link stays in the pod when IPAM fails", |testbed| {
-            let pod = testbed.node.pod("pod")?;
-            let full = json!({"type": "host-local", "subnet": "192.0.2.0/24", "rangeStart": "192.0.2.1", "rangeEnd": "192.0.2.1"});
-            let conf = reference_configuration(json!({"ipam": full}));
-            testbed.plugins.add(&conf, &pod)?.failure()?;
-            ensure!(lab::inspect::ip(pod.space(), "link show")?.len() == 1);
-            Ok(())
-        }),
-        ("the DNS settings of the IPAM plugin are lost", |testbed| {
-            let ipam = json!({"type": "static", "addresses": [{"address": "192.0.2.9/24"}], "dns": {"nameservers": ["192.0.2.53"]}});
-            let (_, result) =
-                testbed.attach(&reference_configuration(json!({"ipam": ipam})), "pod")?;
-            ensure!(result["dns"]["nameservers"][0] == "192.0.2.53", "{result}");
-            Ok(())
-        }),
-        ("DEL fails when the namespace is a plain file", |testbed| {
-            let (pod, _) = testbed.attach(&reference_configuration(json!({})), "pod")?;
-            pod.unmount(true)?;
-            testbed
-                .plugins
-                .del(&reference_configuration(json!({})), &pod)?
-                .done()
-        }),
+        (
+            "the link stays in the pod when IPAM fails",
+            "the link is left",
+            |testbed| {
+                let pod = testbed.node.pod("pod")?;
+                let full = json!({"type": "host-local", "subnet": "192.0.2.0/24", "rangeStart": "192.0.2.1", "rangeEnd": "192.0.2.1"});
+                let conf = reference_configuration(json!({"ipam": full}));
+                testbed.plugins.add(&conf, &pod)?.failure()?;
+                ensure!(
+                    lab::inspect::ip(pod.space(), "link show")?.len() == 1,
+                    "the link is left"
+                );
+                Ok(())
+            },
+        ),
+        (
+            "the DNS settings of the IPAM plugin are lost",
+            "no name server",
+            |testbed| {
+                let ipam = json!({"type": "static", "addresses": [{"address": "192.0.2.9/24"}], "dns": {"nameservers": ["192.0.2.53"]}});
+                let (_, result) =
+                    testbed.attach(&reference_configuration(json!({"ipam": ipam})), "pod")?;
+                ensure!(
+                    result["dns"]["nameservers"][0] == "192.0.2.53",
+                    "no name server: {result}"
+                );
+                Ok(())
+            },
+        ),
+        (
+            "DEL fails when the namespace is a plain file",
+            contract::PLUGIN_FAILS,
+            |testbed| {
+                let (pod, _) = testbed.attach(&reference_configuration(json!({})), "pod")?;
+                pod.unmount(true)?;
+                testbed
+                    .plugins
+                    .del(&reference_configuration(json!({})), &pod)?
+                    .done()
+            },
+        ),
     ])
 }
 

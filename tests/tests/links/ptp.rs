@@ -361,36 +361,51 @@ pub fn reference_defects_are_absent() -> Result {
     contract::ensure_defects_are_absent(&[
         (
             "masquerade rules stay after DEL without a namespace",
+            "rules are left",
             |testbed| {
                 let conf = reference_configuration(json!({"ipMasq": true}));
                 let (pod, _) = testbed.attach(&conf, "pod")?;
                 let call = testbed.plugins.call("DEL", &conf).pod(&pod);
                 call.netns("").send()?.done()?;
                 let rules = lab::inspect::ruleset(testbed.node.space())?;
-                ensure!(!rules.contains("10.88.0."), "{rules}");
+                ensure!(!rules.contains("10.88.0."), "rules are left: {rules}");
                 Ok(())
             },
         ),
-        ("ADD fails when IPAM returns no gateway", |testbed| {
-            let conf = reference_configuration(
-                json!({"ipam": {"type": "static", "addresses": [{"address": "10.5.0.9/24"}]}}),
-            );
-            testbed.attach(&conf, "pod").map(drop)
-        }),
-        ("DEL fails when the namespace is a plain file", |testbed| {
-            let (pod, _) = testbed.attach(&reference_configuration(json!({})), "pod")?;
-            pod.unmount(true)?;
-            testbed
-                .plugins
-                .del(&reference_configuration(json!({})), &pod)?
-                .done()
-        }),
-        ("ADD fails when two addresses share a gateway", |testbed| {
-            let conf = reference_configuration(json!({"ipam": {"type": "static", "addresses": [
-                {"address": "10.5.0.9/24", "gateway": "10.5.0.1"}, {"address": "10.5.0.10/24", "gateway": "10.5.0.1"},
-            ]}}));
-            testbed.attach(&conf, "pod").map(drop)
-        }),
+        (
+            "ADD fails when IPAM returns no gateway",
+            contract::PLUGIN_FAILS,
+            |testbed| {
+                let conf = reference_configuration(
+                    json!({"ipam": {"type": "static", "addresses": [{"address": "10.5.0.9/24"}]}}),
+                );
+                testbed.attach(&conf, "pod").map(drop)
+            },
+        ),
+        (
+            "DEL fails when the namespace is a plain file",
+            contract::PLUGIN_FAILS,
+            |testbed| {
+                let (pod, _) = testbed.attach(&reference_configuration(json!({})), "pod")?;
+                pod.unmount(true)?;
+                testbed
+                    .plugins
+                    .del(&reference_configuration(json!({})), &pod)?
+                    .done()
+            },
+        ),
+        (
+            "ADD fails when two addresses share a gateway",
+            contract::PLUGIN_FAILS,
+            |testbed| {
+                let conf = reference_configuration(
+                    json!({"ipam": {"type": "static", "addresses": [
+                        {"address": "10.5.0.9/24", "gateway": "10.5.0.1"}, {"address": "10.5.0.10/24", "gateway": "10.5.0.1"},
+                    ]}}),
+                );
+                testbed.attach(&conf, "pod").map(drop)
+            },
+        ),
     ])
 }
 

@@ -3,10 +3,13 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, ensure};
 use lab::chain::{Attached, Chain};
+use lab::failure::{Failure, ensure_fails, ensure_fails_with};
 use lab::inspect::{ip, sh};
 use lab::probe::{TcpEcho, exchange};
 use lab::{Call, Plugins, Pod, Result, Snapshot, conf, with_prev};
 use serde_json::{Value, json};
+
+use crate::links::contract::PLUGIN_FAILS;
 
 fn sbr(changes: Value) -> Value {
     let plain = json!({"cniVersion": "1.1.0", "name": "lab", "type": "sbr"});
@@ -71,10 +74,8 @@ pub fn replies_leave_through_the_interface_of_the_request() -> Result {
     let chain = Chain::new()?;
     let pod = chain.attach("pod")?;
     let result = second_interface(&chain, &pod)?;
-    ensure!(
-        ensure_eth1_answers(&chain, &pod.pod).is_err(),
-        "the reply arrived without sbr"
-    );
+    ensure_fails(ensure_eth1_answers(&chain, &pod.pod), Failure::TimedOut)
+        .context("the reply arrived without sbr")?;
     let before = pod_snapshot(&pod)?;
     let conf = sbr(json!({}));
     let printed = call_for_eth1(&chain, "ADD", &conf, &result, &pod.pod)
@@ -342,10 +343,15 @@ fn reference_configuration(changes: Value) -> Value {
 
 /// Each test gets a pod for which ADD was called, and calls DEL or CHECK.
 pub fn reference_defects_are_absent() -> Result {
-    type Defect = (&'static str, fn(&Chain, &Plugins, &Attached) -> Result);
+    type Defect = (
+        &'static str,
+        &'static str,
+        fn(&Chain, &Plugins, &Attached) -> Result,
+    );
     let defects: [Defect; 4] = [
         (
             "DEL creates a file at the path of a deleted namespace",
+            "is there",
             |chain, plugins, pod| {
                 let path = pod.pod.netns().to_string_lossy().into_owned();
                 pod.pod.unmount(false)?;
@@ -357,34 +363,46 @@ pub fn reference_defects_are_absent() -> Result {
                 Ok(())
             },
         ),
-        ("DEL fails without a namespace", |_, plugins, pod| {
-            let call = plugins
-                .call("DEL", &reference_configuration(json!({})))
-                .pod(&pod.pod);
-            call.netns("").send()?.done()
-        }),
-        ("DEL fails after the link was deleted", |_, plugins, pod| {
-            sh(pod.pod.space(), "ip link delete eth0")?;
-            plugins
-                .del(&reference_configuration(json!({})), &pod.pod)?
-                .done()?;
-            let rules = ip(pod.pod.space(), "rule show")?;
-            ensure!(rules.len() == 3, "rules are left: {rules:?}");
-            Ok(())
-        }),
-        ("CHECK does not detect a deleted rule", |_, plugins, pod| {
-            sh(pod.pod.space(), "ip rule delete table 100")?;
-            let mut result = pod.result.clone();
-            result["cniVersion"] = "1.0.0".into();
-            plugins
-                .check(&reference_configuration(json!({})), &pod.pod, &result)?
-                .failure()
-                .map(drop)
-        }),
+        (
+            "DEL fails without a namespace",
+            PLUGIN_FAILS,
+            |_, plugins, pod| {
+                let call = plugins
+                    .call("DEL", &reference_configuration(json!({})))
+                    .pod(&pod.pod);
+                call.netns("").send()?.done()
+            },
+        ),
+        (
+            "DEL fails after the link was deleted",
+            PLUGIN_FAILS,
+            |_, plugins, pod| {
+                sh(pod.pod.space(), "ip link delete eth0")?;
+                plugins
+                    .del(&reference_configuration(json!({})), &pod.pod)?
+                    .done()?;
+                let rules = ip(pod.pod.space(), "rule show")?;
+                ensure!(rules.len() == 3, "rules are left: {rules:?}");
+                Ok(())
+            },
+        ),
+        (
+            "CHECK does not detect a deleted rule",
+            "the plugin succeeded but must fail",
+            |_, plugins, pod| {
+                sh(pod.pod.space(), "ip rule delete table 100")?;
+                let mut result = pod.result.clone();
+                result["cniVersion"] = "1.0.0".into();
+                plugins
+                    .check(&reference_configuration(json!({})), &pod.pod, &result)?
+                    .failure()
+                    .map(drop)
+            },
+        ),
     ];
     let chain = Chain::new()?;
     let reference = Plugins::reference(&chain.node);
-    for (number, (what, defect)) in defects.into_iter().enumerate() {
+    for (number, (what, symptom, defect)) in defects.into_iter().enumerate() {
         for (plugins, is_heddle) in [(&chain.plugins, true), (&reference, false)] {
             let pod = chain.attach(&format!("pod-{number}-{is_heddle}"))?;
             let mut result = pod.result.clone();
@@ -398,10 +416,9 @@ pub fn reference_defects_are_absent() -> Result {
             let outcome = defect(&chain, plugins, &pod);
             match is_heddle {
                 true => outcome.context(what)?,
-                false => ensure!(
-                    outcome.is_err(),
-                    "the reference plugin no longer has this defect: {what}"
-                ),
+                false => ensure_fails_with(outcome, symptom).with_context(|| {
+                    format!("the reference plugin no longer has this defect: {what}")
+                })?,
             }
         }
     }

@@ -3,6 +3,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use anyhow::{Context, ensure};
 use lab::chain::Chain;
+use lab::failure::ensure_fails_with;
 use lab::inspect::{ip, ip_one, sh};
 use lab::{Need, Result, Snapshot, conf, with_prev};
 use serde_json::{Value, json};
@@ -154,10 +155,8 @@ pub fn del_of_the_last_member_removes_the_vrf() -> Result {
     link().context("the VRF was removed with its first member")?;
     second("CHECK").send()?.done()?;
     second("DEL").send()?.done()?;
-    ensure!(
-        link().is_err(),
-        "the VRF is left after DEL of the last member"
-    );
+    ensure_fails_with(link(), "does not exist")
+        .context("the VRF is left after DEL of the last member")?;
     // DEL keeps a VRF that Heddle did not create.
     sh(
         pod.pod.space(),

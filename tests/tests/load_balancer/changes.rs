@@ -1,8 +1,9 @@
 //! Changes of the objects, of the kernel and of the configuration.
 use std::fs;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use lab::Result;
+use lab::failure::{Failure, ensure_fails};
 use lab::inspect::{ip_one, ruleset, sh};
 use lab::kubernetes::new_node;
 use lab::probe::{TcpEcho, exchange};
@@ -71,10 +72,11 @@ pub fn drift_is_repaired_and_everything_is_removed() -> Result {
         at(&format!("192.0.1.1{}", holder + 1), 2222),
         b"x",
     )?;
-    ensure!(
-        exchange(segment.client(), at(ADDRESSES[0], 2222), b"x").is_err(),
-        "a port of the node is open at the address"
-    );
+    ensure_fails(
+        exchange(segment.client(), at(ADDRESSES[0], 2222), b"x"),
+        Failure::Refused,
+    )
+    .context("a port of the node is open at the address")?;
 
     let member = &mut segment.0.cluster.members[holder];
     member.stop(false)?;

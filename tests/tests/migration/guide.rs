@@ -3,6 +3,7 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, ensure};
+use lab::failure::ensure_fails_with;
 use lab::inspect::{ruleset, sh};
 use lab::probe::{LossMeter, UdpEcho, ping};
 use lab::{Node, Plugins, Pod, Result, find, guide};
@@ -63,7 +64,8 @@ pub fn commands_replace_the_reference_plugins_of_running_pods() -> Result {
     run(&node, "Return to the reference plugins", 0..1)?;
     ping(second.space(), add(&first, 8083)?)?;
     // Releases before 1.9 report a missing iptables chain after they have done everything else. Runtimes repeat the call.
-    if cnitool("del", &second, 8084).is_err() {
+    if let Err(error) = cnitool("del", &second, 8084) {
+        ensure_fails_with(Err::<(), _>(error), "iptables -t nat -D POSTROUTING")?;
         cnitool("del", &second, 8084)?;
     }
     run(&node, "Return to the reference plugins", 1..2)?;

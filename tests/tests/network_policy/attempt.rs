@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
+use lab::failure::Failure;
 use lab::probe::{exchange_sctp, uninterrupted};
 
 /// A refused attempt ends immediately, so only a lost packet needs this time.
@@ -16,16 +17,19 @@ pub enum Outcome {
     /// Immediately, by a reset or an ICMP error.
     Refused,
     TimedOut,
+    /// An error that the network does not cause, such as a port that is in use.
+    Broken(ErrorKind),
 }
 
 impl From<io::Result<()>> for Outcome {
     fn from(result: io::Result<()>) -> Self {
-        match result {
-            Ok(()) => Self::Connected,
-            Err(error) if [ErrorKind::TimedOut, ErrorKind::WouldBlock].contains(&error.kind()) => {
-                Self::TimedOut
-            }
-            Err(_) => Self::Refused,
+        let Err(error) = result else {
+            return Self::Connected;
+        };
+        match Failure::of_kind(error.kind()) {
+            Some(Failure::TimedOut) => Self::TimedOut,
+            Some(Failure::Refused | Failure::Closed | Failure::Unreachable) => Self::Refused,
+            None => Self::Broken(error.kind()),
         }
     }
 }

@@ -4,7 +4,8 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::thread;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
+use lab::failure::ensure_fails_with;
 use lab::inspect::sh;
 use lab::overlay::Placed;
 use lab::{Result, Space, soak, wait};
@@ -157,9 +158,12 @@ pub fn released_addresses_are_unknown_until_the_next_admission() -> Result {
     let expect = |pod: &Placed, is_known: bool| -> Result {
         let address = pod.addresses[0];
         let element = format!("nft get element inet heddle_policy known4 '{{ {address} }}'");
-        let found = sh(member.node.space(), &element).is_ok();
-        ensure!(found == is_known, "{address} is known: {found}");
-        Ok(())
+        let found = sh(member.node.space(), &element);
+        if is_known {
+            found.map(drop)
+        } else {
+            ensure_fails_with(found, "No such file or directory")
+        }
     };
     let (first, second) = (member.add_pod("first")?, member.add_pod("second")?);
     expect(&second, true)?;
@@ -183,7 +187,11 @@ pub fn released_addresses_are_unknown_until_the_next_admission() -> Result {
             !late.is_finished(),
             "the address was known during the admission"
         );
-        ensure!(late.join().unwrap().is_err(), "admitted without a pod");
+        ensure_fails_with(
+            late.join().unwrap(),
+            "the API server has not reported this pod",
+        )
+        .context("admitted without a pod")?;
         Ok(())
     })
 }

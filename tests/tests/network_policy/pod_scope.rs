@@ -4,6 +4,7 @@ use std::net::{IpAddr, TcpStream};
 use std::time::Duration;
 
 use anyhow::ensure;
+use lab::failure::{Failure, ensure_fails};
 use lab::kubernetes::FakeObjects;
 use lab::overlay::Placed;
 use lab::{Result, repeat_during};
@@ -40,18 +41,19 @@ pub fn only_own_pods_are_requested_without_selector_peers() -> Result {
 pub fn first_selector_policy_is_closed_until_all_pods_are_listed() -> Result {
     let from = json!([{"from": [{"podSelector": {"matchLabels": {"app": "client"}}}]}]);
     let spec = json!({"podSelector": {"matchLabels": {"app": "server"}}, "ingress": from});
-    apply_with_a_late_list("networkpolicies", policy("p", &spec))
+    apply_with_a_late_list("networkpolicies", policy("p", &spec), Failure::Closed)
 }
 
 pub fn first_cluster_policy_denies_before_all_pods_are_listed() -> Result {
     apply_with_a_late_list(
         KIND,
         cluster_policy("Admin", 1, &[("Deny", "stranger", None)]),
+        Failure::TimedOut,
     )
 }
 
-/// The policy allows the client and not the stranger.
-fn apply_with_a_late_list(plural: &str, policy: Value) -> Result {
+/// The policy allows the client and not the stranger, whose connections end with `revocation`.
+fn apply_with_a_late_list(plural: &str, policy: Value, revocation: Failure) -> Result {
     let objects = FakeObjects::default();
     define_kind(&objects);
     let testbed = Testbed::with_objects(objects, 24, "fast_path = true")?;
@@ -98,8 +100,10 @@ fn apply_with_a_late_list(plural: &str, policy: Value) -> Result {
     stranger_stays_out()?;
     allowed.iter_mut().try_for_each(echo)?;
     for stream in &mut revoked {
-        stream.set_read_timeout(Some(SILENCE))?;
-        ensure!(echo(stream).is_err(), "{stream:?} continues");
+        if revocation == Failure::TimedOut {
+            stream.set_read_timeout(Some(SILENCE))?;
+        }
+        ensure_fails(echo(stream), revocation)?;
     }
     testbed.expect(&client, &server, 80, Outcome::Connected)
 }

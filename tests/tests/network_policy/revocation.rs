@@ -5,6 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use lab::failure::{Failure, ensure_fails};
 use lab::overlay::Placed;
 use lab::probe::{LossMeter, UdpEcho, ping, uninterrupted};
 use lab::{Result, repeat_during};
@@ -84,11 +85,11 @@ fn end_revoked_connections(config: &str) -> Result {
     testbed.objects.set("networkpolicies", policy("p", &spec));
     testbed.wait_in_force()?;
     for (address, socket) in sockets {
-        socket.set_read_timeout(Some(SILENCE))?;
         let echo = socket
             .send(b"x")
             .and_then(|_| uninterrupted(|| socket.recv(&mut [0])));
-        ensure!(echo.is_err(), "UDP to {address} continues");
+        ensure_fails(echo, Failure::Unreachable)
+            .with_context(|| format!("UDP to {address} continues"))?;
     }
     for (address, mut stream) in streams {
         let echo = stream

@@ -45,7 +45,7 @@ pub fn first_problem_is_the_injected_fault() -> Result {
 fn expect_diagnosis(cluster: &Cluster, fault: &Fault) -> Result {
     let member = &cluster.members[0];
     let space = match fault.location {
-        Location::Node | Location::RepairingNode | Location::StoppedNode => member.node.space(),
+        Location::Node | Location::StoppedNode => member.node.space(),
         Location::Underlay => cluster.fabric.space(),
     };
     member.pause(fault.location == Location::StoppedNode)?;
@@ -54,9 +54,6 @@ fn expect_diagnosis(cluster: &Cluster, fault: &Fault) -> Result {
         let problem = fault.command.mark(member)?;
         let text = problem.as_ref().map(|problem| problem.text.as_str());
         let is_reported = text.is_some_and(|text| text.contains(fault.text));
-        if !is_reported && fault.location == Location::RepairingNode {
-            sh(space, fault.inject)?;
-        }
         ensure!(is_reported, "{problem:#?}");
         Ok(problem)
     })?;

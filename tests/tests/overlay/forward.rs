@@ -2,6 +2,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use lab::failure::{Failure, ensure_fails};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, Placed};
 use lab::probe::ping;
@@ -83,7 +84,7 @@ pub fn rules_that_drop_packets_of_pods_are_kept_and_reported() -> Result {
     )?;
     wait_for_rules(first)?;
     ping(pods[0].pod.space(), remote)?;
-    ensure!(ping(pods[2].pod.space(), local).is_err());
+    ensure_fails(ping(pods[2].pod.space(), local), Failure::TimedOut)?;
     first.heddle(&format!("trace {local} {remote}")).ok()?;
     let trace = format!("trace {remote} {local}");
     expect_failure(third, &trace, "packet filter on n1 drops")?;

@@ -3,7 +3,8 @@ use std::fs;
 use std::net::UdpSocket;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
+use lab::failure::ensure_fails_with;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, GOSSIP_KEY, Member, gossip_config};
 use lab::probe::ping;
@@ -98,10 +99,11 @@ pub fn claim_survives_an_outage_of_the_elector() -> Result {
         Ok(status)
     })?;
     ensure!(status["pod_cidrs"] == cidrs, "{status:#}");
-    ensure!(
-        cluster.members[2].add_pod("rejected").is_err(),
-        "a node with an unconfirmed claim added a pod"
-    );
+    ensure_fails_with(
+        cluster.members[2].add_pod("rejected"),
+        "no net configurations found",
+    )
+    .context("a node with an unconfirmed claim added a pod")?;
     cluster.members[0].start()?;
     cluster.members[2].wait_for("the confirmed claim", |status| {
         status["ready"] == true && status["pod_cidrs"] == cidrs

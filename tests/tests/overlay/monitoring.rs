@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use lab::failure::{Failure, ensure_fails};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, GOSSIP_KEY, Member, gossip_config};
 use lab::probe::http_request;
@@ -44,7 +45,7 @@ pub fn metrics_port_serves_only_metrics() -> Result {
     }
     expect(second, ADDRESSES[0], "POST /metrics", "HTTP/1.1 405")?;
     let local = request_from(first, "127.0.0.1:7949", "GET /metrics");
-    ensure!(local.is_err(), "{local:?}");
+    ensure_fails(local, Failure::Refused)?;
     sh(
         first.node.space(),
         "ip address delete 192.0.1.11/24 dev eth0 && ip address add 192.0.1.21/24 dev eth0 && \

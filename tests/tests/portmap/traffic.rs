@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use lab::Result;
 use lab::chain::{Attached, Chain};
+use lab::failure::{Failure, ensure_fails};
 use lab::inspect::{conntrack, sh};
 use lab::probe::{SctpServer, TcpEcho, UdpEcho, exchange_sctp, uninterrupted};
 use serde_json::json;
@@ -39,10 +40,11 @@ pub fn host_port_is_reachable_from_everywhere() -> Result {
     chain.check(&conf, &pod)?;
     chain.del(&conf, &pod)?;
     chain.snapshot()?.same_as(&before)?;
-    ensure!(
-        source_seen(chain.world.space(), socket_address("192.0.2.1", 8080)?).is_err(),
-        "the port is reachable after DEL"
-    );
+    ensure_fails(
+        source_seen(chain.world.space(), socket_address("192.0.2.1", 8080)?),
+        Failure::Refused,
+    )
+    .context("the port is reachable after DEL")?;
     Ok(())
 }
 
@@ -54,14 +56,16 @@ pub fn host_ip_limits_the_mapping_to_that_address() -> Result {
     let one = portmap(&[(8080, 80, "tcp", "192.0.2.9")], json!({}));
     chain.add(&one, &pod)?;
     source_seen(chain.world.space(), socket_address("192.0.2.9", 8080)?)?;
-    ensure!(
-        source_seen(chain.world.space(), socket_address("192.0.2.1", 8080)?).is_err(),
-        "reachable through another host address"
-    );
-    ensure!(
-        source_seen(chain.world.space(), socket_address("2001:db8::1", 8080)?).is_err(),
-        "reachable through another address family"
-    );
+    ensure_fails(
+        source_seen(chain.world.space(), socket_address("192.0.2.1", 8080)?),
+        Failure::Refused,
+    )
+    .context("reachable through another host address")?;
+    ensure_fails(
+        source_seen(chain.world.space(), socket_address("2001:db8::1", 8080)?),
+        Failure::Refused,
+    )
+    .context("reachable through another address family")?;
     // A mapping for one host address takes precedence over a wildcard mapping.
     chain.add(&portmap(&[(8080, 80, "TCP", "0.0.0.0")], json!({})), &other)?;
     let reaches_first_pod = |ip: &str| -> Result<bool> {
@@ -127,10 +131,11 @@ pub fn source_address_follows_the_snat_options() -> Result {
             Some(expected) => {
                 assert_eq!(source_seen(other.pod.space(), to)?, expected, "{changes}")
             }
-            None => ensure!(
-                source_seen(chain.node.space(), socket_address("127.0.0.1", 8080)?).is_err(),
-                "127.0.0.1 is reachable without snat"
-            ),
+            None => ensure_fails(
+                source_seen(chain.node.space(), socket_address("127.0.0.1", 8080)?),
+                Failure::TimedOut,
+            )
+            .context("127.0.0.1 is reachable without snat")?,
         }
     }
     Ok(())
@@ -152,10 +157,11 @@ pub fn conditions_filter_connections() -> Result {
         );
         chain.add(&conf, &pod)?;
         chain.check(&conf, &pod)?;
-        ensure!(
-            source_seen(chain.world.space(), socket_address("192.0.2.1", 8080)?).is_err(),
-            "the condition was ignored"
-        );
+        ensure_fails(
+            source_seen(chain.world.space(), socket_address("192.0.2.1", 8080)?),
+            Failure::Refused,
+        )
+        .context("the condition was ignored")?;
         source_seen(chain.world.space(), socket_address("2001:db8::1", 8080)?)?;
         source_seen(chain.node.space(), socket_address("192.0.2.1", 8080)?)?;
         chain.del(&conf, &pod)?;
@@ -210,10 +216,11 @@ pub fn pods_cannot_reach_the_loopback_address_of_the_host() -> Result {
          ip route del local 127.0.0.1 table local 2>/dev/null || true\n\
          ip route add 127.0.0.1/32 via 10.88.0.1 dev eth0",
     )?;
-    ensure!(
-        source_seen(other.pod.space(), loopback_only.address()).is_err(),
-        "a pod reaches the host's 127.0.0.1"
-    );
+    ensure_fails(
+        source_seen(other.pod.space(), loopback_only.address()),
+        Failure::TimedOut,
+    )
+    .context("a pod reaches the host's 127.0.0.1")?;
     sh(
         chain.node.space(),
         "nft flush chain inet heddle_cni hostports_guard",

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
+use lab::failure::{Failure, ensure_fails};
 use lab::inspect::sh;
 use lab::kubernetes::ApiResponse;
 use lab::{Result, wait};
@@ -114,7 +115,7 @@ pub fn early_attempts_do_not_block_their_ports() -> Result {
         wait::until(wait::TIMEOUT, "the entry of an attempt", || {
             let attempt =
                 || TcpStream::connect_timeout(&at(address, PORT), Duration::from_millis(50));
-            assert!(bed.pod(0).run(attempt).is_err());
+            ensure_fails(bed.pod(0).run(attempt), Failure::TimedOut)?;
             let entries = sh(bed.node(0), &format!("conntrack -L -d {address}"))?;
             ensure!(entries.contains("SYN_SENT"), "{entries}");
             Ok(())

@@ -3,6 +3,7 @@ use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use lab::failure::{Failure, ensure_fails};
 use lab::inspect::sh;
 use lab::overlay::NODES;
 use lab::probe::{SctpServer, TcpEcho, UdpEcho, exchange, exchange_datagram, exchange_sctp};
@@ -170,7 +171,10 @@ pub fn host_ports_sockets_and_the_fast_path_work_beside_services() -> Result {
 
     // A port of the node is not open at a ClusterIP.
     let health = at(CLUSTER_IPS[0], 10_256);
-    ensure!(bed.pod(0).run(|| TcpStream::connect(health)).is_err());
+    ensure_fails(
+        bed.pod(0).run(|| TcpStream::connect(health)),
+        Failure::Refused,
+    )?;
     Ok(())
 }
 

@@ -1,16 +1,14 @@
 //! Faults that the tests inject on n1 or on the underlay, with shell commands.
 use lab::drill::Asked::{self, Doctor, Trace};
 
-use Location::{Node, RepairingNode, StoppedNode, Underlay};
+use Location::{Node, StoppedNode, Underlay};
 
 /// Where a fault is injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Location {
     /// On the node.
     Node,
-    /// On the node, whose daemon reverts it at some time, possibly before the command sees it.
-    RepairingNode,
-    /// On the node, while its daemon is suspended, which would repair it at once.
+    /// On the node, while its daemon is suspended: a running one could repair the fault before the command sees it.
     StoppedNode,
     /// On the router. Only probes can detect the fault.
     Underlay,
@@ -51,7 +49,7 @@ const fn fault(
 pub const FAULTS: [Fault; 37] = [
     fault(
         "a pod with too many connections",
-        RepairingNode,
+        StoppedNode,
         Doctor,
         [
             "nft add element inet heddle blocked4 '{ 10.32.1.2 }'",
@@ -77,7 +75,7 @@ pub const FAULTS: [Fault; 37] = [
     ),
     fault(
         "strict reverse path filter",
-        RepairingNode,
+        StoppedNode,
         Doctor,
         [
             "sysctl -qw net/ipv4/conf/vxlan.heddle/rp_filter=1",
@@ -90,7 +88,7 @@ pub const FAULTS: [Fault; 37] = [
     ),
     fault(
         "router advertisements are ignored",
-        RepairingNode,
+        StoppedNode,
         Doctor,
         [
             "sysctl -qw net.ipv6.conf.eth0.accept_ra=1",

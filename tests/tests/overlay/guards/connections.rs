@@ -2,7 +2,8 @@
 use std::io::Read;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
+use lab::failure::{Failure, ensure_fails};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, Placed};
 use lab::probe::{UdpEcho, exchange_datagram, uninterrupted};
@@ -59,7 +60,8 @@ pub fn connections_of_a_pod_are_limited() -> Result {
         wait_until_blocked(first, &busy.addresses[..=family])?;
         use_existing()?;
         for to in [remote.address(), local.address()] {
-            ensure!(exchange_datagram(space, to, b"x").is_err(), "{to}");
+            ensure_fails(exchange_datagram(space, to, b"x"), Failure::TimedOut)
+                .with_context(|| format!("{to}"))?;
             exchange_datagram(pods[0].pod.space(), to, b"x")?;
         }
     }
@@ -118,10 +120,8 @@ fn reset_connections(client: &Placed, server: &Placed, count: u16) -> Result {
             accepted.set_read_timeout(Some(TIMEOUT))?;
             setsockopt(&stream, sockopt::Linger, &abort)?;
             drop(stream);
-            ensure!(
-                uninterrupted(|| accepted.read(&mut [0])).is_err(),
-                "no reset"
-            );
+            ensure_fails(uninterrupted(|| accepted.read(&mut [0])), Failure::Closed)
+                .context("no reset")?;
         }
         Ok(())
     })
