@@ -95,6 +95,7 @@ const CHECKS: &[Check] = &[
         daemon::multicast,
         "the daemon reports no problem",
     ),
+    ("features", daemon::features, "none reports a problem"),
     ("paths", paths::check, "all peers respond"),
     (
         "attachments",

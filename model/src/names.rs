@@ -11,7 +11,7 @@ pub const DEVICE: &str = "vxlan.heddle";
 pub const DEVICES: [&str; 2] = [DEVICE, "vxlan.heddle2"];
 /// The VXLAN device for multicast, a port of the pods' bridge.
 pub const MULTICAST_DEVICE: &str = "vxlan.heddle-mc";
-/// Its VNI differs from that of the other devices in this bit only, so that one rule can match both.
+/// The VNI of [`MULTICAST_DEVICE`] differs from that of the other devices in this bit only, so that one rule can match both.
 pub const MULTICAST_VNI_BIT: u32 = 1 << 23;
 /// The first WireGuard device. The names of all WireGuard devices start with it.
 pub const TUNNEL: &str = "wg.heddle";
@@ -35,13 +35,8 @@ pub const POLICY_TABLE: Table = Table {
     family: Family::Inet,
     name: "heddle_policy",
 };
-/// The prefix of the packets that it logs.
+/// The prefix of the packets that [`POLICY_TABLE`] logs.
 pub const POLICY_LOG_PREFIX: &str = "policy";
-/// Our nftables table that logs allowed connections.
-pub const FLOWS_TABLE: Table = Table {
-    family: Family::Inet,
-    name: "heddle_flows",
-};
 /// Our nftables table that translates the addresses of Services.
 pub const SERVICES_TABLE: Table = Table {
     family: Family::Inet,
@@ -51,11 +46,6 @@ pub const SERVICES_TABLE: Table = Table {
 pub const ENCRYPTION_TABLE: Table = Table {
     family: Family::Inet,
     name: "heddle_encryption",
-};
-/// Our nftables table that filters the frames of [`MULTICAST_DEVICE`].
-pub const MULTICAST_TABLE: Table = Table {
-    family: Family::Bridge,
-    name: "heddle_multicast",
 };
 
 /// Whether a link is a port of the bridge with this index that leads to a pod.

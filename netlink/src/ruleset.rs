@@ -84,7 +84,7 @@ impl fmt::Display for PacketRule {
 pub struct Ruleset {
     socket: Socket,
     /// The names of tables of nftables that are left out.
-    own_tables: &'static [&'static str],
+    own_tables: Vec<&'static str>,
     base_chains: Vec<BaseChain>,
     /// By family, table and chain. A chain is read when a packet can reach it: kube-proxy has thousands that none can.
     chains: HashMap<(u8, String, String), Arc<[Rule]>>,
@@ -96,7 +96,7 @@ impl Ruleset {
     ///
     /// # Errors
     /// If the kernel does not support netfilter netlink.
-    pub fn new(own_tables: &'static [&'static str]) -> Result<Self> {
+    pub fn new(own_tables: Vec<&'static str>) -> Result<Self> {
         Ok(Self {
             socket: Socket::open(netlink_sys::protocols::NETLINK_NETFILTER)?,
             own_tables,
@@ -113,7 +113,7 @@ impl Ruleset {
     pub fn read_nftables(&mut self) -> Result<()> {
         self.base_chains = nftables::base_chains(&mut self.socket)?;
         self.base_chains
-            .retain(|base| !self.own_tables.contains(&base.table.as_str()));
+            .retain(|base| !&self.own_tables.contains(&base.table.as_str()));
         self.chains.clear();
         Ok(())
     }

@@ -8,8 +8,12 @@ use model::Problem;
 use model::config::Config;
 use tokio::sync::OnceCell;
 
+use crate::core::SharedLayer;
 use crate::core::State;
 use crate::core::cache::Cache;
+use crate::core::produces;
+
+produces!(SharedLayer: SharedClient);
 
 #[derive(Clone, Debug, Default)]
 struct SharedClient(Arc<OnceCell<Client>>);

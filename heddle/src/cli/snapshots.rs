@@ -101,7 +101,7 @@ fn faulty_status() -> Status {
     ];
     status.drops = [("checksum".to_owned(), 7)].into();
     status.warnings = vec![Warning {
-        about: About::Keys,
+        about: About::new("keys"),
         verdict: Severity::Error,
         text: "gossip from n3 at 192.0.2.3 cannot be opened: it is sealed with a key that this node does not have".into(),
         remedy: "give all nodes the same \"keys\" in /etc/heddle/heddle.toml, and restart the daemons".into(),

@@ -3,7 +3,6 @@
 use ipnetwork::IpNetwork;
 use model::config::MembershipKind;
 use model::names::SERVICES_TABLE;
-use model::status::About;
 use netlink::nft::Family;
 use overlay_daemon::inspect::InstalledTable;
 
@@ -29,7 +28,7 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     } else {
         problems.extend(missing_rules(context, &found));
     }
-    problems.extend(daemon::warnings(context, "Services", About::Services).unwrap_or_default());
+    problems.extend(daemon::warnings(context, "Services", daemon::SERVICES).unwrap_or_default());
     Some(problems)
 }
 

@@ -1,5 +1,8 @@
 //! Warnings in the status document.
 
+use std::borrow::Cow;
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 use crate::Severity;
@@ -18,31 +21,25 @@ pub struct Warning {
     pub remedy: String,
 }
 
-/// Subject of a [`Warning`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A lower-case word, such as `gossip`, `ports` or `policy`. Each feature defines its own, so later versions add more.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-#[serde(rename_all = "lowercase")]
-pub enum About {
-    /// The encryption keys of gossip.
-    Keys,
-    /// The exchange of gossip datagrams.
-    Gossip,
-    /// The clocks of the nodes.
-    Clock,
-    /// The etcd cluster.
-    Etcd,
-    /// The Kubernetes API server.
-    Api,
-    /// The ports of the daemon.
-    Ports,
-    /// NetworkPolicies.
-    Policy,
-    /// Sessions with BGP peers.
-    Bgp,
-    /// The addresses of this node and the ranges of its pods.
-    Addresses,
-    /// Services and their external addresses.
-    Services,
-    /// Multicast between nodes.
-    Multicast,
+pub struct About(Cow<'static, str>);
+
+impl About {
+    /// The ports of the daemon, whichever feature uses them.
+    pub const PORTS: Self = Self::new("ports");
+    /// The addresses of this node and the ranges of its pods, whichever feature finds them wrong.
+    pub const ADDRESSES: Self = Self::new("addresses");
+
+    /// A subject. Once released, the word does not change.
+    pub const fn new(word: &'static str) -> Self {
+        Self(Cow::Borrowed(word))
+    }
+}
+
+impl fmt::Display for About {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        f.write_str(&self.0)
+    }
 }

@@ -25,6 +25,7 @@ mod state;
 use std::sync::Arc;
 
 use model::config::Config;
+use model::status::About;
 use model::status::Status;
 
 use self::announced::Announced;
@@ -35,7 +36,13 @@ use self::speaker::Speaker;
 use self::state::BgpState;
 use crate::core::conditions::Conditions;
 use crate::core::events::EventDetails;
+use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
+
+/// The subject of this feature's warnings.
+const ABOUT: About = About::new("bgp");
+
+produces!(BgpFeature: BgpState, announced::Announced, services::ServiceAddresses);
 
 /// The entry point.
 #[derive(Debug)]

@@ -6,8 +6,10 @@ use bgp::{BfdState, Failure, Family, Session, State};
 use ipnetwork::IpNetwork;
 use jiff::Timestamp;
 use model::config::BgpPeer;
-use model::status::{About, BgpSession, Warning};
+use model::status::{BgpSession, Warning};
 use model::{Problem, Severity};
+
+use super::ABOUT;
 
 /// The announcements of this node.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -138,7 +140,7 @@ impl BgpState {
     /// Sessions that are not established, and routes that peers do not get.
     pub fn warnings(&self) -> Vec<Warning> {
         let warning = |text, remedy| Warning {
-            about: About::Bgp,
+            about: ABOUT,
             verdict: Severity::Error,
             text,
             remedy,

@@ -15,13 +15,18 @@ use axum::{Json, Router, extract};
 use model::Problem;
 use model::config::Config;
 use model::host::leases::leases;
+use model::host::source_check;
 use model::status::Status;
+use netlink::nft::Table;
 
 use self::plugin_calls::CallDurations;
 use self::status_file::StatusFile;
 use self::writer::ConflistState;
 use crate::core::conditions::{Conditions, Impact};
+use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
+
+produces!(Cni: ConflistState, CallDurations, crate::fast_path::PluginChain);
 
 /// The entry point.
 #[derive(Debug)]
@@ -34,6 +39,11 @@ impl Feature for Cni {
         context.spawn_endless(writer::run(config.clone(), state.clone()));
         context.spawn_endless(plugin_calls::run(config, state.shared()));
         Ok(())
+    }
+
+    /// The plugins use the same name in each family.
+    fn tables(&self) -> &'static [Table] {
+        &[source_check::TABLE]
     }
 
     fn conditions(&self, state: &State, conditions: &mut Conditions) {

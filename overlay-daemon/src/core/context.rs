@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::state_files::PendingWrites;
-use super::{Exit, Feature, State};
+use super::{Exit, Feature, Produced, State};
 
 /// The DaemonSet allows five seconds for the exit, which includes the last write of the caches.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -117,7 +117,7 @@ impl Context {
     }
 
     /// Evaluates conditions and events again after each change of an output.
-    pub fn track<T: Default + Send + Sync + 'static>(&mut self) {
+    pub fn track<T: Produced + Default + Send + Sync>(&mut self) {
         let (mut output, changes) = (self.state.watch::<T>(), self.changes.clone());
         self.spawn(async move {
             while output.changed().await.is_ok() {

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 pub(super) use self::conditions::of_conditions;
+pub use self::conditions::of_warnings;
 use super::Metrics;
 
 /// The number of events that the daemon keeps.

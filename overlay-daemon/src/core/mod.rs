@@ -9,15 +9,19 @@ pub mod events;
 pub mod health;
 mod metrics;
 pub mod ports;
+mod producer;
 mod state;
 pub mod state_files;
 pub mod sysctls;
+
+use std::any::Any;
 
 use axum::Router;
 pub use model::Fatal as Error;
 use model::Problem;
 use model::config::Config;
 use model::status::Status;
+use netlink::nft::Table;
 pub use tasks::publish;
 
 pub use self::cleanup::Cleanup;
@@ -25,11 +29,13 @@ use self::conditions::Conditions;
 pub use self::context::Context;
 use self::events::EventDetails;
 pub use self::metrics::Metrics;
+pub(crate) use self::producer::produces;
+pub use self::producer::{Produced, SharedLayer};
 pub use self::state::{Exit, ExitGuard, State};
 
-/// A feature of the daemon. Its data are in the [`State`], where they have their default values while the feature is off.
+/// A feature of the daemon. Its data are in the [`State`], and [`produces`] declares them.
 #[allow(unused_variables, reason = "the default methods do nothing")]
-pub trait Feature: Sync + std::fmt::Debug {
+pub trait Feature: Any + Sync + std::fmt::Debug {
     /// Starts the tasks and threads, if the configuration enables the feature.
     ///
     /// # Errors
@@ -54,6 +60,11 @@ pub trait Feature: Sync + std::fmt::Debug {
     /// Its HTTP routes on the Unix socket, which only root can use.
     fn routes(&self) -> Router<State> {
         Router::new()
+    }
+
+    /// Its nftables tables whose rules treat all packets of a connection alike. The fast path skips them, and evaluates all other tables.
+    fn tables(&self) -> &'static [Table] {
+        &[]
     }
 
     /// Checks that `heddle cleanup` does no harm. Changes nothing.

@@ -98,7 +98,7 @@ fn warning(port: Port, error: &io::Error) -> Warning {
         Alternatives::None => String::new(),
     };
     Warning {
-        about: About::Ports,
+        about: About::PORTS,
         verdict: Severity::Error,
         text: format!(
             "\"{key}\": {}: {effect}",

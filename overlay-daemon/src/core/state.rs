@@ -5,18 +5,24 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use axum::Router;
+use model::Problem;
 use model::config::Config;
 use model::status::Status;
-use tokio::sync::{Notify, mpsc, watch};
+use netlink::nft::Table;
+use tokio::sync::{Notify, SetOnce, mpsc, watch};
 use tokio::time::Instant;
 
 use super::conditions::Conditions;
 use super::events::{self, EventDetails, EventLog};
 use super::health::{Health, HealthTracker};
 use super::ports::UnavailablePorts;
+use super::producer::{Produced, SharedLayer, check_producer, produces};
+use super::state_files::PendingWrites;
 use super::{Feature, Metrics};
 
-/// The state of the daemon: one value for each type. Clones share it.
+produces!(SharedLayer: EventLog, Health, PendingWrites, UnavailablePorts);
+
+/// The state of the daemon: one value for each [`Produced`] type. Clones share it.
 #[derive(Clone, Debug)]
 pub struct State(Arc<Inner>);
 
@@ -26,6 +32,7 @@ struct Inner {
     network: String,
     features: &'static [&'static dyn Feature],
     values: Mutex<HashMap<TypeId, Box<dyn Any + Send>>>,
+    missing_producer: SetOnce<Problem>,
     health: Mutex<HealthTracker>,
     exit: watch::Sender<Option<Exit>>,
     reload: Notify,
@@ -39,6 +46,7 @@ impl State {
             network: config.network.clone(),
             features,
             values: Mutex::default(),
+            missing_producer: SetOnce::new(),
             health: Mutex::default(),
             exit: watch::Sender::default(),
             reload: Notify::new(),
@@ -51,39 +59,61 @@ impl State {
     }
 
     /// The one value of a type whose clones share their content. Its first user creates it, so the order of the features does not matter.
-    pub fn shared<T: Clone + Default + Send + 'static>(&self) -> T {
-        let mut values = self.0.values.lock().unwrap_or_else(PoisonError::into_inner);
-        values
-            .entry(TypeId::of::<T>())
-            .or_insert_with(|| Box::new(T::default()))
-            .downcast_ref()
-            .cloned()
-            .unwrap_or_default()
+    pub fn shared<T: Produced + Clone + Default + Send>(&self) -> T {
+        self.value::<T, _>()
     }
 
-    /// Where a feature publishes its output of this type.
-    pub fn output<T: Default + Send + Sync + 'static>(&self) -> watch::Sender<T> {
-        self.shared()
+    /// Where a feature publishes its output of this type. The output has its default value while the feature is off.
+    pub fn output<T: Produced + Default + Send + Sync>(&self) -> watch::Sender<T> {
+        self.value::<T, _>()
     }
 
     /// Follows an output. The current value counts as a change.
-    pub fn watch<T: Default + Send + Sync + 'static>(&self) -> watch::Receiver<T> {
+    pub fn watch<T: Produced + Default + Send + Sync>(&self) -> watch::Receiver<T> {
         let mut receiver = self.output().subscribe();
         receiver.mark_changed();
         receiver
     }
 
     /// Makes the caller the receiver of all messages of this type.
-    pub fn open_queue<T: Send + 'static>(&self, capacity: usize) -> mpsc::Receiver<T> {
+    pub fn open_queue<T: Produced + Send>(&self, capacity: usize) -> mpsc::Receiver<T> {
         let (sender, receiver) = mpsc::channel(capacity);
-        self.shared::<Arc<OnceLock<_>>>().get_or_init(|| sender);
+        self.value::<T, Arc<OnceLock<_>>>().get_or_init(|| sender);
         receiver
     }
 
-    /// The queue for messages of this type. It is closed if no feature has opened it.
-    pub fn queue<T: Send + 'static>(&self) -> mpsc::Sender<T> {
-        let opened = self.shared::<Arc<OnceLock<_>>>().get().cloned();
+    /// The queue for messages of this type. It is closed while its feature is off.
+    pub fn queue<T: Produced + Send>(&self) -> mpsc::Sender<T> {
+        let opened = self.value::<T, Arc<OnceLock<_>>>().get().cloned();
         opened.unwrap_or_else(|| mpsc::channel(1).0)
+    }
+
+    /// Returns when a value is used whose producer is not among the features.
+    pub async fn missing_producer(&self) -> Problem {
+        self.0.missing_producer.wait().await.clone()
+    }
+
+    /// The container of type `V` for the data of type `T`.
+    fn value<T: Produced, V: Clone + Default + Send + 'static>(&self) -> V {
+        let mut values = self.0.values.lock().unwrap_or_else(PoisonError::into_inner);
+        let create = || -> Box<dyn Any + Send> {
+            if let Err(problem) = check_producer::<T>(self.0.features) {
+                // The first problem ends the daemon.
+                let _ = self.0.missing_producer.set(problem);
+            }
+            Box::new(V::default())
+        };
+        let value = values.entry(TypeId::of::<V>()).or_insert_with(create);
+        value.downcast_ref().cloned().unwrap_or_default()
+    }
+
+    /// The tables of all features that the fast path may skip.
+    pub fn tables(&self) -> impl Iterator<Item = Table> {
+        self.0
+            .features
+            .iter()
+            .flat_map(|feature| feature.tables())
+            .copied()
     }
 
     /// The recent events.

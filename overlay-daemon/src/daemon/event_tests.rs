@@ -190,7 +190,7 @@ fn invalid_policies_cause_an_event_when_they_appear_and_when_they_are_corrected(
     let old = established();
     let mut new = old.clone();
     new.warnings.push(Warning {
-        about: About::Policy,
+        about: About::new("policy"),
         verdict: Severity::Warning,
         text: "NetworkPolicy default/p: invalid".into(),
         remedy: "correct the policy".into(),

@@ -21,7 +21,6 @@ use crate::core::{Context, Error, Exit, Feature};
 
 /// In the order of their start, and of their problems in the status: causes before effects. Cleanup uses the reverse order.
 pub(crate) const FEATURES: &[&dyn Feature] = &[
-    // These two must start before there is a second thread.
     &crate::fast_path::FastPathFeature,
     &crate::load_balancer::LoadBalancerFeature,
     &crate::membership::MembershipFeature,
@@ -65,6 +64,7 @@ pub async fn run(
     let state = context.state.clone();
     let result = tokio::select! {
         () = state.reload_requested() => Ok(Exit::Reload),
+        problem = state.missing_producer() => Err(problem),
         problem = context.failure() => Err(problem),
         result = termination() => result.map(|()| Exit::Stop).map_err(signal_problem),
         result = reload => result.map(|()| Exit::Reload).map_err(signal_problem),

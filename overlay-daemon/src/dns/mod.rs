@@ -30,6 +30,7 @@ use model::config::Config;
 use model::host::resolver_files::DNS_PORT;
 use model::status::{About, Status, Warning};
 use model::{Problem, Severity};
+use netlink::nft::Table;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use rand::SeedableRng;
 use rand::rngs::{StdRng, SysRng};
@@ -44,7 +45,10 @@ use self::resolver::Resolver;
 use self::server::Server;
 use self::store::SocketStore;
 use crate::core::conditions::Conditions;
+use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
+
+produces!(Dns: QueryCounters, ServerFailure);
 
 /// The entry point.
 #[derive(Debug)]
@@ -96,11 +100,15 @@ impl Feature for Dns {
         Ok(())
     }
 
+    fn tables(&self) -> &'static [Table] {
+        &[redirect::TABLE]
+    }
+
     fn conditions(&self, state: &State, conditions: &mut Conditions) {
         let failure = state.watch::<ServerFailure>().borrow().0.clone();
         conditions.warn(failure.map(|problem| {
             Warning {
-                about: About::Ports,
+                about: About::PORTS,
                 verdict: Severity::Error,
                 text: format!(
                     "containers cannot resolve names: {}: {}",

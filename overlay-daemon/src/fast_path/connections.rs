@@ -87,6 +87,7 @@ pub struct Connections {
 impl Connections {
     pub fn new(
         config: &Config,
+        obstacles: Obstacles,
         reports: RingBuf<MapData>,
         paths: RecordedPaths,
         state: Publisher,
@@ -95,7 +96,7 @@ impl Connections {
             reports,
             paths,
             conntrack: conntrack::Handle::new()?,
-            obstacles: Obstacles::new(config)?,
+            obstacles,
             sysctls: Tree::new(config.sysctl_dir.clone()),
             cluster_cidrs: config.cluster_cidrs.clone(),
             followed: HashMap::new(),

@@ -17,7 +17,6 @@ mod shortcuts;
 
 use std::thread;
 
-use aya::EbpfLoader;
 use model::Problem;
 use model::config::{Config, Encryption, FastPath};
 use model::status::{FastPathState, Status};
@@ -28,10 +27,13 @@ use tracing::{info, warn};
 use self::connections::Connections;
 use self::links::Links;
 pub use self::maps::RecordedPaths;
+use self::obstacles::Obstacles;
 use self::programs::Programs;
+use crate::core::produces;
 use crate::core::{Context, Error, Feature, Metrics, State};
 use crate::overlay::Report;
-use crate::system::ebpf;
+
+produces!(FastPathFeature: Availability, RecordedPaths, Option<FastPathState>);
 
 /// The entry point. Its outputs are the [`Availability`] and the [`RecordedPaths`].
 #[derive(Debug)]
@@ -45,13 +47,12 @@ impl Feature for FastPathFeature {
             state.output().send_replace(Availability::Off);
             return Ok(());
         }
-        let loader = ebpf::loader();
         context.spawn(async move {
             // The verifier needs more CPU time than the rest of the start, so the overlay goes first.
             let mut report = state.watch::<Report>();
             drop(report.wait_for(|report| report.passes > 0).await);
             let availability = state.output();
-            let started = spawn_blocking(move || start(&config, &state, loader)).await;
+            let started = spawn_blocking(move || start(&config, &state)).await;
             availability.send_replace(started.map_err(|panic| Problem::new("fast path", panic))??);
             Ok(())
         });
@@ -97,13 +98,9 @@ pub enum PluginChain {
 }
 
 /// Loads the programs and starts the threads.
-fn start(
-    config: &Config,
-    state: &State,
-    loader: EbpfLoader<'static>,
-) -> Result<Availability, Problem> {
+fn start(config: &Config, state: &State) -> Result<Availability, Problem> {
     let (paths, publisher) = (state.shared::<RecordedPaths>(), Publisher(state.output()));
-    let (programs, reports) = match Programs::load(loader, config.vxlan_port, &paths) {
+    let (programs, reports) = match Programs::load(config.vxlan_port, &paths) {
         Ok(loaded) => loaded,
         Err(problem) => {
             match config.fast_path {
@@ -121,8 +118,10 @@ fn start(
     publisher.0.send_replace(Some(FastPathState::default()));
     let links = Links::new(config, state.watch(), programs, publisher.clone())
         .map_err(|error| failed(&error))?;
-    let connections =
-        Connections::new(config, reports, paths, publisher).map_err(|error| failed(&error))?;
+    let own_tables = state.tables().map(|table| table.name).collect();
+    let connections = Obstacles::new(config, own_tables)
+        .and_then(|obstacles| Connections::new(config, obstacles, reports, paths, publisher))
+        .map_err(|error| failed(&error))?;
     let named = |name: &str| thread::Builder::new().name(name.into());
     named("fast-path")
         .spawn(move || links.run())

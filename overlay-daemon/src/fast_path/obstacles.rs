@@ -4,8 +4,6 @@ use std::time::{Duration, Instant};
 
 use itertools::Itertools;
 use model::config::Config;
-use model::host::source_check;
-use model::names::{FLOWS_TABLE, MULTICAST_TABLE, POLICY_TABLE, SERVICES_TABLE, TABLE};
 use netlink::conntrack::{Connection, Tracked};
 use netlink::ruleset::{Interface, PacketRule, Passage, Role, Ruleset};
 use netlink::{Handle, nft};
@@ -15,15 +13,6 @@ use nix::time::ClockId;
 use super::maps::{End, Ends, Shortcuts};
 use super::shortcuts::Bypasses;
 
-/// Their rules treat all packets of a connection alike. The plugins use the same name in each family.
-const OWN_TABLES: [&str; 6] = [
-    TABLE.name,
-    FLOWS_TABLE.name,
-    MULTICAST_TABLE.name,
-    POLICY_TABLE.name,
-    SERVICES_TABLE.name,
-    source_check::TABLE.name,
-];
 /// The minimum time between two reads of what the kernel reports no changes of.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After a read, the next one waits for this multiple of its CPU time, so that large rulesets do not occupy the CPU.
@@ -58,11 +47,11 @@ pub struct Obstacles {
     rules: Ruleset,
     bridge: Interface,
     bypasses: Bypasses,
-    /// That of nftables when the rules were read.
+    /// The generation of nftables when the rules were read.
     generation: Option<u32>,
     next_read: Instant,
     next_poll: Instant,
-    /// It changes with the rules.
+    /// Increases with each change of the rules.
     revision: u64,
     /// What the last read and the last poll found for all connections.
     for_all: [Option<Obstacle>; 2],
@@ -78,11 +67,12 @@ pub struct Clearance {
 }
 
 impl Obstacles {
-    pub fn new(config: &Config) -> netlink::Result<Self> {
+    /// `own_tables` are not evaluated.
+    pub fn new(config: &Config, own_tables: Vec<&'static str>) -> netlink::Result<Self> {
         Ok(Self {
             route: Handle::new()?,
             nft: nft::Handle::new()?,
-            rules: Ruleset::new(&OWN_TABLES)?,
+            rules: Ruleset::new(own_tables)?,
             bridge: Interface {
                 name: config.bridge.clone(),
                 ..Interface::default()

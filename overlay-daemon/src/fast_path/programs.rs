@@ -74,12 +74,11 @@ impl Programs {
     /// # Errors
     /// If the kernel does not support them, or a capability is missing.
     pub fn load(
-        loader: EbpfLoader<'static>,
         vxlan_port: u16,
         paths: &RecordedPaths,
     ) -> Result<(Self, RingBuf<MapData>), Problem> {
         let vxlan_port = vxlan_port.to_be();
-        let mut loader: EbpfLoader = loader;
+        let mut loader: EbpfLoader = ebpf::loader();
         let loaded = loader
             .override_global("vxlan_port", &vxlan_port, true)
             .load(OBJECT);

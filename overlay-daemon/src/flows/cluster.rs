@@ -36,8 +36,11 @@ use self::client::Client;
 use self::failure::Failure;
 use self::messages::Period;
 use super::routes::{Query, respond};
+use crate::core::produces;
 use crate::core::{Context, State};
 use crate::membership::{Membership, OwnNode};
+
+produces!(super::Flows: Settings, Turn);
 
 /// For all nodes together.
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -15,14 +15,25 @@ mod table;
 use std::thread;
 
 use ::flows::Sighting;
-use model::names::FLOWS_TABLE;
-use model::status::{About, Warning};
+use model::status::Warning;
 use model::{Problem, Severity};
+use netlink::nft::Family;
+use netlink::nft::Table;
 
 use self::reader::Reader;
+use super::ABOUT;
 use crate::core::conditions::Conditions;
+use crate::core::produces;
 use crate::core::{Cleanup, Context, State};
 use crate::nft::delete_table;
+
+/// The nftables table that logs allowed connections.
+pub(super) const FLOWS_TABLE: Table = Table {
+    family: Family::Inet,
+    name: "heddle_flows",
+};
+
+produces!(super::Flows: Health);
 
 /// What the kernel has reported since the previous batch.
 #[derive(Debug, Default)]
@@ -64,7 +75,7 @@ pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
     let health = state.watch::<Health>();
     let health = health.borrow();
     conditions.warn(health.problem.clone().map(|text| Warning {
-        about: About::Policy,
+        about: ABOUT,
         verdict: Severity::Warning,
         text,
         remedy: health.remedy.clone(),

@@ -22,7 +22,9 @@ mod stored;
 
 use axum::Router;
 use model::config::{Config, MembershipKind};
+use model::status::About;
 use model::status::Status;
+use netlink::nft::Table;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub use self::cluster::fuzzing::flow_report;
@@ -31,7 +33,14 @@ use self::records::{Records, SharedRecords};
 use self::service_names::ServiceNames;
 use self::stored::HistoryFile;
 use crate::core::conditions::Conditions;
+use crate::core::events::{self, EventDetails};
+use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
+
+/// The subject of this feature's warnings.
+const ABOUT: About = About::new("flows");
+
+produces!(Flows: SharedRecords);
 
 /// The entry point.
 #[derive(Debug)]
@@ -52,8 +61,16 @@ impl Feature for Flows {
         Ok(())
     }
 
+    fn tables(&self) -> &'static [Table] {
+        &[kernel::FLOWS_TABLE]
+    }
+
     fn conditions(&self, state: &State, conditions: &mut Conditions) {
         kernel::conditions(state, conditions);
+    }
+
+    fn events(&self, old: &Status, new: &Status) -> Vec<EventDetails> {
+        events::of_warnings(old, new, &ABOUT, "flows")
     }
 
     fn metrics(&self, state: &State, _: &Status, metrics: &mut Metrics) {

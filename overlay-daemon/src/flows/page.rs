@@ -18,6 +18,9 @@ use tokio::time::sleep;
 
 use super::{cluster, recorder};
 use crate::core::State;
+use crate::core::produces;
+
+produces!(super::Flows: Cache);
 
 /// All open pages share a map for this time, because it takes a request to each node.
 const MAX_AGE: Duration = Duration::from_secs(5);

@@ -15,6 +15,9 @@ use super::naming::Naming;
 use super::records::SharedRecords;
 use super::service_names::ServiceNames;
 use crate::core::State;
+use crate::core::produces;
+
+produces!(super::Flows: PodsRequest);
 
 /// Further sightings are lost while the recorder is busy.
 const MAX_WAITING: usize = 8192;

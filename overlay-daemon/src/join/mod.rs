@@ -31,7 +31,10 @@ pub use self::client::request_admission;
 use self::issuer::Issuer;
 pub use self::messages::Admission;
 pub use self::token::{InvalidToken, Token};
+use crate::core::produces;
 use crate::core::{Context, Error, Feature, State};
+
+produces!(Join: issuer::Command);
 
 const MAX_QUEUED_COMMANDS: usize = 8;
 

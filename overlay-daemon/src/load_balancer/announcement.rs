@@ -7,7 +7,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use aya::programs::SchedClassifier;
-use aya::{Ebpf, EbpfLoader, TestRun, TestRunOptions, include_bytes_aligned};
+use aya::{Ebpf, TestRun, TestRunOptions, include_bytes_aligned};
 use model::{Problem, error_chain};
 use netlink::Mac;
 use tracing::debug;
@@ -24,8 +24,10 @@ const MIN_FRAME_LENGTH: usize = 60;
 pub(super) struct Announcer(Ebpf);
 
 impl Announcer {
-    pub fn load(mut loader: EbpfLoader<'static>) -> Result<Self, Problem> {
-        let mut loaded = loader.load(OBJECT).map_err(|error| load_problem(&error))?;
+    pub fn load() -> Result<Self, Problem> {
+        let mut loaded = ebpf::loader()
+            .load(OBJECT)
+            .map_err(|error| load_problem(&error))?;
         for (_, program) in loaded.programs_mut() {
             let program = <&mut SchedClassifier>::try_from(program);
             program

@@ -5,7 +5,6 @@ use std::convert::Infallible;
 use std::mem::take;
 use std::net::IpAddr;
 
-use aya::EbpfLoader;
 use ipnetwork::IpNetwork;
 use model::Problem;
 use model::config::Config;
@@ -72,8 +71,8 @@ impl EventLoop {
         })
     }
 
-    pub async fn run(mut self, loader: EbpfLoader<'static>) -> Infallible {
-        let announcer = Announcer::load(loader);
+    pub async fn run(mut self) -> Infallible {
+        let announcer = Announcer::load();
         let mut ticks = interval(TICK);
         // Ticks in quick succession would leave others no time to answer.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

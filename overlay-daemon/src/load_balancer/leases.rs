@@ -23,7 +23,7 @@ pub(super) const SOLE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 const EXIT_LIFETIME: Duration = Duration::from_secs(60);
 const MARK: u32 = PROTOCOL as u32;
 
-const TABLE: Table = Table {
+pub(super) const TABLE: Table = Table {
     family: Family::Inet,
     name: "heddle_load_balancer",
 };

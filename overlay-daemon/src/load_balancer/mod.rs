@@ -22,13 +22,20 @@ mod wanted;
 
 use model::Problem;
 use model::config::{Announce, Config};
+use model::status::About;
 use model::status::Status;
+use netlink::nft::Table;
 
 use self::event_loop::EventLoop;
 use self::report::Report;
 use crate::core::conditions::Conditions;
+use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
-use crate::system::ebpf;
+
+/// The external addresses of Services share their subject with the Services themselves.
+const ABOUT: About = About::new("services");
+
+produces!(LoadBalancerFeature: holders::Holders, Report, wanted::Wanted);
 
 /// The entry point. Its output is the [`holders::Holders`].
 #[derive(Debug)]
@@ -42,11 +49,14 @@ impl Feature for LoadBalancerFeature {
             leases::remove().map_err(Problem::from)?;
             return Ok(());
         }
-        let loader = ebpf::loader();
         let event_loop = EventLoop::new(&config, &state, pools.clone()).map_err(Problem::from)?;
         context.track::<Report>();
         context.spawn_endless(wanted::run(state, config, pools));
-        Ok(context.spawn_thread("load-balancer", event_loop.run(loader))?)
+        Ok(context.spawn_thread("load-balancer", event_loop.run())?)
+    }
+
+    fn tables(&self) -> &'static [Table] {
+        &[leases::TABLE]
     }
 
     fn conditions(&self, state: &State, conditions: &mut Conditions) {

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use itertools::Itertools;
-use model::status::{About, Warning};
+use model::status::Warning;
 use model::{Problem, Severity};
 
+use super::ABOUT;
 use super::heartbeat::PORT;
 use super::holders::{Holder, Holders};
 use crate::core::events::{EventDetails, EventKind};
@@ -54,7 +55,7 @@ pub(super) fn warnings(holders: &Holders, has_remote_peers: bool) -> Vec<Warning
             .map(|(address, _)| *address)
             .collect();
         (!addresses.is_empty()).then(|| Warning {
-            about: About::Services,
+            about: ABOUT,
             verdict: Severity::Warning,
             text: format!("{text} {}", list(&addresses)),
             remedy,
@@ -87,7 +88,7 @@ pub(super) fn warnings(holders: &Holders, has_remote_peers: bool) -> Vec<Warning
 
 pub(super) fn warning(problem: &Problem) -> Warning {
     Warning {
-        about: About::Services,
+        about: ABOUT,
         verdict: Severity::Error,
         text: format!("{}: {}", problem.subject, problem.cause),
         remedy: problem

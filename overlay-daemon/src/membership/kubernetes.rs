@@ -17,7 +17,7 @@ use ipnetwork::IpNetwork;
 use jiff::Timestamp;
 use k8s_client::{ApiError, Event, Failure, Key, Subscription};
 use model::config::Config;
-use model::status::{About, Warning};
+use model::status::Warning;
 use model::view::validate_pod_cidr;
 use model::{Problem, Severity, node_lists};
 use tasks::ticks;
@@ -29,6 +29,8 @@ use self::cluster_cidrs::Discovery;
 use self::labels::NodeLabels;
 use self::node_set::{Evaluation, NodeSet};
 use self::publish::{Published, PublisherInputs};
+use super::ABOUT_API;
+use super::ABOUT_POLICY;
 use super::cache::{self, Cached};
 use super::own_record;
 use super::source::{Inputs, Membership};
@@ -262,7 +264,7 @@ impl NodeWatcher<'_> {
         membership.may_assign_addresses = true;
         if self.config.network_policy && !self.has_key {
             membership.warnings.push(Warning {
-                about: About::Policy,
+                about: ABOUT_POLICY,
                 verdict: Severity::Warning,
                 text: "other nodes allow new pods of this node up to a second late, because its key for notifications cannot be stored".into(),
                 remedy: format!(
@@ -305,7 +307,7 @@ impl NodeWatcher<'_> {
             None => format!("the API server {server}: {cause}"),
         };
         Warning {
-            about: About::Api,
+            about: ABOUT_API,
             verdict: Severity::Error,
             text,
             remedy: format!(

@@ -27,13 +27,30 @@ use axum::routing::post;
 use axum::{Router, extract};
 use model::Problem;
 use model::config::MembershipKind;
+use model::status::About;
 use model::status::Status;
 use tracing::warn;
 
 pub use self::request_counts::RequestCounts;
 pub use self::source::{Command, Inputs, Membership, OwnNode, PeerLiveness};
 use crate::core::conditions::{Conditions, Impact};
+use crate::core::produces;
 use crate::core::{Context, Error, Feature, Metrics, State};
+
+/// Warnings about the encryption keys of gossip.
+const ABOUT_KEYS: About = About::new("keys");
+/// Warnings about the exchange of gossip datagrams.
+const ABOUT_GOSSIP: About = About::new("gossip");
+/// Warnings about the clocks of the nodes.
+const ABOUT_CLOCK: About = About::new("clock");
+/// Warnings about the etcd cluster.
+const ABOUT_ETCD: About = About::new("etcd");
+/// Warnings about the Kubernetes API server.
+const ABOUT_API: About = About::new("api");
+/// Warnings about the effect of the node's key on NetworkPolicies.
+const ABOUT_POLICY: About = About::new("policy");
+
+produces!(MembershipFeature: Membership, OwnNode, Command, RequestCounts, source::GossipInForce, ::gossip::Counters);
 
 /// The entry point. Its input is the [`OwnNode`], its output the [`Membership`].
 #[derive(Debug)]

@@ -39,7 +39,7 @@ pub(super) fn remove_cidrs_without_range(config: &Config, membership: &mut Membe
             continue;
         };
         membership.warnings.push(Warning {
-            about: About::Addresses,
+            about: About::ADDRESSES,
             verdict: Severity::Warning,
             text: format!("\"cluster_cidrs\" has no range for the pod CIDR {cidr}, so {effect}"),
             remedy: "add the range that contains the pod CIDRs of all nodes".into(),

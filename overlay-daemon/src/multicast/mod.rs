@@ -16,18 +16,33 @@ mod worker;
 
 use model::channel::Kind;
 use model::config::{Config, Encryption};
-use model::names::{MULTICAST_DEVICE, MULTICAST_TABLE};
+use model::names::MULTICAST_DEVICE;
+use model::status::About;
 use model::status::Status;
 use netlink::Handle;
+use netlink::nft::Family;
+use netlink::nft::Table;
 use tracing::warn;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub use self::message::fuzz;
 use self::report::MulticastReport;
 use crate::core::conditions::Conditions;
+use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 use crate::nft::delete_table;
 use crate::peers::Channel;
+
+/// The subject of this feature's warnings.
+const ABOUT: About = About::new("multicast");
+
+/// The nftables table that filters the frames of [`MULTICAST_DEVICE`].
+const MULTICAST_TABLE: Table = Table {
+    family: Family::Bridge,
+    name: "heddle_multicast",
+};
+
+produces!(Multicast: MulticastReport);
 
 /// Peers repeat the datagrams that do not fit.
 const MAX_QUEUED_DATAGRAMS: usize = 1024;
@@ -54,6 +69,10 @@ impl Feature for Multicast {
             .register(&[Kind::Groups], MAX_QUEUED_DATAGRAMS);
         context.track::<MulticastReport>();
         Ok(context.spawn_thread("multicast", worker::run(config, state, datagrams))?)
+    }
+
+    fn tables(&self) -> &'static [Table] {
+        &[MULTICAST_TABLE]
     }
 
     fn conditions(&self, state: &State, conditions: &mut Conditions) {

@@ -1,9 +1,10 @@
 //! The output of the feature, and how the status shows it.
 
 use itertools::Itertools;
-use model::status::{About, Warning};
+use model::status::Warning;
 use model::{Problem, Severity};
 
+use super::ABOUT;
 use super::forwarding::Delivery;
 
 /// The number of peers that a warning lists.
@@ -43,7 +44,7 @@ impl MulticastReport {
 
     pub fn warnings(&self) -> impl Iterator<Item = Warning> {
         let warning = |text, remedy| Warning {
-            about: About::Multicast,
+            about: ABOUT,
             verdict: Severity::Error,
             text,
             remedy,

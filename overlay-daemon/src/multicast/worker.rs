@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use model::Problem;
 use model::config::Config;
-use model::names::MULTICAST_TABLE;
 use netlink::{Event, Handle};
 use tasks::ticks;
 use tokio::net::UnixDatagram;
@@ -18,6 +17,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
+use super::MULTICAST_TABLE;
 use super::exchange::Exchange;
 use super::filter;
 use super::forwarding::Forwarding;

@@ -27,8 +27,14 @@ use self::own::{OwnNames, OwnReport};
 use self::replication::{RefusedRecords, Replication};
 use self::stored::Stored;
 use crate::core::conditions::Conditions;
+use crate::core::produces;
 use crate::core::{Context, Error, Feature, Metrics, State};
 use crate::peers::Channel;
+
+/// The subject of this feature's warnings.
+const ABOUT: About = About::new("names");
+
+produces!(NamesFeature: Directory, Counters, OwnReport, RefusedRecords, own::OwnTable, own::NameCommand);
 
 /// The entry point. Its output is the [`Directory`], which has the stored names before any task runs.
 #[derive(Debug)]
@@ -91,7 +97,7 @@ impl Feature for NamesFeature {
 /// A warning about records, for the status.
 fn warning(text: String, remedy: &str) -> Warning {
     Warning {
-        about: About::Addresses,
+        about: ABOUT,
         verdict: Severity::Warning,
         text,
         remedy: remedy.to_owned(),

@@ -11,7 +11,11 @@ use socket2::{SockFilter, SockRef};
 use tracing::{debug, info, warn};
 
 use super::table::{Expectation, KernelTable};
+use crate::core::SharedLayer;
+use crate::core::produces;
 use crate::system::poll::wait_readable;
+
+produces!(SharedLayer: Monitor);
 
 /// The minimum time between two checks of a subject. It bounds the rate of repairs if another program fights back.
 const MIN_CHECK_GAP: Duration = Duration::from_millis(100);

@@ -34,15 +34,20 @@ mod worker;
 
 use axum::Router;
 use model::config::Config;
+use model::names::TABLE;
 use model::status::Status;
+use netlink::nft::Table;
 
 use self::reconciler::Reconciler;
 pub use self::report::{ReconcilerInput, Report};
 use self::roster::RoutedNodes;
 use crate::core::conditions::Conditions;
 use crate::core::events::EventDetails;
+use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 use crate::peers::Channel;
+
+produces!(Overlay: Report);
 
 /// The entry point. Its output is the [`Report`].
 #[derive(Debug)]
@@ -60,6 +65,10 @@ impl Feature for Overlay {
         context.track::<Report>();
         context.spawn_endless(coordinator::run(config, state, reconciler));
         Ok(())
+    }
+
+    fn tables(&self) -> &'static [Table] {
+        &[TABLE]
     }
 
     fn conditions(&self, state: &State, conditions: &mut Conditions) {

@@ -28,7 +28,7 @@ pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
             .flat_map(|tunnels| &tunnels.port_conflicts),
     );
     conditions.warn(replaced.map(|text| Warning {
-        about: About::Ports,
+        about: About::PORTS,
         verdict: Severity::Warning,
         text: text.clone(),
         remedy: "stop that program and restart the daemon".into(),
@@ -40,7 +40,7 @@ fn unknown_endpoints(report: &Report) -> Option<Warning> {
     let (underlay, known) = (report.underlay.as_ref()?, &report.known_addresses);
     let is_known = known.is_empty() || known.iter().any(|ip| underlay.endpoints.contains(&ip));
     (!is_known).then(|| Warning {
-        about: About::Addresses,
+        about: About::ADDRESSES,
         verdict: Severity::Warning,
         text: format!(
             "the underlay {} has {}, but not {}, to which the other nodes send their packets",

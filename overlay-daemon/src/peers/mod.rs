@@ -27,8 +27,12 @@ pub use self::roster::{Roster, Signer};
 pub use self::signed::{SignedInbox, SignedMessage, sign};
 pub use self::sockets::Sockets;
 use crate::core::Context;
+use crate::core::SharedLayer;
 use crate::core::ports::{Alternatives, Port, UnavailablePorts};
+use crate::core::produces;
 use crate::system::port_holder::Protocol;
+
+produces!(SharedLayer: Channel);
 
 /// Binds the port, and passes on its datagrams.
 pub fn start(context: &mut Context) {

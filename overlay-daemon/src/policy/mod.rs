@@ -45,7 +45,9 @@ use axum::Router;
 use model::Problem;
 use model::config::Config;
 use model::names::POLICY_TABLE;
+use model::status::About;
 use model::status::{PolicyState, Status};
+use netlink::nft::Table;
 use tasks::ticks;
 use tokio::sync::mpsc;
 
@@ -60,12 +62,18 @@ pub use self::new_pod::NewPod;
 use self::ports::BridgePorts;
 use self::scope::ScopeSelector;
 use crate::core::conditions::Conditions;
-use crate::core::events::EventDetails;
+use crate::core::events::{self, EventDetails};
+use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 use crate::kube;
 use crate::membership::OwnNode;
 use crate::nft::{self, KernelTable};
 use crate::peers::{Channel, Sockets};
+
+/// The subject of this feature's warnings.
+const ABOUT: About = About::new("policy");
+
+produces!(Policy: Option<Enforcer>, Option<PolicyState>);
 
 /// The length of the notifier's queues in both directions. If one is full, peers learn the addresses from the API server.
 const MAX_QUEUED_NOTIFICATIONS: usize = 256;
@@ -113,6 +121,10 @@ impl Feature for Policy {
         Ok(())
     }
 
+    fn tables(&self) -> &'static [Table] {
+        &[POLICY_TABLE]
+    }
+
     fn conditions(&self, state: &State, conditions: &mut Conditions) {
         report::conditions(state, conditions);
     }
@@ -122,7 +134,7 @@ impl Feature for Policy {
     }
 
     fn events(&self, old: &Status, new: &Status) -> Vec<EventDetails> {
-        report::events(old, new)
+        events::of_warnings(old, new, &ABOUT, "policies")
     }
 
     fn metrics(&self, _: &State, status: &Status, metrics: &mut Metrics) {

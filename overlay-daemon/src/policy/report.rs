@@ -1,11 +1,11 @@
 //! What the operator learns about the policies: conditions and events.
 
-use model::status::{About, PolicyState, Status, Warning};
+use model::status::{PolicyState, Warning};
 use model::{Problem, Severity};
 
+use super::ABOUT;
 use crate::core::State;
 use crate::core::conditions::{Conditions, Impact};
-use crate::core::events::{EventDetails, EventKind};
 
 /// The kernel searches a set among all of its table for each change.
 const MAX_POLICY_SETS: usize = 500;
@@ -28,7 +28,7 @@ fn warnings(state: &PolicyState) -> Vec<Warning> {
     let mut warnings = Vec::new();
     let mut warn = |text: String, remedy: &str| {
         warnings.push(Warning {
-            about: About::Policy,
+            about: ABOUT,
             verdict: Severity::Warning,
             text,
             remedy: remedy.into(),
@@ -80,33 +80,4 @@ fn warnings(state: &PolicyState) -> Vec<Warning> {
         );
     }
     warnings
-}
-
-/// An event for each warning about policies that appears or disappears.
-pub(super) fn events(old: &Status, new: &Status) -> Vec<EventDetails> {
-    let event = |severity, text, remedy| EventDetails {
-        kind: EventKind::Problem,
-        severity,
-        object: "policies".to_owned(),
-        text,
-        remedy,
-    };
-    let found = warnings_only_in(new, old).map(|warning| {
-        event(
-            warning.verdict,
-            warning.text.clone(),
-            Some(warning.remedy.clone()),
-        )
-    });
-    let resolved = warnings_only_in(old, new)
-        .map(|warning| event(Severity::Ok, format!("resolved: {}", warning.text), None));
-    found.chain(resolved).collect()
-}
-
-fn warnings_only_in<'a>(
-    status: &'a Status,
-    other: &'a Status,
-) -> impl Iterator<Item = &'a Warning> {
-    let warnings = status.warnings.iter();
-    warnings.filter(|warning| warning.about == About::Policy && !other.warnings.contains(warning))
 }

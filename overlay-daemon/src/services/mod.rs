@@ -31,6 +31,7 @@ use model::config::Config;
 use model::names::SERVICES_TABLE;
 use model::status::{About, ServicesState, Status, Warning};
 use model::{Problem, Severity};
+use netlink::nft::Table;
 use tokio::sync::oneshot;
 
 use self::inputs::Watches;
@@ -39,9 +40,15 @@ pub use self::names::stored_service_names;
 use self::outputs::{BlockedPorts, Progress};
 use self::statistics::Statistics;
 use crate::core::conditions::{Conditions, Impact};
+use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 use crate::kube;
 use crate::nft::delete_table;
+
+/// The subject of this feature's warnings.
+const ABOUT: About = About::new("services");
+
+produces!(Services: BlockedPorts, Progress, Statistics, outputs::HealthAnswers, outputs::SharedCompiler);
 
 /// The entry point.
 #[derive(Debug)]
@@ -72,6 +79,10 @@ impl Feature for Services {
         Ok(())
     }
 
+    fn tables(&self) -> &'static [Table] {
+        &[SERVICES_TABLE]
+    }
+
     fn conditions(&self, state: &State, conditions: &mut Conditions) {
         let progress = state.watch::<Progress>().borrow().clone();
         let is_waiting = progress.is_enabled && !progress.is_written;
@@ -84,7 +95,7 @@ impl Feature for Services {
         } else {
             conditions.warn(progress.watch_problem.map(|problem| {
                 Warning {
-                    about: About::Services,
+                    about: ABOUT,
                     verdict: Severity::Error,
                     text: format!("changes of Services are not applied: {}", problem.cause),
                     remedy: problem

@@ -5,9 +5,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use itertools::Itertools;
 use jiff::Timestamp;
-use model::status::{About, Warning};
+use model::status::Warning;
 use model::{Problem, Severity};
 use services::{Compiler, HealthCheck};
+
+use super::ABOUT;
 
 /// The number of ports that a warning lists.
 const LISTED_PORTS: usize = 5;
@@ -39,7 +41,7 @@ impl BlockedPorts {
     pub fn warning(&self) -> Option<Warning> {
         let first = self.0.first()?;
         Some(Warning {
-            about: About::Services,
+            about: ABOUT,
             verdict: Severity::Warning,
             text: format!(
                 "another process, such as kube-proxy, answers health checks at TCP port {}",

@@ -1,22 +1,28 @@
 //! Loading eBPF programs.
 
+use std::thread;
+
 use aya::EbpfLoader;
 use nix::errno::Errno;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::libc::{
+    self, BPF_ABS, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W, sock_filter, sock_fprog,
+};
+use nix::sys::prctl;
+use tracing::debug;
 
-/// The constructor reads the description of all kernel types, which our programs do not use. That takes 37 MB, which the allocator does not
-/// return to the kernel. It reads nothing if it cannot open the file, hence the limit for open files. That limit applies to the
-/// whole process, so no other thread may run yet.
+/// The system calls with which the C library opens a file.
+const OPEN_CALLS: &[libc::c_long] = &[
+    libc::SYS_openat,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_open,
+];
+
+/// A loader without the description of all kernel types, which our programs do not use.
+///
+/// The constructor of aya 0.14 reads that description into 37 MB, which the allocator does not return to the kernel. It reads nothing if it
+/// cannot open the file, so it runs on a thread that cannot open any. aya 0.15 reads on demand, but requires Rust 1.98.
 pub fn loader() -> EbpfLoader<'static> {
-    let limit = getrlimit(Resource::RLIMIT_NOFILE);
-    if let Ok((_, hard)) = limit {
-        let _ = setrlimit(Resource::RLIMIT_NOFILE, 0, hard);
-    }
-    let loader = EbpfLoader::new();
-    if let Ok((soft, hard)) = limit {
-        let _ = setrlimit(Resource::RLIMIT_NOFILE, soft, hard);
-    }
-    loader
+    without_files(EbpfLoader::new)
 }
 
 /// The kernel's error among the causes of a failure.
@@ -25,4 +31,74 @@ pub fn errno(error: &(dyn std::error::Error + 'static)) -> Option<Errno> {
     causes
         .find_map(|cause| cause.downcast_ref::<std::io::Error>()?.raw_os_error())
         .map(Errno::from_raw)
+}
+
+/// Calls `create` on a new thread whose attempts to open a file fail. If the host does not allow that, `create` runs unrestricted.
+fn without_files<T: Send + 'static>(create: fn() -> T) -> T {
+    let restricted = move || {
+        if let Err(error) = forbid_opening_files() {
+            debug!(%error, "cannot keep the loader from reading the kernel's types");
+        }
+        create()
+    };
+    let thread = thread::Builder::new().spawn(restricted).ok();
+    thread
+        .and_then(|thread| thread.join().ok())
+        .unwrap_or_else(create)
+}
+
+/// Both settings apply only to the calling thread (seccomp(2)).
+#[allow(unsafe_code, reason = "nix has no wrapper for seccomp filters")]
+fn forbid_opening_files() -> nix::Result<()> {
+    let instruction = |code: u32, skip_if_false, k| sock_filter {
+        code: code as u16,
+        jt: 0,
+        jf: skip_if_false,
+        k,
+    };
+    // The number of the call is the first field of `seccomp_data`.
+    let mut filter = vec![instruction(BPF_LD | BPF_W | BPF_ABS, 0, 0)];
+    for call in OPEN_CALLS {
+        filter.push(instruction(BPF_JMP | BPF_JEQ | BPF_K, 1, *call as u32));
+        filter.push(instruction(
+            BPF_RET | BPF_K,
+            0,
+            libc::SECCOMP_RET_ERRNO | libc::EACCES as u32,
+        ));
+    }
+    filter.push(instruction(BPF_RET | BPF_K, 0, libc::SECCOMP_RET_ALLOW));
+    let program = sock_fprog {
+        len: filter.len() as u16,
+        filter: filter.as_mut_ptr(),
+    };
+    prctl::set_no_new_privs()?;
+    let mode = libc::c_ulong::from(libc::SECCOMP_MODE_FILTER);
+    // SAFETY: `program` and `filter` outlive the call, in which the kernel copies them.
+    Errno::result(unsafe { libc::prctl(libc::PR_SET_SECCOMP, mode, &raw const program) }).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+    use std::io::ErrorKind;
+
+    use nix::sys::resource::{Resource, getrlimit};
+
+    use super::*;
+
+    #[test]
+    fn only_the_thread_of_the_loader_cannot_open_files() {
+        let attempt = || {
+            (
+                File::open("/").err().map(|error| error.kind()),
+                getrlimit(Resource::RLIMIT_NOFILE),
+            )
+        };
+        let limit = getrlimit(Resource::RLIMIT_NOFILE);
+        assert_eq!(
+            without_files(attempt),
+            (Some(ErrorKind::PermissionDenied), limit)
+        );
+        assert_eq!(attempt(), (None, limit));
+    }
 }

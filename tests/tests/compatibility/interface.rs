@@ -60,8 +60,21 @@ fn require_all(release: &Release, file: &str, today: &Lines) -> Result {
     let corrected = release.text("corrected.txt").unwrap_or_default();
     let missing: Vec<&str> = recorded
         .lines()
-        .filter(|line| !today.contains(*line) && !corrected.lines().any(|wrong| wrong == *line))
+        .filter(|line| !is_offered(line, today) && !corrected.lines().any(|wrong| wrong == *line))
         .collect();
     ensure!(missing.is_empty(), "no longer offered: {missing:#?}");
     Ok(())
+}
+
+/// A field of a schema that allows any string also allows the values that a release has enumerated.
+fn is_offered(line: &str, today: &Lines) -> bool {
+    let allows_any_string = |(field, _): (&str, &str)| {
+        let values = format!("{field} = ");
+        today.contains(&format!("{field} string"))
+            && !today.iter().any(|line| line.starts_with(&values))
+    };
+    let value = line
+        .split_once(" = \"")
+        .filter(|_| line.starts_with("schema "));
+    today.contains(line) || value.is_some_and(allows_any_string)
 }

@@ -1,6 +1,6 @@
 //! Events of the node's problems and its readiness.
 
-use model::status::Status;
+use model::status::{About, Status, Warning};
 use model::{Problem, Severity};
 
 use super::{EventDetails, EventKind};
@@ -50,4 +50,27 @@ pub fn of_conditions(old: &Status, new: &Status) -> Vec<EventDetails> {
         _ => {}
     }
     events
+}
+
+/// An event about `object` for each warning with this subject that appears or disappears.
+pub fn of_warnings(old: &Status, new: &Status, about: &About, object: &str) -> Vec<EventDetails> {
+    let only_in = |status: &Status, other: &Status| -> Vec<Warning> {
+        let is_new =
+            |warning: &&Warning| warning.about == *about && !other.warnings.contains(warning);
+        status.warnings.iter().filter(is_new).cloned().collect()
+    };
+    let event = |severity, text, remedy| EventDetails {
+        kind: EventKind::Problem,
+        severity,
+        object: object.to_owned(),
+        text,
+        remedy,
+    };
+    let found = only_in(new, old)
+        .into_iter()
+        .map(|warning| event(warning.verdict, warning.text, Some(warning.remedy)));
+    let resolved = only_in(old, new)
+        .into_iter()
+        .map(|warning| event(Severity::Ok, format!("resolved: {}", warning.text), None));
+    found.chain(resolved).collect()
 }

@@ -7,10 +7,11 @@ use std::time::Duration;
 use ::flows::{Outcome, Sighting};
 use jiff::Timestamp;
 use model::Guard;
-use model::names::{FLOWS_TABLE, POLICY_LOG_PREFIX, POLICY_TABLE};
+use model::names::{POLICY_LOG_PREFIX, POLICY_TABLE};
 use netlink::nflog::{Headers, Packet};
 use netlink::nft::Table;
 
+use super::FLOWS_TABLE;
 use super::table::{DIRECT, TRANSLATED};
 
 /// Packets are combined only within such a period, in milliseconds, because an address may pass to another pod while they are queued.

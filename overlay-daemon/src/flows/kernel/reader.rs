@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use model::config::Config;
-use model::names::{FLOWS_TABLE, POLICY_TABLE, TABLE};
+use model::names::{POLICY_TABLE, TABLE};
 use netlink::features;
 use netlink::nflog::Listener;
 use netlink::nft::{Handle, Table, Transaction};
@@ -14,6 +14,7 @@ use nix::errno::Errno;
 use tokio::sync::watch;
 use tracing::warn;
 
+use super::FLOWS_TABLE;
 use super::collector::Collector;
 use super::{Batch, Health, table};
 use crate::core::{State, publish};

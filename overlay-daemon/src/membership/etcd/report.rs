@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use model::status::{About, Warning};
+use model::status::Warning;
 use model::{Problem, Severity};
 
 use super::Driver;
 use super::failure::Failure;
 use super::registration::Obstacle;
+use crate::membership::ABOUT_ETCD;
 use crate::membership::source::Membership;
 use crate::system::clocks::boot_time;
 use crate::system::name_conflict;
@@ -128,7 +129,7 @@ impl Driver {
 /// An unreachable store does not affect known nodes, only changes.
 fn unreachable(Failure { error, since, .. }: &Failure) -> Warning {
     Warning {
-        about: About::Etcd,
+        about: ABOUT_ETCD,
         verdict: Severity::Error,
         text: format!(
             "etcd has been unavailable since {since:.0}, so new and changed nodes are not reachable: {error}"
@@ -147,7 +148,7 @@ fn no_record(names: &[&str]) -> Warning {
         ),
     };
     Warning {
-        about: About::Etcd,
+        about: ABOUT_ETCD,
         verdict: Severity::Warning,
         text: format!("{peers} cannot renew the record in etcd, although probes are answered"),
         remedy: format!("on {example}: heddle status"),

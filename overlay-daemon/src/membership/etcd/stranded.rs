@@ -10,11 +10,12 @@ use ipnetwork::IpNetwork;
 use model::Severity;
 use model::config::Config;
 use model::host::leases::leases;
-use model::status::{About, Warning};
+use model::status::Warning;
 use model::view::printable_name;
 use tokio::task::spawn_blocking;
 
 use super::records::Records;
+use crate::membership::ABOUT_ETCD;
 use crate::system::clocks::boot_time;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -67,7 +68,7 @@ impl Stranded {
             },
         );
         Some(Warning {
-            about: About::Etcd,
+            about: ABOUT_ETCD,
             verdict: Severity::Error,
             text: format!(
                 "pods of this node are not reachable and may have duplicate addresses: {address} is in {cidr}"

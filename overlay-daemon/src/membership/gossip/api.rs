@@ -12,6 +12,9 @@ use model::socket::electors::{ElectorsStatus, Verb};
 use tokio::sync::oneshot;
 
 use crate::core::State;
+use crate::core::produces;
+
+produces!(crate::membership::MembershipFeature: Order);
 
 pub(super) type Responder<T> = oneshot::Sender<Result<T, Problem>>;
 

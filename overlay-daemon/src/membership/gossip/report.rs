@@ -9,12 +9,13 @@ use gossip::keyring::Phase;
 use gossip::{ClaimState, Gossip, Liveness, Member, NameConflict, Time};
 use ipnetwork::IpNetwork;
 use model::config::Config;
-use model::status::{About, Warning};
+use model::status::Warning;
 use model::view::InvalidNode;
 use model::{Problem, Severity};
 
 use super::state_file::StateFile;
 use super::warnings::{ignored_edit, missing_electors, no_gossip, older_version, warnings};
+use crate::membership::ABOUT_GOSSIP;
 use crate::membership::reachability::Reachability;
 use crate::membership::source::{GossipInForce, Membership, PeerLiveness};
 use crate::system::name_conflict;
@@ -181,7 +182,7 @@ fn add_peers(
     if known > 0 && membership.nodes.is_empty() {
         // Only a warning: the others may have failed, and this node still works.
         membership.warnings.push(Warning {
-            about: About::Gossip,
+            about: ABOUT_GOSSIP,
             verdict: Severity::Error,
             text: format!("none of the {known} known peers is reachable"),
             remedy: "check the underlay; run `heddle forget` for nodes that will never return"

@@ -7,7 +7,11 @@ use gossip::{Electors, Gossip, NameConflict, Time};
 use itertools::Itertools;
 use model::Severity;
 use model::config::Config;
-use model::status::{About, Warning};
+use model::status::Warning;
+
+use crate::membership::ABOUT_CLOCK;
+use crate::membership::ABOUT_GOSSIP;
+use crate::membership::ABOUT_KEYS;
 
 /// Tolerated clock difference: a small fraction of the quarantine, which is measured with the clocks.
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(30);
@@ -33,7 +37,7 @@ pub(super) fn warnings(gossip: &Gossip, now: Time, own_name: &str) -> Vec<Warnin
 
 fn same_name(other: IpAddr) -> Warning {
     Warning {
-        about: About::Gossip,
+        about: ABOUT_GOSSIP,
         verdict: Severity::Warning,
         text: format!("the host at {other} has the same name as this node, and cannot join"),
         remedy: format!("on {other}: heddle status"),
@@ -74,7 +78,7 @@ pub(super) fn missing_electors(electors: &Electors, config: &Config) -> Option<W
         (Severity::Warning, text, restore)
     };
     Some(Warning {
-        about: About::Gossip,
+        about: ABOUT_GOSSIP,
         verdict,
         text,
         remedy,
@@ -84,7 +88,7 @@ pub(super) fn missing_electors(electors: &Electors, config: &Config) -> Option<W
 /// The configuration was edited after a command, by more than a step of the manual procedure.
 pub(super) fn ignored_edit() -> Warning {
     Warning {
-        about: About::Gossip,
+        about: ABOUT_GOSSIP,
         verdict: Severity::Warning,
         text: "the edit of \"electors\" is ignored: it differs by more than one elector from the list that a command has set".to_owned(),
         remedy: "write the addresses that `heddle electors` shows, and change them with `heddle electors set`".to_owned(),
@@ -98,7 +102,7 @@ pub(super) fn no_gossip(names: &[&str], port: u16) -> Warning {
         _ => format!("{} peers", names.len()),
     };
     Warning {
-        about: About::Gossip,
+        about: ABOUT_GOSSIP,
         verdict: Severity::Error,
         text: format!("no gossip from {peers}, although probes through the overlay are answered"),
         remedy: format!("open UDP port {port} between all nodes"),
@@ -113,7 +117,7 @@ pub(super) fn older_version(names: &[&str]) -> Warning {
         peers = format!("{peers} and {} more", others.len());
     }
     Warning {
-        about: About::Gossip,
+        about: ABOUT_GOSSIP,
         verdict: Severity::Error,
         text: format!(
             "gossip of an older version from {peers}: these nodes exchange no changes with this one, which keeps its routes to them"
@@ -132,7 +136,7 @@ fn unknown_key(gossip: &Gossip, from: IpAddr) -> Warning {
         None => (from.to_string(), Severity::Warning),
     };
     Warning {
-        about: About::Keys,
+        about: ABOUT_KEYS,
         verdict,
         text: format!("cannot decrypt gossip from {sender}: unknown key"),
         remedy:
@@ -153,7 +157,7 @@ fn clock_difference(name: &str, ahead: Duration, is_own: bool) -> Warning {
         )
     };
     Warning {
-        about: About::Clock,
+        about: ABOUT_CLOCK,
         verdict: Severity::Error,
         text,
         remedy: format!("on {name}: timedatectl set-ntp true, then systemctl restart heddle"),

@@ -19,7 +19,10 @@ use tokio::sync::mpsc::error::TrySendError;
 use tracing::warn;
 
 use self::keys::RotateKey;
+use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Metrics, State};
+
+produces!(super::Overlay: Option<Encryption>, Option<devices::OwnKeys>, Option<encryption::TunnelSummary>, counters::TunnelCounters, RotateKey);
 
 /// Sets up the barriers before anything else, then the keys.
 pub(super) fn start(context: &mut Context) -> Result<(), Error> {

@@ -4,8 +4,12 @@
 use k8s_client::testing::{Exchange, Server};
 
 use super::*;
+use crate::core::SharedLayer;
 use crate::core::conditions::Conditions;
+use crate::core::produces;
 use crate::core::{Context, Error, Exit, Feature};
+
+produces!(SharedLayer: Option<ApiError>);
 
 const STOPPED: &str = "policies: the daemon has stopped";
 const UP: &str = "Heddle carries this node's pod traffic";

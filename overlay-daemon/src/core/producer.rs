@@ -1,0 +1,84 @@
+//! Which feature provides a value of the [`State`](super::State).
+//!
+//! A type without a producer does not compile. A producer that the daemon does not start ends the daemon, so that no feature reads a default
+//! value forever.
+
+use std::any::{Any, TypeId, type_name};
+
+use model::Problem;
+
+use super::Feature;
+
+/// An output, a shared value, or the message of a queue. [`produces`] implements it.
+pub trait Produced: 'static {
+    /// The feature that publishes the value or reads the queue, or [`SharedLayer`].
+    type Producer: 'static;
+}
+
+/// The producer of what exists in every daemon.
+#[derive(Debug)]
+pub struct SharedLayer;
+
+/// Declares the types that a feature provides: `produces!(Overlay: Report)`.
+macro_rules! produces {
+    ($producer:ty: $($value:ty),+ $(,)?) => {
+        $(impl $crate::core::Produced for $value {
+            type Producer = $producer;
+        })+
+    };
+}
+pub(crate) use produces;
+
+pub(super) fn check_producer<T: Produced>(
+    features: &[&'static dyn Feature],
+) -> Result<(), Problem> {
+    let is_producer = |feature: &&'static dyn Feature| (*feature as &dyn Any).is::<T::Producer>();
+    if TypeId::of::<T::Producer>() == TypeId::of::<SharedLayer>()
+        || features.iter().any(is_producer)
+    {
+        return Ok(());
+    }
+    Err(missing(type_name::<T>(), type_name::<T::Producer>()))
+}
+
+fn missing(value: &str, producer: &str) -> Problem {
+    let cause = format!("{value} is used, but its producer {producer} is not among the features");
+    Problem::new("daemon", cause).with_remedy("report this defect of the program")
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use model::config::Config;
+
+    use super::*;
+    use crate::core::{Context, Error, State};
+
+    #[derive(Debug)]
+    struct Weather;
+
+    impl Feature for Weather {
+        fn start(&self, _: &mut Context) -> Result<(), Error> {
+            Ok(())
+        }
+    }
+
+    #[derive(Default)]
+    struct Forecast;
+
+    produces!(Weather: Forecast);
+
+    #[test]
+    fn an_output_without_its_feature_is_an_error() {
+        let problem = |features| {
+            let state = State::new(&Config::default(), features);
+            state.watch::<Forecast>();
+            state.missing_producer().now_or_never()
+        };
+        assert_eq!(problem(&[&Weather]), None);
+        assert_eq!(
+            problem(&[]),
+            Some(missing(type_name::<Forecast>(), type_name::<Weather>()))
+        );
+    }
+}
