@@ -30,4 +30,3 @@ pub use bfd::{BfdSession, BfdState};
 pub use community::Community;
 pub use notification::Notification;
 pub use session::{Failure, Routes, Session, Settings, State};
-pub use wire::Family;

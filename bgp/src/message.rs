@@ -1,7 +1,10 @@
 //! The header of messages (RFC 4271, section 4.1), and the messages KEEPALIVE, NOTIFICATION and ROUTE-REFRESH.
 
+use inet::IpFamily;
+
 use crate::notification::Notification;
-use crate::wire::{Family, Reader};
+use crate::wire::Reader;
+use crate::wire::family_with_ids;
 
 /// The length of the header in bytes.
 const HEADER_LENGTH: u16 = 19;
@@ -107,8 +110,8 @@ pub(crate) fn parse_notification(content: &[u8]) -> Notification {
 
 /// The family whose routes a ROUTE-REFRESH message requests. `None` if the speaker has no routes of this family, or if the message is
 /// not a request (RFC 7313).
-pub(crate) fn parse_route_refresh(content: &[u8]) -> Option<Family> {
+pub(crate) fn parse_route_refresh(content: &[u8]) -> Option<IpFamily> {
     let mut reader = Reader(content);
     let (afi, subtype, safi) = (reader.u16()?, reader.u8()?, reader.u8()?);
-    Family::from_ids(afi, safi).filter(|_| subtype == 0)
+    family_with_ids(afi, safi).filter(|_| subtype == 0)
 }

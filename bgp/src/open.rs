@@ -2,8 +2,12 @@
 
 use std::net::Ipv4Addr;
 
+use inet::IpFamily;
+
 use crate::notification::Notification;
-use crate::wire::{Family, Reader, SAFI_UNICAST};
+use crate::wire::afi_of;
+use crate::wire::family_with_ids;
+use crate::wire::{Reader, SAFI_UNICAST};
 
 const VERSION: u8 = 4;
 /// Represents an AS number that does not fit into 16 bits (RFC 6793, section 9).
@@ -50,7 +54,7 @@ pub(crate) struct PeerOpen {
     pub hold_time: u16,
     pub router_id: Ipv4Addr,
     /// The families whose routes it accepts.
-    pub families: Vec<Family>,
+    pub families: Vec<IpFamily>,
     /// Whether it knows AS numbers of 32 bits.
     pub has_four_octet_asn: bool,
     /// Whether the lengths of the optional parameters have two bytes (RFC 9072).
@@ -63,9 +67,9 @@ impl OwnOpen {
     pub(crate) fn content(&self) -> Vec<u8> {
         let mut capabilities = vec![ROUTE_REFRESH, 0, FOUR_OCTET_ASN, 4];
         capabilities.extend(self.asn.to_be_bytes());
-        for family in Family::ALL {
+        for family in IpFamily::ALL {
             capabilities.extend([MULTIPROTOCOL, 4]);
-            capabilities.extend(family.afi().to_be_bytes());
+            capabilities.extend(afi_of(family).to_be_bytes());
             capabilities.extend([0, SAFI_UNICAST]);
         }
         if self.has_extended_next_hop {
@@ -74,10 +78,10 @@ impl OwnOpen {
         }
         let flags = if self.has_restarted { HAS_RESTARTED } else { 0 };
         let restart_time = self.restart_time.min(MAX_RESTART_TIME);
-        capabilities.extend([GRACEFUL_RESTART, 2 + 4 * Family::ALL.len() as u8]);
+        capabilities.extend([GRACEFUL_RESTART, 2 + 4 * IpFamily::ALL.len() as u8]);
         capabilities.extend((flags | restart_time).to_be_bytes());
-        for family in Family::ALL {
-            capabilities.extend(family.afi().to_be_bytes());
+        for family in IpFamily::ALL {
+            capabilities.extend(afi_of(family).to_be_bytes());
             capabilities.extend([SAFI_UNICAST, PRESERVES_FORWARDING]);
         }
 
@@ -149,7 +153,7 @@ impl PeerOpen {
         }
         // A speaker without multiprotocol extensions (RFC 4760) has routes of IPv4.
         if !has_multiprotocol {
-            open.families.push(Family::Ipv4);
+            open.families.push(IpFamily::Ipv4);
         }
         Ok(open)
     }
@@ -159,7 +163,7 @@ impl PeerOpen {
         match code {
             MULTIPROTOCOL => {
                 let (afi, _, safi) = (value.u16()?, value.u8()?, value.u8()?);
-                self.families.extend(Family::from_ids(afi, safi));
+                self.families.extend(family_with_ids(afi, safi));
             }
             EXTENDED_NEXT_HOP => {
                 let mut entries = value.0.chunks(IPV4_VIA_IPV6.len());

@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
+use inet::IpFamily;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +41,6 @@ use crate::message::{self, Kind};
 use crate::notification::Notification;
 use crate::open::{OwnOpen, PeerOpen};
 use crate::update::{self, Attributes};
-use crate::wire::Family;
 
 /// How long the peer may take to send its OPEN message (RFC 4271, section 8.2.2: "a large value").
 const OPEN_TIMEOUT: Duration = Duration::from_secs(240);
@@ -249,10 +249,10 @@ impl Session {
     }
 
     /// The address families whose routes the peer accepts.
-    pub fn families(&self) -> Vec<Family> {
+    pub fn families(&self) -> Vec<IpFamily> {
         let peer = self.connection.peer.as_ref();
-        let accepts = |family: &Family| peer.is_some_and(|peer| peer.families.contains(family));
-        Family::ALL.into_iter().filter(accepts).collect()
+        let accepts = |family: &IpFamily| peer.is_some_and(|peer| peer.families.contains(family));
+        IpFamily::ALL.into_iter().filter(accepts).collect()
     }
 
     /// The number of routes that the peer has announced since the session was established.
@@ -424,7 +424,7 @@ impl Session {
             (State::Established, Kind::RouteRefresh) => {
                 if let Some(requested) = message::parse_route_refresh(content) {
                     let announced = &mut self.connection.announced;
-                    announced.retain(|prefix, _| Family::of(prefix) != requested);
+                    announced.retain(|prefix, _| IpFamily::of(prefix.ip()) != requested);
                     self.put_routes();
                 }
             }
@@ -480,7 +480,7 @@ impl Session {
         let routes = self.routes.iter().filter(|(prefix, next_hop)| {
             let is_extended = prefix.is_ipv4() && self.has_extended_next_hop();
             (prefix.is_ipv4() == next_hop.is_ipv4() || is_extended)
-                && families.contains(&Family::of(prefix))
+                && families.contains(&IpFamily::of(prefix.ip()))
         });
         let routes: Routes = routes
             .map(|(prefix, next_hop)| (*prefix, *next_hop))
@@ -488,18 +488,19 @@ impl Session {
         let connection = &mut self.connection;
         for family in families {
             let announced = connection.announced.keys();
-            let withdrawn = announced
-                .filter(|prefix| Family::of(prefix) == family && !routes.contains_key(prefix));
+            let withdrawn = announced.filter(|prefix| {
+                IpFamily::of(prefix.ip()) == family && !routes.contains_key(prefix)
+            });
             let withdrawn: Vec<IpNetwork> = withdrawn.copied().collect();
             if !withdrawn.is_empty() {
                 update::put_withdrawals(&mut connection.output, family, &withdrawn);
             }
         }
-        let mut by_next_hop = BTreeMap::<(Family, IpAddr), Vec<IpNetwork>>::new();
+        let mut by_next_hop = BTreeMap::<(IpFamily, IpAddr), Vec<IpNetwork>>::new();
         for (prefix, next_hop) in &routes {
             if connection.announced.get(prefix) != Some(next_hop) {
                 by_next_hop
-                    .entry((Family::of(prefix), *next_hop))
+                    .entry((IpFamily::of(prefix.ip()), *next_hop))
                     .or_default()
                     .push(*prefix);
             }

@@ -2,13 +2,16 @@
 
 use std::net::IpAddr;
 
+use inet::IpFamily;
 use ipnetwork::IpNetwork;
 
 use crate::community::Community;
 use crate::message::{self, Kind};
 use crate::notification::Notification;
 use crate::open::AS_TRANS;
-use crate::wire::{Family, Reader, SAFI_UNICAST, put_prefix};
+use crate::wire::afi_of;
+use crate::wire::family_with_ids;
+use crate::wire::{Reader, SAFI_UNICAST, put_prefix};
 
 /// The maximum number of routes in a message, which then fits into 4096 bytes with [`MAX_COMMUNITIES`].
 const MAX_ROUTES: usize = 100;
@@ -47,7 +50,7 @@ pub(crate) struct Attributes<'a> {
 /// Appends messages that announce these routes. All have this address family and this next hop.
 pub(crate) fn put_announcements(
     out: &mut Vec<u8>,
-    family: Family,
+    family: IpFamily,
     prefixes: &[IpNetwork],
     next_hop: IpAddr,
     attributes: Attributes,
@@ -73,7 +76,7 @@ pub(crate) fn put_announcements(
 
 /// Appends messages that withdraw these routes, which have the same address family. Without routes, the message is the End-of-RIB marker
 /// (RFC 4724, section 2).
-pub(crate) fn put_withdrawals(out: &mut Vec<u8>, family: Family, prefixes: &[IpNetwork]) {
+pub(crate) fn put_withdrawals(out: &mut Vec<u8>, family: IpFamily, prefixes: &[IpNetwork]) {
     let mut chunks: Vec<&[IpNetwork]> = prefixes.chunks(MAX_ROUTES).collect();
     if chunks.is_empty() {
         chunks.push(&[]);
@@ -85,12 +88,12 @@ pub(crate) fn put_withdrawals(out: &mut Vec<u8>, family: Family, prefixes: &[IpN
         }
         let mut content = Vec::new();
         match family {
-            Family::Ipv4 => {
+            IpFamily::Ipv4 => {
                 put_with_length(&mut content, &routes);
                 put_with_length(&mut content, &[]);
             }
-            Family::Ipv6 => {
-                let mut value = family.afi().to_be_bytes().to_vec();
+            IpFamily::Ipv6 => {
+                let mut value = afi_of(family).to_be_bytes().to_vec();
                 value.push(SAFI_UNICAST);
                 value.extend(routes);
                 let mut attributes = Vec::new();
@@ -105,7 +108,7 @@ pub(crate) fn put_withdrawals(out: &mut Vec<u8>, family: Family, prefixes: &[IpN
 
 impl Attributes<'_> {
     /// The path attributes, in the order of their types (RFC 4271, section 5). `routes` are those with an IPv6 next hop.
-    fn encode(&self, family: Family, next_hop: IpAddr, routes: &[u8]) -> Vec<u8> {
+    fn encode(&self, family: IpFamily, next_hop: IpAddr, routes: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
         put_attribute(&mut out, TRANSITIVE, ORIGIN, &[ORIGIN_IGP]);
         let path = self.external_asn.map_or_else(Vec::new, |asn| {
@@ -147,7 +150,7 @@ impl Attributes<'_> {
             let addresses = ip
                 .octets()
                 .repeat(1 + usize::from(ip.is_unicast_link_local()));
-            let mut value = family.afi().to_be_bytes().to_vec();
+            let mut value = afi_of(family).to_be_bytes().to_vec();
             value.extend([SAFI_UNICAST, addresses.len() as u8]);
             value.extend(addresses);
             value.push(0);
@@ -197,9 +200,9 @@ pub(crate) fn count_routes(content: &[u8]) -> Result<u64, Notification> {
         .take_with_long_length()
         .zip(reader.take_with_long_length());
     let (withdrawn, attributes) = parts.ok_or(Notification::MALFORMED_ATTRIBUTES)?;
-    let withdrawn = Reader(withdrawn).count_prefixes(Family::Ipv4);
+    let withdrawn = Reader(withdrawn).count_prefixes(IpFamily::Ipv4);
     withdrawn.ok_or(Notification::INVALID_NETWORK)?;
-    let count = reader.count_prefixes(Family::Ipv4);
+    let count = reader.count_prefixes(IpFamily::Ipv4);
     let count = count.ok_or(Notification::INVALID_NETWORK)?;
 
     let mut attributes = Reader(attributes);
@@ -228,7 +231,7 @@ fn count_multiprotocol_routes(mut value: Reader) -> Option<u64> {
     let (afi, safi) = (value.u16()?, value.u8()?);
     value.take_with_length()?;
     value.u8()?;
-    match Family::from_ids(afi, safi) {
+    match family_with_ids(afi, safi) {
         Some(family) => value.count_prefixes(family),
         None => Some(0),
     }

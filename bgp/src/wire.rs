@@ -2,52 +2,22 @@
 
 use std::net::IpAddr;
 
+use inet::IpFamily;
 use ipnetwork::IpNetwork;
-
-/// An address family of unicast routes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Family {
-    /// IPv4.
-    Ipv4,
-    /// IPv6.
-    Ipv6,
-}
 
 /// The subsequent address family identifier of unicast routes (RFC 4760, section 6).
 pub const SAFI_UNICAST: u8 = 1;
 
-impl Family {
-    /// Both families.
-    pub const ALL: [Self; 2] = [Self::Ipv4, Self::Ipv6];
+/// The address family identifier.
+pub(crate) fn afi_of(family: IpFamily) -> u16 {
+    family.choose(1, 2)
+}
 
-    /// The family of a prefix.
-    pub fn of(prefix: &IpNetwork) -> Self {
-        match prefix {
-            IpNetwork::V4(_) => Self::Ipv4,
-            IpNetwork::V6(_) => Self::Ipv6,
-        }
-    }
-
-    /// The address family identifier.
-    pub(crate) fn afi(self) -> u16 {
-        match self {
-            Self::Ipv4 => 1,
-            Self::Ipv6 => 2,
-        }
-    }
-
-    /// `None` if the identifiers are not those of unicast routes of IPv4 or IPv6.
-    pub(crate) fn from_ids(afi: u16, safi: u8) -> Option<Self> {
-        let mut all = Self::ALL.into_iter();
-        all.find(|family| family.afi() == afi && safi == SAFI_UNICAST)
-    }
-
-    fn bits(self) -> u8 {
-        match self {
-            Self::Ipv4 => 32,
-            Self::Ipv6 => 128,
-        }
-    }
+/// `None` if the identifiers are not those of unicast routes of IPv4 or IPv6.
+pub(crate) fn family_with_ids(afi: u16, safi: u8) -> Option<IpFamily> {
+    IpFamily::ALL
+        .into_iter()
+        .find(|family| afi_of(*family) == afi && safi == SAFI_UNICAST)
 }
 
 /// The part of a message that has not been read yet. All methods return `None` if it is too short.
@@ -92,7 +62,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The number of prefixes in the rest of the message. `None` if one of them is malformed.
-    pub(crate) fn count_prefixes(mut self, family: Family) -> Option<u64> {
+    pub(crate) fn count_prefixes(mut self, family: IpFamily) -> Option<u64> {
         let mut count = 0;
         while !self.is_empty() {
             let bits = self.u8().filter(|bits| *bits <= family.bits())?;

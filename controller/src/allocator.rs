@@ -14,6 +14,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use inet::IpFamily;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use k8s_client::Key;
@@ -21,7 +22,6 @@ use model::config::{LoadBalancer, Pool};
 
 use self::free::{FreeAddresses, Reserved};
 use self::holders::Holders;
-use super::family::IpFamily;
 use super::problem::AllocationProblem;
 use super::service::{Request, Service};
 

@@ -4,10 +4,9 @@
 //! # Layout
 //! - `lease`: one replica leads
 //! - `leader`, `writes`: its loop, and its requests
-//! - `allocator`, `problem`, `service`, `family`: the decisions, without I/O
+//! - `allocator`, `problem`, `service`: the decisions, without I/O
 
 mod allocator;
-mod family;
 mod leader;
 mod lease;
 mod problem;

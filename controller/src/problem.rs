@@ -2,9 +2,8 @@
 
 use std::net::IpAddr;
 
+use inet::IpFamily;
 use k8s_client::Key;
-
-use super::family::IpFamily;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AllocationProblem {
@@ -39,11 +38,11 @@ pub enum AllocationProblem {
         obstacle: Obstacle,
     },
     #[error(
-        "no pool that the Service may use has {0:?} addresses: add some to [[load_balancer.pools]], or request a pool that has them"
+        "no pool that the Service may use has {0} addresses: add some to [[load_balancer.pools]], or request a pool that has them"
     )]
     NoPool(IpFamily),
     #[error(
-        "the {0:?} addresses of {1} are exhausted: add addresses to [[load_balancer.pools]], or delete a Service"
+        "the {0} addresses of {1} are exhausted: add addresses to [[load_balancer.pools]], or delete a Service"
     )]
     Exhausted(IpFamily, String),
 }

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use inet::IpFamily;
 use ipnetwork::IpNetwork;
 use k8s_client::{Kind, Resource};
 use serde::Deserialize;
 
-use super::family::IpFamily;
 use super::problem::AllocationProblem;
 
 /// The finalizer of Kubernetes' own controller for load balancers.

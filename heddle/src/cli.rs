@@ -179,7 +179,7 @@ enum Command {
         #[arg(long)]
         port: Option<u16>,
         /// The protocol of the port
-        #[arg(long)]
+        #[arg(long, value_parser = trace::protocol_parser())]
         proto: Option<Protocol>,
         /// Also send marked UDP packets and capture them on each interface
         #[arg(long)]

@@ -15,7 +15,7 @@ use serde::Serialize;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
 
-pub use self::check::{Connectivity, Family, Problem, check};
+pub use self::check::{Connectivity, Problem, check};
 
 /// The number of nodes that are queried at the same time. Their responses fit the default receive buffer of a socket.
 const GROUP: usize = 64;

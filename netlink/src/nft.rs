@@ -27,6 +27,8 @@ mod set;
 mod set_typeof;
 mod transaction;
 
+pub use inet::IpFamily;
+
 pub use self::chain::{Chain, ChainInfo, Hook};
 pub use self::element::{Element, Value};
 pub use self::expr::concatenation::{Concatenation, KeyPart};
@@ -35,7 +37,7 @@ pub use self::expr::service::ServiceKey;
 pub use self::expr::{Expr, Op};
 pub use self::fingerprint::Fingerprint;
 pub use self::handle::Handle;
-pub use self::message::{Family, IpFamily, Table};
+pub use self::message::{Family, Table};
 pub use self::notifications::{Notification, Notifications, TablePart};
 pub use self::rule::{RuleHandle, RuleInfo};
 pub use self::set::{DataMap, DynamicMap, DynamicSet, Key, NetworkSet, Set, Type};

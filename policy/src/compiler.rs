@@ -5,12 +5,13 @@ use std::mem;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use inet::IpFamily;
+
 use crate::chains::{Chains, Selecting};
 use crate::changes::Changes;
 use crate::cluster::{Cluster, StoredPod, Template};
 use crate::cluster_spec::ClusterNetworkPolicy;
 use crate::direction::Direction;
-use crate::family::Family;
 use crate::names::ChainName;
 use crate::object::{LabeledNodes, Namespace, Node, Pod, are_unknown};
 use crate::output::Output;
@@ -51,7 +52,7 @@ pub struct Compiler {
 
 impl Compiler {
     /// For a node with pod addresses of one family only: without the sets for the other one, which nothing would use.
-    pub fn for_family(family: Family) -> Self {
+    pub fn for_family(family: IpFamily) -> Self {
         Self {
             sets: Sets::for_family(family),
             ..Self::default()

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use inet::IpFamily;
 use ipnetwork::IpNetwork;
 
 use crate::elements::{Element, Elements};
-use crate::family::Family;
 use crate::names::StableHash;
 use crate::network;
 use crate::object::{LabeledNode, Labels, NamedPort};
@@ -114,20 +114,20 @@ impl Definition {
     }
 
     /// The content without pods and nodes. `None` if the family can never have an element.
-    pub fn fixed_elements(&self, family: Family) -> Option<Elements> {
+    pub fn fixed_elements(&self, family: IpFamily) -> Option<Elements> {
         match self {
             Self::Pods(_) | Self::Nodes(None) | Self::LabeledNodes(_) => {
                 Some(Elements::Addresses(BTreeSet::new()))
             }
             Self::Services { .. } => Some(Elements::Services(BTreeSet::new())),
             Self::Nodes(Some(networks)) => {
-                let mut families = networks.iter().map(|network| Family::of(network.ip()));
+                let mut families = networks.iter().map(|network| IpFamily::of(network.ip()));
                 let is_used = families.any(|used| used == family);
                 is_used.then(|| Elements::Addresses(BTreeSet::new()))
             }
             Self::Networks(networks) => {
                 let networks = networks.iter().copied();
-                let networks = networks.filter(|network| Family::of(network.ip()) == family);
+                let networks = networks.filter(|network| IpFamily::of(network.ip()) == family);
                 let elements = Elements::Networks(networks.collect());
                 (!elements.is_empty()).then_some(elements)
             }

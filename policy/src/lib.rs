@@ -42,7 +42,6 @@ mod decide;
 mod definition;
 mod direction;
 mod elements;
-mod family;
 mod index;
 mod names;
 mod network;
@@ -67,7 +66,6 @@ pub use compiler::Compiler;
 pub use decide::Decision;
 pub use direction::Direction;
 pub use elements::{Elements, Service};
-pub use family::Family;
 pub use names::{ChainName, SetBase, SetName};
 pub use object::{
     LabeledNode, LabeledNodes, Labels, NamedPort, Namespace, Node, Pod, Protocol, unknown_labels,

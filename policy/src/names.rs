@@ -5,10 +5,10 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use inet::IpFamily;
 use serde::{Deserialize, Serialize};
 
 use crate::direction::Direction;
-use crate::family::Family;
 
 /// Name of a set: at most 31 characters of `[a-z0-9-]`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -34,37 +34,37 @@ pub struct SetBase {
 impl SetBase {
     /// The set for the family of `address`.
     pub fn for_address(&self, address: IpAddr) -> Option<&SetName> {
-        match Family::of(address) {
-            Family::Ipv4 => self.ipv4.as_ref(),
-            Family::Ipv6 => self.ipv6.as_ref(),
+        match IpFamily::of(address) {
+            IpFamily::Ipv4 => self.ipv4.as_ref(),
+            IpFamily::Ipv6 => self.ipv6.as_ref(),
         }
     }
 }
 
 impl SetName {
-    pub(crate) fn new(prefix: &str, hash: u64, family: Family) -> Self {
+    pub(crate) fn new(prefix: &str, hash: u64, family: IpFamily) -> Self {
         let family = match family {
-            Family::Ipv4 => 4,
-            Family::Ipv6 => 6,
+            IpFamily::Ipv4 => 4,
+            IpFamily::Ipv6 => 6,
         };
         Self(format!("{prefix}-{hash:016x}-{family}").into())
     }
 
     /// The set that selectors share.
-    pub(crate) fn shared(prefix: &str, family: Family) -> Self {
+    pub(crate) fn shared(prefix: &str, family: IpFamily) -> Self {
         let family = match family {
-            Family::Ipv4 => 4,
-            Family::Ipv6 => 6,
+            IpFamily::Ipv4 => 4,
+            IpFamily::Ipv6 => 6,
         };
         Self(format!("{prefix}-shared-{family}").into())
     }
 
     /// The family of the set's addresses.
-    pub fn family(&self) -> Family {
+    pub fn family(&self) -> IpFamily {
         if self.0.ends_with('4') {
-            Family::Ipv4
+            IpFamily::Ipv4
         } else {
-            Family::Ipv6
+            IpFamily::Ipv6
         }
     }
 

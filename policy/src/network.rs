@@ -2,14 +2,13 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use inet::IpFamily;
 use ipnetwork::IpNetwork;
-
-use crate::family::Family;
 
 /// First and last address as numbers. IPv4 sorts before IPv6.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Range {
-    family: Family,
+    family: IpFamily,
     first: u128,
     last: u128,
 }
@@ -102,7 +101,7 @@ impl Range {
             IpAddr::V6(address) => u128::from(address),
         };
         Self {
-            family: Family::of(network.ip()),
+            family: IpFamily::of(network.ip()),
             first: number(network.network()),
             last: number(network.broadcast()),
         }
@@ -110,7 +109,7 @@ impl Range {
 
     /// The fewest CIDRs that cover the range.
     fn networks(self) -> Vec<IpNetwork> {
-        let bits = self.family.bits();
+        let bits = u32::from(self.family.bits());
         let mut networks = Vec::new();
         let mut next = Some(self.first);
         while let Some(first) = next.filter(|first| *first <= self.last) {
@@ -120,8 +119,8 @@ impl Range {
                 size -= 1;
             }
             let address = match self.family {
-                Family::Ipv4 => IpAddr::V4(Ipv4Addr::from(first as u32)),
-                Family::Ipv6 => IpAddr::V6(Ipv6Addr::from(first)),
+                IpFamily::Ipv4 => IpAddr::V4(Ipv4Addr::from(first as u32)),
+                IpFamily::Ipv6 => IpAddr::V6(Ipv6Addr::from(first)),
             };
             networks.extend(IpNetwork::new(address, (bits - size) as u8));
             next = last(size).checked_add(1);

@@ -4,10 +4,11 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use inet::IpFamily;
+
 use crate::cluster::{Cluster, Template};
 use crate::definition::{Definition, NamespaceSelector};
 use crate::elements::Element;
-use crate::family::Family;
 use crate::index::Index;
 use crate::names::{SetBase, SetName, free_hash};
 use crate::object::{LabeledNodes, Labels};
@@ -24,7 +25,7 @@ pub struct Sets {
     sets: HashMap<u64, UsedSet>,
     index: Index,
     /// The only family with sets, if not both have them.
-    family: Option<Family>,
+    family: Option<IpFamily>,
     /// With this number of sets, further selectors of pods share them.
     max_sets: usize,
     /// The selectors that share sets: [`Definition::prefix`], and the number in the elements.
@@ -53,7 +54,7 @@ struct UsedSet {
 }
 
 impl Sets {
-    pub fn for_family(family: Family) -> Self {
+    pub fn for_family(family: IpFamily) -> Self {
         Self {
             family: Some(family),
             ..Self::default()
@@ -138,7 +139,7 @@ impl Sets {
             free_hash(number, is_used) as u32
         });
         let is_new = shared.is_none() || !is_shared(&self.shared, kind);
-        let [ipv4, ipv6] = [Family::Ipv4, Family::Ipv6].map(|family| {
+        let [ipv4, ipv6] = [IpFamily::Ipv4, IpFamily::Ipv6].map(|family| {
             let is_used = self.family.is_none_or(|only| only == family);
             let elements = definition.fixed_elements(family).filter(|_| is_used)?;
             let (name, elements) = match shared {

@@ -1,47 +1,15 @@
 //! The inputs of the compiler. Their serialized form is stored on disk.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+pub use inet::Protocol;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 /// `NAMESPACE/NAME`.
 pub type Key = Arc<str>;
-
-/// A transport protocol.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "UPPERCASE")]
-pub enum Protocol {
-    /// The default of the API.
-    #[default]
-    Tcp = 6,
-    /// Its conntrack entries are deleted when their endpoint goes.
-    Udp = 17,
-    /// Translated like TCP.
-    Sctp = 132,
-}
-
-impl Protocol {
-    /// The protocol with this number in the IP header.
-    pub fn from_number(number: u8) -> Option<Self> {
-        [Self::Tcp, Self::Udp, Self::Sctp]
-            .into_iter()
-            .find(|protocol| *protocol as u8 == number)
-    }
-}
-
-impl fmt::Display for Protocol {
-    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        f.write_str(match self {
-            Self::Tcp => "TCP",
-            Self::Udp => "UDP",
-            Self::Sctp => "SCTP",
-        })
-    }
-}
 
 /// `internalTrafficPolicy` or `externalTrafficPolicy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

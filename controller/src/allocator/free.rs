@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::iter::{self, Peekable};
 use std::net::IpAddr;
 
+use inet::IpFamily;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use model::config::{AddressRange, Pool};
-
-use crate::family::IpFamily;
 
 /// The addresses of Nodes and their pods: disjoint ranges in ascending order.
 pub struct Reserved(Vec<AddressRange>);

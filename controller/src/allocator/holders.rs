@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use inet::IpFamily;
 use k8s_client::Key;
 
-use crate::family::IpFamily;
 use crate::problem::{AllocationProblem, Obstacle};
 use crate::service::{Port, Request, Sharing};
 

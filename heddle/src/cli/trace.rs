@@ -2,11 +2,19 @@
 
 use std::fmt::Write;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use heddle::trace::{self, Counters, Hop, Packet, Trace};
 use heddle::{client, services};
+use inet::Protocol;
 use model::config::Config;
 
 use super::output::{Format, Result, exit_code, print_error, wrapped};
+
+/// Accepts the keywords, and lists them in the help.
+pub fn protocol_parser() -> impl TypedValueParser<Value = Protocol> {
+    PossibleValuesParser::new(Protocol::ALL.map(Protocol::keyword))
+        .map(|keyword| Protocol::from_keyword(&keyword).unwrap_or_default())
+}
 
 pub async fn run(
     config: &Config,

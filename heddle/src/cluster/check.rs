@@ -4,9 +4,9 @@
 //! and a report that the sender contradicts is marked.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::IpAddr;
 
+use inet::IpFamily;
 use ipnetwork::IpNetwork;
 use model::channel::summary::{Losses, Summary};
 use model::status::Status;
@@ -35,37 +35,17 @@ pub struct Problem {
     /// The nodes at which they do not arrive, or whose paths are unknown.
     pub to: Vec<String>,
     /// The address families.
-    pub families: Vec<Family>,
+    pub families: Vec<IpFamily>,
     /// The most probable cause.
     pub cause: String,
     /// What to do about it.
     pub remedy: String,
 }
 
-/// An address family.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(rename_all = "lowercase")]
-pub enum Family {
-    /// IPv4
-    Ipv4,
-    /// IPv6
-    Ipv6,
-}
-
-impl fmt::Display for Family {
-    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        f.write_str(match self {
-            Self::Ipv4 => "IPv4",
-            Self::Ipv6 => "IPv6",
-        })
-    }
-}
-
 /// What the paths of a [`Problem`] have in common.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Loss {
-    families: BTreeSet<Family>,
+    families: BTreeSet<IpFamily>,
     /// Whether small packets arrive.
     is_large_only: bool,
     /// Whether the sender reports replies, so that one of the reports is wrong.
@@ -90,7 +70,7 @@ pub fn check(status: &Status, vxlan_port: u16, nodes: &[Node]) -> Connectivity {
     };
     Connectivity {
         nodes: nodes.len(),
-        paths: count(Family::Ipv4) + count(Family::Ipv6),
+        paths: count(IpFamily::Ipv4) + count(IpFamily::Ipv6),
         problems: checker.problems(nodes),
     }
 }
@@ -159,12 +139,12 @@ impl<'a> Checker<'a> {
         let mut losses: BTreeMap<Loss, Pairs> = BTreeMap::new();
         for (to, (_, reported)) in &self.summaries {
             let lists = [
-                (Family::Ipv4, false, &reported.ipv4.all),
-                (Family::Ipv4, true, &reported.ipv4.large),
-                (Family::Ipv6, false, &reported.ipv6.all),
-                (Family::Ipv6, true, &reported.ipv6.large),
+                (IpFamily::Ipv4, false, &reported.ipv4.all),
+                (IpFamily::Ipv4, true, &reported.ipv4.large),
+                (IpFamily::Ipv6, false, &reported.ipv6.all),
+                (IpFamily::Ipv6, true, &reported.ipv6.large),
             ];
-            let mut by_sender: BTreeMap<(&str, bool), BTreeSet<Family>> = BTreeMap::new();
+            let mut by_sender: BTreeMap<(&str, bool), BTreeSet<IpFamily>> = BTreeMap::new();
             for (family, is_large_only, names) in lists {
                 let known = names.iter().filter_map(|name| self.known(name));
                 for from in known.filter(|from| from != to) {
@@ -232,9 +212,9 @@ impl<'a> Checker<'a> {
     /// `culprit` is the node whose paths all lose packets.
     fn problem(&self, loss: &Loss, from: &[&str], to: &[&str], culprit: Option<&str>) -> Problem {
         let (sender, receiver) = (from[0], to[0]);
-        let (family, other) = match loss.families.contains(&Family::Ipv4) {
-            true => (Family::Ipv4, Family::Ipv6),
-            false => (Family::Ipv6, Family::Ipv4),
+        let (family, other) = match loss.families.contains(&IpFamily::Ipv4) {
+            true => (IpFamily::Ipv4, IpFamily::Ipv6),
+            false => (IpFamily::Ipv6, IpFamily::Ipv4),
         };
         let place = match culprit {
             Some(culprit) => format!("on {culprit} or at its uplink"),
@@ -326,9 +306,9 @@ impl<'a> Checker<'a> {
     }
 
     /// The address families that both nodes have.
-    fn families(&self, nodes: [&str; 2]) -> BTreeSet<Family> {
-        let families = [Family::Ipv4, Family::Ipv6].into_iter();
-        let is_common = |family: &Family| {
+    fn families(&self, nodes: [&str; 2]) -> BTreeSet<IpFamily> {
+        let families = [IpFamily::Ipv4, IpFamily::Ipv6].into_iter();
+        let is_common = |family: &IpFamily| {
             let mut nodes = nodes.iter();
             nodes.all(|name| self.address(name, *family).is_some())
         };
@@ -336,9 +316,9 @@ impl<'a> Checker<'a> {
     }
 
     /// The address of a node's VXLAN device.
-    fn address(&self, name: &str, family: Family) -> Option<IpAddr> {
+    fn address(&self, name: &str, family: IpFamily) -> Option<IpAddr> {
         let mut cidrs = self.cidrs.get(name)?.iter();
-        let cidr = cidrs.find(|cidr| cidr.is_ipv4() == (family == Family::Ipv4));
+        let cidr = cidrs.find(|cidr| cidr.is_ipv4() == (family == IpFamily::Ipv4));
         cidr.map(IpNetwork::network)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+pub use inet::Protocol;
 use model::names::{DEVICES, TUNNELS};
 use netlink::{Link, link};
 use serde::Serialize;
@@ -128,67 +129,14 @@ pub struct Service {
     /// The port number.
     pub port: u16,
     /// The protocol.
+    #[serde(serialize_with = "serialize_keyword")]
+    #[cfg_attr(test, schemars(with = "String", extend("enum" = Protocol::ALL.map(Protocol::keyword))))]
     pub protocol: Protocol,
     /// What implements the Service.
     #[serde(rename = "form")]
     pub mode: ProxyMode,
     /// The backends among which this client's connection chooses.
     pub backends: Vec<Backend>,
-}
-
-/// The protocols of Service ports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(rename_all = "lowercase")]
-pub enum Protocol {
-    /// TCP.
-    Tcp,
-    /// UDP.
-    Udp,
-    /// SCTP.
-    Sctp,
-}
-
-impl Protocol {
-    /// The name in kube-proxy's rules, in lower case.
-    pub(super) fn parse(name: &str) -> Option<Self> {
-        let all = [Self::Tcp, Self::Udp, Self::Sctp];
-        all.into_iter().find(|protocol| protocol.as_str() == name)
-    }
-
-    /// The protocol with this number in the IP header.
-    pub(super) fn from_number(number: u8) -> Option<Self> {
-        policy::Protocol::from_number(number).map(Self::from)
-    }
-
-    /// The name in lower case.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Tcp => "tcp",
-            Self::Udp => "udp",
-            Self::Sctp => "sctp",
-        }
-    }
-}
-
-impl From<policy::Protocol> for Protocol {
-    fn from(protocol: policy::Protocol) -> Self {
-        match protocol {
-            policy::Protocol::Tcp => Self::Tcp,
-            policy::Protocol::Udp => Self::Udp,
-            policy::Protocol::Sctp => Self::Sctp,
-        }
-    }
-}
-
-impl From<Protocol> for policy::Protocol {
-    fn from(protocol: Protocol) -> Self {
-        match protocol {
-            Protocol::Tcp => Self::Tcp,
-            Protocol::Udp => Self::Udp,
-            Protocol::Sctp => Self::Sctp,
-        }
-    }
 }
 
 /// The modes of kube-proxy, and its replacement.
@@ -284,4 +232,8 @@ impl Hop {
         });
         Self { problem, ..self }
     }
+}
+
+fn serialize_keyword<S: serde::Serializer>(protocol: &Protocol, to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_str(protocol.keyword())
 }

@@ -40,12 +40,12 @@ pub fn ports_at(
     let rules = if passes_others { read(address)? } else { None };
     let own: BTreeSet<_> = ports
         .iter()
-        .map(|it| (it.port, it.protocol.as_str()))
+        .map(|it| (it.port, it.protocol.keyword()))
         .collect();
     let others = rules
         .into_iter()
         .flat_map(|rules| rules.into_ports(address, node_addresses))
-        .filter(|it| !own.contains(&(it.port, it.protocol.as_str())));
+        .filter(|it| !own.contains(&(it.port, it.protocol.keyword())));
     ports.extend(others.map(|port| ClientPort {
         name: port.name,
         port: port.port,
@@ -103,7 +103,7 @@ impl Tracer<'_> {
         let count = count_backends(&port.backends.all);
         self.pass(Hop::new(
             "node",
-            format!("Service {dst}:{}/{}", port.port, port.protocol.as_str()),
+            format!("Service {dst}:{}/{}", port.port, port.protocol.keyword()),
             format!("{}, {count}, {}", port.name, rules.mode.as_str()),
         ))?;
         let is_replaced = self.status.is_some_and(|status| status.services.is_some());

@@ -6,10 +6,9 @@ use std::ops::ControlFlow;
 use model::config::Config;
 use model::socket::services::ServiceNames;
 use model::status::Status;
-use netlink::ruleset::{TCP, UDP};
 use netlink::{Handle, Link};
 
-use super::result::{Hop, Packet, Problem, Protocol, Service};
+use super::result::{Hop, Packet, Problem, Service};
 
 /// Whether the packet continues, with the input of the next step.
 pub type Step<T = ()> = ControlFlow<(), T>;
@@ -42,13 +41,7 @@ impl Tracer<'_> {
 
     /// The protocol number of the packet.
     pub fn protocol(&self) -> u8 {
-        /// `IPPROTO_SCTP`.
-        const SCTP: u8 = 132;
-        match self.packet.protocol {
-            Some(Protocol::Tcp) | None => TCP,
-            Some(Protocol::Udp) => UDP,
-            Some(Protocol::Sctp) => SCTP,
-        }
+        self.packet.protocol.unwrap_or_default().number()
     }
 
     /// Appends a hop. The trace ends if the packet is lost there.

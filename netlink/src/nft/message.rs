@@ -1,7 +1,5 @@
 //! Tables, and the encoding that all nftables messages share.
 
-use std::net::IpAddr;
-
 use netlink_packet_core::{Emitable, NLA_TYPE_MASK, Nla};
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterProtoFamily};
 
@@ -45,37 +43,6 @@ pub enum Family {
     Ipv6,
     /// Frames that pass a bridge.
     Bridge,
-}
-
-/// The address family of a packet or an address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum IpFamily {
-    /// IPv4.
-    Ipv4,
-    /// IPv6.
-    Ipv6,
-}
-
-impl IpFamily {
-    /// Both.
-    pub const ALL: [Self; 2] = [Self::Ipv4, Self::Ipv6];
-
-    /// That of an address.
-    pub fn of(address: IpAddr) -> Self {
-        if address.is_ipv4() {
-            Self::Ipv4
-        } else {
-            Self::Ipv6
-        }
-    }
-
-    /// The value for this family.
-    pub fn choose<T>(self, ipv4: T, ipv6: T) -> T {
-        match self {
-            Self::Ipv4 => ipv4,
-            Self::Ipv6 => ipv6,
-        }
-    }
 }
 
 /// A table. Its contents belong to this program.

@@ -3,9 +3,10 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use inet::IpFamily;
 use netlink_packet_netfilter::nftables::{SetAttribute, SetDescription, SetFlags};
 
-use super::message::{IpFamily, Table};
+use super::message::Table;
 use super::set_typeof::slot_map;
 use crate::mac::Mac;
 

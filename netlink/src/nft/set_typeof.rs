@@ -2,7 +2,7 @@
 //! only such a declaration lets it load its own listing again. The numbers are those of nftables (`expression.h`, `proto.h`) and of
 //! libnftnl (`udata.h`).
 
-use super::message::IpFamily;
+use inet::IpFamily;
 
 /// `typeof ip daddr . meta l4proto . th dport . numgen random mod 1 : ip daddr . th dport`.
 pub(super) fn slot_map(family: IpFamily) -> Vec<u8> {

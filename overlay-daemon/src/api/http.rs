@@ -18,6 +18,7 @@ use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use inet::Protocol;
 use itertools::Itertools;
 use model::Problem;
 use model::config::{Config, SOCKET};
@@ -30,7 +31,6 @@ use crate::api::page;
 use crate::core::State as DaemonState;
 use crate::core::events::Event;
 use crate::core::ports::{Alternatives, Port};
-use crate::system::port_holder::Protocol;
 
 /// Serves the API. Does not return unless there is an error.
 ///

@@ -6,7 +6,9 @@ use std::num::NonZeroU32;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
-use bgp::{BfdSession, BfdState, Family, bfd};
+use bgp::{BfdSession, BfdState, bfd};
+use inet::IpFamily;
+use inet::Protocol;
 use model::config::BgpPeer;
 use model::names::bfd_discriminator;
 use nix::libc::{c_int, in6_pktinfo};
@@ -25,7 +27,6 @@ use super::connection::now;
 use super::shutdown::Shutdown;
 use super::socket::{self, MAX_TTL, RETRY_INTERVAL, family, scope, set_max_ttl, with_scope};
 use crate::core::ports::{Alternatives, Port, UnavailablePorts};
-use crate::system::port_holder::Protocol;
 use crate::system::sockets;
 
 /// A random number that the kernel chooses when it starts.
@@ -50,7 +51,7 @@ pub(super) struct Path {
 /// The paths to the peers of one address family.
 pub(super) struct Detector {
     pub paths: Vec<Path>,
-    pub family: Family,
+    pub family: IpFamily,
     pub shutdown: Shutdown,
 }
 
@@ -71,8 +72,8 @@ impl Detector {
         }
         let port = Port {
             key: match self.family {
-                Family::Ipv4 => "bfd_milliseconds (IPv4)",
-                Family::Ipv6 => "bfd_milliseconds (IPv6)",
+                IpFamily::Ipv4 => "bfd_milliseconds (IPv4)",
+                IpFamily::Ipv6 => "bfd_milliseconds (IPv6)",
             },
             protocol: Protocol::Udp,
             number: PORT,
@@ -165,7 +166,7 @@ impl Path {
         path
     }
 
-    pub fn family(&self) -> Family {
+    pub fn family(&self) -> IpFamily {
         family(&self.peer)
     }
 
@@ -232,8 +233,8 @@ fn connect(peer: &BgpPeer, mut source: SocketAddr) -> io::Result<BlockingSocket>
     Ok(socket)
 }
 
-async fn listen(family: Family, port: u16) -> io::Result<UdpSocket> {
-    if family == Family::Ipv6 {
+async fn listen(family: IpFamily, port: u16) -> io::Result<UdpSocket> {
+    if family == IpFamily::Ipv6 {
         let socket = sockets::bind_udp_v6(port)?;
         setsockopt(&socket, sockopt::Ipv6RecvHopLimit, &true)?;
         setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?;
@@ -301,7 +302,7 @@ mod tests {
     }
 
     async fn receive_direct_and_forwarded_packets() {
-        for (loopback, family) in [("127.0.0.1", Family::Ipv4), ("::1", Family::Ipv6)] {
+        for (loopback, family) in [("127.0.0.1", IpFamily::Ipv4), ("::1", IpFamily::Ipv6)] {
             let loopback: IpAddr = loopback.parse().unwrap();
             let receiver = listen(family, 0).await.unwrap();
             let to = (loopback, receiver.local_addr().unwrap().port());

@@ -4,7 +4,8 @@ use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 
-use bgp::Family;
+use inet::IpFamily;
+use inet::Protocol;
 use model::config::BgpPeer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
@@ -12,7 +13,6 @@ use tracing::debug;
 
 use super::socket;
 use crate::core::ports::{Alternatives, Port, UnavailablePorts};
-use crate::system::port_holder::Protocol;
 
 /// A peer with the task of its session.
 type PassivePeer = (BgpPeer, mpsc::Sender<TcpStream>);
@@ -20,17 +20,17 @@ type PassivePeer = (BgpPeer, mpsc::Sender<TcpStream>);
 /// The socket of one address family.
 pub(super) struct Listener {
     peers: Vec<PassivePeer>,
-    family: Family,
+    family: IpFamily,
     /// The families whose port is open.
-    listening: watch::Sender<Vec<Family>>,
+    listening: watch::Sender<Vec<IpFamily>>,
 }
 
 impl Listener {
     /// `None` if no peer has this address family.
     pub fn new(
         peers: &[PassivePeer],
-        family: Family,
-        listening: watch::Sender<Vec<Family>>,
+        family: IpFamily,
+        listening: watch::Sender<Vec<IpFamily>>,
     ) -> Option<Self> {
         let peers: Vec<_> = peers
             .iter()
@@ -48,8 +48,8 @@ impl Listener {
     pub async fn run(self, ports: &UnavailablePorts) -> Infallible {
         let port = Port {
             key: match self.family {
-                Family::Ipv4 => "bgp (IPv4)",
-                Family::Ipv6 => "bgp (IPv6)",
+                IpFamily::Ipv4 => "bgp (IPv4)",
+                IpFamily::Ipv6 => "bgp (IPv6)",
             },
             protocol: Protocol::Tcp,
             number: socket::PORT,

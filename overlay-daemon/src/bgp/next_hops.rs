@@ -2,7 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use bgp::{Family, Routes};
+use bgp::Routes;
+use inet::IpFamily;
 use ipnetwork::IpNetwork;
 use netlink::Address;
 
@@ -28,7 +29,7 @@ impl Link<'_> {
         let other = self.other_family(&announced.endpoints);
         let route = |prefix: &IpNetwork| {
             let uses_session_address = prefix.is_ipv4() == self.local.is_ipv4()
-                || (Family::of(prefix) == Family::Ipv4 && self.has_extended_next_hop);
+                || (IpFamily::of(prefix.ip()) == IpFamily::Ipv4 && self.has_extended_next_hop);
             let next_hop = uses_session_address.then(|| self.local.ip()).or(other)?;
             Some((*prefix, next_hop))
         };

@@ -38,7 +38,7 @@ pub(super) struct SessionTask {
     /// Connections that the peer has opened.
     pub incoming: mpsc::Receiver<TcpStream>,
     /// Whether peers can connect to this node, by IPv4 and IPv6.
-    pub listening: watch::Receiver<Vec<bgp::Family>>,
+    pub listening: watch::Receiver<Vec<inet::IpFamily>>,
     /// The path to the peer; `None` without BFD.
     pub path: watch::Receiver<Option<BfdState>>,
     /// This node's end of the last connection, without the port.

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use bgp::Family;
+use inet::IpFamily;
 use model::config::BgpPeer;
 use nix::libc;
 use nix::net::if_::if_nametoindex;
@@ -111,7 +111,7 @@ pub(super) async fn connect_from(peer: &BgpPeer, source: SocketAddr) -> io::Resu
 
 /// Listens for connections of these peers.
 pub(super) fn listen<'a>(
-    family: Family,
+    family: IpFamily,
     peers: impl Iterator<Item = &'a BgpPeer>,
 ) -> io::Result<TcpListener> {
     let socket = new_socket(family)?;
@@ -154,23 +154,23 @@ pub(super) fn allow_foreign_source(stream: &TcpStream) -> nix::Result<()> {
 }
 
 /// The address family of a peer's session.
-pub(super) fn family(peer: &BgpPeer) -> Family {
+pub(super) fn family(peer: &BgpPeer) -> IpFamily {
     match peer.address.ip {
-        IpAddr::V4(_) => Family::Ipv4,
-        IpAddr::V6(_) => Family::Ipv6,
+        IpAddr::V4(_) => IpFamily::Ipv4,
+        IpAddr::V6(_) => IpFamily::Ipv6,
     }
 }
 
 /// The wildcard address.
-fn unspecified(family: Family) -> IpAddr {
+fn unspecified(family: IpFamily) -> IpAddr {
     match family {
-        Family::Ipv4 => Ipv4Addr::UNSPECIFIED.into(),
-        Family::Ipv6 => Ipv6Addr::UNSPECIFIED.into(),
+        IpFamily::Ipv4 => Ipv4Addr::UNSPECIFIED.into(),
+        IpFamily::Ipv6 => Ipv6Addr::UNSPECIFIED.into(),
     }
 }
 
-fn new_socket(family: Family) -> io::Result<TcpSocket> {
-    if family == Family::Ipv4 {
+fn new_socket(family: IpFamily) -> io::Result<TcpSocket> {
+    if family == IpFamily::Ipv4 {
         return TcpSocket::new_v4();
     }
     let socket = TcpSocket::new_v6()?;
@@ -210,10 +210,10 @@ fn sign(socket: &TcpSocket, peer: &BgpPeer) -> io::Result<()> {
 }
 
 /// Sends packets that routers cannot have forwarded if they arrive with this TTL.
-pub(super) fn set_max_ttl(socket: &impl AsFd, family: Family) -> nix::Result<()> {
+pub(super) fn set_max_ttl(socket: &impl AsFd, family: IpFamily) -> nix::Result<()> {
     match family {
-        Family::Ipv4 => setsockopt(socket, sockopt::Ipv4Ttl, &MAX_TTL),
-        Family::Ipv6 => setsockopt(socket, sockopt::Ipv6Ttl, &MAX_TTL),
+        IpFamily::Ipv4 => setsockopt(socket, sockopt::Ipv4Ttl, &MAX_TTL),
+        IpFamily::Ipv6 => setsockopt(socket, sockopt::Ipv6Ttl, &MAX_TTL),
     }
 }
 

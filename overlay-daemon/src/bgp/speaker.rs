@@ -6,7 +6,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bgp::{Family, Session};
+use bgp::Session;
+use inet::IpFamily;
 use model::config::{Bgp, Config};
 use model::names::router_id_of;
 use model::status::BgpSession;
@@ -65,7 +66,7 @@ impl Speaker {
             }
             channels.push((path, local));
         }
-        for family in Family::ALL {
+        for family in IpFamily::ALL {
             let paths = paths
                 .extract_if(.., |path| path.family() == family)
                 .collect();
@@ -108,7 +109,7 @@ impl Speaker {
             };
             tasks.spawn(task.run(self.daemon.exit_guard(), self.shutdown.clone()));
         }
-        for family in Family::ALL {
+        for family in IpFamily::ALL {
             if let Some(listener) = Listener::new(&passive, family, listening_out.clone()) {
                 let ports = self.daemon.ports();
                 tasks.spawn(async move { match listener.run(&ports).await {} });

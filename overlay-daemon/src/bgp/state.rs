@@ -2,7 +2,8 @@
 
 use std::io::ErrorKind;
 
-use bgp::{BfdState, Failure, Family, Session, State};
+use bgp::{BfdState, Failure, Session, State};
+use inet::IpFamily;
 use ipnetwork::IpNetwork;
 use jiff::Timestamp;
 use model::config::BgpPeer;
@@ -81,7 +82,7 @@ pub(super) fn missing_routes(
         .iter()
         .find(|prefix| !session.announced().contains_key(prefix))?;
     let family = if prefix.is_ipv4() { "IPv4" } else { "IPv6" };
-    let (cause, remedy) = if session.families().contains(&Family::of(prefix)) {
+    let (cause, remedy) = if session.families().contains(&IpFamily::of(prefix.ip())) {
         let alternative = if prefix.is_ipv4() {
             format!("enable extended next hops (RFC 8950) on {address}")
         } else {

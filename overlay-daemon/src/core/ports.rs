@@ -6,12 +6,13 @@ use std::future::Future;
 use std::io;
 use std::time::Duration;
 
+use inet::Protocol;
 use model::Severity;
 use model::status::{About, Warning};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use crate::system::port_holder::{Protocol, bind_error};
+use crate::system::port_holder::bind_error;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 

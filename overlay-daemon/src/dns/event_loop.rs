@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use inet::Protocol;
 use itertools::Itertools;
 use model::config::Config;
 use model::{Problem, gateway};
@@ -24,7 +25,6 @@ use crate::core::ports::{Alternatives, Port};
 use crate::core::{ExitGuard, State, publish};
 use crate::membership::source::Membership;
 use crate::nft::Monitor;
-use crate::system::port_holder::Protocol;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 

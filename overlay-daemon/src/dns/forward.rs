@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hickory_proto::op::ResponseCode;
+use inet::Protocol;
 use nix::libc;
 use nix::sys::socket::{SockaddrIn, connect};
 use socket2::{Domain, SockRef, Socket, Type};
@@ -18,7 +19,6 @@ use tokio::time::{Instant, sleep_until};
 
 use super::message::Query;
 use super::stream;
-use crate::system::port_holder::Protocol;
 
 /// The time after which the next server is asked too.
 const FAILOVER_DELAY: Duration = Duration::from_secs(1);
@@ -76,7 +76,7 @@ impl Forwarder {
     async fn ask(&self, query: &Query, id: [u8; 2], server: SocketAddr) -> io::Result<Response> {
         match query.protocol {
             Protocol::Udp => self.ask_by_udp(query, id, server).await,
-            Protocol::Tcp => ask_by_tcp(query, id, server).await,
+            _ => ask_by_tcp(query, id, server).await,
         }
     }
 

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use hickory_proto::op::{Message, ResponseCode};
+use inet::Protocol;
 use model::host::resolver_files::parse_servers;
 use names::{Entry, Origin, Record, Table};
 
@@ -11,7 +12,6 @@ use super::host_files::Hosts;
 use super::message::Query;
 use super::zone::{Lookup, Zone, look_up_in_hosts};
 use crate::names::directory::Directory;
-use crate::system::port_holder::Protocol;
 
 /// A query, a response of a server, and the host's files. Each response of ours is a valid message that the client can receive.
 pub fn dns(bytes: &[u8]) {

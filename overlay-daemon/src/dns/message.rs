@@ -8,8 +8,7 @@ use std::net::IpAddr;
 use hickory_proto::op::{self, Header, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
-
-use crate::system::port_holder::Protocol;
+use inet::Protocol;
 
 /// The size limit of a query, also with TCP.
 pub const MAX_QUERY: usize = 4096;
@@ -190,7 +189,7 @@ impl Query {
     fn size_limit(&self) -> usize {
         match self.protocol {
             Protocol::Udp => self.payload().min(MAX_PAYLOAD).into(),
-            Protocol::Tcp => u16::MAX.into(),
+            _ => u16::MAX.into(),
         }
     }
 

@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+use inet::Protocol;
 use ipnetwork::IpNetwork;
 use netlink::conntrack;
 use netlink::nft::{
@@ -19,9 +20,8 @@ pub const TABLE: Table = Table {
     family: Family::Inet,
     name: "heddle_dns",
 };
-/// `IPPROTO_TCP`, `IPPROTO_UDP`.
-const TCP: u8 = 6;
-const UDP: u8 = 17;
+const TCP: u8 = Protocol::Tcp.number();
+const UDP: u8 = Protocol::Udp.number();
 /// Before the port mappings of a container that publishes port 53 on all addresses.
 const NAT_CHAINS: [(&str, Hook); 2] = [
     ("prerouting", Hook::DNAT_PREROUTING.shifted(-10)),

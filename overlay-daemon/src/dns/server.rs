@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_proto::op::ResponseCode;
+use inet::Protocol;
 use ipnetwork::IpNetwork;
 use model::config::Config;
 use socket2::{SockRef, Socket};
@@ -21,7 +22,6 @@ use super::resolver::Resolver;
 use super::stream;
 use crate::core::State;
 use crate::membership::source::{Membership, OwnNode};
-use crate::system::port_holder::Protocol;
 
 /// UDP queries that wait, for each client and in all.
 const MAX_PENDING: (usize, usize) = (256, 2048);
@@ -75,7 +75,7 @@ impl Server {
             Protocol::Udp => {
                 tasks.spawn(server.receive(Arc::new(UdpSocket::from_std(socket.into())?)))
             }
-            Protocol::Tcp => tasks.spawn(server.accept(TcpListener::from_std(socket.into())?)),
+            _ => tasks.spawn(server.accept(TcpListener::from_std(socket.into())?)),
         };
         Ok(())
     }

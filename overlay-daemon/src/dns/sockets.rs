@@ -5,11 +5,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, FromRawFd, RawFd};
 
+use inet::Protocol;
 use nix::fcntl::OFlag;
 use nix::sys::socket::{SockaddrStorage, getsockname, setsockopt, sockopt};
 use socket2::{Domain, Socket, Type};
-
-use crate::system::port_holder::Protocol;
 
 /// The receive buffer holds about 4,000 queries during a restart. The send buffer is larger than the queue of an unresolved neighbour
 /// (`unres_qlen_bytes`), which the responses to a vanished client would otherwise fill.
@@ -28,7 +27,7 @@ impl Listener {
     pub fn bind(address: SocketAddr, protocol: Protocol) -> io::Result<Self> {
         let kind = match protocol {
             Protocol::Udp => Type::DGRAM,
-            Protocol::Tcp => Type::STREAM,
+            _ => Type::STREAM,
         };
         let socket = Socket::new(Domain::for_address(address), kind, None)?;
         match address {
@@ -39,12 +38,12 @@ impl Listener {
         socket.set_reuse_address(protocol == Protocol::Tcp)?;
         socket.bind(&address.into())?;
         match protocol {
-            Protocol::Tcp => socket.listen(BACKLOG)?,
             Protocol::Udp => {
                 // They fail in a user namespace, which leaves the default sizes.
                 let _ = setsockopt(&socket, sockopt::RcvBufForce, &UDP_BUFFER);
                 let _ = setsockopt(&socket, sockopt::SndBufForce, &UDP_BUFFER);
             }
+            _ => socket.listen(BACKLOG)?,
         }
         socket.set_cloexec(false)?;
         Ok(Self {

@@ -2,13 +2,13 @@
 
 use hickory_proto::op::{self, Message, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
+use inet::Protocol;
 use model::host::resolver_files::parse_servers;
 
 use super::fuzzing::zone;
 use super::host_files::Hosts;
 use super::message::Query;
 use super::zone::Zone;
-use crate::system::port_holder::Protocol;
 
 fn encode(name: &str, kind: RecordType) -> Vec<u8> {
     let mut message = Message::query();

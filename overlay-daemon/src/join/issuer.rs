@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cni::files;
+use inet::Protocol;
 use model::Problem;
 use model::config::Config;
 use model::socket::tokens::ListedToken;
@@ -27,7 +28,7 @@ use super::token::{self, Token};
 use crate::core::{State, state_files};
 use crate::membership::source::{GossipInForce, Membership, OwnNode, PeerLiveness};
 use crate::system::clocks::wall_time;
-use crate::system::port_holder::{Protocol, bind_error};
+use crate::system::port_holder::bind_error;
 use crate::system::sockets::listen_tcp;
 
 const MAX_TOKENS: usize = 256;

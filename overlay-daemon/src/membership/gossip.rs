@@ -11,6 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use gossip::{Counters, Gossip, Input, Key, Keyring, Output, PersistentState, Settings, Time};
+use inet::Protocol;
 use ipnetwork::IpNetwork;
 use model::config::Config;
 use model::names::vtep_mac;
@@ -26,7 +27,7 @@ use super::source::{
 };
 use crate::core::{ExitGuard, publish};
 use crate::system::clocks::{boot_time, wall_time};
-use crate::system::port_holder::{Protocol, bind_error};
+use crate::system::port_holder::bind_error;
 
 /// Larger than any UDP datagram.
 const BUFFER_SIZE: usize = 64 * 1024;

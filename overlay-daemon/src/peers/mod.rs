@@ -19,6 +19,7 @@ use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use inet::Protocol;
 use model::channel::{Kind, MAX_MESSAGE};
 use tokio::sync::{SetOnce, mpsc};
 use tokio::task::yield_now;
@@ -30,7 +31,6 @@ use crate::core::Context;
 use crate::core::SharedLayer;
 use crate::core::ports::{Alternatives, Port, UnavailablePorts};
 use crate::core::produces;
-use crate::system::port_holder::Protocol;
 
 produces!(SharedLayer: Channel);
 

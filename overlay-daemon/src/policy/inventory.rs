@@ -7,10 +7,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use inet::IpFamily;
 use ipnetwork::IpNetwork;
 use model::config::Config;
 use model::socket::policy::PodScope;
-use policy::{Changes, Compiler, Family, Pod, RuleSet, UnlistedPods, unknown_labels};
+use policy::{Changes, Compiler, Pod, RuleSet, UnlistedPods, unknown_labels};
 use tokio::time::Instant;
 
 use self::owners::Doubts;
@@ -46,7 +47,7 @@ pub(super) struct Inventory {
 impl Inventory {
     pub fn new(config: &Config, admitted: AdmittedPods) -> Self {
         let compiler = match &config.cluster_cidrs[..] {
-            [only] => Compiler::for_family(Family::of(only.ip())),
+            [only] => Compiler::for_family(IpFamily::of(only.ip())),
             _ => Compiler::default(),
         };
         let static_pods: Vec<_> = admitted.static_uids().map(str::to_owned).collect();

@@ -13,8 +13,8 @@ use netlink::nft::{
     Chain, Element, Expr, Hook, IpFamily, Key, NetworkSet, Op, Set, Transaction, Type, Value,
 };
 use policy::{
-    ChainName, Changes, Direction, Elements, Family, Peer, Ports, Rule, RuleSet, Service, SetBase,
-    SetName, Verdict,
+    ChainName, Changes, Direction, Elements, Peer, Ports, Rule, RuleSet, Service, SetBase, SetName,
+    Verdict,
 };
 
 use crate::nft::{destinations, log_limit};
@@ -39,7 +39,7 @@ const MAX_COMMENT: usize = 127;
 
 /// The fixed sets and maps of an address family.
 struct FixedSets {
-    family: Family,
+    family: IpFamily,
     /// Addresses of local pods.
     known: &'static str,
     /// Pairs of a local pod's address and itself, for hairpin traffic.
@@ -52,14 +52,14 @@ struct FixedSets {
 
 const FIXED_SETS: [FixedSets; 2] = [
     FixedSets {
-        family: Family::Ipv4,
+        family: IpFamily::Ipv4,
         known: "known4",
         own: "own4",
         egress: "egress4",
         ingress: "ingress4",
     },
     FixedSets {
-        family: Family::Ipv6,
+        family: IpFamily::Ipv6,
         known: "known6",
         own: "own6",
         egress: "egress6",
@@ -106,8 +106,8 @@ pub(super) fn fill(
 ) {
     for sets in &FIXED_SETS {
         let (address, pair) = match sets.family {
-            Family::Ipv4 => (Type::Ipv4Address, Type::Ipv4Pair),
-            Family::Ipv6 => (Type::Ipv6Address, Type::Ipv6Pair),
+            IpFamily::Ipv4 => (Type::Ipv4Address, Type::Ipv4Pair),
+            IpFamily::Ipv6 => (Type::Ipv6Address, Type::Ipv6Pair),
         };
         for (name, key, verdicts) in [
             (sets.known, address, false),
@@ -204,7 +204,7 @@ pub(super) fn change_known<'a>(
     for sets in &FIXED_SETS {
         let (known, own): (Vec<Element>, Vec<Element>) = addresses
             .clone()
-            .filter(|address| Family::of(**address) == sets.family)
+            .filter(|address| IpFamily::of(**address) == sets.family)
             .map(|address| (Key::from(*address).into(), Key::pair(*address).into()))
             .unzip();
         change(transaction, operation, sets.known, &known);
@@ -225,7 +225,7 @@ fn change_entries(
         };
         let elements: Vec<_> = entries
             .iter()
-            .filter(|(address, _)| Family::of(**address) == sets.family)
+            .filter(|(address, _)| IpFamily::of(**address) == sets.family)
             .map(|(address, chain)| Element {
                 key: (*address).into(),
                 value: (operation == Operation::Add)
@@ -248,16 +248,16 @@ fn add_set(transaction: &mut Transaction, name: &SetName, elements: &Elements) {
     let (family, name) = (name.family(), name.as_str());
     let key = match (elements, family) {
         (Elements::Networks(networks), _) => {
-            let is_ipv4 = family == Family::Ipv4;
+            let is_ipv4 = family == IpFamily::Ipv4;
             transaction.add_network_set(&NetworkSet { name, is_ipv4 });
             let networks: Vec<_> = networks.iter().copied().collect();
             return transaction.add_networks(name, &networks);
         }
-        (Elements::Addresses(_), Family::Ipv4) => Type::Ipv4Address,
-        (Elements::Addresses(_), Family::Ipv6) => Type::Ipv6Address,
+        (Elements::Addresses(_), IpFamily::Ipv4) => Type::Ipv4Address,
+        (Elements::Addresses(_), IpFamily::Ipv6) => Type::Ipv6Address,
         (Elements::SharedAddresses(_), _) => numbered_address(family),
-        (Elements::Services(_), Family::Ipv4) => Type::Ipv4Service,
-        (Elements::Services(_), Family::Ipv6) => Type::Ipv6Service,
+        (Elements::Services(_), IpFamily::Ipv4) => Type::Ipv4Service,
+        (Elements::Services(_), IpFamily::Ipv6) => Type::Ipv6Service,
         (Elements::SharedServices(_), _) => numbered_service(family),
     };
     transaction.add_set(&Set {
@@ -268,17 +268,17 @@ fn add_set(transaction: &mut Transaction, name: &SetName, elements: &Elements) {
     transaction.add_elements(name, &keys(elements));
 }
 
-fn numbered_address(family: Family) -> Type {
+fn numbered_address(family: IpFamily) -> Type {
     match family {
-        Family::Ipv4 => Type::Ipv4Numbered,
-        Family::Ipv6 => Type::Ipv6Numbered,
+        IpFamily::Ipv4 => Type::Ipv4Numbered,
+        IpFamily::Ipv6 => Type::Ipv6Numbered,
     }
 }
 
-fn numbered_service(family: Family) -> Type {
+fn numbered_service(family: IpFamily) -> Type {
     match family {
-        Family::Ipv4 => Type::Ipv4ServiceNumbered,
-        Family::Ipv6 => Type::Ipv6ServiceNumbered,
+        IpFamily::Ipv4 => Type::Ipv4ServiceNumbered,
+        IpFamily::Ipv6 => Type::Ipv6ServiceNumbered,
     }
 }
 
@@ -360,10 +360,10 @@ fn matches(rule: &Rule, direction: Direction) -> Vec<Expr> {
 
 fn peer_matches(peer: &Peer, direction: Direction) -> Vec<Expr> {
     let in_set = |set: &SetName| match (direction, set.family()) {
-        (Direction::Ingress, Family::Ipv4) => Expr::source_v4_in_set(set.as_str()),
-        (Direction::Ingress, Family::Ipv6) => Expr::source_v6_in_set(set.as_str()),
-        (Direction::Egress, Family::Ipv4) => Expr::destination_v4_in_set(set.as_str()),
-        (Direction::Egress, Family::Ipv6) => Expr::destination_v6_in_set(set.as_str()),
+        (Direction::Ingress, IpFamily::Ipv4) => Expr::source_v4_in_set(set.as_str()),
+        (Direction::Ingress, IpFamily::Ipv6) => Expr::source_v6_in_set(set.as_str()),
+        (Direction::Egress, IpFamily::Ipv4) => Expr::destination_v4_in_set(set.as_str()),
+        (Direction::Egress, IpFamily::Ipv6) => Expr::destination_v6_in_set(set.as_str()),
     };
     match peer {
         Peer::Any => vec![Expr::default()],
@@ -396,7 +396,7 @@ fn port_matches(ports: &Ports) -> Vec<Expr> {
             .collect(),
         Ports::Services(sets) => names(sets)
             .map(|set| {
-                let service = Expr::service_in_set(set.family() == Family::Ipv4, set.as_str());
+                let service = Expr::service_in_set(set.family() == IpFamily::Ipv4, set.as_str());
                 match sets.number {
                     Some(number) => service.numbered(numbered_service(set.family()), number),
                     None => service,
@@ -416,7 +416,7 @@ fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
     // Pods of one node reach each other through the gateway. An ICMP redirect would make them bypass it.
     let mut rules: Vec<_> = FIXED_SETS
         .iter()
-        .map(|sets| Expr::redirect(sets.family == Family::Ipv4))
+        .map(|sets| Expr::redirect(sets.family == IpFamily::Ipv4))
         .map(|redirect| (OUTPUT, to_pods().then(redirect).then(Expr::drop_packet())))
         .collect();
     for chain in [FORWARD, INPUT, OUTPUT] {
@@ -429,19 +429,19 @@ fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
     rules.push((FORWARD, Expr::jump(PODS)));
     for sets in &FIXED_SETS {
         let (from, to, from_known) = match sets.family {
-            Family::Ipv4 => (
+            IpFamily::Ipv4 => (
                 Expr::source_v4_vmap(sets.egress),
                 Expr::destination_v4_vmap(sets.ingress),
                 Expr::source_v4_in_set(sets.known),
             ),
-            Family::Ipv6 => (
+            IpFamily::Ipv6 => (
                 Expr::source_v6_vmap(sets.egress),
                 Expr::destination_v6_vmap(sets.ingress),
                 Expr::source_v6_in_set(sets.known),
             ),
         };
         let cidrs = network.pod_cidrs.iter();
-        for cidr in cidrs.filter(|cidr| Family::of(cidr.ip()) == sets.family) {
+        for cidr in cidrs.filter(|cidr| IpFamily::of(cidr.ip()) == sets.family) {
             // Pods that have not been admitted.
             let unknown = [
                 Expr::source_missing_in_set(*cidr, sets.known),
@@ -490,7 +490,7 @@ fn verdict_rules(reset: ServiceReset) -> Vec<(&'static str, Expr)> {
     let mut rules = Vec::new();
     // NetworkPolicies do not apply to a pod that reaches itself through a Service. ClusterNetworkPolicies of the other direction still do.
     for sets in &FIXED_SETS {
-        let hairpin = Expr::addresses_in_set(sets.family == Family::Ipv4, sets.own);
+        let hairpin = Expr::addresses_in_set(sets.family == IpFamily::Ipv4, sets.own);
         rules.push((REFUSE, hairpin.then(Expr::return_from_chain())));
     }
     for chain in [REFUSE, DENY] {

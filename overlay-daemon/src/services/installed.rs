@@ -134,7 +134,7 @@ impl InstalledTable {
         if !self.has(Element::Sticky(frontend))? {
             return Ok(None);
         }
-        let key = Key::service_at(frontend.address, frontend.protocol as u8, frontend.port);
+        let key = Key::service_at(frontend.address, frontend.protocol.number(), frontend.port);
         let map = Set::Affinity.name(IpFamily::of(client));
         let element = self
             .0

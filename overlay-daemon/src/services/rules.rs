@@ -310,7 +310,7 @@ fn families_and_protocols() -> impl Iterator<Item = (IpFamily, Expr)> {
 }
 
 fn has_protocol(protocol: services::Protocol) -> Expr {
-    Expr::destination_ports(protocol as u8, 0, u16::MAX)
+    Expr::destination_ports(protocol.number(), 0, u16::MAX)
 }
 
 fn allowed_source(mask: IpAddr) -> Expr {

@@ -153,7 +153,7 @@ pub(super) fn encode(element: Element) -> Option<Encoded> {
         (
             set,
             frontend.address,
-            Key::service_at(frontend.address, frontend.protocol as u8, frontend.port),
+            Key::service_at(frontend.address, frontend.protocol.number(), frontend.port),
         )
     };
     let numbered =

@@ -84,7 +84,7 @@ impl StaleState {
             {
                 let mut flows = self.conntrack.connections(
                     family == IpFamily::Ipv6,
-                    Protocol::Udp as u8,
+                    Protocol::Udp.number(),
                     None,
                 )?;
                 flows.retain(|flow| self.is_stale(compiler, flow));

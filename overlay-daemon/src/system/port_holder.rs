@@ -1,30 +1,12 @@
 //! Which process holds a port.
 
-use std::fmt;
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, UdpSocket};
 
+use inet::Protocol;
 use procfs::ProcResult;
 use procfs::net::{TcpState, tcp, tcp6, udp, udp6};
 use procfs::process::{FDTarget, Process, all_processes};
-
-/// The protocol of a port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Protocol {
-    /// TCP.
-    Tcp,
-    /// UDP.
-    Udp,
-}
-
-impl fmt::Display for Protocol {
-    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        f.write_str(match self {
-            Self::Tcp => "TCP",
-            Self::Udp => "UDP",
-        })
-    }
-}
 
 /// What holds a port in this network namespace, for example `python3 (PID 4711)`. Of several processes with the same socket, it is
 /// the oldest, which opened it. Only the user is known of a process in another PID namespace, or with capabilities that this one
@@ -42,7 +24,7 @@ pub fn port_holder(protocol: Protocol, port: u16) -> String {
     match holders.min_by_key(|stat| stat.starttime) {
         Some(stat) => format!("{} (PID {})", stat.comm, stat.pid),
         None => {
-            let protocol = protocol.to_string().to_lowercase();
+            let protocol = protocol.keyword();
             format!("a process of user {uid} (see `ss -lnp --{protocol} sport {port}`)")
         }
     }
@@ -93,6 +75,7 @@ fn socket(protocol: Protocol, port: u16) -> Option<(u64, u32)> {
         Protocol::Udp => all(udp(), udp6())
             .find(|socket| socket.local_address.port() == port)
             .map(|socket| (socket.inode, socket.uid)),
+        Protocol::Sctp => None,
     }
 }
 

@@ -1,9 +1,9 @@
 //! The configuration of portmap: its keys, and the port mappings that the runtime passes.
 
-use std::fmt;
 use std::net::IpAddr;
 
 use cni::{Call, Error, Result};
+use inet::Protocol;
 use netlink::nft::Expr;
 use serde::Deserialize;
 
@@ -38,17 +38,6 @@ pub struct Mapping {
     pub container_port: u16,
     /// The host's address; `None` for all addresses.
     pub host_ip: Option<IpAddr>,
-}
-
-/// A transport protocol. Its `Display` form is that of the configuration, such as `tcp`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocol {
-    /// The default.
-    Tcp,
-    /// UDP.
-    Udp,
-    /// SCTP.
-    Sctp,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -136,7 +125,7 @@ pub fn mappings(call: &Call) -> Result<Vec<Mapping>> {
 }
 
 fn mapping(raw: &RawMapping) -> Result<Mapping> {
-    let protocol = Protocol::parse(&raw.protocol).ok_or_else(|| {
+    let protocol = parse_protocol(&raw.protocol).ok_or_else(|| {
         Error::invalid_config(format!(
             "invalid protocol {:?} in \"portMappings\": use tcp, udp or sctp",
             raw.protocol
@@ -161,7 +150,7 @@ fn mapping(raw: &RawMapping) -> Result<Mapping> {
 /// Parses a port such as `8472/udp`.
 fn reserved_port(text: &str) -> Result<(Protocol, u16)> {
     text.split_once('/')
-        .and_then(|(port, protocol)| Some((Protocol::parse(protocol)?, port.parse().ok()?)))
+        .and_then(|(port, protocol)| Some((parse_protocol(protocol)?, port.parse().ok()?)))
         .ok_or_else(|| {
             Error::invalid_value(
                 "reservedPorts",
@@ -180,33 +169,11 @@ fn port(key: &str, number: i64) -> Result<u16> {
     }
 }
 
-impl Protocol {
-    /// The protocol of this name, in any case; the empty name is that of the default.
-    fn parse(name: &str) -> Option<Self> {
-        match name.to_ascii_lowercase().as_str() {
-            "" | "tcp" => Some(Self::Tcp),
-            "udp" => Some(Self::Udp),
-            "sctp" => Some(Self::Sctp),
-            _ => None,
-        }
-    }
-
-    /// `IPPROTO_TCP`, `IPPROTO_UDP` or `IPPROTO_SCTP`.
-    pub fn number(self) -> u8 {
-        match self {
-            Self::Tcp => 6,
-            Self::Udp => 17,
-            Self::Sctp => 132,
-        }
-    }
-}
-
-impl fmt::Display for Protocol {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Tcp => "tcp",
-            Self::Udp => "udp",
-            Self::Sctp => "sctp",
-        })
+/// The protocol of this name, in any case; the empty name is that of the default.
+fn parse_protocol(name: &str) -> Option<Protocol> {
+    if name.is_empty() {
+        Some(Protocol::default())
+    } else {
+        Protocol::from_keyword(name)
     }
 }

@@ -6,10 +6,10 @@
 use std::net::IpAddr;
 
 use cni::Result;
+use inet::Protocol;
 use netlink::conntrack::{Connection, Handle};
 use netlink::nft::Key;
 
-use super::conf::Protocol;
 use super::plan::Plan;
 use super::remove::Removed;
 use crate::error::kernel;

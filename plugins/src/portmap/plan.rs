@@ -80,7 +80,8 @@ impl Plan {
         }) = mappings.iter().find(is_reserved)
         {
             return Err(Error::invalid_config(format!(
-                "host port {host_port}/{protocol} is used by the node itself (\"reservedPorts\"): use another hostPort"
+                "host port {host_port}/{} is used by the node itself (\"reservedPorts\"): use another hostPort",
+                protocol.keyword()
             )));
         }
         let owner = rules::owner_comment(call);
@@ -160,7 +161,7 @@ fn entry(mapping: &Mapping, address: IpNetwork) -> Option<Entry> {
         return None;
     }
     let host_ip = mapping.host_ip.filter(|ip| !ip.is_unspecified());
-    let name = format!("{port}/{protocol}");
+    let name = format!("{port}/{}", protocol.keyword());
     Some(Entry {
         maps: PortMaps::of(v6, host_ip.is_some()),
         key: match host_ip {

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use inet::IpFamily;
 use serde_json::{Value, json};
 
 use super::fixtures::{nine_pods, pod, policy, with_policy};
 use super::world::Change;
 use crate::{
-    ChainName, Changes, Compiler, Decision, Direction, ElementChanges, Elements, Family, Namespace,
+    ChainName, Changes, Compiler, Decision, Direction, ElementChanges, Elements, Namespace,
     NetworkPolicy, Peer, Pod, Ports, RuleSet,
 };
 
@@ -196,7 +197,7 @@ fn number_of_sets_is_bounded_for_selectors() {
 
 #[test]
 fn node_with_one_family_has_no_sets_for_the_other() {
-    let mut compiler = Compiler::for_family(Family::Ipv6);
+    let mut compiler = Compiler::for_family(IpFamily::Ipv6);
     let spec = json!({ "ingress": [{ "from": [
         { "podSelector": {} },
         { "ipBlock": { "cidr": "10.0.0.0/8" } },

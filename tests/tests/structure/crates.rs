@@ -7,29 +7,33 @@ use lab::find::workspace;
 use crate::{expect_none, modules, tokens, tree};
 
 /// The crates of the product, with the crates of this workspace that each may use.
-const CRATES: [(&str, &str); 17] = [
+const CRATES: [(&str, &str); 18] = [
+    ("inet", ""),
     ("cni", ""),
-    ("netlink", ""),
+    ("netlink", "inet"),
     ("gossip", ""),
     ("names", "gossip"),
     ("ipam", "cni"),
-    ("plugins", "cni ipam netlink"),
+    ("plugins", "cni inet ipam netlink"),
     ("installer", "cni netlink"),
-    ("policy", ""),
+    ("policy", "inet"),
     ("flows", "policy"),
-    ("services", ""),
-    ("bgp", ""),
-    ("model", "bgp cni gossip ipam names netlink policy services"),
+    ("services", "inet"),
+    ("bgp", "inet"),
+    (
+        "model",
+        "bgp cni gossip inet ipam names netlink policy services",
+    ),
     ("tasks", ""),
     ("k8s-client", "cni model tasks"),
-    ("controller", "k8s-client model tasks"),
+    ("controller", "inet k8s-client model tasks"),
     (
         "overlay-daemon",
-        "bgp cni flows gossip ipam k8s-client model names netlink policy services tasks",
+        "bgp cni flows gossip inet ipam k8s-client model names netlink policy services tasks",
     ),
     (
         "heddle",
-        "cni controller flows installer ipam k8s-client model netlink overlay-daemon policy",
+        "cni controller flows inet installer ipam k8s-client model netlink overlay-daemon policy",
     ),
 ];
 

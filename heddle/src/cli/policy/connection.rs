@@ -27,7 +27,7 @@ pub async fn trace(
     port: Option<u16>,
     protocol: &str,
 ) -> Result {
-    let protocol = Protocol::from_name(&protocol.to_uppercase())
+    let protocol = Protocol::from_keyword(protocol)
         .ok_or_else(|| Failure::new(format!("{protocol} is no protocol: use tcp, udp or sctp")))?;
     let description = request(config).await?;
     let (source, destination) = (addresses(&description, from)?, addresses(&description, to)?);
@@ -74,7 +74,7 @@ impl Node<'_> {
         ports.retain(|port| port.port != DNS_PORT || !self.dns_cache.contains(&destination));
         let is_node = self.addresses.contains(&destination);
         let is_wanted = |found: &&ClientPort| match port {
-            Some(port) => (found.protocol.into(), found.port) == port,
+            Some(port) => (found.protocol, found.port) == port,
             None => !is_node,
         };
         let wanted: Vec<_> = ports.iter().filter(is_wanted).collect();
@@ -142,7 +142,7 @@ impl Node<'_> {
         )))?;
         let mut are_allowed = !endpoints.is_empty();
         for endpoint in endpoints {
-            let target = Some((port.protocol.into(), endpoint.port()));
+            let target = Some((port.protocol, endpoint.port()));
             let (is_allowed, verdict) = self.verdict(source, endpoint.ip(), target);
             let place = self.place(endpoint.ip());
             print(&format!("{source} -> {endpoint} ({place}): {verdict}"))?;
@@ -209,7 +209,7 @@ pub fn local_addresses() -> Result<(Vec<IpAddr>, Vec<IpAddr>)> {
 }
 
 fn port_name(port: &ClientPort) -> String {
-    format!("{}/{}", port.port, port.protocol.as_str())
+    format!("{}/{}", port.port, port.protocol.keyword())
 }
 
 fn addresses(description: &Description, name: &str) -> Result<Vec<IpAddr>> {

@@ -47,7 +47,7 @@ fn nodes() -> Vec<Node> {
 }
 
 /// Adds to the report of `to` that packets of these nodes do not arrive, by these address families. They get no replies.
-fn lose(nodes: &mut [Node], from: &[&str], to: &str, families: &[Family]) {
+fn lose(nodes: &mut [Node], from: &[&str], to: &str, families: &[IpFamily]) {
     for node in nodes.iter_mut() {
         let summary = node.summary.as_mut().expect("a summary");
         if from.contains(&node.name.as_str()) && families.len() == 2 {
@@ -58,8 +58,8 @@ fn lose(nodes: &mut [Node], from: &[&str], to: &str, families: &[Family]) {
             let losses = summary.losses.as_mut().expect("losses");
             for family in families {
                 let lost = match family {
-                    Family::Ipv4 => &mut losses.ipv4,
-                    Family::Ipv6 => &mut losses.ipv6,
+                    IpFamily::Ipv4 => &mut losses.ipv4,
+                    IpFamily::Ipv6 => &mut losses.ipv6,
                 };
                 lost.all.extend(from.iter().map(|name| (*name).to_owned()));
             }
@@ -71,7 +71,7 @@ fn lose(nodes: &mut [Node], from: &[&str], to: &str, families: &[Family]) {
 fn problems(nodes: &[Node]) -> Vec<String> {
     let problems = check(&status(), 8472, nodes).problems.into_iter();
     let text = |problem: Problem| {
-        let families: Vec<_> = problem.families.iter().map(Family::to_string).collect();
+        let families: Vec<_> = problem.families.iter().map(IpFamily::to_string).collect();
         let [from, to] = [problem.from, problem.to].map(|names| names.join(","));
         format!("{from} -> {to} {}: {}", families.join(","), problem.cause)
     };
@@ -86,7 +86,7 @@ fn expect(nodes: &[Node], expected: &[&str]) {
     }
 }
 
-const BOTH: [Family; 2] = [Family::Ipv4, Family::Ipv6];
+const BOTH: [IpFamily; 2] = [IpFamily::Ipv4, IpFamily::Ipv6];
 
 #[test]
 fn all_paths_of_a_healthy_cluster_are_counted() {
@@ -99,7 +99,7 @@ fn all_paths_of_a_healthy_cluster_are_counted() {
 fn lost_packets_are_reported_with_direction_and_family() {
     let mut nodes = nodes();
     lose(&mut nodes, &["n1"], "n3", &BOTH);
-    lose(&mut nodes, &["n3"], "n4", &[Family::Ipv6]);
+    lose(&mut nodes, &["n3"], "n4", &[IpFamily::Ipv6]);
     expect(
         &nodes,
         &[

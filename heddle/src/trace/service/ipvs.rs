@@ -18,7 +18,7 @@ pub fn parse(text: &str) -> Option<Rules> {
                 }
             }
             [protocol @ ("TCP" | "UDP" | "SCTP"), virtual_server, ..] => {
-                let protocol = Protocol::parse(&protocol.to_lowercase());
+                let protocol = Protocol::from_keyword(protocol);
                 ports.extend(
                     address(virtual_server)
                         .zip(protocol)
@@ -80,7 +80,7 @@ TCP  0A60000A:0050 rr
                 format!(
                     "{} {} {:?}",
                     port.name,
-                    port.protocol.as_str(),
+                    port.protocol.keyword(),
                     port.backends.all
                 )
             })

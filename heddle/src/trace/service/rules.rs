@@ -102,7 +102,7 @@ impl Rules {
         let Some(port) = port else {
             let existing: Vec<String> = ports
                 .iter()
-                .map(|port| format!("{}/{}", port.port, port.protocol.as_str()))
+                .map(|port| format!("{}/{}", port.port, port.protocol.keyword()))
                 .collect();
             let existing = existing.join(", ");
             return lost(
@@ -148,7 +148,7 @@ impl Rules {
                 port.address
                     .map_or(has_node_ports, |address| address == dst)
             })
-            .sorted_by_key(|port| (port.port, port.protocol.as_str()))
+            .sorted_by_key(|port| (port.port, port.protocol.keyword()))
             // In the mode `iptables`, a node port has a second rule for the loopback addresses.
             .dedup()
             .collect()

@@ -4,11 +4,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use itertools::Itertools;
 use model::names::SERVICES_TABLE;
-use model::socket::services::{self, Frontend, ServiceNames};
+use model::socket::services::{Frontend, ServiceNames};
 use overlay_daemon::inspect::{Choice, InstalledTable, Origin, Treatment};
 
 use super::port::{Client, ClientPort, ProxiedService, backends, count_backends};
-use crate::trace::result::{Hop, Problem, Protocol, ProxyMode, Service};
+use crate::trace::result::{Hop, Problem, ProxyMode, Service};
 use crate::trace::tracer::{REPAIRED_BY_DAEMON, Step, Tracer};
 
 /// The number of ports that a message lists.
@@ -35,7 +35,7 @@ pub fn ports_at(
         ports.push(ClientPort {
             name,
             port: frontend.port,
-            protocol: frontend.protocol.into(),
+            protocol: frontend.protocol,
             endpoints,
             remark: Some(remark),
         });
@@ -72,7 +72,7 @@ impl Tracer<'_> {
             ..hop(format_args!(
                 "{}/{}",
                 SocketAddr::new(dst, frontend.port),
-                Protocol::from(frontend.protocol).as_str()
+                frontend.protocol.keyword()
             ))
         };
         let origin = if self.input.is_some() {
@@ -104,7 +104,7 @@ impl Tracer<'_> {
                 name,
                 address: dst,
                 port: frontend.port,
-                protocol: frontend.protocol.into(),
+                protocol: frontend.protocol,
                 mode: ProxyMode::Heddle,
                 backends: backends(&translation.endpoints),
             },
@@ -145,7 +145,7 @@ impl Tracer<'_> {
         let packet = self.packet;
         frontends.find(|frontend| {
             packet.port.map_or(!is_node, |port| port == frontend.port)
-                && (packet.protocol).is_none_or(|wanted| wanted == frontend.protocol.into())
+                && (packet.protocol).is_none_or(|wanted| wanted == frontend.protocol)
         })
     }
 }
@@ -196,16 +196,5 @@ fn hop(place: impl std::fmt::Display) -> Hop {
 }
 
 fn port_name(frontend: Frontend) -> String {
-    let protocol = Protocol::from(frontend.protocol);
-    format!("{}/{}", frontend.port, protocol.as_str())
-}
-
-impl From<services::Protocol> for Protocol {
-    fn from(protocol: services::Protocol) -> Self {
-        match protocol {
-            services::Protocol::Tcp => Self::Tcp,
-            services::Protocol::Udp => Self::Udp,
-            services::Protocol::Sctp => Self::Sctp,
-        }
-    }
+    format!("{}/{}", frontend.port, frontend.protocol.keyword())
 }

@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use inet::IpFamily;
 use netlink_packet_core::NLA_F_NESTED;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
 use super::rewrite::{load_original, load_reply};
 use super::{Expr, NETWORK_HEADER, Step, TRANSPORT_HEADER, attribute, bytes, untyped};
-use crate::nft::message::IpFamily;
 
 /// A part of a key. Each one is padded to a multiple of four bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,5 +1,6 @@
 //! Expressions for frames in a table of the family `bridge`.
 
+use inet::IpFamily;
 use ipnetwork::IpNetwork;
 use netlink_packet_core::NLA_F_NESTED;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
@@ -9,7 +10,6 @@ use super::{
     Expr, LINK_HEADER, NETWORK_HEADER, Op, Step, TRANSPORT_HEADER, attribute, bytes, compare,
     compared, load_meta, mask, member, payload, untyped,
 };
-use crate::nft::message::IpFamily;
 
 /// The fields of a frame that contain its source, for [`Expr::frame_source_in_set`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

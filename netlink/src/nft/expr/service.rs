@@ -1,10 +1,10 @@
 //! Lookups of the requested service in maps with keys made by `Key::service` (protocol and port) or `Key::service_at`
 //! (with the destination address).
 
+use inet::IpFamily;
 use netlink_packet_netfilter::nftables::{Expressions, Lookup, Meta, MetaKey, Payload, Register};
 
 use super::{Expr, NETWORK_HEADER, Step, TRANSPORT_HEADER, member, untyped};
-use crate::nft::message::IpFamily;
 
 /// The key of a service map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

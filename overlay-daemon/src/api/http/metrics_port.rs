@@ -16,6 +16,7 @@ use axum::middleware::map_response;
 use axum::response::Response;
 use axum::routing::get;
 use futures_util::future::join_all;
+use inet::Protocol;
 use tasks::http_connections::{self, Listener};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
@@ -24,7 +25,6 @@ use tokio::time::sleep;
 use crate::core::State as DaemonState;
 use crate::core::ports::{Alternatives, Port};
 use crate::overlay::Report;
-use crate::system::port_holder::Protocol;
 
 /// Clients get metrics that are at most this old.
 const MAX_AGE: Duration = Duration::from_secs(1);

@@ -7,6 +7,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use inet::Protocol;
 use jiff::Timestamp;
 use model::Problem;
 use tasks::http_connections::Connections;
@@ -23,7 +24,6 @@ use super::{own_report, tls};
 use crate::core::State;
 use crate::core::ports::{Alternatives, Port};
 use crate::membership::{Membership, OwnNode};
-use crate::system::port_holder::Protocol;
 use crate::system::sockets::listen_tcp;
 
 const MAX_HANDSHAKES: usize = 32;

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use curve25519_dalek::MontgomeryPoint;
 use gossip::TunnelKeys;
+use inet::Protocol;
 use ipnetwork::IpNetwork;
 use model::names::TUNNELS;
 use netlink::link::{self, Wireguard};
@@ -19,7 +20,7 @@ use tracing::info;
 use crate::overlay::stale::StaleObjects;
 use crate::overlay::wireguard::first_handshakes::FirstHandshakes;
 use crate::overlay::wireguard::state::{TunnelPeer, TunnelState};
-use crate::system::port_holder::{Protocol, port_holder};
+use crate::system::port_holder::port_holder;
 
 const KIND: &str = "wireguard";
 

@@ -2,11 +2,12 @@
 //! peers do not notice it: nftables rewrites the port of received packets, and the FDB entries name that of the peers. Rewriting sent
 //! packets would leave them with a wrong checksum.
 
+use inet::Protocol;
 use model::Problem;
 use tracing::warn;
 
 use crate::overlay::observed::Observed;
-use crate::system::port_holder::{Protocol, free_udp_port, is_udp_port_free, port_holder};
+use crate::system::port_holder::{free_udp_port, is_udp_port_free, port_holder};
 
 #[derive(Debug)]
 pub(super) struct VxlanPort {

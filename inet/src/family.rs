@@ -1,0 +1,53 @@
+//! Address families.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+/// The address family of a packet or an address.
+// The aliases are the names in the API of Kubernetes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum IpFamily {
+    /// IPv4.
+    #[serde(alias = "IPv4")]
+    Ipv4,
+    /// IPv6.
+    #[serde(alias = "IPv6")]
+    Ipv6,
+}
+
+impl IpFamily {
+    /// Both families.
+    pub const ALL: [Self; 2] = [Self::Ipv4, Self::Ipv6];
+
+    /// The family of an address.
+    pub fn of(address: IpAddr) -> Self {
+        if address.is_ipv4() {
+            Self::Ipv4
+        } else {
+            Self::Ipv6
+        }
+    }
+
+    /// The length of an address in bits.
+    pub fn bits(self) -> u8 {
+        self.choose(32, 128)
+    }
+
+    /// The value for this family.
+    pub fn choose<T>(self, ipv4: T, ipv6: T) -> T {
+        match self {
+            Self::Ipv4 => ipv4,
+            Self::Ipv6 => ipv6,
+        }
+    }
+}
+
+impl fmt::Display for IpFamily {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        f.write_str(self.choose("IPv4", "IPv6"))
+    }
+}
