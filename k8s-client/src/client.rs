@@ -4,6 +4,8 @@ mod list;
 mod namespaced;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use model::Problem;
@@ -34,7 +36,7 @@ impl Client {
     /// A client for the servers and credentials of the configuration. It does not contact a server yet. Its tasks run on the caller's
     /// runtime; a [`Subscription`] can be read on any thread.
     ///
-    /// With `services`, it also returns the [`Endpoints`], which the caller may follow.
+    /// With `services`, it also returns the [`Endpoints`], for [`Self::follow_endpoints`].
     ///
     /// # Errors
     /// `kubeconfig`, the service account or a proxy variable is invalid.
@@ -44,6 +46,16 @@ impl Client {
             Self::new(access.transport, &access.server),
             access.endpoints,
         ))
+    }
+
+    /// Uses the `known` endpoints at once, and returns the task that follows the current ones. It passes each new list to `store`.
+    pub fn follow_endpoints<S: Fn(Vec<SocketAddr>)>(
+        &self,
+        endpoints: Endpoints,
+        known: Vec<SocketAddr>,
+        store: S,
+    ) -> impl Future<Output = Infallible> + use<S> {
+        endpoints.follow(self.subscribe_unscoped(), known, store)
     }
 
     pub(super) fn new(transport: Transport, server: &str) -> Self {

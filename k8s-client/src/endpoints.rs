@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 use super::dialer;
 use super::proxy::Proxy;
 use super::servers::{Server, Servers};
-use super::{Client, Event, Kind, Resource, Scope, Subscription};
+use super::{Event, Kind, Resource, Scope, Subscription};
 
 /// The certificate of each API server has this name, but not necessarily its address.
 const TLS_NAME: &str = "kubernetes.default.svc";
@@ -23,7 +23,7 @@ const MOVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The slice that the API servers maintain themselves.
 #[derive(Debug, Deserialize)]
-struct Slice {
+pub(super) struct Slice {
     endpoints: Option<Vec<Endpoint>>,
     ports: Option<Vec<Port>>,
 }
@@ -65,14 +65,12 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
-    /// Adds the `known` endpoints at once, and returns the task that follows the current ones. It passes each new list to `store`.
-    pub fn follow<S: Fn(Vec<SocketAddr>)>(
+    pub(super) fn follow<S: Fn(Vec<SocketAddr>)>(
         self,
-        client: &Client,
+        slices: Subscription<Slice>,
         mut known: Vec<SocketAddr>,
         store: S,
     ) -> impl Future<Output = Infallible> + use<S> {
-        let slices = client.subscribe_unscoped();
         known.truncate(MAX_ENDPOINTS);
         self.apply(&known);
         slices.set_scope(Scope::Fields("metadata.name=kubernetes".into()));

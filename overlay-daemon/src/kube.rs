@@ -33,7 +33,7 @@ pub async fn client(state: &State, config: &Config) -> Result<Client, Problem> {
                 consequence,
             );
             let known = cache.load().unwrap_or_default();
-            tokio::spawn(endpoints.follow(&client, known, move |new| cache.store(new)));
+            tokio::spawn(client.follow_endpoints(endpoints, known, move |new| cache.store(new)));
         }
         Ok(client)
     };

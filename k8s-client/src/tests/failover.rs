@@ -190,7 +190,7 @@ async fn the_last_endpoint_is_used_after_a_restart_with_the_name_of_the_service(
         let (client, endpoints) = Client::load(&config).await.unwrap();
         let (known, stored) = (stored.borrow().clone(), stored.clone());
         let store = move |new| drop(stored.send_replace(new));
-        let task = tokio::spawn(endpoints.unwrap().follow(&client, known, store));
+        let task = tokio::spawn(client.follow_endpoints(endpoints.unwrap(), known, store));
         (client, task)
     };
     let (_, first) = start().await;
