@@ -20,6 +20,7 @@ mod install;
 pub mod kubectl;
 mod names;
 mod output;
+mod overview;
 mod period;
 mod pods;
 mod policy;
@@ -50,7 +51,7 @@ use self::output::{Failure, Format, Result, print_verbatim};
 
 /// The node daemon of the Heddle overlay network, and commands to operate it.
 #[derive(Debug, Parser)]
-#[command(version, about, max_term_width = 100)]
+#[command(version, about, max_term_width = 100, help_template = overview::help_template())]
 pub struct Cli {
     #[command(flatten)]
     settings: Settings,

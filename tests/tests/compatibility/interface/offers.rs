@@ -121,7 +121,7 @@ fn add_command(node: &Node, programs: &Programs, words: &[&str], lines: &mut Lin
             let is_group =
                 words.is_empty() && line.ends_with(':') && !OTHER_HEADINGS.contains(&line);
             is_in_commands = line == "Commands:" || is_group;
-        } else if is_in_commands && !line.starts_with("   ") {
+        } else if is_in_commands && line.starts_with("  ") && !line.starts_with("   ") {
             for subcommand in tokens.take(1).filter(|word| *word != "help") {
                 add_command(node, programs, &[words, &[subcommand]].concat(), lines)?;
             }
