@@ -3,9 +3,12 @@
 //! - [`config`]: the configuration, its validation, and what follows from it
 //! - [`status`], [`socket`]: the documents and requests of the daemon's HTTP API
 //! - [`channel`]: the datagrams between nodes
+//! - [`ports`], [`state_files`]: the lists from which the manual is generated
 //! - [`host`]: readers of this host's files and settings
 //! - the other modules: nodes, the names of kernel objects, and problems
 
+#[macro_use]
+mod catalog;
 pub mod channel;
 pub mod config;
 mod escape;
@@ -16,9 +19,11 @@ mod known_addresses;
 pub mod names;
 mod networks;
 pub mod node_lists;
+pub mod ports;
 mod problem;
 mod severity;
 pub mod socket;
+pub mod state_files;
 pub mod status;
 pub mod tunnel_keys;
 pub mod view;

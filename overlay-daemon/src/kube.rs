@@ -29,7 +29,7 @@ pub async fn client(state: &State, config: &Config) -> Result<Client, Problem> {
             let consequence = "after a reboot, only the configured API servers are known";
             let cache: Cache<Vec<SocketAddr>> = Cache::new(
                 state,
-                config.state_dir.join("api-servers.json"),
+                model::state_files::API_SERVERS.path(&config.state_dir),
                 consequence,
             );
             let known = cache.load().unwrap_or_default();

@@ -17,6 +17,7 @@ pub fn cases() -> Vec<Case> {
         addresses_in_use_are_rejected,
         configuration::mistakes_in_heddle_toml_are_named: [Need::Heddle],
         configuration::mistakes_in_nodes_toml_are_named: [Need::Heddle],
+        configuration::single_addresses_in_place_of_ranges_are_accepted_with_a_warning,
         configuration::unusual_but_working_files_are_accepted: [Need::Heddle],
         files::unreadable_configurations_are_rejected: [Need::Heddle],
         files::daemon_keeps_the_nodes_of_the_last_good_file: lab::overlay::NEEDS,

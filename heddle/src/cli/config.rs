@@ -13,6 +13,9 @@ use super::output::{Failure, Result, print, print_error};
 
 pub fn check(config: &Config) -> Result {
     config.check_mistakes().map_err(Failure::configuration)?;
+    for warning in &config.warnings {
+        print_error(&format!("warning: {warning}"));
+    }
     match config.missing_file().map_err(Failure::configuration)? {
         Some(missing) => print_error(&format!("warning: {missing}")),
         None => check_membership_files(config).map_err(Failure::configuration)?,

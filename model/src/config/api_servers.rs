@@ -1,7 +1,7 @@
 //! The key `api_servers`.
 
 use super::validate::invalid;
-use super::{Config, MembershipKind, host};
+use super::{Config, host};
 use crate::Problem;
 
 const KEY: &str = "api_servers";
@@ -11,10 +11,6 @@ const EXAMPLE: &str = "write each URL as in \"https://192.0.2.1:6443\"";
 impl Config {
     pub(super) fn validate_api_servers(&self) -> Result<(), Problem> {
         let count = self.api_servers.len();
-        if count > 0 && self.membership != MembershipKind::Kubernetes {
-            let cause = "it is set, but \"membership\" is not \"kubernetes\"";
-            return Err(invalid(KEY, cause, "remove it"));
-        }
         if count > MAX_SERVERS {
             let cause = format!("it has {count} URLs");
             return Err(invalid(KEY, cause, format!("name at most {MAX_SERVERS}")));
@@ -61,6 +57,7 @@ impl Config {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use crate::config::MembershipKind;
 
     fn validate(urls: &[&str]) -> Result<(), Problem> {
         let config = Config {

@@ -11,8 +11,8 @@ use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 pub use self::address::PeerAddress;
+use super::Secret;
 use super::validate::invalid;
-use super::{MembershipKind, Secret};
 use crate::Problem;
 
 /// The maximum length of a password in bytes (`TCP_MD5SIG_MAXKEYLEN`).
@@ -118,24 +118,8 @@ impl Bgp {
         !self.services.is_empty() || !self.external_ips.is_empty()
     }
 
-    pub(super) fn validate(
-        &self,
-        membership: MembershipKind,
-        node_name: &str,
-    ) -> Result<(), Problem> {
+    pub(super) fn validate(&self, node_name: &str) -> Result<(), Problem> {
         validate_asn("bgp.asn", self.asn)?;
-        for (key, is_set) in [
-            ("bgp.services", !self.services.is_empty()),
-            ("bgp.external_ips", !self.external_ips.is_empty()),
-            ("bgp.withdraw_if_cordoned", self.withdraw_if_cordoned),
-            ("bgp.announce_if_excluded", self.announce_if_excluded),
-        ] {
-            if is_set && membership != MembershipKind::Kubernetes {
-                let cause =
-                    "Services come from the API server, but \"membership\" is not \"kubernetes\"";
-                return Err(invalid(key, cause, "remove it"));
-            }
-        }
         if self.router_id == Some(Ipv4Addr::UNSPECIFIED) {
             let remedy = "use an IPv4 address of this node";
             return Err(invalid("bgp.router_id", "0.0.0.0 is reserved", remedy));

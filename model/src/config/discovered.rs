@@ -12,7 +12,7 @@ use crate::same_family;
 impl Config {
     /// The file with the discovered ranges, as a JSON list.
     pub fn discovered_cidrs_file(&self) -> PathBuf {
-        self.state_dir.join("cluster-cidrs.json")
+        crate::state_files::CLUSTER_CIDRS.path(&self.state_dir)
     }
 
     /// The ranges in that file. A damaged file has none, and is replaced when they are discovered again.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::range::AddressRange;
 use super::validate::invalid;
-use super::{Bgp, Config, MembershipKind};
+use super::{Bgp, Config};
 use crate::Problem;
 
 const POOLS: &str = "load_balancer.pools";
@@ -160,11 +160,6 @@ impl Config {
         let Some(LoadBalancer { class, pools, .. }) = &self.load_balancer else {
             return Ok(());
         };
-        if self.membership != MembershipKind::Kubernetes {
-            let cause =
-                "Services come from the API server, but \"membership\" is not \"kubernetes\"";
-            return Err(invalid("load_balancer", cause, "remove the table"));
-        }
         if let Some(class) = class.as_ref().filter(|class| !is_qualified_name(class)) {
             let cause = format!("no Service can have the loadBalancerClass {class:?}");
             let remedy = r#"write it as in "heddle.dev/load-balancer", or remove the key"#;

@@ -5,13 +5,13 @@ mod bgp;
 mod chained_plugins;
 mod derived;
 mod discovered;
+mod exclusions;
 mod fast_path;
 mod former_names;
 mod host;
 mod load_balancer;
 mod messages;
 mod mistakes;
-mod multicast;
 mod names;
 mod new;
 mod prefix_lengths;
@@ -39,6 +39,7 @@ use self::messages::{syntax_error, value_error};
 use crate::host::identity;
 use crate::{Guard, Problem, contains};
 pub use chained_plugins::{ChainedPlugin, MANAGED_PLUGINS};
+pub use exclusions::{EXCLUSIONS, Exclusion, Setting};
 pub use fast_path::FastPath;
 pub use load_balancer::{AddressRange, Announce, LoadBalancer, Pool};
 pub use new::new_configuration;
@@ -173,6 +174,9 @@ pub struct Config {
     /// The configuration file, if it contains secrets and users other than root can access it.
     #[serde(skip)]
     pub exposed: Option<PathBuf>,
+    /// Values that work, but may not be what the operator has meant.
+    #[serde(skip)]
+    pub warnings: Vec<Problem>,
     /// The elements of `cluster_cidrs` that are not configured.
     #[serde(skip)]
     pub discovered_cidrs: Vec<IpNetwork>,
@@ -303,6 +307,7 @@ impl Default for Config {
             bgp: None,
             load_balancer: None,
             exposed: None,
+            warnings: Vec::new(),
             discovered_cidrs: Vec::new(),
         }
     }
@@ -376,7 +381,7 @@ impl Config {
             .extract()
             .map_err(|error| value_error(&error, &written, &keys, file))?;
         let understood = serde_json::to_value(&config).unwrap_or_default();
-        prefix_lengths::require("", &written, &understood)?;
+        prefix_lengths::check("", &written, &understood, &mut config.warnings)?;
         if written["node_name"].is_null() && config.membership != MembershipKind::Kubernetes {
             let is_static = config.membership == MembershipKind::Static;
             let nodes_file = is_static.then_some(config.nodes_file.as_path());

@@ -1,7 +1,7 @@
 //! Validation of `names` and its keys.
 
+use super::Config;
 use super::validate::invalid;
-use super::{Config, MembershipKind};
 use crate::Problem;
 
 /// A name in DNS has up to 253 characters, and that of a container up to 128.
@@ -11,13 +11,6 @@ impl Config {
     pub(super) fn validate_name_server(&self) -> Result<(), Problem> {
         if !self.names {
             return Ok(());
-        }
-        if !matches!(
-            self.membership,
-            MembershipKind::Gossip | MembershipKind::Etcd
-        ) {
-            let cause = "it is true, but \"membership\" is neither \"gossip\" nor \"etcd\"";
-            return Err(invalid("names", cause, "set it to false"));
         }
         let domain = &self.names_domain;
         if domain.len() > MAX_DOMAIN_LENGTH || !::names::is_valid_name(domain) {
@@ -57,6 +50,7 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::MembershipKind;
 
     #[test]
     fn invalid_values_are_named() {

@@ -1,32 +1,52 @@
-//! Rejects an address where a range is expected: `ipnetwork` reads it as a /32 or /128.
+//! Finds addresses where a range is expected: `ipnetwork` reads them as a /32 or /128, which the operator may not have meant.
 
 use serde_json::Value;
 
 use super::validate::invalid;
 use crate::Problem;
 
-/// Compares the values as they were written with the same values as they were understood, so that it covers every key with a range.
-pub(super) fn require(key: &str, written: &Value, understood: &Value) -> Result<(), Problem> {
+/// The keys for which a range of one address cannot work.
+const RANGES_ONLY: [&str; 1] = ["cluster_cidrs"];
+
+/// A warning for each such address. Compares the values as they were written with the same values as they were understood, so that it
+/// covers every key with a range.
+///
+/// # Errors
+/// If the key needs a range of several addresses.
+pub(super) fn check(
+    key: &str,
+    written: &Value,
+    understood: &Value,
+    warnings: &mut Vec<Problem>,
+) -> Result<(), Problem> {
     match (written, understood) {
         (Value::Object(written), _) => written.iter().try_for_each(|(name, written)| {
             let key = format!("{key}.{name}");
-            require(key.trim_start_matches('.'), written, &understood[name])
+            check(
+                key.trim_start_matches('.'),
+                written,
+                &understood[name],
+                warnings,
+            )
         }),
         (Value::Array(written), Value::Array(understood)) => {
             let mut pairs = written.iter().zip(understood);
-            pairs.try_for_each(|(written, understood)| require(key, written, understood))
+            pairs.try_for_each(|(written, understood)| check(key, written, understood, warnings))
         }
         (Value::String(written), Value::String(understood))
             if understood.contains('/') && !written.contains('/') =>
         {
-            let remedy = format!(
-                "write the range as \"{written}/LENGTH\", or \"{understood}\" for this address only"
-            );
-            Err(invalid(
+            let cause = format!("{written:?} has no prefix length");
+            let remedy = format!("write the range as \"{written}/LENGTH\"");
+            if RANGES_ONLY.contains(&key) {
+                return Err(invalid(key, cause, remedy));
+            }
+            warnings.push(invalid(
                 key,
-                format!("{written:?} has no prefix length"),
-                remedy,
-            ))
+                format!("{cause}, so it means this address only"),
+                format!("{remedy}, or \"{understood}\" if that is intended"),
+            ));
+            Ok(())
         }
         _ => Ok(()),
     }

@@ -1,10 +1,8 @@
-//! The key `services`.
+//! The external addresses of Services.
 
 use ipnetwork::IpNetwork;
 
-use super::validate::invalid;
-use super::{Announce, Config, MembershipKind};
-use crate::Problem;
+use super::{Announce, Config};
 
 impl Config {
     /// The ranges of the external addresses of Services that the nodes attract.
@@ -15,13 +13,5 @@ impl Config {
             .flatten()
             .chain(self.pool_networks(Announce::Layer2))
             .collect()
-    }
-
-    pub(super) fn validate_services(&self) -> Result<(), Problem> {
-        if self.services && self.membership != MembershipKind::Kubernetes {
-            let cause = "it is true, but Services come from the API server and \"membership\" is not \"kubernetes\"";
-            return Err(invalid("services", cause, "set it to false"));
-        }
-        Ok(())
     }
 }

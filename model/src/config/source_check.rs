@@ -4,7 +4,7 @@ use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 use super::validate::invalid;
-use super::{Config, Encryption, IngressPolicy, MembershipKind};
+use super::{Config, Encryption, IngressPolicy};
 use crate::Problem;
 
 const EXEMPTIONS: &str = "source_exemptions";
@@ -39,34 +39,10 @@ impl Config {
             (self.encryption == Encryption::Required).then_some("encryption")
         }
     }
-
-    pub(super) fn validate_source_check(&self) -> Result<(), Problem> {
-        let required_by = self.source_check_required_by();
-        if !self.source_check
-            && let Some(key) = required_by
-        {
-            let cause = format!("it is false, but \"{key}\" relies on the addresses of pods");
-            let remedy = format!("set it to true, and exempt single pods by \"{EXEMPTIONS}\"");
-            return Err(invalid("source_check", cause, remedy));
-        }
-        for exemption in &self.source_exemptions {
-            exemption.validate()?;
-            if let Some(key) = required_by
-                && self.membership == MembershipKind::Kubernetes
-                && exemption.namespaces.is_empty()
-            {
-                let cause = format!(
-                    "an entry applies to all pods, so that each one could bypass \"{key}\" by an annotation"
-                );
-                return Err(invalid(EXEMPTIONS, cause, "add \"namespaces\" to it"));
-            }
-        }
-        Ok(())
-    }
 }
 
 impl SourceExemption {
-    fn validate(&self) -> Result<(), Problem> {
+    pub(super) fn validate(&self) -> Result<(), Problem> {
         if self.ranges.is_empty() && !self.macs && !self.any {
             let remedy = "add \"ranges\", \"macs = true\" or \"any = true\"";
             return Err(invalid(EXEMPTIONS, "an entry allows nothing", remedy));

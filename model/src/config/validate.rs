@@ -7,7 +7,7 @@ use http::Uri;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 
-use super::{Config, Encryption, FastPath, MembershipKind, Secret, host};
+use super::{Config, MembershipKind, Secret, SourceExemption, host};
 use crate::{Problem, overlap};
 
 /// Maximum length of a label in DNS and of most host names.
@@ -26,7 +26,7 @@ impl Config {
         self.validate_names()?;
         self.validate_cluster_cidrs()?;
         self.validate_vxlan_and_ports()?;
-        self.validate_encryption()?;
+        self.validate_exclusions()?;
         match self.membership {
             MembershipKind::Gossip => {
                 self.validate_gossip()?;
@@ -39,62 +39,15 @@ impl Config {
             MembershipKind::Static | MembershipKind::Kubernetes => {}
         }
         if let Some(bgp) = &self.bgp {
-            bgp.validate(self.membership, &self.node_name)?;
+            bgp.validate(&self.node_name)?;
         }
-        self.validate_network_policy()?;
         self.validate_api_servers()?;
-        self.validate_services()?;
         self.validate_load_balancer()?;
-        self.validate_multicast()?;
         self.validate_name_server()?;
         self.validate_chained_plugins()?;
-        self.validate_source_check()
-    }
-
-    fn validate_network_policy(&self) -> Result<(), Problem> {
-        if !self.network_policy {
-            return Ok(());
-        }
-        if self.membership != MembershipKind::Kubernetes {
-            let cause = "NetworkPolicies come from the API server, but \"membership\" is not \"kubernetes\"";
-            let remedy = "set it to false, or use \"ingress_policy\"";
-            return Err(invalid("network_policy", cause, remedy));
-        }
-        if self.ingress_policy.is_some() {
-            let cause = "\"ingress_policy\" is also set";
-            return Err(invalid("network_policy", cause, "remove one of them"));
-        }
-        Ok(())
-    }
-
-    fn validate_encryption(&self) -> Result<(), Problem> {
-        const KEY: &str = "encryption";
-        if self.encryption != Encryption::Off && self.fast_path == FastPath::On {
-            let cause = "the fast path does not encrypt, but \"fast_path\" is true";
-            return Err(invalid(KEY, cause, "set \"fast_path\" to \"auto\""));
-        }
-        if self.encryption != Encryption::Off && self.membership == MembershipKind::Etcd {
-            let cause = "\"membership\" is \"etcd\", by which nodes do not publish WireGuard keys";
-            return Err(invalid(
-                KEY,
-                cause,
-                "use another membership source, or \"off\"",
-            ));
-        }
-        if self.encryption != Encryption::Required {
-            return Ok(());
-        }
-        if self.cluster_cidrs.is_empty() {
-            let cause = "\"required\" drops unencrypted packets with addresses in \"cluster_cidrs\", which is empty";
-            let remedy = "set \"cluster_cidrs\" to the ranges for pod addresses";
-            return Err(invalid(KEY, cause, remedy));
-        }
-        if !self.previous_devices.is_empty() {
-            let cause = "\"previous_devices\" contains overlays that do not encrypt";
-            let remedy = "write \"preferred\" until the migration is complete";
-            return Err(invalid(KEY, cause, remedy));
-        }
-        Ok(())
+        self.source_exemptions
+            .iter()
+            .try_for_each(SourceExemption::validate)
     }
 
     fn validate_names(&self) -> Result<(), Problem> {

@@ -21,7 +21,7 @@ pub struct Identity {
 impl Identity {
     /// The path of the file.
     pub fn path(state_dir: &Path) -> PathBuf {
-        state_dir.join("node.json")
+        crate::state_files::NODE.path(state_dir)
     }
 
     /// `None` if the file is missing or damaged.

@@ -18,7 +18,6 @@ use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use inet::Protocol;
 use itertools::Itertools;
 use model::Problem;
 use model::config::{Config, SOCKET};
@@ -30,7 +29,7 @@ use self::host_header::for_this_host;
 use crate::api::page;
 use crate::core::State as DaemonState;
 use crate::core::events::Event;
-use crate::core::ports::{Alternatives, Port};
+use crate::core::ports::Binding;
 
 /// Serves the API. Does not return unless there is an error.
 ///
@@ -52,13 +51,11 @@ async fn serve_status_port(address: Option<SocketAddr>, state: &DaemonState) -> 
     let Some(address) = address else {
         return pending().await;
     };
-    let port = Port {
-        key: "http",
-        protocol: Protocol::Tcp,
-        number: address.port(),
-        effect: "there is no status page",
-        alternatives: Alternatives::Any,
-    };
+    let port = Binding::new(
+        model::ports::HTTP,
+        address.port(),
+        "there is no status page",
+    );
     let listener = state
         .ports()
         .bind(port, || TcpListener::bind(address))

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bgp::{BfdSession, BfdState, bfd};
 use inet::IpFamily;
-use inet::Protocol;
 use model::config::BgpPeer;
 use model::names::bfd_discriminator;
 use nix::libc::{c_int, in6_pktinfo};
@@ -26,12 +25,12 @@ use tracing::debug;
 use super::connection::now;
 use super::shutdown::Shutdown;
 use super::socket::{self, MAX_TTL, RETRY_INTERVAL, family, scope, set_max_ttl, with_scope};
-use crate::core::ports::{Alternatives, Port, UnavailablePorts};
+use crate::core::ports::{Binding, UnavailablePorts};
 use crate::system::sockets;
 
 /// A random number that the kernel chooses when it starts.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-const PORT: u16 = 3784;
+const PORT: u16 = model::ports::BFD.fixed_number();
 /// The source port has to be at least this one, and differs for each session.
 const MIN_SOURCE_PORT: u16 = 49_152;
 const MAX_BIND_ATTEMPTS: u32 = 16;
@@ -70,15 +69,13 @@ impl Detector {
         if self.paths.is_empty() {
             return;
         }
-        let port = Port {
-            key: match self.family {
-                IpFamily::Ipv4 => "bfd_milliseconds (IPv4)",
-                IpFamily::Ipv6 => "bfd_milliseconds (IPv6)",
-            },
-            protocol: Protocol::Udp,
-            number: PORT,
-            effect: "a lost connection to a BGP peer is detected after the hold time only",
-            alternatives: Alternatives::None,
+        let port = Binding {
+            family: Some(self.family),
+            ..Binding::new(
+                model::ports::BFD,
+                PORT,
+                "a lost connection to a BGP peer is detected after the hold time only",
+            )
         };
         let family = self.family;
         let is_configured = |path: &Path| path.peer.bfd_milliseconds.is_some();

@@ -5,14 +5,13 @@ use std::io;
 use std::net::SocketAddr;
 
 use inet::IpFamily;
-use inet::Protocol;
 use model::config::BgpPeer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tracing::debug;
 
 use super::socket;
-use crate::core::ports::{Alternatives, Port, UnavailablePorts};
+use crate::core::ports::{Binding, UnavailablePorts};
 
 /// A peer with the task of its session.
 type PassivePeer = (BgpPeer, mpsc::Sender<TcpStream>);
@@ -46,15 +45,13 @@ impl Listener {
 
     /// Passes the connections of configured peers to their sessions, and closes all others.
     pub async fn run(self, ports: &UnavailablePorts) -> Infallible {
-        let port = Port {
-            key: match self.family {
-                IpFamily::Ipv4 => "bgp (IPv4)",
-                IpFamily::Ipv6 => "bgp (IPv6)",
-            },
-            protocol: Protocol::Tcp,
-            number: socket::PORT,
-            effect: "the node connects to the peers with \"passive\" itself",
-            alternatives: Alternatives::None,
+        let port = Binding {
+            family: Some(self.family),
+            ..Binding::new(
+                model::ports::BGP,
+                socket::PORT,
+                "the node connects to the peers with \"passive\" itself",
+            )
         };
         let listener = ports.bind(port, async || self.bind()).await;
         self.listening

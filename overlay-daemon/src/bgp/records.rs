@@ -3,13 +3,14 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use model::config::{BgpPeer, Config, Secret};
+use model::state_files::StateFile;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::core::State;
 use crate::core::cache::Cache;
 
-const FILE: &str = "bgp.json";
+const FILE: StateFile = model::state_files::BGP;
 const CONSEQUENCE: &str =
     "a BGP peer that is removed from the configuration keeps the routes for \"restart_seconds\"";
 
@@ -75,8 +76,8 @@ pub(super) struct RecordStore {
 impl RecordStore {
     /// Reads the records of an earlier daemon, and assigns them to the peers.
     pub fn load(config: &Config, daemon: &State, peers: &[&BgpPeer]) -> Self {
-        let volatile = Cache::new(daemon, config.run_dir.join(FILE), CONSEQUENCE);
-        let persistent = Cache::new(daemon, config.state_dir.join(FILE), CONSEQUENCE);
+        let volatile = Cache::new(daemon, config.run_dir.join(FILE.name), CONSEQUENCE);
+        let persistent = Cache::new(daemon, FILE.path(&config.state_dir), CONSEQUENCE);
         let entries: Option<Vec<Entry>> = volatile.load().or_else(|| persistent.load());
         let record = |mut entry: Entry| {
             entry.record.peer.password =

@@ -41,7 +41,7 @@ pub(super) async fn run(
 ) -> Infallible {
     let cache = Cache::new(
         state,
-        config.state_dir.join("services.json"),
+        model::state_files::BGP_SERVICES.path(&config.state_dir),
         "after a restart, the addresses of Services are announced only when the API server is reachable",
     );
     match kube::client(state, config).await {

@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 /// The port of BGP.
-pub(super) const PORT: u16 = 179;
+pub(super) const PORT: u16 = model::ports::BGP.fixed_number();
 /// The delay after a connection could not be accepted.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -6,8 +6,10 @@ use std::future::Future;
 use std::io;
 use std::time::Duration;
 
+use inet::IpFamily;
 use inet::Protocol;
 use model::Severity;
+use model::ports::{Number, Port};
 use model::status::{About, Warning};
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -16,35 +18,44 @@ use crate::system::port_holder::bind_error;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A port of the daemon.
+/// A socket that a feature needs.
 #[derive(Clone, Copy, Debug)]
-pub struct Port {
-    /// The configuration key that contains it.
-    pub key: &'static str,
+pub struct Binding {
+    /// The port in the list of all ports.
+    pub port: Port,
     /// The protocol.
     pub protocol: Protocol,
+    /// The address family, if each has its own socket that fails separately.
+    pub family: Option<IpFamily>,
     /// The number.
     pub number: u16,
-    /// What does not work without the port.
+    /// What does not work without the socket.
     pub effect: &'static str,
-    /// Which other numbers are possible.
-    pub alternatives: Alternatives,
 }
 
-/// Which other numbers a port can have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Alternatives {
-    /// Any.
-    Any,
-    /// Any that is the same on all nodes.
-    SameOnAllNodes,
-    /// None: a standard defines the number.
-    None,
+impl Binding {
+    /// A socket for the first protocol of a port, in both address families.
+    pub fn new(port: Port, number: u16, effect: &'static str) -> Self {
+        let protocol = port.protocols.first().copied().unwrap_or_default();
+        Self {
+            port,
+            protocol,
+            family: None,
+            number,
+            effect,
+        }
+    }
+
+    /// The key of the configuration, with the address family.
+    fn subject(&self) -> String {
+        let family = self.family.map(|family| format!(" ({family})"));
+        format!("{}{}", self.port.key, family.unwrap_or_default())
+    }
 }
 
 /// The ports that the daemon cannot use, with a warning for each configuration key and protocol. Clones share their content.
 #[derive(Clone, Debug, Default)]
-pub struct UnavailablePorts(watch::Sender<BTreeMap<(&'static str, Protocol), Warning>>);
+pub struct UnavailablePorts(watch::Sender<BTreeMap<(String, Protocol), Warning>>);
 
 impl UnavailablePorts {
     /// The warnings for the operator.
@@ -53,11 +64,11 @@ impl UnavailablePorts {
     }
 
     /// Calls `bind` until it succeeds.
-    pub async fn bind<T, F>(&self, port: Port, bind: impl Fn() -> F) -> T
+    pub async fn bind<T, F>(&self, binding: Binding, bind: impl Fn() -> F) -> T
     where
         F: Future<Output = io::Result<T>>,
     {
-        let id = (port.key, port.protocol);
+        let id = (binding.subject(), binding.protocol);
         let mut is_reported = false;
         loop {
             match bind().await {
@@ -66,16 +77,16 @@ impl UnavailablePorts {
                         .0
                         .send_if_modified(|warnings| warnings.remove(&id).is_some());
                     if was_unavailable {
-                        info!(key = port.key, "the port is available again");
+                        info!(key = id.0, "the port is available again");
                     }
                     return socket;
                 }
                 // The holder is searched once, because this reads the directories of all processes.
                 Err(error) if !is_reported => {
-                    let warning = warning(port, &error);
+                    let warning = warning(binding, &error);
                     warn!(remedy = warning.remedy, "{}", warning.text);
                     self.0
-                        .send_modify(|warnings| _ = warnings.insert(id, warning));
+                        .send_modify(|warnings| _ = warnings.insert(id.clone(), warning));
                     is_reported = true;
                 }
                 Err(_) => {}
@@ -85,18 +96,18 @@ impl UnavailablePorts {
     }
 }
 
-fn warning(port: Port, error: &io::Error) -> Warning {
-    let Port {
-        key,
+fn warning(binding: Binding, error: &io::Error) -> Warning {
+    let Binding {
         protocol,
         number,
         effect,
-        alternatives,
-    } = port;
-    let replace = match alternatives {
-        Alternatives::Any => format!(", or set \"{key}\" to another port"),
-        Alternatives::SameOnAllNodes => format!(", or set \"{key}\" to another port on all nodes"),
-        Alternatives::None => String::new(),
+        ..
+    } = binding;
+    let key = binding.subject();
+    let replace = match binding.port.number {
+        Number::OfNode => format!(", or set \"{key}\" to another port"),
+        Number::SameOnAllNodes => format!(", or set \"{key}\" to another port on all nodes"),
+        Number::Fixed(_) | Number::OfService => String::new(),
     };
     Warning {
         about: About::PORTS,
@@ -122,13 +133,8 @@ mod tests {
     #[test]
     fn the_process_that_holds_the_port_is_named() {
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = Port {
-            key: "http",
-            protocol: Protocol::Tcp,
-            number: socket.local_addr().unwrap().port(),
-            effect: "there is no status page",
-            alternatives: Alternatives::Any,
-        };
+        let number = socket.local_addr().unwrap().port();
+        let port = Binding::new(model::ports::HTTP, number, "there is no status page");
         let warning = warning(port, &io::ErrorKind::AddrInUse.into());
         let expected = format!(
             "(PID {}) holds it: there is no status page",

@@ -98,5 +98,5 @@ fn load(config: &Config) -> BTreeMap<String, SavedValue> {
 }
 
 fn file(config: &Config) -> PathBuf {
-    config.state_dir.join("sysctls.json")
+    model::state_files::SYSCTLS.path(&config.state_dir)
 }

@@ -19,6 +19,9 @@ use tracing::info;
 use crate::core::events::{EventDetails, EventKind, EventLog};
 use crate::core::{Context, Error, Exit, Feature};
 
+/// More warnings about the configuration would displace the other events. `heddle config check` prints all.
+const MAX_WARNINGS: usize = 10;
+
 /// In the order of their start, and of their problems in the status: causes before effects. Cleanup uses the reverse order.
 pub(crate) const FEATURES: &[&dyn Feature] = &[
     &crate::fast_path::FastPathFeature,
@@ -100,7 +103,11 @@ fn record_start(config: &Config, events: &EventLog) {
         text: format!("heddle {} started", env!("CARGO_PKG_VERSION")),
         remedy: None,
     });
-    if let Err(mistake) = config.check_mistakes() {
+    let mistake = config.check_mistakes().err();
+    for mistake in mistake
+        .into_iter()
+        .chain(config.warnings.iter().take(MAX_WARNINGS).cloned())
+    {
         events.record(EventDetails {
             kind: EventKind::Daemon,
             severity: Severity::Warning,

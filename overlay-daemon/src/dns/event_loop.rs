@@ -21,7 +21,7 @@ use super::redirect;
 use super::server::Server;
 use super::sockets::Listener;
 use super::store::SocketStore;
-use crate::core::ports::{Alternatives, Port};
+use crate::core::ports::Binding;
 use crate::core::{ExitGuard, State, publish};
 use crate::membership::source::Membership;
 use crate::nft::Monitor;
@@ -135,12 +135,9 @@ impl EventLoop {
             {
                 continue;
             }
-            let port = Port {
-                key: "names_port",
+            let port = Binding {
                 protocol,
-                number,
-                effect: "containers cannot resolve names",
-                alternatives: Alternatives::Any,
+                ..Binding::new(model::ports::DNS, number, "containers cannot resolve names")
             };
             let ports = self.state.ports();
             let mut bind =

@@ -58,7 +58,7 @@ enum Line {
 impl HistoryFile {
     pub fn new(config: &Config, records: SharedRecords) -> Self {
         Self {
-            path: config.state_dir.join("flows.json.gz"),
+            path: model::state_files::FLOWS.path(&config.state_dir),
             records,
             has_failed: Arc::default(),
         }

@@ -275,7 +275,7 @@ impl Issuer {
     }
 
     fn path(&self) -> PathBuf {
-        self.config.state_dir.join("tokens.json")
+        model::state_files::TOKENS.path(&self.config.state_dir)
     }
 }
 

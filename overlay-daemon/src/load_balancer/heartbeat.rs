@@ -14,8 +14,7 @@ use tracing::debug;
 
 use super::election::Claim;
 
-/// Below the ports that masqueraded pods and RPC clients use.
-pub(super) const PORT: u16 = 596;
+pub(super) const PORT: u16 = model::ports::HEARTBEAT.fixed_number();
 /// Identifies the protocol and its version.
 const MAGIC: [u8; 4] = *b"hdL1";
 /// With the longest name of a node, a datagram fits the minimum MTU of IPv6.

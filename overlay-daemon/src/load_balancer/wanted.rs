@@ -36,7 +36,7 @@ pub(super) struct Addresses {
 pub(super) async fn run(state: State, config: Config, pools: Vec<IpNetwork>) -> Infallible {
     let cache: Cache<Addresses> = Cache::new(
         &state,
-        config.state_dir.join("announced.json"),
+        model::state_files::ANNOUNCED.path(&config.state_dir),
         "after a restart, this node takes addresses of load balancers only when the API server is reachable",
     );
     let Ok(client) = kube::client(&state, &config).await else {

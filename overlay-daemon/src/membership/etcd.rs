@@ -106,7 +106,10 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     let ownership = wait_for_ownership(&config, &out).await;
     let identity = Identity::load(&config.state_dir);
     let may_be_clone = identity.is_some_and(|it| it.is_elsewhere(&record.endpoints));
-    let (cached, caching) = cache::open(&state, config.state_dir.join("etcd-nodes.json"));
+    let (cached, caching) = cache::open(
+        &state,
+        model::state_files::ETCD_NODES.path(&config.state_dir),
+    );
     let mut driver = Driver {
         record: NodeRecord {
             instance: ownership.instance().to_owned(),
@@ -150,7 +153,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
 
 /// Reads what this node owns. Waits while the file is damaged or inaccessible.
 async fn wait_for_ownership(config: &Config, out: &channel::Sender<Membership>) -> Ownership {
-    let path = config.state_dir.join("etcd.json");
+    let path = model::state_files::ETCD.path(&config.state_dir);
     let quarantine = Duration::from_secs(config.quarantine_seconds);
     let origin = if is_copied(&config.state_dir, &config.node_name) {
         Origin::OtherHost

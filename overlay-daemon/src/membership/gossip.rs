@@ -15,6 +15,7 @@ use inet::Protocol;
 use ipnetwork::IpNetwork;
 use model::config::Config;
 use model::names::vtep_mac;
+use model::state_files::GOSSIP;
 use model::{Problem, TunnelKeys};
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
@@ -38,15 +39,13 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum interval between log messages about rejected datagrams.
 const REJECTED_LOG_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_QUEUED_ORDERS: usize = 8;
-/// In `state_dir`.
-const STATE_FILE: &str = "gossip.json";
 
 /// The encryption keys with which the daemon runs or would start. The first one encrypts.
 ///
 /// # Errors
 /// If the state cannot be read.
 pub fn keys_in_force(config: &Config) -> Result<Vec<Key>, Problem> {
-    let state = state_file::load(&config.state_dir.join(STATE_FILE))?;
+    let state = state_file::load(&GOSSIP.path(&config.state_dir))?;
     let rotation = state.and_then(|state| state.rotation);
     let keyring = Keyring::new(&configured_keys(config), rotation);
     Ok(keyring.keys().to_vec())
@@ -71,7 +70,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     } = inputs;
     let own_endpoints = wait_for_endpoint(&mut endpoints).await;
     let socket = bind(config.gossip_port).await?;
-    let path = config.state_dir.join(STATE_FILE);
+    let path = GOSSIP.path(&config.state_dir);
     let state = wait_for_state(&path, &out).await;
     // The first record contains the keys: peers delete the routes to a node whose record lacks keys or pod CIDRs.
     let mut settings = loop {

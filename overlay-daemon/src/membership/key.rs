@@ -15,7 +15,7 @@ use crate::core::state_files;
 /// # Errors
 /// If the file cannot be read or written.
 pub(super) fn load(config: &Config) -> Result<PrivateKey, Problem> {
-    let path = config.state_dir.join("pod-announcements.key");
+    let path = model::state_files::NODE_KEY.path(&config.state_dir);
     let failed = |error: io::Error| {
         let cause = format!("cannot read or write the key: {error}");
         Problem::new(path.display(), cause)

@@ -60,7 +60,10 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         published,
     };
     let publishing = publish::run(&client, &state, &config, inputs, error_sender);
-    let (cached, caching) = cache::open(&state, config.state_dir.join("kubernetes.json"));
+    let (cached, caching) = cache::open(
+        &state,
+        model::state_files::KUBERNETES.path(&config.state_dir),
+    );
     let mut watcher = NodeWatcher {
         config: &config,
         has_key: key.is_some(),

@@ -11,6 +11,7 @@ use itertools::Itertools;
 use model::Problem;
 use model::config::Config;
 use model::socket::names::{ListedName, NameState, Selection};
+use model::state_files::StateFile;
 use model::status::Warning;
 use names::{Entry, MAX_TABLE_SIZE, Record, Table, is_valid_name};
 use tokio::sync::{mpsc, oneshot};
@@ -24,7 +25,7 @@ use crate::core::cache::Cache;
 use crate::core::{State, publish, state_files};
 use crate::membership::Membership;
 
-const MANUAL_FILE: &str = "manual-names.json";
+const MANUAL_FILE: StateFile = model::state_files::MANUAL_NAMES;
 const MAX_QUEUED_COMMANDS: usize = 8;
 
 /// The output for the replication.
@@ -79,7 +80,7 @@ impl OwnNames {
             .index
             .get(&config.node_name)
             .map(|entry| entry.cidrs.clone());
-        let manual_file = config.state_dir.join(MANUAL_FILE);
+        let manual_file = MANUAL_FILE.path(&config.state_dir);
         // Only read as a cache: a command waits for its write.
         let manual = Cache::new(state, manual_file.clone(), "").load();
         let mut own = Self {

@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use ipnetwork::IpNetwork;
 use model::config::Config;
+use model::state_files::StateFile;
 use names::{Entry, Table};
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +14,7 @@ use super::directory::Directory;
 use crate::core::State;
 use crate::core::cache::Cache;
 
-const FILE: &str = "names.json";
+const FILE: StateFile = model::state_files::NAMES;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Snapshot {
@@ -45,7 +46,7 @@ impl Stored {
         Self {
             node: config.node_name.clone(),
             directory: state.shared(),
-            cache: Cache::new(state, config.state_dir.join(FILE), consequence),
+            cache: Cache::new(state, FILE.path(&config.state_dir), consequence),
         }
     }
 
@@ -105,5 +106,5 @@ impl Stored {
 
 /// The file would be outdated when the feature is enabled again.
 pub(super) fn remove(config: &Config) {
-    let _ = std::fs::remove_file(config.state_dir.join(FILE));
+    let _ = std::fs::remove_file(FILE.path(&config.state_dir));
 }

@@ -19,7 +19,6 @@ use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use inet::Protocol;
 use model::channel::{Kind, MAX_MESSAGE};
 use tokio::sync::{SetOnce, mpsc};
 use tokio::task::yield_now;
@@ -29,7 +28,7 @@ pub use self::signed::{SignedInbox, SignedMessage, sign};
 pub use self::sockets::Sockets;
 use crate::core::Context;
 use crate::core::SharedLayer;
-use crate::core::ports::{Alternatives, Port, UnavailablePorts};
+use crate::core::ports::{Binding, UnavailablePorts};
 use crate::core::produces;
 
 produces!(SharedLayer: Channel);
@@ -143,13 +142,11 @@ impl Channel {
     }
 
     async fn run(self, number: u16, ports: UnavailablePorts) -> Infallible {
-        let port = Port {
-            key: "probe_port",
-            protocol: Protocol::Udp,
+        let port = Binding::new(
+            model::ports::CHANNEL,
             number,
-            effect: "peers are not probed, and report this node as unreachable",
-            alternatives: Alternatives::SameOnAllNodes,
-        };
+            "peers are not probed, and report this node as unreachable",
+        );
         let _ = self
             .0
             .sockets

@@ -75,7 +75,11 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             admissions: Admissions::default(),
             writer: TableWriter::new(table, config),
             host,
-            cache: Cache::new(state, config.state_dir.join("policy.json"), consequence),
+            cache: Cache::new(
+                state,
+                model::state_files::POLICY.path(&config.state_dir),
+                consequence,
+            ),
             in_force: Versions::default(),
             scope_in_force: PodScope::Cluster,
             write_error: None,

@@ -20,9 +20,9 @@ use tokio::time::sleep;
 use super::outputs::{BlockedPorts, HealthAnswers, Progress};
 use crate::core::{State, publish};
 
-const NODE_PORT: u16 = 10_256;
+const NODE_PORT: u16 = model::ports::PROXY_HEALTH.fixed_number();
 /// kube-proxy's port for metrics, on the loopback interface.
-const MODE_PORT: u16 = 10_249;
+const MODE_PORT: u16 = model::ports::PROXY_MODE.fixed_number();
 /// For all ports together, because any host can connect to them.
 const MAX_CONNECTIONS: usize = 512;
 const RETRY_DELAY: Duration = Duration::from_secs(1);

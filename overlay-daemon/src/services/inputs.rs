@@ -8,6 +8,7 @@ use itertools::Itertools;
 use k8s_client::{Client, Event, Key, Subscription};
 use model::Problem;
 use model::config::Config;
+use model::state_files::StateFile;
 use services::{Compiler, Frontend, Snapshot};
 use tasks::ticks;
 use tokio::time::Instant;
@@ -17,9 +18,8 @@ use super::outputs::SharedCompiler;
 use crate::core::State;
 use crate::core::cache::Cache;
 
-/// In `state_dir`.
-pub(super) const OBJECTS_FILE: &str = "proxy.json";
-pub(super) const OWNERS_FILE: &str = "proxy-owners.json";
+pub(super) const OBJECTS_FILE: StateFile = model::state_files::PROXY;
+pub(super) const OWNERS_FILE: StateFile = model::state_files::PROXY_OWNERS;
 /// A Service takes about a kilobyte, so constant changes write less than half a megabyte per second.
 const STORE_DELAY_PER_SERVICE: Duration = Duration::from_millis(3);
 
@@ -27,7 +27,7 @@ const STORE_DELAY_PER_SERVICE: Duration = Duration::from_millis(3);
 pub(super) fn forget(config: &Config) {
     for file in [OBJECTS_FILE, OWNERS_FILE] {
         // Usually it does not exist.
-        let _ = std::fs::remove_file(config.state_dir.join(file));
+        let _ = std::fs::remove_file(file.path(&config.state_dir));
     }
 }
 
@@ -97,14 +97,14 @@ impl Inputs {
         environment.announced = config.announced_ranges();
         let consequence =
             "after a restart, an address that two Services claim can change its owner";
-        let owners = Cache::new(state, config.state_dir.join(OWNERS_FILE), consequence);
+        let owners = Cache::new(state, OWNERS_FILE.path(&config.state_dir), consequence);
         locked.prefer_owners(owners.load().unwrap_or_default());
         drop(locked);
         let consequence = "after a reboot, Services do not work until the API server is reachable";
         Self {
             watches,
             compiler,
-            cache: Cache::new(state, config.state_dir.join(OBJECTS_FILE), consequence),
+            cache: Cache::new(state, OBJECTS_FILE.path(&config.state_dir), consequence),
             owners,
             store_at: None,
             services: WatchState::default(),

@@ -14,10 +14,10 @@ use super::inputs::{OBJECTS_FILE, OWNERS_FILE};
 
 /// The names at an address, from the copy on disk, which lags by up to two seconds. Empty if there is no copy.
 pub fn stored_service_names(config: &Config, address: IpAddr) -> ServiceNames {
-    let snapshot: Snapshot = read(&config.state_dir.join(OBJECTS_FILE));
+    let snapshot: Snapshot = read(&OBJECTS_FILE.path(&config.state_dir));
     let mut compiler = Compiler::default();
     *compiler.next_environment_mut() = snapshot.environment;
-    compiler.prefer_owners(read(&config.state_dir.join(OWNERS_FILE)));
+    compiler.prefer_owners(read(&OWNERS_FILE.path(&config.state_dir)));
     for (key, service) in snapshot.services {
         compiler.set_service(key, Some(service));
     }

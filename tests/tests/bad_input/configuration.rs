@@ -48,8 +48,6 @@ cluster_cidrs = ["10.32.0.0"]                            | no prefix length
 cluster_cidrs = ["10.32.0.0/32"]                         | too small
 cluster_cidrs = ["10.32.0.0/33"]                         | as in cluster_cidrs = [
 cluster_cidrs = ["fe80::/10"]                            | pods cannot have
-masquerade_exclude = ["192.168.0.0"]                     | "192.168.0.0/32" for this address only
-source_exemptions = [{ranges = ["fd00::"]}]              | "source_exemptions.ranges"
 node_prefix_v6 = 200                                     | not a prefix length
 vxlan_port = 84720                                       | 84720 is not valid here: write a whole number from 0 to 65535
 masquerade = "true"                                      | true or false, without quotes
@@ -113,6 +111,38 @@ pub fn mistakes_in_nodes_toml_are_named() -> Result {
     ] {
         let output = check(&node, STATIC, &NODES.replace(old, new))?;
         expect_rejection(&output, &["nodes.toml", part])?;
+    }
+    Ok(())
+}
+
+/// 322f57a has accepted them.
+pub fn single_addresses_in_place_of_ranges_are_accepted_with_a_warning() -> Result {
+    let node = Node::new("n1")?;
+    let bgp = |key| {
+        format!(
+            "membership = \"kubernetes\"\nbgp = {{asn = 1, {key} = [\"192.0.2.7\"], peers = [{{asn = 2, address = \"192.0.2.1\"}}]}}"
+        )
+    };
+    for (key, lines, range) in [
+        (
+            "masquerade_exclude",
+            r#"masquerade_exclude = ["192.0.2.7"]"#.to_owned(),
+            "192.0.2.7/32",
+        ),
+        (
+            "source_exemptions.ranges",
+            r#"source_exemptions = [{ranges = ["fd00::7"]}]"#.to_owned(),
+            "fd00::7/128",
+        ),
+        ("bgp.services", bgp("services"), "192.0.2.7/32"),
+        ("bgp.external_ips", bgp("external_ips"), "192.0.2.7/32"),
+    ] {
+        let output = check(&node, &lines, NODES)?;
+        let is_named = output.stderr.contains(&format!("warning: \"{key}\""));
+        ensure!(
+            output.status.success() && is_named && output.stdout.contains(range),
+            "{lines}: {output:?}"
+        );
     }
     Ok(())
 }

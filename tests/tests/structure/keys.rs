@@ -33,6 +33,25 @@ pub fn sections() -> Result<String> {
     .concat())
 }
 
+/// The top-level keys that are a boolean or an enum, with each of their values in TOML.
+pub fn choices() -> Result<Vec<(String, String)>> {
+    let source = tree::read_all("model/src", "rs");
+    let mut choices = Vec::new();
+    for field in members(&source, "pub struct Config {\n")? {
+        let declaration = field.declaration.trim_start_matches("pub ");
+        let (key, rust_type) = declaration.split_once(": ").context("Config")?;
+        let values = match rust_type
+            .trim_start_matches("Option<")
+            .trim_end_matches('>')
+        {
+            "bool" => vec!["true".into(), "false".into()],
+            name => values(&source, name).unwrap_or_default(),
+        };
+        choices.extend(values.into_iter().map(|value| (key.to_owned(), value)));
+    }
+    Ok(choices)
+}
+
 /// `required` has a value for each key without a default.
 fn section<T: Serialize + DeserializeOwned>(
     source: &str,
@@ -89,13 +108,13 @@ fn describe(source: &str, rust_type: &str) -> Result<String> {
         "Bgp" | "BgpPeer" | "ChainedPlugin" | "LoadBalancer" | "Pool" | "SourceExemption" => {
             "table"
         }
-        _ => return values(source, rust_type),
+        _ => return Ok(format!("`{}`", values(source, rust_type)?.join("`, `"))),
     };
     Ok(words.into())
 }
 
 /// The variants of an enum, as serde's `rename_all` writes them.
-fn values(source: &str, name: &str) -> Result<String> {
+fn values(source: &str, name: &str) -> Result<Vec<String>> {
     let header = |case| format!("#[serde(rename_all = \"{case}\")]\npub enum {name} {{\n");
     let (variants, separator) = [("lowercase", ""), ("kebab-case", "-"), ("snake_case", "_")]
         .into_iter()
@@ -109,9 +128,9 @@ fn values(source: &str, name: &str) -> Result<String> {
             }
             value.push(letter.to_ascii_lowercase());
         }
-        format!("`\"{value}\"`")
+        format!("\"{value}\"")
     });
-    Ok(values.collect::<Vec<_>>().join(", "))
+    Ok(values.collect())
 }
 
 /// The members of the type whose definition starts with `header`. rustfmt puts each on its own line.

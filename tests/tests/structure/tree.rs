@@ -32,6 +32,18 @@ pub fn read_all(directory: &str, extension: &str) -> String {
     files(directory, extension).iter().map(read).collect()
 }
 
+/// The source files of the daemon and of its model, each without its unit tests.
+pub fn daemon_sources() -> Vec<(PathBuf, String)> {
+    let mut all = [files("overlay-daemon/src", "rs"), files("model/src", "rs")].concat();
+    all.retain(|path| !path.to_string_lossy().contains("tests"));
+    let without_tests = |path: PathBuf| {
+        let source = read(&path);
+        let end = source.find("\nmod tests {").unwrap_or(source.len());
+        (path, source[..end].to_owned())
+    };
+    all.into_iter().map(without_tests).collect()
+}
+
 pub fn read(path: impl AsRef<Path>) -> String {
     let path = workspace().join(path);
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))

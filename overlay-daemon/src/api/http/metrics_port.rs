@@ -16,14 +16,13 @@ use axum::middleware::map_response;
 use axum::response::Response;
 use axum::routing::get;
 use futures_util::future::join_all;
-use inet::Protocol;
 use tasks::http_connections::{self, Listener};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use crate::core::State as DaemonState;
-use crate::core::ports::{Alternatives, Port};
+use crate::core::ports::Binding;
 use crate::overlay::Report;
 
 /// Clients get metrics that are at most this old.
@@ -59,13 +58,11 @@ async fn serve_addresses(
     state: &DaemonState,
     routes: &Router,
 ) -> Infallible {
-    let port = Port {
-        key: "metrics_port",
-        protocol: Protocol::Tcp,
+    let port = Binding::new(
+        model::ports::METRICS,
         number,
-        effect: "Prometheus gets no metrics of this node",
-        alternatives: Alternatives::Any,
-    };
+        "Prometheus gets no metrics of this node",
+    );
     let bind = || async {
         let mut listeners = Vec::new();
         for address in addresses {

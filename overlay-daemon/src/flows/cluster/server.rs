@@ -7,7 +7,6 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use inet::Protocol;
 use jiff::Timestamp;
 use model::Problem;
 use tasks::http_connections::Connections;
@@ -22,7 +21,7 @@ use tracing::debug;
 use super::messages::{self, Greeting};
 use super::{own_report, tls};
 use crate::core::State;
-use crate::core::ports::{Alternatives, Port};
+use crate::core::ports::Binding;
 use crate::membership::{Membership, OwnNode};
 use crate::system::sockets::listen_tcp;
 
@@ -48,13 +47,11 @@ pub(super) async fn run(state: State, number: u16) -> Result<(), Problem> {
         .await;
     let acceptor =
         tls::acceptor(&key, membership.clone()).map_err(|error| Problem::new("TLS", error))?;
-    let port = Port {
-        key: "probe_port",
-        protocol: Protocol::Tcp,
+    let port = Binding::new(
+        model::ports::FLOWS,
         number,
-        effect: "`heddle cluster flows` on other nodes lacks the flows of this one",
-        alternatives: Alternatives::SameOnAllNodes,
-    };
+        "`heddle cluster flows` on other nodes lacks the flows of this one",
+    );
     let listener = state.ports().bind(port, || listen_tcp(number)).await;
     let server = Server {
         state,

@@ -17,6 +17,7 @@ use cni::files;
 use model::Problem;
 use model::config::{Config, Encryption, MembershipKind};
 use model::host::identity;
+use model::state_files::StateFile;
 use model::tunnel_keys::{decode_key, encode_key};
 use netlink::wireguard::PrivateKey;
 use rand::TryRng;
@@ -30,7 +31,7 @@ use super::encryption::TunnelSummary;
 use crate::core::{State, state_files};
 use crate::membership::OwnNode;
 
-const FILE: &str = "wireguard.key";
+const FILE: StateFile = model::state_files::WIREGUARD_KEY;
 /// Peers that have not completed a handshake within this time are probably down.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time in which all peers learn that they should use the other device.
@@ -51,7 +52,7 @@ pub fn load_keys(config: &Config) -> Result<Option<OwnKeys>, Problem> {
     if config.encryption == Encryption::Off {
         return Ok(None);
     }
-    let path = config.state_dir.join(FILE);
+    let path = FILE.path(&config.state_dir);
     let text = match files::read_text(&path) {
         Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
             return Err(file_problem(config, &error));
@@ -85,7 +86,7 @@ pub fn load_keys(config: &Config) -> Result<Option<OwnKeys>, Problem> {
 
 /// The age of the key in whole days; `None` if there is none, or if the clock is before its creation.
 pub fn key_age_days(config: &Config) -> Option<u64> {
-    let file = fs::metadata(config.state_dir.join(FILE)).ok()?;
+    let file = fs::metadata(FILE.path(&config.state_dir)).ok()?;
     Some(file.modified().ok()?.elapsed().ok()?.as_secs() / 86_400)
 }
 
@@ -107,13 +108,13 @@ fn file_content(keys: &OwnKeys) -> String {
 }
 
 async fn store(config: &Config, keys: &OwnKeys) -> Result<(), Problem> {
-    state_files::write(config.state_dir.join(FILE), file_content(keys).into())
+    state_files::write(FILE.path(&config.state_dir), file_content(keys).into())
         .await
         .map_err(|error| file_problem(config, &error))
 }
 
 fn file_problem(config: &Config, error: &io::Error) -> Problem {
-    let path = config.state_dir.join(FILE);
+    let path = FILE.path(&config.state_dir);
     Problem::new(
         path.display(),
         format!("cannot read or write the key: {error}"),

@@ -1,0 +1,67 @@
+//! The files in `state_dir`. `docs/reference/state-files.md` is generated from this list.
+
+use std::path::{Path, PathBuf};
+
+/// A file in `state_dir`. Every later release has to open it.
+#[derive(Clone, Copy, Debug)]
+pub struct StateFile {
+    /// The name of the file.
+    pub name: &'static str,
+    /// The release that has fixed its format.
+    pub since: &'static str,
+}
+
+impl StateFile {
+    /// The path of the file.
+    pub fn path(self, state_dir: &Path) -> PathBuf {
+        state_dir.join(self.name)
+    }
+}
+
+const fn file(name: &'static str, since: &'static str) -> StateFile {
+    StateFile { name, since }
+}
+
+catalog! {
+    StateFile;
+    /// Except with Kubernetes: the name and the addresses with which this node last owned its CIDRs. They distinguish a renamed host from a clone.
+    NODE = file("node.json", "8ead46c2");
+    /// The previous values of the sysctls that the daemon has changed, for `heddle cleanup`.
+    SYSCTLS = file("sysctls.json", "41f0dad");
+    /// With gossip: the claim, the grants of an elector, the known nodes, and the electors and keys that commands have set.
+    GOSSIP = file("gossip.json", "322f57a; without signatures, 41f0dad");
+    /// With gossip: the hashes of the join tokens that this node has issued, and its key for TLS.
+    TOKENS = file("tokens.json", "8ead46c2");
+    /// With etcd: the CIDRs of this node.
+    ETCD = file("etcd.json", "322f57a");
+    /// With etcd: a copy of the nodes, for a start while etcd is unreachable.
+    ETCD_NODES = file("etcd-nodes.json", "322f57a");
+    /// With Kubernetes: a copy of the nodes, for a start while the API server is unreachable.
+    KUBERNETES = file("kubernetes.json", "41f0dad");
+    /// With Kubernetes: the cluster CIDRs that the daemon has discovered.
+    CLUSTER_CIDRS = file("cluster-cidrs.json", "8ead46c2");
+    /// Without gossip: the private key with which the node authenticates itself to its peers.
+    NODE_KEY = file("pod-announcements.key", "322f57a");
+    /// With `encryption`: the private keys of the WireGuard devices.
+    WIREGUARD_KEY = file("wireguard.key", "322f57a");
+    /// With `network_policy`: a copy of the policies, namespaces and pods.
+    POLICY = file("policy.json", "322f57a");
+    /// With `services`: a copy of the Services and their endpoints.
+    PROXY = file("proxy.json", "8ead46c2");
+    /// With `services`: the Service that has each address and port that several Services want.
+    PROXY_OWNERS = file("proxy-owners.json", "8ead46c2");
+    /// With `services`: the endpoints of the API servers, for a start while their ClusterIP is not translated.
+    API_SERVERS = file("api-servers.json", "8ead46c2");
+    /// With `[bgp]`: the peers that may hold routes of this node. `run_dir` has a file with the same name.
+    BGP = file("bgp.json", "8ead46c2");
+    /// With `[bgp]`: the announced addresses of Services.
+    BGP_SERVICES = file("services.json", "8ead46c2");
+    /// With a `layer2` pool: the addresses of load balancers that the nodes have to hold.
+    ANNOUNCED = file("announced.json", "8ead46c2");
+    /// With `names`: a copy of the names of all nodes.
+    NAMES = file("names.json", "8ead46c2");
+    /// With `names`: the changes by `heddle names add` and `heddle names remove`.
+    MANUAL_NAMES = file("manual-names.json", "8ead46c2");
+    /// With `flow_history`: the recorded connections.
+    FLOWS = file("flows.json.gz", "8ead46c2");
+}

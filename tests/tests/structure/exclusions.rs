@@ -1,0 +1,79 @@
+//! The page of the exclusions, from `model::config::EXCLUSIONS`. The test keeps an exclusion from bypassing that table.
+use std::fmt::Write;
+use std::path::Path;
+
+use lab::Result;
+use model::config::{Config, EXCLUSIONS};
+use serde_json::json;
+
+use crate::{expect_none, keys};
+
+/// It is valid with each membership source.
+const BASE: &str = r#"
+node_name = "n1"
+cluster_cidrs = ["10.32.0.0/12"]
+electors = ["192.0.2.1"]
+keys = ["the secret of this laboratory"]
+etcd_endpoints = ["http://192.0.2.1:2379"]
+"#;
+/// Values of the keys that have no fixed set of them.
+const OTHER_SETTINGS: [(&str, &str); 9] = [
+    ("fast_path", "true"),
+    ("underlay", r#""eth0""#),
+    ("metrics_port", "7949"),
+    ("previous_devices", r#"["flannel.1"]"#),
+    ("api_servers", r#"["https://192.0.2.1:6443"]"#),
+    ("source_exemptions", "[{macs = true}]"),
+    ("chained_plugins", r#"[{type = "tuning"}]"#),
+    (
+        "bgp",
+        r#"{asn = 1, peers = [{asn = 2, address = "192.0.2.2"}]}"#,
+    ),
+    (
+        "load_balancer",
+        r#"{pools = [{name = "a", addresses = ["192.0.2.16/28"], announce = "layer2"}]}"#,
+    ),
+];
+
+pub fn page() -> Result<String> {
+    let mut page = String::from(
+        "The daemon and `heddle config check` reject these combinations.\n\n| setting | excludes | remedy |\n|---|---|---|\n",
+    );
+    for exclusion in EXCLUSIONS {
+        let (setting, excluded) = (exclusion.setting.text, exclusion.excludes.text);
+        writeln!(page, "| {setting} | {excluded} | {} |", exclusion.remedy)?;
+    }
+    Ok(page)
+}
+
+/// Tries each pair of settings with each membership source.
+#[test]
+fn each_rejected_combination_is_in_the_table() -> Result {
+    let mut settings = keys::choices()?;
+    settings.extend(OTHER_SETTINGS.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    let (sources, settings): (Vec<_>, Vec<_>) = settings
+        .into_iter()
+        .partition(|(key, _)| key == "membership");
+    let line = |(key, value): &(String, String)| format!("{key} = {value}\n");
+    let mut unlisted = Vec::new();
+    for (index, first) in settings.iter().enumerate() {
+        for second in settings[..index].iter().filter(|(key, _)| *key != first.0) {
+            for source in &sources {
+                let lines: String = [source, first, second].map(line).concat();
+                let text = format!("{BASE}{lines}");
+                let unchecked: Config = toml::from_str(&text)?;
+                if !EXCLUSIONS
+                    .iter()
+                    .any(|exclusion| exclusion.applies_to(&unchecked))
+                    && let Err(problem) = Config::parse(&text, Path::new("heddle.toml"), json!({}))
+                {
+                    unlisted.push(format!(
+                        "{lines}add this to model/src/config/exclusions.rs: {problem}"
+                    ));
+                }
+            }
+        }
+    }
+    expect_none(unlisted);
+    Ok(())
+}
