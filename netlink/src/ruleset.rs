@@ -41,9 +41,9 @@ use crate::error::Result;
 use crate::socket::Socket;
 
 /// `IPPROTO_TCP`.
-pub const TCP: u8 = 6;
+pub const TCP: u8 = inet::Protocol::Tcp.number();
 /// `IPPROTO_UDP`.
-pub const UDP: u8 = 17;
+pub const UDP: u8 = inet::Protocol::Udp.number();
 
 /// A rule that must see each packet.
 #[derive(Clone, Debug, PartialEq, Eq)]

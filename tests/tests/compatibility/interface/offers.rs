@@ -64,8 +64,6 @@ const COMMANDS: [&str; 19] = [
     "--config /run/none config check",
     "status --unknown",
 ];
-/// Headings in a help text that precede no commands.
-const OTHER_HEADINGS: [&str; 3] = ["Options:", "Global options:", "Examples:"];
 /// Commands whose JSON has no schema.
 const WITHOUT_SCHEMA: [&str; 2] = ["policy", "version"];
 
@@ -117,10 +115,7 @@ fn add_command(node: &Node, programs: &Programs, words: &[&str], lines: &mut Lin
         let flags = flags.filter(|flag| flag.len() > 1 && line.starts_with("  "));
         lines.extend(flags.map(|flag| format!("command {name} {flag}")));
         if !line.starts_with(' ') {
-            // The commands of `heddle` itself may be in groups, each with its own heading.
-            let is_group =
-                words.is_empty() && line.ends_with(':') && !OTHER_HEADINGS.contains(&line);
-            is_in_commands = line == "Commands:" || is_group;
+            is_in_commands = line == "Commands:";
         } else if is_in_commands && line.starts_with("  ") && !line.starts_with("   ") {
             for subcommand in tokens.take(1).filter(|word| *word != "help") {
                 add_command(node, programs, &[words, &[subcommand]].concat(), lines)?;
