@@ -61,7 +61,8 @@ mod tests {
             };
             change(&mut config);
             let key = config
-                .validate_name_server()
+                .validate_exclusions()
+                .and_then(|()| config.validate_name_server())
                 .err()
                 .map(|problem| problem.subject);
             config.names = false;

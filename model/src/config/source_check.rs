@@ -39,10 +39,16 @@ impl Config {
             (self.encryption == Encryption::Required).then_some("encryption")
         }
     }
+
+    pub(super) fn validate_source_exemptions(&self) -> Result<(), Problem> {
+        self.source_exemptions
+            .iter()
+            .try_for_each(SourceExemption::validate)
+    }
 }
 
 impl SourceExemption {
-    pub(super) fn validate(&self) -> Result<(), Problem> {
+    fn validate(&self) -> Result<(), Problem> {
         if self.ranges.is_empty() && !self.macs && !self.any {
             let remedy = "add \"ranges\", \"macs = true\" or \"any = true\"";
             return Err(invalid(EXEMPTIONS, "an entry allows nothing", remedy));

@@ -7,7 +7,7 @@ use http::Uri;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 
-use super::{Config, MembershipKind, Secret, SourceExemption, host};
+use super::{Config, MembershipKind, Secret, host};
 use crate::{Problem, overlap};
 
 /// Maximum length of a label in DNS and of most host names.
@@ -45,9 +45,7 @@ impl Config {
         self.validate_load_balancer()?;
         self.validate_name_server()?;
         self.validate_chained_plugins()?;
-        self.source_exemptions
-            .iter()
-            .try_for_each(SourceExemption::validate)
+        self.validate_source_exemptions()
     }
 
     fn validate_names(&self) -> Result<(), Problem> {

@@ -7,6 +7,7 @@ use model::status::Warning;
 
 /// The effect of a problem. Each one includes the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[allow(clippy::enum_variant_names, reason = "each names what is lost")]
 pub enum Impact {
     /// New pods should start elsewhere: the node is not ready, and its Node is `NetworkUnavailable`. CNI STATUS succeeds, because kubelet
     /// would otherwise report the Node as `NotReady`, which takes the running pods out of their Services.

@@ -152,7 +152,7 @@ fn check_libraries(testbed: &Testbed, many: &BTreeSet<String>) -> Result {
             first_words(&run(&format!("{program} example.test."))?).contains(&OUTSIDE.to_string())
         );
         ensure_fails_with(run(&format!("{program} {MISSING}")), not_found)
-            .with_context(|| format!("{program}"))?;
+            .with_context(|| program.to_string())?;
     }
     assert_eq!(
         first_words(&run("getent ahosts many.prod.heddle.internal")?),
