@@ -29,7 +29,7 @@ catalog! {
     /// The previous values of the sysctls that the daemon has changed, for `heddle cleanup`.
     SYSCTLS = file("sysctls.json", "41f0dad");
     /// With gossip: the claim, the grants of an elector, the known nodes, and the electors and keys that commands have set.
-    GOSSIP = file("gossip.json", "322f57a; without signatures, 41f0dad");
+    GOSSIP = file("gossip.json", "41f0dad; signatures 322f57a; changed electors and keys 8ead46c2");
     /// With gossip: the hashes of the join tokens that this node has issued, and its key for TLS.
     TOKENS = file("tokens.json", "8ead46c2");
     /// With etcd: the CIDRs of this node.

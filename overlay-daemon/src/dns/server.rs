@@ -23,9 +23,9 @@ use super::stream;
 use crate::core::State;
 use crate::membership::source::{Membership, OwnNode};
 
-/// UDP queries that wait, for each client and in all.
+/// Limits for pending UDP queries (per client, total).
 const MAX_PENDING: (usize, usize) = (256, 2048);
-/// TCP connections, likewise. Each has at most one query that waits.
+/// TCP connection limits (per client, total); one query in flight on each.
 const MAX_CONNECTIONS: (usize, usize) = (32, 512);
 /// For a whole query or response in a connection, including the idle time before it.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -53,8 +53,9 @@ pub struct Obstacles {
     next_poll: Instant,
     /// Increases with each change of the rules.
     revision: u64,
-    /// What the last read and the last poll found for all connections.
-    for_all: [Option<Obstacle>; 2],
+    /// Why the last read of nftables has failed. It keeps all connections on the slow path, as does `from_poll`.
+    from_read: Option<Obstacle>,
+    from_poll: Option<Obstacle>,
 }
 
 /// The rules and links with which a connection was found to have no obstacle.
@@ -82,7 +83,8 @@ impl Obstacles {
             next_read: Instant::now(),
             next_poll: Instant::now(),
             revision: 0,
-            for_all: [None, None],
+            from_read: None,
+            from_poll: None,
         })
     }
 
@@ -91,7 +93,7 @@ impl Obstacles {
         let now = Instant::now();
         if now >= self.next_poll {
             let start = cpu_time();
-            self.for_all[1] = self.poll().err();
+            self.from_poll = self.poll().err();
             self.next_poll = now + MIN_POLL_INTERVAL.max((cpu_time() - start) * POLL_PAUSE);
         }
         let generation = self.nft.generation().ok();
@@ -102,8 +104,8 @@ impl Obstacles {
             return false;
         }
         let start = cpu_time();
-        self.for_all[0] = self.rules.read_nftables().err().map(Obstacle::from);
-        self.generation = generation.filter(|_| self.for_all[0].is_none());
+        self.from_read = self.rules.read_nftables().err().map(Obstacle::from);
+        self.generation = generation.filter(|_| self.from_read.is_none());
         self.revision += 1;
         self.next_read = now + (cpu_time() - start) * NFTABLES_PAUSE;
         true
@@ -122,7 +124,7 @@ impl Obstacles {
         Ok(())
     }
 
-    /// Examines a connection, whose `entry` may have the other direction. The rules are evaluated unless `earlier` still applies.
+    /// Examines a connection. `entry` may be the reply tuple. Reuses `earlier` while it is valid.
     pub fn clear(
         &mut self,
         connection: &Connection,
@@ -130,7 +132,7 @@ impl Obstacles {
         ends: [Ends; 2],
         earlier: Option<Clearance>,
     ) -> Result<Clearance, Obstacle> {
-        if let Some(obstacle) = self.for_all.iter().flatten().next() {
+        if let Some(obstacle) = self.from_read.as_ref().or(self.from_poll.as_ref()) {
             return Err(obstacle.clone());
         }
         if entry.is_counted {

@@ -17,7 +17,7 @@ use crate::system::poll::wait_readable;
 
 produces!(SharedLayer: Monitor);
 
-/// The minimum time between two checks of a subject. It bounds the rate of repairs if another program fights back.
+/// The minimum time between two checks of a subject. This gap bounds the rate of repairs if another program fights back.
 const MIN_CHECK_GAP: Duration = Duration::from_millis(100);
 /// The gap is as long as the check took, up to this bound, because drift has to be repaired within a second.
 const MAX_CHECK_GAP: Duration = Duration::from_millis(300);

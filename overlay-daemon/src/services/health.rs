@@ -66,7 +66,9 @@ pub(super) async fn run(state: State) -> Infallible {
                             .serve(listener, routes(port, state.clone())),
                     ),
                 ),
-                Err(_) => drop(blocked.insert(port)),
+                Err(_) => {
+                    blocked.insert(port);
+                }
             }
         }
         let is_blocked = !blocked.is_empty();
@@ -82,7 +84,7 @@ async fn listen(port: u16) -> std::io::Result<TcpListener> {
     if port == MODE_PORT {
         return TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
     }
-    // The first one also accepts IPv4, and fails without IPv6.
+    // The IPv6 socket also accepts IPv4. The second address is for a host without IPv6.
     let addresses = [
         SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)),
         (Ipv4Addr::UNSPECIFIED, port).into(),
