@@ -177,6 +177,16 @@ impl Handle {
         wait::forwarding(&mut self.0, port, timeout)
     }
 
+    /// Waits until a link that was set up without a carrier can send. The kernel drops its packets until a worker has noticed the carrier
+    /// (`linkwatch_do_dev`, net/core/link_watch.c). Returns false if it cannot within `timeout`. The calling thread must be in the namespace
+    /// of the handle.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn wait_operational(&mut self, name: &str, timeout: Duration) -> Result<bool> {
+        wait::operational(&mut self.0, name, timeout)
+    }
+
     /// Waits until the kernel accepts packets to an IPv6 address of a link. It acknowledges a new address earlier, and adds the local
     /// route in the background (`addrconf_dad_work`, net/ipv6/addrconf.c). Returns false if there is none within `timeout`. The calling
     /// thread must be in the namespace of the handle.

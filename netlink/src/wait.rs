@@ -28,6 +28,13 @@ pub(crate) fn forwarding(socket: &mut Socket, port: &str, timeout: Duration) -> 
     })
 }
 
+/// Returns true when the link `name` is operational, false after `timeout`.
+pub(crate) fn operational(socket: &mut Socket, name: &str, timeout: Duration) -> Result<bool> {
+    until(socket, LINK_EVENTS, timeout, |socket| {
+        Ok(get_by_name(socket, name)?.is_some_and(|link| link.operational))
+    })
+}
+
 /// Returns true when there is a local route to `address` of the link `index`, false after `timeout`.
 pub(crate) fn local_route(
     socket: &mut Socket,

@@ -25,7 +25,9 @@ use crate::reuse::connections;
 use crate::rules::LazyHandle;
 use crate::source_check::Sources;
 use crate::undo::{self, Undo};
-use crate::{features, mac_spoof, masquerade, new_pod, pod_netns, rules, source_check, veth};
+use crate::{
+    features, links, mac_spoof, masquerade, new_pod, pod_netns, rules, source_check, veth,
+};
 
 /// The plugin. Its keys are in `bridge/conf.rs`.
 #[derive(Debug)]
@@ -172,6 +174,7 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
     }
     if let Some((pod, index)) = &mut pod {
         port::wait_until_forwarding(&mut host, &veth.host_name)?;
+        links::wait_until_operational(pod, &netns, &call.attachment.ifname)?;
         announcement.send(pod, &netns, &call.attachment.ifname, *index, container_mac)?;
     }
     // The gateway addresses come last, because they are not undone: other pods may use them immediately.

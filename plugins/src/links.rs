@@ -4,13 +4,14 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use cni::{Code, Error, Result};
+use netlink::netns::Netns;
 use netlink::{Handle, Link, sysctl};
 
 use crate::error::{Failures, ignore_missing, kernel};
 use crate::link_removal;
 
-/// Time until the kernel must accept packets to a new IPv6 address. It takes microseconds, or seconds if many pods start at once.
-const ADDRESS_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time until a worker of the kernel must have completed a new address or link. It takes microseconds, or seconds if many pods start at once.
+const WORKER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns a link that an earlier step of the same call created.
 ///
@@ -56,7 +57,7 @@ pub fn wait_for_addresses(
         let IpAddr::V6(address) = address else {
             continue;
         };
-        let is_local = handle.wait_local_route(index, address, ADDRESS_TIMEOUT);
+        let is_local = handle.wait_local_route(index, address, WORKER_TIMEOUT);
         if !is_local.map_err(kernel)? {
             return Err(Error::new(
                 Code::TryAgainLater,
@@ -67,6 +68,27 @@ pub fn wait_for_addresses(
         }
     }
     Ok(())
+}
+
+/// Waits until the link `name` in `netns`, which has just got its carrier, can send. Otherwise the first packets of a pod could be lost.
+///
+/// # Errors
+/// Code 11 if it cannot within 20 seconds.
+pub fn wait_until_operational(handle: &mut Handle, netns: &Netns, name: &str) -> Result<()> {
+    // Since Linux 6.8, this query does the work that is pending for the link (`rtnl_getlink`, net/core/rtnetlink.c).
+    if require(handle, name)?.operational {
+        return Ok(());
+    }
+    let waited = netns.run(|| handle.wait_operational(name, WORKER_TIMEOUT));
+    if waited.and_then(|waited| waited).map_err(kernel)? {
+        return Ok(());
+    }
+    Err(Error::new(
+        Code::TryAgainLater,
+        format!(
+            "{name} cannot send yet: see its state in `ip link show dev {name}` in the pod, and try again"
+        ),
+    ))
 }
 
 /// Deletes links in the network namespace of the calling thread; ignores those that are gone.

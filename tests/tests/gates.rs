@@ -15,7 +15,7 @@ use serde_json::json;
 
 /// What each plugin of a chain needs for one pod: processes, netlink messages, and system calls ([`Trace::work`]).
 const COUNTS: [(&str, &str, [usize; 3]); 10] = [
-    ("ADD", "bridge", [0, 33, 168]),
+    ("ADD", "bridge", [0, 34, 169]),
     ("ADD", "portmap", [0, 16, 60]),
     ("ADD", "firewall", [0, 40, 61]),
     ("ADD", "bandwidth", [0, 14, 36]),
@@ -202,6 +202,7 @@ fn second_add(leases: u32) -> Result<Trace> {
     lab::leases::fill(&node, leases)?;
     plugins.add(&conf, &node.pod("first")?)?.done()?;
     let pod = node.pod("second")?;
+    wait_for_final_addresses(node.space())?;
     let reply = plugins.call("ADD", &conf).pod(&pod).traced().send()?;
     reply.done()?;
     Ok(reply.trace)
@@ -220,7 +221,9 @@ fn leases() -> Result {
     );
     ensure!(
         few_all == many_all,
-        "{few_all} system calls with 10 leases, {many_all} with 5000"
+        "{few_all} system calls with 10 leases, {many_all} with 5000: {:#?} {:#?}",
+        few.lines(),
+        many.lines()
     );
     Ok(())
 }

@@ -22,6 +22,7 @@ pub(super) const IFF_UP: u32 = 1;
 pub(super) const IFF_PROMISC: u32 = 1 << 8;
 pub(super) const IFF_ALLMULTI: u32 = 1 << 9;
 const IFF_LOWER_UP: u32 = 1 << 16;
+const IF_OPER_UP: u8 = 6;
 
 // include/uapi/linux/if_link.h
 pub(super) const IFLA_ADDRESS: u16 = 1;
@@ -30,6 +31,7 @@ pub(super) const IFLA_MTU: u16 = 4;
 const IFLA_LINK: u16 = 5;
 const IFLA_MASTER: u16 = 10;
 pub(super) const IFLA_TXQLEN: u16 = 13;
+const IFLA_OPERSTATE: u16 = 16;
 const IFLA_LINKINFO: u16 = 18;
 const IFLA_PROMISCUITY: u16 = 30;
 const IFLA_LINK_NETNSID: u16 = 37;
@@ -83,6 +85,8 @@ pub struct Link {
     pub alternative_names: Vec<String>,
     /// Whether it has a carrier (`IFF_LOWER_UP`).
     pub carrier: bool,
+    /// Whether the kernel has noticed the carrier (`IF_OPER_UP`). Links that never report one, such as `lo`, do not have this state.
+    pub operational: bool,
 }
 
 /// A message that describes a link: its fixed header and its attributes.
@@ -134,6 +138,7 @@ pub(crate) fn link(payload: &[u8]) -> Result<Link> {
                 }
                 Ok(())
             })?,
+            IFLA_OPERSTATE => link.operational = value == [IF_OPER_UP],
             IFLA_LINKINFO => info(&mut link, value)?,
             _ => {}
         }

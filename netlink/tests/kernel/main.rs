@@ -149,6 +149,7 @@ fn main() -> ExitCode {
             forwarding_port_returns_immediately,
             port_that_is_down_times_out,
             port_that_comes_up_is_detected_by_event,
+            link_is_operational_only_with_a_carrier,
             spanning_tree_delay_is_waited_for,
             lost_link_events_do_not_prevent_detection,
             new_ipv6_address_is_local_after_the_wait

@@ -74,6 +74,19 @@ pub fn port_that_comes_up_is_detected_by_event() {
     assert_eq!(state(), "forwarding");
 }
 
+pub fn link_is_operational_only_with_a_carrier() {
+    let mut host = handle();
+    a_port(&mut host);
+    sh("ip link set far up");
+    let mut is_operational = |millis| {
+        let timeout = Duration::from_millis(millis);
+        host.wait_operational("far", timeout).unwrap()
+    };
+    assert!(!is_operational(50));
+    sh("ip link set port up");
+    assert!(is_operational(LONG_MILLIS));
+}
+
 pub fn spanning_tree_delay_is_waited_for() {
     let mut host = handle();
     a_port(&mut host);

@@ -54,7 +54,7 @@ impl Announcement {
 
     /// Sends gratuitous ARP and unsolicited neighbour advertisements, as far as necessary, from the container interface, which has `name`,
     /// `index` and `mac`.
-    /// The port must be forwarding and the addresses usable.
+    /// The port must be forwarding, the interface operational and the addresses usable.
     ///
     /// # Errors
     /// The kernel's error.
