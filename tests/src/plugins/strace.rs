@@ -241,10 +241,14 @@ impl Trace {
     }
 
     /// The lines outside of waits for a worker of the kernel, which are necessary only if that worker is late. A wait lasts from the
-    /// creation of a socket that subscribes to events until that socket is closed.
+    /// creation of a socket that subscribes to events until that socket is closed. The kernel also waits for the RTNL lock by restarting
+    /// the write of a sysctl (`addrconf_disable_ipv6`, net/ipv6/addrconf.c).
     fn without_waits(&self) -> Vec<&String> {
         let mut kept: Vec<&String> = Vec::new();
-        let mut lines = self.lines.iter();
+        let mut lines = self
+            .lines
+            .iter()
+            .filter(|line| !line.contains(" = ? ERESTART"));
         while let Some(line) = lines.next() {
             let socket = line.split_once(" setsockopt(").and_then(|(_, arguments)| {
                 arguments.split_once(", SOL_NETLINK, NETLINK_ADD_MEMBERSHIP")
@@ -348,6 +352,7 @@ mod tests {
             "1 setsockopt(8, SOL_NETLINK, NETLINK_ADD_MEMBERSHIP, [11], 4) = 0",
             query,
             "1 close(8) = 0",
+            "1 write(6, \"1\", 1) = ? ERESTARTNOINTR (To be restarted)",
             "1 close(7) = 0",
         ];
         let trace = Trace {
