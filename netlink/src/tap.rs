@@ -20,6 +20,20 @@ const SELINUX: &str = "/sys/fs/selinux/enforce";
 /// The SELinux label of the calling thread.
 const LABEL: &str = "/proc/thread-self/attr/current";
 
+/// Whether the kernel has TAP devices. Opening the device file loads the module, which a netlink request does not.
+///
+/// # Errors
+/// If the device file exists and has a driver, but cannot be opened.
+pub fn is_supported() -> Result<bool> {
+    match fs::File::open(MAKER) {
+        Ok(_) => Ok(true),
+        Err(source) => match source.raw_os_error().map(Errno::from_raw) {
+            Some(Errno::ENOENT | Errno::ENODEV) => Ok(false),
+            _ => Err(Error::io(format!("open {MAKER}"))(source)),
+        },
+    }
+}
+
 /// A new TAP device.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tap<'a> {

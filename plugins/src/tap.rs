@@ -102,7 +102,9 @@ impl Plugin for Tap {
 
     fn status(&self, call: &Call) -> Result<()> {
         TapConf::from_call(call)?;
-        pod_link::status(KIND)?;
+        if !tap::is_supported().map_err(kernel)? {
+            return Err(unsupported_kind(KIND, Code::NotAvailable));
+        }
         ipam::status(call)
     }
 }
