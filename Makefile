@@ -61,7 +61,8 @@ PLUGINS := github.com/containernetworking/plugins
 POLICY_API := sigs.k8s.io/network-policy-api@v0.3.1
 POLICY_TESTS := $(TOOLS)/network-policy-api
 PEER_PLUGINS := main/bridge main/loopback ipam/host-local meta/portmap meta/bandwidth meta/firewall
-FLANNEL := github.com/flannel-io/flannel
+# A fixed version, because a new release can require a newer Go than the machine has.
+FLANNEL := github.com/flannel-io/flannel@v0.28.11
 FLANNEL_SOURCE := $(PEERS)/flannel-source
 # The last version of the plugin in the repository of the reference plugins.
 FLANNEL_PLUGIN := $(PLUGINS)/plugins/meta/flannel@v0.9.1
@@ -235,11 +236,11 @@ bench-encryption: kernel-deps build test-deps ## WireGuard with Heddle and with 
 	cargo build --locked --quiet --release -p lab --features bench --bin bench
 	@KERNEL="$(KERNEL)" SUITES= tests/kernels/run.sh env $(SHIPPED) BENCH=encryption $(AS_ROOT) tests/kernels/boot.sh $(OUTPUT)/release/bench
 
-bench-peers: ## The latest reference plugins and flannel, for `make bench` and the migration from flannel (requires Go and a C compiler)
+bench-peers: ## The latest reference plugins, and flannel, for `make bench` and the migration from flannel (requires Go and a C compiler)
 	GOBIN=$(PEERS) go install $(addprefix $(PLUGINS)/plugins/,$(PEER_PLUGINS:%=%@latest))
 	go version -m $(PEERS)/bridge | awk '$$1 == "mod" { print $$3 }' > $(PEERS)/VERSION
 	rm -rf $(FLANNEL_SOURCE)
-	module=$$(go mod download -json $(FLANNEL)@latest | sed -n 's/.*"Dir": "\(.*\)".*/\1/p') && \
+	module=$$(go mod download -json $(FLANNEL) | sed -n 's/.*"Dir": "\(.*\)".*/\1/p') && \
 	cp -r "$$module" $(FLANNEL_SOURCE) && chmod -R u+w $(FLANNEL_SOURCE) && cd $(FLANNEL_SOURCE) && \
 	rm $(FLANNEL_LEFT_OUT)/*.go && echo 'package tencentvpc' > $(FLANNEL_LEFT_OUT)/none.go && \
 	go build -ldflags '-s -w' -o $(PEERS)/flanneld . && echo "$${module##*@}" > $(PEERS)/FLANNEL_VERSION && \
