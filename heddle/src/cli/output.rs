@@ -211,7 +211,9 @@ pub fn table<const N: usize>(columns: usize, rows: &[[String; N]]) -> String {
         for (cell, width) in others.iter().zip(widths) {
             line += &format!("{cell:<width$}  ");
         }
-        text += &if line.chars().count() + MIN_LAST_COLUMN < columns {
+        text += &if last.is_empty() {
+            line.trim_end().to_owned()
+        } else if line.chars().count() + MIN_LAST_COLUMN < columns {
             wrapped(columns, &line, last)
         } else {
             format!("{}\n{}", line.trim_end(), wrapped(columns, "    ", last))
@@ -249,6 +251,12 @@ mod tests {
             wrapped(80, "ok   ", NAME),
             "ok   pod\\u001b[2J\\u000aok   kernel"
         );
+    }
+
+    #[test]
+    fn row_with_an_empty_last_cell_is_shown() {
+        let rows = [["POD", "PORTS"], ["web", ""]].map(|row| row.map(str::to_owned));
+        assert_eq!(table(80, &rows), "POD  PORTS\nweb\n");
     }
 
     #[test]
