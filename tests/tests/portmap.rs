@@ -24,6 +24,7 @@ pub fn cases() -> Vec<Case> {
         traffic::port_in_use_is_rejected_with_its_owner,
         networks::second_network_takes_over_the_port_after_del_of_the_first,
         traffic::pods_cannot_reach_the_loopback_address_of_the_host,
+        traffic::port_on_a_loopback_address_is_closed_to_other_machines,
         traffic::udp_flows_follow_a_changed_mapping,
         traffic::sctp_ports_are_mapped,
         sctp::associations_reach_the_pod: [Need::Sctp],

@@ -8,7 +8,7 @@ use netlink::nft::{Chain, Element, Expr, Handle, Key, Transaction, Value};
 use super::localhost;
 use super::plan::{Entry, Plan};
 use super::remove::remove_owned;
-use super::table::{self, LOOKUPS, MASQUERADE, PORT_MAPS, PortMaps};
+use super::table::{self, MASQUERADE, PORT_MAPS, PREROUTING, PortMaps};
 use crate::error::kernel;
 use crate::rules;
 use crate::shared_table::TABLE;
@@ -58,13 +58,15 @@ fn fill(
     standby: &[&Entry],
 ) -> netlink::Result<Outcome> {
     let generation = nft.generation()?;
-    let is_created = nft.chain(TABLE, LOOKUPS)?.is_some();
-    if is_created {
+    let prerouting = nft.chain(TABLE, PREROUTING)?;
+    let is_created = prerouting.is_some();
+    if let Some(prerouting) = prerouting {
         for policy in &plan.policies {
             if nft.chain(TABLE, &policy.chain)?.is_some() {
                 return Ok(Outcome::Exists);
             }
         }
+        table::upgrade(transaction, &prerouting);
     } else {
         transaction.require_generation(generation);
         table::create(transaction);

@@ -5,7 +5,7 @@ use netlink::nft::{Element, Handle, Value};
 
 use super::add::{location, standby_entries};
 use super::plan::{Entry, Plan};
-use super::table::{self, MASQUERADE};
+use super::table::{self, MASQUERADE, PREROUTING};
 use crate::error::kernel;
 use crate::interface::check::check_failed;
 use crate::rules;
@@ -66,7 +66,13 @@ fn check_entry(nft: &mut Handle, plan: &Plan, entry: &Entry, standby: &[&Entry])
 fn check_chains(nft: &mut Handle, plan: &Plan) -> Result<()> {
     let mut expected: Vec<_> = table::fixed_chains()
         .into_iter()
-        .map(|(name, _, rules)| (name.to_owned(), rules.len()))
+        // Older releases have written one rule to this chain.
+        .map(|(name, _, rules)| {
+            (
+                name.to_owned(),
+                if name == PREROUTING { 1 } else { rules.len() },
+            )
+        })
         .collect();
     let policies = plan.policies.iter();
     expected.extend(policies.map(|policy| (policy.chain.clone(), policy.rules.len())));

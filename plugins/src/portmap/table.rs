@@ -22,14 +22,14 @@ use super::conf::DEFAULT_MARK_BIT;
 use crate::shared_table::TablePart;
 use crate::subnet::LOOPBACK_V4;
 
-/// The chain with the lookups. If it exists, all objects of [`create`] exist.
-pub const LOOKUPS: &str = "hostports";
+/// Base chain for packets from other links. If it exists, all objects of [`create`] exist.
+pub const PREROUTING: &str = "hostports_prerouting";
 /// Base chain that masquerades marked packets: it jumps to one chain for each mark bit in use.
 pub const MASQUERADE: &str = "hostports_masquerade";
 /// Set of links on which `route_localnet` was enabled.
 pub const LOCALNET_LINKS: &str = "hostport_devices";
 
-const PREROUTING: &str = "hostports_prerouting";
+pub const LOOKUPS: &str = "hostports";
 const OUTPUT: &str = "hostports_output";
 const LOCALNET_GUARD: &str = "hostports_guard";
 const CHAIN_PREFIX: &str = "portmap-";
@@ -158,6 +158,17 @@ pub fn create(transaction: &mut Transaction) {
     }
 }
 
+/// Completes [`PREROUTING`] if an older release has created it.
+pub fn upgrade(transaction: &mut Transaction, prerouting: &ChainInfo) {
+    let rules = prerouting_rules();
+    if (prerouting.uses as usize) < rules.len() {
+        transaction.flush_chain(PREROUTING);
+        for rule in rules {
+            transaction.add_rule(PREROUTING, rule, None);
+        }
+    }
+}
+
 /// Deletes what [`create`] created, and the chains of policies and mark bits. `chains` are all chains of the table.
 pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
     let mut sets: Vec<_> = PORT_MAPS
@@ -184,7 +195,6 @@ pub fn fixed_chains() -> [(&'static str, Option<Hook>, Vec<Expr>); 5] {
             Expr::service_dnat(maps.service, maps.targets),
         ]
     });
-    let local_packets = || vec![Expr::destination_is_local().then(Expr::jump(LOOKUPS))];
     // A pod cannot reply to 127.0.0.0/8.
     let from_loopback = Expr::source(LOOPBACK_V4, Op::Equal)
         .then(Expr::output_interface("lo", Op::NotEqual))
@@ -197,8 +207,8 @@ pub fn fixed_chains() -> [(&'static str, Option<Hook>, Vec<Expr>); 5] {
     });
     [
         (LOOKUPS, None, lookups.collect()),
-        (PREROUTING, Some(Hook::DNAT_PREROUTING), local_packets()),
-        (OUTPUT, Some(Hook::DNAT_OUTPUT), local_packets()),
+        (PREROUTING, Some(Hook::DNAT_PREROUTING), prerouting_rules()),
+        (OUTPUT, Some(Hook::DNAT_OUTPUT), vec![local_packets()]),
         (
             MASQUERADE,
             Some(Hook::EARLY_SNAT_POSTROUTING),
@@ -206,4 +216,15 @@ pub fn fixed_chains() -> [(&'static str, Option<Hook>, Vec<Expr>); 5] {
         ),
         (LOCALNET_GUARD, Some(Hook::RAW_PREROUTING), martians.into()),
     ]
+}
+
+/// Another machine can send packets for 127.0.0.0/8, which the kernel drops only after this hook, and only if they are not translated.
+/// It drops those for ::1 earlier (`ip6_rcv_core`, net/ipv6/ip6_input.c).
+fn prerouting_rules() -> Vec<Expr> {
+    let to_loopback = Expr::destination(LOOPBACK_V4, Op::Equal);
+    vec![to_loopback.then(Expr::accept()), local_packets()]
+}
+
+fn local_packets() -> Expr {
+    Expr::destination_is_local().then(Expr::jump(LOOKUPS))
 }

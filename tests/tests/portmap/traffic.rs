@@ -240,6 +240,41 @@ pub fn pods_cannot_reach_the_loopback_address_of_the_host() -> Result {
     Ok(())
 }
 
+pub fn port_on_a_loopback_address_is_closed_to_other_machines() -> Result {
+    let chain = Chain::new()?;
+    let (pod, other) = (chain.attach("pod")?, chain.attach("other")?);
+    let _servers = serve(&pod, 80)?;
+    let conf = portmap(
+        &[(8080, 80, "tcp", "127.0.0.1"), (8080, 80, "tcp", "::1")],
+        json!({}),
+    );
+    chain.add(&conf, &pod)?;
+    let (node, world) = (chain.node.space(), chain.world.space());
+    sh(
+        world,
+        "ip address flush dev lo; sysctl -qw net.ipv4.conf.eth0.route_localnet=1
+        ip route add 127.0.0.1 via 192.0.2.1; ip route add ::1 via 2001:db8::1",
+    )?;
+    let port = socket_address("127.0.0.1", 8080)?;
+    source_seen(node, port)?;
+    ensure_fails(source_seen(world, port), Failure::TimedOut)?;
+    ensure_fails(
+        source_seen(world, socket_address("::1", 8080)?),
+        Failure::TimedOut,
+    )?;
+
+    // The chain of 8ead46c2 passes CHECK, and the next ADD completes it.
+    let name = "inet heddle_cni hostports_prerouting";
+    sh(
+        node,
+        &format!("nft 'flush chain {name}; add rule {name} fib daddr type local jump hostports'"),
+    )?;
+    source_seen(world, port).context("the rule is not what closes the port")?;
+    chain.check(&conf, &pod)?;
+    chain.add(&portmap(&[(8081, 80, "tcp", "")], json!({})), &other)?;
+    ensure_fails(source_seen(world, port), Failure::TimedOut)
+}
+
 /// One client keeps its source port and keeps sending while the mapping is added, removed and added
 /// for another pod.
 pub fn udp_flows_follow_a_changed_mapping() -> Result {
