@@ -131,7 +131,7 @@ fn add_leases_all_requested_addresses_or_none() {
     );
     assert_eq!(
         add("c", &with("runtime", &["10.0.0.52/8"])),
-        "10.0.0.52,fd00::51"
+        "10.0.0.52,fd00::3"
     );
     let before = data_dir.addresses();
     for (ips, part) in [
@@ -161,6 +161,32 @@ fn add_leases_all_requested_addresses_or_none() {
         &conf,
     )
     .unwrap();
+}
+
+#[test]
+fn requested_addresses_do_not_move_the_others_and_can_be_reserved() {
+    let data_dir = DataDir::new();
+    let ranges = json!([[{"subnet": "10.0.0.0/29"}], [{"subnet": "fd00::/64"}]]);
+    let conf = data_dir.conf(json!({"ranges": ranges, "reservedAddresses": 2}));
+    let requesting = |address: &str| {
+        let mut conf = conf.clone();
+        conf["args"] = json!({"cni": {"ips": [address]}});
+        conf
+    };
+    assert_eq!(add("a", &requesting("10.0.0.5")), "10.0.0.5,fd00::4");
+    assert_eq!(add("b", &conf), "10.0.0.4,fd00::5");
+    assert_eq!(add("c", &conf), "10.0.0.6,fd00::6");
+    assert_eq!(expect_error(call("ADD", "d", &conf)).0, 11);
+    assert_eq!(add("d", &requesting("10.0.0.2")), "10.0.0.2,fd00::7");
+
+    for count in [-1, 5] {
+        let conf = data_dir.conf(json!({"ranges": ranges, "reservedAddresses": count}));
+        let (code, message) = expect_error(call("ADD", "e", &conf));
+        assert!(
+            code == 7 && message.contains("reservedAddresses") && message.contains("write 0 to 4"),
+            "{message}"
+        );
+    }
 }
 
 #[test]

@@ -77,8 +77,8 @@ fn allocate_sets(
                 previous.iter().find(is_available).copied()
             });
         let address = match request {
-            Some(address) => allocate_requested(store, set, index, address, attachment),
-            None => allocate_next(store, set, index, attachment),
+            Some(address) => allocate_requested(store, set, address, attachment),
+            None => allocate_next(store, &conf.unreserved[index], index, attachment),
         }
         .map_err(in_set)?;
         leased.push(address);
@@ -97,10 +97,10 @@ fn allocate_sets(
     Ok(addresses)
 }
 
+/// The position of the round robin stays, so that the neighbours of a requested address remain free for further requests.
 fn allocate_requested(
     store: &mut Store,
     set: &RangeSet,
-    index: usize,
     address: IpAddr,
     attachment: &Attachment,
 ) -> Result<IpAddr> {
@@ -113,13 +113,13 @@ fn allocate_requested(
         )));
     }
     let pending = store.prepare_lease(attachment)?;
-    if store.lease(&pending, address, index)? {
+    if store.lease(&pending, address)? {
         return Ok(address);
     }
     let reclaimable = store.reclaimable(set)?;
     if reclaimable.iter().any(|lease| lease.address == address) {
         store.reclaim(set)?;
-        if store.lease(&pending, address, index)? {
+        if store.lease(&pending, address)? {
             return Ok(address);
         }
     }
@@ -167,7 +167,7 @@ fn lease_next(
         let is_leased = leased
             .as_ref()
             .is_some_and(|leased| leased.contains(&address));
-        if !is_leased && store.lease(&pending, address, index)? {
+        if !is_leased && store.lease_as_last(&pending, address, index)? {
             return Ok(Some(address));
         }
     }
@@ -177,7 +177,7 @@ fn lease_next(
 /// Fails with code 50 if a range set has no free address.
 pub fn require_free_address(store: &Store, conf: &Conf) -> Result<()> {
     let leased = store.leased_addresses()?;
-    for set in &conf.sets {
+    for set in &conf.unreserved {
         let count = leased
             .iter()
             .filter(|address| set.contains(**address))

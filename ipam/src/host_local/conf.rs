@@ -33,6 +33,8 @@ pub struct Conf {
     pub data_dir: DataDir,
     /// The attachment receives one address of each set.
     pub sets: Vec<RangeSet>,
+    /// The same sets without the addresses that are only assigned on request.
+    pub unreserved: Vec<RangeSet>,
     /// Addresses that the user or the runtime requests.
     pub requested: Vec<IpAddr>,
     pub routes: Vec<Route>,
@@ -54,6 +56,7 @@ struct RawIpam {
     range_end: String,
     gateway: String,
     ranges: Vec<Vec<RawRange>>,
+    reserved_addresses: i64,
     routes: Vec<Route>,
     resolv_conf: String,
 }
@@ -145,9 +148,15 @@ impl Conf {
             "" => Dns::default(),
             path => resolv_conf::read(Path::new(path))?,
         };
+        let data_dir = DataDir::new(call)?;
+        let sets = range_sets(call.conf.version, &ipam, &requests.runtime_config.ip_ranges)?;
+        let unreserved = sets
+            .iter()
+            .map(|set| unreserved(set, ipam.reserved_addresses));
         Ok(Self {
-            data_dir: DataDir::new(call)?,
-            sets: range_sets(call.conf.version, &ipam, &requests.runtime_config.ip_ranges)?,
+            data_dir,
+            unreserved: unreserved.collect::<Result<_>>()?,
+            sets,
             requested: requested_addresses(call, &requests)?,
             routes: ipam.routes,
             dns,
@@ -202,6 +211,16 @@ fn range_sets(
         }
     }
     Ok(sets)
+}
+
+fn unreserved(set: &RangeSet, reserved: i64) -> Result<RangeSet> {
+    let rest = u128::try_from(reserved)
+        .ok()
+        .and_then(|count| set.without_first(count));
+    rest.ok_or_else(|| {
+        let remedy = format!("write 0 to {} for the range {set}", set.size() - 1);
+        Error::invalid_value("reservedAddresses", reserved, &remedy)
+    })
 }
 
 /// The requested addresses of `CNI_ARGS`, `args` and `runtimeConfig`, without prefix lengths.

@@ -163,6 +163,19 @@ impl RangeSet {
         self.0.iter().map(Range::size).fold(0, u128::saturating_add)
     }
 
+    /// The set without the first `count` of the addresses that can be leased; `None` if none of them remains.
+    pub fn without_first(&self, mut count: u128) -> Option<Self> {
+        let mut ranges = self.0.clone();
+        while count >= ranges.first()?.size() {
+            count -= ranges.remove(0).size();
+        }
+        let first = &mut ranges[0];
+        let start = number(first.start) + count;
+        let skips_gateway = first.contains(first.gateway) && number(first.gateway) < start;
+        first.start = address_at(first.subnet, start + u128::from(skips_gateway));
+        Some(Self(ranges))
+    }
+
     /// All addresses that can be leased, in round-robin order: from the one after `last` to `last` itself. If `last` is not in
     /// the set, the order begins with the first range.
     pub fn after(&self, last: Option<IpAddr>) -> impl Iterator<Item = (IpAddr, &Range)> {

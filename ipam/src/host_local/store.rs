@@ -107,12 +107,21 @@ impl Store {
             .map_err(self.error("write a lease to"))
     }
 
-    /// Leases `address` and records it as the last one of the range set with index `set`; `false` if it is already leased.
-    pub fn lease(&mut self, pending: &PendingLease, address: IpAddr, set: usize) -> Result<bool> {
-        if !pending
+    /// Leases `address`; `false` if it is already leased.
+    pub fn lease(&mut self, pending: &PendingLease, address: IpAddr) -> Result<bool> {
+        pending
             .publish(&self.path, address)
-            .map_err(self.error("write a lease to"))?
-        {
+            .map_err(self.error("write a lease to"))
+    }
+
+    /// The same, and records the address as the last one of the range set with index `set`.
+    pub fn lease_as_last(
+        &mut self,
+        pending: &PendingLease,
+        address: IpAddr,
+        set: usize,
+    ) -> Result<bool> {
+        if !self.lease(pending, address)? {
             return Ok(false);
         }
         match self.write_last_reserved(set, address) {

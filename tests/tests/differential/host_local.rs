@@ -133,14 +133,14 @@ pub fn requested_addresses_match() -> Result {
                 .call("ADD", &conf, request)?
                 .results()
                 .with_context(what)?;
-            nodes.same_leases().with_context(what)?;
+            nodes.same_requested_leases().with_context(what)?;
             // Another container requests the same addresses: they are taken, unless the request was
             // a range.
             let again = nodes.call("ADD", &conf, |call| for_pod("b")(call).args(args))?;
             again.same_outcome(7).with_context(what)?;
-            nodes.same_leases().with_context(what)?;
+            nodes.same_requested_leases().with_context(what)?;
             nodes.call("DEL", &conf, request)?.done()?;
-            nodes.same_leases().with_context(what)?;
+            nodes.same_requested_leases().with_context(what)?;
         }
     }
     Ok(())

@@ -139,6 +139,16 @@ impl NodePair {
         })
     }
 
+    /// The same without `last_reserved_ip`, which Heddle does not change for a requested address.
+    pub fn same_requested_leases(&self) -> Result {
+        self.compare("the lease directory", |node| {
+            let mut files: Vec<String> =
+                serde_json::from_value(normalize::leases(node.space("")?)?)?;
+            files.retain(|file| !file.contains("last_reserved_ip"));
+            Ok(files.into())
+        })
+    }
+
     fn compare(&self, what: &str, view: impl Fn(&NodeWithPlugins) -> Result<Value>) -> Result {
         same(what, &view(&self.reference)?, &view(&self.heddle)?)
     }
