@@ -64,6 +64,8 @@ pub struct Config {
     pub node_prefix_v4: u8,
     /// Prefix length of an IPv6 node CIDR, 48–120.
     pub node_prefix_v6: u8,
+    /// Number of addresses after the gateway of each node CIDR that a pod gets only on request, as with `docker run --ip`.
+    pub reserved_addresses: u16,
     /// Name of the CNI network, which identifies leases and rules of pods.
     pub network: String,
     /// Bridge to which pods are attached.
@@ -274,6 +276,7 @@ impl Default for Config {
             names: false,
             names_domain: "heddle.internal".into(),
             names_port: 7954,
+            reserved_addresses: 0,
             membership: MembershipKind::Gossip,
             nodes_file: "/etc/heddle/nodes.toml".into(),
             electors: Vec::new(),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use http::Uri;
+use inet::IpFamily;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 
@@ -103,6 +104,20 @@ impl Config {
                     key,
                     cause,
                     format!("write {min} to {}", allowed.end()),
+                ));
+            }
+            // A node CIDR also has its network address, the gateway, and for IPv4 the broadcast address.
+            let size = 1_u128 << (IpFamily::of(range.ip()).bits() - prefix);
+            let available = size - 2 - u128::from(range.is_ipv4());
+            if u128::from(self.reserved_addresses) >= available {
+                let cause = format!(
+                    "{} leaves no other address in a node CIDR of /{prefix}",
+                    self.reserved_addresses
+                );
+                return Err(invalid(
+                    "reserved_addresses",
+                    cause,
+                    format!("write 0 to {}", available - 1),
                 ));
             }
         }

@@ -8,7 +8,7 @@ use cni::files::{self, Durability};
 use cni::identity;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use model::config::{Config, FastPath, IngressPolicy, SOCKET, SourceExemption};
+use model::config::{Config, FastPath, IngressPolicy, MembershipKind, SOCKET, SourceExemption};
 use model::names::is_pod_port;
 use model::{Problem, gateway, same_family};
 use netlink::{Handle, features, link};
@@ -33,6 +33,9 @@ pub struct Conflist {
     status_file: PathBuf,
     ingress_policy: Option<IngressPolicy>,
     cluster_cidrs: Vec<IpNetwork>,
+    /// Whether pods get routes to the cluster CIDRs. Outside of Kubernetes, another network of the container may have its default route.
+    routes_cluster: bool,
+    reserved_addresses: u16,
     /// The socket of the daemon, if it enforces NetworkPolicies.
     policy_socket: Option<PathBuf>,
     /// UDP and TCP ports of the daemon, as `portmap` expects them.
@@ -63,6 +66,8 @@ impl Conflist {
             status_file: StatusFile::new(config).path().clone(),
             ingress_policy: config.ingress_policy,
             cluster_cidrs: config.cluster_cidrs.clone(),
+            routes_cluster: config.membership != MembershipKind::Kubernetes,
+            reserved_addresses: config.reserved_addresses,
             policy_socket: config.network_policy.then(|| config.run_dir.join(SOCKET)),
             reserved_ports: reserved_ports(config),
             has_fast_path: config.fast_path != FastPath::Off,
@@ -245,6 +250,16 @@ impl Conflist {
             // Adding it to the link of a running pod would drop packets.
             plugins[0]["clsact"] = json!(true);
             plugins[0]["capabilities"]["bandwidth"] = json!(true);
+        }
+        if self.routes_cluster {
+            let is_routed = |range: &&IpNetwork| {
+                same_family(pod_cidrs, **range).is_some_and(|own| own != **range)
+            };
+            let routes = self.cluster_cidrs.iter().filter(is_routed);
+            plugins[0]["ipam"]["routes"] = routes.map(|range| json!({"dst": range})).collect();
+        }
+        if self.reserved_addresses > 0 {
+            plugins[0]["ipam"]["reservedAddresses"] = json!(self.reserved_addresses);
         }
         if self.stores_names {
             plugins[0]["ipam"]["storeNames"] = json!(true);

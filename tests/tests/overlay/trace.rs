@@ -214,7 +214,7 @@ fn faults() -> Vec<Fault> {
     };
     vec![
         fault(
-            "ip netns exec pod ip route delete default",
+            "ip netns exec pod ip route flush via 10.32.1.1",
             2,
             "route to",
             "the pod has no route",
