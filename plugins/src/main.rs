@@ -28,7 +28,6 @@ mod bridge;
 mod call_metrics;
 mod child_link;
 mod cnitool;
-mod dbus;
 mod dummy;
 mod error;
 mod features;

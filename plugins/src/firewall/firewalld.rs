@@ -5,11 +5,11 @@ use std::io;
 use std::net::IpAddr;
 
 use cni::{Call, Code, Error, Result, identity};
+use dbus::{Argument, Bus, Method, Reply};
 use netlink::nft::Handle;
 
 use super::conf::{Backend, FirewallConf};
 use super::source_owners;
-use crate::dbus::{Bus, Method, Reply};
 use crate::interface::check::check_failed;
 use crate::rules;
 use crate::stale;
@@ -157,7 +157,8 @@ impl Firewalld {
             interface: "org.fedoraproject.FirewallD1.zone",
             member,
         };
-        self.0.call(method, arguments).map_err(dbus_error)
+        let arguments: Vec<_> = arguments.iter().copied().map(Argument::String).collect();
+        self.0.call(method, &arguments).map_err(dbus_error)
     }
 }
 

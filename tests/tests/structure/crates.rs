@@ -7,14 +7,15 @@ use lab::find::workspace;
 use crate::{expect_none, modules, tokens, tree};
 
 /// The crates of the product, with the crates of this workspace that each may use.
-const CRATES: [(&str, &str); 18] = [
+const CRATES: [(&str, &str); 19] = [
     ("inet", ""),
+    ("dbus", ""),
     ("cni", ""),
     ("netlink", "inet"),
     ("gossip", ""),
     ("names", "gossip"),
     ("ipam", "cni"),
-    ("plugins", "cni inet ipam netlink"),
+    ("plugins", "cni dbus inet ipam netlink"),
     ("installer", "cni netlink"),
     ("policy", "inet"),
     ("flows", "policy"),

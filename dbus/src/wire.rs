@@ -29,6 +29,21 @@ pub struct Method<'a> {
     pub member: &'a str,
 }
 
+/// An argument of a call.
+#[derive(Clone, Debug)]
+pub enum Argument<'a> {
+    /// `b`.
+    Bool(bool),
+    /// `i`.
+    Integer(i32),
+    /// `s`.
+    String(&'a str),
+    /// `ay`.
+    Bytes(Vec<u8>),
+    /// An array of structures, such as `a(sb)`: the signature of their fields, and the fields of each one.
+    Structures(&'a str, Vec<Vec<Argument<'a>>>),
+}
+
 /// The reply to a method call.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reply {
@@ -57,12 +72,12 @@ pub struct Message {
     is_big_endian: bool,
 }
 
-/// Encodes a method call with string arguments, in little-endian byte order.
-pub fn method_call(serial: u32, method: Method, arguments: &[&str]) -> Vec<u8> {
+/// Encodes a method call in little-endian byte order.
+pub fn method_call(serial: u32, method: Method, arguments: &[Argument]) -> Vec<u8> {
     let mut body = Vec::new();
     arguments
         .iter()
-        .for_each(|argument| put_string(&mut body, argument));
+        .for_each(|argument| argument.put(&mut body));
     let mut fields = Vec::new();
     let strings = [
         (PATH, method.path),
@@ -78,8 +93,9 @@ pub fn method_call(serial: u32, method: Method, arguments: &[&str]) -> Vec<u8> {
     if !arguments.is_empty() {
         align(&mut fields, 8);
         fields.extend([SIGNATURE.0, 1, SIGNATURE.1, 0]);
-        fields.push(length(arguments.len()).to_le_bytes()[0]);
-        fields.extend(arguments.iter().map(|_| b's'));
+        let signature: String = arguments.iter().map(Argument::signature).collect();
+        fields.push(length(signature.len()).to_le_bytes()[0]);
+        fields.extend(signature.bytes());
         fields.push(0);
     }
     let mut message = vec![b'l', METHOD_CALL, 0, 1];
@@ -90,6 +106,44 @@ pub fn method_call(serial: u32, method: Method, arguments: &[&str]) -> Vec<u8> {
     align(&mut message, 8);
     message.extend(body);
     message
+}
+
+impl Argument<'_> {
+    fn signature(&self) -> String {
+        match self {
+            Self::Bool(_) => "b".into(),
+            Self::Integer(_) => "i".into(),
+            Self::String(_) => "s".into(),
+            Self::Bytes(_) => "ay".into(),
+            Self::Structures(fields, _) => format!("a({fields})"),
+        }
+    }
+
+    fn put(&self, bytes: &mut Vec<u8>) {
+        align(bytes, 4);
+        match self {
+            Self::Bool(value) => bytes.extend(u32::from(*value).to_le_bytes()),
+            Self::Integer(value) => bytes.extend(value.to_le_bytes()),
+            Self::String(text) => put_string(bytes, text),
+            Self::Bytes(value) => {
+                bytes.extend(length(value.len()).to_le_bytes());
+                bytes.extend(value);
+            }
+            Self::Structures(_, structures) => {
+                // The length of an array does not include the padding before its first element.
+                let position = bytes.len();
+                bytes.extend([0; 4]);
+                align(bytes, 8);
+                let start = bytes.len();
+                for fields in structures {
+                    align(bytes, 8);
+                    fields.iter().for_each(|field| field.put(bytes));
+                }
+                let size = length(bytes.len() - start);
+                bytes[position..position + 4].copy_from_slice(&size.to_le_bytes());
+            }
+        }
+    }
 }
 
 /// Number of bytes that follow the fixed part of the header.
@@ -248,7 +302,8 @@ mod tests {
     #[test]
     fn encoded_call_has_the_declared_length_and_signature() {
         for arguments in [&[][..], &["a"], &["four", "seven77"]] {
-            let bytes = method_call(7, METHOD, arguments);
+            let arguments: Vec<_> = arguments.iter().copied().map(Argument::String).collect();
+            let bytes = method_call(7, METHOD, &arguments);
             assert_eq!(
                 remaining_length(&bytes[..FIXED_HEADER_LENGTH]),
                 Some(bytes.len() - FIXED_HEADER_LENGTH)

@@ -1,4 +1,4 @@
-//! Minimal D-Bus client: calls methods with string arguments over the system bus (D-Bus specification 0.43, "Message
+//! Minimal D-Bus client: calls methods over the system bus (D-Bus specification 0.43, "Message
 //! Protocol" and "Authentication Protocol").
 
 mod wire;
@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use self::wire::Message;
-pub use self::wire::{Method, Reply};
+pub use self::wire::{Argument, Method, Reply};
 
 /// The system bus's default address.
 const SOCKET: &str = "/run/dbus/system_bus_socket";
@@ -57,16 +57,16 @@ impl Bus {
     /// # Errors
     /// When the bus does not reply.
     pub fn has_owner(&mut self, name: &str) -> io::Result<bool> {
-        let reply = self.call(Method::of_bus("NameHasOwner"), &[name])?;
+        let reply = self.call(Method::of_bus("NameHasOwner"), &[Argument::String(name)])?;
         Ok(reply == Reply::Bool(true))
     }
 
-    /// Calls a method with string arguments and waits for the reply. An error returned by the service is a
+    /// Calls a method and waits for the reply. An error returned by the service is a
     /// [`Reply::Error`].
     ///
     /// # Errors
     /// When no reply arrives, or a malformed one.
-    pub fn call(&mut self, method: Method, arguments: &[&str]) -> io::Result<Reply> {
+    pub fn call(&mut self, method: Method, arguments: &[Argument]) -> io::Result<Reply> {
         self.serial += 1;
         self.send(&wire::method_call(self.serial, method, arguments))?;
         loop {
