@@ -54,6 +54,8 @@ RELEASES ?= $(TOOLS)
 OF_RELEASES = HEDDLE_BEFORE="$(RELEASES)/$(PREVIOUS)/bin" HEDDLE_OLDEST="$(RELEASES)/$(OLDEST)/bin"
 # For the cases that take longer than the usual limit.
 LONG    := HEDDLE_TIME_LIMIT=86400
+# Debian 12 has Docker 20.10. These programs also run there.
+CURRENT_DOCKER := scripts/unpack-programs.sh $(TOOLS)/with-current-docker sid docker.io docker-cli containerd
 CNITOOL := github.com/containernetworking/cni/cnitool@v1.3.0
 # Not in TOOLS, which is on the PATH of the tests: the reference's `bridge` would hide that of iproute2.
 PEERS   := $(TOOLS)/reference
@@ -77,7 +79,8 @@ FOR_TEST := ip:iproute2 nft:nftables iptables:iptables conntrack:conntrack sysct
 RUNTIME  := containerd:containerd runc:runc etcd:etcd-server
 FOR_ALL  := $(RUNTIME) git:git podman:podman dockerd:docker.io etcdctl:etcd-client chromium:chromium prometheus:prometheus bird:bird2 \
             /usr/lib/frr/bgpd:frr gobgpd:gobgpd valgrind:valgrind \
-            curl:curl dig:bind9-dnsutils musl-gcc:musl-tools nc:netcat-openbsd ipvsadm:ipvsadm ethtool:ethtool tshark:tshark
+            curl:curl dig:bind9-dnsutils musl-gcc:musl-tools nc:netcat-openbsd ipvsadm:ipvsadm ethtool:ethtool tshark:tshark \
+            /usr/share/doc/libsystemd-shared:libsystemd-shared
 FOR_LINT := clang:clang llvm-strip:llvm /usr/include/bpf/bpf_helpers.h:libbpf-dev shellcheck:shellcheck
 
 build: compiler ## The static programs, in dist/
@@ -117,11 +120,12 @@ test-systemd: machine-deps programs packages ## The packages on machines with sy
 	@$(AS_ROOT) tests/fresh.sh systemd
 	@$(call run_tests,,$(if $(CASE),systemd::$(CASE),--part systemd),HEDDLE_SYSTEM="$(CURDIR)/target/fresh/systemd" $(PACKAGES) RUST_TEST_THREADS=4)
 
-test-runtimes: machine-deps programs packages ## Three machines with systemd: Docker, podman 5 and Nomad reach each other by name
-	@scripts/conda-forge.sh $(TOOLS) nomad
+test-runtimes: machine-deps programs packages ## Three machines with systemd: containers of Docker, Compose, podman 5 and Nomad reach each other by name
+	@scripts/conda-forge.sh $(TOOLS) nomad docker-compose
+	@$(CURRENT_DOCKER)
 	@scripts/conda-forge.sh $(TOOLS)/podman5/bin libseccomp netavark podman
 	@$(AS_ROOT) tests/fresh.sh runtimes
-	@$(call run_tests,,--part runtimes,HEDDLE_RUNTIMES="$(CURDIR)/target/fresh/runtimes" $(PACKAGES))
+	@$(call run_tests,,--part runtimes,HEDDLE_RUNTIMES="$(CURDIR)/target/fresh/runtimes" HEDDLE_COMPOSE="$(CURDIR)/target/fresh/compose" $(PACKAGES))
 
 image: build ## The container image for Kubernetes, dist/heddle-image.tar (`ctr image import`, `podman load`)
 	cargo xtask image
@@ -273,12 +277,14 @@ compiler:
 test-deps:
 	@scripts/require.sh --optional $(COMPILER) $(FOR_TEST)
 
-deps: ## The programs for `make test-all`: Debian's packages, cnitool, Helm, kubectl, Nomad and podman 5
+deps: ## The programs for `make test-all`: Debian's packages, cnitool, Helm, kubectl, Nomad, podman 5, the current Docker and systemd-resolved
 	@scripts/require.sh --optional $(COMPILER) $(FOR_TEST) $(FOR_ALL)
 	@test -x $(TOOLS)/cnitool || GOBIN=$(TOOLS) go install $(CNITOOL) || echo "cnitool is not installed, which requires Go: its tests are skipped"
 	@scripts/conda-forge.sh $(TOOLS) kubernetes-helm kubernetes-client || echo "helm or kubectl is not installed: their tests are skipped"
 	@scripts/conda-forge.sh $(TOOLS) nomad || echo "nomad is not installed: its tests are skipped"
 	@scripts/conda-forge.sh $(TOOLS)/podman5/bin libseccomp netavark podman || echo "podman 5 is not installed: its tests are skipped"
+	@$(CURRENT_DOCKER) || echo "the current Docker is not installed: its tests are skipped"
+	@scripts/unpack-programs.sh $(TOOLS)/with-resolved bookworm systemd-resolved libsystemd-shared || echo "systemd-resolved is not installed: its tests are skipped"
 
 machine-deps: # For the tests in a new Debian.
 	@scripts/require.sh debootstrap:debootstrap ip:iproute2 nft:nftables unshare:util-linux git:git rpmbuild:rpm

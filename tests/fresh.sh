@@ -4,7 +4,8 @@
 # commands install the rest. Environment: SUITES, the suites that `make test` runs there (empty: all). `make demo` tests the daemon there.
 # `tests/fresh.sh package`, run by `make test-package`, installs and removes the release there.
 # `tests/fresh.sh systemd`, run by `make test-systemd`, creates the system that the machines of the suite `systemd` boot.
-# `tests/fresh.sh runtimes`, run by `make test-runtimes`, creates a copy of that system with Docker, podman 5 and Nomad.
+# `tests/fresh.sh runtimes`, run by `make test-runtimes`, creates a copy of that system with Docker, podman 5 and Nomad, and a copy of
+# this one with the current Docker, Compose and systemd-resolved.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -88,6 +89,20 @@ runtimes() {
     mv "$root" "$cache/runtimes"
 }
 
+compose() {
+    runtimes
+    [ ! -d "$cache/compose" ] || return 0
+    rm -rf "$root"
+    cp -a "$cache/runtimes" "$root"
+    run chroot "apt-get install -y --no-install-recommends dbus systemd-resolved" >"$cache/apt.log" 2>&1 || { tail -n 20 "$cache/apt.log"; exit 1; }
+    ln -sf ../run/systemd/resolve/stub-resolv.conf "$root/etc/resolv.conf"
+    for directory in usr/bin usr/sbin; do cp -a "target/tools/with-current-docker.d/$directory/." "$root/$directory"; done
+    install -D -t "$root/usr/libexec/docker/cli-plugins" target/tools/docker-compose
+    : >"$root/etc/machine-id"
+    rm -f "$root/var/lib/dbus/machine-id"
+    mv "$root" "$cache/compose"
+}
+
 # What the lab could change on the host.
 state() {
     ip -o link | cut -d' ' -f 2-
@@ -134,6 +149,6 @@ case "${1:-}" in
 enter) enter "$2" "$3" ;;
 package) package ;;
 systemd) systemd ;;
-runtimes) runtimes ;;
+runtimes) compose ;;
 *) main ;;
 esac

@@ -8,7 +8,7 @@
 //! - `driver`, `endpoint`, `ports`: what each call does, and the state that it keeps
 //! - `api`, `network`: Docker's API, and the network `heddle` in it
 //! - `upkeep`: what happens between calls: names, and removal of stale endpoints
-//! - `redirect`, `resolv_conf`: how the DNS queries of containers reach the daemon
+//! - `queries`: how the DNS queries of containers reach the daemon
 
 mod api;
 mod driver;
@@ -17,20 +17,25 @@ mod error;
 mod network;
 mod ports;
 pub(crate) mod protocol;
-mod redirect;
-mod resolv_conf;
+mod queries;
 mod server;
 mod upkeep;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use cni::runtime::{Conflist, Runtime};
 use model::config::Config;
+use netlink::netns::Netns;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 use self::driver::Driver;
+use self::endpoint::Endpoint;
+pub(crate) use self::endpoint::ID_PREFIX;
 pub use self::error::Error;
+pub(crate) use self::queries::RESOLVER;
 use self::server::Server;
 use self::upkeep::Upkeep;
 
@@ -72,7 +77,7 @@ pub async fn remove(config: &Config) -> Result<bool, Error> {
         has_removed = removed?;
     }
     server::remove_socket()?;
-    redirect::write(&[], config.names_port)?;
+    queries::publish_servers(&config.run_dir, &[])?;
     Ok(has_removed)
 }
 
@@ -91,9 +96,47 @@ pub async fn wait_for_network() -> Result<(), Error> {
         .map_err(|_| Error::NoNetwork)
 }
 
+/// What `heddle doctor` reports about a running dockerd.
+#[derive(Debug)]
+pub(crate) struct Engine {
+    pub version: String,
+    pub has_network: bool,
+    pub has_driver: bool,
+}
+
+/// `None` if dockerd does not run.
+pub(crate) async fn engine() -> Result<Option<Engine>, Error> {
+    if !api::is_running() {
+        return Ok(None);
+    }
+    let version: serde_json::Value = api::get("/version").await?.unwrap_or_default();
+    Ok(Some(Engine {
+        version: version["Version"]
+            .as_str()
+            .unwrap_or("of an unknown version")
+            .to_owned(),
+        has_network: network::inspect().await?.is_some(),
+        has_driver: server::is_served(),
+    }))
+}
+
+/// The names and the namespaces of the running containers that are to resolve the names of the cluster.
+pub(crate) fn containers_with_names(runtime: &Runtime, list: &Conflist) -> Vec<(String, Netns)> {
+    let endpoints = Endpoint::all(runtime, list).into_iter();
+    let endpoints =
+        endpoints.filter(|endpoint| endpoint.ips().any(|ip| endpoint.name_server(ip).is_some()));
+    endpoints
+        .filter_map(|endpoint| Some((endpoint.name()?.to_owned(), endpoint.sandbox()?)))
+        .collect()
+}
+
 fn start(config: &Config) -> Result<(Server, Upkeep), Error> {
     // First, because it fails if another driver runs, whose scratch namespace must stay.
     let listener = server::listen()?;
+    // Each published port needs two descriptors, and the usual soft limit is 1,024.
+    if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
+        let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
+    }
     let driver = Arc::new(Driver::new(config)?);
     let upkeep = Upkeep::new(Arc::clone(&driver));
     Ok((Server::new(listener, driver, upkeep.clone()), upkeep))

@@ -17,9 +17,11 @@ mod kube_proxy;
 mod leases;
 mod managers;
 mod masquerade;
+mod names;
 mod paths;
 mod pods;
 mod problem;
+mod runtimes;
 mod services;
 mod source_validation;
 mod sysctls;
@@ -97,6 +99,12 @@ const CHECKS: &[Check] = &[
     ),
     ("features", daemon::features, "none reports a problem"),
     ("paths", paths::check, "all peers respond"),
+    ("runtimes", runtimes::check, "all have the network"),
+    (
+        "names",
+        names::check,
+        "containers resolve the names of the cluster",
+    ),
     (
         "attachments",
         attachments::check,

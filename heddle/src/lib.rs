@@ -34,6 +34,7 @@ mod messages;
 mod namespaces;
 mod packet_filter;
 pub mod pods;
+pub mod port_mapping;
 pub mod report;
 mod runtime;
 #[cfg(test)]

@@ -10,6 +10,7 @@ use netlink::Handle;
 use serde::Serialize;
 
 use crate::inventory::{Error, Inventory};
+use crate::port_mapping::PortMapping;
 use crate::runtime;
 
 /// A pod that is attached to the network of the daemon.
@@ -26,6 +27,8 @@ pub struct Pod {
     pub interface: Option<String>,
     /// The path of its network namespace, if the container runtime records it.
     pub netns: Option<PathBuf>,
+    /// Its published ports, if the container runtime records them.
+    pub ports: Vec<PortMapping>,
 }
 
 /// Returns the pods of this node by container id.
@@ -48,6 +51,7 @@ pub fn pods(config: &Config) -> Result<Vec<Pod>, Error> {
             name: conf.as_ref().and_then(runtime::pod_name),
             addresses,
             interface: Some(host_link_name(&attachment)).filter(|name| inventory.has_link(name)),
+            ports: conf.as_ref().map(PortMapping::all_of).unwrap_or_default(),
             netns: conf.and_then(|conf| conf.netns),
             container: attachment.container_id,
         }

@@ -36,13 +36,12 @@ pub fn install(program: &Program, options: &Options, report: Report) -> Result<(
     };
     let network = netavark::network_file(options.conflist.as_deref());
     let mut files = Vec::new();
-    if has_podman_5() {
+    if Podman::find().is_some_and(|podman| podman.needs_driver()) {
         directories.reasons.push("podman 5");
         files = plugin_files(&directories.bin, program);
         let driver = resolve(NETAVARK_DIR.as_ref())?.join(netavark::DRIVER);
         files.push((driver, Content::Link(NETAVARK_TARGET)));
-        let file = Path::new(PODMAN_NETWORKS).join(netavark::DRIVER);
-        files.push((file.with_extension("json"), Content::file(&network, 0o644)));
+        files.push((podman_network(), Content::file(&network, 0o644)));
     }
     if let Some(unit) = docker_unit(options) {
         directories.reasons.push("Docker");
@@ -66,13 +65,43 @@ fn docker_unit(options: &Options) -> Option<&'static str> {
     units.find(|unit| Path::new(unit).exists() || is_planned(unit.as_ref()))
 }
 
-fn has_podman_5() -> bool {
-    let output = find_in_path("podman").and_then(|podman| program::run(&podman, "--version").ok());
-    output.and_then(|output| major_version(&output)) >= Some(5)
+/// podman on this machine.
+#[derive(Debug)]
+pub struct Podman {
+    /// As `podman --version` prints it, such as `5.8.2`.
+    pub version: String,
 }
 
-/// Parses `podman version 5.8.2`.
-fn major_version(output: &str) -> Option<u32> {
-    let version = output.split_whitespace().nth(2)?;
-    version.split('.').next()?.parse().ok()
+impl Podman {
+    /// `None` if it is not installed.
+    pub fn find() -> Option<Self> {
+        let output = program::run(&find_in_path("podman")?, "--version").ok()?;
+        let version = output.split_whitespace().nth(2)?.to_owned();
+        Some(Self { version })
+    }
+
+    /// Whether it needs the driver. Earlier versions use CNI.
+    pub fn needs_driver(&self) -> bool {
+        self.version
+            .split('.')
+            .next()
+            .and_then(|major| major.parse().ok())
+            >= Some(5_u32)
+    }
+
+    /// Whether the driver is installed.
+    pub fn has_driver(&self) -> bool {
+        Path::new(NETAVARK_DIR).join(netavark::DRIVER).exists()
+    }
+
+    /// Whether the network exists. `podman network prune` and `podman system reset` delete it.
+    pub fn has_network(&self) -> bool {
+        podman_network().exists()
+    }
+}
+
+fn podman_network() -> PathBuf {
+    Path::new(PODMAN_NETWORKS)
+        .join(netavark::DRIVER)
+        .with_extension("json")
 }

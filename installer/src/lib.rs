@@ -36,7 +36,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use apply::Outcome;
-pub use drivers::has_docker;
+pub use drivers::{Podman, has_docker};
 pub use error::Error;
 use error::Result;
 pub use notice::{Action, Change, Files, Notice, Report};

@@ -1,6 +1,5 @@
 //! dockerd and Heddle's driver on a virtual node.
 use std::fs::File;
-use std::path::Path;
 
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
@@ -19,15 +18,38 @@ pub const NEEDS: [Need; 4] = [
 pub const IMAGE: &str = "busybox:lab";
 
 const UNIT: &str = include_str!("../../conf/heddle-docker.service");
-/// The client of the package that has dockerd. Another one on the `PATH` may not support its API.
-const CLIENT: &str = "/usr/bin/docker";
 /// With the variable `container`, dockerd loads no AppArmor profile into the kernel.
 const DOCKERD: &str =
     "env container=lab dockerd --data-root /run/docker-data --storage-driver vfs --bridge none";
 
+/// A version of Docker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Release {
+    /// The installed one: 20.10 in Debian 12.
+    Debians,
+    /// 28 or later, from `make deps`.
+    Current,
+}
+
+impl Release {
+    /// The requirement of [`Release::Current`].
+    pub const NEED: Need = Need::Program(Self::CURRENT);
+    const CURRENT: &str = "with-current-docker";
+
+    /// The start of a command that runs one of its programs. Another client on the `PATH` may not support the API of Debian's dockerd.
+    fn prefix(self) -> &'static str {
+        match self {
+            Self::Debians => "env PATH=/usr/sbin:/usr/bin:/sbin:/bin",
+            Self::Current => Self::CURRENT,
+        }
+    }
+}
+
 /// The processes of Docker during one boot. They are killed when this is dropped, and a new one finds their containers.
 #[derive(Debug)]
 pub struct Docker {
+    /// The version that is started.
+    pub release: Release,
     driver: Option<Daemon>,
     dockerd: Option<Daemon>,
     processes: Processes,
@@ -37,7 +59,7 @@ pub struct Docker {
 
 impl Docker {
     /// Prepares the namespaces. Nothing is started.
-    pub fn new(node: &Node) -> Result<Docker> {
+    pub fn new(node: &Node, release: Release) -> Result<Docker> {
         let volatile = "/run/cgroup /run/containerd /run/docker /run/docker.pid /run/docker.sock";
         node.command("rm")
             .arg("-rf")
@@ -45,6 +67,7 @@ impl Docker {
             .ok()?;
         let cgroups = Cgroups::new(node.name())?;
         Ok(Docker {
+            release,
             driver: None,
             dockerd: None,
             processes: cgroups.processes(node)?,
@@ -90,7 +113,13 @@ impl Docker {
 
     /// Starts dockerd with further options, and does not wait for it.
     pub fn start(&mut self, options: &[&str]) -> Result {
-        let words: Vec<_> = DOCKERD.split(' ').chain(options.iter().copied()).collect();
+        let words: Vec<_> = self
+            .release
+            .prefix()
+            .split(' ')
+            .chain(DOCKERD.split(' '))
+            .chain(options.iter().copied())
+            .collect();
         self.dockerd = Some(self.processes.daemon(&words)?);
         Ok(())
     }
@@ -118,9 +147,9 @@ impl Docker {
         let script = format!(
             "mkdir -p /run/image/bin; cd /run/image/bin; cp {} .
              for name in sh sleep ping; do ln -s busybox $name; done
-             tar -c -C /run/image . | {} --host unix:///run/docker.sock import - {IMAGE}",
+             tar -c -C /run/image . | {} docker --host unix:///run/docker.sock import - {IMAGE}",
             busybox.display(),
-            client()
+            self.release.prefix()
         );
         self.processes.sh(&script).map(drop)
     }
@@ -134,7 +163,11 @@ impl Docker {
 
     /// `docker` with these arguments. It uses only the dockerd of this node.
     pub fn client(&self, words: &str) -> Command {
-        self.command(client(), &format!("--host unix:///run/docker.sock {words}"))
+        let prefix = self.release.prefix();
+        self.command(
+            "env",
+            &format!("{prefix} docker --host unix:///run/docker.sock {words}"),
+        )
     }
 
     /// Runs `docker` and returns its stdout.
@@ -148,14 +181,6 @@ impl Docker {
         let file = self.processes.path(&format!("/proc/{pid}/ns/net"));
         let net = File::open(&file).with_context(|| format!("{container}: {}", self.logs()))?;
         Ok(self.node.space().with_net(container, net))
-    }
-}
-
-fn client() -> &'static str {
-    if Path::new(CLIENT).exists() {
-        CLIENT
-    } else {
-        "docker"
     }
 }
 

@@ -1,6 +1,7 @@
 //! The packages on machines with systemd: `make test-systemd`.
 
 mod cluster;
+mod compose;
 mod host;
 mod names;
 mod restrictions;
@@ -26,5 +27,6 @@ pub fn cases() -> Vec<Case> {
         shutdown::router_removes_the_routes_at_a_shutdown_only,
     ]);
     cases.extend(runtimes::cases());
+    cases.extend(compose::cases());
     cases
 }

@@ -17,13 +17,14 @@ pub fn run(config: &Config, format: Format) -> Result {
 }
 
 pub fn text(pods: &[Pod], columns: usize) -> String {
-    let header = ["POD", "INTERFACE", "ADDRESSES"].map(str::to_owned);
+    let header = ["POD", "INTERFACE", "ADDRESSES", "PORTS"].map(str::to_owned);
     let rows = pods.iter().map(|pod| {
         let short_id = || pod.container.chars().take(ID_LENGTH).collect();
         [
             pod.name.clone().unwrap_or_else(short_id),
             pod.interface.clone().unwrap_or_default(),
             pod.addresses.iter().join(", "),
+            pod.ports.iter().join(", "),
         ]
     });
     table(columns, &[header].into_iter().chain(rows).collect_vec())

@@ -259,8 +259,15 @@ fn pods_of_a_node() {
         addresses: vec![[10, 32, 1, host].into()],
         interface: Some(format!("veth0123456789{host}")),
         netns: None,
+        ports: Vec::new(),
     };
-    let pods = [pod(Some("default/web"), 2), pod(None, 3)];
+    let mut pods = [pod(Some("default/web"), 2), pod(None, 3)];
+    pods[0].ports.push(heddle::port_mapping::PortMapping {
+        host_ip: None,
+        host_port: 8080,
+        container_port: 80,
+        protocol: inet::Protocol::Tcp,
+    });
     expect_documented("pods", &pods::text(&pods, TERMINAL_WIDTH));
 }
 

@@ -3,9 +3,9 @@
 //! | call | action |
 //! |---|---|
 //! | RequestAddress | ADD, for all families at the first request |
-//! | CreateEndpoint | records Docker's id |
+//! | CreateEndpoint | records Docker's id, and the servers of `--dns` |
 //! | Join | redirects the DNS queries |
-//! | ProgramExternalConnectivity, RevokeExternalConnectivity | ADD and DEL of `portmap` |
+//! | ProgramExternalConnectivity, RevokeExternalConnectivity | holds and releases the ports; ADD and DEL of `portmap` |
 //! | DeleteEndpoint; ReleaseAddress without CreateEndpoint | DEL |
 //!
 //! Docker repeats a call whose response was lost.
@@ -15,6 +15,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
@@ -25,16 +26,17 @@ use model::config::Config;
 use model::host::leases;
 use netlink::netns::Netns;
 use netlink::{Handle, Mac, link};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::endpoint::Endpoint;
 use super::error::Error;
+use super::ports::HeldPorts;
 use super::protocol::{Join, NewEndpoint, PortBinding};
-use super::{ports, redirect, resolv_conf};
+use super::queries;
+use crate::port_mapping::{self, PortMapping};
 use crate::runtime;
 
 const SCRATCH: &str = "/run/heddle-docker/netns";
-const PORT_MAPPINGS: &str = "portMappings";
 /// Docker's API lists an endpoint within this time after the request for its address.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -42,26 +44,37 @@ const CREATION_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Driver {
     conflist: PathBuf,
     disabled_conflist: PathBuf,
-    names_port: u16,
+    run_dir: PathBuf,
     runtime: Runtime,
     scratch: Netns,
     pub started: Instant,
     /// The time of the last call for each new endpoint. Also the lock for all changes.
     recent: Mutex<BTreeMap<Attachment, Instant>>,
+    ports: Mutex<BTreeMap<Attachment, HeldPorts>>,
 }
 
 impl Driver {
     pub fn new(config: &Config) -> Result<Self, Error> {
         Netns::remove(Path::new(SCRATCH))?;
-        Ok(Self {
+        let driver = Self {
             conflist: config.conflist_path(),
             disabled_conflist: config.disabled_conflist_path(),
-            names_port: config.names_port,
+            run_dir: config.run_dir.clone(),
             runtime: runtime::local(),
             scratch: Netns::create(Path::new(SCRATCH))?,
             started: Instant::now(),
             recent: Mutex::default(),
-        })
+            ports: Mutex::default(),
+        };
+        if let Ok(list) = driver.stored_conflist() {
+            let endpoints = Endpoint::all(&driver.runtime, &list).into_iter();
+            let held = endpoints.filter(Endpoint::has_link).map(|endpoint| {
+                let ports = HeldPorts::resume(PortMapping::all_of(&endpoint.conf));
+                (endpoint.conf.attachment, ports)
+            });
+            driver.ports().extend(held);
+        }
+        Ok(driver)
     }
 
     /// Runs a function on a thread that may block.
@@ -130,6 +143,7 @@ impl Driver {
     }
 
     pub fn create_endpoint(&self, new: NewEndpoint) -> Result<(), Error> {
+        new.options.validate()?;
         let mut recent = self.lock();
         let mac = new.interface.mac;
         let (list, mut endpoint) = self.find(|endpoint| endpoint.has_mac(mac))?;
@@ -137,6 +151,8 @@ impl Driver {
             return Err(Error::MacInUse(mac));
         }
         endpoint.details.id = Some(new.id);
+        let servers = new.options.name_servers.iter();
+        endpoint.details.dns = Some(servers.filter_map(|server| server.parse().ok()).collect());
         endpoint.details.has_ipv6 = new.interface.ipv6.is_some();
         recent.insert(endpoint.conf.attachment.clone(), Instant::now());
         Ok(endpoint.save(&self.runtime, &list)?)
@@ -146,26 +162,39 @@ impl Driver {
         let _lock = self.lock();
         let (list, mut endpoint) = self.find(|endpoint| endpoint.has_id(&join.id))?;
         endpoint.details.sandbox = Some(join.sandbox);
-        endpoint.details.resolvers = resolv_conf::servers_of_host();
         endpoint.save(&self.runtime, &list)?;
-        self.redirect(&list);
-        Ok(endpoint)
+        self.publish_servers(&Endpoint::all(&self.runtime, &list));
+        let joined = endpoint.clone();
+        // Containers work without names, and `collect` tries again.
+        let report =
+            |error: Error| warn!(%error, "a container cannot resolve the names of other nodes");
+        if queries::redirect(&endpoint).map_err(report) == Ok(false) {
+            let wait = move || queries::redirect_when_mounted(&endpoint).map_err(report);
+            thread::Builder::new()
+                .spawn(wait)
+                .map_err(Error::io("start a thread"))?;
+        }
+        Ok(joined)
     }
 
     /// Replaces the published ports.
     pub fn publish(&self, id: &str, bindings: &[PortBinding]) -> Result<(), Error> {
         let _lock = self.lock();
         let (list, mut endpoint) = self.find(|endpoint| endpoint.has_id(id))?;
-        let mappings = ports::mappings(bindings)?;
+        self.ports().remove(&endpoint.conf.attachment);
+        let held = HeldPorts::take(bindings)?;
         let arguments = &mut endpoint.conf.capability_args;
-        let had_ports = arguments.remove(PORT_MAPPINGS).is_some();
-        if !mappings.is_empty() {
-            arguments.insert(PORT_MAPPINGS.to_owned(), mappings.into());
+        let had_ports = arguments.remove(port_mapping::CAPABILITY).is_some();
+        if !bindings.is_empty() {
+            let mappings = held.mappings.iter().map(|mapping| mapping.to_argument());
+            arguments.insert(port_mapping::CAPABILITY.to_owned(), mappings.collect());
         }
         if had_ports || !bindings.is_empty() {
             let conf = in_scratch(&endpoint);
-            self.runtime.apply_capability(&list, &conf, PORT_MAPPINGS)?;
+            self.runtime
+                .apply_capability(&list, &conf, port_mapping::CAPABILITY)?;
         }
+        self.ports().insert(endpoint.conf.attachment.clone(), held);
         // The default route moves between the container's networks, so that CHECK may no longer apply.
         endpoint.conf.netns = None;
         Ok(endpoint.save(&self.runtime, &list)?)
@@ -215,7 +244,13 @@ impl Driver {
             };
             is_unknown && !recent.contains_key(&endpoint.conf.attachment)
         })?;
-        self.redirect(&list);
+        self.publish_servers(&endpoints);
+        for error in endpoints
+            .iter()
+            .filter_map(|endpoint| queries::redirect(endpoint).err())
+        {
+            debug!(%error, "cannot redirect the DNS queries of a container");
+        }
         Ok(endpoints)
     }
 
@@ -245,8 +280,11 @@ impl Driver {
             Err(Error::UnknownEndpoint) => return Ok(()),
             found => found?,
         };
+        if let Err(error) = queries::restore(&endpoint) {
+            warn!(%error, "cannot end the redirection of a container's DNS queries");
+        }
         self.del(&list, &mut endpoint)?;
-        self.redirect(&list);
+        self.publish_servers(&Endpoint::all(&self.runtime, &list));
         Ok(())
     }
 
@@ -278,7 +316,9 @@ impl Driver {
     fn del(&self, list: &Conflist, endpoint: &mut Endpoint) -> cni::Result<()> {
         // Without its host end, `bridge` would delete eth0 in this namespace, which can belong to another network by now.
         endpoint.conf.netns = None;
-        self.runtime.del(list, &endpoint.conf)
+        self.runtime.del(list, &endpoint.conf)?;
+        self.ports().remove(&endpoint.conf.attachment);
+        Ok(())
     }
 
     fn find(&self, is_meant: impl Fn(&Endpoint) -> bool) -> Result<(Conflist, Endpoint), Error> {
@@ -289,11 +329,15 @@ impl Driver {
         Ok((list, found.ok_or(Error::UnknownEndpoint)?))
     }
 
-    /// Containers work without names, and [`Driver::collect`] tries again.
-    fn redirect(&self, list: &Conflist) {
-        if let Err(error) = redirect::write(&Endpoint::all(&self.runtime, list), self.names_port) {
-            warn!(%error, "cannot redirect the DNS queries of containers");
+    /// After a failure, [`Driver::collect`] tries again.
+    fn publish_servers(&self, endpoints: &[Endpoint]) {
+        if let Err(error) = queries::publish_servers(&self.run_dir, endpoints) {
+            warn!(%error, "containers with `--dns` use the name servers of the host");
         }
+    }
+
+    fn ports(&self) -> MutexGuard<'_, BTreeMap<Attachment, HeldPorts>> {
+        self.ports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Attachment, Instant>> {

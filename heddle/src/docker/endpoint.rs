@@ -4,16 +4,19 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
-use cni::{AddResult, Attachment, IpConfig};
+use cni::{AddResult, Attachment, IpConfig, identity};
 use itertools::Itertools;
 use netlink::Mac;
+use netlink::netns::Netns;
+use nix::net::if_::if_nametoindex;
 use serde::{Deserialize, Serialize};
 
 /// The key of [`Details`] among the capability arguments. No plugin declares it.
 const DETAILS: &str = "dev.heddle.docker";
 /// The argument from which `heddle pods` and `heddle trace` take the name.
 const NAME_ARG: &str = "K8S_POD_NAME";
-const ID_PREFIX: &str = "docker-";
+/// The start of the container id of each endpoint.
+pub const ID_PREFIX: &str = "docker-";
 
 /// The attachment of a container. Its identity is the MAC, the only value that Docker passes with the requests for both addresses
 /// and with CreateEndpoint.
@@ -33,8 +36,8 @@ pub struct Details {
     /// False if Docker's network is older than the IPv6 CIDR of the node.
     pub has_ipv6: bool,
     pub sandbox: Option<PathBuf>,
-    /// The name servers of the host at Join, to which Docker's resolver forwards.
-    pub resolvers: Vec<IpAddr>,
+    /// The servers of `--dns`, or of `dns` in daemon.json. `None` if the driver of 8ead46c2 has created the endpoint.
+    pub dns: Option<Vec<IpAddr>>,
 }
 
 impl Endpoint {
@@ -104,6 +107,28 @@ impl Endpoint {
     pub fn name_server(&self, ip: &IpConfig) -> Option<IpAddr> {
         let servers = &self.result.dns.nameservers;
         ip.gateway.filter(|it| servers.contains(&it.to_string()))
+    }
+
+    /// The addresses from which, and the servers to which, the forwarded queries are to go. There are none for a container that runs its
+    /// own name server: that server would pass the mark on.
+    pub fn name_servers(&self) -> Vec<(IpAddr, IpAddr)> {
+        let chosen = self.details.dns.as_ref();
+        if chosen.is_none_or(|servers| servers.iter().any(IpAddr::is_loopback)) {
+            return Vec::new();
+        }
+        self.ips()
+            .filter_map(|ip| Some((ip.address.ip(), self.name_server(ip)?)))
+            .collect()
+    }
+
+    /// The container's network namespace, while it exists.
+    pub fn sandbox(&self) -> Option<Netns> {
+        Netns::open(self.details.sandbox.as_ref()?).ok()
+    }
+
+    /// Whether the host end of its veth pair exists.
+    pub fn has_link(&self) -> bool {
+        if_nametoindex(identity::host_link_name(&self.conf.attachment).as_str()).is_ok()
     }
 
     /// A name relative to the cluster's domain. `--hostname` often has that domain.

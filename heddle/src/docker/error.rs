@@ -53,29 +53,47 @@ pub enum Error {
         "Docker needs an {0} address, but this node has no such pod CIDR: see \"cluster_cidrs\""
     )]
     NoFamily(&'static str),
+    /// Docker does not support a network without IPv4.
+    #[error(
+        "this node has only an IPv6 pod CIDR: install Docker 28 or later, or add an IPv4 range to \"cluster_cidrs\""
+    )]
+    NeedsIpv4,
     /// Another endpoint has the requested MAC.
     #[error("another container has the MAC address {0}: change `--mac-address`")]
     MacInUse(Mac),
     /// The driver has no state for the endpoint of a call.
     #[error("the interface of this container has been removed: start the container again")]
     UnknownEndpoint,
-    /// Docker leaves the choice of a host port to the driver.
+    /// The endpoint has an option that the driver does not have.
     #[error(
-        "port {0} needs one fixed host port, such as `-p 8080:{0}`: Docker cannot show a port that a network plugin has chosen"
+        "the network \"heddle\" has no option {0:?}: remove it from `--driver-opt`, or from `driver_opts` in Compose"
     )]
-    NoHostPort(u16),
+    UnknownOption(String),
+    /// The container's interface is to have a certain name.
+    #[error(
+        "Docker cannot name the interface of a network plugin: remove the option \"com.docker.network.endpoint.ifname\", or `interface_name` in Compose"
+    )]
+    InterfaceName,
+    /// A published port has a protocol with this number.
+    #[error("cannot publish a port of the IP protocol {0}: use tcp, udp or sctp")]
+    UnknownProtocol(u8),
+    /// This port of the container is to be published on ::1.
+    #[error(
+        "cannot publish port {0} on [::1], because the kernel does not route that address: use 127.0.0.1"
+    )]
+    Ipv6Loopback(u16),
     /// The container publishes more than this number of ports.
     #[error("a container can publish at most {0} ports: reduce the ranges of `-p`")]
     TooManyPorts(usize),
-    /// A process of the host listens on a host port.
+    /// Another container or a program of the host has a host port, or all ports of a range.
     #[error(
-        "host port {port}/{protocol} on {address} is in use by a program of this host: publish another port"
+        "host port {ports}/{protocol} on {address} is in use by a container or a program of this host: publish another port"
     )]
     PortInUse {
         /// The host address of the mapping.
         address: IpAddr,
-        /// The host port.
-        port: u16,
+        /// The host port, or the range.
+        ports: String,
         /// `tcp` or `udp`.
         protocol: &'static str,
     },

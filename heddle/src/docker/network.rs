@@ -47,14 +47,13 @@ pub async fn create(list: &Conflist) -> Result<(), Error> {
     let cidrs: Vec<IpNetwork> = subnets
         .filter_map(|set| set[0]["subnet"].as_str()?.parse().ok())
         .collect();
-    if !cidrs.iter().any(IpNetwork::is_ipv4) {
-        return Err(Error::NoFamily("IPv4"));
-    }
     let pools = cidrs.iter().map(|cidr| json!({"Subnet": cidr.to_string()}));
     let network = json!({
         "Name": NAME,
         "CheckDuplicate": true,
         "Driver": NAME,
+        // Before version 28, Docker ignores this, and requests a pool.
+        "EnableIPv4": cidrs.iter().any(IpNetwork::is_ipv4),
         "EnableIPv6": cidrs.iter().any(IpNetwork::is_ipv6),
         "IPAM": {"Driver": NAME, "Config": Value::from_iter(pools), "Options": {MANAGED: "true"}},
     });

@@ -1,5 +1,6 @@
 //! The calls of Docker: `docs/remote.md` and `docs/ipam.md` of libnetwork. Fields that the driver does not use are ignored.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -7,8 +8,11 @@ use std::str::FromStr;
 
 use ipnetwork::IpNetwork;
 use netlink::Mac;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, de};
 use serde_json::from_slice;
+
+use super::error::Error;
 
 /// The name of both drivers, of their address space and of the network.
 pub const NAME: &str = "heddle";
@@ -50,7 +54,9 @@ pub struct PoolRequest {
 #[derive(Debug, Deserialize)]
 pub struct NewNetwork {
     #[serde(rename = "IPv4Data", default, deserialize_with = "nullable")]
-    pub pools: Vec<Pool>,
+    pub ipv4_pools: Vec<Pool>,
+    #[serde(rename = "IPv6Data", default, deserialize_with = "nullable")]
+    pub ipv6_pools: Vec<Pool>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -91,6 +97,36 @@ pub struct NewEndpoint {
     #[serde(rename = "EndpointID")]
     pub id: String,
     pub interface: Interface,
+    #[serde(default, deserialize_with = "nullable")]
+    pub options: EndpointOptions,
+}
+
+#[derive(Debug, Default, Deserialize)]
+pub struct EndpointOptions {
+    /// Those of `--dns`, or else of daemon.json.
+    #[serde(rename = "com.docker.network.endpoint.dnsservers")]
+    #[serde(default, deserialize_with = "nullable")]
+    pub name_servers: Vec<String>,
+    /// Docker's own options, and those of `--driver-opt`.
+    #[serde(flatten)]
+    pub others: BTreeMap<String, IgnoredAny>,
+}
+
+impl EndpointOptions {
+    /// Docker applies its other options itself, such as the sysctls of the interface.
+    pub fn validate(&self) -> Result<(), Error> {
+        if self
+            .others
+            .contains_key("com.docker.network.endpoint.ifname")
+        {
+            return Err(Error::InterfaceName);
+        }
+        let unknown = self
+            .others
+            .keys()
+            .find(|key| !key.starts_with("com.docker."));
+        unknown.map_or(Ok(()), |key| Err(Error::UnknownOption(key.clone())))
+    }
 }
 
 #[derive(Debug, Deserialize)]

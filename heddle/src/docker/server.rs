@@ -14,6 +14,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use inet::IpFamily;
 use ipnetwork::IpNetwork;
 use model::gateway;
 use serde_json::{Value, json};
@@ -48,9 +49,14 @@ pub fn listen() -> Result<UnixListener, Error> {
     bind().map_err(Error::io(format!("listen at {SOCKET} (this needs root)")))
 }
 
+/// Whether a driver runs.
+pub fn is_served() -> bool {
+    std::os::unix::net::UnixStream::connect(SOCKET).is_ok()
+}
+
 /// Removes the socket of an earlier driver.
 pub fn remove_socket() -> Result<(), Error> {
-    if std::os::unix::net::UnixStream::connect(SOCKET).is_ok() {
+    if is_served() {
         return Err(Error::Running);
     }
     files::remove(Path::new(SOCKET))
@@ -152,7 +158,8 @@ impl Handler {
                 return Ok(response);
             }
             Call::CreateNetwork(network) => {
-                if !network.pools.iter().all(|pool| pool.address_space == NAME) {
+                let mut pools = network.ipv4_pools.iter().chain(&network.ipv6_pools);
+                if !pools.all(|pool| pool.address_space == NAME) {
                     return Err(Error::OtherNetwork);
                 }
             }
@@ -201,10 +208,10 @@ impl Handler {
 
 /// The driver never chooses a pool: Docker would reject it because the host has a route to it, and ask again without end.
 fn pool(request: &PoolRequest) -> Result<Value, Error> {
-    let pool = request
-        .pool
-        .filter(|_| request.options.contains_key(MANAGED));
-    let pool = pool.ok_or(Error::OtherNetwork)?;
+    if !request.options.contains_key(MANAGED) {
+        return Err(Error::OtherNetwork);
+    }
+    let pool = request.pool.ok_or(Error::NeedsIpv4)?;
     let gateway = format!("{}/{}", gateway(pool), pool.prefix());
     let pool = pool.to_string();
     Ok(json!({"PoolID": pool, "Pool": pool, "Data": {"com.docker.network.gateway": gateway}}))
@@ -213,13 +220,17 @@ fn pool(request: &PoolRequest) -> Result<Value, Error> {
 fn joined(endpoint: &Endpoint) -> Value {
     let mut response =
         json!({"InterfaceName": {"SrcName": endpoint.link_name(), "DstPrefix": "eth"}});
+    let mut routes = Vec::new();
     for gateway in endpoint.ips().filter_map(|ip| ip.gateway) {
-        let key = if gateway.is_ipv4() {
-            "Gateway"
-        } else {
-            "GatewayIPv6"
-        };
-        response[key] = gateway.to_string().into();
+        response[IpFamily::of(gateway).choose("Gateway", "GatewayIPv6")] = json!(gateway);
+        // Docker sets the default route for one of the container's networks, and these routes for each. The type 0 has a next hop.
+        let ranges = endpoint.result.routes.iter().map(|route| route.dst);
+        let ranges =
+            ranges.filter(|range| range.prefix() > 0 && range.is_ipv4() == gateway.is_ipv4());
+        routes.extend(
+            ranges.map(|range| json!({"Destination": range, "RouteType": 0, "NextHop": gateway})),
+        );
     }
+    response["StaticRoutes"] = routes.into();
     response
 }

@@ -8,11 +8,11 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
+use super::api;
 use super::driver::Driver;
 use super::endpoint::Endpoint;
 use super::error::Error;
 use super::network::{self, Network};
-use super::{api, resolv_conf};
 
 /// The time between two passes. `docker rename` takes effect within it.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -99,11 +99,6 @@ impl Upkeep {
         };
         if endpoint.name() == Some(&member.name) {
             return true;
-        }
-        if endpoint.name().is_none()
-            && let Err(error) = resolv_conf::adapt(endpoint, container).await
-        {
-            warn!(name = member.name, %error, "cannot set the name server of a container");
         }
         let set_names = async {
             let names = network::names_of(container).await?;

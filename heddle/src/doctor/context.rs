@@ -1,5 +1,8 @@
 //! What checks read from: the configuration, the daemon's status, and the kernel.
 
+use std::time::Duration;
+use std::{io, thread};
+
 use model::config::Config;
 use model::status::Status;
 use netlink::sysctl::Tree;
@@ -7,6 +10,8 @@ use netlink::{Handle, nft};
 use overlay_daemon::inspect;
 
 use crate::{client, services};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Context<'a> {
     pub config: &'a Config,
@@ -45,4 +50,16 @@ impl<'a> Context<'a> {
     pub fn sysctl(&self, key: &str) -> Option<String> {
         Tree::new(&self.config.sysctl_dir).get(key).ok()
     }
+}
+
+/// Waits for a request. It needs a thread of its own, because the checks block the runtime of the command.
+pub fn wait_for<T: Send>(request: impl Future<Output = T> + Send) -> io::Result<T> {
+    let run = || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        Ok(runtime.block_on(async { tokio::time::timeout(REQUEST_TIMEOUT, request).await })?)
+    };
+    thread::scope(|scope| scope.spawn(run).join())
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

@@ -3,6 +3,7 @@
 mod access;
 pub(super) mod concatenation;
 mod datagrams;
+pub(super) mod dns;
 pub(super) mod frame;
 mod rate;
 mod rewrite;
@@ -352,6 +353,15 @@ fn bytes(address: IpAddr) -> Vec<u8> {
         IpAddr::V4(v4) => v4.octets().to_vec(),
         IpAddr::V6(v6) => v6.octets().to_vec(),
     }
+}
+
+/// Loads a constant.
+fn load(register: Register, value: Vec<u8>) -> Step {
+    Expressions::Immediate(vec![
+        Immediate::DestinationRegister(register),
+        Immediate::Data(DataAttribute::Value(value)),
+    ])
+    .into()
 }
 
 fn load_meta(key: MetaKey) -> Step {

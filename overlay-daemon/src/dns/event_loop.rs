@@ -18,6 +18,7 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::redirect;
+use super::resolved::Registration;
 use super::server::Server;
 use super::sockets::Listener;
 use super::store::SocketStore;
@@ -37,6 +38,7 @@ pub struct EventLoop {
     pub config: Config,
     pub state: State,
     pub server: Arc<Server>,
+    pub registration: Registration,
     pub store: SocketStore,
     pub listeners: Vec<Listener>,
 }
@@ -113,6 +115,7 @@ impl EventLoop {
         tokio::select! {
             never = store => never,
             never = redirection => never,
+            never = self.registration.maintain(gateways) => never,
         }
     }
 

@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use hickory_proto::op::{Message, ResponseCode};
+use hickory_proto::op::Message;
 use inet::Protocol;
-use model::host::resolver_files::parse_servers;
+use model::host::resolver_files::{ChosenServers, parse_servers};
 use names::{Entry, Origin, Record, Table};
 
 use super::host_files::Hosts;
@@ -17,6 +17,7 @@ use crate::names::directory::Directory;
 pub fn dns(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     assert!(!parse_servers(&text).is_empty());
+    ChosenServers::parse(&text);
     let response = match Query::parse(bytes, Protocol::Udp) {
         Ok(query) => respond(&query, bytes, &Hosts::parse(&text)),
         Err(Some(response)) => response,
@@ -30,13 +31,14 @@ pub fn dns(bytes: &[u8]) {
 }
 
 fn respond(query: &Query, bytes: &[u8], hosts: &Hosts) -> Vec<u8> {
-    let lookup = match zone().look_up(query) {
+    let zone = zone();
+    let lookup = match zone.look_up(query) {
         Lookup::Foreign => look_up_in_hosts(query, hosts),
         lookup => lookup,
     };
     let response = match lookup {
-        Lookup::Found(records) => query.answer(&records),
-        _ => query.error(ResponseCode::NXDomain),
+        Lookup::Found(records) => zone.respond(query, Some(&records)),
+        _ => zone.respond(query, None),
     };
     assert!(response.len() <= query.payload().into());
     let id = [bytes[0], bytes[1]];

@@ -28,6 +28,7 @@ pub struct Followed<T> {
     content: Arc<T>,
     /// Device, inode, size, and time of the last change.
     version: Option<(u64, u64, u64, i64, i64)>,
+    interval: Duration,
     next_check: Instant,
 }
 
@@ -38,14 +39,23 @@ impl<T> Followed<T> {
             parse,
             content: Arc::new(parse("")),
             version: None,
+            interval: CHECK_INTERVAL,
             next_check: Instant::now(),
+        }
+    }
+
+    /// Makes a change apply to the next query.
+    pub fn without_delay(self) -> Self {
+        Self {
+            interval: Duration::ZERO,
+            ..self
         }
     }
 
     pub fn current(&mut self) -> Arc<T> {
         let now = Instant::now();
         if now >= self.next_check {
-            self.next_check = now + CHECK_INTERVAL;
+            self.next_check = now + self.interval;
             self.refresh();
         }
         Arc::clone(&self.content)

@@ -9,6 +9,7 @@ use hickory_proto::op::{self, Header, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 use inet::Protocol;
+use netlink::nft::DNS_MARK;
 
 /// The size limit of a query, also with TCP.
 pub const MAX_QUERY: usize = 4096;
@@ -29,6 +30,7 @@ const TRUNCATED: u8 = 0x02;
 const RECURSION_DESIRED: u8 = 0x01;
 /// Bits of the fourth byte.
 const RECURSION_AVAILABLE: u8 = 0x80;
+const MARK: u8 = DNS_MARK.to_be_bytes()[1];
 const CODE: u8 = 0x0f;
 
 /// A valid query with one question.
@@ -56,6 +58,8 @@ pub enum Data {
     Address(IpAddr),
     /// A name with labels of 1 to 63 bytes, without the final dot.
     Pointer(String),
+    /// The SOA record of the zone whose name is that of the question without this number of bytes at its start.
+    Authority(usize),
 }
 
 impl Query {
@@ -123,8 +127,7 @@ impl Query {
 
     /// An authoritative response with as many of the records as fit. Old resolvers without TCP use those of a truncated response.
     pub fn answer(&self, records: &[Data]) -> Vec<u8> {
-        let mut response = start_response(&self.bytes, self.question_end, ResponseCode::NoError);
-        response[2] |= AUTHORITATIVE;
+        let mut response = self.start_authoritative(ResponseCode::NoError);
         let limit = self.size_limit() - self.edns.map_or(0, |_| OPT_LENGTH);
         let mut count = 0_u16;
         for record in records {
@@ -132,7 +135,10 @@ impl Query {
             record.append_to(&mut response);
             if response.len() > limit {
                 response.truncate(length);
-                response[2] |= TRUNCATED;
+                // Docker's resolver would repeat a marked query by TCP, which is not redirected.
+                if self.bytes[3] & MARK == 0 {
+                    response[2] |= TRUNCATED;
+                }
                 break;
             }
             count += 1;
@@ -141,18 +147,24 @@ impl Query {
         self.finish(response, ResponseCode::NoError)
     }
 
-    /// A response without records.
-    pub fn error(&self, code: ResponseCode) -> Vec<u8> {
-        let mut response = start_response(&self.bytes, self.question_end, code);
-        if code == ResponseCode::NXDomain {
-            response[2] |= AUTHORITATIVE;
-        }
+    /// An authoritative response that the name, or a record of the type, does not exist in `zone`, which is the end of the name (RFC 2308).
+    pub fn denial(&self, code: ResponseCode, zone: &str) -> Vec<u8> {
+        let mut response = self.start_authoritative(code);
+        Data::Authority(self.name.len() - zone.len()).append_to(&mut response);
+        response[9] = 1;
         self.finish(response, code)
     }
 
-    /// The unchanged query with another id.
+    /// A response without records.
+    pub fn error(&self, code: ResponseCode) -> Vec<u8> {
+        self.finish(start_response(&self.bytes, self.question_end, code), code)
+    }
+
+    /// The query with another id, and without the mark, which would redirect it to this server again.
     pub fn with_id(&self, id: [u8; 2]) -> Vec<u8> {
-        [&id, &self.bytes[2..]].concat()
+        let mut query = [&id, &self.bytes[2..]].concat();
+        query[3] &= !MARK;
+        query
     }
 
     /// Checks that a server responds to [`Self::with_id`], and restores the client's id and spelling. Returns the response code.
@@ -186,6 +198,12 @@ impl Query {
             .max(CLASSIC_PAYLOAD)
     }
 
+    fn start_authoritative(&self, code: ResponseCode) -> Vec<u8> {
+        let mut response = start_response(&self.bytes, self.question_end, code);
+        response[2] |= AUTHORITATIVE;
+        response
+    }
+
     fn size_limit(&self) -> usize {
         match self.protocol {
             Protocol::Udp => self.payload().min(MAX_PAYLOAD).into(),
@@ -208,10 +226,15 @@ impl Query {
 
 impl Data {
     fn append_to(&self, response: &mut Vec<u8>) {
-        const POINTER_TO_QUESTION: [u8; 2] = [0xc0, HEADER as u8];
+        const POINTER: u16 = 0xc000;
         const TTL: u32 = 0;
+        let skipped = match self {
+            Self::Authority(skipped) => *skipped,
+            _ => 0,
+        };
+        let owner = (POINTER | (HEADER + skipped) as u16).to_be_bytes();
         let mut append = |kind: RecordType, data: &[u8]| {
-            response.extend(POINTER_TO_QUESTION);
+            response.extend(owner);
             response.extend(u16::from(kind).to_be_bytes());
             response.extend(u16::from(DNSClass::IN).to_be_bytes());
             response.extend(TTL.to_be_bytes());
@@ -227,6 +250,8 @@ impl Data {
                     labels.flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
                 append(RecordType::PTR, &labels.collect::<Vec<_>>());
             }
+            // The zone is its own server and mailbox. No server copies it, and the last number, 0, is the TTL of a denial.
+            Self::Authority(_) => append(RecordType::SOA, &[&owner[..], &owner, &[0; 20]].concat()),
         }
     }
 }

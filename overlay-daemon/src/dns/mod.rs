@@ -1,6 +1,7 @@
 //! The DNS server for containers, on the gateway addresses and on its own thread.
 //!
 //! - `event_loop`, `sockets`, `redirect`: port 53 of the gateway addresses leads to the server
+//! - `resolved`: the host asks the server for the names of containers
 //! - `store`, `keeper`: the sockets outlive the daemon, so that a restart only delays responses
 //! - `server`, `stream`, `limit`, `counters`: the clients
 //! - `resolver`, `message`, `zone`, `host_files`, `forward`: the response to a query
@@ -15,6 +16,7 @@ mod keeper;
 mod limit;
 mod message;
 mod redirect;
+mod resolved;
 mod resolver;
 mod server;
 mod sockets;
@@ -41,6 +43,7 @@ use self::counters::QueryCounters;
 use self::event_loop::{EventLoop, ServerFailure};
 use self::keeper::Keeper;
 pub use self::keeper::keep_sockets;
+use self::resolved::Registration;
 use self::resolver::Resolver;
 use self::server::Server;
 use self::store::SocketStore;
@@ -59,7 +62,7 @@ impl Feature for Dns {
         let (config, state) = (context.config.clone(), context.state.clone());
         let (mut store, listeners) = SocketStore::open(config.run_dir.clone());
         if !config.names {
-            if let Err(error) = redirect::remove(&config.cluster_cidrs) {
+            if let Err(error) = withdraw(&config) {
                 debug!(%error, "cannot delete the nftables table for DNS");
             }
             if !listeners.is_empty() {
@@ -73,16 +76,18 @@ impl Feature for Dns {
         }
         let random = StdRng::try_from_rng(&mut SysRng)
             .map_err(|error| Problem::new("random numbers", error))?;
-        let server = Arc::new(Server::new(
-            &config,
-            &state,
-            Resolver::new(&config, &state, random),
-        ));
+        let resolver = Resolver::new(&config, &state, random);
+        let registration = Registration {
+            bridge: config.bridge.clone(),
+            zones: resolver.zones(),
+        };
+        let server = Arc::new(Server::new(&config, &state, resolver));
         let guard = state.exit_guard();
         let event_loop = EventLoop {
             config,
             state,
             server,
+            registration,
             store,
             listeners,
         };
@@ -132,10 +137,7 @@ impl Feature for Dns {
     }
 
     fn cleanup(&self, config: &Config, cleanup: &mut Cleanup) {
-        cleanup.record(
-            "nftables table inet heddle_dns",
-            redirect::remove(&config.cluster_cidrs),
-        );
+        cleanup.record("nftables table inet heddle_dns", withdraw(config));
         if let Ok(keeper) = Keeper::connect(&config.run_dir) {
             let failed = |error| {
                 Problem::new(
@@ -149,4 +151,13 @@ impl Feature for Dns {
             );
         }
     }
+}
+
+/// Makes no more queries reach the server. Returns whether its table existed.
+fn withdraw(config: &Config) -> netlink::Result<bool> {
+    let existed = redirect::remove(&config.cluster_cidrs)?;
+    if existed {
+        resolved::revert(&config.bridge);
+    }
+    Ok(existed)
 }

@@ -1,7 +1,9 @@
 //! Redirects port 53 of the gateway addresses to `names_port`. The server thus works beside one that holds port 53 of all addresses,
 //! as dnsmasq and BIND do by default.
+//!
+//! The table also redirects the marked queries that dockerd forwards from this namespace: see `heddle/src/docker/queries.rs`.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use inet::Protocol;
 use ipnetwork::IpNetwork;
@@ -25,8 +27,10 @@ const UDP: u8 = Protocol::Udp.number();
 /// Before the port mappings of a container that publishes port 53 on all addresses.
 const NAT_CHAINS: [(&str, Hook); 2] = [
     ("prerouting", Hook::DNAT_PREROUTING.shifted(-10)),
-    ("output", Hook::DNAT_OUTPUT.shifted(-10)),
+    (OUTPUT, Hook::DNAT_OUTPUT.shifted(-10)),
 ];
+const OUTPUT: &str = "output";
+const POSTROUTING: &str = "postrouting";
 const RESPONSES: &str = "responses";
 
 /// Writes the table, unless the kernel has it.
@@ -58,7 +62,11 @@ pub fn remove(cluster_cidrs: &[IpNetwork]) -> netlink::Result<bool> {
 }
 
 fn fill(transaction: &mut Transaction, gateways: &[IpAddr], port: u16) {
-    for (name, hook) in NAT_CHAINS.into_iter().chain([(RESPONSES, Hook::OUTPUT)]) {
+    let others = [
+        (POSTROUTING, Hook::EARLY_SNAT_POSTROUTING),
+        (RESPONSES, Hook::OUTPUT),
+    ];
+    for (name, hook) in NAT_CHAINS.into_iter().chain(others) {
         transaction.add_chain(&Chain {
             name,
             hook: Some(hook),
@@ -83,6 +91,17 @@ fn fill(transaction: &mut Transaction, gateways: &[IpAddr], port: u16) {
         for (chain, _) in NAT_CHAINS {
             transaction.add_rule(chain, destination.dnat(name), None);
         }
+        let server = SocketAddr::new(*gateway, port);
+        transaction.add_rule(
+            OUTPUT,
+            Expr::marked_dns_query(DNS_PORT).then(Expr::dnat_to(server)),
+            None,
+        );
+        // dockerd sends from any address of the host, and the server accepts only those of the cluster.
+        let from_host = Expr::output_interface("lo", Op::Equal)
+            .then(Expr::destination((*gateway).into(), Op::Equal))
+            .then(Expr::marked_dns_query(port));
+        transaction.add_rule(POSTROUTING, from_host.then(Expr::snat_to(*gateway)), None);
         // The table outlives the daemon, and any user can then bind the port.
         if geteuid().is_root() {
             let forged = Expr::source((*gateway).into(), Op::Equal)

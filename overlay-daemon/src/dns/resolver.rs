@@ -8,7 +8,7 @@ use hickory_proto::op::ResponseCode;
 use ipnetwork::IpNetwork;
 use model::config::Config;
 use model::gateway;
-use model::host::resolver_files::parse_servers;
+use model::host::resolver_files::{ChosenServers, DNS_PORT, parse_servers};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -31,6 +31,7 @@ pub struct Resolver {
     /// The cluster CIDRs with the prefix length of a node CIDR.
     node_prefixes: Vec<(IpNetwork, u8)>,
     servers: Mutex<Followed<Vec<SocketAddr>>>,
+    chosen_servers: Mutex<Followed<ChosenServers>>,
     hosts: Mutex<Followed<Hosts>>,
     forwarder: Forwarder,
     random: Mutex<StdRng>,
@@ -38,10 +39,10 @@ pub struct Resolver {
 }
 
 /// What a query has to wait for.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub enum Pending {
     Names,
-    Servers,
+    Servers(Vec<SocketAddr>),
 }
 
 impl Resolver {
@@ -60,6 +61,13 @@ impl Resolver {
                 .zip(node_cidrs.map(|cidr| cidr.prefix()))
                 .collect(),
             servers: Mutex::new(Followed::new("/etc/resolv.conf", parse_servers)),
+            chosen_servers: Mutex::new(
+                Followed::new(
+                    config.run_dir.join(ChosenServers::FILE),
+                    ChosenServers::parse,
+                )
+                .without_delay(),
+            ),
             hosts: Mutex::new(Followed::new("/etc/hosts", Hosts::parse)),
             forwarder: Forwarder::default(),
             random: Mutex::new(random),
@@ -67,32 +75,40 @@ impl Resolver {
         }
     }
 
+    /// The zones for which this server never asks another one.
+    pub fn zones(&self) -> Vec<String> {
+        self.zone.apexes()
+    }
+
     /// The response, if this node knows it.
-    pub fn respond(&self, query: &Query) -> Result<Vec<u8>, Pending> {
+    pub fn respond(&self, query: &Query, client: IpAddr) -> Result<Vec<u8>, Pending> {
         let lookup = match self.zone.look_up(query) {
-            Lookup::Foreign => look_up_in_hosts(query, &lock(&self.hosts).current()),
+            Lookup::Foreign => match self.chosen_by(client) {
+                Some(servers) => return Err(Pending::Servers(servers)),
+                None => look_up_in_hosts(query, &lock(&self.hosts).current()),
+            },
             lookup => lookup,
         };
         match lookup {
             Lookup::Found(mut records) => {
                 records.shuffle(&mut *lock(&self.random));
                 self.counters.count(Outcome::Answered);
-                Ok(query.answer(&records))
+                Ok(self.zone.respond(query, Some(&records)))
             }
             Lookup::Missing => {
                 self.counters.count(Outcome::Missing);
-                Ok(query.error(ResponseCode::NXDomain))
+                Ok(self.zone.respond(query, None))
             }
             Lookup::Undecided => Err(Pending::Names),
-            Lookup::Foreign => Err(Pending::Servers),
+            Lookup::Foreign => Err(Pending::Servers(self.servers_of_host())),
         }
     }
 
     /// The response to a query for which [`Self::respond`] had none.
-    pub async fn complete(&self, query: &Query, pending: Pending) -> Vec<u8> {
+    pub async fn complete(&self, query: &Query, client: IpAddr, pending: Pending) -> Vec<u8> {
         let response = match pending {
-            Pending::Names => self.wait_for_names(query).await,
-            Pending::Servers => self.ask_servers(query).await,
+            Pending::Names => self.wait_for_names(query, client).await,
+            Pending::Servers(servers) => self.ask(query, &servers).await,
         };
         response.unwrap_or_else(|| {
             self.counters.count(Outcome::Failed);
@@ -100,25 +116,40 @@ impl Resolver {
         })
     }
 
-    async fn wait_for_names(&self, query: &Query) -> Option<Vec<u8>> {
+    async fn wait_for_names(&self, query: &Query, client: IpAddr) -> Option<Vec<u8>> {
         let deadline = Instant::now() + MAX_WAIT_FOR_NAMES;
         while Instant::now() < deadline {
             sleep(NAMES_POLL_INTERVAL).await;
-            if let Ok(response) = self.respond(query) {
+            if let Ok(response) = self.respond(query, client) {
                 return Some(response);
             }
         }
         None
     }
 
-    async fn ask_servers(&self, query: &Query) -> Option<Vec<u8>> {
-        let listed = lock(&self.servers).current();
-        let others = listed.iter().filter(|server| !self.is_gateway(server.ip()));
-        let servers: Vec<_> = others.take(MAX_SERVERS).copied().collect();
+    async fn ask(&self, query: &Query, servers: &[SocketAddr]) -> Option<Vec<u8>> {
         let id = lock(&self.random).random();
-        let response = self.forwarder.forward(query, id, &servers).await?;
+        let response = self.forwarder.forward(query, id, servers).await?;
         self.counters.count(Outcome::Forwarded);
         Some(response)
+    }
+
+    fn servers_of_host(&self) -> Vec<SocketAddr> {
+        let listed = lock(&self.servers).current();
+        let others = listed.iter().filter(|server| !self.is_gateway(server.ip()));
+        others.take(MAX_SERVERS).copied().collect()
+    }
+
+    /// `None` if the client resolves other names as the host does, which a gateway address among its servers means too.
+    fn chosen_by(&self, client: IpAddr) -> Option<Vec<SocketAddr>> {
+        let all = lock(&self.chosen_servers).current();
+        let servers = all.0.get(&client)?.iter().take(MAX_SERVERS);
+        let has_gateway = servers.clone().any(|server| self.is_gateway(*server));
+        (!has_gateway).then(|| {
+            servers
+                .map(|server| SocketAddr::new(*server, DNS_PORT))
+                .collect()
+        })
     }
 
     /// Hosts may list the server of any node, which would forward the query back.

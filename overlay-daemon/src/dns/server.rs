@@ -115,7 +115,7 @@ impl Server {
             self.counters.count(Outcome::Refused);
             return Some(query.error(ResponseCode::Refused));
         }
-        let pending = match self.resolver.respond(&query) {
+        let pending = match self.resolver.respond(&query, client.ip()) {
             Ok(response) => return Some(response),
             Err(pending) => pending,
         };
@@ -127,7 +127,7 @@ impl Server {
         tokio::spawn(async move {
             send(
                 &socket,
-                &server.resolver.complete(&query, pending).await,
+                &server.resolver.complete(&query, client.ip(), pending).await,
                 client,
             );
             drop(permit);
@@ -144,7 +144,7 @@ impl Server {
             if !self.is_member(client.ip()) {
                 self.counters.count(Outcome::Refused);
             } else if let Some(permit) = self.connections.acquire(client.ip()) {
-                tokio::spawn(Arc::clone(&self).converse(connection, permit));
+                tokio::spawn(Arc::clone(&self).converse(connection, client.ip(), permit));
             } else {
                 self.counters.count(Outcome::Limited);
             }
@@ -155,6 +155,7 @@ impl Server {
     async fn converse(
         self: Arc<Self>,
         mut connection: TcpStream,
+        client: IpAddr,
         _permit: Permit,
     ) -> io::Result<()> {
         connection.set_nodelay(true)?;
@@ -174,9 +175,9 @@ impl Server {
                 bytes = timeout(TRANSFER_TIMEOUT, stream::read(&mut connection, MAX_QUERY)) => bytes??,
             };
             let response = match self.parse(&bytes, Protocol::Tcp) {
-                Ok(query) => match self.resolver.respond(&query) {
+                Ok(query) => match self.resolver.respond(&query, client) {
                     Ok(response) => response,
-                    Err(pending) => self.resolver.complete(&query, pending).await,
+                    Err(pending) => self.resolver.complete(&query, client, pending).await,
                 },
                 Err(response) => response.ok_or(io::ErrorKind::InvalidData)?,
             };

@@ -8,7 +8,7 @@ use model::host::resolver_files::parse_servers;
 use super::fuzzing::zone;
 use super::host_files::Hosts;
 use super::message::Query;
-use super::zone::Zone;
+use super::zone::{Lookup, Zone};
 
 fn encode(name: &str, kind: RecordType) -> Vec<u8> {
     let mut message = Message::query();
@@ -34,7 +34,21 @@ fn names_of_the_cluster_are_never_forwarded() {
         ("web.", RecordType::NS, "Foreign"),
         ("web.heddle.internal.", RecordType::AAAA, "Found([])"),
         ("prod.heddle.internal.", RecordType::A, "Found([])"),
-        ("heddle.internal.", RecordType::SOA, "Found([])"),
+        ("heddle.internal.", RecordType::SOA, "Found([Authority(0)])"),
+        (
+            "32.10.in-addr.arpa.",
+            RecordType::SOA,
+            "Found([Authority(0)])",
+        ),
+        ("localhost.", RecordType::A, "Found([Address(127.0.0.1)])"),
+        ("app.LocalHost.", RecordType::AAAA, "Found([Address(::1)])"),
+        ("localhost.", RecordType::MX, "Found([])"),
+        (
+            "1.0.0.127.in-addr.arpa.",
+            RecordType::PTR,
+            "Found([Pointer(\"localhost\")])",
+        ),
+        ("notlocalhost.", RecordType::A, "Foreign"),
         (r"many\.prod.heddle.internal.", RecordType::A, "Missing"),
         ("web.xheddle.internal.", RecordType::A, "Foreign"),
         (
@@ -54,6 +68,71 @@ fn names_of_the_cluster_are_never_forwarded() {
         ),
     ] {
         assert_eq!(look_up(&zone, name, kind), expected, "{name}");
+    }
+}
+
+#[test]
+fn denials_have_the_soa_record_of_their_zone() {
+    for (name, records, code, apex) in [
+        (
+            "a.b.Heddle.internal.",
+            None,
+            ResponseCode::NXDomain,
+            "Heddle.internal.",
+        ),
+        (
+            "web.heddle.internal.",
+            Some(&[][..]),
+            ResponseCode::NoError,
+            "heddle.internal.",
+        ),
+        (
+            "2.9.32.10.in-addr.arpa.",
+            None,
+            ResponseCode::NXDomain,
+            "32.10.in-addr.arpa.",
+        ),
+        ("web.", Some(&[]), ResponseCode::NoError, "web."),
+    ] {
+        let query = Query::parse(&encode(name, RecordType::AAAA), Protocol::Udp).unwrap();
+        let response = Message::from_vec(&zone().respond(&query, records)).unwrap();
+        assert_eq!(response.metadata.response_code, code);
+        let expected = format!("{apex} 0 IN SOA {apex} {apex} 0 0 0 0 0");
+        assert_eq!(
+            Vec::from_iter(response.authorities.iter().map(ToString::to_string)),
+            [expected]
+        );
+    }
+}
+
+#[test]
+fn reverse_zones_cover_exactly_the_cluster_cidrs() {
+    let mut zone = zone();
+    zone.cluster_cidrs = ["10.32.0.0/15", "192.168.4.0/24", "fd32::/15"]
+        .map(|text| text.parse().unwrap())
+        .into();
+    assert_eq!(
+        zone.apexes().join(" "),
+        "32.10.in-addr.arpa 33.10.in-addr.arpa 4.168.192.in-addr.arpa 2.3.d.f.ip6.arpa 3.3.d.f.ip6.arpa heddle.internal"
+    );
+}
+
+#[test]
+fn marked_queries_are_neither_truncated_nor_forwarded_with_the_mark() {
+    let plain = encode("many.prod.heddle.internal.", RecordType::A);
+    for (mark, is_truncated) in [(0, true), (0x40, false)] {
+        let mut bytes = plain.clone();
+        bytes[3] |= mark;
+        let query = Query::parse(&bytes, Protocol::Udp).unwrap();
+        let Lookup::Found(records) = zone().look_up(&query) else {
+            panic!("no records");
+        };
+        let response = Message::from_vec(&query.answer(&records)).unwrap();
+        assert_eq!(
+            (response.metadata.truncation, response.answers.len()),
+            (is_truncated, 29)
+        );
+        assert_eq!(query.with_id([plain[0], plain[1]]), plain);
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{DNSClass, RecordType};
 use ipnetwork::IpNetwork;
 use names::is_valid_name;
@@ -9,6 +10,12 @@ use names::is_valid_name;
 use super::host_files::Hosts;
 use super::message::{Data, Query};
 use crate::names::directory::{Content, Directory};
+
+const LOCALHOST: &str = "localhost";
+const LOOPBACK: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::LOCALHOST),
+    IpAddr::V6(Ipv6Addr::LOCALHOST),
+];
 
 /// The names for which this server is authoritative.
 #[derive(Debug)]
@@ -30,10 +37,16 @@ pub enum Lookup {
 }
 
 impl Zone {
-    /// A name in the domain, and the reverse name of an address of the cluster, is never [`Lookup::Foreign`].
+    /// A name in the domain, the reverse name of an address of the cluster, and `localhost` are never [`Lookup::Foreign`].
     pub fn look_up(&self, query: &Query) -> Lookup {
+        if let Some(lookup) = look_up_localhost(query) {
+            return lookup;
+        }
+        if asks_for(query, RecordType::SOA) && self.apex(&query.name) == Some(&query.name) {
+            return Lookup::Found(vec![Data::Authority(0)]);
+        }
         let names = self.directory.read();
-        if let Some(relative) = self.relative(&query.name) {
+        if let Some(relative) = relative(&query.name, &self.domain) {
             let addresses = names.index.addresses(relative);
             // NXDOMAIN would deny all names below this one (RFC 8020).
             let exists = relative.is_empty()
@@ -60,6 +73,34 @@ impl Zone {
         Lookup::Foreign
     }
 
+    /// The response for a name that exists, with its records of the type, or for one that does not.
+    pub fn respond(&self, query: &Query, records: Option<&[Data]>) -> Vec<u8> {
+        let zone = || self.apex(&query.name).unwrap_or(&query.name);
+        match records {
+            None => query.denial(ResponseCode::NXDomain, zone()),
+            Some([]) => query.denial(ResponseCode::NoError, zone()),
+            Some(records) => query.answer(records),
+        }
+    }
+
+    /// The domain and the reverse zones of the cluster CIDRs.
+    pub fn apexes(&self) -> Vec<String> {
+        let reverse = self
+            .cluster_cidrs
+            .iter()
+            .flat_map(|range| reverse_zones(*range));
+        reverse.chain([self.domain.clone()]).collect()
+    }
+
+    /// The one of [`Self::apexes`] that contains a name.
+    fn apex<'a>(&self, name: &'a str) -> Option<&'a str> {
+        let starts = name.rmatch_indices('.').map(|(dot, _)| dot + 1).chain([0]);
+        starts.map(|start| &name[start..]).find(|suffix| {
+            *suffix == self.domain
+                || Reverse::parse(suffix).is_some_and(|reverse| self.contains(reverse.network))
+        })
+    }
+
     fn look_up_reverse(&self, query: &Query, reverse: &Reverse, names: &Content) -> Lookup {
         match reverse.address() {
             Some(address) => {
@@ -74,19 +115,51 @@ impl Zone {
         }
     }
 
-    fn relative<'a>(&self, name: &'a str) -> Option<&'a str> {
-        let rest = name.strip_suffix(&self.domain)?;
-        if rest.is_empty() {
-            Some(rest)
-        } else {
-            rest.strip_suffix('.')
-        }
-    }
-
     fn contains(&self, network: IpNetwork) -> bool {
         let mut ranges = self.cluster_cidrs.iter();
         ranges.any(|range| range.prefix() <= network.prefix() && range.contains(network.ip()))
     }
+}
+
+fn relative<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
+    let rest = name.strip_suffix(domain)?;
+    if rest.is_empty() {
+        Some(rest)
+    } else {
+        rest.strip_suffix('.')
+    }
+}
+
+/// RFC 6761, section 6.3.
+fn look_up_localhost(query: &Query) -> Option<Lookup> {
+    if relative(&query.name, LOCALHOST).is_some() {
+        return Some(address_records(query, &LOOPBACK));
+    }
+    let address = Reverse::parse(&query.name)?.address()?;
+    address
+        .is_loopback()
+        .then(|| pointer_record(query, LOCALHOST.to_owned()))
+}
+
+/// A label has 8 bits for IPv4 and 4 for IPv6, so a range with another prefix length has several zones.
+fn reverse_zones(range: IpNetwork) -> impl Iterator<Item = String> {
+    let (first, width, suffix) = match range.network() {
+        IpAddr::V4(address) => (u128::from(address.to_bits()) << 96, 8, "in-addr.arpa"),
+        IpAddr::V6(address) => (address.to_bits(), 4, "ip6.arpa"),
+    };
+    let prefix = range.prefix().max(1).next_multiple_of(width);
+    (0..1 << (prefix - range.prefix())).map(move |offset: u128| {
+        let number = (first >> (128 - prefix)) + offset;
+        let digits = (0..prefix / width).map(|place| (number >> (place * width)) % (1 << width));
+        let label = |digit| {
+            if range.is_ipv4() {
+                format!("{digit}.")
+            } else {
+                format!("{digit:x}.")
+            }
+        };
+        digits.map(label).collect::<String>() + suffix
+    })
 }
 
 /// As in the C libraries, the file has only addresses and their names, and an entry hides the addresses that DNS has for its name.

@@ -6,43 +6,13 @@ use std::time::Duration;
 
 use super::*;
 use crate::firewall::dbus::{Call, Reply, Service};
-use lab::{Daemon, Node, Plugins, wait};
+use lab::system_bus::{self, SOCKET};
+use lab::{Node, Plugins};
 
 const NAME: &str = "org.fedoraproject.FirewallD1";
-const SOCKET: &str = "/run/dbus/system_bus_socket";
-const CONFIG: &str = r#"
-    <busconfig>
-      <type>system</type>
-      <listen>unix:path=/run/dbus/system_bus_socket</listen>
-      <auth>EXTERNAL</auth>
-      <policy context="default">
-        <allow send_destination="*"/> <allow receive_sender="*"/> <allow own="*"/> <allow user="*"/>
-      </policy>
-    </busconfig>
-"#;
 
 /// The zone of each source.
 type Zones = Arc<Mutex<BTreeMap<String, String>>>;
-
-/// Starts a D-Bus daemon on a node, without firewalld.
-fn start_dbus(node: &Node) -> Result<Daemon> {
-    node.run(|| -> Result {
-        std::fs::create_dir_all("/run/dbus")?;
-        Ok(std::fs::write("/run/dbus.conf", CONFIG)?)
-    })?;
-    let arguments = [
-        "dbus-daemon",
-        "--config-file=/run/dbus.conf",
-        "--nofork",
-        "--nopidfile",
-    ];
-    let daemon = Daemon::start(node.space(), &arguments)?;
-    wait::until(wait::TIMEOUT, "D-Bus daemon", || {
-        node.run(|| std::os::unix::net::UnixStream::connect(SOCKET).map(drop))
-            .with_context(|| daemon.log().unwrap_or_default())
-    })?;
-    Ok(daemon)
-}
 
 /// Starts a fake firewalld with the zones `trusted` and `pods`. It ends with the D-Bus daemon.
 fn start_firewalld(node: &Node) -> Result<Zones> {
@@ -108,7 +78,7 @@ fn expected_sources(pod: &Attached, zone: &str) -> Result<Vec<(String, String)>>
 
 pub fn pod_addresses_are_added_to_the_firewalld_zone() -> Result {
     let chain = Chain::new()?;
-    let _daemon = start_dbus(&chain.node)?;
+    let _daemon = system_bus::start(&chain.node)?;
     let zones = start_firewalld(&chain.node)?;
     let (pod, other) = (chain.attach("pod")?, chain.attach("other")?);
     let before = chain.snapshot()?;
@@ -155,7 +125,7 @@ pub fn pod_addresses_are_added_to_the_firewalld_zone() -> Result {
 /// DEL of a removed pod arrives after a new pod has received its address.
 pub fn late_del_keeps_a_reused_address_in_its_zone() -> Result {
     let chain = Chain::new()?;
-    let _daemon = start_dbus(&chain.node)?;
+    let _daemon = system_bus::start(&chain.node)?;
     let zones = start_firewalld(&chain.node)?;
     let pod = chain.attach("new")?;
     let conf = firewall(json!({}));
@@ -192,7 +162,7 @@ pub fn add_fails_when_the_firewalld_backend_is_unavailable() -> Result {
         chain.del(&firewall(json!({})), &pod)
     };
     unavailable()?;
-    let daemon = start_dbus(&chain.node)?;
+    let daemon = system_bus::start(&chain.node)?;
     unavailable()?;
     let zones = start_firewalld(&chain.node)?;
     let (code, message) =
@@ -212,7 +182,7 @@ pub fn add_fails_when_the_firewalld_backend_is_unavailable() -> Result {
 
 pub fn del_removes_zone_sources_in_every_netns_state() -> Result {
     let chain = Chain::new()?;
-    let _daemon = start_dbus(&chain.node)?;
+    let _daemon = system_bus::start(&chain.node)?;
     let zones = start_firewalld(&chain.node)?;
     chain.ensure_del_succeeds(&firewall(json!({})))?;
     assert_eq!(sources(&zones), []);
@@ -222,7 +192,7 @@ pub fn del_removes_zone_sources_in_every_netns_state() -> Result {
 /// CHECK of the reference plugin calls `querySource` and ignores the reply.
 pub fn check_detects_a_missing_zone_source_and_the_reference_does_not() -> Result {
     let chain = Chain::new()?;
-    let _daemon = start_dbus(&chain.node)?;
+    let _daemon = system_bus::start(&chain.node)?;
     let zones = start_firewalld(&chain.node)?;
     let pod = chain.attach("pod")?;
     let version = json!({"cniVersion": "1.0.0"});

@@ -30,7 +30,7 @@ const CRATES: [(&str, &str); 19] = [
     ("controller", "inet k8s-client model tasks"),
     (
         "overlay-daemon",
-        "bgp cni flows gossip inet ipam k8s-client model names netlink policy services tasks",
+        "bgp cni dbus flows gossip inet ipam k8s-client model names netlink policy services tasks",
     ),
     (
         "heddle",

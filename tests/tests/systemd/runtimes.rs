@@ -4,6 +4,7 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 use lab::systemd::Machine;
 use lab::{Case, Fabric, Need, Result, wait};
+use serde_json::Value;
 
 use crate::nomad::agent::{SERVER, configuration};
 use crate::systemd::host::{DEB, Host, RELEASE, TIMEOUT};
@@ -11,9 +12,9 @@ use crate::systemd::host::{DEB, Host, RELEASE, TIMEOUT};
 /// The variable with the directory of the system, which `tests/fresh.sh runtimes` creates.
 const SYSTEM: &str = "HEDDLE_RUNTIMES";
 /// The root directory of the containers.
-const IMAGE: &str = "mkdir -p /root/image/bin /root/image/www; cp /bin/busybox /root/image/bin; ln -s busybox /root/image/bin/sh";
-/// A machine's files are on an overlay, and it has neither D-Bus nor cgroup controllers.
-const DOCKER: &str = r#"
+pub const IMAGE: &str = "mkdir -p /root/image/bin /root/image/www; cp /bin/busybox /root/image/bin; ln -s busybox /root/image/bin/sh";
+/// A machine's files are on an overlay, and it has no cgroup controllers.
+pub const DOCKER: &str = r#"
 echo '{"storage-driver": "vfs", "exec-opts": ["native.cgroupdriver=cgroupfs"]}' >/etc/docker/daemon.json
 systemctl enable --now docker
 tar -C /root/image -c . | docker import - busybox"#;
@@ -106,15 +107,11 @@ fn docker_podman_and_nomad_reach_each_other_by_name() -> Result {
     })?;
 
     let start = Instant::now();
-    let output = docker.sh("heddle init")?;
-    let join = output
-        .lines()
-        .find_map(|line| line.get(line.find("heddle join ")?..));
-    let join = join.with_context(|| output.clone())?;
-    podman.sh(join)?;
-    nomad.sh(join)?;
+    form_cluster(&docker, [&podman, &nomad])?;
     let report = |step| eprintln!("{:5.1} s: {step}", start.elapsed().as_secs_f32());
     report("the three machines are a cluster");
+
+    pruned_network_is_reported(&podman)?;
 
     let serve = |name| {
         format!("sh -c 'echo {name} >/www/index.html; trap exit TERM; httpd -f -h /www & wait'")
@@ -156,6 +153,39 @@ fn docker_podman_and_nomad_reach_each_other_by_name() -> Result {
     Ok(())
 }
 
+/// README's commands: `heddle init`, and on the other hosts the command that it prints.
+pub fn form_cluster(first: &Host, others: [&Host; 2]) -> Result {
+    let output = first.sh("heddle init")?;
+    let join = output
+        .lines()
+        .find_map(|line| line.get(line.find("heddle join ")?..));
+    let join = join.with_context(|| output.clone())?;
+    others.iter().try_for_each(|host| host.sh(join).map(drop))
+}
+
+/// A script that fetches a page, once the network allows it.
+pub fn expect_page(host: &Host, fetch: &str, page: &str) -> Result {
+    wait::until(TIMEOUT, fetch, || {
+        let answer = host.sh(fetch)?;
+        ensure!(answer.trim() == page, "{answer}");
+        Ok(())
+    })
+}
+
+/// `doctor` names the command that restores the network.
+fn pruned_network_is_reported(podman: &Host) -> Result {
+    podman.sh("podman network prune --force")?;
+    let findings: Vec<Value> =
+        serde_json::from_str(&podman.expect_failure("heddle doctor --json")?.stdout)?;
+    let finding = findings
+        .iter()
+        .find(|finding| finding["check"] == "runtimes");
+    podman.sh(finding
+        .and_then(|finding| finding["remedy"].as_str())
+        .context("no remedy")?)?;
+    podman.sh("heddle doctor | grep '^ok .*podman 5'").map(drop)
+}
+
 fn expect_pages(docker: &Host, podman: &Host, nomad: &Host) -> Result {
     for (host, exec, url, page) in [
         (docker, "docker exec web", "api", "api"),
@@ -175,12 +205,7 @@ fn expect_pages(docker: &Host, podman: &Host, nomad: &Host) -> Result {
         (nomad, "", "192.0.1.12:8080", "api"),
     ] {
         let fetch = format!("{exec} busybox wget -q -O - http://{url}");
-        wait::until(TIMEOUT, &fetch, || {
-            let answer = host.sh(&fetch)?;
-            ensure!(answer.trim() == page, "{answer}");
-            Ok(())
-        })
-        .with_context(|| {
+        expect_page(host, &fetch, page).with_context(|| {
             nomad
                 .sh("journalctl --unit nomad --lines 30")
                 .unwrap_or_default()

@@ -5,13 +5,11 @@ use std::ops::RangeInclusive;
 
 use ipnetwork::IpNetwork;
 use netlink_packet_core::NLA_F_NESTED;
-use netlink_packet_netfilter::nftables::{
-    DataAttribute, Expressions, Immediate, MetaKey, Register,
-};
+use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
 use super::{
-    Expr, Field, Op, Step, TRANSPORT_HEADER, attribute, bytes, compare, compared, load_meta, mask,
-    payload, untyped,
+    Expr, Field, Op, Step, TRANSPORT_HEADER, attribute, bytes, compare, compared, load, load_meta,
+    mask, payload, untyped,
 };
 
 /// `NFTA_MASQ_FLAGS`, `NFTA_MASQ_REG_PROTO_MIN`, `NFTA_MASQ_REG_PROTO_MAX`.
@@ -97,19 +95,11 @@ impl Expr {
     pub fn masquerade_to(ports: &RangeInclusive<u16>) -> Self {
         /// `NF_NAT_RANGE_PROTO_SPECIFIED`.
         const PORTS: u32 = 1 << 1;
-        let load = |register, port: &u16| -> Step {
-            let port = DataAttribute::Value(port.to_be_bytes().to_vec());
-            let fields = vec![
-                Immediate::DestinationRegister(register),
-                Immediate::Data(port),
-            ];
-            Expressions::Immediate(fields).into()
-        };
         let values = [PORTS, Register::Reg1.into(), Register::Reg2.into()];
         let fields: Vec<_> = MASQUERADE_FIELDS.into_iter().zip(values).collect();
         Self(vec![
-            load(Register::Reg1, ports.start()),
-            load(Register::Reg2, ports.end()),
+            load(Register::Reg1, ports.start().to_be_bytes().into()),
+            load(Register::Reg2, ports.end().to_be_bytes().into()),
             untyped("masq", &fields),
         ])
     }

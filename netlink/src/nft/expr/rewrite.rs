@@ -1,18 +1,18 @@
 //! Expressions that change packets. Recent kernels reject them in user namespaces (`nft_payload_set_init`, net/netfilter/nft_payload.c).
 
-use netlink_packet_netfilter::nftables::{
-    DataAttribute, Expressions, Immediate, MetaKey, Register,
+use netlink_packet_netfilter::nftables::{MetaKey, Register};
+
+use super::{
+    Expr, NETWORK_HEADER, Step, TRANSPORT_HEADER, attribute, compare, load, load_meta, untyped,
 };
 
-use super::{Expr, NETWORK_HEADER, Step, TRANSPORT_HEADER, attribute, compare, load_meta, untyped};
-
 /// A field of a header, and the checksums that cover it.
-struct HeaderField {
-    header: u32,
-    offset: u32,
-    length: u32,
+pub(super) struct HeaderField {
+    pub header: u32,
+    pub offset: u32,
+    pub length: u32,
     /// The offset of the checksum in the same header, if it has one.
-    checksum: Option<u32>,
+    pub checksum: Option<u32>,
 }
 
 const IPV4_DESTINATION: HeaderField = HeaderField {
@@ -41,11 +41,10 @@ const TCP_DESTINATION: HeaderField = HeaderField {
 impl Expr {
     /// `udp dport set PORT`. The packets must have a checksum, as those of Linux's VXLAN devices do by default.
     pub fn set_udp_destination_port(port: u16) -> Self {
-        let port = Expressions::Immediate(vec![
-            Immediate::DestinationRegister(Register::Reg1),
-            Immediate::Data(DataAttribute::Value(port.to_be_bytes().to_vec())),
-        ]);
-        Self(vec![port.into(), UDP_DESTINATION.store()])
+        Self(vec![
+            load(Register::Reg1, port.to_be_bytes().into()),
+            UDP_DESTINATION.store(),
+        ])
     }
 
     /// `ip daddr set ct original ip daddr tcp dport set ct original proto-dst`, and the same for IPv6: one expression for each family.
@@ -75,7 +74,7 @@ impl Expr {
 
 impl HeaderField {
     /// Writes the loaded value to the field.
-    fn store(&self) -> Step {
+    pub fn store(&self) -> Step {
         /// `NFTA_PAYLOAD_BASE`, `_OFFSET`, `_LEN`, `_SREG`, `_CSUM_TYPE`, `_CSUM_OFFSET` and `_CSUM_FLAGS`.
         const FIELDS: [u16; 7] = [2, 3, 4, 5, 6, 7, 8];
         let values = [

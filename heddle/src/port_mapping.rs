@@ -1,0 +1,80 @@
+//! The published ports of a pod, as runtimes pass them in the capability `portMappings`.
+
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+
+use cni::runtime::RuntimeConf;
+use inet::Protocol;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// The name of the capability.
+pub(crate) const CAPABILITY: &str = "portMappings";
+
+/// A port of the node that leads to a pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct PortMapping {
+    /// The address of the node; `None` for all of them.
+    pub host_ip: Option<IpAddr>,
+    /// The port of the node.
+    pub host_port: u16,
+    /// The port of the pod.
+    pub container_port: u16,
+    /// The protocol of both ports.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub protocol: Protocol,
+}
+
+impl PortMapping {
+    /// The valid mappings of an attachment.
+    pub(crate) fn all_of(attachment: &RuntimeConf) -> Vec<Self> {
+        let listed = attachment
+            .capability_args
+            .get(CAPABILITY)
+            .and_then(Value::as_array);
+        listed
+            .into_iter()
+            .flatten()
+            .filter_map(Self::parse)
+            .collect()
+    }
+
+    /// An element of the capability's list.
+    pub(crate) fn to_argument(self) -> Value {
+        json!({
+            "hostIP": self.host_ip.map(|address| address.to_string()).unwrap_or_default(),
+            "hostPort": self.host_port,
+            "containerPort": self.container_port,
+            "protocol": self.protocol.keyword(),
+        })
+    }
+
+    /// containerd writes the keys in another case than the specification.
+    fn parse(argument: &Value) -> Option<Self> {
+        let field = |name: &str| {
+            let mut fields = argument.as_object()?.iter();
+            fields
+                .find(|(key, _)| key.eq_ignore_ascii_case(name))
+                .map(|(_, value)| value)
+        };
+        let text = |name| field(name).and_then(Value::as_str);
+        Some(Self {
+            host_ip: text("hostIP").and_then(|address| address.parse().ok()),
+            host_port: u16::deserialize(field("hostPort")?).ok()?,
+            container_port: u16::deserialize(field("containerPort")?).ok()?,
+            protocol: Protocol::from_keyword(&text("protocol")?.to_ascii_lowercase())?,
+        })
+    }
+}
+
+/// As `docker ps` shows it: `127.0.0.1:8080->80/tcp`.
+impl fmt::Display for PortMapping {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.host_ip {
+            Some(address) => SocketAddr::new(address, self.host_port).fmt(f)?,
+            None => self.host_port.fmt(f)?,
+        }
+        write!(f, "->{}/{}", self.container_port, self.protocol.keyword())
+    }
+}

@@ -1,0 +1,124 @@
+//! Registers the server with systemd-resolved, as that of the bridge (org.freedesktop.resolve1(5)).
+//!
+//! The zones are routing domains, and the link is no default route: no other query comes to the server, and no search list changes.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use dbus::{Argument, Bus, Method, Reply};
+use nix::libc::{AF_INET, AF_INET6};
+use nix::net::if_::if_nametoindex;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tracing::{debug, warn};
+
+const SERVICE: &str = "org.freedesktop.resolve1";
+/// The runtime directory of systemd-resolved.
+const DIRECTORY: &str = "/run/systemd/resolve";
+/// The first container creates the bridge.
+const BRIDGE_INTERVAL: Duration = Duration::from_secs(1);
+/// systemd-resolved may start later, or lose its settings. It ignores a call that changes nothing.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The zones of the server, and the link that has its addresses.
+#[derive(Clone, Debug)]
+pub struct Registration {
+    pub bridge: String,
+    pub zones: Vec<String>,
+}
+
+impl Registration {
+    /// Keeps the settings in force. They outlive the daemon, and end with the bridge.
+    pub async fn maintain(&self, gateways: &[IpAddr]) -> Infallible {
+        let mut last: Option<(i32, Instant)> = None;
+        let mut reported = None;
+        loop {
+            let is_due = |link: &i32| {
+                last.is_none_or(|(known, time)| known != *link || time.elapsed() > REPEAT_INTERVAL)
+            };
+            if let Some(link) = link_index(&self.bridge).filter(is_due) {
+                let (own, gateways) = (self.clone(), gateways.to_vec());
+                let result = spawn_blocking(move || call_all(link, own.settings(&gateways))).await;
+                let error = result
+                    .unwrap_or_else(|error| Err(error.into()))
+                    .err()
+                    .map(|error| error.to_string());
+                if let Some(error) = error.as_ref().filter(|_| error != reported) {
+                    warn!(
+                        error,
+                        "the host cannot resolve the names of containers through systemd-resolved"
+                    );
+                }
+                (last, reported) = (Some((link, Instant::now())), error);
+            }
+            sleep(BRIDGE_INTERVAL).await;
+        }
+    }
+
+    /// Methods with their second argument. The servers come last, because a link without domains is a default route.
+    fn settings(&self, gateways: &[IpAddr]) -> Vec<(&'static str, Option<Argument<'_>>)> {
+        let domain = |zone| vec![Argument::String(zone), Argument::Bool(true)];
+        let server = |address: &IpAddr| match address {
+            IpAddr::V4(v4) => vec![
+                Argument::Integer(AF_INET),
+                Argument::Bytes(v4.octets().into()),
+            ],
+            IpAddr::V6(v6) => vec![
+                Argument::Integer(AF_INET6),
+                Argument::Bytes(v6.octets().into()),
+            ],
+        };
+        let domains = self.zones.iter().map(String::as_str).map(domain).collect();
+        let servers = gateways.iter().map(server).collect();
+        let settings = [
+            ("SetLinkDefaultRoute", Argument::Bool(false)),
+            ("SetLinkDNSSEC", Argument::String("no")),
+            ("SetLinkDNSOverTLS", Argument::String("no")),
+            ("SetLinkDomains", Argument::Structures("sb", domains)),
+            ("SetLinkDNS", Argument::Structures("iay", servers)),
+        ];
+        settings.map(|(method, value)| (method, Some(value))).into()
+    }
+}
+
+/// Removes the settings of a bridge that stays.
+pub fn revert(bridge: &str) {
+    let reverted = link_index(bridge).map(|link| call_all(link, vec![("RevertLink", None)]));
+    if let Some(Err(error)) = reverted {
+        debug!(%error, "cannot remove the settings from systemd-resolved");
+    }
+}
+
+/// `None` also on a host without systemd-resolved.
+fn link_index(bridge: &str) -> Option<i32> {
+    let index = Path::new(DIRECTORY)
+        .exists()
+        .then(|| if_nametoindex(bridge))?;
+    index.ok()?.try_into().ok()
+}
+
+fn call_all(link: i32, calls: Vec<(&str, Option<Argument>)>) -> io::Result<()> {
+    let Some(mut bus) = Bus::connect()? else {
+        return Ok(());
+    };
+    // A call would start a service that the administrator has stopped.
+    if !bus.has_owner(SERVICE)? {
+        return Ok(());
+    }
+    for (member, value) in calls {
+        let method = Method {
+            destination: SERVICE,
+            path: "/org/freedesktop/resolve1",
+            interface: "org.freedesktop.resolve1.Manager",
+            member,
+        };
+        let arguments = Vec::from_iter([Argument::Integer(link)].into_iter().chain(value));
+        if let Reply::Error { message, .. } = bus.call(method, &arguments)? {
+            return Err(io::Error::other(format!("{member}: {message}")));
+        }
+    }
+    Ok(())
+}

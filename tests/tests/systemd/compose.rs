@@ -1,0 +1,109 @@
+//! Three machines with the current Docker, Compose and systemd-resolved follow README and the guide for Docker: `make test-runtimes`.
+use anyhow::{Context, ensure};
+use lab::guide::blocks;
+use lab::systemd::Machine;
+use lab::{Case, Fabric, Need, Result};
+
+use crate::systemd::host::{DEB, Host, RELEASE};
+use crate::systemd::runtimes::{DOCKER, IMAGE, expect_page, form_cluster};
+
+/// The variable with the directory of the system, which `tests/fresh.sh runtimes` creates.
+const SYSTEM: &str = "HEDDLE_COMPOSE";
+/// No registry is reachable. This `nginx` serves the name of its machine.
+const NGINX: &str = r#"
+systemctl enable --now dbus.socket systemd-resolved
+ln -s busybox /root/image/bin/wget
+hostname >/root/image/www/index.html"#;
+const IMPORT: &str = r#"
+tar -C /root/image -c . | docker import --change 'CMD ["sh", "-c", "trap exit TERM; busybox httpd -f -h /www & wait"]' - nginx"#;
+
+pub fn cases() -> Vec<Case> {
+    let case = Case::new(
+        "compose::projects_find_each_other_after_a_reboot",
+        projects_find_each_other_after_a_reboot,
+    );
+    vec![case.needs([
+        Need::Variable(SYSTEM),
+        Need::Variable(RELEASE),
+        Need::Link("vxlan"),
+    ])]
+}
+
+fn projects_find_each_other_after_a_reboot() -> Result {
+    let fabric = Fabric::new()?;
+    fabric.switch(1)?;
+    fabric.switch(2)?;
+    let host = |name, switch, number| {
+        let machine = Machine::with_system(SYSTEM, &fabric, name, switch, number)?;
+        machine.sh(&[IMAGE, NGINX, DOCKER, IMPORT].join("\n"))?;
+        Host::new(machine, DEB)
+    };
+    let mut hosts = [
+        host("one", 1, 11)?,
+        host("two", 1, 12)?,
+        host("three", 2, 13)?,
+    ];
+    form_cluster(&hosts[0], [&hosts[1], &hosts[2]])?;
+
+    let readme = blocks("README.md", "Connect nodes", "sh")?;
+    let (serve, fetch) = readme[1].split_once('\n').context("two commands")?;
+    hosts[0].sh(serve)?;
+    expect_page(&hosts[1], fetch, "one")?;
+    hosts[0].sh("docker rm --force web")?;
+
+    let project = &blocks("docs/guides/docker.md", "Run a container", "yaml")?[0];
+    for (host, name) in hosts.iter().zip(NAMES) {
+        host.machine
+            .write(&format!("/root/{name}/compose.yaml"), project.as_str())?;
+        host.sh(&format!("cd /root/{name}; docker compose up --detach"))?;
+    }
+    expect_projects(&hosts)?;
+    for host in &mut hosts {
+        host.machine.power_off()?;
+    }
+    for host in &mut hosts {
+        host.machine.boot()?;
+    }
+    expect_projects(&hosts).context("reboot")?;
+
+    let with_name = project.replacen(
+        "    networks: [heddle]",
+        "    networks: {heddle: {interface_name: net0}}",
+        1,
+    );
+    hosts[0]
+        .machine
+        .write("/root/refused/compose.yaml", with_name)?;
+    let output = hosts[0].expect_failure("cd /root/refused; docker compose up --detach")?;
+    ensure!(
+        output.stderr.contains("`interface_name` in Compose"),
+        "{output:?}"
+    );
+    Ok(())
+}
+
+const NAMES: [&str; 3] = ["one", "two", "three"];
+
+/// Each container and each host reaches all containers, and the service's name is that of the own project.
+fn expect_projects(hosts: &[Host]) -> Result {
+    for (host, own) in hosts.iter().zip(NAMES) {
+        let inside = format!("docker exec {own}-web-1 wget -q -O -");
+        for name in NAMES {
+            expect_page(host, &format!("{inside} {name}-web-1"), name)?;
+            expect_page(
+                host,
+                &format!("busybox wget -q -O - {name}-web-1.heddle.internal"),
+                name,
+            )?;
+        }
+        assert_eq!(
+            host.sh(&format!(
+                "for _ in 1 2 3 4 5 6; do {inside} web; done | sort -u"
+            ))?
+            .trim(),
+            own
+        );
+        host.sh("heddle doctor | grep '^ok *names'")?;
+    }
+    Ok(())
+}
