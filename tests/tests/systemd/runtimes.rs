@@ -183,7 +183,12 @@ fn pruned_network_is_reported(podman: &Host) -> Result {
     podman.sh(finding
         .and_then(|finding| finding["remedy"].as_str())
         .context("no remedy")?)?;
-    podman.sh("heddle doctor | grep '^ok .*podman 5'").map(drop)
+    podman.sh("heddle doctor | grep '^ok .*podman 5'")?;
+    // An upgrade accepts the user's network, and an installation restores a missing one.
+    let install = "heddle install --from /usr/lib/heddle/heddle-cni";
+    podman
+        .sh(&format!("{install}; podman network rm heddle; {install}"))
+        .map(drop)
 }
 
 fn expect_pages(docker: &Host, podman: &Host, nomad: &Host) -> Result {
