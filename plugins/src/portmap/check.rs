@@ -66,11 +66,14 @@ fn check_entry(nft: &mut Handle, plan: &Plan, entry: &Entry, standby: &[&Entry])
 fn check_chains(nft: &mut Handle, plan: &Plan) -> Result<()> {
     let mut expected: Vec<_> = table::fixed_chains()
         .into_iter()
-        // Older releases have written one rule to this chain.
         .map(|(name, _, rules)| {
             (
                 name.to_owned(),
-                if name == PREROUTING { 1 } else { rules.len() },
+                if name == PREROUTING {
+                    table::EARLIER_PREROUTING_RULES
+                } else {
+                    rules.len()
+                },
             )
         })
         .collect();

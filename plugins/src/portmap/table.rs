@@ -24,12 +24,15 @@ use crate::subnet::LOOPBACK_V4;
 
 /// Base chain for packets from other links. If it exists, all objects of [`create`] exist.
 pub const PREROUTING: &str = "hostports_prerouting";
+/// The number of rules that older releases have written to [`PREROUTING`].
+pub const EARLIER_PREROUTING_RULES: usize = 1;
+/// The chain with the lookups.
+pub const LOOKUPS: &str = "hostports";
 /// Base chain that masquerades marked packets: it jumps to one chain for each mark bit in use.
 pub const MASQUERADE: &str = "hostports_masquerade";
 /// Set of links on which `route_localnet` was enabled.
 pub const LOCALNET_LINKS: &str = "hostport_devices";
 
-pub const LOOKUPS: &str = "hostports";
 const OUTPUT: &str = "hostports_output";
 const LOCALNET_GUARD: &str = "hostports_guard";
 const CHAIN_PREFIX: &str = "portmap-";
@@ -160,10 +163,9 @@ pub fn create(transaction: &mut Transaction) {
 
 /// Completes [`PREROUTING`] if an older release has created it.
 pub fn upgrade(transaction: &mut Transaction, prerouting: &ChainInfo) {
-    let rules = prerouting_rules();
-    if (prerouting.uses as usize) < rules.len() {
+    if prerouting.uses as usize <= EARLIER_PREROUTING_RULES {
         transaction.flush_chain(PREROUTING);
-        for rule in rules {
+        for rule in prerouting_rules() {
             transaction.add_rule(PREROUTING, rule, None);
         }
     }
