@@ -9,8 +9,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use dbus::{Argument, Bus, Method, Reply};
+use netlink::Handle;
+use netlink::address::Address;
 use nix::libc::{AF_INET, AF_INET6};
-use nix::net::if_::if_nametoindex;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{debug, warn};
@@ -18,7 +19,7 @@ use tracing::{debug, warn};
 const SERVICE: &str = "org.freedesktop.resolve1";
 /// The runtime directory of systemd-resolved.
 const DIRECTORY: &str = "/run/systemd/resolve";
-/// The first container creates the bridge.
+/// The first container creates the bridge, and the last one takes its carrier away.
 const BRIDGE_INTERVAL: Duration = Duration::from_secs(1);
 /// systemd-resolved may start later, or lose its settings. It ignores a call that changes nothing.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
@@ -31,18 +32,24 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// Keeps the settings in force. They outlive the daemon, and end with the bridge.
+    /// Keeps the settings in force while the bridge is in use. They outlive the daemon, and end with the bridge.
     pub async fn maintain(&self, gateways: &[IpAddr]) -> Infallible {
-        let mut last: Option<(i32, Instant)> = None;
+        let mut last: Option<(Bridge, Instant)> = None;
         let mut reported = None;
         loop {
-            let is_due = |link: &i32| {
-                last.is_none_or(|(known, time)| known != *link || time.elapsed() > REPEAT_INTERVAL)
+            let is_due = |bridge: &Bridge| {
+                last.is_none_or(|(known, time)| {
+                    known != *bridge || time.elapsed() > REPEAT_INTERVAL
+                })
             };
-            if let Some(link) = link_index(&self.bridge).filter(is_due) {
+            if let Some(bridge) = Bridge::read(&self.bridge).filter(is_due) {
                 let (own, gateways) = (self.clone(), gateways.to_vec());
-                let result = spawn_blocking(move || call_all(link, own.settings(&gateways))).await;
-                let error = result
+                let call = move || match bridge.is_in_use {
+                    true => bridge.call_all(own.settings(&gateways)),
+                    false => bridge.revert(),
+                };
+                let error = spawn_blocking(call)
+                    .await
                     .unwrap_or_else(|error| Err(error.into()))
                     .err()
                     .map(|error| error.to_string());
@@ -52,7 +59,7 @@ impl Registration {
                         "the host cannot resolve the names of containers through systemd-resolved"
                     );
                 }
-                (last, reported) = (Some((link, Instant::now())), error);
+                (last, reported) = (Some((bridge, Instant::now())), error);
             }
             sleep(BRIDGE_INTERVAL).await;
         }
@@ -86,39 +93,66 @@ impl Registration {
 
 /// Removes the settings of a bridge that stays.
 pub fn revert(bridge: &str) {
-    let reverted = link_index(bridge).map(|link| call_all(link, vec![("RevertLink", None)]));
-    if let Some(Err(error)) = reverted {
+    if let Some(Err(error)) = Bridge::read(bridge).map(Bridge::revert) {
         debug!(%error, "cannot remove the settings from systemd-resolved");
     }
 }
 
-/// `None` also on a host without systemd-resolved.
-fn link_index(bridge: &str) -> Option<i32> {
-    let index = Path::new(DIRECTORY)
-        .exists()
-        .then(|| if_nametoindex(bridge))?;
-    index.ok()?.try_into().ok()
+/// The bridge, as systemd-resolved sees it.
+#[derive(Clone, Copy, PartialEq)]
+struct Bridge {
+    index: i32,
+    /// Whether it has a carrier and an address. systemd-resolved disregards the domains of other links, and lists their servers in
+    /// its resolv.conf for all queries (`write_resolv_conf_server`, src/resolve/resolved-resolv-conf.c).
+    is_in_use: bool,
 }
 
-fn call_all(link: i32, calls: Vec<(&str, Option<Argument>)>) -> io::Result<()> {
-    let Some(mut bus) = Bus::connect()? else {
-        return Ok(());
-    };
-    // A call would start a service that the administrator has stopped.
-    if !bus.has_owner(SERVICE)? {
-        return Ok(());
-    }
-    for (member, value) in calls {
-        let method = Method {
-            destination: SERVICE,
-            path: "/org/freedesktop/resolve1",
-            interface: "org.freedesktop.resolve1.Manager",
-            member,
+impl Bridge {
+    /// `None` also on a host without systemd-resolved.
+    fn read(name: &str) -> Option<Self> {
+        let mut handle = Path::new(DIRECTORY).exists().then(Handle::new)?.ok()?;
+        let link = handle.link(name).ok()??;
+        let is_usable = |address: &Address| {
+            let is_link_local =
+                matches!(address.network.ip(), IpAddr::V6(v6) if v6.is_unicast_link_local());
+            !address.tentative && !is_link_local
         };
-        let arguments = Vec::from_iter([Argument::Integer(link)].into_iter().chain(value));
-        if let Reply::Error { message, .. } = bus.call(method, &arguments)? {
-            return Err(io::Error::other(format!("{member}: {message}")));
-        }
+        Some(Self {
+            index: link.index.try_into().ok()?,
+            is_in_use: link.operational
+                && handle
+                    .addresses(Some(link.index))
+                    .ok()?
+                    .iter()
+                    .any(is_usable),
+        })
     }
-    Ok(())
+
+    fn revert(self) -> io::Result<()> {
+        self.call_all(vec![("RevertLink", None)])
+    }
+
+    fn call_all(self, calls: Vec<(&str, Option<Argument>)>) -> io::Result<()> {
+        let Some(mut bus) = Bus::connect()? else {
+            return Ok(());
+        };
+        // A call would start a service that the administrator has stopped.
+        if !bus.has_owner(SERVICE)? {
+            return Ok(());
+        }
+        for (member, value) in calls {
+            let method = Method {
+                destination: SERVICE,
+                path: "/org/freedesktop/resolve1",
+                interface: "org.freedesktop.resolve1.Manager",
+                member,
+            };
+            let arguments =
+                Vec::from_iter([Argument::Integer(self.index)].into_iter().chain(value));
+            if let Reply::Error { message, .. } = bus.call(method, &arguments)? {
+                return Err(io::Error::other(format!("{member}: {message}")));
+            }
+        }
+        Ok(())
+    }
 }

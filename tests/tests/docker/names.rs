@@ -124,20 +124,41 @@ impl Site {
                 "{setting}"
             );
         }
-        let files = sh(host, "cat /run/systemd/resolve/*resolv.conf")?;
-        assert!(
+        self.files_of_resolved_are_unchanged()
+    }
+
+    /// Docker's other networks and kubelet take their servers from these files.
+    fn files_of_resolved_are_unchanged(&self) -> Result {
+        let files = sh(
+            self.local().node.space(),
+            "cat /run/systemd/resolve/*resolv.conf",
+        )?;
+        ensure!(
             !files.contains("heddle") && !files.contains("10.32."),
             "{files}"
         );
         Ok(())
     }
 
-    /// The settings of systemd-resolved return when they are lost, and end with `names`.
+    /// The settings of systemd-resolved return when they are lost, and end with the last container and with `names`.
     pub fn registration_follows_the_daemon(&mut self) -> Result {
         let Some(resolved) = &self.resolved else {
             return Ok(());
         };
         resolved.control("revert cbr0")?;
+        self.host_resolves_names()?;
+        let expect_settings = |is_expected: bool| {
+            wait::until(wait::TIMEOUT, "settings of the bridge", || {
+                let settings = resolved.control("status cbr0")?;
+                let found = ["heddle.internal", "10.32."].map(|part| settings.contains(part));
+                ensure!(found == [is_expected; 2], "{settings}");
+                Ok(())
+            })
+        };
+        self.docker.run("stop -t 0 web")?;
+        expect_settings(false)?;
+        self.files_of_resolved_are_unchanged()?;
+        self.docker.run("start web")?;
         self.host_resolves_names()?;
         let member = &mut self.cluster.members[0];
         for (from, to) in [(true, false), (false, true)] {
@@ -147,14 +168,7 @@ impl Site {
                 &format!("sed -i 's/^names = {from}/names = {to}/' /etc/heddle/heddle.toml"),
             )?;
             member.start()?;
-            wait::until(wait::TIMEOUT, "settings of the bridge", || {
-                let settings = resolved.control("status cbr0")?;
-                ensure!(
-                    settings.contains("heddle.internal") == to && settings.contains("10.32.") == to,
-                    "{settings}"
-                );
-                Ok(())
-            })?;
+            expect_settings(to)?;
         }
         self.cluster.ready()
     }
