@@ -305,7 +305,9 @@ pub const FAULTS: [Fault; 37] = [
         Doctor,
         [
             "ip netns exec pod sysctl -qw net.ipv6.conf.eth0.keep_addr_on_down=1; ip netns exec pod ip link set eth0 down",
-            "ip netns exec pod ip link set eth0 up; ip netns exec pod ip route add default via 10.32.1.1; ip netns exec pod ip -6 route replace default via fd32:0:0:1::1",
+            "ip -n pod link set eth0 up
+            for range in default 10.32.0.0/16; do ip -n pod route add $range via 10.32.1.1; done
+            for range in default fd32::/48; do ip -n pod -6 route replace $range via fd32:0:0:1::1; done",
         ],
         ["the interface is down in the pod", "delete the pod"],
     ),
