@@ -15,7 +15,8 @@ pub fn http_request_with_body(
     head: &str,
     body: &str,
 ) -> Result<String> {
-    write!(stream, "{head}\r\nConnection: close\r\n\r\n{body}")?;
+    // In one piece, because a server closes the connection at the first invalid byte.
+    stream.write_all(format!("{head}\r\nConnection: close\r\n\r\n{body}").as_bytes())?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
     Ok(response)
