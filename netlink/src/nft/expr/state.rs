@@ -11,9 +11,14 @@ use super::{
     payload, untyped,
 };
 
-/// `NFT_CT_STATE` and `NFT_CT_STATUS`, include/uapi/linux/netfilter/nf_tables.h.
+/// `NFT_CT_STATE`, `NFT_CT_STATUS` and `NFT_CT_MARK`, include/uapi/linux/netfilter/nf_tables.h.
 const STATE: u32 = 0;
 const STATUS: u32 = 2;
+const MARK: u32 = 3;
+/// `NFTA_CT_DREG`, `NFTA_CT_KEY` and `NFTA_CT_SREG`.
+const CT_LOAD: u16 = 1;
+const CT_KEY: u16 = 2;
+const CT_STORE: u16 = 4;
 /// `IPS_CONFIRMED` and `IPS_DST_NAT`.
 const CONFIRMED: u32 = 0x08;
 const DNAT: u32 = 0x20;
@@ -107,20 +112,18 @@ impl Expr {
     pub fn set_mark_bits(bits: u32) -> Self {
         Self(vec![
             load_meta(MetaKey::Mark),
-            Expressions::Bitwise(vec![
-                Bitwise::SourceRegister(Register::Reg1),
-                Bitwise::DestinationRegister(Register::Reg1),
-                Bitwise::Length(4),
-                Bitwise::Mask(DataAttribute::Value((!bits).to_ne_bytes().to_vec())),
-                Bitwise::Xor(DataAttribute::Value(bits.to_ne_bytes().to_vec())),
-            ])
-            .into(),
+            with_bits(bits),
             Expressions::Meta(vec![
                 Meta::Key(MetaKey::Mark),
                 Meta::SourceRegister(Register::Reg1),
             ])
             .into(),
         ])
+    }
+
+    /// `ct mark set ct mark | BITS`.
+    pub fn set_ct_mark_bits(bits: u32) -> Self {
+        Self(vec![ct(CT_LOAD, MARK), with_bits(bits), ct(CT_STORE, MARK)])
     }
 
     /// `ct state established,related`.
@@ -195,17 +198,28 @@ impl Expr {
 
     /// `ct KEY & BITS == 0`, or `!= 0`.
     fn connection_bits(key: u32, bits: u32, op: Op) -> Self {
-        /// `NFTA_CT_DREG`, `NFTA_CT_KEY`.
-        const FIELDS: [u16; 2] = [1, 2];
         Self(vec![
-            untyped(
-                "ct",
-                &[(FIELDS[0], Register::Reg1.into()), (FIELDS[1], key)],
-            ),
+            ct(CT_LOAD, key),
             mask(bits.to_ne_bytes().to_vec()),
             compared(vec![0; 4], op),
         ])
     }
+}
+
+fn with_bits(bits: u32) -> Step {
+    Expressions::Bitwise(vec![
+        Bitwise::SourceRegister(Register::Reg1),
+        Bitwise::DestinationRegister(Register::Reg1),
+        Bitwise::Length(4),
+        Bitwise::Mask(DataAttribute::Value((!bits).to_ne_bytes().to_vec())),
+        Bitwise::Xor(DataAttribute::Value(bits.to_ne_bytes().to_vec())),
+    ])
+    .into()
+}
+
+/// `direction` is the attribute of the register.
+fn ct(direction: u16, key: u32) -> Step {
+    untyped("ct", &[(direction, Register::Reg1.into()), (CT_KEY, key)])
 }
 
 fn to(verdict: Verdict, chain: &str) -> Step {

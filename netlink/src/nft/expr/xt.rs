@@ -39,9 +39,23 @@ impl Expr {
         let mut info = vec![0; LENGTH];
         info[MATCH_FLAGS..MATCH_FLAGS + 2].copy_from_slice(&BY_STATE.to_ne_bytes());
         info[STATE_MASK..STATE_MASK + 2].copy_from_slice(&states.to_ne_bytes());
+        Self::iptables_match(c"conntrack", REVISION, info)
+    }
+
+    /// `-m connmark --mark BITS/BITS`.
+    pub fn iptables_connmark(bits: u32) -> Self {
+        // `struct xt_connmark_mtinfo1`: the mark, the mask, and the inversion, padded to a multiple of eight bytes.
+        Self::iptables_match(
+            c"connmark",
+            1,
+            [bits, bits, 0, 0].map(u32::to_ne_bytes).concat(),
+        )
+    }
+
+    fn iptables_match(name: &std::ffi::CStr, revision: u32, info: Vec<u8>) -> Self {
         // NFTA_MATCH_NAME, NFTA_MATCH_REV, NFTA_MATCH_INFO.
-        let mut data = emit(&DefaultNla::new(1, b"conntrack\0".to_vec()));
-        data.extend(emit(&DefaultNla::new(2, REVISION.to_be_bytes().to_vec())));
+        let mut data = emit(&DefaultNla::new(1, name.to_bytes_with_nul().to_vec()));
+        data.extend(emit(&DefaultNla::new(2, revision.to_be_bytes().to_vec())));
         data.extend(emit(&DefaultNla::new(3, info)));
         Self(vec![Step::new("match", data)])
     }
