@@ -58,10 +58,17 @@ pub fn plan<'a>(
         config,
         reserved: &reserved,
         free: FreeAddresses::new(&reserved),
+        free_or_external: FreeAddresses::new(&reserved),
         holders: Holders::default(),
-        spoken_for: services
+        requested: services
             .iter()
-            .flat_map(|(_, service)| named_addresses(service))
+            .filter_map(|(_, service)| service.request.as_ref())
+            .flat_map(|request| requested_addresses(config, request))
+            .collect(),
+        external_ips: services
+            .iter()
+            .flat_map(|(_, service)| &service.external_ips)
+            .copied()
             .collect(),
     };
     let claims = services
@@ -74,21 +81,32 @@ pub fn plan<'a>(
         .collect()
 }
 
-fn named_addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
-    let requested = service
-        .request
+/// The addresses that a Service requests and its namespace may use.
+fn requested_addresses(config: &LoadBalancer, request: &Request) -> impl Iterator<Item = IpAddr> {
+    let is_allowed = |address: &IpAddr| {
+        config
+            .pool_of(*address)
+            .is_some_and(|pool| pool.serves_namespace(&request.namespace))
+    };
+    request
+        .addresses
         .iter()
-        .flat_map(|request| request.addresses.iter().flatten());
-    requested.chain(&service.external_ips).copied()
+        .flatten()
+        .copied()
+        .filter(is_allowed)
 }
 
 struct Allocator<'a> {
     config: &'a LoadBalancer,
     reserved: &'a Reserved,
     free: FreeAddresses<'a>,
+    /// The second choice, which includes `external_ips`.
+    free_or_external: FreeAddresses<'a>,
     holders: Holders<'a>,
-    /// Requested addresses and `externalIPs`, which no Service gets by chance.
-    spoken_for: BTreeSet<IpAddr>,
+    /// No Service gets these by chance.
+    requested: BTreeSet<IpAddr>,
+    /// Any user can name any number of them, so they are only avoided while a pool has other addresses.
+    external_ips: BTreeSet<IpAddr>,
 }
 
 /// A Service with the addresses that it has been given so far.
@@ -138,6 +156,9 @@ impl<'a> Allocator<'a> {
                 Some((request, Ok(()))) => {
                     self.holders.add(address, key, request);
                     claim.addresses.push(address);
+                    if self.reserved.end_of(address).is_some() {
+                        claim.problem = Some(AllocationProblem::ClaimedByNode(address));
+                    }
                 }
                 Some((_, Err(problem))) => {
                     claim.problem = Some(problem);
@@ -157,14 +178,17 @@ impl<'a> Allocator<'a> {
         if let Some(name) = request.pool.as_ref().filter(|name| **name != pool.name) {
             return Err(AllocationProblem::OutsidePool(address, name.clone()));
         }
-        if self.reserved.end_of(address).is_some() {
-            return Err(AllocationProblem::NodeAddress(address));
+        if !pool.serves_namespace(&request.namespace) {
+            return Err(AllocationProblem::OtherNamespaces(pool.name.clone()));
         }
         self.holders.check_sharing(address, request)
     }
 
     fn check_new(&self, request: &Request, address: IpAddr) -> Result<(), AllocationProblem> {
         self.check_kept(request, address)?;
+        if self.reserved.end_of(address).is_some() {
+            return Err(AllocationProblem::NodeAddress(address));
+        }
         self.holders.check_unblocked(address)
     }
 
@@ -196,10 +220,16 @@ impl<'a> Allocator<'a> {
         request: &Request,
         claim: &mut Claim,
     ) -> Result<(), AllocationProblem> {
-        if let Some(name) = &request.pool
-            && !self.config.pools.iter().any(|pool| pool.name == *name)
-        {
-            return Err(AllocationProblem::UnknownPool(name.clone()));
+        if let Some(name) = &request.pool {
+            let pool = self
+                .config
+                .pools
+                .iter()
+                .find(|pool| pool.name == *name)
+                .ok_or_else(|| AllocationProblem::UnknownPool(name.clone()))?;
+            if !pool.serves_namespace(&request.namespace) {
+                return Err(AllocationProblem::OtherNamespaces(name.clone()));
+            }
         }
         for address in request.addresses.clone()? {
             if !claim.addresses.contains(&address) {
@@ -246,24 +276,28 @@ impl<'a> Allocator<'a> {
             .pools
             .iter()
             .filter(is_allowed)
+            .filter(|pool| pool.serves_namespace(&request.namespace))
             .filter(|pool| {
                 pool.addresses
                     .iter()
                     .any(|range| IpFamily::of(range.first()) == family)
             })
-            .sorted_by_key(|pool| !has_sibling(pool))
+            .sorted_by_key(|pool| (!has_sibling(pool), pool.namespaces.is_empty()))
             .collect_vec();
         let shared = self.holders.with_key_of(request, family).find(|address| {
             pools.iter().any(|pool| pool.contains(*address))
                 && self.check_new(request, *address).is_ok()
         });
         let is_taken =
-            |address: IpAddr| self.holders.contains(address) || self.spoken_for.contains(&address);
+            |address: IpAddr| self.holders.contains(address) || self.requested.contains(&address);
+        let is_named = |address: IpAddr| is_taken(address) || self.external_ips.contains(&address);
         shared
             .or_else(|| {
-                pools
-                    .iter()
-                    .find_map(|pool| self.free.first(pool, family, is_taken))
+                pools.iter().find_map(|pool| {
+                    self.free
+                        .first(pool, family, is_named)
+                        .or_else(|| self.free_or_external.first(pool, family, is_taken))
+                })
             })
             .ok_or_else(|| match pools[..] {
                 [] => AllocationProblem::NoPool(family),

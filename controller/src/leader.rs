@@ -10,13 +10,14 @@ use std::time::Duration;
 use ipnetwork::IpNetwork;
 use k8s_client::{ApiError, Backoff, Client, ErrorKind, Event, Key};
 use model::config::LoadBalancer;
+use services::api::ApiService;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
 use super::allocator::{self, Change, Decision};
 use super::problem::AllocationProblem;
-use super::service::{ApiNode, ApiService, Service};
+use super::service::{ApiNode, Service};
 use super::writes::Write;
 
 const MAX_CONCURRENT_WRITES: usize = 8;
@@ -115,7 +116,7 @@ impl Leader {
 
     fn apply_service(&mut self, event: Event<ApiService>) {
         let (key, new) = match event {
-            Event::Set { key, object, .. } => (key, object.into_model()),
+            Event::Set { key, object, .. } => (key, Service::of(object)),
             Event::Remove { key, .. } => (key, None),
             other => return follow_lists(&mut self.has_all_services, &other),
         };

@@ -50,12 +50,7 @@ pub async fn run(config: &Config, namespace: &str, http: Option<SocketAddr>) -> 
         listen(SignalKind::terminate())?,
         listen(SignalKind::interrupt())?,
     );
-    // With `services`, the client would prefer the endpoints of the API servers, which only the daemon can store.
-    let without_endpoints = Config {
-        services: false,
-        ..config.clone()
-    };
-    let (client, _) = Client::load(&without_endpoints)
+    let client = Client::load_stateless(config)
         .await
         .map_err(Fatal::Configuration)?;
     let (problem, readiness) =

@@ -31,6 +31,14 @@ pub enum AllocationProblem {
         "the address {0} belongs to a Node or its pods: use another one, and remove it from the pool"
     )]
     NodeAddress(IpAddr),
+    #[error(
+        "the Service keeps its address {0}, although a Node reports it too: correct the Node, or request another address"
+    )]
+    ClaimedByNode(IpAddr),
+    #[error(
+        "the pool {0:?} is for other namespaces: use another pool, or add the namespace to its \"namespaces\""
+    )]
+    OtherNamespaces(String),
     #[error("the address {address} belongs to the Service {holder}, {obstacle}")]
     InUse {
         address: IpAddr,
@@ -45,6 +53,16 @@ pub enum AllocationProblem {
         "the {0} addresses of {1} are exhausted: add addresses to [[load_balancer.pools]], or delete a Service"
     )]
     Exhausted(IpFamily, String),
+}
+
+impl AllocationProblem {
+    /// The `reason` of the Event.
+    pub fn reason(&self) -> &'static str {
+        match self {
+            Self::ClaimedByNode(_) => "AddressConflict",
+            _ => "AllocationFailed",
+        }
+    }
 }
 
 /// Why two Services cannot share an address.

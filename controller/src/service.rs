@@ -7,6 +7,7 @@ use inet::IpFamily;
 use ipnetwork::IpNetwork;
 use k8s_client::{Kind, Resource};
 use serde::Deserialize;
+use services::api::{ApiService, Metadata, ServiceSpec};
 
 use super::problem::AllocationProblem;
 
@@ -51,6 +52,7 @@ impl Service {
 /// Which addresses a Service accepts.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Request {
+    pub namespace: String,
     pub families: Vec<IpFamily>,
     /// `ipFamilyPolicy: PreferDualStack`.
     pub accepts_one_family: bool,
@@ -77,91 +79,33 @@ pub struct Sharing {
     pub local_selector: Option<BTreeMap<String, String>>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Port {
     pub port: u16,
-    #[serde(default)]
     pub protocol: String,
 }
 
-/// `v1.Service`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct ApiService {
-    metadata: Metadata,
-    spec: ServiceSpec,
-    status: ServiceStatus,
-}
-
-impl Resource for ApiService {
-    const KIND: Kind = Kind::new("/api/v1/services");
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Metadata {
-    uid: String,
-    resource_version: String,
-    creation_timestamp: Option<String>,
-    deletion_timestamp: Option<String>,
-    annotations: BTreeMap<String, String>,
-    finalizers: Vec<String>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct ServiceSpec {
-    r#type: String,
-    load_balancer_class: Option<String>,
-    #[serde(rename = "loadBalancerIP")]
-    load_balancer_ip: String,
-    #[serde(rename = "externalIPs")]
-    external_ips: Vec<String>,
-    ip_families: Vec<IpFamily>,
-    ip_family_policy: String,
-    external_traffic_policy: String,
-    selector: BTreeMap<String, String>,
-    ports: Vec<Port>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct ServiceStatus {
-    load_balancer: LoadBalancerStatus,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct LoadBalancerStatus {
-    ingress: Vec<Ingress>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Ingress {
-    ip: String,
-}
-
-impl ApiService {
-    /// `None` if it has nothing to do with external addresses.
-    pub fn into_model(self) -> Option<Service> {
-        let Self {
+impl Service {
+    /// `None` if the Service has nothing to do with external addresses.
+    pub fn of(object: ApiService) -> Option<Self> {
+        let ApiService {
             metadata,
             spec,
             status,
-        } = self;
-        let ingress = status.load_balancer.ingress;
+        } = object;
+        let ingress = status.load_balancer.ingress.unwrap_or_default();
+        let external_ips = addresses(spec.external_ips.iter().flatten().map(String::as_str));
         let assigned = addresses(ingress.iter().map(|entry| entry.ip.as_str()));
         let recorded = metadata
             .annotations
             .get(RECORD)
             .map(|text| addresses(text.split(',').take(2)));
-        let is_wanted = spec.r#type == "LoadBalancer" && metadata.deletion_timestamp.is_none();
-        if !is_wanted && ingress.is_empty() && recorded.is_none() && spec.external_ips.is_empty() {
+        let is_wanted = spec.kind == "LoadBalancer" && metadata.deletion_timestamp.is_none();
+        if !is_wanted && ingress.is_empty() && recorded.is_none() && external_ips.is_empty() {
             return None;
         }
-        Some(Service {
-            request: is_wanted.then(|| spec.request(&metadata)),
+        Some(Self {
+            request: is_wanted.then(|| request(&spec, &metadata)),
             uid: metadata.uid,
             version: metadata.resource_version,
             created: metadata.creation_timestamp.unwrap_or_default(),
@@ -172,68 +116,75 @@ impl ApiService {
             promised: Vec::new(),
             has_new_terms: false,
             has_finalizer: metadata.finalizers.iter().any(|name| name == FINALIZER),
-            external_ips: addresses(spec.external_ips.iter().map(String::as_str)),
+            external_ips,
         })
     }
 }
 
-impl Metadata {
-    fn metallb_annotation(&self, name: &str) -> Option<&str> {
-        METALLB_PREFIXES
+fn metallb_annotation<'a>(metadata: &'a Metadata, name: &str) -> Option<&'a str> {
+    METALLB_PREFIXES
+        .iter()
+        .find_map(|prefix| metadata.annotations.get(&format!("{prefix}/{name}")))
+        .map(|value| value.trim())
+        .filter(|value| !value.is_empty())
+}
+
+fn request(spec: &ServiceSpec, metadata: &Metadata) -> Request {
+    let sharing = |key: &str| Sharing {
+        key: key.to_owned(),
+        ports: spec
+            .ports
             .iter()
-            .find_map(|prefix| self.annotations.get(&format!("{prefix}/{name}")))
-            .map(|value| value.trim())
-            .filter(|value| !value.is_empty())
+            .flatten()
+            .filter_map(|port| {
+                Some(Port {
+                    port: port.port?.try_into().ok()?,
+                    protocol: port.protocol.clone().unwrap_or_default(),
+                })
+            })
+            .collect(),
+        local_selector: (spec.external_traffic_policy.as_deref() == Some("Local"))
+            .then(|| spec.selector.clone()),
+    };
+    Request {
+        namespace: metadata.namespace.clone(),
+        families: spec.ip_families.clone(),
+        accepts_one_family: spec.ip_family_policy == "PreferDualStack",
+        pool: metallb_annotation(metadata, "address-pool").map(shortened),
+        addresses: requested_addresses(spec, metallb_annotation(metadata, "loadBalancerIPs")),
+        sharing: metallb_annotation(metadata, "allow-shared-ip").map(sharing),
     }
 }
 
-impl ServiceSpec {
-    fn request(&self, metadata: &Metadata) -> Request {
-        let sharing = |key: &str| Sharing {
-            key: key.to_owned(),
-            ports: self.ports.iter().cloned().collect(),
-            local_selector: (self.external_traffic_policy == "Local")
-                .then(|| self.selector.clone()),
-        };
-        Request {
-            families: self.ip_families.clone(),
-            accepts_one_family: self.ip_family_policy == "PreferDualStack",
-            pool: metadata.metallb_annotation("address-pool").map(shortened),
-            addresses: self.requested_addresses(metadata.metallb_annotation("loadBalancerIPs")),
-            sharing: metadata.metallb_annotation("allow-shared-ip").map(sharing),
+fn requested_addresses(
+    spec: &ServiceSpec,
+    annotation: Option<&str>,
+) -> Result<Vec<IpAddr>, AllocationProblem> {
+    let field = Some(spec.load_balancer_ip.as_str()).filter(|text| !text.is_empty());
+    let mut requested: Vec<IpAddr> = Vec::new();
+    for text in annotation
+        .into_iter()
+        .flat_map(|list| list.split(','))
+        .chain(field)
+    {
+        let address = text
+            .trim()
+            .parse()
+            .map_err(|_| AllocationProblem::NotAnAddress(shortened(text)))?;
+        let family = IpFamily::of(address);
+        if !spec.ip_families.contains(&family) {
+            return Err(AllocationProblem::WrongFamily(address));
         }
-    }
-
-    fn requested_addresses(
-        &self,
-        annotation: Option<&str>,
-    ) -> Result<Vec<IpAddr>, AllocationProblem> {
-        let field = Some(self.load_balancer_ip.as_str()).filter(|text| !text.is_empty());
-        let mut requested: Vec<IpAddr> = Vec::new();
-        for text in annotation
-            .into_iter()
-            .flat_map(|list| list.split(','))
-            .chain(field)
+        match requested
+            .iter()
+            .find(|other| IpFamily::of(**other) == family)
         {
-            let address = text
-                .trim()
-                .parse()
-                .map_err(|_| AllocationProblem::NotAnAddress(shortened(text)))?;
-            let family = IpFamily::of(address);
-            if !self.ip_families.contains(&family) {
-                return Err(AllocationProblem::WrongFamily(address));
-            }
-            match requested
-                .iter()
-                .find(|other| IpFamily::of(**other) == family)
-            {
-                Some(other) if *other == address => {}
-                Some(other) => return Err(AllocationProblem::TwoOfOneFamily(*other, address)),
-                None => requested.push(address),
-            }
+            Some(other) if *other == address => {}
+            Some(other) => return Err(AllocationProblem::TwoOfOneFamily(*other, address)),
+            None => requested.push(address),
         }
-        Ok(requested)
     }
+    Ok(requested)
 }
 
 /// `v1.Node`.
@@ -264,17 +215,27 @@ struct NodeStatus {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct NodeAddress {
+    r#type: String,
     address: String,
 }
 
 impl ApiNode {
     /// Its addresses and those of its pods.
     pub fn networks(&self) -> Vec<IpNetwork> {
-        let addresses = self.status.addresses.iter().map(|entry| &entry.address);
-        addresses
-            .chain(&self.spec.pod_cidrs)
+        let entries = self
+            .status
+            .addresses
+            .iter()
+            .filter(|entry| model::is_ip_type(&entry.r#type));
+        let own = addresses(entries.map(|entry| entry.address.as_str()));
+        // A kubelet can register its Node with any pod CIDR.
+        let pods = self
+            .spec
+            .pod_cidrs
+            .iter()
             .filter_map(|text| text.parse().ok())
-            .collect()
+            .filter(|cidr: &IpNetwork| cidr.prefix() >= IpFamily::of(cidr.ip()).choose(16, 48));
+        own.into_iter().map(IpNetwork::from).chain(pods).collect()
     }
 }
 

@@ -2,14 +2,15 @@
 
 use itertools::Itertools;
 use jiff::Timestamp;
-use k8s_client::{ApiError, Client, Kind, Resource};
+use k8s_client::{ApiError, Client, Resource, ServiceEvent};
+use model::Severity;
 use serde_json::{Value, json};
+use services::api::ApiService;
 use tracing::{info, warn};
 
 use super::allocator::{Change, Decision};
-use super::service::{ApiService, FINALIZER, RECORD};
+use super::service::{FINALIZER, RECORD};
 
-const EVENTS: Kind = Kind::new("/api/v1/events");
 const COMPONENT: &str = "heddle-controller";
 
 /// A decision for one version of a Service.
@@ -28,21 +29,26 @@ impl Write {
             problem,
         } = &self.decision;
         if let Some(change) = change {
-            let (namespace, name) = self.names();
+            let (namespace, name) = key.split_once('/').unwrap_or_default();
             client
                 .patch_namespaced_status(ApiService::KIND, namespace, name, &self.patch(change))
                 .await?;
         }
         if let Some(problem) = problem {
             warn!("Service {key}: {problem}");
-            self.record(client, "Warning", "AllocationFailed", &problem.to_string())
-                .await?;
+            self.record(
+                client,
+                Severity::Warning,
+                problem.reason(),
+                &problem.to_string(),
+            )
+            .await?;
         }
         match change {
             Some(Change::Assign(addresses)) => {
                 let message = format!("assigned {}", addresses.iter().join(" and "));
                 info!("Service {key}: {message}");
-                self.record(client, "Normal", "IPAllocated", &message)
+                self.record(client, Severity::Ok, "IPAllocated", &message)
                     .await?;
             }
             Some(Change::Release) => info!("Service {key}: released its addresses"),
@@ -78,27 +84,19 @@ impl Write {
     async fn record(
         &self,
         client: &Client,
-        severity: &str,
+        severity: Severity,
         reason: &str,
         message: &str,
     ) -> Result<(), ApiError> {
-        let (namespace, name) = self.names();
-        let now = Timestamp::now();
-        let time = format!("{now:.0}");
-        let event = json!({
-            "metadata": {"name": format!("{name}.{:x}", now.as_nanosecond())},
-            "involvedObject": {
-                "apiVersion": "v1", "kind": "Service", "namespace": namespace, "name": name, "uid": self.uid,
-            },
-            "type": severity, "reason": reason, "message": message,
-            "source": {"component": COMPONENT}, "reportingComponent": COMPONENT,
-            "firstTimestamp": time, "lastTimestamp": time, "count": 1,
-        });
-        client.create(EVENTS, namespace, &event).await
-    }
-
-    /// The namespace and the name of the Service.
-    fn names(&self) -> (&str, &str) {
-        self.decision.key.split_once('/').unwrap_or_default()
+        let event = ServiceEvent {
+            service: &self.decision.key,
+            uid: &self.uid,
+            id: Timestamp::now().as_nanosecond() as u64,
+            severity,
+            reason,
+            message,
+            component: COMPONENT,
+        };
+        client.record(event).await
     }
 }

@@ -1,35 +1,41 @@
 //! The client of the API server. A process has one.
 
+mod events;
 mod list;
 mod namespaced;
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use model::Problem;
 use model::config::Config;
+use serde::Serialize;
 use serde_json::Value;
-use tokio::sync::watch;
 
+pub use self::events::ServiceEvent;
 use super::error::Action;
+use super::journal::Journal;
+use super::kubeconfig::Failover;
 use super::messages::Metadata;
-use super::reflector::{self, ReflectorHandle};
+use super::reflector::{self, Signals};
+use super::subscription::Recorder;
 use super::transport::Transport;
 use super::{ApiError, Endpoints, Kind, Resource, Scope, Subscription, kubeconfig};
 
 /// Owner of the daemon's fields in `managedFields`.
 const FIELD_MANAGER: &str = "heddle";
 
-/// The client. Clones share the connection and the watches.
+/// The client. Clones share the connection.
 #[derive(Clone, Debug)]
 pub struct Client {
     transport: Transport,
     server: Arc<str>,
-    /// By the path of the kind.
-    reflectors: Arc<Mutex<BTreeMap<&'static str, ReflectorHandle>>>,
-    restores: watch::Sender<u64>,
+    /// Host and port of each configured server.
+    hosts: Arc<[(String, u16)]>,
+    signals: Signals,
+    journals: Arc<Mutex<Vec<Journal>>>,
 }
 
 impl Client {
@@ -41,11 +47,42 @@ impl Client {
     /// # Errors
     /// `kubeconfig`, the service account or a proxy variable is invalid.
     pub async fn load(config: &Config) -> Result<(Self, Option<Endpoints>), Problem> {
-        let access = kubeconfig::load(config).await?;
-        Ok((
-            Self::new(access.transport, &access.server),
-            access.endpoints,
-        ))
+        let failover = if config.services {
+            Failover::Endpoints
+        } else {
+            Failover::Configured
+        };
+        Self::load_with(config, failover).await
+    }
+
+    /// As [`Self::load`], for a process that can store nothing. With `api_servers`, it follows the endpoints, and has the ClusterIP as
+    /// its last resort.
+    ///
+    /// # Errors
+    /// As for [`Self::load`].
+    pub async fn load_stateless(config: &Config) -> Result<Self, Problem> {
+        let failover = if config.api_servers.is_empty() {
+            Failover::Configured
+        } else {
+            Failover::EndpointsAndClusterIp
+        };
+        let (client, endpoints) = Self::load_with(config, failover).await?;
+        if let Some(endpoints) = endpoints {
+            tokio::spawn(client.follow_endpoints(endpoints, Vec::new(), drop));
+        }
+        Ok(client)
+    }
+
+    async fn load_with(
+        config: &Config,
+        failover: Failover,
+    ) -> Result<(Self, Option<Endpoints>), Problem> {
+        let access = kubeconfig::load(config, failover).await?;
+        let client = Self {
+            hosts: access.hosts.into(),
+            ..Self::new(access.transport, &access.server)
+        };
+        Ok((client, access.endpoints))
     }
 
     /// Uses the `known` endpoints at once, and returns the task that follows the current ones. It passes each new list to `store`.
@@ -62,8 +99,9 @@ impl Client {
         Self {
             transport,
             server: server.into(),
-            reflectors: Arc::default(),
-            restores: watch::Sender::default(),
+            hosts: Arc::default(),
+            signals: Signals::default(),
+            journals: Arc::default(),
         }
     }
 
@@ -72,25 +110,52 @@ impl Client {
         &self.server
     }
 
+    /// Host and port of each configured server.
+    pub fn hosts(&self) -> &[(String, u16)] {
+        &self.hosts
+    }
+
     /// Subscribes to all objects of a kind.
     pub fn subscribe<T: Resource>(&self) -> Subscription<T> {
-        let subscription = self.subscribe_unscoped();
+        let mut subscription = self.subscribe_unscoped();
         subscription.set_scope(Scope::All);
         subscription
     }
 
     /// Subscribes to no objects, until [`Subscription::set_scope`] is called.
     pub fn subscribe_unscoped<T: Resource>(&self) -> Subscription<T> {
-        let reflector = self
-            .reflectors
+        self.start_watch(None)
+    }
+
+    /// As [`Self::subscribe_unscoped`], with a journal at `path`. It has the serialized models, which must deserialize to equal ones.
+    pub fn subscribe_stored<T: Resource + Serialize>(&self, path: &Path) -> Subscription<T> {
+        let journal = Journal::new(path);
+        self.journals
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .entry(T::KIND.path)
-            .or_insert_with(|| {
-                reflector::spawn(T::KIND, self.transport.clone(), self.restores.clone())
-            })
+            .push(journal.clone());
+        self.start_watch(Some((journal, serde_json::to_vec::<T>)))
+    }
+
+    fn start_watch<T: Resource>(&self, recorder: Option<Recorder<T>>) -> Subscription<T> {
+        let journal = recorder.as_ref().map(|(journal, _)| journal.clone());
+        let reflector = reflector::spawn(
+            T::KIND,
+            self.transport.clone(),
+            self.signals.clone(),
+            journal,
+        );
+        Subscription::new(reflector, recorder)
+    }
+
+    /// Writes the pending changes of all journals.
+    pub async fn flush(&self) {
+        let journals = self
+            .journals
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        Subscription::new(reflector)
+        futures_util::future::join_all(journals.iter().map(Journal::flush)).await;
     }
 
     /// Reads one key of a ConfigMap, without a watch. Returns `None` if it lacks the key.

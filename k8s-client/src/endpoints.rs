@@ -67,7 +67,7 @@ pub struct Endpoints {
 impl Endpoints {
     pub(super) fn follow<S: Fn(Vec<SocketAddr>)>(
         self,
-        slices: Subscription<Slice>,
+        mut slices: Subscription<Slice>,
         mut known: Vec<SocketAddr>,
         store: S,
     ) -> impl Future<Output = Infallible> + use<S> {

@@ -27,6 +27,8 @@ pub struct ApiError {
     pub kind: ErrorKind,
     /// The server's `Retry-After`, or zero.
     pub(super) retry_after: Duration,
+    /// The replacement for an expired `continue` token.
+    pub(super) next_token: Option<Box<str>>,
 }
 
 /// Why a request has failed.
@@ -73,6 +75,7 @@ impl Action<'_> {
             problem: Problem::new("API server", format!("cannot {verb} {resource}: {cause}")),
             kind: ErrorKind::Unreachable,
             retry_after: Duration::ZERO,
+            next_token: None,
         }
     }
 

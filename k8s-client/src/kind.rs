@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use services::api::{ApiService, ApiServiceCidr, ApiSlice};
 
 /// Identifies an object among those of its kind; see [`Identity`].
 pub type Key = Arc<str>;
@@ -13,13 +15,35 @@ pub trait Resource: DeserializeOwned + Send + 'static {
     const KIND: Kind;
 }
 
-/// A kind of objects. All models with the same path share one watch, which has the options of the first subscriber.
+impl Resource for ApiService {
+    const KIND: Kind = Kind::new("/api/v1/services").paged_by(1000);
+}
+
+impl Resource for ApiSlice {
+    const KIND: Kind = Kind::new("/apis/discovery.k8s.io/v1/endpointslices").paged_by(500);
+}
+
+impl Resource for ApiServiceCidr {
+    const KIND: Kind = Kind::new("/apis/networking.k8s.io/v1/servicecidrs").optional();
+}
+
+/// A kind of objects.
 #[derive(Clone, Copy, Debug)]
 pub struct Kind {
     pub(super) path: &'static str,
     pub(super) identity: Identity,
-    pub(super) is_optional: bool,
+    pub(super) presence: Presence,
     pub(super) page_size: u32,
+}
+
+/// Which servers have a kind. On the others, it has no objects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Presence {
+    Always,
+    /// Those of some versions of Kubernetes.
+    ByVersion,
+    /// Those with the CustomResourceDefinition of this name.
+    ByDefinition(&'static str),
 }
 
 /// What the [`Key`] of an object consists of.
@@ -37,24 +61,38 @@ impl Kind {
         Self {
             path,
             identity: Identity::Name,
-            is_optional: false,
+            presence: Presence::Always,
             page_size: 200,
         }
     }
 
-    /// Chooses the keys of this model. Subscribers of one watch may differ in this.
+    /// Chooses the keys of this model.
     #[must_use]
     pub const fn identified_by(self, identity: Identity) -> Self {
         Self { identity, ..self }
     }
 
-    /// A kind whose CustomResourceDefinition may be missing. It then has no objects.
+    /// A kind that older versions of Kubernetes lack.
     #[must_use]
     pub const fn optional(self) -> Self {
         Self {
-            is_optional: true,
+            presence: Presence::ByVersion,
             ..self
         }
+    }
+
+    /// A kind that exists while the CustomResourceDefinition `name` does.
+    #[must_use]
+    pub const fn defined_by(self, name: &'static str) -> Self {
+        Self {
+            presence: Presence::ByDefinition(name),
+            ..self
+        }
+    }
+
+    /// The path of the objects of all namespaces.
+    pub const fn path(&self) -> &'static str {
+        self.path
     }
 
     /// Sets the number of objects per page of a list. A page is held in memory completely.
@@ -70,7 +108,7 @@ impl Kind {
 }
 
 /// A subset of the objects of a kind.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Scope {
     /// The objects that match this field selector.
     Fields(Arc<str>),
@@ -82,10 +120,5 @@ impl Scope {
     /// The pods that are scheduled to a node.
     pub fn node(name: &str) -> Self {
         Self::Fields(format!("spec.nodeName={name}").into())
-    }
-
-    /// A scope that contains both. Field selectors have no disjunction.
-    pub(super) fn union(self, other: Self) -> Self {
-        if self == other { self } else { Self::All }
     }
 }

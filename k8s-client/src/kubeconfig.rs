@@ -13,28 +13,40 @@ use model::{Problem, error_chain};
 
 use super::dialer;
 use super::endpoints::Endpoints;
-use super::proxy::Proxy;
+use super::proxy::{Proxy, host, port};
 use super::servers::{Server, Servers};
 use super::transport::Transport;
 
 const KEY: &str = "\"kubeconfig\"";
+
+/// The servers that a client may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Failover {
+    Configured,
+    /// Also the endpoints of `default/kubernetes`.
+    Endpoints,
+    /// Also the ClusterIP of that Service, although `api_servers` is set.
+    EndpointsAndClusterIp,
+}
 
 /// The way to the API servers.
 pub(super) struct Access {
     pub transport: Transport,
     /// The URL of the first server.
     pub server: String,
-    /// With `services`, if the credentials are for the API servers themselves.
+    /// Host and port of each configured server.
+    pub hosts: Vec<(String, u16)>,
+    /// If they may be used, and the credentials are for the API servers themselves.
     pub endpoints: Option<Endpoints>,
 }
 
-pub(super) async fn load(keys: &Config) -> Result<Access, Problem> {
+pub(super) async fn load(keys: &Config, failover: Failover) -> Result<Access, Problem> {
     let Some(path) = keys.kubeconfig.as_deref() else {
         let config = kube::Config::incluster().map_err(|error| {
             Problem::new("service account", error_chain(&error))
                 .with_remedy("run in a pod with a service account, or set \"kubeconfig\"")
         })?;
-        return access_by(config, None, keys);
+        return access_by(config, None, keys, failover);
     };
     let mut file = read(path)?;
     let unreadable = named_files(&file)
@@ -44,7 +56,7 @@ pub(super) async fn load(keys: &Config) -> Result<Access, Problem> {
     kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default())
         .await
         .map_err(|error| invalid(&error))
-        .and_then(|config| access_by(config, proxy_url.as_deref(), keys))
+        .and_then(|config| access_by(config, proxy_url.as_deref(), keys, failover))
         .map_err(|problem| unreadable.unwrap_or(problem))
 }
 
@@ -97,7 +109,12 @@ fn access_by(
     mut config: kube::Config,
     proxy_url: Option<&str>,
     keys: &Config,
+    failover: Failover,
 ) -> Result<Access, Problem> {
+    let cluster_ip = keys
+        .kubeconfig
+        .is_none()
+        .then(|| config.cluster_url.clone());
     let mut urls: Vec<Uri> = keys
         .api_servers
         .iter()
@@ -122,12 +139,16 @@ fn access_by(
     };
     let server_at = |url: &Uri| Ok(Server::new(url.clone(), dial_to(url)?));
     // Plain HTTP or a path means a gateway, such as `kubectl proxy` or Rancher.
-    let uses_endpoints = keys.services && url.scheme_str() == Some("https") && url.path() == "/";
+    let uses_endpoints =
+        failover != Failover::Configured && url.scheme_str() == Some("https") && url.path() == "/";
     let servers = if uses_endpoints && keys.api_servers.is_empty() && keys.kubeconfig.is_none() {
-        Some(Servers::behind_cluster_ip(server_at(url)?))
+        Some(Servers::new(Vec::new(), Some(server_at(url)?)))
     } else if uses_endpoints || urls.len() > 1 {
-        Some(Servers::configured(
+        let last_resort =
+            cluster_ip.filter(|_| uses_endpoints && failover == Failover::EndpointsAndClusterIp);
+        Some(Servers::new(
             urls.iter().map(server_at).collect::<Result<_, Problem>>()?,
+            last_resort.as_ref().map(server_at).transpose()?,
         ))
     } else {
         None
@@ -138,6 +159,10 @@ fn access_by(
     let proxy = proxy_for(url)?;
     Ok(Access {
         server: url.to_string(),
+        hosts: urls
+            .iter()
+            .map(|url| (host(url).to_owned(), port(url)))
+            .collect(),
         endpoints: servers.filter(|_| uses_endpoints).map(|servers| Endpoints {
             servers,
             config: config.clone(),

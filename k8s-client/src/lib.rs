@@ -1,11 +1,12 @@
-//! Access to the Kubernetes API server: one client, and one watch for each kind, shared by its subscribers.
+//! Access to the Kubernetes API server: one client, and a watch for each subscription, so that no subscriber delays another.
 //!
 //! A feature defines a model with the fields that it uses ([`Resource`]), subscribes with [`Client::subscribe`], and applies the
-//! [`Event`]s. Paging, back-off, dead connections and a restored etcd are handled here.
+//! [`Event`]s. Paging, back-off, dead connections, a restored etcd and the copy on disk are handled here.
 //!
 //! # Layout
 //! - `client`, `kind`, `subscription`, `error`, `backoff`: what features use
-//! - `reflector`, `subscribers`, `messages`: the list and watch of one kind
+//! - `reflector`, `messages`: the list and watch of one kind
+//! - `journal`: the copy of a kind on disk
 //! - `transport`, `connections`, `dialer`: requests with time limits, HTTP/2 or HTTP/1.1, TCP and TLS
 //! - `kubeconfig`, `proxy`, `token_file`: the address of the server and the credentials
 //! - `operator`: the client of `kubectl heddle`
@@ -18,6 +19,7 @@ mod connections;
 mod dialer;
 mod endpoints;
 mod error;
+mod journal;
 mod kind;
 mod kubeconfig;
 mod messages;
@@ -25,7 +27,6 @@ mod operator;
 mod proxy;
 mod reflector;
 mod servers;
-mod subscribers;
 mod subscription;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -36,9 +37,10 @@ mod transport;
 mod turn;
 
 pub use backoff::Backoff;
-pub use client::Client;
+pub use client::{Client, ServiceEvent};
 pub use endpoints::Endpoints;
 pub use error::{ApiError, ErrorKind, Failure};
+pub use journal::stored_objects;
 pub use kind::{Identity, Key, Kind, Resource, Scope};
 pub use kubeconfig::check_kubeconfig;
 #[cfg(feature = "testing")]

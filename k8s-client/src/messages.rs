@@ -9,6 +9,15 @@ use serde_json::value::RawValue;
 
 use super::{Identity, Key};
 
+/// An object with its identity.
+#[derive(Debug)]
+pub(super) struct RawObject {
+    pub key: Key,
+    /// 0 if the resource version is no number.
+    pub version: u64,
+    pub json: Bytes,
+}
+
 /// A page of a list.
 #[derive(Debug)]
 pub(super) struct Page {
@@ -16,6 +25,8 @@ pub(super) struct Page {
     pub version: String,
     /// The token for the next page, unless this is the last one.
     pub next: Option<String>,
+    /// The number of objects on the following pages. Servers do not count them for a field selector.
+    pub remaining: Option<usize>,
     /// The JSON of each object.
     pub items: Vec<Bytes>,
 }
@@ -33,10 +44,12 @@ impl Page {
         struct ListMeta {
             resource_version: String,
             r#continue: Option<String>,
+            remaining_item_count: Option<usize>,
         }
         let List { metadata, items } = serde_json::from_slice(body)?;
         Ok(Self {
             version: metadata.resource_version,
+            remaining: metadata.remaining_item_count,
             next: metadata.r#continue.filter(|token| !token.is_empty()),
             items: items
                 .into_iter()
@@ -55,7 +68,7 @@ pub(super) struct WatchEvent {
     pub object: Bytes,
 }
 
-#[derive(Clone, Copy, Debug, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub(crate) enum WatchEventType {
     Added,
@@ -63,6 +76,13 @@ pub(crate) enum WatchEventType {
     Deleted,
     Bookmark,
     Error,
+}
+
+impl WatchEventType {
+    /// The change in the number of objects.
+    pub fn growth(self) -> i32 {
+        i32::from(self == Self::Added) - i32::from(self == Self::Deleted)
+    }
 }
 
 impl WatchEvent {
@@ -88,6 +108,13 @@ pub(super) struct Status {
     pub code: u16,
     pub message: String,
     pub details: Option<StatusDetails>,
+    pub metadata: StatusMetadata,
+}
+
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct StatusMetadata {
+    /// After an expired `continue` token: one that continues the list with the current objects.
+    pub r#continue: Option<Box<str>>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -114,6 +141,19 @@ impl Metadata {
         let _ = serde_json::Deserializer::from_slice(object)
             .deserialize_map(MetadataVisitor(&mut metadata));
         metadata
+    }
+
+    /// 0 if the resource version is no number.
+    pub fn version(&self) -> u64 {
+        self.resource_version.parse().unwrap_or_default()
+    }
+
+    pub fn identify(&self, identity: Identity, json: Bytes) -> Option<RawObject> {
+        Some(RawObject {
+            key: self.key(identity)?,
+            version: self.version(),
+            json,
+        })
     }
 
     /// `None` if the object has no name.

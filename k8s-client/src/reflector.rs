@@ -8,30 +8,37 @@
 //!   └────────────────────┴── 410 Gone ───────────────────────────────┘ lower: etcd was restored
 //! ```
 //!
+//! After a restart of the process, the objects of the journal replace the first list if the server still has the changes since then.
+//!
 //! A failed request is repeated after a back-off, in the same state and for the same page. Unlike client-go, the reflector detects a
 //! restored etcd: a watch from a version that the server has not reached yet is accepted, but reports no change up to that version.
 
+mod absence;
+mod list;
+mod resume;
+
 use std::convert::Infallible;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::body::Bytes;
 use jiff::Timestamp;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::backoff::random_between;
 use super::error::Action;
-use super::messages::{Metadata, Page, Status, WatchEvent, WatchEventType};
-use super::subscribers::{Message, RawObject, Subscribers};
-use super::transport::{self, ANSWER_TIMEOUT, Interruption, Lines, Transport};
+use super::journal::{Journal, Snapshot};
+use super::messages::{Metadata, RawObject, Status, WatchEvent, WatchEventType};
+use super::transport::{self, Interruption, Lines, Transport};
 use super::{ApiError, Backoff, ErrorKind, Failure, Kind, Scope};
 
-/// The time until the server is asked again for an optional kind that it does not have.
-const ABSENT_INTERVAL: Duration = Duration::from_secs(20);
-/// The time limit of a list after a failure: an overloaded server may need longer for a page.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Reflector and subscriber yield to the other tasks of their thread after this number of objects.
+const QUEUE_LENGTH: usize = 16;
+/// A restarted server lets the watches of all nodes expire at once. Their lists are spread over this time for each object.
+const SPREAD_PER_OBJECT: Duration = Duration::from_micros(400);
+/// No change takes effect while a list waits.
+const MAX_SPREAD: Duration = Duration::from_secs(60);
 /// The range of `timeoutSeconds` where pings detect a dead connection. As in client-go.
 const LONG_WATCH: [Duration; 2] = [Duration::from_secs(300), Duration::from_secs(600)];
 /// The range of `timeoutSeconds` with HTTP/1.1, where only the end of the watch shows that the connection is alive.
@@ -39,35 +46,66 @@ const SHORT_WATCH: [Duration; 2] = [Duration::from_secs(20), Duration::from_secs
 /// A watch that ends sooner, without an event, has not worked. As in client-go.
 const MIN_WATCH: Duration = Duration::from_secs(1);
 
-/// The ends of a reflector's channels that its subscriptions use. The reflector ends when all clones are dropped.
-#[derive(Clone, Debug)]
+/// What a reflector sends to its subscription.
+#[derive(Debug)]
+pub(super) enum Message {
+    /// etcd was restored from a backup.
+    Restored,
+    Listing(Scope),
+    Listed(RawObject),
+    Synced {
+        scope: Scope,
+        version: u64,
+    },
+    Changed(RawObject),
+    Deleted(RawObject),
+    /// There was no further change up to this version.
+    Bookmark(u64),
+}
+
+/// The ends of a reflector's channels that its subscription uses. Dropping them ends the reflector.
+#[derive(Debug)]
 pub(super) struct ReflectorHandle {
-    pub subscribers: watch::Sender<Subscribers>,
+    pub scope: watch::Sender<Option<Scope>>,
+    pub queue: mpsc::Receiver<Message>,
     pub failure: watch::Receiver<Option<Failure>>,
 }
 
-/// Starts the reflector of `kind`. `restores` counts the restored backups that any reflector has detected.
+/// What the reflectors of one client tell each other.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Signals {
+    /// etcd was restored from a backup.
+    restored: watch::Sender<()>,
+    /// The server answers after an interruption, so it may have been upgraded.
+    reconnected: watch::Sender<()>,
+}
+
+/// Starts the reflector of `kind`.
 pub(super) fn spawn(
     kind: Kind,
     transport: Transport,
-    restores: watch::Sender<u64>,
+    signals: Signals,
+    journal: Option<Journal>,
 ) -> ReflectorHandle {
-    let (subscribers, wanted) = watch::channel(Subscribers::default());
+    let (scope, wanted) = watch::channel(None);
+    let (sender, queue) = mpsc::channel(QUEUE_LENGTH);
     let (failure_sender, failure) = watch::channel(None);
     let reflector = Reflector {
         kind,
         transport,
-        restores,
-        handled_restores: 0,
-        subscribers: Subscribers::default(),
+        signals,
+        queue: sender,
+        stored: None,
+        object_count: 0,
         version: String::new(),
         backoff: Backoff::default(),
         not_before: Instant::now(),
         failure: failure_sender,
     };
-    tokio::spawn(reflector.run(wanted));
+    tokio::spawn(reflector.run(wanted, journal));
     ReflectorHandle {
-        subscribers,
+        scope,
+        queue,
         failure,
     }
 }
@@ -75,10 +113,11 @@ pub(super) fn spawn(
 struct Reflector {
     kind: Kind,
     transport: Transport,
-    restores: watch::Sender<u64>,
-    handled_restores: u64,
-    /// The subscribers at the beginning of the current list.
-    subscribers: Subscribers,
+    signals: Signals,
+    queue: mpsc::Sender<Message>,
+    /// The content of the journal, until the first attempt to resume.
+    stored: Option<Snapshot>,
+    object_count: u32,
     /// The resource version of the last list, event or bookmark.
     version: String,
     backoff: Backoff,
@@ -96,31 +135,32 @@ enum Step {
 }
 
 impl Reflector {
-    /// Starts again with a list when the subscribers need one, or when any reflector detects a restored backup.
-    async fn run(mut self, mut wanted: watch::Receiver<Subscribers>) {
-        let mut restores = self.restores.subscribe();
+    /// Starts again with a list when the scope changes, or when any reflector detects a restored backup.
+    async fn run(mut self, mut wanted: watch::Receiver<Option<Scope>>, journal: Option<Journal>) {
+        let mut restored = self.signals.restored.subscribe();
+        if let Some(journal) = journal {
+            self.stored = journal.open().await;
+        }
         while wanted.has_changed().is_ok() {
-            let subscribers = wanted.borrow_and_update().clone();
-            self.subscribers = subscribers.clone();
-            let count = *restores.borrow_and_update();
-            if std::mem::replace(&mut self.handled_restores, count) != count {
-                self.version.clear();
-            }
+            let scope = wanted.borrow_and_update().clone();
             tokio::select! {
                 biased;
-                () = subscribers.outdated(&mut wanted) => {}
-                _ = restores.changed() => {}
-                never = self.follow() => match never {},
+                _ = wanted.changed() => {}
+                _ = restored.changed() => {
+                    self.version.clear();
+                    self.stored = None;
+                    self.send(Message::Restored).await;
+                }
+                never = self.follow(scope) => match never {},
             }
         }
     }
 
-    async fn follow(&mut self) -> Infallible {
-        let Some(scope) = self.subscribers.scope() else {
-            self.recover();
+    async fn follow(&mut self, scope: Option<Scope>) -> Infallible {
+        let Some(scope) = scope else {
             return std::future::pending().await;
         };
-        let mut step = Step::List;
+        let mut step = self.resume(&scope).await.unwrap_or(Step::List);
         loop {
             step = match step {
                 Step::List => self.list(&scope).await,
@@ -130,123 +170,49 @@ impl Reflector {
         }
     }
 
-    async fn list(&mut self, scope: &Scope) -> Step {
-        let mut token: Option<String> = None;
-        let mut has_failed = false;
-        loop {
-            let page = match self
-                .page(scope, self.kind.page_size, token.as_deref())
-                .await
-            {
-                Ok(page) => page,
-                Err(error) if self.is_absent(&error) => {
-                    self.recover();
-                    self.begin_list(scope).await;
-                    self.subscribers.send(Message::Synced(scope.clone())).await;
-                    self.wait_for_definition(scope).await;
-                    return Step::List;
-                }
-                Err(error) if error.kind == ErrorKind::Expired && token.is_some() => {
-                    self.pause();
-                    return Step::List;
-                }
-                Err(error) => {
-                    self.fail(error);
-                    has_failed = true;
-                    continue;
-                }
-            };
-            if token.is_none() {
-                self.detect_restore(&page.version).await;
-                self.begin_list(scope).await;
-            }
-            self.recover();
-            for object in page
-                .items
-                .into_iter()
-                .filter_map(|json| self.identify(json))
-            {
-                self.subscribers.send(Message::Listed(object)).await;
-            }
-            token = page.next;
-            if token.is_none() {
-                self.version = page.version;
-                self.subscribers.send(Message::Synced(scope.clone())).await;
-                // Otherwise the back-off belongs to watches that fail, and a list says nothing about those.
-                if has_failed {
-                    self.backoff.reset();
-                }
-                return Step::Watch;
-            }
-        }
+    /// Waits for space in the queue, so that a slow subscriber slows down its watch instead of accumulating objects.
+    async fn send(&self, message: Message) {
+        // An error means that the subscription was dropped, which `run` notices.
+        let _ = self.queue.send(message).await;
     }
 
-    async fn begin_list(&self, scope: &Scope) {
-        let message = Message::Listing {
-            scope: scope.clone(),
-            restores: self.handled_restores,
-        };
-        self.subscribers.send(message).await;
-    }
-
-    fn is_absent(&self, error: &ApiError) -> bool {
-        self.kind.is_optional && error.kind == ErrorKind::NotFound
-    }
-
-    /// Returns when the server answers anything but 404.
-    async fn wait_for_definition(&mut self, scope: &Scope) {
-        loop {
-            sleep(ABSENT_INTERVAL).await;
-            match self.page(scope, 1, None).await {
-                Err(error) if self.is_absent(&error) => {}
-                Err(error) => return self.fail(error),
-                Ok(_) => return,
-            }
-        }
-    }
-
-    async fn page(&self, scope: &Scope, limit: u32, token: Option<&str>) -> Result<Page, ApiError> {
-        sleep_until(self.not_before).await;
-        let limit = limit.to_string();
-        let parameters = [("limit", limit.as_str())]
-            .into_iter()
-            .chain(token.map(|token| ("continue", token)));
-        let target = self.target(scope, parameters);
-        let timeout = if self.failure.borrow().is_some() {
-            RETRY_TIMEOUT
-        } else {
-            ANSWER_TIMEOUT
-        };
-        let action = self.action("list");
-        let body = self.transport.get(action, &target, timeout).await?;
-        Page::decode(&body).map_err(|error| action.unreachable(format!("invalid answer: {error}")))
-    }
-
-    async fn watch(&mut self, scope: &Scope) -> Step {
-        sleep_until(self.not_before).await;
+    /// The `timeoutSeconds` of a watch.
+    fn watch_duration(&self) -> Duration {
         let [min, max] = if self.transport.has_pings() {
             LONG_WATCH
         } else {
             SHORT_WATCH
         };
-        let seconds = random_between(min, max).as_secs();
-        let timeout = seconds.to_string();
+        Duration::from_secs(random_between(min, max).as_secs())
+    }
+
+    async fn open_watch(
+        &self,
+        scope: &Scope,
+        version: &str,
+        duration: Duration,
+    ) -> Result<Lines, ApiError> {
+        let timeout = duration.as_secs().to_string();
         let parameters = [
             ("watch", "true"),
-            ("resourceVersion", &self.version),
+            ("resourceVersion", version),
             ("allowWatchBookmarks", "true"),
             ("timeoutSeconds", &timeout),
         ];
         let target = self.target(scope, parameters);
-        let duration = Duration::from_secs(seconds);
+        self.transport
+            .watch(self.action("watch"), &target, duration)
+            .await
+    }
+
+    async fn watch(&mut self, scope: &Scope) -> Step {
+        sleep_until(self.not_before).await;
+        let duration = self.watch_duration();
         let end = Instant::now() + duration;
-        let opened = self
-            .transport
-            .watch(self.action("watch"), &target, duration);
-        match opened.await {
+        match self.open_watch(scope, &self.version, duration).await {
             Ok(lines) => self.read_events(lines, end).await,
             Err(error) if error.kind == ErrorKind::Expired || self.is_absent(&error) => {
-                self.pause();
+                self.spread_list();
                 Step::List
             }
             Err(error) => {
@@ -282,7 +248,7 @@ impl Reflector {
             // A watch from the same version would fail in the same way.
             if let Err(error) = applied {
                 if error.kind == ErrorKind::Expired {
-                    self.pause();
+                    self.spread_list();
                 } else {
                     self.fail(error);
                 }
@@ -312,26 +278,31 @@ impl Reflector {
         let action = self.action("watch");
         let invalid = |error| action.unreachable(format!("invalid event: {error}"));
         let event = WatchEvent::decode(line).map_err(invalid)?;
-        let message = match event.kind {
-            WatchEventType::Added | WatchEventType::Modified => {
-                Some(Message::Changed as fn(_) -> _)
-            }
-            WatchEventType::Deleted => Some(Message::Deleted as fn(_) -> _),
-            WatchEventType::Bookmark => None,
-            WatchEventType::Error => {
-                let status: Status = serde_json::from_slice(&event.object).map_err(invalid)?;
-                return Err(transport::refusal(action, &status));
-            }
-        };
-        if let Some(object) = self.identify(event.object) {
-            if !object.metadata.resource_version.is_empty() {
-                self.version.clone_from(&object.metadata.resource_version);
-            }
-            if let Some(message) = message {
-                self.subscribers.send(message(object)).await;
-            }
+        if event.kind == WatchEventType::Error {
+            let status: Status = serde_json::from_slice(&event.object).map_err(invalid)?;
+            return Err(transport::refusal(action, &status));
         }
+        self.forward(event).await;
         Ok(())
+    }
+
+    async fn forward(&mut self, event: WatchEvent) {
+        let Some(metadata) = self.metadata(&event.object) else {
+            return;
+        };
+        if !metadata.resource_version.is_empty() {
+            self.version.clone_from(&metadata.resource_version);
+        }
+        self.object_count = self.object_count.saturating_add_signed(event.kind.growth());
+        let object = metadata.identify(self.kind.identity, event.object);
+        let message = match event.kind {
+            WatchEventType::Bookmark => Some(Message::Bookmark(metadata.version())),
+            WatchEventType::Deleted => object.map(Message::Deleted),
+            _ => object.map(Message::Changed),
+        };
+        if let Some(message) = message {
+            self.send(message).await;
+        }
     }
 
     /// A list without a resource version is a consistent read, so its version is the server's current one.
@@ -339,6 +310,7 @@ impl Reflector {
         match self.page(scope, 1, None).await {
             Ok(page) => {
                 self.detect_restore(&page.version).await;
+                self.signals.reconnected.send_replace(());
                 Step::Watch
             }
             Err(error) if self.is_absent(&error) => Step::List,
@@ -359,18 +331,20 @@ impl Reflector {
                 version,
                 "the API server's objects were restored from a backup: reading all of them again"
             );
-            self.restores.send_modify(|count| *count += 1);
+            self.signals.restored.send_replace(());
             std::future::pending::<()>().await;
         }
     }
 
-    fn identify(&self, json: Bytes) -> Option<Arc<RawObject>> {
-        let Some(metadata) = Metadata::of(&json) else {
-            let plural = self.kind.plural();
-            tracing::warn!("{plural}: an object without valid metadata is ignored");
-            return None;
-        };
-        Some(Arc::new(RawObject { metadata, json }))
+    fn metadata(&self, json: &[u8]) -> Option<Metadata> {
+        let metadata = Metadata::of(json);
+        if metadata.is_none() {
+            tracing::warn!(
+                "{}: an object without valid metadata is ignored",
+                self.kind.plural()
+            );
+        }
+        metadata
     }
 
     fn target<'a>(
@@ -394,6 +368,12 @@ impl Reflector {
     /// Delays the next request without reporting a failure.
     fn pause(&mut self) {
         self.not_before = Instant::now() + self.backoff.next_delay();
+    }
+
+    fn spread_list(&mut self) {
+        self.pause();
+        let spread = (SPREAD_PER_OBJECT * self.object_count).min(MAX_SPREAD);
+        self.not_before += random_between(Duration::ZERO, spread);
     }
 
     fn fail(&mut self, error: ApiError) {

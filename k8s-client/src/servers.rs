@@ -62,16 +62,10 @@ pub(super) struct Servers {
 }
 
 impl Servers {
-    pub fn configured(configured: Vec<Arc<Server>>) -> Arc<Self> {
+    pub fn new(configured: Vec<Arc<Server>>, cluster_ip: Option<Arc<Server>>) -> Arc<Self> {
         Arc::new(Self {
             configured,
-            ..Self::default()
-        })
-    }
-
-    pub fn behind_cluster_ip(server: Arc<Server>) -> Arc<Self> {
-        Arc::new(Self {
-            cluster_ip: Some(server),
+            cluster_ip,
             ..Self::default()
         })
     }

@@ -1,28 +1,27 @@
 //! One feature's view of a watch: decodes the objects into its model, and turns a new list into changes.
 
 use std::collections::BTreeSet;
-use std::marker::PhantomData;
 use std::time::Duration;
 
 use tasks::ticks;
-use tokio::sync::{mpsc, watch};
+use tokio::task::{JoinHandle, coop};
 use tokio::time::Instant;
 
-use super::reflector::ReflectorHandle;
-use super::subscribers::{Message, RawObject, Subscriber};
-use super::{Failure, Key, Resource, Scope};
+use super::journal::{Journal, Snapshot};
+use super::kind::Presence;
+use super::messages::RawObject;
+use super::reflector::{Message, ReflectorHandle};
+use super::{ErrorKind, Failure, Key, Resource, Scope};
 
-/// The time without a complete list after which [`Event::Overdue`] is sent.
+/// The time without a complete list after which the journal stands in for it.
 const OVERDUE_DELAY: Duration = Duration::from_secs(3);
-/// Reflector and subscriber yield to the other tasks of their thread after this number of objects.
-const QUEUE_LENGTH: usize = 16;
 
 /// A change of the objects, or of the state of their watch.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event<T> {
     /// A list begins. Until [`Event::Synced`], old and new objects are mixed.
     Listing {
-        /// The widest scope of all subscribers.
+        /// The objects that are listed.
         scope: Scope,
     },
     /// An object was listed, added or changed.
@@ -43,7 +42,7 @@ pub enum Event<T> {
     },
     /// A list is complete. From now until the next [`Event::Listing`], the subscriber has exactly the objects of `scope`.
     Synced {
-        /// The widest scope of all subscribers.
+        /// The objects that were listed.
         scope: Scope,
         /// The highest resource version of the listed objects, or 0.
         version: u64,
@@ -52,62 +51,68 @@ pub enum Event<T> {
     Failed(Failure),
     /// The failure is over.
     Recovered,
-    /// No list was complete within three seconds after subscribing: use the copy on disk. Sent at most once.
+    /// No list was complete within three seconds after subscribing, so the objects of the journal have been sent. They may be outdated.
+    Stored {
+        /// The objects that the journal has.
+        scope: Scope,
+    },
+    /// In place of [`Event::Stored`] if there is no journal. At most one of the two is sent.
     Overdue,
     /// etcd was restored from a backup, so resource versions have decreased. [`Event::Listing`] follows.
     Restored,
 }
 
-/// The events of one kind for one subscriber. The watch pauses while a subscriber does not read them.
+/// A journal, and the encoder of the model.
+pub(super) type Recorder<T> = (Journal, fn(&T) -> serde_json::Result<Vec<u8>>);
+
+/// How the journal stands in for a late list.
+#[derive(Debug)]
+enum StandIn {
+    Reading(JoinHandle<Option<Snapshot>>),
+    Sending(Snapshot),
+}
+
+/// The events of one kind. The watch pauses while the subscriber does not read them.
 #[derive(Debug)]
 pub struct Subscription<T> {
     reflector: ReflectorHandle,
-    sender: mpsc::Sender<Message>,
-    queue: mpsc::Receiver<Message>,
-    failure: watch::Receiver<Option<Failure>>,
+    recorder: Option<Recorder<T>>,
+    stand_in: Option<StandIn>,
     is_failing: bool,
     overdue_at: Option<Instant>,
     /// A message that results in several events, and has not produced all of them yet.
     unfinished: Option<Message>,
-    restores: Option<u64>,
     /// The keys that the subscriber has, except those in `unconfirmed`.
     known: BTreeSet<Key>,
     /// The keys that the subscriber has and the current list has not contained so far.
     unconfirmed: BTreeSet<Key>,
     highest_listed: u64,
-    model: PhantomData<fn() -> T>,
 }
 
 impl<T: Resource> Subscription<T> {
-    pub(super) fn new(reflector: ReflectorHandle) -> Self {
-        let (sender, queue) = mpsc::channel(QUEUE_LENGTH);
-        let mut failure = reflector.failure.clone();
-        failure.mark_changed();
+    pub(super) fn new(reflector: ReflectorHandle, recorder: Option<Recorder<T>>) -> Self {
         Self {
             reflector,
-            sender,
-            queue,
-            failure,
+            recorder,
+            stand_in: None,
             is_failing: false,
             overdue_at: Some(Instant::now() + OVERDUE_DELAY),
             unfinished: None,
-            restores: None,
             known: BTreeSet::new(),
             unconfirmed: BTreeSet::new(),
             highest_listed: 0,
-            model: PhantomData,
         }
     }
 
-    /// Sets the objects that this subscriber needs. It also receives those that only other subscribers need.
-    pub fn set_scope(&self, scope: Scope) {
-        let queue = self.sender.clone();
-        self.reflector
-            .subscribers
-            .send_modify(|subscribers| subscribers.insert(Subscriber { queue, scope }));
+    /// Sets the objects that the subscriber needs.
+    pub fn set_scope(&mut self, scope: Scope) {
+        if self.reflector.scope.borrow().is_none() {
+            self.overdue_at = self.overdue_at.map(|_| Instant::now() + OVERDUE_DELAY);
+        }
+        tasks::publish(&self.reflector.scope, Some(scope));
     }
 
-    /// Declares the objects of a copy on disk, so that the first list removes those that no longer exist.
+    /// Declares the objects that the subscriber has from elsewhere, so that the first list removes those that no longer exist.
     pub fn assume_known(&mut self, keys: impl IntoIterator<Item = Key>) {
         self.unconfirmed
             .extend(keys.into_iter().filter(|key| !self.known.contains(key)));
@@ -118,6 +123,8 @@ impl<T: Resource> Subscription<T> {
         loop {
             let event = if let Some(message) = self.unfinished.take() {
                 self.translate(message)
+            } else if self.stand_in.is_some() {
+                self.next_stored().await
             } else {
                 self.receive().await
             };
@@ -132,70 +139,132 @@ impl<T: Resource> Subscription<T> {
             biased;
             () = ticks::until(self.overdue_at) => {
                 self.overdue_at = None;
-                Some(Event::Overdue)
+                self.stand_in = self.journal().map(|journal| StandIn::Reading(journal.read()));
+                self.stand_in.is_none().then_some(Event::Overdue)
             }
-            Ok(()) = self.failure.changed() => {
-                let failure = self.failure.borrow_and_update().clone();
+            Ok(()) = self.reflector.failure.changed() => {
+                let failure = self.reflector.failure.borrow_and_update().clone();
+                self.note_failure(failure.as_ref());
                 let was_failing = std::mem::replace(&mut self.is_failing, failure.is_some());
                 failure.map(Event::Failed).or(was_failing.then_some(Event::Recovered))
             }
-            // `self.sender` keeps the queue open.
-            message = self.queue.recv() => self.translate(message?),
+            message = self.reflector.queue.recv() => match message {
+                Some(message) => self.translate(message),
+                // The runtime of the client has ended.
+                None => std::future::pending().await,
+            },
         }
     }
 
+    /// A role may lack a custom kind for good. Without an empty journal, a start without the API server would wait for that kind.
+    fn note_failure(&self, failure: Option<&Failure>) {
+        if matches!(T::KIND.presence, Presence::ByDefinition(_))
+            && failure.is_some_and(|failure| failure.error.kind == ErrorKind::Forbidden)
+            && let Some(journal) = self.journal().filter(|journal| journal.is_blank())
+        {
+            journal.end_list(&self.known, Scope::All, 0);
+        }
+    }
+
+    /// Leaves out the objects that the server has already sent.
+    async fn next_stored(&mut self) -> Option<Event<T>> {
+        coop::consume_budget().await;
+        let snapshot = match self.stand_in.as_mut()? {
+            StandIn::Reading(reading) => {
+                self.stand_in = reading.await.ok().flatten().map(StandIn::Sending);
+                return self.stand_in.is_none().then_some(Event::Overdue);
+            }
+            StandIn::Sending(snapshot) => snapshot,
+        };
+        let Some(raw) = snapshot.objects.pop() else {
+            let scope = snapshot.checkpoint.scope.clone();
+            self.stand_in = None;
+            return Some(Event::Stored { scope });
+        };
+        if self.known.contains(&raw.key) || !self.unconfirmed.insert(raw.key.clone()) {
+            return None;
+        }
+        Some(Event::Set {
+            object: decode(&raw)?,
+            key: raw.key,
+            version: None,
+        })
+    }
+
     fn translate(&mut self, message: Message) -> Option<Event<T>> {
-        match message {
-            Message::Listing { scope, restores } => {
-                if self
-                    .restores
-                    .replace(restores)
-                    .is_some_and(|seen| seen != restores)
-                {
-                    self.unfinished = Some(Message::Listing { scope, restores });
-                    return Some(Event::Restored);
-                }
-                self.unconfirmed.append(&mut self.known);
-                self.highest_listed = 0;
-                Some(Event::Listing { scope })
-            }
+        let (event, version) = match message {
+            Message::Restored => return Some(Event::Restored),
+            Message::Listing(scope) => return Some(self.begin_list(scope)),
+            Message::Synced { scope, version } => return Some(self.end_list(scope, version)),
             Message::Listed(object) => {
-                self.highest_listed = self.highest_listed.max(version(&object));
-                self.set(&object, None)
+                self.highest_listed = self.highest_listed.max(object.version);
+                return self.set(&object, None);
             }
-            Message::Synced(scope) => {
-                self.overdue_at = None;
-                if let Some(key) = self.unconfirmed.pop_first() {
-                    self.unfinished = Some(Message::Synced(scope));
-                    return Some(Event::Remove { key, version: None });
-                }
-                let version = self.highest_listed;
-                Some(Event::Synced { scope, version })
+            Message::Changed(object) => (self.set(&object, Some(object.version)), object.version),
+            Message::Deleted(RawObject { key, version, .. }) => {
+                (Some(self.remove(key, version)), version)
             }
-            Message::Changed(object) => self.set(&object, Some(version(&object))),
-            Message::Deleted(object) => {
-                let key = object.metadata.key(T::KIND.identity)?;
-                self.known.remove(&key);
-                let version = Some(version(&object));
-                Some(Event::Remove { key, version })
-            }
+            Message::Bookmark(version) => (None, version),
+        };
+        if let Some(journal) = self.journal() {
+            journal.advance(version);
+        }
+        event
+    }
+
+    fn begin_list(&mut self, scope: Scope) -> Event<T> {
+        if let Some(journal) = self.journal() {
+            journal.begin_list();
+        }
+        self.unconfirmed.append(&mut self.known);
+        self.highest_listed = 0;
+        Event::Listing { scope }
+    }
+
+    fn end_list(&mut self, scope: Scope, version: u64) -> Event<T> {
+        self.overdue_at = None;
+        if let Some(key) = self.unconfirmed.pop_first() {
+            self.unfinished = Some(Message::Synced { scope, version });
+            return Event::Remove { key, version: None };
+        }
+        if let Some(journal) = self.journal() {
+            journal.end_list(&self.known, scope.clone(), version);
+        }
+        Event::Synced {
+            scope,
+            version: self.highest_listed,
         }
     }
 
     /// An object that does not fit the model counts as known, so that its previous version stays in force.
     fn set(&mut self, raw: &RawObject, version: Option<u64>) -> Option<Event<T>> {
-        let key = self.confirm(raw.metadata.key(T::KIND.identity)?);
-        let object = serde_json::from_slice(&raw.json)
-            .inspect_err(|error| {
-                let (plural, name) = (T::KIND.plural(), &raw.metadata);
-                tracing::warn!("{plural}: this version of {name} is ignored: {error}");
-            })
-            .ok()?;
+        let key = self.confirm(raw.key.clone());
+        let object = decode(raw)?;
+        if let Some((journal, encode)) = &self.recorder
+            && let Ok(json) = encode(&object)
+        {
+            journal.set(&key, raw.version, &json);
+        }
         Some(Event::Set {
             key,
             object,
             version,
         })
+    }
+
+    fn remove(&mut self, key: Key, version: u64) -> Event<T> {
+        self.known.remove(&key);
+        if let Some(journal) = self.journal() {
+            journal.remove(&key);
+        }
+        Event::Remove {
+            key,
+            version: Some(version),
+        }
+    }
+
+    fn journal(&self) -> Option<&Journal> {
+        self.recorder.as_ref().map(|(journal, _)| journal)
     }
 
     /// Returns the allocation of the key that the subscriber already has, if any.
@@ -209,14 +278,11 @@ impl<T: Resource> Subscription<T> {
     }
 }
 
-impl<T> Drop for Subscription<T> {
-    fn drop(&mut self) {
-        self.reflector
-            .subscribers
-            .send_modify(|subscribers| subscribers.remove(&self.sender));
-    }
-}
-
-fn version(object: &RawObject) -> u64 {
-    object.metadata.resource_version.parse().unwrap_or_default()
+fn decode<T: Resource>(raw: &RawObject) -> Option<T> {
+    serde_json::from_slice(&raw.json)
+        .inspect_err(|error| {
+            let (plural, key) = (T::KIND.plural(), &raw.key);
+            tracing::warn!("{plural}: this version of {key} is ignored: {error}");
+        })
+        .ok()
 }

@@ -201,6 +201,12 @@ impl Exchange {
         self.json(&json!({"metadata": metadata, "items": items}));
     }
 
+    /// Answers with the first of `count` objects.
+    pub fn first_of(self, version: u64, item: &Value, count: usize) {
+        let metadata = json!({"resourceVersion": version.to_string(), "continue": "next", "remainingItemCount": count - 1});
+        self.json(&json!({"metadata": metadata, "items": [item]}));
+    }
+
     pub fn refuse(self, code: u16) {
         let status = json!({"kind": "Status", "code": code, "message": "refused"});
         self.respond(Response::builder().status(code), status.to_string());

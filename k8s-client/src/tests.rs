@@ -4,19 +4,20 @@
 mod dialling;
 mod failover;
 mod failures;
+mod journals;
 mod lists;
 mod silence;
 
 use std::time::Duration;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::{Event, Kind, Resource, Scope, Subscription};
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Pod {
     size: u32,
 }
@@ -33,11 +34,11 @@ impl Resource for PodByUid {
     const KIND: Kind = Pod::KIND.identified_by(super::Identity::Uid);
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Custom {}
 
 impl Resource for Custom {
-    const KIND: Kind = Kind::new("/apis/example.com/v1/customs").optional();
+    const KIND: Kind = Kind::new("/apis/example.com/v1/customs").defined_by("customs.example.com");
 }
 
 fn pod(name: &str, version: u64) -> Value {
@@ -95,6 +96,7 @@ fn describe<T>(event: &Event<T>) -> String {
         Event::Synced { scope, version } => format!("synced {} {version}", name(scope)),
         Event::Failed(failure) => format!("failed {:?} {}", failure.error.kind, failure.attempts),
         Event::Recovered => "recovered".into(),
+        Event::Stored { scope } => format!("stored {}", name(scope)),
         Event::Overdue => "overdue".into(),
         Event::Restored => "restored".into(),
     }

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flate2::write::GzDecoder;
+use flate2::write::{GzDecoder, MultiGzDecoder};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{
@@ -141,12 +141,18 @@ impl Transport {
         } else {
             WATCH_IDLE_TIMEOUT
         };
-        Ok(Lines {
-            body: response.into_body(),
-            idle_timeout,
-            unread: Bytes::new(),
-            partial: Vec::new(),
-        })
+        Ok(Lines::new(response, idle_timeout))
+    }
+
+    /// Opens a watch that begins with all objects. `None` unless the server compresses it, as Kubernetes does since 1.37: compressed pages
+    /// are far smaller than a plain stream.
+    pub async fn stream(&self, action: Action<'_>, target: &str) -> Option<Lines> {
+        let request = Request::get(target).header(ACCEPT_ENCODING, self.accepted_encoding);
+        let response = self
+            .send(action, request, Bytes::new(), ANSWER_TIMEOUT)
+            .await
+            .ok()?;
+        is_compressed(&response).then(|| Lines::new(response, ANSWER_TIMEOUT))
     }
 
     /// Returns a response with a status of success.
@@ -193,16 +199,10 @@ impl Transport {
         response: Response<Incoming>,
         max_size: usize,
     ) -> Result<Bytes, ApiError> {
-        let (head, mut body) = response.into_parts();
-        let mut content = BoundedBuffer {
-            bytes: Vec::new(),
-            max_size,
-        };
-        let mut writer: Box<dyn Write + Send> = if head
-            .headers
-            .get(CONTENT_ENCODING)
-            .is_some_and(|name| name == "gzip")
-        {
+        let is_compressed = is_compressed(&response);
+        let mut body = response.into_body();
+        let mut content = BoundedBuffer::new(max_size);
+        let mut writer: Box<dyn Write + Send> = if is_compressed {
             Box::new(GzDecoder::new(&mut content))
         } else {
             Box::new(&mut content)
@@ -228,6 +228,13 @@ impl Transport {
     }
 }
 
+fn is_compressed(response: &Response<Incoming>) -> bool {
+    response
+        .headers()
+        .get(CONTENT_ENCODING)
+        .is_some_and(|name| name == "gzip")
+}
+
 /// The error that `status` describes.
 pub(super) fn refusal(action: Action<'_>, status: &Status) -> ApiError {
     let seconds = status
@@ -236,6 +243,7 @@ pub(super) fn refusal(action: Action<'_>, status: &Status) -> ApiError {
         .map_or(0, |details| details.retry_after_seconds);
     ApiError {
         retry_after: Duration::from_secs(seconds).min(MAX_RETRY_AFTER),
+        next_token: status.metadata.r#continue.clone(),
         ..action.refused(status.code, &status.message)
     }
 }
@@ -251,6 +259,8 @@ pub(super) enum Interruption {
     Oversized,
     #[error("{}", error_chain(.0))]
     Broken(hyper::Error),
+    #[error("invalid answer: {0}")]
+    Undecodable(#[from] io::Error),
 }
 
 /// The body of a watch.
@@ -258,6 +268,7 @@ pub(super) enum Interruption {
 pub(super) struct Lines {
     body: Incoming,
     idle_timeout: Duration,
+    decoder: Option<MultiGzDecoder<BoundedBuffer>>,
     /// The rest of the last chunk.
     unread: Bytes,
     /// The beginning of the current line, from earlier chunks.
@@ -265,6 +276,17 @@ pub(super) struct Lines {
 }
 
 impl Lines {
+    fn new(response: Response<Incoming>, idle_timeout: Duration) -> Self {
+        Self {
+            decoder: is_compressed(&response)
+                .then(|| MultiGzDecoder::new(BoundedBuffer::new(MAX_BODY))),
+            body: response.into_body(),
+            idle_timeout,
+            unread: Bytes::new(),
+            partial: Vec::new(),
+        }
+    }
+
     /// The next line that is not blank. Cancel-safe.
     pub async fn next(&mut self) -> Result<Bytes, Interruption> {
         loop {
@@ -281,6 +303,11 @@ impl Lines {
                     return Err(Interruption::Oversized);
                 }
                 self.unread = next_chunk(&mut self.body, self.idle_timeout).await?;
+                if let Some(decoder) = &mut self.decoder {
+                    decoder.write_all(&self.unread)?;
+                    decoder.flush()?;
+                    self.unread = std::mem::take(&mut decoder.get_mut().bytes).into();
+                }
             }
         }
     }
@@ -296,9 +323,19 @@ async fn next_chunk(body: &mut Incoming, limit: Duration) -> Result<Bytes, Inter
 }
 
 /// Rejects more than `max_size` bytes, which bounds what a small compressed body can expand to.
+#[derive(Debug)]
 struct BoundedBuffer {
     bytes: Vec<u8>,
     max_size: usize,
+}
+
+impl BoundedBuffer {
+    fn new(max_size: usize) -> Self {
+        Self {
+            bytes: Vec::new(),
+            max_size,
+        }
+    }
 }
 
 impl Write for BoundedBuffer {

@@ -33,7 +33,7 @@ pub use gossip::{Node, TunnelKeys};
 pub use escape::escape;
 pub use guard::Guard;
 pub use interner::Interner;
-pub use known_addresses::KnownAddresses;
+pub use known_addresses::{KnownAddresses, is_ip_type};
 pub use networks::{contains, gateway, node_addresses, overlap, overlay_addresses, same_family};
 pub use problem::{Fatal, Problem, error_chain, netlink_problem};
 pub use severity::Severity;

@@ -106,3 +106,6 @@ fn digest(parts: &[&str]) -> [u8; 6] {
     first.copy_from_slice(&digest[..6]);
     first
 }
+
+/// The bit of the conntrack mark by which the iptables chain FORWARD recognises a translated connection between two hosts that are no pods.
+pub const TRANSLATED_MARK: u32 = 0x1000;

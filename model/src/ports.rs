@@ -1,5 +1,8 @@
 //! The ports on which a node receives. `docs/reference/ports.md` is generated from this list.
 
+use std::net::{IpAddr, Ipv6Addr};
+
+use inet::IpFamily;
 use inet::Protocol;
 
 /// A port with one purpose.
@@ -47,6 +50,14 @@ impl Port {
 const TCP: &[Protocol] = &[Protocol::Tcp];
 const UDP: &[Protocol] = &[Protocol::Udp];
 const BOTH: &[Protocol] = &[Protocol::Udp, Protocol::Tcp];
+
+/// The destination of the datagrams to [`HEARTBEAT`]: the group of all hosts.
+pub fn heartbeat_group(family: IpFamily) -> IpAddr {
+    family.choose(
+        [224, 0, 0, 1].into(),
+        Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1).into(),
+    )
+}
 
 catalog! {
     Port;

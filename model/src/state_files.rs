@@ -44,9 +44,25 @@ catalog! {
     NODE_KEY = file("pod-announcements.key", "322f57a");
     /// With `encryption`: the private keys of the WireGuard devices.
     WIREGUARD_KEY = file("wireguard.key", "322f57a");
-    /// With `network_policy`: a copy of the policies, namespaces and pods.
+    /// With Kubernetes: the journal of the Nodes.
+    NODES = file("nodes.jsonl", "0.2.0");
+    /// With `network_policy`: the journal of the namespaces.
+    NAMESPACES = file("namespaces.jsonl", "0.2.0");
+    /// With `network_policy`: the journal of the pods.
+    PODS = file("pods.jsonl", "0.2.0");
+    /// With `network_policy`: the journal of the NetworkPolicies.
+    NETWORK_POLICIES = file("networkpolicies.jsonl", "0.2.0");
+    /// With `network_policy`: the journal of the ClusterNetworkPolicies.
+    CLUSTER_POLICIES = file("clusternetworkpolicies.jsonl", "0.2.0");
+    /// With `services` or announced addresses of Services: the journal of the Services.
+    SERVICES = file("services.jsonl", "0.2.0");
+    /// With `services` or announced addresses of Services: the journal of the EndpointSlices.
+    SLICES = file("endpointslices.jsonl", "0.2.0");
+    /// With `services`: the journal of the ServiceCIDRs.
+    SERVICE_CIDRS = file("servicecidrs.jsonl", "0.2.0");
+    /// The policies, namespaces and pods of 0.1.0. It stands in for their journals, and is deleted when those are written.
     POLICY = file("policy.json", "322f57a");
-    /// With `services`: a copy of the Services and their endpoints.
+    /// The Services and endpoints of 0.1.0. It stands in for their journals, and is deleted when those are written.
     PROXY = file("proxy.json", "8ead46c2");
     /// With `services`: the Service that has each address and port that several Services want.
     PROXY_OWNERS = file("proxy-owners.json", "8ead46c2");

@@ -1,8 +1,9 @@
 //! Decides which Service a frontend belongs to.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
-use crate::model::Key;
+use crate::model::{Key, Protocol};
 use crate::route::{Frontend, Route};
 
 #[derive(Clone, Debug)]
@@ -23,6 +24,35 @@ pub(crate) struct Claims {
 impl Claims {
     pub fn owner(&self, frontend: &Frontend) -> Option<&Claim> {
         self.by_frontend.get(frontend)?.first()
+    }
+
+    /// The route that a Service has claimed.
+    pub fn route_of(&self, frontend: &Frontend, service: &Key) -> Option<&Route> {
+        let claim = self
+            .by_frontend
+            .get(frontend)?
+            .iter()
+            .find(|claim| claim.service == *service)?;
+        Some(&claim.route)
+    }
+
+    /// The Service of each claim that does not own its frontend.
+    pub fn losing_services(&self) -> impl Iterator<Item = &Key> {
+        self.by_frontend
+            .values()
+            .flat_map(|claims| &claims[1..])
+            .map(|claim| &claim.service)
+    }
+
+    pub fn has_address(&self, address: IpAddr) -> bool {
+        Protocol::ALL.into_iter().any(|protocol| {
+            let [first, last] = [0, u16::MAX].map(|port| Frontend {
+                address,
+                protocol,
+                port,
+            });
+            self.by_frontend.range(first..=last).next().is_some()
+        })
     }
 
     pub fn owners(&self) -> impl Iterator<Item = (Frontend, &Claim)> {

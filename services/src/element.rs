@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use ipnetwork::IpNetwork;
 
 use crate::model::{Environment, TrafficPolicy, within};
-use crate::route::{Frontend, FrontendKind, Route};
+use crate::route::{Frontend, FrontendKind, OtherPorts, Route};
 
 /// The maximum number of endpoints of a frontend, a power of two.
 pub const MAX_ENDPOINTS: usize = 1 << 14;
@@ -27,7 +27,7 @@ pub enum Element {
     Frontend(Frontend),
     /// The endpoint with this index.
     Slot(Group, Frontend, u32, SocketAddr),
-    /// The number of slots, rounded up to a power of two. It is absent without any.
+    /// The number of slots, rounded up to a power of two. Omitted if the frontend has no endpoints.
     Size(Group, Frontend, u32),
     /// No node has an endpoint.
     Rejected(Frontend),
@@ -47,6 +47,8 @@ pub enum Element {
     Source(Frontend, IpNetwork),
     /// Other ports of this address are refused.
     Address(IpAddr),
+    /// Other ports of this address are refused for packets from other hosts.
+    Announced(IpAddr),
     /// This pod of the node is an endpoint, so it can connect to itself.
     Hairpin(IpAddr),
     /// Not an element, but a rule that the elements need.
@@ -120,10 +122,11 @@ impl Route {
             .map(Element::Parameter);
         hairpins
             .chain(parameters)
-            .chain(
-                self.owns_address
-                    .then_some(Element::Address(frontend.address)),
-            )
+            .chain(match self.other_ports {
+                OtherPorts::Untouched => None,
+                OtherPorts::Refused => Some(Element::Address(frontend.address)),
+                OtherPorts::RefusedFromOutside => Some(Element::Announced(frontend.address)),
+            })
             .collect()
     }
 

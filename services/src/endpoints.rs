@@ -55,10 +55,9 @@ pub(crate) fn select(merged: &Merged, environment: &Environment, limit: usize) -
             .map(|(address, _)| *address)
             .collect()
     };
-    let is_draining = |endpoint: &Endpoint| endpoint.is_serving && endpoint.is_terminating;
     let is_local = |endpoint: &Endpoint| endpoint.node.as_deref() == Some(&environment.node);
     let serving: Arc<[SocketAddr]> =
-        list(&|endpoint| endpoint.is_ready || is_draining(endpoint)).into();
+        list(&|endpoint| endpoint.is_ready || endpoint.is_draining()).into();
     let mut first_of = |ready: Vec<SocketAddr>, draining: Vec<SocketAddr>| {
         let mut chosen = if ready.is_empty() { draining } else { ready };
         is_truncated |= chosen.len() > limit;
@@ -72,11 +71,11 @@ pub(crate) fn select(merged: &Merged, environment: &Environment, limit: usize) -
     let is_near = topology(merged, environment);
     let cluster = first_of(
         list(&|endpoint| endpoint.is_ready && is_near(endpoint)),
-        list(&is_draining),
+        list(&Endpoint::is_draining),
     );
     let local = first_of(
         list(&|endpoint| endpoint.is_ready && is_local(endpoint)),
-        list(&|endpoint| is_draining(endpoint) && is_local(endpoint)),
+        list(&|endpoint| endpoint.is_draining() && is_local(endpoint)),
     );
     Selection {
         cluster,

@@ -8,13 +8,19 @@ use ipnetwork::IpNetwork;
 
 use crate::element::MAX_ENDPOINTS;
 use crate::endpoints::{self, Selection};
-use crate::model::{Environment, Key, Service, ServicePort, Slice, TrafficPolicy, is_host, within};
+use crate::model::{
+    Environment, Key, Protocol, Service, ServicePort, Slice, TrafficPolicy, is_host, within,
+};
 use crate::problem::ServiceProblem;
-use crate::route::{Frontend, FrontendKind, Route};
+use crate::route::{BASE_ELEMENTS, Frontend, FrontendKind, OtherPorts, Route};
 
 /// Bounds for one Service, which needs an element for each combination of a frontend with an endpoint or a source range.
 const MAX_FRONTENDS: usize = 10_000;
 const MAX_COMBINATIONS: usize = 200_000;
+/// Further problems of a Service are not kept.
+const MAX_PROBLEMS: usize = 100;
+/// The Service of the API servers.
+const API_SERVICE: &str = "default/kubernetes";
 
 /// The result for a Service.
 #[derive(Debug, Default)]
@@ -25,13 +31,51 @@ pub(crate) struct Compiled {
     pub problems: Vec<ServiceProblem>,
 }
 
+/// An estimate of the elements of a Service, and of the work to compile it. The estimate itself is cheap.
+pub(crate) fn size<'a>(
+    service: &Service,
+    slices: impl Iterator<Item = (&'a Key, &'a Slice)> + Clone,
+    environment: &Environment,
+) -> usize {
+    let node_addresses = environment.node_port_addresses(service).iter().copied();
+    let addresses = service.addresses().chain(node_addresses);
+    let ranges = service
+        .source_ranges
+        .as_ref()
+        .map_or(0, |ranges| ranges.len());
+    let ports = service.ports.len();
+    let (mut elements, mut selections) = (0, 0);
+    for cluster_ip in &service.cluster_ips {
+        let has_family = |address: &IpAddr| address.is_ipv4() == cluster_ip.is_ipv4();
+        // Pairs of an endpoint and a port.
+        let targets: usize = slices
+            .clone()
+            .filter(|(_, slice)| {
+                slice
+                    .endpoints
+                    .first()
+                    .is_some_and(|endpoint| has_family(&endpoint.address))
+            })
+            .map(|(_, slice)| slice.endpoints.len() * slice.ports.len().min(ports))
+            .sum();
+        elements += addresses.clone().filter(has_family).count()
+            * (ports * (BASE_ELEMENTS + ranges) + targets);
+        selections += targets + ports * slices.clone().count();
+    }
+    elements
+        .min(MAX_COMBINATIONS + BASE_ELEMENTS * MAX_FRONTENDS)
+        .max(selections)
+}
+
 pub(crate) fn compile(
+    key: &str,
     service: &Service,
     slices: &[(&Key, &Slice)],
     environment: &Environment,
 ) -> Compiled {
     let mut problems = slice_problems(service, slices);
     let addresses = addresses(service, environment, &mut problems);
+    problems.truncate(MAX_PROBLEMS);
     let count = addresses
         .len()
         .saturating_mul(service.ports.len())
@@ -66,6 +110,10 @@ pub(crate) fn compile(
                     break 'ports;
                 }
                 if let Some(frontend) = frontend(*kind, *address, port) {
+                    if is_api_server(frontend, environment) && key != API_SERVICE {
+                        problems.push(ServiceProblem::ApiServer(frontend));
+                        continue;
+                    }
                     let sources = service
                         .source_ranges
                         .as_ref()
@@ -73,9 +121,7 @@ pub(crate) fn compile(
                     routes.entry(frontend).or_insert_with(|| Route {
                         sources: sources
                             .map(|ranges| allowed_sources(ranges, *address, environment, limit)),
-                        owns_address: *kind == FrontendKind::ClusterIp
-                            || *kind != FrontendKind::NodePort
-                                && within(&environment.announced, *address),
+                        other_ports: other_ports(*kind, *address, environment),
                         ..route(service, *kind, &selection)
                     });
                 }
@@ -91,6 +137,26 @@ pub(crate) fn compile(
         routes,
         local_pods: ipv4_pods.max(local_pods.len() - ipv4_pods),
         problems,
+    }
+}
+
+fn is_api_server(frontend: Frontend, environment: &Environment) -> bool {
+    frontend.protocol == Protocol::Tcp
+        && environment
+            .api_servers
+            .contains(&(frontend.address, frontend.port).into())
+}
+
+fn other_ports(kind: FrontendKind, address: IpAddr, environment: &Environment) -> OtherPorts {
+    match kind {
+        _ if environment.may_be_host(address) => OtherPorts::Untouched,
+        FrontendKind::ClusterIp => OtherPorts::Refused,
+        FrontendKind::LoadBalancer | FrontendKind::ExternalIp
+            if within(&environment.announced, address) =>
+        {
+            OtherPorts::RefusedFromOutside
+        }
+        _ => OtherPorts::Untouched,
     }
 }
 
@@ -114,12 +180,7 @@ fn addresses(
     environment: &Environment,
     problems: &mut Vec<ServiceProblem>,
 ) -> Vec<(FrontendKind, IpAddr)> {
-    let has_node_ports = service.ports.iter().any(|port| port.node_port.is_some());
-    let node_addresses = if has_node_ports {
-        &environment.node_addresses[..]
-    } else {
-        &[]
-    };
+    let node_addresses = environment.node_port_addresses(service);
     let lists = [
         (FrontendKind::ClusterIp, &*service.cluster_ips),
         (FrontendKind::NodePort, node_addresses),
@@ -131,7 +192,7 @@ fn addresses(
         for address in list.iter().take(MAX_FRONTENDS + 1) {
             let is_external = kind >= FrontendKind::LoadBalancer;
             match is_external
-                .then(|| external_problem(service, *address, environment))
+                .then(|| external_problem(service, kind, *address, environment))
                 .flatten()
             {
                 Some(problem) => problems.push(problem),
@@ -144,15 +205,12 @@ fn addresses(
 
 fn external_problem(
     service: &Service,
+    kind: FrontendKind,
     address: IpAddr,
     environment: &Environment,
 ) -> Option<ServiceProblem> {
     let reserved = [
         (!is_host(address), "not the address of a host"),
-        (
-            environment.all_node_addresses.contains(&address),
-            "that of a node",
-        ),
         (
             within(&environment.cluster_cidrs, address),
             "in the range of the pods",
@@ -162,9 +220,19 @@ fn external_problem(
             "in the range of the ClusterIPs",
         ),
     ];
-    match reserved.into_iter().find(|(applies, _)| *applies) {
-        Some((_, reason)) => Some(ServiceProblem::ReservedAddress(address, reason)),
-        None => (!has_family(service, address)).then_some(ServiceProblem::MissingFamily(address)),
+    if let Some((_, reason)) = reserved.into_iter().find(|(applies, _)| *applies) {
+        return Some(ServiceProblem::ReservedAddress(address, reason));
+    }
+    // Only controllers can assign an address, and no kubelet must take one away by reporting it as its own.
+    let is_chosen = kind == FrontendKind::ExternalIp;
+    match &environment.external_ip_ranges {
+        Some(ranges) if is_chosen && !within(ranges, address) => {
+            Some(ServiceProblem::OutsideRanges(address))
+        }
+        None if is_chosen && environment.all_node_addresses.contains(&address) => {
+            Some(ServiceProblem::NodeAddress(address))
+        }
+        _ => (!has_family(service, address)).then_some(ServiceProblem::MissingFamily(address)),
     }
 }
 
@@ -206,7 +274,7 @@ fn route(service: &Service, kind: FrontendKind, selection: &Selection) -> Route 
         serving: Arc::clone(&selection.serving),
         affinity: service.affinity.map(rounded_up),
         sources: None,
-        owns_address: false,
+        other_ports: OtherPorts::Untouched,
     }
 }
 

@@ -10,13 +10,17 @@
 //!
 //! # Layout
 //! - [`api`], `model`: the objects as the API server sends them, and what is kept of them
+//! - `store`: all objects, and which nodes can serve an address
 //! - `endpoints`: which endpoints a port uses
 //! - `frontends`: the addresses and ports of a Service, with their routes
 //! - `compiler`, `claims`: incremental updates, and the owner of each frontend
+//! - `budget`, `backlog`: the share of each namespace in the elements and in the time
 //! - `route`, `element`: the results
 //! - `extract`: one Service for a listing, with the reasons for unused endpoints
 
 pub mod api;
+mod backlog;
+mod budget;
 mod claims;
 mod compiler;
 mod element;
@@ -26,14 +30,18 @@ mod frontends;
 mod model;
 mod problem;
 mod route;
+mod store;
 #[cfg(test)]
 mod tests;
 
-pub use compiler::{Changes, Compiler, HealthCheck, Snapshot};
+pub use budget::Limits;
+pub use compiler::{Changes, Compiler, HealthCheck};
 pub use element::{Element, Group, MAX_ENDPOINTS, Parameter};
 pub use extract::{Extract, PortUse, Unused};
 pub use model::{
     Endpoint, Environment, Key, Port, Protocol, Service, ServicePort, Slice, TrafficPolicy,
+    namespace_of, within,
 };
 pub use problem::ServiceProblem;
-pub use route::{Frontend, FrontendKind, Route};
+pub use route::{Frontend, FrontendKind, OtherPorts, Route};
+pub use store::{Served, Store};

@@ -1,7 +1,7 @@
-//! The inputs of the compiler. Their serialized form is stored on disk.
+//! The inputs of the compiler. They can be read from the `proxy.json` of 8ead46c2.
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 pub use inet::Protocol;
@@ -22,7 +22,7 @@ pub enum TrafficPolicy {
 }
 
 /// A port of a Service or of a slice. Name and protocol link the two.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Port {
     /// Empty if the Service has only one.
     pub name: Box<str>,
@@ -33,7 +33,7 @@ pub struct Port {
 }
 
 /// An element of `spec.ports`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct ServicePort {
     /// The port at the Service's addresses.
     pub port: Port,
@@ -41,10 +41,14 @@ pub struct ServicePort {
     pub node_port: Option<u16>,
 }
 
-/// A Service that has a ClusterIP and belongs to no other proxy.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// A Service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Service {
+    /// `metadata.uid`, to which its Events refer.
+    pub uid: Box<str>,
+    /// Whether it has the label `service.kubernetes.io/service-proxy-name`.
+    pub is_for_other_proxy: bool,
     /// `creationTimestamp`, whose text sorts by time.
     pub created: Box<str>,
     /// At most one of each family.
@@ -53,6 +57,8 @@ pub struct Service {
     pub external_ips: Box<[IpAddr]>,
     /// The addresses in its status, except those with `ipMode: Proxy`.
     pub load_balancer_ips: Box<[IpAddr]>,
+    /// The addresses with `ipMode: Proxy`, which nodes do not translate.
+    pub proxied_ips: Box<[IpAddr]>,
     /// `loadBalancerSourceRanges` without host bits; `None` if all clients are allowed.
     pub source_ranges: Option<Box<[IpNetwork]>>,
     /// Its ports.
@@ -67,8 +73,27 @@ pub struct Service {
     pub health_check_port: Option<u16>,
 }
 
+impl Service {
+    /// The addresses in the status.
+    pub fn assigned_ips(&self) -> impl Iterator<Item = IpAddr> + Clone {
+        self.load_balancer_ips
+            .iter()
+            .chain(&self.proxied_ips)
+            .copied()
+    }
+
+    /// The addresses of all kinds.
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> + Clone {
+        self.cluster_ips
+            .iter()
+            .chain(&self.external_ips)
+            .copied()
+            .chain(self.assigned_ips())
+    }
+}
+
 /// An EndpointSlice with IP addresses.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Slice {
     /// The Service to which it belongs.
     pub service: Key,
@@ -81,7 +106,7 @@ pub struct Slice {
 }
 
 /// An endpoint of a slice.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Endpoint {
     /// The first of its addresses.
     pub address: IpAddr,
@@ -94,43 +119,89 @@ pub struct Endpoint {
     /// `nodeName`.
     pub node: Option<Box<str>>,
     /// `hints.forNodes`.
-    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[serde(default)]
     pub for_nodes: Box<[Box<str>]>,
     /// `hints.forZones`.
-    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[serde(default)]
     pub for_zones: Box<[Box<str>]>,
 }
 
+impl Endpoint {
+    /// Whether it is terminating but serving. Such endpoints are used while none is ready.
+    pub fn is_draining(&self) -> bool {
+        self.is_serving && self.is_terminating
+    }
+}
+
 /// This node and its cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Environment {
     /// The name of this node.
     pub node: String,
     /// Its label `topology.kubernetes.io/zone`.
     pub zone: Option<String>,
-    /// Its addresses at which NodePorts are served.
+    /// The first address of each type and family in its Node.
     pub node_addresses: Vec<IpAddr>,
+    /// Its addresses at which NodePorts are served; `None` for `node_addresses`.
+    pub node_port_addresses: Option<Vec<IpAddr>>,
+    /// The subnets of its interfaces.
+    pub subnets: Vec<IpNetwork>,
     /// Its pod CIDRs.
     pub pod_cidrs: Vec<IpNetwork>,
     /// The ranges of all pods.
     pub cluster_cidrs: Vec<IpNetwork>,
     /// The ranges of ClusterIPs.
     pub service_cidrs: Vec<IpNetwork>,
-    /// The ranges of external addresses that the nodes attract. Their other ports are refused, because packets to them would loop.
+    /// The ranges of external addresses that the nodes announce by BGP.
     pub announced: Vec<IpNetwork>,
-    /// The addresses of all nodes, which no Service can have.
+    /// The addresses of all nodes, which are `externalIPs` only if `external_ip_ranges` allows it.
     pub all_node_addresses: BTreeSet<IpAddr>,
+    /// The allowed `externalIPs`; `None` for all.
+    pub external_ip_ranges: Option<Vec<IpNetwork>>,
+    /// The addresses at which this node reaches API servers. Only the Service `default/kubernetes` may translate them.
+    pub api_servers: BTreeSet<SocketAddr>,
 }
 
 impl Environment {
+    /// Whether an address is that of a node or an API server, or in a subnet of this node. A ServiceCIDR can cover such addresses by mistake.
+    pub fn may_be_host(&self, address: IpAddr) -> bool {
+        self.all_node_addresses.contains(&address)
+            || self.api_servers.iter().any(|server| server.ip() == address)
+            || within(&self.subnets, address)
+    }
+
+    /// The addresses at which the NodePorts of a Service are served.
+    pub(crate) fn node_port_addresses(&self, service: &Service) -> &[IpAddr] {
+        if service.ports.iter().all(|port| port.node_port.is_none()) {
+            return &[];
+        }
+        self.node_port_addresses
+            .as_ref()
+            .unwrap_or(&self.node_addresses)
+    }
+
     /// Whether a client is a pod or this node, which use all endpoints despite `externalTrafficPolicy: Local`.
     pub fn is_inside(&self, client: IpAddr) -> bool {
         within(&self.cluster_cidrs, client) || self.node_addresses.contains(&client)
     }
 }
 
-pub(crate) fn within(ranges: &[IpNetwork], address: IpAddr) -> bool {
+/// The part of a key before the slash.
+pub fn namespace_of(key: &str) -> &str {
+    key.split_once('/').unwrap_or_default().0
+}
+
+/// Inserts or removes a value, and returns the previous one.
+pub(crate) fn replace<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) -> Option<V> {
+    match value {
+        Some(value) => map.insert(key, value),
+        None => map.remove(&key),
+    }
+}
+
+/// Whether one of the ranges contains an address.
+pub fn within(ranges: &[IpNetwork], address: IpAddr) -> bool {
     ranges.iter().any(|range| range.contains(address))
 }
 

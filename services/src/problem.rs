@@ -19,6 +19,20 @@ pub enum ServiceProblem {
     /// An external address would capture other traffic.
     #[error("the external address {0} is not served, because it is {1}")]
     ReservedAddress(IpAddr, &'static str),
+    /// An `externalIP` would capture ports of a node.
+    #[error("the external address {0} is not served, because it is that of a node")]
+    NodeAddress(IpAddr),
+    /// The operator has restricted `externalIPs`.
+    #[error("the external address {0} is not served, because it is outside the allowed ranges")]
+    OutsideRanges(IpAddr),
+    /// The translation would cut the nodes off from an API server.
+    #[error("{0} is not served, because it belongs to an API server")]
+    ApiServer(Frontend),
+    /// The whole Service is left out.
+    #[error(
+        "it is not served, because it is among the largest Services of a namespace that exceeds its budget"
+    )]
+    OverBudget,
     /// Endpoints exist only for the families of the ClusterIPs.
     #[error(
         "the external address {0} is not served, because the Service has no ClusterIP of that family"
@@ -50,6 +64,13 @@ impl ServiceProblem {
         match self {
             Self::FrontendInUse { .. } => "give one of them another address or port",
             Self::ReservedAddress(..) => "use an address outside the cluster, or a NodePort",
+            Self::NodeAddress(_) | Self::OutsideRanges(_) => {
+                "use another address, or add it to \"external_ip_ranges\" (Helm: services.externalIPRanges)"
+            }
+            Self::ApiServer(_) => "use another address or port",
+            Self::OverBudget => {
+                "use fewer addresses, ports or endpoints, or raise \"max_service_elements_per_namespace\" and \"max_service_elements\""
+            }
             Self::MissingFamily(_) | Self::ForeignSlice(_) => "add the family to its ipFamilies",
             Self::InvalidEndpoint { .. } => "correct the EndpointSlice",
             Self::TooMany(..) => "split it into several Services",

@@ -61,11 +61,32 @@ pub struct Route {
     pub affinity: Option<u32>,
     /// The allowed clients; `None` for all.
     pub sources: Option<Arc<[IpNetwork]>>,
-    /// Whether other ports of the address are refused.
-    pub owns_address: bool,
+    /// What happens at the other ports of the address.
+    pub other_ports: OtherPorts,
 }
 
+/// The treatment of the ports of an address that no Service names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OtherPorts {
+    /// The address may belong to a host.
+    Untouched,
+    /// The address exists only for Services.
+    Refused,
+    /// Refused if a router has sent the packet, which would otherwise loop between the two.
+    RefusedFromOutside,
+}
+
+/// What each frontend needs besides its endpoints and source ranges.
+pub(crate) const BASE_ELEMENTS: usize = 3;
+
 impl Route {
+    /// About the number of its elements.
+    pub(crate) fn size(&self) -> usize {
+        BASE_ELEMENTS
+            + self.endpoints.len()
+            + self.sources.as_ref().map_or(0, |ranges| ranges.len())
+    }
+
     /// The endpoints among which a new connection chooses. `is_inside`: see [`Environment::is_inside`](crate::Environment::is_inside).
     pub fn choices(&self, is_inside: bool) -> &[SocketAddr] {
         self.local

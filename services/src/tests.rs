@@ -5,4 +5,5 @@ mod conflicts;
 mod kernel;
 mod oracle;
 mod properties;
+mod tenants;
 mod world;

@@ -396,9 +396,14 @@ fn rebooted_nodes_use_the_stored_policies() -> Result {
     testbed.expect(&client, &server, 80, Outcome::Refused)?;
     let member = &mut testbed.members[0];
     wait::until(TIMEOUT, "stored policies", || {
-        let stored = sh(member.node.space(), "cat /var/lib/heddle/policy.json")?;
+        let stored = sh(
+            member.node.space(),
+            "cd /var/lib/heddle && cat nodes.jsonl namespaces.jsonl clusternetworkpolicies.jsonl networkpolicies.jsonl pods.jsonl",
+        )?;
         ensure!(
-            stored.contains("\"p\"") && stored.contains("10.32.1."),
+            stored.contains("\"p\"")
+                && stored.contains("\"server\"")
+                && stored.contains("\"client\""),
             "{stored}"
         );
         Ok(())

@@ -8,8 +8,10 @@ mod health_ports;
 mod lifecycle;
 mod paths;
 mod policies;
-mod slices;
+mod settings;
+pub mod slices;
 pub mod testbed;
+mod third_parties;
 mod traffic;
 
 use lab::overlay::NEEDS;
@@ -36,6 +38,11 @@ pub fn cases() -> Vec<Case> {
         paths::services_work_with_native_routing,
         policies::policies_see_the_endpoint_without_br_netfilter,
         policies::policies_see_the_endpoint_with_br_netfilter: [Need::BridgeNetfilter],
+        third_parties::hosts_keep_what_no_service_names,
+        third_parties::replies_of_pods_may_take_another_way,
+        third_parties::only_our_translations_pass_a_forward_policy_of_drop: [Need::Program("iptables-nft")],
+        third_parties::namespace_above_its_budget_loses_its_largest_service,
+        settings::keys_select_the_addresses_and_the_timeouts,
         diagnosis::services_are_listed_with_their_endpoints_and_problems,
         diagnosis::traces_follow_the_table_also_without_the_daemon: [Need::Program("iptables-nft")],
         diagnosis::doctor_names_leftovers_and_pods_that_need_br_netfilter: [Need::Program("iptables-nft")],

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::service::ApiService;
+use crate::service::ApiNode;
 
 /// The Services of a cluster, which are older the earlier they were added.
 #[derive(Clone, Debug)]
@@ -33,16 +33,13 @@ impl World {
     /// Adds a LoadBalancer for IPv4 and TCP port 80, or changes it. `spec` replaces fields.
     fn set(&mut self, name: &str, annotations: Value, spec: Value) -> &mut Service {
         let mut object = json!({
-            "metadata": {"annotations": annotations},
+            "metadata": {"namespace": services::namespace_of(name), "annotations": annotations},
             "spec": {"type": "LoadBalancer", "ipFamilies": ["IPv4"], "ports": [{"port": 80, "protocol": "TCP"}]},
         });
         for (field, value) in spec.as_object().unwrap() {
             object["spec"][field] = value.clone();
         }
-        let new = serde_json::from_value::<ApiService>(object)
-            .unwrap()
-            .into_model()
-            .unwrap_or_default();
+        let new = Service::of(serde_json::from_value(object).unwrap()).unwrap_or_default();
         let created = format!("{:06}", self.services.len());
         let service = self.services.entry(name.into()).or_insert_with(|| Service {
             created,
@@ -371,4 +368,73 @@ fn large_pool_serves_many_services() {
     let addresses: BTreeSet<IpAddr> = world.plan().into_iter().flat_map(assigned).collect();
     assert_eq!(addresses.len(), 50_000);
     assert_eq!(addresses.first(), ips("fd00:0:0:1::1").first());
+}
+
+#[test]
+fn external_ips_do_not_exhaust_a_pool() {
+    let mut world = World::with_addresses("'192.0.2.1-192.0.2.2'");
+    world.set(
+        "greedy",
+        json!({}),
+        json!({"type": "ClusterIP", "externalIPs": ["192.0.2.1"]}),
+    );
+    world.add("first");
+    world.add("second");
+    assert!(world.settle().is_empty());
+    assert_eq!(
+        ["first", "second"].map(|name| world.addresses(name)),
+        ["192.0.2.2", "192.0.2.1"]
+    );
+}
+
+#[test]
+fn node_takes_no_address_away_and_reserves_only_its_own() {
+    let mut world = World::with_addresses("'192.0.2.1-192.0.2.9'");
+    world.add("old");
+    world.settle();
+    let addresses = [
+        ("InternalIP", "192.0.2.1"),
+        ("InternalIP", "0.0.0.0/0"),
+        ("Hostname", "192.0.2.2"),
+    ]
+    .map(|(kind, address)| json!({"type": kind, "address": address}));
+    let node = json!({"spec": {"podCIDRs": ["128.0.0.0/1"]}, "status": {"addresses": addresses}});
+    world.nodes = serde_json::from_value::<ApiNode>(node).unwrap().networks();
+    world.add("new");
+    assert!(world.settle()["old"].contains("a Node reports it too"));
+    assert_eq!(
+        ["old", "new"].map(|name| world.addresses(name)),
+        ["192.0.2.1", "192.0.2.2"]
+    );
+}
+
+#[test]
+fn pool_of_a_namespace_is_its_first_choice_and_closed_to_others() {
+    let mut world = World::new(
+        "{name = 'all', addresses = ['192.0.2.1/32']}, {name = 'own', addresses = ['198.51.100.1-198.51.100.9'], namespaces = ['shop']}",
+    );
+    world.set(
+        "other/address",
+        json!({}),
+        json!({"loadBalancerIP": "198.51.100.1"}),
+    );
+    world.set(
+        "other/pool",
+        json!({"metallb.io/address-pool": "own"}),
+        json!({}),
+    );
+    let names = ["shop/web", "other/first", "other/second"];
+    for name in names {
+        world.add(name);
+    }
+    let problems = world.settle();
+    assert!(
+        ["other/address", "other/pool"]
+            .iter()
+            .all(|name| problems[*name].contains("for other namespaces"))
+    );
+    assert_eq!(
+        names.map(|name| world.addresses(name)),
+        ["198.51.100.1", "192.0.2.1", ""]
+    );
 }

@@ -52,7 +52,7 @@ impl Api {
     }
 
     /// `None` if there is no such object.
-    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, Error> {
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, Error> {
         match self.send(Method::GET, path, Vec::new()).await {
             Err(Error::NotFound(_)) => Ok(None),
             result => Ok(Some(serde_json::from_str(&result?)?)),
@@ -84,7 +84,7 @@ impl Api {
         }
     }
 
-    pub(super) async fn list<T: DeserializeOwned>(
+    pub(crate) async fn list<T: DeserializeOwned>(
         &self,
         path: &str,
         selectors: &[(&str, &str)],

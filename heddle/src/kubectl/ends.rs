@@ -1,16 +1,19 @@
 //! Finds the pod, Service or node that an argument names.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 use serde::Deserialize;
+use services::api::{ApiService, ApiSlice};
+use services::{Key, Service, Store};
 use tokio::sync::OnceCell;
 
 use super::api::{is_name, pods_path};
 use super::daemons::Daemons;
 use super::error::Error;
-use super::objects::{EndpointSlice, NamedPort, Pod, Service};
+use super::objects::Pod;
 
 /// One end of a connection.
 #[derive(Debug)]
@@ -21,7 +24,7 @@ pub enum End {
     Service {
         /// Empty if it is headless.
         addresses: Vec<IpAddr>,
-        /// Its ready endpoints, sorted by address.
+        /// Its usable endpoints, sorted by address.
         backends: Vec<Backend>,
     },
 }
@@ -127,11 +130,12 @@ impl<'a> Resolver<'a> {
         }
         let path = format!("/api/v1/namespaces/{namespace}/services/{name}");
         if kind != Kind::Pod
-            && let Some(service) = api.get::<Service>(&path).await?
+            && let Some(service) = api.get::<ApiService>(&path).await?
         {
-            let addresses = service.spec.cluster_ips.iter();
-            let addresses = addresses.filter_map(|text| text.parse().ok()).collect();
-            return self.service(&service, addresses).await;
+            let (key, service) = (service.metadata.key(), service.decode());
+            return self
+                .service(&key, &service, service.cluster_ips.to_vec())
+                .await;
         }
         Err(Error::UnknownEnd {
             kind: match kind {
@@ -173,9 +177,12 @@ impl<'a> Resolver<'a> {
         if host.node.is_some() {
             return Ok(End::Host(host));
         }
-        let services: Vec<Service> = self.daemons.api.list("/api/v1/services", &[]).await?;
-        match services.iter().find(|service| service.has_address(address)) {
-            Some(service) => self.service(service, vec![address]).await,
+        let services: Vec<ApiService> = self.daemons.api.list("/api/v1/services", &[]).await?;
+        let mut services = services
+            .into_iter()
+            .map(|service| (service.metadata.key(), service.decode()));
+        match services.find(|(_, service)| service.addresses().any(|own| own == address)) {
+            Some((key, service)) => self.service(&key, &service, vec![address]).await,
             None => Ok(End::Host(host)),
         }
     }
@@ -196,15 +203,20 @@ impl<'a> Resolver<'a> {
         Ok(serde_json::from_slice(&output.stdout)?)
     }
 
-    async fn service(&self, service: &Service, addresses: Vec<IpAddr>) -> Result<End, Error> {
-        let (namespace, name) = (&service.metadata.namespace, &service.metadata.name);
+    async fn service(
+        &self,
+        key: &Key,
+        service: &Service,
+        addresses: Vec<IpAddr>,
+    ) -> Result<End, Error> {
+        let (namespace, name) = key.split_once('/').unwrap_or_default();
         let path = format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices");
         let label = format!("kubernetes.io/service-name={name}");
         let selectors = [("labelSelector", label.as_str())];
         let slices = self.daemons.api.list(&path, &selectors).await?;
         Ok(End::Service {
             addresses,
-            backends: backends(&service.spec.ports, slices),
+            backends: backends(key, service, slices),
         })
     }
 }
@@ -230,26 +242,34 @@ fn pod_host(pod: Pod) -> Option<Host> {
     })
 }
 
-fn backends(ports: &[NamedPort], slices: Vec<EndpointSlice>) -> Vec<Backend> {
-    let mut backends = Vec::new();
+fn backends(key: &Key, service: &Service, slices: Vec<ApiSlice>) -> Vec<Backend> {
+    let mut store = Store::default();
     for slice in slices {
-        let mappings = slice.ports.into_iter().flatten().filter_map(|target| {
+        store.set_slice(slice.metadata.key(), slice.decode().map(Arc::new));
+    }
+    let families: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
+    let mut backends = Vec::new();
+    for (slice, endpoint) in families
+        .into_iter()
+        .flat_map(|any| store.usable_endpoints(key, any))
+    {
+        let mappings = slice.ports.iter().filter_map(|target| {
             Some(PortMapping {
-                port: ports.iter().find(|port| port.name == target.name)?.port,
-                protocol: target.protocol,
-                target: target.port,
+                port: service
+                    .ports
+                    .iter()
+                    .find(|own| own.port.name == target.name)?
+                    .port
+                    .number,
+                protocol: target.protocol.to_string(),
+                target: target.number,
             })
         });
-        let mappings: Vec<_> = mappings.collect();
-        let endpoints = slice.endpoints.into_iter().flatten();
-        let ready = endpoints.filter(|endpoint| endpoint.conditions.ready != Some(false));
-        backends.extend(ready.filter_map(|endpoint| {
-            Some(Backend {
-                address: endpoint.addresses.first()?.parse().ok()?,
-                node: endpoint.node_name,
-                ports: mappings.clone(),
-            })
-        }));
+        backends.push(Backend {
+            address: endpoint.address,
+            node: endpoint.node.as_deref().map(Into::into),
+            ports: mappings.collect(),
+        });
     }
     backends.sort_by_key(|backend| backend.address);
     backends
@@ -328,15 +348,22 @@ mod tests {
 
     #[test]
     fn backends_are_the_ready_endpoints_with_their_own_ports() {
-        let ports: Vec<NamedPort> = from_value(json!([{"name": "http", "port": 80}])).unwrap();
+        let service: ApiService =
+            from_value(json!({"spec": {"ports": [{"name": "http", "port": 80}]}})).unwrap();
         let slices = json!([{"endpoints": null, "ports": null}, {
+            "metadata": {"namespace": "x", "labels": {"kubernetes.io/service-name": "web", "service.kubernetes.io/headless": ""}},
+            "addressType": "IPv4",
             "ports": [{"name": "http", "protocol": "TCP", "port": 8080}],
             "endpoints": [
                 {"addresses": ["10.1.1.5"], "conditions": {"ready": false}},
                 {"addresses": ["10.1.2.5"], "nodeName": "n2"},
             ],
         }]);
-        let [backend] = &backends(&ports, from_value(slices).unwrap())[..] else {
+        let [backend] = &backends(
+            &"x/web".into(),
+            &service.decode(),
+            from_value(slices).unwrap(),
+        )[..] else {
             panic!("not one backend");
         };
         assert_eq!(backend.node.as_deref(), Some("n2"));

@@ -53,7 +53,6 @@ pub struct Condition {
 
 #[derive(Debug, Deserialize)]
 pub struct Ip {
-    /// An ingress point of a load balancer can have a host name instead.
     pub ip: Option<IpAddr>,
 }
 
@@ -111,71 +110,4 @@ impl Pod {
         let rejection = self.status.message.as_ref();
         rejection.or(cause).unwrap_or(&self.status.phase)
     }
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct Service {
-    pub metadata: Metadata,
-    pub spec: ServiceSpec,
-    pub status: ServiceStatus,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct ServiceSpec {
-    /// `None` for a headless Service.
-    #[serde(rename = "clusterIPs")]
-    pub cluster_ips: Vec<String>,
-    #[serde(rename = "externalIPs")]
-    pub external_ips: Vec<String>,
-    pub ports: Vec<NamedPort>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct ServiceStatus {
-    pub load_balancer: LoadBalancer,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct LoadBalancer {
-    pub ingress: Vec<Ip>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct NamedPort {
-    pub name: String,
-    pub protocol: String,
-    pub port: u16,
-}
-
-impl Service {
-    pub fn has_address(&self, address: IpAddr) -> bool {
-        let mut own = self.spec.cluster_ips.iter().chain(&self.spec.external_ips);
-        let mut ingress = self.status.load_balancer.ingress.iter();
-        own.any(|text| text.parse() == Ok(address)) || ingress.any(|it| it.ip == Some(address))
-    }
-}
-
-/// The API server writes `null` for its empty lists.
-#[derive(Debug, Deserialize)]
-pub struct EndpointSlice {
-    pub endpoints: Option<Vec<Endpoint>>,
-    pub ports: Option<Vec<NamedPort>>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Endpoint {
-    pub addresses: Vec<String>,
-    pub node_name: Option<String>,
-    pub conditions: EndpointConditions,
-}
-
-#[derive(Debug, Default, Deserialize)]
-pub struct EndpointConditions {
-    pub ready: Option<bool>,
 }

@@ -1,4 +1,4 @@
-//! Lists the objects of a kind once, without disturbing its watch: a new subscriber would cause a list for all others.
+//! Lists the objects of a kind once, without a watch.
 
 use super::Client;
 use crate::error::Action;

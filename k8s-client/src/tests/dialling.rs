@@ -28,7 +28,9 @@ async fn client_for(cluster: &Value) -> Client {
         kubeconfig: Some(file.path().into()),
         ..Config::default()
     };
-    let access = kubeconfig::load(&config).await.unwrap();
+    let access = kubeconfig::load(&config, kubeconfig::Failover::Configured)
+        .await
+        .unwrap();
     Client::new(access.transport, &access.server)
 }
 

@@ -45,7 +45,7 @@ async fn servers_that_refuse_or_hang_delay_only_the_first_connection() {
     let (mut fake, last) = working("last", &Protocol::Http1);
     let hanging =
         (0..40).map(|number| server(&format!("h{number}"), Box::new(|| Box::pin(pending()))));
-    let servers = Servers::configured(hanging.chain([refusing("r"), last]).collect());
+    let servers = Servers::new(hanging.chain([refusing("r"), last]).collect(), None);
     let _pods = Recorder::of(client_of(&servers).subscribe::<Pod>());
     let start = Instant::now();
     let list = fake.list().await;
@@ -64,7 +64,7 @@ async fn all_watches_leave_a_server_that_fails_or_does_not_answer() {
         .flat_map(|protocol| [Some(500), Some(401), None].map(|status| (protocol, status)))
     {
         let [(mut first, a), (mut second, b)] = ["a", "b"].map(|name| working(name, protocol));
-        let client = client_of(&Servers::configured(vec![a, b]));
+        let client = client_of(&Servers::new(vec![a, b], None));
         let _pods = Recorder::of(client.subscribe::<Pod>());
         first.list().await.items(10, &[]);
         let _watch = first.watch(10).await.open();
@@ -97,7 +97,7 @@ async fn all_watches_leave_a_server_that_fails_or_does_not_answer() {
 #[tokio::test(start_paused = true)]
 async fn a_single_server_keeps_its_watches_after_an_error() {
     let (mut fake, only) = working("a", &Protocol::Http2);
-    let client = client_of(&Servers::configured(vec![only]));
+    let client = client_of(&Servers::new(vec![only], None));
     let _pods = Recorder::of(client.subscribe::<Pod>());
     fake.list().await.refuse(500);
     assert_eq!(fake.list().await.connection, 0);
@@ -107,7 +107,7 @@ async fn a_single_server_keeps_its_watches_after_an_error() {
 async fn the_cluster_ip_is_left_only_for_a_reachable_endpoint() {
     let [(mut translated, cluster_ip), (mut direct, endpoint)] =
         ["a", "b"].map(|name| working(name, &Protocol::Http2));
-    let servers = Servers::behind_cluster_ip(cluster_ip);
+    let servers = Servers::new(Vec::new(), Some(cluster_ip));
     let mut pods = Recorder::of(client_of(&servers).subscribe::<Pod>());
     translated.list().await.items(10, &[]);
     let _watch = translated.watch(10).await.open();
@@ -129,7 +129,8 @@ async fn the_cluster_ip_is_left_only_for_a_reachable_endpoint() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cluster_without_any_proxy_is_told_the_key() {
-    let mut pods = client_of(&Servers::behind_cluster_ip(refusing("10.96.0.1"))).subscribe::<Pod>();
+    let mut pods =
+        client_of(&Servers::new(Vec::new(), Some(refusing("10.96.0.1")))).subscribe::<Pod>();
     let Event::Failed(failure) = pods.next().await else {
         panic!("no failure")
     };

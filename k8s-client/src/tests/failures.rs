@@ -132,8 +132,19 @@ async fn an_optional_kind_is_empty_while_it_is_not_defined() {
         recorder.events().await,
         ["recovered", "listing all", "synced all 0"]
     );
+    // Without the right to watch the definition, the kind is polled.
+    server.watch(0).await.refuse(403);
     assert!(server.request_within(19 * SECOND).await.is_none());
     server.request_within(2 * SECOND).await.unwrap().refuse(404);
+    let definition = server.watch(0).await;
+    assert_eq!(
+        definition.parameter("fieldSelector").unwrap(),
+        "metadata.name=customs.example.com"
+    );
+    let definition = definition.open();
+    assert!(server.request_within(25 * SECOND).await.is_none());
+    definition.event("ADDED", &json!({}));
+    server.list().await.refuse(404);
     server.list().await.items(10, &[pod("a", 1)]);
     server.list().await.items(10, &[pod("a", 1)]);
     assert_eq!(
@@ -146,6 +157,25 @@ async fn an_optional_kind_is_empty_while_it_is_not_defined() {
     assert_eq!(
         recorder.events().await,
         ["listing all", "remove ns/a", "synced all 0"]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_kind_of_later_versions_is_requested_again_only_after_an_interruption() {
+    let (mut server, client) = Server::http2();
+    let _ranges = Recorder::of(client.subscribe::<services::api::ApiServiceCidr>());
+    server.list().await.refuse(404);
+    let _pods = Recorder::of(client.subscribe::<Pod>());
+    server.list().await.items(10, &[]);
+    let watch = server.watch(10).await.open();
+    assert!(server.request_within(200 * SECOND).await.is_none());
+    drop(watch);
+    server.list().await.items(10, &[]);
+    let requests = [server.request().await, server.request().await];
+    assert!(
+        requests
+            .iter()
+            .any(|request| request.head.uri.path().ends_with("/servicecidrs"))
     );
 }
 

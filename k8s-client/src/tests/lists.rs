@@ -16,10 +16,9 @@ use crate::{Event, Scope};
 const MINUTE: Duration = Duration::from_secs(60);
 
 #[tokio::test(start_paused = true)]
-async fn pages_and_events_reach_two_models_through_one_watch() {
+async fn pages_and_events_reach_the_subscriber() {
     let (mut server, client) = Server::http2();
     let mut by_name = Recorder::of(client.subscribe::<Pod>());
-    let mut by_uid = Recorder::of(client.subscribe::<PodByUid>());
     let first = server.list().await;
     assert!(
         first.head.headers["user-agent"]
@@ -48,10 +47,6 @@ async fn pages_and_events_reach_two_models_through_one_watch() {
             "set ns/a 11",
             "remove ns/b 12"
         ]
-    );
-    assert_eq!(
-        by_uid.events().await[4..],
-        ["set uid-a 11", "remove uid-b 12"]
     );
     assert!(server.request_within(MINUTE).await.is_none());
 }
@@ -104,7 +99,7 @@ async fn an_invalid_object_keeps_its_previous_version_and_stops_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_watch_has_the_widest_scope_of_its_subscribers() {
+async fn the_watch_follows_the_scope_of_its_subscriber() {
     let (mut server, client) = Server::http2();
     let mut own = client.subscribe_unscoped::<Pod>();
     assert!(server.request_within(MINUTE).await.is_none());
@@ -124,7 +119,7 @@ async fn the_watch_has_the_widest_scope_of_its_subscribers() {
     own.set_scope(Scope::node("n1"));
     assert!(server.request_within(MINUTE).await.is_none());
 
-    let all = client.subscribe::<PodByUid>();
+    own.set_scope(Scope::All);
     let list = server.list().await;
     assert_eq!(list.parameter("fieldSelector"), None);
     list.items(11, &[pod("a", 1), pod("remote", 2)]);
@@ -134,7 +129,7 @@ async fn the_watch_has_the_widest_scope_of_its_subscribers() {
         ["set ns/remote", "synced all 2"]
     );
 
-    drop(all);
+    own.set_scope(Scope::node("n1"));
     server.list().await.items(12, &[pod("a", 1)]);
     assert_eq!(
         events(&mut own).await,
@@ -148,17 +143,96 @@ async fn the_watch_has_the_widest_scope_of_its_subscribers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_subscriber_gets_all_objects() {
+async fn a_subscriber_that_does_not_read_delays_no_other() {
     let (mut server, client) = Server::http2();
-    let _early = Recorder::of(client.subscribe::<Pod>());
-    server.list().await.items(10, &[pod("a", 1)]);
-    let _watch = server.watch(10).await.open();
-    let mut late = Recorder::of(client.subscribe::<Pod>());
-    server.list().await.items(10, &[pod("a", 1)]);
+    let _stalled = client.subscribe::<Pod>();
+    let pods: Vec<_> = (0..200).map(|number| pod(&number.to_string(), 1)).collect();
+    server.list().await.items(10, &pods);
+    let mut other = Recorder::of(client.subscribe::<PodByUid>());
+    server.list().await.items(10, &pods);
+    assert_eq!(other.events().await[200..], ["set uid-199", "synced all 1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_list_is_streamed_if_the_server_compresses_and_completes_the_stream() {
+    let line =
+        |kind, object| gzip(format!("{}\n", json!({"type": kind, "object": object})).as_bytes());
+    let end = json!({"metadata": {"resourceVersion": "12", "annotations": {"k8s.io/initial-events-end": "true"}}});
+    let stream = [line("ADDED", pod("b", 11)), line("BOOKMARK", end)];
+    for (encoding, lines, is_used) in [
+        ("gzip", 2, true),
+        ("gzip", 1, false),
+        ("identity", 2, false),
+    ] {
+        let (mut server, client) = Server::http2();
+        let mut recorder = Recorder::of(client.subscribe::<Pod>());
+        server.list().await.first_of(10, &pod("a", 1), 1000);
+        let request = server.watch(10).await;
+        assert_eq!(request.parameter("sendInitialEvents").unwrap(), "true");
+        request.respond(
+            Response::builder().header("content-encoding", encoding),
+            stream[..lines].concat(),
+        );
+        if is_used {
+            assert_eq!(
+                recorder.events().await,
+                ["listing all", "set ns/b", "synced all 11"]
+            );
+            server.watch(12).await;
+        } else {
+            server.list().await.items(10, &[]);
+            assert_eq!(recorder.events().await.last().unwrap(), "synced all 1");
+            server.watch(10).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_list_is_finished_after_its_token_has_expired() {
+    let (mut server, client) = Server::http2();
+    let mut recorder = Recorder::of(client.subscribe::<Pod>());
+    server.list().await.page(10, &[pod("a", 1)], "old");
+    let status = json!({"code": 410, "metadata": {"continue": "new"}});
+    server
+        .list()
+        .await
+        .respond(Response::builder().status(410), status.to_string());
+    let rest = server.list().await;
+    assert_eq!(rest.parameter("continue").unwrap(), "new");
+    rest.items(90, &[pod("b", 80)]);
+    let _watch = server.watch(10).await;
     assert_eq!(
-        late.events().await,
-        ["listing all", "set ns/a", "synced all 1"]
+        recorder.events().await,
+        ["listing all", "set ns/a", "set ns/b", "synced all 80"]
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_lists_after_an_expired_watch_are_spread_in_time() {
+    let pods: Vec<_> = (0..10_000)
+        .map(|number| pod(&number.to_string(), 1))
+        .collect();
+    // The back-off alone ends within a second. Each round ends as early with a probability of a tenth.
+    for _ in 0..12 {
+        let (mut server, client) = Server::http2();
+        let _recorder = Recorder::of(client.subscribe::<Pod>());
+        server.list().await.items(10, &pods);
+        server.watch(10).await.refuse(410);
+        if server
+            .request_within(Duration::from_secs(1))
+            .await
+            .is_none()
+        {
+            assert!(
+                server
+                    .request_within(Duration::from_secs(4))
+                    .await
+                    .is_some()
+            );
+            return;
+        }
+    }
+    panic!("each list came at once");
 }
 
 #[tokio::test(start_paused = true)]
@@ -211,7 +285,6 @@ fn gzip(data: &[u8]) -> Vec<u8> {
 #[tokio::test(start_paused = true)]
 async fn lists_are_compressed_and_their_size_is_bounded() {
     let (mut server, client) = Server::http1();
-    let mut recorder = Recorder::of(client.subscribe::<Pod>());
     let compressed = || Response::builder().header("content-encoding", "gzip");
     // Error responses have the lowest limit, and the same code enforces it.
     let status = json!({"message": "a".repeat(100_000)}).to_string();
@@ -232,6 +305,7 @@ async fn lists_are_compressed_and_their_size_is_bounded() {
         action.unreachable("status 500 Internal Server Error")
     );
 
+    let mut recorder = Recorder::of(failures);
     let list = server.list().await;
     assert_eq!(list.head.headers["accept-encoding"], "gzip");
     let page = json!({"metadata": {"resourceVersion": "10"}, "items": [pod("a", 1)]});

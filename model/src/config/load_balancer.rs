@@ -2,6 +2,7 @@
 
 mod range;
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
@@ -60,7 +61,19 @@ pub struct Pool {
     /// Whether Services get these addresses without requesting the pool or the address.
     #[serde(default = "default_auto_assign")]
     pub auto_assign: bool,
+    /// The namespaces whose Services may use the pool, and prefer it to pools for all. Default: all.
+    #[serde(default)]
+    pub namespaces: Vec<String>,
+    /// Only Nodes with all labels of one of these tables announce the addresses. Default: all Nodes.
+    #[serde(default)]
+    pub node_selectors: Vec<Labels>,
+    /// `layer2`: the interfaces on which the addresses are announced. Default: those in their segment.
+    #[serde(default)]
+    pub interfaces: Vec<String>,
 }
+
+/// Labels of Kubernetes, by key.
+pub type Labels = BTreeMap<String, String>;
 
 /// How the nodes attract the packets to an address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +110,81 @@ impl Pool {
         self.addresses.iter().any(|range| range.contains(address))
     }
 
+    /// Whether the Services of a namespace may use the pool.
+    pub fn serves_namespace(&self, namespace: &str) -> bool {
+        self.namespaces.is_empty() || self.namespaces.iter().any(|name| name == namespace)
+    }
+
+    /// Whether a Node with these labels may announce the addresses.
+    pub fn selects_node(&self, labels: &Labels) -> bool {
+        let matches = |selector: &Labels| {
+            selector
+                .iter()
+                .all(|(key, value)| labels.get(key) == Some(value))
+        };
+        self.node_selectors.is_empty() || self.node_selectors.iter().any(matches)
+    }
+
+    /// Whether the addresses may be announced on an interface.
+    pub fn selects_interface(&self, interface: &str) -> bool {
+        self.interfaces.is_empty() || self.interfaces.iter().any(|name| name == interface)
+    }
+
+    fn validate_selection(&self) -> Result<(), Problem> {
+        let fail = |key: &str, cause: String, remedy: &str| {
+            Err(invalid(
+                &format!("{POOLS}.{key}"),
+                format!("in the pool {:?}, {cause}", self.name),
+                remedy,
+            ))
+        };
+        let is_namespace = |name: &str| {
+            is_name(name, MAX_NAME_LENGTH)
+                && !name.contains(|c: char| c.is_ascii_uppercase() || "._".contains(c))
+        };
+        if let Some(name) = self.namespaces.iter().find(|name| !is_namespace(name)) {
+            return fail(
+                "namespaces",
+                format!("{name:?} is not the name of a namespace"),
+                "use the names of `kubectl get namespaces`",
+            );
+        }
+        let is_label = |key: &str, value: &str| {
+            is_qualified_name(key) && (value.is_empty() || is_name(value, MAX_NAME_LENGTH))
+        };
+        if let Some((key, value)) = self
+            .node_selectors
+            .iter()
+            .flatten()
+            .find(|(key, value)| !is_label(key, value))
+        {
+            return fail(
+                "node_selectors",
+                format!("{key:?} = {value:?} is not a label"),
+                "use those of `kubectl get nodes --show-labels`",
+            );
+        }
+        let is_interface = |name: &str| {
+            (1..nix::libc::IFNAMSIZ).contains(&name.len())
+                && !name.contains(|c: char| c.is_whitespace() || "/:*".contains(c))
+        };
+        if let Some(name) = self.interfaces.iter().find(|name| !is_interface(name)) {
+            return fail(
+                "interfaces",
+                format!("{name:?} is not the name of an interface"),
+                "use the names of `ip link`",
+            );
+        }
+        if !self.interfaces.is_empty() && self.announce != Announce::Layer2 {
+            return fail(
+                "interfaces",
+                format!("{:?} has no effect", self.interfaces),
+                r#"remove the key, or set announce = "layer2""#,
+            );
+        }
+        Ok(())
+    }
+
     fn validate(&self, config: &Config) -> Result<(), Problem> {
         let name = &self.name;
         if !is_name(name, MAX_NAME_LENGTH) {
@@ -117,6 +205,7 @@ impl Pool {
             let remedy = r#"add [bgp] with its peers, or write "layer2" or "none""#;
             return Err(invalid("load_balancer.pools.announce", cause, remedy));
         }
+        self.validate_selection()?;
         let special = SPECIAL_RANGES.iter().filter_map(|text| text.parse().ok());
         let forbidden = special
             .map(|network| (network, "whose addresses have a special purpose"))
@@ -138,6 +227,11 @@ impl Pool {
 }
 
 impl Config {
+    /// The pool that contains an address.
+    pub fn pool_of(&self, address: IpAddr) -> Option<&Pool> {
+        self.load_balancer.as_ref()?.pool_of(address)
+    }
+
     /// The CIDRs that make up the pools with this kind of announcement.
     pub fn pool_networks(&self, announce: Announce) -> Vec<IpNetwork> {
         self.load_balancer

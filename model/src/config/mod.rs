@@ -36,12 +36,13 @@ pub use self::bgp::{Bgp, BgpPeer, PeerAddress};
 use self::former_names::ALIASES;
 pub use self::messages::{locate, plain_type, shorten};
 use self::messages::{syntax_error, value_error};
+pub use self::services::Conntrack;
 use crate::host::identity;
 use crate::{Guard, Problem, contains};
 pub use chained_plugins::{ChainedPlugin, MANAGED_PLUGINS};
 pub use exclusions::{EXCLUSIONS, Exclusion, Setting};
 pub use fast_path::FastPath;
-pub use load_balancer::{AddressRange, Announce, LoadBalancer, Pool};
+pub use load_balancer::{AddressRange, Announce, Labels, LoadBalancer, Pool};
 pub use new::new_configuration;
 pub use secret::{REDACTED, Secret};
 pub use source_check::SourceExemption;
@@ -165,10 +166,20 @@ pub struct Config {
     pub flow_log_group: u16,
     /// `kubernetes`: whether the daemon implements Services, in place of kube-proxy.
     pub services: bool,
+    /// `services`: the ranges in which `externalIPs` are served, including addresses of nodes. Default: all addresses except those of nodes.
+    pub external_ip_ranges: Option<Vec<IpNetwork>>,
+    /// `services`: NodePorts are served at the node's addresses in these ranges. Default: at the first InternalIP and ExternalIP of each family.
+    pub node_port_addresses: Vec<IpNetwork>,
+    /// `services`: the budget of each namespace, in elements of nftables sets.
+    pub max_service_elements_per_namespace: usize,
+    /// `services`: the budget of all namespaces together.
+    pub max_service_elements: usize,
     /// Directory for writing sysctls. Differs from `/proc/sys` in a container, where that is read-only.
     pub sysctl_dir: PathBuf,
     /// Format of the log. `HEDDLE_LOG` selects its content.
     pub log_format: LogFormat,
+    /// `services`: the settings of connection tracking. Default: those of the table below.
+    pub conntrack: Option<Conntrack>,
     /// The routers to which the node's pod CIDRs are announced by BGP.
     pub bgp: Option<Bgp>,
     /// `kubernetes`: the addresses for Services of the type LoadBalancer.
@@ -249,6 +260,7 @@ pub enum IngressPolicy {
 
 impl Default for Config {
     fn default() -> Self {
+        let limits = ::services::Limits::default();
         Self {
             node_name: host_name(),
             underlay: None,
@@ -305,6 +317,11 @@ impl Default for Config {
             flow_history: false,
             flow_log_group: 4839,
             services: false,
+            external_ip_ranges: None,
+            node_port_addresses: Vec::new(),
+            max_service_elements_per_namespace: limits.namespace,
+            max_service_elements: limits.total,
+            conntrack: None,
             sysctl_dir: "/proc/sys".into(),
             log_format: LogFormat::Text,
             bgp: None,

@@ -43,6 +43,7 @@ impl Config {
             bgp.validate(&self.node_name)?;
         }
         self.validate_api_servers()?;
+        self.validate_services()?;
         self.validate_load_balancer()?;
         self.validate_name_server()?;
         self.validate_chained_plugins()?;

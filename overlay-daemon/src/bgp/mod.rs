@@ -5,7 +5,6 @@
 //! else, so that no other feature can delay a BFD packet. Sessions start when the pod CIDRs are programmed,
 //! because a peer removes the routes that a restarted speaker does not repeat before its End-of-RIB marker (RFC 4724, section 4.2).
 
-mod addresses;
 mod announced;
 mod bfd;
 mod connection;

@@ -1,21 +1,24 @@
 //! The external addresses of Services that are announced with this node's pod CIDRs.
 //!
-//! An address is announced if a pod of the Service is ready; with `externalTrafficPolicy: Local`, only if such a pod is on this node.
+//! An address is announced if this node can serve it, and its pool selects the node.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::IpAddr;
 
-use k8s_client::Client;
 use model::Problem;
 use model::config::{Bgp, Config};
 use serde::{Deserialize, Serialize};
+use services::Served;
 use tokio::sync::watch;
 
 use crate::core::cache::Cache;
 use crate::core::{self, State};
 use crate::kube;
-use crate::load_balancer::service_watch::{ExternalService, Ranges, Readiness, ServiceWatch};
+use crate::kube::external_addresses::{ExternalAddresses, Ranges};
+use crate::kube::progress::Origin;
+use crate::kube::service_store::{Reader, ServiceStore};
+use crate::membership::NodeFacts;
 
 /// What the API server has reported.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -45,15 +48,19 @@ pub(super) async fn run(
         "after a restart, the addresses of Services are announced only when the API server is reachable",
     );
     match kube::client(state, config).await {
-        Ok(client) => follow(&client, &config.node_name, speaker, &cache, &out).await,
+        Ok(client) => {
+            let reader = state.shared::<ServiceStore>().reader(&client, config);
+            follow(reader, state.watch(), config, speaker, &cache, &out).await
+        }
         // The membership source reports the same problem and ends the daemon.
         Err(_) => std::future::pending().await,
     }
 }
 
 async fn follow(
-    client: &Client,
-    node: &str,
+    reader: Reader,
+    mut nodes: watch::Receiver<NodeFacts>,
+    config: &Config,
     speaker: &Bgp,
     cache: &Cache<StoredAddresses>,
     out: &watch::Sender<ServiceAddresses>,
@@ -62,18 +69,27 @@ async fn follow(
         load_balancers: speaker.services.clone(),
         external_ips: speaker.external_ips.clone(),
     };
-    let mut watch = ServiceWatch::new(client, node, ranges.clone());
+    let mut watch = ExternalAddresses::new(reader, config, ranges.clone());
     let mut stored = cache.load().map(|stored| stored.addresses);
     let mut addresses = None;
     loop {
-        watch.changed().await;
-        if let Some(current) = watch.services().map(announced) {
+        tokio::select! {
+            () = watch.changed() => {}
+            Ok(()) = nodes.changed() => {}
+        }
+        let nodes = nodes.borrow_and_update();
+        if let Some(external) = watch.current().filter(|_| nodes.origin >= Origin::Disk) {
+            let current: BTreeSet<IpAddr> = external
+                .filter(|it| it.served == Served::Here && nodes.may_announce(config, it.address))
+                .map(|it| it.address)
+                .collect();
             if stored.as_ref() != Some(&current) {
                 stored = Some(current.clone());
                 cache.store(StoredAddresses { addresses: current });
             }
             addresses.clone_from(&stored);
-        } else if addresses.is_none() && watch.is_overdue() {
+        } else if addresses.is_none() && watch.progress().origin.min(nodes.origin) > Origin::Pending
+        {
             // The ranges may have been changed since the addresses were stored.
             addresses = stored.as_ref().map(|stored| {
                 stored
@@ -87,26 +103,10 @@ async fn follow(
             out,
             ServiceAddresses {
                 addresses: addresses.clone(),
-                problem: watch.problem(),
+                problem: watch.progress().problem.clone(),
             },
         );
     }
-}
-
-fn announced<'a>(
-    services: impl Iterator<Item = (&'a ExternalService, Readiness)>,
-) -> BTreeSet<IpAddr> {
-    services
-        .filter(|(service, readiness)| {
-            *readiness
-                >= if service.is_local {
-                    Readiness::Local
-                } else {
-                    Readiness::Remote
-                }
-        })
-        .flat_map(|(service, _)| service.addresses.iter().copied())
-        .collect()
 }
 
 #[cfg(test)]

@@ -15,7 +15,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::addresses;
 use super::announced::Announced;
 use super::bfd::{Detector, Path};
 use super::connection::now;
@@ -27,6 +26,7 @@ use super::session::{SessionTask, settings};
 use super::shutdown::Shutdown;
 use super::state::BgpState;
 use crate::core::State;
+use crate::system::addresses;
 
 /// How long sessions wait for the API server to report the Services, at most.
 const SERVICES_TIMEOUT: Duration = Duration::from_secs(30);

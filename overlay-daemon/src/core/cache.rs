@@ -2,7 +2,7 @@
 
 use std::io::{BufWriter, Write};
 use std::marker::PhantomData;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use cni::files::{self, Limit};
 use serde::Serialize;
@@ -11,6 +11,26 @@ use tracing::warn;
 
 use super::State;
 use super::state_files::{self, PendingWrites};
+
+/// Reads the file of an earlier daemon. A damaged file is ignored, because the server has the same data.
+pub fn load<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    let bytes = match files::read_up_to(path, Limit::Large) {
+        Err(error) if files::is_missing(&error) => return None,
+        bytes => bytes,
+    };
+    bytes
+        .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
+        .inspect_err(|error| warn!("{} is damaged and ignored: {error}", path.display()))
+        .ok()
+}
+
+/// Has a file deleted within two seconds or at exit. Does not block.
+pub fn remove(state: &State, path: PathBuf) {
+    // Usually it does not exist.
+    state
+        .shared::<PendingWrites>()
+        .set(path.clone(), Box::new(|| drop(std::fs::remove_file(path))));
+}
 
 /// A JSON file with a value of type `T`.
 #[derive(Debug)]
@@ -32,16 +52,9 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Cache<T> {
         }
     }
 
-    /// Reads the file of an earlier daemon. A damaged file is ignored, because the server has the same data.
+    /// As [`load`].
     pub fn load(&self) -> Option<T> {
-        let bytes = match files::read_up_to(&self.path, Limit::Large) {
-            Err(error) if files::is_missing(&error) => return None,
-            bytes => bytes,
-        };
-        bytes
-            .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
-            .inspect_err(|error| warn!("{} is damaged and ignored: {error}", self.path.display()))
-            .ok()
+        load(&self.path)
     }
 
     /// Has the value written within two seconds or at exit, unless a newer one replaces it. Does not block.

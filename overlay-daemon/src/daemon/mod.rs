@@ -59,6 +59,7 @@ pub async fn run(
     let reload = reload::requested(&config, load);
     let mut context = Context::new(config.clone(), FEATURES);
     crate::peers::start(&mut context);
+    crate::kube::start(&mut context);
     for feature in FEATURES {
         feature.start(&mut context)?;
     }

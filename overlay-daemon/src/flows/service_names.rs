@@ -1,4 +1,4 @@
-//! The names of Services. They are watched only while there are flows to translated addresses.
+//! The names of Services. They are followed only while there are flows to translated addresses.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -8,17 +8,17 @@ use std::time::Duration;
 use flows::Flow;
 use futures_util::FutureExt;
 use jiff::{SignedDuration, Timestamp};
-use k8s_client::{Event, Key, Kind, Resource, Subscription};
 use model::Problem;
 use model::config::Config;
-use policy::Protocol;
-use serde::Deserialize;
+use services::{Key, Service, ServicePort};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
 use super::records::SharedRecords;
 use crate::core::State;
 use crate::kube;
+use crate::kube::progress::Origin;
+use crate::kube::service_store::{Reader, ServiceStore};
 
 /// The watch ends after this time without a translated connection.
 const IDLE_TIME: Duration = Duration::from_secs(3600);
@@ -61,20 +61,21 @@ impl ServiceNames {
     pub async fn run(self, config: Config, state: State) -> Result<(), Problem> {
         loop {
             self.used.notified().await;
-            let services = kube::client(&state, &config).await?.subscribe();
+            let client = kube::client(&state, &config).await?;
+            let services = state.shared::<ServiceStore>().reader(&client, &config);
             self.follow(services, &state.shared()).await;
             *self.frontends() = HashMap::new();
         }
     }
 
     /// Returns when the names are no longer used.
-    async fn follow(&self, mut services: Subscription<ApiService>, records: &SharedRecords) {
-        let mut by_service = HashMap::<Key, Vec<Frontend>>::new();
+    async fn follow(&self, services: Reader, records: &SharedRecords) {
+        let mut by_service = HashMap::<Key, Arc<Service>>::new();
         let (started, mut is_named) = (Timestamp::now(), false);
         let mut idle_at = Instant::now() + IDLE_TIME;
         loop {
-            let event = tokio::select! {
-                event = services.next() => event,
+            tokio::select! {
+                () = services.changed() => {}
                 () = sleep_until(idle_at) => {
                     if self.used.notified().now_or_never().is_none() {
                         return;
@@ -82,23 +83,26 @@ impl ServiceNames {
                     idle_at += IDLE_TIME;
                     continue;
                 }
-            };
-            match event {
-                Event::Set { key, object, .. } => {
-                    let new = object.frontends();
-                    let old = by_service.insert(key.clone(), new.clone());
-                    self.replace(&key, &old.unwrap_or_default(), &new);
+            }
+            let progress = services.read(|store, changed| {
+                for key in changed.services {
+                    let (old, new) = (by_service.remove(&key), store.services().get(&key));
+                    if old.as_ref() != new {
+                        let [old, new] = [old.as_ref(), new].map(|service| {
+                            service
+                                .map(|service| frontends(service))
+                                .unwrap_or_default()
+                        });
+                        self.replace(&key, &old, &new);
+                    }
+                    by_service.extend(new.map(|new| (key, Arc::clone(new))));
                 }
-                Event::Remove { key, .. } => {
-                    self.replace(&key, &by_service.remove(&key).unwrap_or_default(), &[]);
-                }
-                Event::Synced { .. } if !std::mem::replace(&mut is_named, true) => {
-                    // The address of an older flow may have been that of another Service.
-                    let is_recent = |flow: &Flow| started.duration_since(flow.last) < MAX_AGE;
-                    let name = |flow: &Flow| self.name(flow).filter(|_| is_recent(flow));
-                    records.lock().history.name_services(name);
-                }
-                _ => {}
+            });
+            if progress.origin >= Origin::Disk && !std::mem::replace(&mut is_named, true) {
+                // The address of an older flow may have been that of another Service.
+                let is_recent = |flow: &Flow| started.duration_since(flow.last) < MAX_AGE;
+                let name = |flow: &Flow| self.name(flow).filter(|_| is_recent(flow));
+                records.lock().history.name_services(name);
             }
         }
     }
@@ -120,83 +124,23 @@ impl ServiceNames {
     }
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct ApiService {
-    spec: Spec,
-    status: Status,
-}
-
-impl Resource for ApiService {
-    const KIND: Kind = Kind::new("/api/v1/services");
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Spec {
-    #[serde(rename = "clusterIPs")]
-    cluster_ips: Vec<String>,
-    #[serde(rename = "externalIPs")]
-    external_ips: Vec<String>,
-    ports: Vec<Port>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Port {
-    protocol: String,
-    port: u16,
-    node_port: Option<u16>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Status {
-    load_balancer: LoadBalancer,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct LoadBalancer {
-    ingress: Vec<Ingress>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Ingress {
-    ip: String,
-}
-
-impl ApiService {
-    fn frontends(&self) -> Vec<Frontend> {
-        let Spec {
-            cluster_ips,
-            external_ips,
-            ports,
-        } = &self.spec;
-        let balanced = self
-            .status
-            .load_balancer
-            .ingress
-            .iter()
-            .map(|ingress| &ingress.ip);
-        let addresses = cluster_ips.iter().chain(external_ips).chain(balanced);
-        let addresses = addresses.filter_map(|address| address.parse().ok());
-        let of_port = |port: &Port| {
-            let protocol = Protocol::from_name(&port.protocol)
-                .unwrap_or(Protocol::Tcp)
-                .number();
-            let (number, node_port) = (port.port, port.node_port.map(|number| (None, number)));
-            let all = addresses
-                .clone()
-                .map(move |address| (Some(address), number))
-                .chain(node_port);
-            all.map(move |(address, port)| Frontend {
-                address,
-                protocol,
-                port,
-            })
-        };
-        ports.iter().flat_map(of_port).take(MAX_FRONTENDS).collect()
-    }
+fn frontends(service: &Service) -> Vec<Frontend> {
+    let of_port = |ServicePort { port, node_port }: &ServicePort| {
+        let (protocol, number) = (port.protocol.number(), port.number);
+        let all = service
+            .addresses()
+            .map(move |address| (Some(address), number))
+            .chain(node_port.map(|number| (None, number)));
+        all.map(move |(address, port)| Frontend {
+            address,
+            protocol,
+            port,
+        })
+    };
+    service
+        .ports
+        .iter()
+        .flat_map(of_port)
+        .take(MAX_FRONTENDS)
+        .collect()
 }

@@ -8,8 +8,9 @@
 //! ```
 //!
 //! Only nodes with a claim send heartbeats, and a node decides only about itself, so no agreement on the members is needed. A silent holder may
-//! be restarting its daemon, so its successor first probes the address, which the holder's kernel answers. A holder is never preempted. Of
-//! two holders, the one with the higher term stays: the later one, unless it was cut off when it took the address.
+//! be restarting its daemon, so its successor first probes the address, which the holder's kernel answers. Only a holder with a worse
+//! [`Standing`] is preempted. Of two holders, the one with the higher term stays: the later one, unless it was cut off when it took the
+//! address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::holders::Holder;
+use super::standing::{Handicap, Standing};
 
 pub(super) const TICK: Duration = Duration::from_millis(100);
 /// Ticks between heartbeats.
@@ -94,6 +96,7 @@ pub(super) struct Actions {
 /// The view of one node.
 #[derive(Debug)]
 pub(super) struct Election {
+    pub standing: Standing,
     node: String,
     now: u64,
     seats: BTreeMap<IpAddr, Seat>,
@@ -140,6 +143,7 @@ impl Election {
         Self {
             node: node.to_owned(),
             now: 0,
+            standing: Standing::default(),
             seats: BTreeMap::new(),
             last_claims: Vec::new(),
         }
@@ -168,8 +172,15 @@ impl Election {
     }
 
     /// Handles a claim in the heartbeat of another node.
-    pub fn receive(&mut self, sender: &str, claim: Claim) {
+    pub fn receive(&mut self, sender: &str, handicap: Handicap, mut claim: Claim) {
         if let Some(seat) = self.seats.get_mut(&claim.address) {
+            // The successor gets a higher term, to which the holder yields.
+            if claim.phase == Phase::Holding
+                && handicap > self.standing.as_successor
+                && !seat.is_answering()
+            {
+                claim.phase = Phase::Leaving;
+            }
             seat.receive(sender, claim, self.now);
         }
     }
@@ -207,6 +218,14 @@ impl Election {
         self.seats
             .iter()
             .filter(|(_, seat)| seat.is_answering())
+            .map(|(address, _)| *address)
+    }
+
+    /// The addresses that are answered without a heartbeat, and that this node would take otherwise.
+    pub fn probed(&self) -> impl Iterator<Item = IpAddr> {
+        self.seats
+            .iter()
+            .filter(|(_, seat)| seat.phase == Some(Phase::Standby))
             .map(|(address, _)| *address)
     }
 

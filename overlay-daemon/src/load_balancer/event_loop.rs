@@ -10,7 +10,7 @@ use model::Problem;
 use model::config::Config;
 use netlink::{Handle, LeasedAddress, Monitor};
 use tokio::sync::watch::Receiver;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::announcement::Announcer;
 use super::election::{Role, TICK};
@@ -19,10 +19,11 @@ use super::interfaces;
 use super::leases::{self, LIFETIME, Leases, SOLE_LIFETIME};
 use super::report::{self, Report};
 use super::segment::Segment;
+use super::standing::{Contact, ContactHistory, Handicap, Standing};
 use super::wanted::Wanted;
 use crate::core::health::{Health, Verdict};
 use crate::core::{State, publish};
-use crate::membership::Membership;
+use crate::membership::{Membership, NodeFacts};
 
 /// Ticks between renewals of the leases. Changed routes are noticed then too.
 const RENEWAL: u64 = 50;
@@ -36,6 +37,8 @@ pub(super) struct EventLoop {
     wanted: Receiver<Wanted>,
     membership: Receiver<Membership>,
     health: Receiver<Health>,
+    nodes: Receiver<NodeFacts>,
+    contact: ContactHistory,
     handle: Handle,
     monitors: [Monitor; 2],
     leases: Leases,
@@ -60,6 +63,8 @@ impl EventLoop {
             wanted: state.watch(),
             membership: state.watch(),
             health: state.watch(),
+            nodes: state.watch(),
+            contact: ContactHistory::default(),
             handle,
             monitors: [Monitor::links()?, Monitor::addresses()?],
             leases: Leases::new(state)?,
@@ -105,14 +110,16 @@ impl EventLoop {
             self.wanted.has_changed(),
             self.membership.has_changed(),
             self.health.has_changed(),
+            self.nodes.has_changed(),
         ];
         if must_read || changes.into_iter().flatten().any(|has_changed| has_changed) {
             self.configure();
         }
+        let standing = self.standing();
         let actions: Vec<_> = self
             .segments
             .iter_mut()
-            .map(|segment| segment.tick(&mut self.handle))
+            .map(|segment| segment.tick(&mut self.handle, standing))
             .collect();
         let held = self.held();
         // The kernel has to answer before clients are told.
@@ -128,6 +135,21 @@ impl EventLoop {
             self.leases.renew(&mut self.handle)?;
         }
         written
+    }
+
+    fn standing(&mut self) -> Standing {
+        let (wanted, membership) = (self.wanted.borrow(), self.membership.borrow());
+        let contact = match wanted.problem {
+            Some(_) => Contact::Failing,
+            None if wanted.is_listed && membership.is_settled => Contact::Working,
+            None => Contact::Starting,
+        };
+        let other = if membership.is_cordoned {
+            Handicap::Cordoned
+        } else {
+            Handicap::None
+        };
+        self.contact.update(contact, other, Instant::now())
     }
 
     /// A link without a carrier has no segment, so this node releases its addresses, and returns as a newcomer.
@@ -180,7 +202,14 @@ impl EventLoop {
         let mut by_segment = vec![BTreeMap::new(); self.segments.len()];
         self.elsewhere.clear();
         for (address, role) in roles {
-            let candidates = self.segments.iter().zip(&mut by_segment);
+            let pool = self.config.pool_of(address);
+            let candidates = self
+                .segments
+                .iter()
+                .zip(&mut by_segment)
+                .filter(|(segment, _)| {
+                    pool.is_none_or(|pool| pool.selects_interface(&segment.interface.name))
+                });
             let best = candidates.filter_map(|(segment, roles)| {
                 Some((
                     segment.interface.prefix_of(address)?,
@@ -190,9 +219,9 @@ impl EventLoop {
             });
             match best.rev().max_by_key(|(prefix, ..)| *prefix) {
                 Some((_, interface, roles)) => {
-                    let is_of_node =
-                        interface.addresses.contains(&address) || peers.contains(&address);
-                    roles.insert(address, if is_of_node { Role::Observer } else { role });
+                    // What other Nodes report does not count: the probes show whether one really has the address.
+                    let is_own = interface.addresses.contains(&address);
+                    roles.insert(address, if is_own { Role::Observer } else { role });
                 }
                 None => self.elsewhere.push(address),
             }
@@ -214,6 +243,7 @@ impl EventLoop {
 
     /// Returns the addresses of the other nodes, and what the state of this node allows.
     fn read_membership(&mut self) -> (BTreeSet<IpAddr>, Role) {
+        let is_leaving = self.nodes.borrow_and_update().own.is_leaving;
         let traffic = self.health.borrow_and_update().traffic.clone();
         let underlay = self
             .state
@@ -239,6 +269,7 @@ impl EventLoop {
             LIFETIME
         };
         let role = match traffic {
+            _ if is_leaving => Role::Observer,
             Verdict::Ok if !membership.is_shutting_down => Role::Candidate,
             Verdict::Unknown => Role::Keeper,
             Verdict::Ok | Verdict::Failing(_) => Role::Observer,
@@ -285,16 +316,30 @@ impl EventLoop {
             .iter()
             .chain(announcer_problem)
             .chain(&watch_problem);
+        let faults = report::faults(&holders, self.has_remote_peers, &self.config);
+        let probed = self
+            .segments
+            .iter()
+            .flat_map(|segment| segment.election.probed())
+            .collect();
         let warnings = problems
             .map(report::warning)
-            .chain(report::warnings(&holders, self.has_remote_peers))
+            .chain(report::warnings(&faults))
             .collect();
         let held = self
             .segments
             .iter()
             .map(|segment| segment.election.held().count())
             .sum();
-        publish(&self.state.output(), Report { held, warnings });
+        publish(
+            &self.state.output(),
+            Report {
+                held,
+                warnings,
+                faults,
+                probed,
+            },
+        );
         let output = self.state.output::<Holders>();
         let events = report::events(&output.borrow(), &holders);
         publish(&output, holders);

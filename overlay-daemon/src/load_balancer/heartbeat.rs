@@ -4,15 +4,17 @@
 //! interface, so it receives nothing from pods or from other segments. A process without privileges cannot send from the port.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
+use std::net::{IpAddr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::num::NonZeroU32;
 
+use inet::IpFamily;
 use nix::sys::socket::{setsockopt, sockopt};
 use serde::{Deserialize, Serialize};
 use socket2::{Domain, Socket, Type};
 use tracing::debug;
 
 use super::election::Claim;
+use super::standing::Handicap;
 
 pub(super) const PORT: u16 = model::ports::HEARTBEAT.fixed_number();
 /// Identifies the protocol and its version.
@@ -29,6 +31,9 @@ struct Heartbeat<'a> {
     magic: [u8; 4],
     node: &'a str,
     claims: Vec<Claim>,
+    /// Nodes of 8ead46c2 neither send nor read it.
+    #[serde(skip_deserializing)]
+    handicap: Handicap,
 }
 
 /// The socket for one address family of one interface.
@@ -42,11 +47,9 @@ pub(super) struct HeartbeatSocket {
 impl HeartbeatSocket {
     /// `own` is an address of the link.
     pub fn open(node: &str, link: u32, own: IpAddr) -> io::Result<Self> {
-        let group: SocketAddr = match own {
-            IpAddr::V4(_) => (Ipv4Addr::new(224, 0, 0, 1), PORT).into(),
-            IpAddr::V6(_) => {
-                SocketAddrV6::new(Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1), PORT, 0, link).into()
-            }
+        let group: SocketAddr = match model::ports::heartbeat_group(IpFamily::of(own)) {
+            IpAddr::V4(group) => (group, PORT).into(),
+            IpAddr::V6(group) => SocketAddrV6::new(group, PORT, 0, link).into(),
         };
         let socket = Socket::new(Domain::for_address(group), Type::DGRAM.nonblocking(), None)?;
         if let IpAddr::V4(own) = own {
@@ -68,9 +71,9 @@ impl HeartbeatSocket {
     }
 
     /// A failure is like a lost datagram.
-    pub fn send(&self, claims: &[Claim]) {
+    pub fn send(&self, handicap: Handicap, claims: &[Claim]) {
         for claims in claims.chunks(CLAIMS_PER_DATAGRAM) {
-            let sent = encode(&self.node, claims)
+            let sent = encode(&self.node, handicap, claims)
                 .and_then(|bytes| self.socket.send_to(&bytes, self.group));
             if let Err(error) = sent {
                 debug!(%error, "cannot send a heartbeat");
@@ -79,7 +82,7 @@ impl HeartbeatSocket {
     }
 
     /// Calls `each` with the claims that other nodes have sent, without blocking.
-    pub fn receive(&self, mut each: impl FnMut(&str, Claim)) {
+    pub fn receive(&self, mut each: impl FnMut(&str, Handicap, Claim)) {
         let mut buffer = [0; MAX_LENGTH];
         for _ in 0..MAX_DATAGRAMS {
             let Ok((length, sender)) = self.socket.recv_from(&mut buffer) else {
@@ -87,24 +90,34 @@ impl HeartbeatSocket {
             };
             let heartbeat = decode(&buffer[..length])
                 .filter(|heartbeat| sender.port() == PORT && heartbeat.node != self.node);
-            if let Some(Heartbeat { node, claims, .. }) = heartbeat {
-                claims.into_iter().for_each(|claim| each(node, claim));
+            if let Some(Heartbeat {
+                node,
+                claims,
+                handicap,
+                ..
+            }) = heartbeat
+            {
+                claims
+                    .into_iter()
+                    .for_each(|claim| each(node, handicap, claim));
             }
         }
     }
 }
 
-fn encode(node: &str, claims: &[Claim]) -> io::Result<Vec<u8>> {
+fn encode(node: &str, handicap: Handicap, claims: &[Claim]) -> io::Result<Vec<u8>> {
     postcard::to_allocvec(&Heartbeat {
         magic: MAGIC,
         node,
         claims: claims.to_vec(),
+        handicap,
     })
     .map_err(io::Error::other)
 }
 
 fn decode(bytes: &[u8]) -> Option<Heartbeat<'_>> {
-    let heartbeat: Heartbeat = postcard::from_bytes(bytes).ok()?;
+    let (mut heartbeat, rest): (Heartbeat, _) = postcard::take_from_bytes(bytes).ok()?;
+    heartbeat.handicap = postcard::from_bytes(rest).unwrap_or_default();
     let is_name =
         !heartbeat.node.is_empty() && heartbeat.node.bytes().all(|byte| byte.is_ascii_graphic());
     (heartbeat.magic == MAGIC && is_name).then_some(heartbeat)
@@ -119,14 +132,17 @@ mod tests {
     #[test]
     fn longest_heartbeat_fits_and_damaged_ones_are_ignored() {
         let claims = [Claim {
-            address: Ipv6Addr::LOCALHOST.into(),
+            address: std::net::Ipv6Addr::LOCALHOST.into(),
             phase: Phase::Holding,
             term: u32::MAX,
         }; CLAIMS_PER_DATAGRAM];
-        let bytes = encode(&"n".repeat(253), &claims).unwrap();
+        let bytes = encode(&"n".repeat(253), Handicap::Cordoned, &claims).unwrap();
         assert!(bytes.len() <= MAX_LENGTH);
         assert_eq!(decode(&bytes).unwrap().claims, claims);
-        assert!((0..bytes.len()).all(|length| decode(&bytes[..length]).is_none()));
-        assert!(decode(&encode("n\x1b[2J", &claims).unwrap()).is_none());
+        assert_eq!(decode(&bytes).unwrap().handicap, Handicap::Cordoned);
+        let of_8ead46c2 = &bytes[..bytes.len() - 1];
+        assert_eq!(decode(of_8ead46c2).unwrap().handicap, Handicap::None);
+        assert!((0..of_8ead46c2.len()).all(|length| decode(&bytes[..length]).is_none()));
+        assert!(decode(&encode("n\x1b[2J", Handicap::None, &claims).unwrap()).is_none());
     }
 }

@@ -132,6 +132,12 @@ fn fill(transaction: &mut Transaction, held: &BTreeSet<LeasedAddress>) {
     {
         transaction.add_rule(UNSERVED, allowed.then(Expr::accept()), None);
     }
+    // A reset for an invalid packet would end a connection to a Service.
+    transaction.add_rule(
+        UNSERVED,
+        Expr::ct_status_unconfirmed().then(Expr::reject_tcp()),
+        None,
+    );
     transaction.add_rule(UNSERVED, Expr::drop_packet(), None);
     transaction.add_chain(&Chain {
         name: INPUT,

@@ -1,7 +1,7 @@
 //! Announces each address of a load balancer in a pool with `announce = "layer2"` from one node of its segment, by ARP or NDP.
 //!
 //! ```text
-//! API server ──▶ service_watch ──▶ wanted ──▶ event_loop ──▶ leases: the kernel answers
+//!        store of the Services ──▶ wanted ──▶ event_loop ──▶ leases: the kernel answers
 //!                  announced.json ◀──┘         ▲   │   └──▶ holders, report
 //!                                    interfaces    ▼
 //!                                               segment ◀──▶ election
@@ -17,7 +17,7 @@ mod interfaces;
 mod leases;
 mod report;
 mod segment;
-pub(crate) mod service_watch;
+mod standing;
 mod wanted;
 
 use model::Problem;

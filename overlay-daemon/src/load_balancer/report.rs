@@ -1,9 +1,10 @@
 //! What the operator is told: events for new holders, and warnings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use itertools::Itertools;
+use model::config::Config;
 use model::status::Warning;
 use model::{Problem, Severity};
 
@@ -20,6 +21,46 @@ pub(super) struct Report {
     /// The number of addresses that this node holds.
     pub held: usize,
     pub warnings: Vec<Warning>,
+    pub faults: BTreeMap<IpAddr, Fault>,
+    /// The addresses that this node probes on behalf of its segment.
+    pub probed: BTreeSet<IpAddr>,
+}
+
+/// Why no node announces an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    NoEligibleNode,
+    OtherHost,
+    NoSegment,
+}
+
+impl Fault {
+    /// The `reason` of a Kubernetes Event.
+    pub fn reason(self) -> &'static str {
+        match self {
+            Self::OtherHost => "AddressConflict",
+            Self::NoEligibleNode | Self::NoSegment => "NotAnnounced",
+        }
+    }
+
+    /// The addresses complete it.
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::NoEligibleNode => "no node of the segment is eligible to announce",
+            Self::OtherHost => "a host that sends no heartbeats answers for",
+            Self::NoSegment => "no segment of the nodes contains",
+        }
+    }
+
+    pub fn remedy(self) -> String {
+        match self {
+            Self::NoEligibleNode => "with externalTrafficPolicy: Local, run a ready pod of each of its Services on one node of the segment; check the \
+                 pool's \"node_selectors\"; remove the label node.kubernetes.io/exclude-from-external-load-balancers from a node, or set \
+                 \"load_balancer.announce_if_excluded\"".into(),
+            Self::OtherHost => format!("remove the address from that host or from the pool; if it is a node, start its daemon and allow UDP port {PORT}"),
+            Self::NoSegment => "use a pool in a subnet of the nodes, add a route without a gateway for it, or set announce = \"bgp\"".into(),
+        }
+    }
 }
 
 /// One event for all addresses that have moved between the same holders.
@@ -46,44 +87,45 @@ pub(super) fn events(old: &Holders, new: &Holders) -> Vec<EventDetails> {
 }
 
 /// `has_remote_peers`: whether another node can be in a segment that this one is not in.
-pub(super) fn warnings(holders: &Holders, has_remote_peers: bool) -> Vec<Warning> {
-    let about = |holder: Holder, text: &str, remedy: String| {
-        let addresses: Vec<_> = holders
-            .0
-            .iter()
-            .filter(|(_, other)| **other == holder)
-            .map(|(address, _)| *address)
-            .collect();
-        (!addresses.is_empty()).then(|| Warning {
-            about: ABOUT,
-            verdict: Severity::Warning,
-            text: format!("{text} {}", list(&addresses)),
-            remedy,
-        })
+pub(super) fn faults(
+    holders: &Holders,
+    has_remote_peers: bool,
+    config: &Config,
+) -> BTreeMap<IpAddr, Fault> {
+    // Other nodes may have the interfaces that a pool names.
+    let is_for_all = |address| {
+        config
+            .pool_of(address)
+            .is_none_or(|pool| pool.interfaces.is_empty() && pool.node_selectors.is_empty())
     };
-    let nobody = about(
-        Holder::Nobody,
-        "no node of the segment is eligible to announce",
-        "with externalTrafficPolicy: Local, run a ready pod of each of its Services on one node of the segment; remove the label \
-         node.kubernetes.io/exclude-from-external-load-balancers from a node, or set \"load_balancer.announce_if_excluded\"".into(),
-    );
-    let unknown = about(
-        Holder::Unknown,
-        "a host that sends no heartbeats answers for",
-        format!(
-            "remove the address from that host or from the pool; if it is a node, start its daemon and allow UDP port {PORT}"
-        ),
-    );
-    let outside = about(
-        Holder::OtherSegment,
-        "no segment of the nodes contains",
-        "use a pool in a subnet of the nodes, add a route without a gateway for the pool, or set announce = \"bgp\"".into(),
-    );
-    nobody
+    let fault = |(address, holder): (&IpAddr, &Holder)| match holder {
+        Holder::Nobody => Some((*address, Fault::NoEligibleNode)),
+        Holder::Unknown => Some((*address, Fault::OtherHost)),
+        Holder::OtherSegment if !has_remote_peers && is_for_all(*address) => {
+            Some((*address, Fault::NoSegment))
+        }
+        _ => None,
+    };
+    holders.0.iter().filter_map(fault).collect()
+}
+
+/// One warning for all addresses with the same fault.
+pub(super) fn warnings(faults: &BTreeMap<IpAddr, Fault>) -> impl Iterator<Item = Warning> {
+    [Fault::NoEligibleNode, Fault::OtherHost, Fault::NoSegment]
         .into_iter()
-        .chain(unknown)
-        .chain(outside.filter(|_| !has_remote_peers))
-        .collect()
+        .filter_map(|fault| {
+            let addresses: Vec<_> = faults
+                .iter()
+                .filter(|(_, other)| **other == fault)
+                .map(|(address, _)| *address)
+                .collect();
+            (!addresses.is_empty()).then(|| Warning {
+                about: ABOUT,
+                verdict: Severity::Warning,
+                text: format!("{} {}", fault.text(), list(&addresses)),
+                remedy: fault.remedy(),
+            })
+        })
 }
 
 pub(super) fn warning(problem: &Problem) -> Warning {

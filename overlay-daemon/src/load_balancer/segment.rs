@@ -12,6 +12,7 @@ use super::announcement::Announcer;
 use super::election::{Actions, Answers, Election};
 use super::heartbeat::{HeartbeatSocket, PORT};
 use super::interfaces::Interface;
+use super::standing::Standing;
 
 /// The number of routers, and that of nodes, that are asked whether this node is cut off.
 const WITNESSES: usize = 2;
@@ -60,9 +61,10 @@ impl Segment {
     }
 
     /// Advances the election by what has arrived.
-    pub fn tick(&mut self, handle: &mut Handle) -> Actions {
+    pub fn tick(&mut self, handle: &mut Handle, standing: Standing) -> Actions {
+        self.election.standing = standing;
         self.socket
-            .receive(|node, claim| self.election.receive(node, claim));
+            .receive(|node, handicap, claim| self.election.receive(node, handicap, claim));
         let (probed, asked) = (take(&mut self.probed), take(&mut self.asked));
         let mut has_answered = |ip: &IpAddr| {
             matches!(
@@ -85,7 +87,8 @@ impl Segment {
     }
 
     pub fn send(&mut self, handle: &mut Handle, announcer: Option<&Announcer>, actions: Actions) {
-        self.socket.send(&actions.heartbeat);
+        self.socket
+            .send(self.election.standing.as_holder, &actions.heartbeat);
         if let Some(announcer) = announcer {
             for address in actions.announcements {
                 announcer.announce(self.interface.index, self.interface.mac, address);

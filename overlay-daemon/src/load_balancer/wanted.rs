@@ -1,6 +1,6 @@
 //! The addresses that have to be announced, and whether this node is eligible for them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::net::IpAddr;
 
@@ -8,17 +8,25 @@ use ipnetwork::IpNetwork;
 use model::Problem;
 use model::config::Config;
 use serde::{Deserialize, Serialize};
+use services::{Served, TrafficPolicy};
+use tokio::sync::watch;
 
-use super::service_watch::{ExternalService, Ranges, Readiness, ServiceWatch};
+use super::report::Report;
 use crate::core::cache::Cache;
 use crate::core::{State, publish};
 use crate::kube;
-use crate::membership::Membership;
+use crate::kube::external_addresses::{ExternalAddress, ExternalAddresses, Ranges};
+use crate::kube::progress::Origin;
+use crate::kube::service_events::{self, Notice};
+use crate::kube::service_store::ServiceStore;
+use crate::membership::{Membership, NodeFacts};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Wanted {
     /// `None` until the API server has answered, or is overdue and an earlier daemon has stored them.
     pub addresses: Option<Addresses>,
+    /// Whether they come from the API server.
+    pub is_listed: bool,
     /// Why they are not updated.
     pub problem: Option<Problem>,
 }
@@ -47,7 +55,11 @@ pub(super) async fn run(state: State, config: Config, pools: Vec<IpNetwork>) -> 
         load_balancers: pools,
         external_ips: Vec::new(),
     };
-    let mut watch = ServiceWatch::new(&client, &config.node_name, ranges.clone());
+    let reader = state.shared::<ServiceStore>().reader(&client, &config);
+    let mut external = ExternalAddresses::new(reader, &config, ranges.clone());
+    let notices = watch::Sender::default();
+    tokio::spawn(service_events::run(client, notices.subscribe()));
+    let (mut nodes, mut report) = (state.watch::<NodeFacts>(), state.watch::<Report>());
     let mut membership = state.watch::<Membership>();
     let ignores_label = config
         .load_balancer
@@ -60,16 +72,31 @@ pub(super) async fn run(state: State, config: Config, pools: Vec<IpNetwork>) -> 
             .is_served
             .retain(|address, _| ranges.contains(*address));
     }
-    let mut is_usable = false;
     loop {
         let mut new = known.clone();
         tokio::select! {
-            () = watch.changed() => if let Some(services) = watch.services() {
-                new.get_or_insert_default().is_served = served(services);
-                is_usable = true;
-            },
+            () = external.changed() => {}
             Ok(()) = membership.changed() => {}
+            Ok(()) = nodes.changed() => {}
+            Ok(()) = report.changed() => {}
         }
+        let nodes = nodes.borrow_and_update();
+        if let Some(current) = external.current().filter(|_| nodes.origin >= Origin::Disk) {
+            let mut is_served =
+                served(current.map(|it| (it.address, it.service.external_policy, it.served)));
+            for (address, is_served) in &mut is_served {
+                *is_served &= nodes.may_announce(&config, *address);
+            }
+            new.get_or_insert_default().is_served = is_served;
+        }
+        publish(
+            &notices,
+            notices_of(
+                external.current().into_iter().flatten(),
+                &report.borrow(),
+                &nodes,
+            ),
+        );
         if let Some(new) = &mut new {
             let membership = membership.borrow();
             // The cached Nodes have no labels.
@@ -82,30 +109,47 @@ pub(super) async fn run(state: State, config: Config, pools: Vec<IpNetwork>) -> 
             }
         }
         known = new;
-        is_usable |= watch.is_overdue();
+        let progress = external.progress();
+        let is_usable = progress.origin.min(nodes.origin) > Origin::Pending;
         publish(
             &state.output(),
             Wanted {
                 addresses: known.clone().filter(|_| is_usable),
-                problem: watch.problem(),
+                is_listed: progress.origin == Origin::ApiServer,
+                problem: progress.problem.clone(),
             },
         );
     }
 }
 
+/// The problems of addresses that this node has to report.
+fn notices_of<'a>(
+    addresses: impl Iterator<Item = &'a ExternalAddress>,
+    report: &Report,
+    nodes: &NodeFacts,
+) -> BTreeSet<Notice> {
+    let notice = |external: &ExternalAddress| {
+        let fault = report.faults.get(&external.address)?;
+        (nodes.is_reporter || report.probed.contains(&external.address)).then(|| Notice {
+            service: external.key.clone(),
+            uid: external.service.uid.clone(),
+            reason: fault.reason(),
+            message: format!("{} {}: {}", fault.text(), external.address, fault.remedy()),
+        })
+    };
+    addresses.filter_map(notice).collect()
+}
+
 /// A node serves a shared address if it serves each of its Services that any node serves.
-fn served<'a>(
-    services: impl Iterator<Item = (&'a ExternalService, Readiness)>,
-) -> BTreeMap<IpAddr, bool> {
+fn served(uses: impl Iterator<Item = (IpAddr, TrafficPolicy, Served)>) -> BTreeMap<IpAddr, bool> {
     let mut verdicts: BTreeMap<IpAddr, Option<bool>> = BTreeMap::new();
-    for (service, readiness) in services {
-        for address in &service.addresses {
-            let verdict = verdicts.entry(*address).or_default();
-            match (service.is_local, readiness) {
-                (true, Readiness::None) => {}
-                (true, Readiness::Remote) => *verdict = Some(false),
-                _ => *verdict = verdict.or(Some(true)),
-            }
+    for (address, policy, served) in uses {
+        let verdict = verdicts.entry(address).or_default();
+        match (policy, served) {
+            (TrafficPolicy::Local, Served::Nowhere) => {}
+            (_, Served::Elsewhere) => *verdict = Some(false),
+            // Without any endpoint, the holder rejects the clients.
+            _ => *verdict = verdict.or(Some(true)),
         }
     }
     verdicts
@@ -120,22 +164,23 @@ mod tests {
 
     #[test]
     fn shared_address_needs_an_endpoint_of_each_local_service_that_has_one() {
-        use Readiness::{Local, None, Remote};
+        use Served::{Elsewhere, Here, Nowhere};
+        use TrafficPolicy::{Cluster, Local};
         let address = IpAddr::from([192, 0, 2, 1]);
-        let [cluster, local] = [false, true].map(|is_local| ExternalService {
-            addresses: vec![address],
-            is_local,
-        });
         for (services, expected) in [
-            (vec![(&cluster, None)], true),
-            (vec![(&local, None)], false),
-            (vec![(&local, Local), (&local, None)], true),
-            (vec![(&local, Local), (&local, Remote)], false),
-            (vec![(&local, Remote), (&cluster, Local)], false),
-            (vec![(&local, None), (&cluster, Remote)], true),
+            (vec![(Cluster, Nowhere)], true),
+            (vec![(Local, Nowhere)], false),
+            (vec![(Local, Here), (Local, Nowhere)], true),
+            (vec![(Local, Here), (Local, Elsewhere)], false),
+            (vec![(Local, Elsewhere), (Cluster, Here)], false),
+            (vec![(Local, Nowhere), (Cluster, Here)], true),
         ] {
             assert_eq!(
-                served(services.iter().copied())[&address],
+                served(
+                    services
+                        .iter()
+                        .map(|(policy, served)| (address, *policy, *served))
+                )[&address],
                 expected,
                 "{services:?}"
             );

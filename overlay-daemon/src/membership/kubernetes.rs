@@ -2,6 +2,7 @@
 
 mod api;
 mod cluster_cidrs;
+pub mod facts;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
 mod labels;
@@ -26,6 +27,7 @@ use tokio::time::Instant;
 
 use self::api::KubeNode;
 use self::cluster_cidrs::Discovery;
+use self::facts::FactCollector;
 use self::labels::NodeLabels;
 use self::node_set::{Evaluation, NodeSet};
 use self::publish::{Published, PublisherInputs};
@@ -36,6 +38,7 @@ use super::own_record;
 use super::source::{Inputs, Membership};
 use crate::core::{self, State};
 use crate::kube;
+use crate::kube::progress::Origin;
 
 /// The first change is published at once; further changes within this time are published together.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(50);
@@ -70,22 +73,26 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         server: client.server(),
         nodes: NodeSet::default(),
         labels: config.network_policy.then(NodeLabels::default),
+        facts: config
+            .needs_endpoints()
+            .then(|| FactCollector::new(&config)),
+        own: None,
         evaluation: None,
         changed: Vec::new(),
-        is_listing: false,
-        is_settled: false,
+        is_listing: true,
+        origin: Origin::Pending,
         cached,
-        uses_cache: false,
         failure: None,
         discovery: Discovery::new(&config, &client),
         discovery_problem: None,
         published: published_sender,
         out,
     };
+    let nodes = kube::subscribe(&client, &config, model::state_files::NODES);
     tokio::select! {
         never = publishing => match never {},
         () = caching => Ok(()),
-        never = watcher.run(&state, client.subscribe(), publish_error) => match never {},
+        never = watcher.run(&state, nodes, publish_error) => match never {},
     }
 }
 
@@ -99,17 +106,18 @@ struct NodeWatcher<'a> {
     nodes: NodeSet,
     /// `None` without `network_policy`.
     labels: Option<NodeLabels>,
+    /// `None` if no feature needs them.
+    facts: Option<FactCollector>,
+    /// What this node has published on its Node.
+    own: Option<Published>,
     /// The last evaluation of `nodes`, and the names of the Nodes that changed since.
     evaluation: Option<Evaluation>,
     changed: Vec<String>,
     /// Whether a list is in progress. Its Nodes are evaluated together, because old and new ones can conflict.
     is_listing: bool,
-    /// Whether a complete list has been received.
-    is_settled: bool,
-    /// Nodes that an earlier process has received.
+    origin: Origin,
+    /// Nodes that an earlier process has received. They are published while the first list is overdue.
     cached: Option<Cached>,
-    /// Whether `cached` is published until a complete list is received.
-    uses_cache: bool,
     failure: Option<Failure>,
     discovery: Discovery<'a>,
     discovery_problem: Option<Problem>,
@@ -144,13 +152,16 @@ impl NodeWatcher<'_> {
                     return pending().await;
                 }
                 self.publish(publish_error.borrow().as_ref());
+                if let Some(collector) = &self.facts {
+                    core::publish(&state.output(), collector.facts(self.origin));
+                }
             }
         }
     }
 
     /// If so, the Nodes must not be published: the ranges in use would exclude some of them.
     async fn has_new_cluster_cidrs(&mut self) -> bool {
-        if !self.is_settled || self.is_listing {
+        if self.is_listing {
             return false;
         }
         let result = self.discovery.update(&self.nodes).await;
@@ -163,12 +174,12 @@ impl NodeWatcher<'_> {
         match event {
             Event::Set { key, object, .. } => {
                 self.update_published(&key, Some(&object));
-                let is_relabeled = self.update_labels(&key, Some(&object));
-                return self.nodes.insert(&object) && self.record_change(&key) || is_relabeled;
+                let has_new_details = self.update_details(&key, Some(&object));
+                return self.nodes.insert(&object) && self.record_change(&key) || has_new_details;
             }
             Event::Remove { key, .. } => {
                 self.update_published(&key, None);
-                self.update_labels(&key, None);
+                self.update_details(&key, None);
                 return self.nodes.remove(&key) && self.record_change(&key);
             }
             Event::Listing { .. } | Event::Restored => {
@@ -177,7 +188,8 @@ impl NodeWatcher<'_> {
             }
             Event::Synced { .. } => {
                 self.is_listing = false;
-                self.is_settled = true;
+                self.origin = Origin::ApiServer;
+                core::publish(&self.published, self.own.clone());
                 self.evaluation = None;
                 if let Some(cached) = &mut self.cached {
                     cached.nodes = Vec::new();
@@ -185,7 +197,8 @@ impl NodeWatcher<'_> {
             }
             Event::Failed(failure) => self.failure = Some(failure),
             Event::Recovered => self.failure = None,
-            Event::Overdue => self.uses_cache = true,
+            Event::Overdue => self.origin = Origin::Overdue,
+            Event::Stored { .. } => self.origin = Origin::Disk,
         }
         true
     }
@@ -199,15 +212,25 @@ impl NodeWatcher<'_> {
     }
 
     /// Returns whether there is a change that takes effect now.
-    fn update_labels(&mut self, name: &Key, node: Option<&KubeNode>) -> bool {
-        let labels = self.labels.as_mut();
-        labels.is_some_and(|labels| labels.update(name, node)) && !self.is_listing
+    fn update_details(&mut self, name: &Key, node: Option<&KubeNode>) -> bool {
+        let is_relabeled = self
+            .labels
+            .as_mut()
+            .is_some_and(|labels| labels.update(name, node));
+        let has_new_facts = self
+            .facts
+            .as_mut()
+            .is_some_and(|facts| facts.update(name, node));
+        (is_relabeled || has_new_facts) && !self.is_listing
     }
 
-    /// Forwards this node's own Node to the publisher.
-    fn update_published(&self, name: &str, node: Option<&KubeNode>) {
+    /// Forwards this node's own Node to the publisher, unless it may come from the journal.
+    fn update_published(&mut self, name: &str, node: Option<&KubeNode>) {
         if name == self.config.node_name {
-            core::publish(&self.published, node.map(Published::of));
+            self.own = node.map(Published::of);
+            if self.origin == Origin::ApiServer {
+                core::publish(&self.published, self.own.clone());
+            }
         }
     }
 
@@ -215,7 +238,7 @@ impl NodeWatcher<'_> {
         let membership = self.membership(publish_error);
         let current = match (&self.evaluation, &self.cached) {
             (Some(evaluation), _) => &evaluation.nodes[..],
-            (None, Some(cached)) if self.uses_cache => &cached.nodes,
+            (None, Some(cached)) if self.origin > Origin::Pending => &cached.nodes,
             (None, _) => &[],
         };
         self.out.send_if_modified(|published| {
@@ -232,8 +255,14 @@ impl NodeWatcher<'_> {
     /// The membership without its nodes.
     fn membership(&mut self, publish_error: Option<&ApiError>) -> Membership {
         let mut membership = Membership::default();
-        let cached = self.cached.as_ref().filter(|_| self.uses_cache);
-        match (self.is_settled, cached) {
+        let cached = self
+            .cached
+            .as_ref()
+            .filter(|_| self.origin > Origin::Pending);
+        if self.origin >= Origin::Disk {
+            membership.labeled_nodes = self.labels.as_mut().map(NodeLabels::all);
+        }
+        match (self.origin == Origin::ApiServer, cached) {
             (true, _) => {
                 let evaluation = self.evaluate();
                 self.set_own_cidrs(evaluation.own_cidrs.as_deref(), &mut membership);
@@ -244,7 +273,6 @@ impl NodeWatcher<'_> {
                 membership.rejected.clone_from(&evaluation.rejected);
                 membership.notes.clone_from(&evaluation.notes);
                 membership.keys = Arc::clone(&evaluation.keys);
-                membership.labeled_nodes = self.labels.as_mut().map(NodeLabels::all);
                 membership.is_known = true;
                 // A list without this node's own Node may be incomplete: do not remove anything because of it.
                 membership.is_settled = evaluation.own_cidrs.is_some();

@@ -32,7 +32,7 @@ use model::status::Status;
 use tracing::warn;
 
 pub use self::request_counts::RequestCounts;
-pub use self::source::{Command, Inputs, Membership, OwnNode, PeerLiveness};
+pub use self::source::{Command, Inputs, Membership, NodeFacts, OwnNode, PeerLiveness};
 use crate::core::conditions::{Conditions, Impact};
 use crate::core::produces;
 use crate::core::{Context, Error, Feature, Metrics, State};
@@ -50,7 +50,7 @@ const ABOUT_API: About = About::new("api");
 /// Warnings about the effect of the node's key on NetworkPolicies.
 const ABOUT_POLICY: About = About::new("policy");
 
-produces!(MembershipFeature: Membership, OwnNode, Command, RequestCounts, source::GossipInForce, ::gossip::Counters);
+produces!(MembershipFeature: Membership, NodeFacts, OwnNode, Command, RequestCounts, source::GossipInForce, ::gossip::Counters);
 
 /// The entry point. Its input is the [`OwnNode`], its output the [`Membership`].
 #[derive(Debug)]

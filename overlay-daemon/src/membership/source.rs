@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use gossip::{PrivateKey, PublicKey};
 use ipnetwork::IpNetwork;
-use model::config::Config;
+use model::config::{Config, Labels};
 use model::status::Warning;
 use model::view::InvalidNode;
 use model::{KnownAddresses, Node, Problem, TunnelKeys};
@@ -15,8 +15,41 @@ use tokio::sync::{mpsc, watch};
 
 use super::request_counts::RequestCounts;
 use crate::core::State;
+use crate::kube::progress::Origin;
 
 const MAX_QUEUED_COMMANDS: usize = 8;
+
+/// What Services and their announcers need of the Nodes of Kubernetes.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct NodeFacts {
+    pub origin: Origin,
+    /// The addresses of all Nodes.
+    pub addresses: BTreeSet<IpAddr>,
+    /// The last state of this node's Node: the pods of a deleted one keep running.
+    pub own: OwnFacts,
+    /// Whether this node is one of the few that create the Events which all nodes would.
+    pub is_reporter: bool,
+}
+
+/// The part of [`NodeFacts`] about this node.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct OwnFacts {
+    pub labels: Labels,
+    /// The first address of each type and family.
+    pub primary_addresses: Vec<IpAddr>,
+    pub pod_cidrs: Vec<IpNetwork>,
+    /// Whether the Node is being deleted, or has been.
+    pub is_leaving: bool,
+}
+
+impl NodeFacts {
+    /// Whether the pool of an address, if it has one, lets this node announce it.
+    pub fn may_announce(&self, config: &Config, address: IpAddr) -> bool {
+        config
+            .pool_of(address)
+            .is_none_or(|pool| pool.selects_node(&self.own.labels))
+    }
+}
 
 /// Everything that a source knows at one moment.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -27,7 +27,8 @@ pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
         format!("nftables table inet {}", TABLE.name),
         delete_table(TABLE),
     );
-    let rules = nft::Handle::new().and_then(|mut nft| forward::apply(&mut nft, &[]));
+    let rules = nft::Handle::new()
+        .and_then(|mut nft| forward::apply(&mut nft, forward::Accepted::default()));
     cleanup.record(
         "rules in the iptables chain FORWARD",
         rules.map(|count| count > 0),

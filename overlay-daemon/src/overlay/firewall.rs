@@ -86,6 +86,7 @@ pub struct Firewall {
     /// The maximum number of connections of a pod.
     connection_limit: Option<u32>,
     has_forward_rules: bool,
+    has_services: bool,
     disabled_guards: Vec<Guard>,
     /// The nflog group for the packets that guards drop.
     log_group: u16,
@@ -121,6 +122,7 @@ impl Firewall {
             is_encryption_optional: config.encryption == Encryption::Preferred,
             connection_limit: config.connection_limit(),
             has_forward_rules: config.forward_rules,
+            has_services: config.services,
             disabled_guards: config.disabled_guards.clone(),
             log_group: config.flow_log_group,
             rules_id: String::new(),

@@ -50,11 +50,6 @@ impl Enforcer {
         self.request(Input::Describe).await
     }
 
-    /// Returns when the cache has the current objects.
-    pub async fn store(&self) {
-        self.request(|stored| Input::Store { stored }).await;
-    }
-
     /// Sends an input and waits for the reply; `None` if the thread has ended.
     pub async fn request<T>(&self, input: impl FnOnce(oneshot::Sender<T>) -> Input) -> Option<T> {
         let (sender, reply) = oneshot::channel();

@@ -11,6 +11,7 @@
 //! connection that depends on a missing pod ([`policy::Verdict::Pending`]).
 
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,8 +32,7 @@ use super::inventory::Inventory;
 use super::progress::{Origin, WatchProgress};
 use super::store::{Source, Store};
 use super::writer::{TableWriter, Written};
-use crate::core::cache::Cache;
-use crate::core::{State, publish};
+use crate::core::{State, cache, publish};
 use crate::nft::ManagedTable;
 
 /// The period of [`EventLoop::maintain`].
@@ -48,7 +48,9 @@ pub(super) struct EventLoop<T, H> {
     admissions: Admissions,
     writer: TableWriter<T>,
     host: H,
-    cache: Cache<Store>,
+    daemon: State,
+    /// The path of `policy.json`.
+    former_copy: PathBuf,
     /// The versions that the kernel's rules contain, and the pods that they follow.
     in_force: Versions,
     scope_in_force: PodScope,
@@ -68,18 +70,14 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
     /// Publishes the first [`PolicyState`], which has a problem until the policies are in force.
     pub fn new(config: &Config, state: &State, table: T, host: H) -> Self {
         let admitted = AdmittedPods::read(&config.network, config.run_dir.join("pods.json"));
-        let consequence = "after a reboot, pods start only when the API server is reachable";
         let event_loop = Self {
             inventory: Inventory::new(config, admitted),
             progress: WatchProgress::new(),
             admissions: Admissions::default(),
             writer: TableWriter::new(table, config),
             host,
-            cache: Cache::new(
-                state,
-                model::state_files::POLICY.path(&config.state_dir),
-                consequence,
-            ),
+            daemon: state.clone(),
+            former_copy: model::state_files::POLICY.path(&config.state_dir),
             in_force: Versions::default(),
             scope_in_force: PodScope::Cluster,
             write_error: None,
@@ -152,10 +150,6 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             Input::Describe(request) => self.description_requests.push(request),
             Input::Explain(request) => self.explanation_requests.push(request),
             Input::Objects(reply) => _ = reply.send(self.objects()),
-            Input::Store { stored } => {
-                self.store();
-                let _ = stored.send(());
-            }
         }
     }
 
@@ -180,50 +174,48 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
                 }
                 self.progress.set_complete(source, scope, Origin::ApiServer);
                 self.progress.raise_version(source, Some(version));
+                if self.progress.is_listed() {
+                    cache::remove(&self.daemon, self.former_copy.clone());
+                }
             }
             WatchEvent::Failed { kind, message } => {
                 self.progress.record_failure(source, kind, message);
             }
             WatchEvent::Recovered => self.progress.clear_failure(source),
+            WatchEvent::Stored(scope) => self.use_stored(source, scope),
             WatchEvent::Overdue(ids) => _ = ids.send(self.restore(source)),
             WatchEvent::Restored => self.progress.reset_version(source),
         }
     }
 
-    /// Takes the objects of a kind from the cache, and returns their ids. This is the only read from the disk.
+    /// Takes the objects of a kind from `policy.json`, and returns their ids. This is the only read from the disk.
     fn restore(&mut self, source: Source) -> Vec<Arc<str>> {
         if self.progress.has(source) {
             return Vec::new();
         }
-        let Some(mut cached) = self.cache.load() else {
+        let Some(mut cached) = cache::load::<Store>(&self.former_copy) else {
             return Vec::new();
         };
-        warn!(
-            "the API server has not listed the {source} since the start; the stored ones are used"
-        );
         let mut scope = PodScope::Cluster;
         if source == Source::Pods && !cached.needs_remote_pods() {
             scope = PodScope::Node;
             cached.pods.retain(|_, pod| pod.is_local);
         }
-        self.progress.set_complete(source, scope, Origin::Cache);
+        self.use_stored(source, scope);
         self.inventory.restore(source, cached)
     }
 
     fn maintain(&mut self) {
         self.inventory.remove_ended_pods();
         self.unprotected_pods = self.host.update_ports();
-        self.store();
     }
 
-    /// The file must have all pods and nodes that its policies need, because [`Self::restore`] relies on it.
-    fn store(&mut self) {
-        if self.progress.is_listed()
-            && !self.is_provisional()
-            && !self.inventory.lacks_nodes()
-            && let Some(snapshot) = self.inventory.take_snapshot()
-        {
-            self.cache.store(snapshot);
+    fn use_stored(&mut self, source: Source, scope: PodScope) {
+        if !self.progress.has(source) {
+            warn!(
+                "the API server has not listed the {source} since the start; the stored ones are used"
+            );
+            self.progress.set_complete(source, scope, Origin::Cache);
         }
     }
 

@@ -41,10 +41,6 @@ pub(super) enum Input {
     /// The reply is `None` until the objects are known.
     Objects(oneshot::Sender<Option<flows::Objects>>),
     Explain(ExplanationRequest),
-    /// Passes the objects to the cache without waiting for the next interval.
-    Store {
-        stored: oneshot::Sender<()>,
-    },
 }
 
 /// An event of the watch of one kind. `version` is `metadata.resourceVersion`, and `None` within a list.
@@ -71,7 +67,9 @@ pub(super) enum WatchEvent {
         message: String,
     },
     Recovered,
-    /// The first list is late. The thread falls back to the cache, and returns the ids that it has taken from there.
+    /// The first list is late, and the objects of the journal have been sent.
+    Stored(PodScope),
+    /// The first list is late, and there is no journal. The thread falls back to `policy.json`, and returns the ids that it has taken from there.
     Overdue(oneshot::Sender<Vec<Arc<str>>>),
     /// etcd has been restored from a backup, so the versions go back.
     Restored,

@@ -40,8 +40,6 @@ pub(super) struct Inventory {
     /// The name of this node.
     node: String,
     cluster_cidrs: Vec<IpNetwork>,
-    /// Whether `store` has changed since the last snapshot.
-    is_modified: bool,
 }
 
 impl Inventory {
@@ -62,14 +60,12 @@ impl Inventory {
             missing_mirrors: HashMap::new(),
             node: config.node_name.clone(),
             cluster_cidrs: config.cluster_cidrs.clone(),
-            is_modified: false,
         };
         inventory.compile_pods(&static_pods);
         inventory
     }
 
     pub fn set(&mut self, id: Arc<str>, object: Object) {
-        self.is_modified = true;
         match object {
             Object::Namespace(namespace) => {
                 self.compiler.set_namespace((*namespace).clone());
@@ -127,7 +123,6 @@ impl Inventory {
     }
 
     pub fn remove(&mut self, source: Source, id: &str) {
-        self.is_modified = true;
         match source {
             Source::Namespaces => {
                 self.store.namespaces.remove(id);
@@ -151,7 +146,6 @@ impl Inventory {
     }
 
     fn remove_pod(&mut self, uid: &str) {
-        self.is_modified = true;
         self.retire(uid);
         self.set_details(&uid.into(), None, false);
         self.store.pods.remove(uid);
@@ -206,7 +200,6 @@ impl Inventory {
 
     pub fn set_labeled_nodes(&mut self, nodes: policy::LabeledNodes) {
         if self.store.labeled_nodes.as_ref() != Some(&nodes) {
-            self.is_modified |= self.store.selects_nodes();
             self.store.labeled_nodes = Some(nodes.clone());
             self.compiler.set_labeled_nodes(nodes);
         }
@@ -335,11 +328,6 @@ impl Inventory {
             pod_cidrs: self.cluster_cidrs.clone(),
             outdated: outdated.or(without_nodes).map(str::to_owned),
         }
-    }
-
-    /// A copy for the cache, if an object has changed since the last one.
-    pub fn take_snapshot(&mut self) -> Option<Store> {
-        std::mem::take(&mut self.is_modified).then(|| self.store.snapshot())
     }
 
     /// The number of local pods that a policy isolates.

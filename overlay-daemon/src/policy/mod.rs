@@ -112,11 +112,9 @@ impl Feature for Policy {
             state.watch(),
             state.watch(),
         ));
-        let at_exit = enforcer.clone();
-        context.at_exit(async move { at_exit.store().await });
         context.spawn(async move {
             let client = kube::client(&state, &config).await?;
-            match watch::run(&client, &config.node_name, &enforcer, scopes).await {}
+            match watch::run(&client, &config, &enforcer, scopes).await {}
         });
         Ok(())
     }

@@ -9,7 +9,7 @@ use policy::{
     ClusterNetworkPolicy, ClusterPolicySpec, Labels, NamedPort, Namespace, NetworkPolicy, Pod,
     PolicySpec, Protocol,
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::store::{Object, Source};
 
@@ -20,34 +20,41 @@ pub(super) trait Watched: Resource {
     fn convert(self, key: &Key, node: &str) -> Object;
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Metadata {
     name: String,
     namespace: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
     labels: Option<Labels>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     annotations: Option<Annotations>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     creation_timestamp: Option<Timestamp>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     deletion_timestamp: Option<Timestamp>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     owner_references: Option<Vec<OwnerReference>>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct OwnerReference {
     kind: String,
     name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
     controller: Option<bool>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Annotations {
     /// On the mirror of a static pod: the UID that kubelet passes to the runtime.
     #[serde(rename = "kubernetes.io/config.mirror")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     static_pod_uid: Option<String>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ApiNamespace {
     metadata: Metadata,
 }
@@ -67,7 +74,7 @@ impl Watched for ApiNamespace {
     }
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ApiPolicy {
     metadata: Metadata,
     #[serde(default)]
@@ -90,7 +97,7 @@ impl Watched for ApiPolicy {
     }
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ApiClusterPolicy {
     metadata: Metadata,
     #[serde(default)]
@@ -98,8 +105,8 @@ pub(super) struct ApiClusterPolicy {
 }
 
 impl Resource for ApiClusterPolicy {
-    const KIND: Kind =
-        Kind::new("/apis/policy.networking.k8s.io/v1alpha2/clusternetworkpolicies").optional();
+    const KIND: Kind = Kind::new("/apis/policy.networking.k8s.io/v1alpha2/clusternetworkpolicies")
+        .defined_by("clusternetworkpolicies.policy.networking.k8s.io");
 }
 
 impl Watched for ApiClusterPolicy {
@@ -113,7 +120,7 @@ impl Watched for ApiClusterPolicy {
     }
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ApiPod {
     metadata: Metadata,
     #[serde(default)]
@@ -182,23 +189,25 @@ impl Watched for ApiPod {
     }
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct PodSpec {
     node_name: String,
     host_network: bool,
     containers: Vec<Container>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     init_containers: Vec<Container>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Container {
     ports: Vec<ContainerPort>,
+    #[serde(skip_serializing_if = "String::is_empty")]
     restart_policy: String,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct ContainerPort {
     name: String,
@@ -206,7 +215,7 @@ struct ContainerPort {
     container_port: u16,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct PodStatus {
     phase: String,
@@ -214,7 +223,7 @@ struct PodStatus {
     pod_ips: Vec<PodIp>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 struct PodIp {
     ip: String,
 }

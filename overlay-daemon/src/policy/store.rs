@@ -1,4 +1,4 @@
-//! The watched objects, in the format of `policy.json`. With that file, a rebooted node enforces the last known policies while the API
+//! The watched objects, in the format of `policy.json`. That file of 0.1.0 serves a node that is upgraded while the API
 //! server is unreachable.
 
 use std::collections::BTreeMap;
@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use policy::{ClusterNetworkPolicy, Compiler, LabeledNodes, Namespace, NetworkPolicy, Pod};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 /// A watched kind of objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,8 +55,7 @@ pub(super) enum Object {
 /// By id: the name of a namespace or ClusterNetworkPolicy, `namespace/name` of a NetworkPolicy, and the UID of a pod.
 type Objects<T> = BTreeMap<Arc<str>, Arc<T>>;
 
-/// Clones share the objects.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 pub(super) struct Store {
     pub namespaces: Objects<Namespace>,
     pub policies: Objects<NetworkPolicy>,
@@ -70,7 +69,7 @@ pub(super) struct Store {
     #[serde(default)]
     pub workloads: Objects<::flows::Workload>,
     /// `None` until they are listed. The file has them only if a policy selects nodes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub labeled_nodes: Option<LabeledNodes>,
 }
 
@@ -100,13 +99,6 @@ impl Store {
     pub fn selects_nodes(&self) -> bool {
         let mut policies = self.cluster_policies.values();
         policies.any(|policy| policy.selects_nodes())
-    }
-
-    /// A copy with what the file contains.
-    pub fn snapshot(&self) -> Self {
-        let mut snapshot = self.clone();
-        snapshot.labeled_nodes.take_if(|_| !self.selects_nodes());
-        snapshot
     }
 
     /// The objects of one kind with their ids.

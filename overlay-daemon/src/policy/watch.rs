@@ -3,7 +3,9 @@
 use std::convert::Infallible;
 
 use k8s_client::{Client, ErrorKind, Event, Scope, Subscription};
+use model::config::Config;
 use model::socket::policy::PodScope;
+use model::state_files;
 
 use super::enforcer::Enforcer;
 use super::input::{FailureKind, Input, WatchEvent};
@@ -11,24 +13,29 @@ use super::objects::{ApiClusterPolicy, ApiNamespace, ApiPod, ApiPolicy, Watched}
 use super::scope::ScopeSelector;
 use super::static_pods::StaticPods;
 use super::store::Object;
+use crate::kube;
 
-/// `node` is the name of this node.
 pub(super) async fn run(
     client: &Client,
-    node: &str,
+    config: &Config,
     enforcer: &Enforcer,
     scopes: ScopeSelector,
 ) -> Infallible {
     let forwarder = || Forwarder {
-        node,
+        node: &config.node_name,
         enforcer,
         static_pods: StaticPods::default(),
     };
+    let namespaces = kube::subscribe::<ApiNamespace>(client, config, state_files::NAMESPACES);
+    let policies = kube::subscribe::<ApiPolicy>(client, config, state_files::NETWORK_POLICIES);
+    let cluster_policies =
+        kube::subscribe::<ApiClusterPolicy>(client, config, state_files::CLUSTER_POLICIES);
+    let pods = client.subscribe_stored(&state_files::PODS.path(&config.state_dir));
     tokio::select! {
-        never = forwarder().follow(client.subscribe::<ApiNamespace>()) => never,
-        never = forwarder().follow(client.subscribe::<ApiPolicy>()) => never,
-        never = forwarder().follow(client.subscribe::<ApiClusterPolicy>()) => never,
-        never = forwarder().follow_pods(client.subscribe_unscoped(), scopes) => never,
+        never = forwarder().follow(namespaces) => never,
+        never = forwarder().follow(policies) => never,
+        never = forwarder().follow(cluster_policies) => never,
+        never = forwarder().follow_pods(pods, scopes) => never,
     }
 }
 
@@ -105,6 +112,7 @@ impl Forwarder<'_> {
                 },
                 message: failure.error.to_string(),
             },
+            Event::Stored { scope } => WatchEvent::Stored(pod_scope(&scope)),
             Event::Recovered => WatchEvent::Recovered,
             Event::Restored => WatchEvent::Restored,
             Event::Overdue => {

@@ -1,11 +1,10 @@
-//! The thread of the Services: applies the waiting events, then writes one transaction for all of them.
+//! The thread of the Services: applies the changed objects, and writes them in transactions of a bounded size.
 
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use jiff::Timestamp;
 use model::config::Config;
 use model::names::SERVICES_TABLE;
@@ -16,8 +15,9 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
+use super::conflicts::Conflicts;
 use super::conntrack_limits;
-use super::inputs::{Inputs, Watches};
+use super::inputs::Inputs;
 use super::outputs::{HealthAnswers, Progress, SharedCompiler};
 use super::stale::StaleState;
 use super::statistics::Statistics;
@@ -27,8 +27,8 @@ use crate::core::{State, publish};
 use crate::nft::Monitor;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The maximum number of events in one transaction.
-const MAX_BATCH: usize = 1000;
+/// About the number of elements in a transaction, which is what a later change has to wait for.
+const PORTION: usize = 5000;
 /// The maximum number of problems of one update that become events.
 const MAX_REPORTED: usize = 20;
 /// A search for stale flows walks the whole conntrack table. The next one waits for this multiple of its duration.
@@ -40,6 +40,8 @@ struct EventLoop {
     compiler: SharedCompiler,
     writer: Writer,
     stale: StaleState,
+    conflicts: Conflicts,
+    has_backlog: bool,
     drift: Arc<Notify>,
     answers: watch::Sender<HealthAnswers>,
     statistics: watch::Sender<Statistics>,
@@ -53,19 +55,25 @@ struct EventLoop {
 pub(super) fn start(
     config: &Config,
     state: &State,
-    watches: oneshot::Receiver<Watches>,
+    conflicts: Conflicts,
+    inputs: oneshot::Receiver<Inputs>,
 ) -> Result<impl Future<Output = Infallible> + use<>, Problem> {
     let drift = Arc::new(Notify::new());
     let notify = Arc::clone(&drift);
     let table = state
         .shared::<Monitor>()
         .manage(SERVICES_TABLE, move || notify.notify_one())?;
+    let mut compiler = config.service_compiler();
+    compiler.prefer_owners(conflicts.owners.clone());
+    *state.shared::<SharedCompiler>().lock() = compiler;
     let event_loop = EventLoop {
         config: config.clone(),
         state: state.clone(),
         compiler: state.shared(),
         writer: Writer::new(table, config.bridge.clone())?,
         stale: StaleState::new()?,
+        conflicts,
+        has_backlog: false,
         drift,
         answers: state.output(),
         statistics: state.output(),
@@ -74,8 +82,8 @@ pub(super) fn start(
         earliest_search: Instant::now(),
     };
     Ok(async move {
-        match watches.await {
-            Ok(watches) => event_loop.run(watches).await,
+        match inputs.await {
+            Ok(inputs) => event_loop.run(inputs).await,
             // There is no client, which ends the daemon.
             Err(_) => pending().await,
         }
@@ -83,39 +91,51 @@ pub(super) fn start(
 }
 
 impl EventLoop {
-    async fn run(mut self, watches: Watches) -> Infallible {
-        let mut inputs = Inputs::new(&self.config, &self.state, watches);
+    async fn run(mut self, mut inputs: Inputs) -> Infallible {
         let (output, mut exit) = (self.state.output(), self.state.exit_guard());
         loop {
             let search_at = (self.stale.is_pending() && self.retry_at.is_none())
                 .then_some(self.earliest_search);
             tokio::select! {
                 () = exit.requested() => break,
-                () = inputs.next() => {}
+                () = inputs.changed() => {}
+                () = tokio::task::yield_now(), if self.has_backlog && self.retry_at.is_none() => {}
+                () = ticks::until(self.conflicts.review_at) => {
+                    self.review(&inputs);
+                    continue;
+                }
                 () = self.drift.notified() => {}
                 () = ticks::until(self.retry_at.or(search_at)) => {}
             }
-            for _ in 0..MAX_BATCH {
-                if inputs.next().now_or_never().is_none() {
-                    break;
-                }
-            }
+            let is_complete = inputs.apply(&mut self.compiler.lock());
             self.retry_at.take_if(|time| *time <= Instant::now());
-            if self.retry_at.is_none() && inputs.prepare() {
-                self.update(&mut inputs);
+            if self.retry_at.is_none() && is_complete {
+                self.update(&inputs);
             }
             self.progress.watch_problem = inputs.problem();
             publish(&output, self.progress.clone());
         }
-        inputs.store();
+        self.review(&inputs);
         drop(exit);
         pending().await
     }
 
-    fn update(&mut self, inputs: &mut Inputs) {
+    fn review(&mut self, inputs: &Inputs) {
+        let nodes = inputs.nodes.borrow().clone();
+        self.conflicts.review(&self.compiler.lock(), &nodes);
+    }
+
+    fn update(&mut self, inputs: &Inputs) {
         let (start, shared) = (Instant::now(), self.compiler.clone());
         let mut compiler = shared.lock();
-        let changes = compiler.update();
+        // The first write replaces the table of an earlier daemon, so it needs all Services.
+        let changes = if self.progress.is_written {
+            compiler.update_portion(PORTION)
+        } else {
+            compiler.update()
+        };
+        self.has_backlog = compiler.has_backlog();
+        self.conflicts.schedule_review(&compiler);
         self.stale.note_changes(&changes);
         let written = self.writer.write(&compiler, &changes);
         self.progress.write_problem = written.as_ref().err().map(|error| Problem {
@@ -131,11 +151,10 @@ impl EventLoop {
             .send_modify(|statistics| statistics.record(&compiler, &changes, start.elapsed()));
         if changes.has_new_inputs {
             debug!(frontends = changes.routes.len(), duration = ?start.elapsed(), "Services updated");
-            inputs.schedule_store(compiler.services().len());
         }
         self.answers.send_if_modified(|answers| {
             answers.last_update = Timestamp::now();
-            answers.is_node_leaving = inputs.is_node_leaving(&self.config.node_name);
+            answers.is_node_leaving = inputs.nodes.borrow().own.is_leaving;
             if changes.has_health_checks {
                 answers.checks = compiler.health_checks();
             }

@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use jiff::Timestamp;
+use nix::errno::Errno;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::json;
 use tasks::http_connections::Connections;
@@ -53,21 +54,24 @@ pub(super) async fn run(state: State) -> Infallible {
             .chain([NODE_PORT, MODE_PORT])
             .collect();
         servers.retain(|port, _| wanted.contains(port));
-        let mut blocked = BTreeSet::new();
+        let mut blocked = BTreeMap::new();
         for port in wanted {
             if servers.contains_key(&port) {
                 continue;
             }
             match listen(port).await {
-                Ok(listener) => drop(
+                Ok(listener) => {
                     servers.entry(port).or_default().spawn(
                         connections
                             .clone()
                             .serve(listener, routes(port, state.clone())),
-                    ),
-                ),
-                Err(_) => {
-                    blocked.insert(port);
+                    );
+                }
+                Err(error) => {
+                    blocked.insert(
+                        port,
+                        Errno::from_raw(error.raw_os_error().unwrap_or_default()),
+                    );
                 }
             }
         }

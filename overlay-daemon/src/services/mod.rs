@@ -1,23 +1,24 @@
 //! Services without kube-proxy: translates their addresses to those of their endpoints, in one nftables table.
 //!
 //! ```text
-//! API server ──▶ inputs ──▶ Compiler ──▶ writer ──▶ sets, rules ──▶ kernel
-//!      proxy.json ◀─┘          │           └──▶ stale UDP flows and affinities
-//!                              └──▶ health
+//! store, Nodes ──▶ inputs ──▶ Compiler ──▶ writer ──▶ sets, rules ──▶ kernel
+//!                 environment      │           └──▶ stale UDP flows and affinities
+//!                                  └──▶ health, conflicts
 //! ```
 //!
-//! `event_loop` runs all but `health` on its own thread. The compiler is the crate `services`.
+//! `event_loop` and `health` each have their own thread. The compiler is the crate `services`.
 //!
 //! For diagnosis, `routes` serves `listing` and `names`, `statistics` has the figures, and `installed` reads the kernel's table.
 
+mod conflicts;
 mod conntrack_limits;
+mod environment;
 mod event_loop;
 mod health;
 mod inputs;
 mod installed;
 mod listing;
 mod names;
-mod objects;
 mod outputs;
 mod routes;
 mod rules;
@@ -30,11 +31,12 @@ use axum::Router;
 use model::config::Config;
 use model::names::SERVICES_TABLE;
 use model::status::{About, ServicesState, Status, Warning};
-use model::{Problem, Severity};
+use model::{Problem, Severity, state_files};
 use netlink::nft::Table;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
-use self::inputs::Watches;
+use self::conflicts::Conflicts;
+use self::inputs::Inputs;
 pub use self::installed::{Choice, InstalledTable, Origin, Treatment};
 pub use self::names::stored_service_names;
 use self::outputs::{BlockedPorts, Progress};
@@ -59,7 +61,14 @@ impl Feature for Services {
         let (config, state) = (context.config.clone(), context.state.clone());
         if !config.services {
             delete_table(SERVICES_TABLE).map_err(Problem::from)?;
-            inputs::forget(&config);
+            kube::forget(
+                &config,
+                &[
+                    state_files::PROXY,
+                    state_files::PROXY_OWNERS,
+                    state_files::SERVICE_CIDRS,
+                ],
+            );
             return Ok(());
         }
         state.output().send_replace(Progress {
@@ -68,13 +77,20 @@ impl Feature for Services {
         });
         context.track::<Progress>();
         context.track::<BlockedPorts>();
-        let (sender, watches) = oneshot::channel();
-        context.spawn_thread("services", event_loop::start(&config, &state, watches)?)?;
-        context.spawn_endless(health::run(state.clone()));
+        let (sender, inputs) = oneshot::channel();
+        let (notices_out, notices) = watch::channel(Default::default());
+        let conflicts = Conflicts::new(&config, &state, notices_out);
+        context.spawn_thread(
+            "services",
+            event_loop::start(&config, &state, conflicts, inputs)?,
+        )?;
+        // Any host can keep these ports busy.
+        context.spawn_thread("health-checks", health::run(state.clone()))?;
         context.spawn(async move {
+            let client = kube::client(&state, &config).await?;
             // The thread ends only with the daemon.
-            let _ = sender.send(Watches::new(&kube::client(&state, &config).await?));
-            Ok(())
+            let _ = sender.send(Inputs::new(config, state, &client));
+            match kube::service_events::run(client, notices).await {}
         });
         Ok(())
     }

@@ -1,28 +1,62 @@
 //! The names of the Services at an address, which the kernel's table does not contain.
 
 use std::net::IpAddr;
-use std::path::Path;
 use std::sync::Arc;
 
-use cni::files::{self, Limit};
+use k8s_client::stored_objects;
 use model::config::Config;
 use model::socket::services::ServiceNames;
-use serde::de::DeserializeOwned;
-use services::{Compiler, Frontend, FrontendKind, Service, Snapshot};
+use model::state_files;
+use services::api::{ApiService, ApiServiceCidr};
+use services::{Compiler, Frontend, FrontendKind, Service};
 
-use super::inputs::{OBJECTS_FILE, OWNERS_FILE};
+use super::environment;
+use crate::core::cache;
+use crate::kube::former_copy::FormerCopy;
+use crate::membership::kubernetes::facts::stored_node_facts;
 
-/// The names at an address, from the copy on disk, which lags by up to two seconds. Empty if there is no copy.
+/// The names at an address, from the copies on disk, which lag by some seconds. Empty if there are none.
 pub fn stored_service_names(config: &Config, address: IpAddr) -> ServiceNames {
-    let snapshot: Snapshot = read(&OBJECTS_FILE.path(&config.state_dir));
-    let mut compiler = Compiler::default();
-    *compiler.next_environment_mut() = snapshot.environment;
-    compiler.prefer_owners(read(&OWNERS_FILE.path(&config.state_dir)));
-    for (key, service) in snapshot.services {
+    let stored = journals(config)
+        .or_else(|| FormerCopy::load(config))
+        .unwrap_or_default();
+    let mut compiler = config.service_compiler();
+    *compiler.next_environment_mut() = stored.environment;
+    compiler.prefer_owners(
+        cache::load(&state_files::PROXY_OWNERS.path(&config.state_dir)).unwrap_or_default(),
+    );
+    for (key, service) in stored.services {
         compiler.set_service(key, Some(service));
     }
     compiler.update();
     names_at(&compiler, address)
+}
+
+/// The journal of the ServiceCIDRs exists only with `services`.
+fn journals(config: &Config) -> Option<FormerCopy> {
+    let ranges =
+        stored_objects::<ApiServiceCidr>(&state_files::SERVICE_CIDRS.path(&config.state_dir))?;
+    let services = stored_objects::<ApiService>(&state_files::SERVICES.path(&config.state_dir))?;
+    let mut environment = config.service_compiler().next_environment_mut().clone();
+    environment.service_cidrs = ranges
+        .flat_map(|(_, object)| object.into_ranges())
+        .collect();
+    environment::set_nodes(&mut environment, &stored_node_facts(config)?);
+    let addresses = netlink::Handle::new()
+        .and_then(|mut handle| handle.addresses(None))
+        .unwrap_or_default();
+    environment::set_host(
+        &mut environment,
+        config,
+        addresses.iter().map(|address| address.network),
+    );
+    Some(FormerCopy {
+        environment,
+        services: services
+            .filter_map(|(key, object)| Some((key, Arc::new(object.into_model()?))))
+            .collect(),
+        ..FormerCopy::default()
+    })
 }
 
 /// Drops `compiler`, which can be a lock, before it searches the ports.
@@ -30,8 +64,9 @@ pub(super) fn names_at(
     compiler: impl std::ops::Deref<Target = Compiler>,
     address: IpAddr,
 ) -> ServiceNames {
-    let mut ranges = compiler.environment().service_cidrs.iter();
-    let is_in_service_cidr = ranges.any(|range| range.contains(address));
+    let environment = compiler.environment();
+    let is_in_service_cidr =
+        services::within(&environment.service_cidrs, address) && !environment.may_be_host(address);
     let owners: Vec<_> = compiler
         .routes()
         .filter(|(frontend, ..)| frontend.address == address)
@@ -64,9 +99,4 @@ fn port_name(service: &Service, frontend: Frontend, kind: FrontendKind) -> &str 
         (port.port.protocol, number) == (frontend.protocol, Some(frontend.port))
     });
     port.map_or("", |port| &port.port.name)
-}
-
-fn read<T: DeserializeOwned + Default>(path: &Path) -> T {
-    let bytes = files::read_up_to(path, Limit::Large).unwrap_or_default();
-    serde_json::from_slice(&bytes).unwrap_or_default()
 }

@@ -1,12 +1,13 @@
 //! What the thread of the Services shares with the other tasks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use itertools::Itertools;
 use jiff::Timestamp;
 use model::status::Warning;
 use model::{Problem, Severity};
+use nix::errno::Errno;
 use services::{Compiler, HealthCheck};
 
 use super::ABOUT;
@@ -35,19 +36,39 @@ pub(super) struct HealthAnswers {
 
 /// The health ports that cannot be opened.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct BlockedPorts(pub BTreeSet<u16>);
+pub(super) struct BlockedPorts(pub BTreeMap<u16, Errno>);
 
 impl BlockedPorts {
     pub fn warning(&self) -> Option<Warning> {
-        let first = self.0.first()?;
+        let (first, error) = self.0.first_key_value()?;
+        let ports = self
+            .0
+            .iter()
+            .filter(|(_, other)| *other == error)
+            .map(|(port, _)| port)
+            .take(LISTED_PORTS)
+            .join(", ");
+        let (text, remedy) = if *error == Errno::EADDRINUSE {
+            (
+                format!(
+                    "another process, such as kube-proxy, answers health checks at TCP port {ports}"
+                ),
+                format!("stop it; `ss -ltnp sport = {first}` shows its name"),
+            )
+        } else {
+            (
+                format!(
+                    "cannot open TCP port {ports} for health checks: {}",
+                    error.desc()
+                ),
+                "check the limits and the capabilities of the daemon; it tries again".into(),
+            )
+        };
         Some(Warning {
             about: ABOUT,
             verdict: Severity::Warning,
-            text: format!(
-                "another process, such as kube-proxy, answers health checks at TCP port {}",
-                self.0.iter().take(LISTED_PORTS).join(", ")
-            ),
-            remedy: format!("stop it; `ss -ltnp sport = {first}` shows its name"),
+            text,
+            remedy,
         })
     }
 }

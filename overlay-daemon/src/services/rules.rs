@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnetwork::{IpNetwork, ip_mask_to_prefix};
+use model::names::TRANSLATED_MARK;
 use netlink::nft::KeyPart::{
     Destination, MaskedSource, Number, OriginalDestination, OriginalPort, OriginalSource, Port,
     Protocol, Random, Source,
@@ -27,26 +28,20 @@ const SOURCES: &str = "sources";
 const LOCAL_POLICY: &str = "local-policy";
 const UNSERVED: &str = "unserved";
 const REFUSE: &str = "refuse";
-const UNALLOCATED: &str = "unallocated";
+const BETWEEN_HOSTS: &str = "between-hosts";
 const TRANSLATED: &str = "translated";
 const AFFINITY: &str = "affinity";
 const MASQUERADE: &str = "source-nat";
 const SPECIAL_MASQUERADE: &str = "special-source-nat";
 const LOCAL_POD: &str = "local-pod";
 const INPUT: &str = "input";
-const INVALID: &str = "invalid";
+const FORWARD: &str = "forward";
 const REDIRECTS: &str = "redirects";
 
-/// The first translation wins, so these precede those of kube-proxy. The kernel skips the late ones if another proxy has translated.
-const ENTRIES: [(&str, Hook, &str); 4] = [
-    ("prerouting", Hook::DNAT_PREROUTING.shifted(-5), SERVICES),
-    ("output", Hook::DNAT_OUTPUT.shifted(-5), SERVICES),
-    (
-        "late-prerouting",
-        Hook::DNAT_PREROUTING.shifted(10),
-        UNALLOCATED,
-    ),
-    ("late-output", Hook::DNAT_OUTPUT.shifted(10), UNALLOCATED),
+/// The first translation wins, so these precede those of kube-proxy.
+const ENTRIES: [(&str, Hook); 2] = [
+    ("prerouting", Hook::DNAT_PREROUTING.shifted(-5)),
+    ("output", Hook::DNAT_OUTPUT.shifted(-5)),
 ];
 /// The chains that [`Layout::rewrite`] fills.
 const CHAINS: [(&str, Option<Hook>); 16] = [
@@ -57,15 +52,15 @@ const CHAINS: [(&str, Option<Hook>); 16] = [
     (LOCAL_POLICY, None),
     (UNSERVED, None),
     (REFUSE, None),
-    (UNALLOCATED, None),
+    (BETWEEN_HOSTS, None),
     (AFFINITY, None),
     (MASQUERADE, None),
     (SPECIAL_MASQUERADE, None),
     (LOCAL_POD, None),
     (TRANSLATED, Some(Hook::EARLY_SNAT_POSTROUTING)),
     (INPUT, Some(Hook::FIRST_SNAT_INPUT)),
-    // After connection tracking.
-    (INVALID, Some(Hook::RAW_PREROUTING.shifted(150))),
+    // Before the chain FORWARD of iptables.
+    (FORWARD, Some(Hook::FORWARD.shifted(-5))),
     (REDIRECTS, Some(Hook::OUTPUT)),
 ];
 
@@ -86,7 +81,8 @@ pub(super) struct Layout {
     bridge: String,
     pod_cidrs: Vec<IpNetwork>,
     cluster_cidrs: Vec<IpNetwork>,
-    service_cidrs: Vec<IpNetwork>,
+    /// Whether BGP attracts packets to external addresses.
+    has_announced: bool,
     parameters: Vec<Parameter>,
 }
 
@@ -97,7 +93,7 @@ impl Layout {
             bridge: bridge.to_owned(),
             pod_cidrs: environment.pod_cidrs.clone(),
             cluster_cidrs: environment.cluster_cidrs.clone(),
-            service_cidrs: environment.service_cidrs.clone(),
+            has_announced: !environment.announced.is_empty(),
             parameters: compiler.parameters().collect(),
         }
     }
@@ -107,12 +103,12 @@ impl Layout {
         for (name, hook) in CHAINS {
             transaction.add_chain(&Chain { name, hook });
         }
-        for (name, hook, target) in ENTRIES {
+        for (name, hook) in ENTRIES {
             transaction.add_chain(&Chain {
                 name,
                 hook: Some(hook),
             });
-            transaction.add_rule(name, Expr::goto(target), None);
+            transaction.add_rule(name, Expr::goto(SERVICES), None);
         }
         for group in [Group::Main, Group::Local] {
             add_choice(transaction, group);
@@ -133,6 +129,7 @@ impl Layout {
             self.destination_rules(),
             self.source_rules(),
             self.filter_rules(),
+            self.forward_rules(),
         ]
         .concat()
         {
@@ -175,11 +172,13 @@ impl Layout {
         for inside in self.inside_clients() {
             rules.push((LOCAL_POLICY, inside.then(Expr::return_from_chain())));
         }
-        for range in &self.service_cidrs {
-            // IPVS makes its addresses local ones.
-            let unallocated =
-                Expr::destination(*range, Op::Equal).then(Expr::destination_is_remote(Op::Equal));
-            rules.push((UNALLOCATED, unallocated.then(Expr::drop_packet())));
+        for family in IpFamily::ALL.into_iter().filter(|_| self.has_announced) {
+            let from_router = Concatenation::new(family, &[Destination])
+                .in_set(&Set::Announced.name(family))
+                .then(Expr::input_interface(&self.bridge, Op::NotEqual))
+                .then(Expr::source_is_local(Op::NotEqual))
+                .then(Expr::destination_is_remote(Op::Equal));
+            rules.push((SERVICES, from_router.then(Expr::goto(REFUSE))));
         }
         rules.extend([
             (FRONTEND, Expr::goto(choice_chain(Group::Main))),
@@ -258,17 +257,29 @@ impl Layout {
         rules
     }
 
+    /// Marks the translated connections that the rules for pods in the iptables chain FORWARD do not accept.
+    fn forward_rules(&self) -> Rules {
+        let is_new = Expr::ct_status_unconfirmed().then(Expr::ct_status_dnat());
+        let mut rules = vec![(FORWARD, is_new.then(Expr::goto(BETWEEN_HOSTS)))];
+        for cidr in &self.cluster_cidrs {
+            for of_pod in [
+                Expr::destination(*cidr, Op::Equal),
+                Expr::source(*cidr, Op::Equal),
+            ] {
+                rules.push((BETWEEN_HOSTS, of_pod.then(Expr::return_from_chain())));
+            }
+        }
+        for (family, protocol) in families_and_protocols() {
+            let is_ours = protocol.then(original(family).in_set(&Set::Frontends.name(family)));
+            rules.push((
+                BETWEEN_HOSTS,
+                is_ours.then(Expr::set_ct_mark_bits(TRANSLATED_MARK)),
+            ));
+        }
+        rules
+    }
+
     fn filter_rules(&self) -> Rules {
-        // Such a reply is not translated, and its receiver would reset the connection.
-        let invalid = self.cluster_cidrs.iter().map(|cidr| {
-            let tcp = has_protocol(services::Protocol::Tcp);
-            (
-                INVALID,
-                Expr::ct_state_invalid()
-                    .then(tcp)
-                    .then(Expr::source(*cidr, Op::Equal)),
-            )
-        });
         // Without br_netfilter, replies are translated only if the pods of a node reach each other through the gateway.
         let redirects = IpFamily::ALL.map(|family| {
             (
@@ -277,8 +288,8 @@ impl Layout {
                     .then(Expr::redirect(family == IpFamily::Ipv4)),
             )
         });
-        invalid
-            .chain(redirects)
+        redirects
+            .into_iter()
             .map(|(chain, packets)| (chain, packets.then(Expr::drop_packet())))
             .collect()
     }

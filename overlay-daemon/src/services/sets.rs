@@ -26,6 +26,7 @@ pub(super) enum Set {
     Restricted,
     Sources,
     Addresses,
+    Announced,
     Hairpins,
     /// From frontend and client to endpoint. Only rules add elements.
     Affinity,
@@ -40,7 +41,7 @@ pub(super) enum Operation {
 
 impl Set {
     /// Those with the compiler's elements.
-    pub const COMPILED: [Self; 15] = [
+    pub const COMPILED: [Self; 16] = [
         Self::Frontends,
         Self::Slots(Group::Main),
         Self::Slots(Group::Local),
@@ -55,6 +56,7 @@ impl Set {
         Self::Restricted,
         Self::Sources,
         Self::Addresses,
+        Self::Announced,
         Self::Hairpins,
     ];
 
@@ -74,6 +76,7 @@ impl Set {
             Self::Restricted => "restricted",
             Self::Sources => "sources",
             Self::Addresses => "addresses",
+            Self::Announced => "announced",
             Self::Hairpins => "hairpins",
             Self::Affinity => "affinity",
         };
@@ -91,7 +94,9 @@ impl Set {
                 Type::Ipv6ServiceClientNumbered,
             ),
             Self::Affinity => family.choose(Type::Ipv4ServiceClient, Type::Ipv6ServiceClient),
-            Self::Addresses => family.choose(Type::Ipv4Address, Type::Ipv6Address),
+            Self::Addresses | Self::Announced => {
+                family.choose(Type::Ipv4Address, Type::Ipv6Address)
+            }
             Self::Hairpins => family.choose(Type::Ipv4Pair, Type::Ipv6Pair),
             _ => family.choose(Type::Ipv4Service, Type::Ipv6Service),
         }
@@ -181,6 +186,7 @@ pub(super) fn encode(element: Element) -> Option<Encoded> {
             )
         }
         Element::Address(address) => (Set::Addresses, address, address.into()),
+        Element::Announced(address) => (Set::Announced, address, address.into()),
         Element::Hairpin(address) => (Set::Hairpins, address, Key::pair(address)),
         Element::Parameter(_) => return None,
     };

@@ -46,11 +46,11 @@ impl StaleState {
             if frontend.protocol == Protocol::Udp && !only_gains {
                 self.flows.insert(*frontend);
             }
-            // Those to an unallocated ClusterIP were dropped, and those to a NodePort refused.
-            let is_external = |route: &Route| {
-                !matches!(route.kind, FrontendKind::ClusterIp | FrontendKind::NodePort)
-            };
-            self.handshakes |= old.is_none() && new.as_ref().is_some_and(is_external);
+            // Those to a NodePort were refused.
+            self.handshakes |= old.is_none()
+                && new
+                    .as_ref()
+                    .is_some_and(|route| route.kind != FrontendKind::NodePort);
             if old.as_ref().is_some_and(|old| old.affinity.is_some()) {
                 self.affinities.insert(IpFamily::of(frontend.address));
             }
@@ -101,12 +101,8 @@ impl StaleState {
     }
 
     fn delete_handshakes(&mut self, compiler: &Compiler) -> netlink::Result<()> {
-        let addresses: BTreeSet<_> = compiler
-            .routes()
-            .map(|(frontend, ..)| frontend.address)
-            .collect();
         let handshakes = self.conntrack.unanswered(|entry| {
-            entry.responder == entry.destination && addresses.contains(&entry.destination)
+            entry.responder == entry.destination && compiler.has_address(entry.destination)
         })?;
         self.conntrack.delete_entries(handshakes)
     }

@@ -1,5 +1,6 @@
-//! What only the daemon needs from this host: clocks, sockets, eBPF, TLS with raw keys, systemd, and the process that holds a port.
+//! What only the daemon needs from this host: addresses, clocks, sockets, eBPF, TLS with raw keys, systemd, and the process that holds a port.
 
+pub mod addresses;
 pub mod clocks;
 pub mod ebpf;
 pub mod name_conflict;

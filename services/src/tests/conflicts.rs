@@ -73,14 +73,14 @@ fn external_ip_cannot_take_the_address_of_a_load_balancer() {
     assert!(
         !world
             .elements
-            .contains(&Element::Address(ip("203.0.113.1")))
+            .contains(&Element::Announced(ip("203.0.113.1")))
     );
     world.compiler.next_environment_mut().announced = vec!["203.0.113.0/24".parse().unwrap()];
     world.update();
     assert!(
         world
             .elements
-            .contains(&Element::Address(ip("203.0.113.1")))
+            .contains(&Element::Announced(ip("203.0.113.1")))
     );
 }
 

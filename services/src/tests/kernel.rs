@@ -17,8 +17,6 @@ pub fn outcome(
     if !has(Element::Frontend(to)) {
         return if has(Element::Address(to.address)) {
             Outcome::Rejected
-        } else if within(&environment.service_cidrs, to.address) {
-            Outcome::Dropped
         } else {
             Outcome::Untouched
         };

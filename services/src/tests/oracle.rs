@@ -75,13 +75,10 @@ pub fn outcome(world: &World, environment: &Environment, client: IpAddr, to: Fro
             );
         }
     }
-    match (
-        is_cluster_ip,
-        any_contains(&environment.service_cidrs, to.address),
-    ) {
-        (true, _) => Outcome::Rejected,
-        (false, true) => Outcome::Dropped,
-        (false, false) => Outcome::Untouched,
+    if is_cluster_ip {
+        Outcome::Rejected
+    } else {
+        Outcome::Untouched
     }
 }
 

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::world::{World, ip};
 use super::{kernel, oracle};
-use crate::{Compiler, Frontend, Protocol, Snapshot};
+use crate::{Compiler, Frontend, FrontendKind, Protocol, Served};
 
 const SERVICES: u16 = 2;
 const CLIENTS: [&str; 9] = [
@@ -135,12 +135,20 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn applied_changes_equal_the_oracle_and_a_restored_compiler(batches in vec(vec(step(), 1..4), 1..10)) {
+    fn applied_changes_equal_the_oracle_and_a_restored_compiler(batches in vec(vec(step(), 1..4), 1..10), limit in 1..60_usize) {
         let mut world = World::new();
         for batch in batches {
             batch.into_iter().for_each(|step| apply(&mut world, step));
-            world.update();
+            world.update_portion(limit);
             prop_assert_eq!(&world.elements, &world.compiler.elements().collect());
+        }
+        while world.compiler.has_backlog() {
+            world.update_portion(limit);
+        }
+        let store = world.compiler.store();
+        for (frontend, key, route) in world.compiler.routes().filter(|(.., route)| route.kind >= FrontendKind::LoadBalancer) {
+            let served = store.served(key, frontend.address, "n1");
+            prop_assert!(route.choices(false).is_empty() || served != Served::Nowhere, "{} is served, but not announced", frontend);
         }
         let environment = world.compiler.environment();
         for to in destinations() {
@@ -150,11 +158,10 @@ proptest! {
             }
         }
 
-        let snapshot: Snapshot = serde_json::from_value(json!(world.compiler.snapshot())).unwrap();
         let mut restored = Compiler::default();
-        *restored.next_environment_mut() = snapshot.environment;
-        snapshot.slices.into_iter().for_each(|(key, slice)| restored.set_slice(key, Some(slice)));
-        snapshot.services.into_iter().for_each(|(key, service)| restored.set_service(key, Some(service)));
+        *restored.next_environment_mut() = environment.clone();
+        store.slices().iter().for_each(|(key, slice)| restored.set_slice(key.clone(), Some(slice.clone())));
+        store.services().iter().for_each(|(key, service)| restored.set_service(key.clone(), Some(service.clone())));
         restored.update();
         prop_assert_eq!(restored.elements().collect::<BTreeSet<_>>(), world.elements);
     }

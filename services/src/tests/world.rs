@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::api::{ApiService, ApiSlice};
@@ -40,8 +42,8 @@ pub fn environment() -> Environment {
         pod_cidrs: networks(["10.1.1.0/24", "fd01:1::/64"]),
         cluster_cidrs: networks(["10.1.0.0/16", "fd01::/16"]),
         service_cidrs: networks(["10.96.0.0/16", "fd96::/112"]),
-        announced: Vec::new(),
         all_node_addresses: ["192.0.2.1", "192.0.2.2", "fd00::1"].map(ip).into(),
+        ..Environment::default()
     }
 }
 
@@ -57,6 +59,11 @@ pub fn slice(service: &str, addresses: impl IntoIterator<Item = String>) -> Valu
     })
 }
 
+fn stored<T: Serialize + DeserializeOwned>(object: &Value) -> Option<T> {
+    let decoded: Option<T> = serde_json::from_value(object.clone()).unwrap();
+    serde_json::from_value(json!(decoded)).unwrap()
+}
+
 impl World {
     pub fn new() -> Self {
         let mut compiler = Compiler::default();
@@ -69,9 +76,9 @@ impl World {
         }
     }
 
-    /// `null` deletes it.
+    /// `null` deletes it. The object takes the detour of the copy on disk.
     pub fn set_service(&mut self, name: &str, object: Value) {
-        let model = serde_json::from_value::<Option<ApiService>>(object.clone()).unwrap();
+        let model = stored::<ApiService>(&object);
         self.compiler.set_service(
             format!("x/{name}").into(),
             model.and_then(ApiService::into_model).map(Arc::new),
@@ -81,7 +88,7 @@ impl World {
 
     /// `null` deletes it.
     pub fn set_slice(&mut self, name: &str, object: Value) {
-        let model = serde_json::from_value::<Option<ApiSlice>>(object.clone()).unwrap();
+        let model = stored::<ApiSlice>(&object);
         self.compiler.set_slice(
             format!("x/{name}").into(),
             model.and_then(ApiSlice::into_model).map(Arc::new),
@@ -91,7 +98,11 @@ impl World {
 
     /// Fails where the kernel would: for a missing element that is deleted, or an existing one that is added.
     pub fn update(&mut self) -> Changes {
-        let changes = self.compiler.update();
+        self.update_portion(usize::MAX)
+    }
+
+    pub fn update_portion(&mut self, limit: usize) -> Changes {
+        let changes = self.compiler.update_portion(limit);
         let [deleted, added] = changes.elements();
         for element in deleted {
             assert!(self.elements.remove(&element), "{element:?}");

@@ -8,7 +8,7 @@ use axum::body::{Body, Bytes};
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
 use axum::{Json, Router};
 use serde_json::{Value, json};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -148,6 +148,8 @@ impl FakeObjects {
                 "/apis/policy.networking.k8s.io/v1alpha2/{plural}",
                 get(list_or_watch_custom),
             )
+            .route("/apis/apiextensions.k8s.io/v1/{plural}", get(list_or_watch))
+            .route("/api/v1/namespaces/{namespace}/events", post(create_event))
             .with_state(self.clone())
     }
 
@@ -240,6 +242,11 @@ impl Inner {
         }
         json!({"kind": "List", "apiVersion": "v1", "metadata": metadata, "items": items})
     }
+}
+
+async fn create_event(State(objects): State<FakeObjects>, Json(event): Json<Value>) -> StatusCode {
+    objects.set("events", event);
+    StatusCode::CREATED
 }
 
 /// The API server knows a kind as soon as its CustomResourceDefinition exists.

@@ -59,7 +59,7 @@ pub fn address_is_announced_by_nodes_with_ready_endpoints() -> Result {
         json!({
             "apiVersion": "v1", "kind": "Service", "metadata": {"namespace": "default", "name": "web"},
             "spec": {
-                "type": "LoadBalancer", "externalTrafficPolicy": "Local",
+                "type": "LoadBalancer", "clusterIP": "10.96.0.5", "externalTrafficPolicy": "Local",
                 "externalIPs": [EXTERNAL_IP, OTHER_EXTERNAL_IP],
             },
             "status": {"loadBalancer": {"ingress": ingress}},

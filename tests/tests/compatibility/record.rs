@@ -98,7 +98,7 @@ fn record_node(release: &Release, setup: &str, mut testbed: Testbed) -> Result {
     let complete_files = match setup {
         "gossip" => vec![("gossip.json", peer_cidr)],
         "kubernetes" => vec![("kubernetes.json", peer_cidr)],
-        "policy" => vec![("kubernetes.json", peer_cidr), ("policy.json", &address)],
+        "policy" => vec![("kubernetes.json", peer_cidr), ("pods.jsonl", &address)],
         "names" => vec![("gossip.json", peer_cidr), ("names.json", peer_cidr)],
         "services" => vec![
             ("proxy-owners.json", "web"),

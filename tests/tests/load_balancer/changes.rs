@@ -5,7 +5,6 @@ use anyhow::{Context, ensure};
 use lab::Result;
 use lab::failure::{Failure, ensure_fails};
 use lab::inspect::{ip_one, ruleset, sh};
-use lab::kubernetes::new_node;
 use lab::probe::{TcpEcho, exchange};
 use serde_json::json;
 
@@ -32,11 +31,11 @@ pub fn holder_follows_endpoints_and_labels() -> Result {
 
     segment.0.set_endpoints(&[0, 1]);
     let holder = segment.holder()?;
-    let (name, endpoints, number) = lab::overlay::NODES[holder];
-    let (name, mut node) = new_node(name, &endpoints.join(","), number);
-    node["metadata"]["labels"] =
-        json!({"node.kubernetes.io/exclude-from-external-load-balancers": ""});
-    segment.0.server.update_nodes(vec![(name, node)]);
+    segment.change_node(
+        holder,
+        ["metadata", "labels"],
+        json!({"node.kubernetes.io/exclude-from-external-load-balancers": ""}),
+    );
     segment.wait_for_answering(&[1 - holder])?;
     segment.0.objects.delete("services", "default/web");
     segment.wait_for_answering(&[])

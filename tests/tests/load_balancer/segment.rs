@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use anyhow::{Context, ensure};
 use lab::inspect::{addresses, ip_one, sh};
 use lab::{Result, Space, wait};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::services::testbed::{PORT, Testbed, at, service};
 
@@ -16,7 +16,11 @@ pub struct Segment(pub Testbed);
 impl Segment {
     /// The endpoint is on n3, which is in another segment.
     pub fn new() -> Result<Self> {
-        let segment = Self(Testbed::new(POOL)?);
+        Self::with_pools(POOL)
+    }
+
+    pub fn with_pools(pools: &str) -> Result<Self> {
+        let segment = Self(Testbed::new(pools)?);
         segment.0.set_endpoints(&[2]);
         segment.set_policy("Cluster");
         Ok(segment)
@@ -26,6 +30,14 @@ impl Segment {
         let mut web = service(&json!({"type": "LoadBalancer", "externalTrafficPolicy": policy}));
         web["status"] = json!({"loadBalancer": {"ingress": ADDRESSES.map(|ip| json!({"ip": ip}))}});
         self.0.objects.set("services", web);
+    }
+
+    /// Replaces a Node by a new one with this field.
+    pub fn change_node(&self, index: usize, [section, field]: [&str; 2], value: Value) {
+        let (name, endpoints, number) = lab::overlay::NODES[index];
+        let (name, mut node) = lab::kubernetes::new_node(name, &endpoints.join(","), number);
+        node[section][field] = value;
+        self.0.server.update_nodes(vec![(name, node)]);
     }
 
     pub fn client(&self) -> &Space {

@@ -26,7 +26,7 @@ pub fn policies_that_are_not_in_force_keep_only_new_pods_away() -> Result {
     testbed.members[0].stop(true)?;
     sh(
         testbed.members[0].node.space(),
-        "rm -f /var/lib/heddle/policy.json",
+        "rm -f /var/lib/heddle/networkpolicies.jsonl",
     )?;
     testbed.objects.forbid("networkpolicies");
     testbed.members[0].start()?;
@@ -57,7 +57,7 @@ pub fn stored_policies_are_current_after_sigterm() -> Result {
     testbed.members[0].stop(false)?;
     let stored = sh(
         testbed.members[0].node.space(),
-        "cat /var/lib/heddle/policy.json",
+        "cat /var/lib/heddle/networkpolicies.jsonl",
     )?;
     ensure!(stored.contains("default/last"), "{stored}");
     Ok(())

@@ -80,7 +80,7 @@ pub fn table_survives_restarts_drift_and_a_missing_api_server() -> Result {
     wait::until(wait::TIMEOUT, "the copy on disk", || {
         ensure!(
             bed.node(0)
-                .run(|| Path::new("/var/lib/heddle/proxy.json").exists())
+                .run(|| Path::new("/var/lib/heddle/services.jsonl").exists())
         );
         Ok(())
     })?;

@@ -112,6 +112,20 @@ impl Testbed {
         }
     }
 
+    /// Waits for a Kubernetes Event on the Service `name` with a reason, and a text in its message.
+    pub fn wait_for_event(&self, name: &str, reason: &str, text: &str) -> Result {
+        wait::until(wait::TIMEOUT, text, || {
+            let events = self.objects.all("events");
+            let is_wanted = |event: &Value| {
+                event["involvedObject"]["name"] == name
+                    && event["reason"] == reason
+                    && event["message"].to_string().contains(text)
+            };
+            ensure!(events.iter().any(is_wanted), "{events:?}");
+            Ok(())
+        })
+    }
+
     /// The output of `nft list` for the table of n1, or for a part of it such as `set NAME`.
     pub fn listing(&self, part: &str) -> Result<String> {
         let (kind, name) = part.split_once(' ').unwrap_or((part, ""));

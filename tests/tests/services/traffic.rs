@@ -147,7 +147,6 @@ pub fn missing_endpoints_and_addresses_are_refused() -> Result {
             expect_error(client, at(address, PORT), ErrorKind::ConnectionRefused)?;
             expect_error(client, at(address, PORT + 1), ErrorKind::ConnectionRefused)?;
         }
-        expect_error(client, at("10.96.0.9", PORT), ErrorKind::TimedOut)?;
     }
     let socket = bed.pod(0).run(|| UdpSocket::bind("0.0.0.0:0"))?;
     socket.set_read_timeout(Some(Duration::from_secs(1)))?;

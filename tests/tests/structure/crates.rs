@@ -26,15 +26,15 @@ const CRATES: [(&str, &str); 19] = [
         "bgp cni gossip inet ipam names netlink policy services",
     ),
     ("tasks", ""),
-    ("k8s-client", "cni model tasks"),
-    ("controller", "inet k8s-client model tasks"),
+    ("k8s-client", "cni model services tasks"),
+    ("controller", "inet k8s-client model services tasks"),
     (
         "overlay-daemon",
         "bgp cni dbus flows gossip inet ipam k8s-client model names netlink policy services tasks",
     ),
     (
         "heddle",
-        "cni controller flows inet installer ipam k8s-client model netlink overlay-daemon policy",
+        "cni controller flows inet installer ipam k8s-client model netlink overlay-daemon policy services",
     ),
 ];
 

@@ -17,7 +17,7 @@ const PUBLISHED: [&str; 13] = [
     "policy::explainer",
     "policy::explanation",
     "load_balancer::holders",
-    "load_balancer::service_watch",
+    "membership::kubernetes::facts",
     "membership::source",
     "overlay::report",
     "overlay::plan::peers",

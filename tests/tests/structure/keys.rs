@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use anyhow::{Context, ensure};
 use lab::Result;
-use model::config::{Bgp, BgpPeer, Config, LoadBalancer, Pool, SourceExemption};
+use model::config::{Bgp, BgpPeer, Config, Conntrack, LoadBalancer, Pool, SourceExemption};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -25,6 +25,7 @@ pub fn sections() -> Result<String> {
     Ok([
         section::<Config>(&source, "Top level", &json!({}))?,
         section::<SourceExemption>(&source, "`[[source_exemptions]]`", &json!({}))?,
+        section::<Conntrack>(&source, "`[conntrack]`", &json!({}))?,
         section::<Bgp>(&source, "`[bgp]`", &json!({"asn": 1, "peers": []}))?,
         section::<BgpPeer>(&source, "`[[bgp.peers]]`", &peer)?,
         section::<LoadBalancer>(&source, "`[load_balancer]`", &json!({"pools": []}))?,
@@ -95,7 +96,7 @@ fn describe(source: &str, rust_type: &str) -> Result<String> {
     }
     let words = match rust_type {
         "bool" => "boolean",
-        "u8" | "u16" | "u32" | "u64" => "integer",
+        "u8" | "u16" | "u32" | "u64" | "usize" => "integer",
         "String" | "Secret" => "string",
         "PathBuf" => "path",
         "IpAddr" | "PeerAddress" => "address",
@@ -105,9 +106,8 @@ fn describe(source: &str, rust_type: &str) -> Result<String> {
         "AddressRange" => "CIDR, or `\"FIRST-LAST\"`",
         "Community" => "`\"ASN:N\"`, or `\"ASN:N:N\"` for a large community",
         "FastPath" => "`\"auto\"` or boolean",
-        "Bgp" | "BgpPeer" | "ChainedPlugin" | "LoadBalancer" | "Pool" | "SourceExemption" => {
-            "table"
-        }
+        "Bgp" | "BgpPeer" | "ChainedPlugin" | "Conntrack" | "Labels" | "LoadBalancer" | "Pool"
+        | "SourceExemption" => "table",
         _ => return Ok(format!("`{}`", values(source, rust_type)?.join("`, `"))),
     };
     Ok(words.into())

@@ -126,7 +126,7 @@ impl Tracer<'_> {
         }
         if self.names.is_in_service_cidr {
             self.pass(hop(dst).lost(
-                format!("{dst} is in the range of the ClusterIPs, but no Service has it, so the packet is dropped"),
+                format!("{dst} is in the range of the ClusterIPs, but no Service has it"),
                 "heddle services shows the addresses",
             ))?;
         }

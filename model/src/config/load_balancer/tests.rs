@@ -61,6 +61,24 @@ fn mistakes_name_key_and_value() {
             "write one of \"layer2\"",
         ),
         (
+            second("name = 'b', addresses = ['fd00::/64'], namespaces = ['Shop']"),
+            "\"Shop\" is not the name of a namespace",
+        ),
+        (
+            second("name = 'b', addresses = ['fd00::/64'], node_selectors = [{'a=b' = ''}]"),
+            "is not a label",
+        ),
+        (
+            second("name = 'b', addresses = ['fd00::/64'], interfaces = ['eth*']"),
+            "is not the name of an interface",
+        ),
+        (
+            second(
+                "name = 'b', addresses = ['fd00::/64'], interfaces = ['eth0'], announce = 'none'",
+            ),
+            "has no effect",
+        ),
+        (
             format!("class = ''\n{}", pool("'fd00::/64'")),
             "\"load_balancer.class\"",
         ),
@@ -69,6 +87,21 @@ fn mistakes_name_key_and_value() {
             .unwrap_err()
             .to_string();
         assert!(error.contains(expected), "{table}: {error}");
+    }
+}
+
+#[test]
+fn invalid_keys_of_services_are_named_with_their_value() {
+    for (key, value) in [
+        ("max_service_elements", "0"),
+        ("node_port_addresses", "['127.0.0.0/8']"),
+        ("conntrack.udp_seconds", "3000000"),
+    ] {
+        let error = load(&format!("{key} = {value}")).unwrap_err().to_string();
+        assert!(
+            error.contains(key) && error.contains(value.trim_matches(['[', '\'', ']'])),
+            "{error}"
+        );
     }
 }
 
@@ -86,8 +119,8 @@ fn pools_are_announced_as_configured() {
         "fd00::/48"
     );
     assert_eq!(
-        config.announced_ranges().iter().join(" "),
-        "fd00::/48 192.0.2.10/31 192.0.2.12/32"
+        config.pool_networks(Announce::Layer2).iter().join(" "),
+        "192.0.2.10/31 192.0.2.12/32"
     );
     let table = config.load_balancer.unwrap();
     let pool_of = |address: &str| Some(table.pool_of(address.parse().unwrap())?.name.as_str());

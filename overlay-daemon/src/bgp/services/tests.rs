@@ -18,7 +18,18 @@ fn start(file: &Path, range: &str) -> (Context, Server, watch::Receiver<ServiceA
     let mut context = Context::new(Config::default(), &[]);
     let cache = Cache::new(&context.state, file.to_owned(), "");
     let (out, addresses) = watch::channel(ServiceAddresses::default());
-    context.spawn_endless(async move { follow(&client, "n1", &speaker, &cache, &out).await });
+    let config = Config {
+        state_dir: file.parent().unwrap().into(),
+        bgp: Some(speaker.clone()),
+        ..Config::default()
+    };
+    let reader = ServiceStore::default().reader(&client, &config);
+    let (_, nodes) = watch::channel(NodeFacts {
+        origin: Origin::ApiServer,
+        ..NodeFacts::default()
+    });
+    context
+        .spawn_endless(async move { follow(reader, nodes, &config, &speaker, &cache, &out).await });
     (context, server, addresses)
 }
 
@@ -38,11 +49,13 @@ async fn addresses_survive_errors_and_a_restart_without_the_api_server() {
     let (context, mut server, current) = start(&file, "203.0.113.0/24");
     let service = json!({
         "metadata": {"namespace": "ns", "name": "web"},
+        "spec": {"type": "LoadBalancer", "clusterIP": "10.96.0.5"},
         "status": {"loadBalancer": {"ingress": [{"ip": "203.0.113.5"}, {"ip": "203.0.113.200"}, {"hostname": "a"}]}},
     });
     let slice = json!({
         "metadata": {"namespace": "ns", "name": "web-1", "labels": {"kubernetes.io/service-name": "web"}},
-        "endpoints": [{"nodeName": "n2"}],
+        "addressType": "IPv4",
+        "endpoints": [{"addresses": ["10.1.2.2"], "conditions": {"ready": false, "serving": true, "terminating": true}}],
     });
     while current.borrow().problem.is_none() || current.borrow().addresses.is_none() {
         let request = server.request().await;

@@ -18,7 +18,7 @@ struct Node {
     kernel: BTreeSet<IpAddr>,
     expiry: u64,
     answers: Answers,
-    inbox: Vec<(String, Claim)>,
+    inbox: Vec<(String, Handicap, Claim)>,
 }
 
 struct Segment {
@@ -92,6 +92,11 @@ impl Segment {
 
     fn deliver(&mut self, index: usize, actions: &Actions) {
         let (name, side) = (self.nodes[index].name.clone(), self.nodes[index].side);
+        let handicap = self.nodes[index]
+            .election
+            .as_ref()
+            .map(|election| election.standing.as_holder)
+            .unwrap_or_default();
         let is_near = |node: &Node| node.side == side && node.name != name;
         let is_answered = |address: &&IpAddr| {
             self.nodes
@@ -120,8 +125,12 @@ impl Segment {
             return;
         }
         for node in self.nodes.iter_mut().filter(|node| is_near(node)) {
-            node.inbox
-                .extend(actions.heartbeat.iter().map(|claim| (name.clone(), *claim)));
+            node.inbox.extend(
+                actions
+                    .heartbeat
+                    .iter()
+                    .map(|claim| (name.clone(), handicap, *claim)),
+            );
         }
     }
 
@@ -151,7 +160,7 @@ impl Node {
         };
         inbox
             .into_iter()
-            .for_each(|(sender, claim)| election.receive(&sender, claim));
+            .for_each(|(sender, handicap, claim)| election.receive(&sender, handicap, claim));
         let actions = election.tick(&self.answers);
         self.kernel = election.held().collect();
         self.expiry = now + LIFETIME;
@@ -190,6 +199,42 @@ fn restart_moves_nothing_and_a_dead_daemon_is_replaced() {
     segment.nodes[before[0]].election = None;
     segment.run(LIFETIME + 16);
     assert!(!segment.holders().contains(&before[0]));
+}
+
+#[test]
+fn addresses_move_without_a_gap_only_to_a_node_with_a_better_standing() {
+    use Handicap::{Cordoned, None, WithoutApiServer};
+    let mut segment = Segment::new(3, 20);
+    segment.run(50);
+    let spread = segment.holders();
+    for (handicaps, expected) in [
+        ([Cordoned; 3], spread),
+        ([Cordoned, None, Cordoned], vec![1; 20]),
+        ([Cordoned, WithoutApiServer, WithoutApiServer], vec![0; 20]),
+        ([None; 3], vec![0; 20]),
+    ] {
+        for (election, handicap) in segment
+            .nodes
+            .iter_mut()
+            .flat_map(|node| &mut node.election)
+            .zip(handicaps)
+        {
+            election.standing = Standing {
+                as_holder: handicap,
+                as_successor: handicap,
+            };
+        }
+        for _ in 0..30 {
+            segment.run(1);
+            assert!(
+                segment
+                    .addresses
+                    .iter()
+                    .all(|address| !segment.answering(*address).is_empty())
+            );
+        }
+        assert_eq!(segment.holders(), expected);
+    }
 }
 
 #[test]

@@ -1,9 +1,10 @@
 //! The fields of a Node that Heddle uses.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use k8s_client::{Kind, Resource};
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// Annotation on a Node: its underlay addresses, separated by commas.
 pub(super) const ENDPOINTS: &str = "heddle.dev/endpoints";
@@ -23,7 +24,7 @@ const EXCLUSION: &str = "node.kubernetes.io/exclude-from-external-load-balancers
 const SHUTTING_DOWN: &str = "node is shutting down";
 
 /// A few hundred bytes of at least 16 KB.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct KubeNode {
     pub metadata: NodeMetadata,
     #[serde(default)]
@@ -46,6 +47,16 @@ pub(super) struct Availability {
 }
 
 impl KubeNode {
+    /// The IP addresses in the status, with their types.
+    pub fn addresses(&self) -> impl Iterator<Item = (&str, IpAddr)> {
+        let entries = self
+            .status
+            .addresses
+            .iter()
+            .filter(|entry| model::is_ip_type(&entry.kind));
+        entries.filter_map(|entry| Some((entry.kind.as_str(), entry.address.parse().ok()?)))
+    }
+
     pub fn availability(&self) -> Availability {
         let mut conditions = self.status.conditions.iter();
         Availability {
@@ -59,10 +70,12 @@ impl KubeNode {
 }
 
 /// Used fields of `ObjectMeta`.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct NodeMetadata {
     pub name: String,
+    /// The journal would otherwise get each update of the status.
+    #[serde(skip_serializing)]
     pub resource_version: String,
     pub deletion_timestamp: Option<String>,
     #[serde(deserialize_with = "own_annotations")]
@@ -71,7 +84,7 @@ pub(super) struct NodeMetadata {
 }
 
 /// Used fields of `NodeSpec`.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Spec {
     #[serde(rename = "podCIDR")]
@@ -80,10 +93,16 @@ pub(super) struct Spec {
     pub pod_cidrs: Vec<String>,
     /// Whether the Node is cordoned.
     pub unschedulable: bool,
+    pub taints: Vec<Taint>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Taint {
+    pub key: String,
 }
 
 /// Used fields of `NodeStatus`.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Status {
     pub addresses: Vec<Address>,
@@ -91,7 +110,7 @@ pub(super) struct Status {
 }
 
 /// `NodeAddress`: an IP address or a name.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Address {
     #[serde(rename = "type", default)]
     pub kind: String,
@@ -99,7 +118,7 @@ pub(super) struct Address {
 }
 
 /// Used fields of `NodeCondition`.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Condition {
     #[serde(rename = "type")]
     pub kind: String,

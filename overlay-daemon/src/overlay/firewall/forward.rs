@@ -1,10 +1,11 @@
-//! Accepts packets of pods in the chain FORWARD of iptables (its nftables variant), while its policy is DROP, as Docker and ufw set it.
+//! Accepts packets of pods and Services in the chain FORWARD of iptables (its nftables variant), while its policy is DROP, as Docker and ufw set it.
 //!
 //! An `accept` in our own table cannot override that policy. The rules are kept at the end of the chain, so that they replace only the
 //! policy, and no rule of the administrator. They have no chain of their own: `iptables -F; iptables -X` would fail if it were filled
 //! again in between. Their comments identify them, also after `iptables-save` and `iptables-restore`.
 
 use ipnetwork::IpNetwork;
+use model::names::TRANSLATED_MARK;
 use netlink::nft::{Expr, Family, Handle, RuleHandle, Table};
 use tracing::{info, warn};
 
@@ -15,6 +16,14 @@ const FORWARD: &str = "FORWARD";
 const COMMENT_PREFIX: &str = "heddle: pods ";
 /// The comment of the rules of the plugin `firewall`, which also keeps one at the end. It only accepts packets.
 const PLUGIN_COMMENT: &str = "heddle";
+
+/// The packets that the rules accept.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Accepted<'a> {
+    pod_ranges: &'a [IpNetwork],
+    /// Also the connections that the table of the Services has marked.
+    has_services: bool,
+}
 
 /// Keeps the rules in the chains of both address families.
 #[derive(Debug)]
@@ -43,9 +52,12 @@ impl ForwardRules {
     /// `heddle doctor` reports the effect.
     pub fn write(&mut self, desired: &Firewall) -> usize {
         let accepted = if desired.has_forward_rules {
-            desired.pod_ranges()
+            Accepted {
+                pod_ranges: desired.pod_ranges(),
+                has_services: desired.has_services,
+            }
         } else {
-            &[]
+            Accepted::default()
         };
         let written = apply(&mut self.nft, accepted);
         match &written {
@@ -59,15 +71,29 @@ impl ForwardRules {
     }
 }
 
-/// Makes the chains accept packets from and to these ranges, and deletes our other rules. Returns the number of changed chains.
+/// Makes the chains accept these packets, and deletes our other rules. Returns the number of changed chains.
 ///
 /// # Errors
 /// The kernel's error.
-pub fn apply(nft: &mut Handle, ranges: &[IpNetwork]) -> netlink::Result<usize> {
-    let (v4, v6): (Vec<_>, Vec<_>) = ranges.iter().partition(|range| range.is_ipv4());
+pub fn apply(nft: &mut Handle, accepted: Accepted) -> netlink::Result<usize> {
+    let (v4, v6): (Vec<IpNetwork>, Vec<IpNetwork>) = accepted
+        .pod_ranges
+        .iter()
+        .partition(|range| range.is_ipv4());
     let mut count = 0;
     for (family, ranges) in [(Family::Ipv4, v4), (Family::Ipv6, v6)] {
-        count += usize::from(apply_to_family(nft, family, &ranges)?);
+        let translated = accepted.has_services.then(|| {
+            (
+                format!("{COMMENT_PREFIX}and hosts behind Services"),
+                Expr::iptables_connmark(TRANSLATED_MARK),
+            )
+        });
+        let rules: Vec<_> = ranges
+            .into_iter()
+            .flat_map(rules)
+            .chain(translated)
+            .collect();
+        count += usize::from(apply_to_family(nft, family, &rules)?);
     }
     Ok(count)
 }
@@ -75,19 +101,14 @@ pub fn apply(nft: &mut Handle, ranges: &[IpNetwork]) -> netlink::Result<usize> {
 fn apply_to_family(
     nft: &mut Handle,
     family: Family,
-    ranges: &[IpNetwork],
+    rules: &[(String, Expr)],
 ) -> netlink::Result<bool> {
     let table = filter_table(family);
     nft.commit_with_retry(table, |nft, transaction| {
         let Some(chain) = nft.chain(table, FORWARD)? else {
             return Ok(false);
         };
-        let wanted: Vec<_> = ranges
-            .iter()
-            .filter(|_| chain.drops)
-            .copied()
-            .flat_map(rules)
-            .collect();
+        let wanted = if chain.drops { rules } else { &[] };
         let observed = nft.rule_handles(table, FORWARD)?;
         // From our first rule to the end of the chain.
         let tail = observed
@@ -102,8 +123,8 @@ fn apply_to_family(
             transaction.delete_rule(FORWARD, rule.handle);
         }
         for (comment, packets) in wanted {
-            let rule = packets.counted().then(Expr::accept());
-            transaction.add_rule(FORWARD, rule, Some(&comment));
+            let rule = packets.clone().counted().then(Expr::accept());
+            transaction.add_rule(FORWARD, rule, Some(comment));
         }
         Ok(true)
     })

@@ -57,10 +57,6 @@ impl Daemon {
         let directory = tempfile::tempdir().unwrap();
         // Without this file, the loop would read the leases of the host.
         std::fs::write(directory.path().join("pods.json"), "{}").unwrap();
-        Self::start_in(directory)
-    }
-
-    fn start_in(directory: TempDir) -> Self {
         let config = Config {
             cluster_cidrs: vec!["10.0.0.0/16".parse().unwrap()],
             run_dir: directory.path().into(),
@@ -100,12 +96,6 @@ impl Daemon {
         daemon
     }
 
-    /// Flushes the cache, without passing the current objects to it first.
-    async fn restart(self) -> Self {
-        self.context.exit(Exit::Stop).await;
-        Self::start_in(self.directory)
-    }
-
     fn send(&self, source: Source, event: WatchEvent) {
         self.enforcer.send(Input::Watch { source, event });
     }
@@ -124,9 +114,11 @@ impl Daemon {
         }
     }
 
-    fn set<T: Watched>(&self, id: &str, object: Value, version: Option<u64>) {
+    fn set<T: Watched + serde::Serialize>(&self, id: &str, object: Value, version: Option<u64>) {
         let id = Arc::from(id);
-        let object = serde_json::from_value::<T>(object)
+        // As the journal returns it.
+        let stored = json!(serde_json::from_value::<T>(object).unwrap());
+        let object = serde_json::from_value::<T>(stored)
             .unwrap()
             .convert(&id, "n1");
         self.send(
@@ -395,54 +387,56 @@ async fn a_restored_etcd_lowers_the_versions() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_objects_are_cached_at_intervals_and_used_if_the_lists_are_overdue() {
-    let daemon = Daemon::in_force().await;
-    daemon.allow_client();
-    daemon.list_all_pods();
-    sleep(MAINTENANCE_INTERVAL * 3 / 2).await;
-    let daemon = daemon.restart().await;
-    daemon.all_overdue().await;
-    assert!(daemon.decide(CLIENT).await.is_allowed());
-    assert!(daemon.decide(STRANGER).await.is_refused());
-    assert_eq!(daemon.state().await.problem, None);
+async fn stored_objects_are_enforced_as_far_as_their_scope_goes() {
+    for scope in [PodScope::Cluster, PodScope::Node] {
+        let daemon = Daemon::start();
+        daemon.allow_client();
+        daemon.set_pod("server", "n1", SERVER, None);
+        for source in Source::ALL {
+            daemon.send(source, WatchEvent::Stored(scope));
+        }
+        assert_eq!(daemon.state().await.problem, None);
+        let decision = daemon.decide(STRANGER).await;
+        assert!(if scope == PodScope::Node {
+            is_pending(&decision)
+        } else {
+            decision.is_refused()
+        });
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn provisional_objects_are_not_cached_and_cached_pods_serve_only_their_policies() {
-    let daemon = Daemon::in_force().await;
-    daemon.enforcer.store().await;
-    daemon.allow_client();
-    daemon.enforcer.store().await;
-    let daemon = daemon.restart().await;
-    assert_eq!(daemon.overdue(Source::Policies).await, []);
-    daemon.allow_client();
-    daemon.all_overdue().await;
-    assert!(daemon.knows(SERVER));
-    assert!(is_pending(&daemon.decide(CLIENT).await));
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_cache_does_not_override_the_api_server() {
-    let daemon = Daemon::in_force().await;
-    daemon.set_policy(json!([{}]));
-    daemon.enforcer.store().await;
-    let daemon = daemon.restart().await;
-    // The allowing policy has been deleted, and the list of the pods is incomplete.
+async fn the_former_copy_does_not_override_the_api_server_and_is_deleted_after_the_lists() {
+    let daemon = Daemon::start();
+    let pod = |uid: &str, address: &str| {
+        json!({
+            "uid": uid, "namespace": "x", "name": uid, "labels": {}, "addresses": [address], "ports": [],
+            "is_host_network": false, "is_local": true, "has_ended": false, "created": 0,
+        })
+    };
+    let copy = json!({
+        "namespaces": {}, "policies": {"x/p": {"metadata": {"namespace": "x", "name": "p"}, "spec": {"ingress": [{}]}}},
+        "pods": {"server": pod("server", SERVER), "other": pod("other", "10.0.1.8")},
+    });
+    let file = daemon.directory.path().join("policy.json");
+    std::fs::write(&file, copy.to_string()).unwrap();
+    // The policy has been deleted, and the list of the pods is incomplete.
     daemon.sync_policies();
     daemon.set_pod("server", "n1", "10.0.1.9", None);
     daemon.all_overdue().await;
     assert!(daemon.describe().await.rules.chains.is_empty());
-    assert!(daemon.knows("10.0.1.9") && !daemon.knows(SERVER));
+    assert!(daemon.knows("10.0.1.8") && daemon.knows("10.0.1.9") && !daemon.knows(SERVER));
+    daemon.sync(Source::Pods, PodScope::Node);
+    daemon.describe().await;
+    daemon.context.exit(Exit::Stop).await;
+    assert!(!file.exists());
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_the_node_of_a_pod_can_notify_its_new_sandbox_also_with_cached_pods() {
+async fn only_the_node_of_a_pod_can_notify_its_new_sandbox() {
     let daemon = Daemon::in_force().await;
     daemon.allow_client();
     daemon.list_all_pods();
-    daemon.enforcer.store().await;
-    let daemon = daemon.restart().await;
-    daemon.all_overdue().await;
     for (node, is_accepted) in [("n3", false), ("n2", true)] {
         daemon.enforcer.send(Input::RemotePods {
             node: node.into(),

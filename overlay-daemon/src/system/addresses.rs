@@ -1,4 +1,4 @@
-//! Follows the addresses of this host, on which connections and next hops depend.
+//! Follows the addresses of this host.
 
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
@@ -6,6 +6,7 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 use netlink::{Address, Handle, Monitor};
+use tasks::publish;
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
 use tokio::sync::watch;
@@ -13,14 +14,12 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::socket::RETRY_INTERVAL;
-use crate::core::publish;
-
-/// An address that returns within this time, as when a DHCP client replaces it, ends no session.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// An address that returns within this time, as when a DHCP client replaces it, ends no BGP session.
 const DELAY: Duration = Duration::from_millis(200);
 
 /// Publishes the addresses after each change.
-pub(super) async fn run(out: watch::Sender<Vec<Address>>) -> Infallible {
+pub async fn run(out: watch::Sender<Vec<Address>>) -> Infallible {
     loop {
         let Err(error) = follow(&out).await;
         warn!(%error, "cannot read the addresses of this node");

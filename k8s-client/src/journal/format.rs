@@ -1,0 +1,142 @@
+//! The lines of a journal. Objects have the form of the API, without the fields that their model lacks.
+//!
+//! ```text
+//! ["shop/web",812,{"spec":{…}}]        the key, the resource version and an object
+//! ["shop/old",0,null]                  a deletion
+//! {"version":815,"scope":"All",…}      a checkpoint: the lines so far are the server's objects at this version
+//! ```
+//!
+//! A reader uses the last checkpoint before the first invalid line, so a power failure loses only the latest changes.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use cni::files::{self, Limit};
+use hyper::body::Bytes;
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::messages::RawObject;
+use crate::{Key, Scope};
+
+/// Fewer objects are listed, which is quicker than to wait for the end of a backlog.
+pub(super) const MIN_RESUMED_OBJECTS: usize = 20;
+/// The longer a daemon was down, the likelier the version belongs to another cluster, or to the time before a restore.
+const MAX_RESUMED_AGE: SignedDuration = SignedDuration::from_mins(15);
+const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Checkpoint {
+    /// 0 if the server's versions are no numbers.
+    pub version: u64,
+    pub scope: Scope,
+    time: Timestamp,
+    /// Another release of Heddle may need other fields of the objects.
+    release: String,
+}
+
+impl Checkpoint {
+    pub fn now(scope: Scope, version: u64) -> Self {
+        Self {
+            version,
+            scope,
+            time: Timestamp::now(),
+            release: RELEASE.into(),
+        }
+    }
+
+    pub fn line(&self) -> Vec<u8> {
+        format!("{}\n", serde_json::json!(self)).into()
+    }
+}
+
+pub(super) fn object_line(key: &str, version: u64, json: &[u8]) -> Vec<u8> {
+    let head = format!("[{},{version},", serde_json::Value::from(key));
+    [head.as_bytes(), json, b"]\n"].concat()
+}
+
+pub(super) fn deletion_line(key: &str) -> Vec<u8> {
+    object_line(key, 0, b"null")
+}
+
+/// The content of a journal at its last checkpoint.
+#[derive(Debug)]
+pub(crate) struct Snapshot {
+    pub checkpoint: Checkpoint,
+    pub objects: Vec<RawObject>,
+    /// The bytes of the file up to the end of the checkpoint.
+    pub(super) length: usize,
+}
+
+impl Snapshot {
+    /// `None` if the file is missing or has no checkpoint.
+    pub fn read(path: &Path) -> io::Result<Option<Self>> {
+        match files::read_up_to(path, Limit::Large) {
+            Err(error) if files::is_missing(&error) => Ok(None),
+            bytes => Ok(Self::decode(&bytes?.into())),
+        }
+    }
+
+    pub fn decode(bytes: &Bytes) -> Option<Self> {
+        let (mut objects, mut unconfirmed) = (BTreeMap::new(), Vec::new());
+        let (mut last, mut length) = (None, 0);
+        for line in bytes
+            .split_inclusive(|byte| *byte == b'\n')
+            .take_while(|line| line.ends_with(b"\n"))
+        {
+            length += line.len();
+            if let Ok(change) = serde_json::from_slice::<(Key, u64, Option<&RawValue>)>(line) {
+                unconfirmed.push(change);
+                continue;
+            }
+            let Ok(checkpoint) = serde_json::from_slice(line) else {
+                break;
+            };
+            last = Some((checkpoint, length));
+            objects.extend(
+                unconfirmed
+                    .drain(..)
+                    .map(|(key, version, json)| (key, (version, json))),
+            );
+        }
+        let (checkpoint, length) = last?;
+        let existing = objects.into_iter().filter_map(|(key, (version, json))| {
+            Some(RawObject {
+                key,
+                version,
+                json: bytes.slice_ref(json?.get().as_bytes()),
+            })
+        });
+        Some(Self {
+            checkpoint,
+            objects: existing.collect(),
+            length,
+        })
+    }
+
+    /// The shortest journal with this content.
+    pub fn lines(&self) -> impl Iterator<Item = Vec<u8>> {
+        let objects = self
+            .objects
+            .iter()
+            .map(|object| object_line(&object.key, object.version, &object.json));
+        objects.chain([self.checkpoint.line()])
+    }
+
+    /// Only for all objects of a kind does the server report the number that confirms the result.
+    pub fn is_resumable(&self, wanted: &Scope) -> bool {
+        let Checkpoint {
+            version,
+            scope,
+            time,
+            release,
+        } = &self.checkpoint;
+        (scope, wanted) == (&Scope::All, &Scope::All)
+            && *version > 0
+            && release == RELEASE
+            && self.objects.len() >= MIN_RESUMED_OBJECTS
+            && Timestamp::now().duration_since(*time).abs() < MAX_RESUMED_AGE
+    }
+}

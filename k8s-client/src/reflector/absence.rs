@@ -1,0 +1,72 @@
+//! Waits for a kind that the server does not have.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+use super::Reflector;
+use crate::error::Action;
+use crate::kind::Presence;
+use crate::{ApiError, Backoff, ErrorKind, Scope};
+
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+/// The least time between two watches of a definition. Without the right to watch it, the kind itself is requested at this interval.
+const RETRY_INTERVAL: Duration = Duration::from_secs(20);
+/// The requests after a change of the definition: the server needs a moment before it serves the kind.
+const ATTEMPTS: usize = 6;
+
+impl Reflector {
+    pub(super) fn is_absent(&self, error: &ApiError) -> bool {
+        self.kind.presence != Presence::Always && error.kind == ErrorKind::NotFound
+    }
+
+    /// Returns when the server may have the kind.
+    pub(super) async fn wait_for_kind(&self, scope: &Scope) {
+        let Presence::ByDefinition(name) = self.kind.presence else {
+            // `self` has the sender.
+            let _ = self.signals.reconnected.subscribe().changed().await;
+            return;
+        };
+        loop {
+            let retry_at = Instant::now() + RETRY_INTERVAL;
+            let watched = self.watch_definition(name, scope).await;
+            if watched == Ok(true) {
+                return;
+            }
+            sleep_until(retry_at).await;
+            if watched.is_err() && !self.is_still_absent(scope).await {
+                return;
+            }
+        }
+    }
+
+    /// Returns whether the kind has appeared before the end of the watch, whose first event is the definition if that exists.
+    async fn watch_definition(&self, name: &str, scope: &Scope) -> Result<bool, ApiError> {
+        let action = Action {
+            verb: "watch",
+            resource: "customresourcedefinitions",
+        };
+        let duration = self.watch_duration();
+        let seconds = duration.as_secs();
+        let target = format!(
+            "{DEFINITIONS}?watch=true&resourceVersion=0&timeoutSeconds={seconds}&fieldSelector=metadata.name%3D{name}"
+        );
+        let mut lines = self.transport.watch(action, &target, duration).await?;
+        while lines.next().await.is_ok() {
+            let mut backoff = Backoff::default();
+            for _ in 0..ATTEMPTS {
+                if !self.is_still_absent(scope).await {
+                    return Ok(true);
+                }
+                sleep_until(Instant::now() + backoff.next_delay()).await;
+            }
+        }
+        Ok(false)
+    }
+
+    async fn is_still_absent(&self, scope: &Scope) -> bool {
+        self.page(scope, 1, None)
+            .await
+            .is_err_and(|error| self.is_absent(&error))
+    }
+}

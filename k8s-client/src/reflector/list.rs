@@ -1,0 +1,158 @@
+//! Reads all objects of a kind: in pages, or as one stream, which the server need not hold in memory (KEP-3157).
+
+use std::time::Duration;
+
+use hyper::body::Bytes;
+use serde_json::Value;
+use tokio::time::sleep_until;
+
+use super::{Message, Reflector, Step};
+use crate::messages::{Page, WatchEvent, WatchEventType};
+use crate::transport::ANSWER_TIMEOUT;
+use crate::{ApiError, ErrorKind, Scope};
+
+/// The time limit of a list after a failure: an overloaded server may need longer for a page.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Shorter lists are not streamed, because the stream repeats the first page.
+const MIN_STREAMED_PAGES: usize = 25;
+/// The annotation of the bookmark that follows the last object of a stream.
+const END_OF_STREAM: &str = "k8s.io/initial-events-end";
+
+impl Reflector {
+    pub(super) async fn list(&mut self, scope: &Scope) -> Step {
+        let mut token: Option<String> = None;
+        let mut version = String::new();
+        let mut has_failed = false;
+        loop {
+            let page = match self
+                .page(scope, self.kind.page_size, token.as_deref())
+                .await
+            {
+                Ok(page) => page,
+                Err(error) if self.is_absent(&error) => {
+                    self.recover();
+                    self.begin_list(scope).await;
+                    self.end_list(scope, String::new()).await;
+                    self.wait_for_kind(scope).await;
+                    return Step::List;
+                }
+                // The other pages are then newer than the first. The watch starts at the version of the first, so it misses no change.
+                Err(error) if error.kind == ErrorKind::Expired && token.is_some() => {
+                    self.pause();
+                    token = error
+                        .next_token
+                        .map(String::from)
+                        .filter(|token| !token.is_empty());
+                    continue;
+                }
+                Err(error) => {
+                    self.fail(error);
+                    has_failed = true;
+                    continue;
+                }
+            };
+            self.recover();
+            if token.is_none() {
+                self.detect_restore(&page.version).await;
+                if page.remaining > Some(MIN_STREAMED_PAGES * page.items.len())
+                    && let Some(streamed) = self.stream(scope, &page.version).await
+                {
+                    version = streamed;
+                    break;
+                }
+                self.begin_list(scope).await;
+                version = page.version;
+            }
+            for json in page.items {
+                self.send_listed(json).await;
+            }
+            token = page.next;
+            if token.is_none() {
+                break;
+            }
+        }
+        self.end_list(scope, version).await;
+        // Otherwise the back-off belongs to watches that fail, and a list says nothing about those.
+        if has_failed {
+            self.backoff.reset();
+        }
+        Step::Watch
+    }
+
+    /// Returns the version of a complete stream. An ordinary watch follows: this one would make the server compress each event for each
+    /// node.
+    async fn stream(&mut self, scope: &Scope, oldest_version: &str) -> Option<String> {
+        let parameters = [
+            ("watch", "true"),
+            ("sendInitialEvents", "true"),
+            ("resourceVersion", oldest_version),
+            ("resourceVersionMatch", "NotOlderThan"),
+            ("allowWatchBookmarks", "true"),
+        ];
+        let target = self.target(scope, parameters);
+        let mut lines = self.transport.stream(self.action("watch"), &target).await?;
+        self.begin_list(scope).await;
+        loop {
+            let event = WatchEvent::decode(&lines.next().await.ok()?).ok()?;
+            match event.kind {
+                WatchEventType::Added => self.send_listed(event.object).await,
+                WatchEventType::Bookmark => {
+                    let bookmark: Value = serde_json::from_slice(&event.object).ok()?;
+                    let metadata = &bookmark["metadata"];
+                    let is_end = metadata["annotations"][END_OF_STREAM] == "true";
+                    return metadata["resourceVersion"]
+                        .as_str()
+                        .filter(|_| is_end)
+                        .map(str::to_owned);
+                }
+                _ => return None,
+            }
+        }
+    }
+
+    pub(super) async fn begin_list(&mut self, scope: &Scope) {
+        self.object_count = 0;
+        self.send(Message::Listing(scope.clone())).await;
+    }
+
+    async fn send_listed(&mut self, json: Bytes) {
+        let metadata = self.metadata(&json);
+        if let Some(object) =
+            metadata.and_then(|metadata| metadata.identify(self.kind.identity, json))
+        {
+            self.object_count = self.object_count.saturating_add(1);
+            self.send(Message::Listed(object)).await;
+        }
+    }
+
+    pub(super) async fn end_list(&mut self, scope: &Scope, version: String) {
+        self.version = version;
+        self.send(Message::Synced {
+            scope: scope.clone(),
+            version: self.version.parse().unwrap_or_default(),
+        })
+        .await;
+    }
+
+    pub(super) async fn page(
+        &self,
+        scope: &Scope,
+        limit: u32,
+        token: Option<&str>,
+    ) -> Result<Page, ApiError> {
+        sleep_until(self.not_before).await;
+        let limit = limit.to_string();
+        let parameters = [("limit", limit.as_str())]
+            .into_iter()
+            .chain(token.map(|token| ("continue", token)));
+        let target = self.target(scope, parameters);
+        let timeout = if self.failure.borrow().is_some() {
+            RETRY_TIMEOUT
+        } else {
+            ANSWER_TIMEOUT
+        };
+        let action = self.action("list");
+        let body = self.transport.get(action, &target, timeout).await?;
+        Page::decode(&body).map_err(|error| action.unreachable(format!("invalid answer: {error}")))
+    }
+}

@@ -1,0 +1,77 @@
+//! The addresses at which this node can reach API servers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use k8s_client::{Client, Endpoints};
+use model::config::Config;
+use tokio::net::lookup_host;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::core::State;
+use crate::core::cache::Cache;
+
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Empty without `services`.
+#[derive(Debug, Default)]
+pub struct ApiServers {
+    /// The current and former endpoints of `default/kubernetes`.
+    endpoints: Vec<SocketAddr>,
+    /// By host and port.
+    configured: BTreeMap<(String, u16), Vec<SocketAddr>>,
+}
+
+impl ApiServers {
+    pub fn addresses(&self) -> BTreeSet<SocketAddr> {
+        self.configured
+            .values()
+            .flatten()
+            .chain(&self.endpoints)
+            .copied()
+            .collect()
+    }
+}
+
+/// Starts the tasks that publish the [`ApiServers`], and that let the client use the endpoints.
+pub(super) fn follow(
+    state: &State,
+    config: &Config,
+    client: &Client,
+    endpoints: Option<Endpoints>,
+) {
+    let out = state.output::<ApiServers>();
+    for host in client.hosts() {
+        tokio::spawn(resolve(host.clone(), out.clone()));
+    }
+    let Some(endpoints) = endpoints else { return };
+    let consequence = "after a reboot, only the configured API servers are known";
+    let cache: Cache<Vec<SocketAddr>> = Cache::new(
+        state,
+        model::state_files::API_SERVERS.path(&config.state_dir),
+        consequence,
+    );
+    let known = cache.load().unwrap_or_default();
+    out.send_modify(|servers| servers.endpoints.clone_from(&known));
+    tokio::spawn(client.follow_endpoints(endpoints, known, move |new| {
+        out.send_modify(|servers| servers.endpoints.clone_from(&new));
+        cache.store(new);
+    }));
+}
+
+/// After a failed lookup, the previous addresses stay.
+async fn resolve(host: (String, u16), out: watch::Sender<ApiServers>) {
+    loop {
+        if let Ok(addresses) = lookup_host(host.clone()).await {
+            out.send_modify(|servers| {
+                servers.configured.insert(host.clone(), addresses.collect());
+            });
+        }
+        if host.0.parse::<IpAddr>().is_ok() {
+            return;
+        }
+        sleep(LOOKUP_INTERVAL).await;
+    }
+}

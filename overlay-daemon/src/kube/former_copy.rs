@@ -1,0 +1,25 @@
+//! `proxy.json`, in which 8ead46c2 has stored the Services. It serves a node that is upgraded while the API server is unreachable.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use model::config::Config;
+use serde::Deserialize;
+use services::{Environment, Key, Service, Slice};
+
+use crate::core::cache;
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct FormerCopy {
+    pub environment: Environment,
+    pub services: BTreeMap<Key, Arc<Service>>,
+    pub slices: BTreeMap<Key, Arc<Slice>>,
+}
+
+impl FormerCopy {
+    /// Blocks.
+    pub fn load(config: &Config) -> Option<Self> {
+        cache::load(&model::state_files::PROXY.path(&config.state_dir))
+    }
+}

@@ -1,0 +1,81 @@
+//! What the features share of Kubernetes: the daemon's only client, the store of Services, and Events on them.
+
+mod api_servers;
+pub mod external_addresses;
+pub mod former_copy;
+pub mod progress;
+pub mod service_events;
+pub mod service_store;
+
+use std::sync::Arc;
+
+use k8s_client::{Client, Resource, Scope, Subscription};
+use model::Problem;
+use model::config::Config;
+use model::state_files::{self, StateFile};
+use serde::Serialize;
+use tokio::sync::OnceCell;
+
+pub use self::api_servers::ApiServers;
+use crate::core::{Context, SharedLayer, State, produces};
+
+produces!(SharedLayer: SharedClient, ApiServers, service_store::ServiceStore);
+
+#[derive(Clone, Debug, Default)]
+struct SharedClient(Arc<OnceCell<Client>>);
+
+/// Has the journals written at exit. Deletes those that would be outdated when Services are needed again.
+pub fn start(context: &mut Context) {
+    if !context.config.needs_endpoints() {
+        forget(
+            &context.config,
+            &[state_files::SERVICES, state_files::SLICES],
+        );
+    }
+    let state = context.state.clone();
+    context.at_exit(async move {
+        if let Some(client) = existing_client(&state) {
+            client.flush().await;
+        }
+    });
+}
+
+/// Deletes copies of objects.
+pub fn forget(config: &Config, files: &[StateFile]) {
+    for file in files {
+        // Usually it does not exist.
+        let _ = std::fs::remove_file(file.path(&config.state_dir));
+    }
+}
+
+/// The first call creates the client. Call it on the thread that the features share, because the client spawns tasks.
+///
+/// # Errors
+/// `kubeconfig`, the service account or a proxy variable is invalid.
+pub async fn client(state: &State, config: &Config) -> Result<Client, Problem> {
+    let create = async || {
+        let (client, endpoints) = Client::load(config).await?;
+        if config.services {
+            api_servers::follow(state, config, &client, endpoints);
+        }
+        Ok(client)
+    };
+    let SharedClient(client) = state.shared();
+    client.get_or_try_init(create).await.cloned()
+}
+
+/// The client, if a feature has created it.
+pub fn existing_client(state: &State) -> Option<Client> {
+    state.shared::<SharedClient>().0.get().cloned()
+}
+
+/// Subscribes to all objects of a kind, with a journal.
+pub fn subscribe<T: Resource + Serialize>(
+    client: &Client,
+    config: &Config,
+    journal: StateFile,
+) -> Subscription<T> {
+    let mut subscription = client.subscribe_stored(&journal.path(&config.state_dir));
+    subscription.set_scope(Scope::All);
+    subscription
+}

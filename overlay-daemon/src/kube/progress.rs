@@ -1,0 +1,48 @@
+//! How much is known of a watched kind.
+
+use k8s_client::{Event, Key};
+use model::Problem;
+
+/// Where the objects come from, in the order of increasing trust.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Origin {
+    /// The first list is incomplete.
+    #[default]
+    Pending,
+    /// The first list is late, and there is no copy on disk.
+    Overdue,
+    Disk,
+    ApiServer,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Progress {
+    pub origin: Origin,
+    /// Why changes do not arrive.
+    pub problem: Option<Problem>,
+}
+
+impl Progress {
+    /// Returns the key and the new state of an object, if the event is about one.
+    pub fn apply<T>(&mut self, event: Event<T>) -> Option<(Key, Option<T>)> {
+        match event {
+            Event::Set { key, object, .. } => return Some((key, Some(object))),
+            Event::Remove { key, .. } => return Some((key, None)),
+            Event::Overdue => self.origin = Origin::Overdue,
+            Event::Stored { .. } => self.origin = Origin::Disk,
+            Event::Synced { .. } => self.origin = Origin::ApiServer,
+            Event::Failed(failure) => self.problem = Some(failure.error.problem),
+            Event::Recovered => self.problem = None,
+            Event::Listing { .. } | Event::Restored => {}
+        }
+        None
+    }
+
+    /// The progress of two kinds together.
+    pub fn and(&self, other: &Self) -> Self {
+        Self {
+            origin: self.origin.min(other.origin),
+            problem: self.problem.as_ref().or(other.problem.as_ref()).cloned(),
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Derives the [`NodeFacts`] from the Nodes, including those that are no peers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use k8s_client::{Key, stored_objects};
+use model::config::Config;
+
+use super::api::{ENDPOINTS, KubeNode};
+use super::node_set::pod_cidrs;
+use crate::kube::progress::Origin;
+use crate::membership::source::{NodeFacts, OwnFacts};
+
+/// The cluster autoscaler sets it before it deletes a Node.
+const DELETION_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
+/// More than one, because the daemon of a ready Node can be down.
+const REPORTERS: usize = 3;
+
+#[derive(Debug)]
+pub(super) struct FactCollector {
+    node: String,
+    nodes: BTreeMap<Key, Summary>,
+    own: OwnFacts,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+struct Summary {
+    addresses: Box<[IpAddr]>,
+    can_report: bool,
+}
+
+/// The facts according to the journal. Blocks.
+pub fn stored_node_facts(config: &Config) -> Option<NodeFacts> {
+    let mut collector = FactCollector::new(config);
+    for (key, node) in stored_objects(&model::state_files::NODES.path(&config.state_dir))? {
+        collector.update(&key, Some(&node));
+    }
+    Some(collector.facts(Origin::Disk))
+}
+
+impl FactCollector {
+    pub fn new(config: &Config) -> Self {
+        Self {
+            node: config.node_name.clone(),
+            nodes: BTreeMap::new(),
+            own: OwnFacts::default(),
+        }
+    }
+
+    /// Adds, replaces or removes a Node; returns whether the facts may have changed.
+    pub fn update(&mut self, key: &Key, node: Option<&KubeNode>) -> bool {
+        let is_own = **key == self.node;
+        let Some(node) = node else {
+            self.own.is_leaving |= is_own;
+            return self.nodes.remove(key).is_some();
+        };
+        if is_own {
+            self.own = own_facts(node);
+        }
+        let is_unready = node
+            .status
+            .conditions
+            .iter()
+            .any(|condition| condition.kind == "Ready" && condition.status != "True");
+        let summary = Summary {
+            addresses: node.addresses().map(|(_, address)| address).collect(),
+            can_report: !is_unready && node.metadata.annotations.contains_key(ENDPOINTS),
+        };
+        self.nodes.insert(key.clone(), summary.clone()) != Some(summary) || is_own
+    }
+
+    pub fn facts(&self, origin: Origin) -> NodeFacts {
+        let earlier = self
+            .nodes
+            .iter()
+            .take_while(|(name, _)| ***name < *self.node);
+        NodeFacts {
+            origin,
+            addresses: self
+                .nodes
+                .values()
+                .flat_map(|node| &node.addresses)
+                .copied()
+                .collect(),
+            own: self.own.clone(),
+            is_reporter: origin == Origin::ApiServer
+                && earlier.filter(|(_, node)| node.can_report).count() < REPORTERS,
+        }
+    }
+}
+
+fn own_facts(node: &KubeNode) -> OwnFacts {
+    let mut seen = BTreeSet::new();
+    let primary = node
+        .addresses()
+        .filter(|(kind, address)| seen.insert((*kind, address.is_ipv4())));
+    OwnFacts {
+        labels: node.metadata.labels.clone(),
+        primary_addresses: primary.map(|(_, address)| address).collect(),
+        pod_cidrs: pod_cidrs(node),
+        is_leaving: node.metadata.deletion_timestamp.is_some()
+            || node
+                .spec
+                .taints
+                .iter()
+                .any(|taint| taint.key == DELETION_TAINT),
+    }
+}

@@ -1,0 +1,69 @@
+//! The Services whose changes are not applied yet. Namespaces take turns, and each begins with its smallest Service.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+
+use crate::model::{Key, namespace_of};
+use crate::route::{Frontend, Route};
+
+/// The remaining work for one Service.
+#[derive(Debug, Default)]
+pub(crate) struct Job {
+    pub size: usize,
+    /// Whether `steps` follow from the current objects.
+    pub is_compiled: bool,
+    /// The claims to set or remove, the next one last.
+    pub steps: Vec<(Frontend, Option<Route>)>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Backlog {
+    jobs: BTreeMap<Key, Job>,
+    /// By namespace; no queue is empty.
+    queues: BTreeMap<Box<str>, BTreeSet<(usize, Key)>>,
+    last_namespace: Box<str>,
+}
+
+impl Backlog {
+    pub fn is_empty(&self) -> bool {
+        self.jobs.is_empty()
+    }
+
+    /// Has a Service compiled again.
+    pub fn invalidate(&mut self, service: Key, size: usize) {
+        let job = self.jobs.remove(&service).unwrap_or_default();
+        if let Some(queue) = self.queues.get_mut(namespace_of(&service)) {
+            queue.remove(&(job.size, service.clone()));
+        }
+        self.push(
+            service,
+            Job {
+                size: size.max(job.size),
+                is_compiled: false,
+                ..job
+            },
+        );
+    }
+
+    pub fn push(&mut self, service: Key, job: Job) {
+        let queue = self
+            .queues
+            .entry(namespace_of(&service).into())
+            .or_default();
+        queue.insert((job.size, service.clone()));
+        self.jobs.insert(service, job);
+    }
+
+    pub fn pop(&mut self) -> Option<(Key, Job)> {
+        let later = self
+            .queues
+            .range::<str, _>((Excluded(&*self.last_namespace), Unbounded));
+        self.last_namespace = later.chain(&self.queues).next()?.0.clone();
+        let queue = self.queues.get_mut(&self.last_namespace)?;
+        let (_, service) = queue.pop_first()?;
+        if queue.is_empty() {
+            self.queues.remove(&self.last_namespace);
+        }
+        self.jobs.remove_entry(&service)
+    }
+}
