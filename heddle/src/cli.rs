@@ -32,6 +32,7 @@ mod setup;
 #[cfg(test)]
 mod snapshots;
 mod status;
+mod takeover;
 mod trace;
 mod version;
 
@@ -203,6 +204,8 @@ enum Command {
         #[command(flatten)]
         format: Format,
     },
+    /// List what would change if Heddle replaced kube-proxy; exit code 0 if nothing needs a correction
+    CheckTakeover(takeover::CheckTakeover),
     /// Remove leases and interfaces of deleted pods from this node
     Gc {
         /// Show them, but remove nothing
@@ -428,6 +431,17 @@ impl Command {
                 }
             }
             Self::Check { to, format } => check::run(&settings.load()?, &to, format).await,
+            Self::CheckTakeover(check) => {
+                check
+                    .run(
+                        settings
+                            .config
+                            .exists()
+                            .then(|| settings.load())
+                            .transpose()?,
+                    )
+                    .await
+            }
             Self::Gc { dry_run, format } => gc::run(&settings.load_optional()?, dry_run, format),
             Self::Report { directory } => report::run(&settings.load()?, &directory, false).await,
             Self::Forget { node, force } => {

@@ -11,6 +11,7 @@ mod daemon;
 mod drops;
 mod encryption;
 mod forwarding;
+mod heartbeats;
 mod host;
 mod kernel;
 mod kube_proxy;

@@ -12,6 +12,7 @@
 //! - [`gc`]: removal of what deleted pods left
 //! - [`manifests`]: policies in the files that kubectl takes
 //! - [`kubectl`]: the same commands from another machine, through the Kubernetes API
+//! - [`takeover`]: what would change if Heddle replaced kube-proxy
 //! - [`report`]: an archive for bug reports
 //! - `http`: the HTTP client of `client`, `docker` and `kubectl`
 //! - `inventory`, `namespaces`, `packet_filter`, `runtime`: leases, network namespaces, foreign packet filters and the CNI runtime of
@@ -40,4 +41,5 @@ mod runtime;
 #[cfg(test)]
 mod schemas;
 pub mod services;
+pub mod takeover;
 pub mod trace;

@@ -32,6 +32,11 @@ async fn connect(call: Call) -> Result {
     let options = &call.options;
     let client = options.login().client().await;
     let api = Api::new(client.map_err(Failure::configuration)?);
+    if let Some(takeover) = call.takeover() {
+        return takeover
+            .check(&api, options.heddle_namespace.as_deref(), None)
+            .await;
+    }
     let namespace = options.namespace.as_deref().unwrap_or(api.namespace());
     let daemons = Daemons::find(api.clone(), options.heddle_namespace.as_deref()).await;
     let daemons = daemons.map_err(failure)?;

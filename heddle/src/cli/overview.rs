@@ -14,6 +14,7 @@ const GROUPS: [Group; 5] = [
         ("install", "Install or remove the CNI plugins and the daemon"),
         ("config", "Check or create the configuration"),
         ("import", "Take over the node CIDRs of another network plugin"),
+        ("check-takeover", "List what would change without kube-proxy"),
         ("completion", "Print the completion script of a shell"),
         ("man", "Write the manual pages to a directory"),
     ]),

@@ -9,7 +9,7 @@ use overlay_daemon::inspect::InstalledTable;
 use super::context::Context;
 use super::kube_proxy::{self, CHAIN, Found};
 use super::problem::Problem;
-use super::{daemon, pods};
+use super::{daemon, heartbeats, pods};
 use crate::packet_filter::bridge_netfilter;
 
 const UNREACHABLE: &str = "so Services are unreachable from this node";
@@ -28,6 +28,7 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     } else {
         problems.extend(missing_rules(context, &found));
     }
+    problems.extend(heartbeats::problems(context));
     problems.extend(daemon::warnings(context, "Services", daemon::SERVICES).unwrap_or_default());
     Some(problems)
 }

@@ -9,12 +9,17 @@ use k8s_client::Login;
 
 use crate::cli::Cli;
 use crate::cli::output::Format;
+use crate::cli::takeover::CheckTakeover;
 
 /// The name by which kubectl finds the plugin.
 pub const PROGRAM: &str = "kubectl-heddle";
 
 /// The commands of `heddle` that the plugin has, each with its description there.
-const COMMANDS: [(&str, &str); 6] = [
+const COMMANDS: [(&str, &str); 7] = [
+    (
+        "check-takeover",
+        "List what would change if Heddle replaced kube-proxy; exit code 0 if nothing needs a correction",
+    ),
     (
         "status",
         "Show the state of all nodes, or of one; exit code 0 if they are ready",
@@ -140,6 +145,11 @@ impl Call {
 
     pub fn format(&self) -> Option<Format> {
         Format::from_arg_matches(self.innermost()).ok()
+    }
+
+    /// The options of `check-takeover`, if that is the command.
+    pub fn takeover(&self) -> Option<CheckTakeover> {
+        CheckTakeover::from_arg_matches(self.matches.subcommand_matches("check-takeover")?).ok()
     }
 
     /// Whether the command runs until it is terminated.
