@@ -38,6 +38,11 @@ rules:
   - apiGroups: [policy.networking.k8s.io]
     resources: [clusternetworkpolicies]
     verbs: [list, watch]
+  # To notice when that kind is installed.
+  - apiGroups: [apiextensions.k8s.io]
+    resources: [customresourcedefinitions]
+    resourceNames: [clusternetworkpolicies.policy.networking.k8s.io]
+    verbs: [watch]
   # The names of Services in `heddle flows`. Without it, flows have only their addresses.
   - apiGroups: [""]
     resources: [services]

@@ -32,6 +32,7 @@ pub fn cases() -> Vec<Case> {
         values_of_an_earlier_chart_are_accepted,
         distributions_render_the_overlays: [Need::Program("kubectl")],
         values_reach_the_objects: [Need::Heddle],
+        values_for_services_reach_the_daemon_and_the_controller: [Need::Heddle],
         usual_values_reach_the_pods,
         examples_render_valid_configurations: [Need::Heddle],
         directories_of_the_configuration_are_mounted,
@@ -52,6 +53,7 @@ fn helm(arguments: &str) -> Result<Output> {
 fn rendered(options: &str) -> Result<Vec<Value>> {
     let output = helm(&format!("{TEMPLATE} {options}"))?;
     ensure!(output.status.success(), "{options}: {output:?}");
+    ensure!(!output.stderr.contains("symbolic link"), "{output:?}");
     objects(&output.stdout)
 }
 
@@ -291,6 +293,32 @@ fn usual_values_reach_the_pods() -> Result {
         assert_eq!(template.pointer(pointer), Some(&expected), "{pointer}");
     }
     assert!(template["metadata"]["annotations"]["heddle.dev/config"].is_string());
+    Ok(())
+}
+
+fn values_for_services_reach_the_daemon_and_the_controller() -> Result {
+    let placement = json!({"nodeSelector": {"role": "edge"}, "tolerations": [{"operator": "Exists"}], "affinity": {"nodeAffinity": {}}});
+    let mut balancer = placement.clone();
+    balancer["enabled"] = json!(true);
+    balancer["resources"] = json!({"limits": {"memory": "64Mi"}});
+    balancer["pools"] = json!([{"name": "a", "addresses": ["192.0.2.8/29"], "namespaces": ["shop"], "node_selectors": [{"a.b/c": "d"}], "interfaces": ["eth1"]}]);
+    let services = json!({"externalIPRanges": [], "nodePortAddresses": ["::/0"], "conntrack": {"min": 2_000_000}});
+    let objects =
+        rendered_with(&json!({"services": services, "loadBalancer": balancer}).to_string())?;
+    let pod = &find_kind(&objects, "Deployment")?["spec"]["template"]["spec"];
+    for (key, value) in placement.as_object().context("no object")? {
+        assert_eq!(pod[key], *value);
+    }
+    assert_eq!(pod["containers"][0]["resources"], balancer["resources"]);
+    let config = checked_configuration(&objects)?.to_string();
+    for line in [
+        "external_ip_ranges = []",
+        "node_port_addresses = [\"::/0\"]",
+        "min = 2000000",
+        "\"a.b/c\" = \"d\"",
+    ] {
+        ensure!(config.contains(line), "{line}: {config}");
+    }
     Ok(())
 }
 

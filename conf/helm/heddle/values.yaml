@@ -28,6 +28,13 @@ flows:
 # Implement Services in place of kube-proxy: docs/guides/replace-kube-proxy.md.
 services:
   enabled: false
+  # The ranges in which externalIPs are served, such as [192.0.2.0/24]. They may contain addresses of nodes. [] allows none, and null all
+  # except those of nodes: see docs/concepts/security.md.
+  externalIPRanges: null
+  # NodePorts are served at each node's addresses in these ranges, such as [0.0.0.0/0, "::/0"]. [] means the addresses of its Node.
+  nodePortAddresses: []
+  # The table [conntrack] of docs/reference/keys-and-commands.md, such as {min: 262144}.
+  conntrack: {}
 
 # The URLs of the API servers, for example ["https://192.0.2.10:6443", "https://192.0.2.11:6443"].
 # A node without kube-proxy needs them, because it cannot reach their ClusterIP before the daemon works.
@@ -36,7 +43,7 @@ apiServers: []
 # Addresses for Services of the type LoadBalancer: docs/guides/load-balancer.md.
 loadBalancer:
   enabled: false
-  # Such as [{name: lan, addresses: [192.0.2.200-192.0.2.219]}].
+  # Such as [{name: lan, addresses: [192.0.2.200-192.0.2.219]}]. The guide has the other keys.
   pools: []
   # Serve the Services with this loadBalancerClass, instead of those without one.
   class: ""
@@ -44,6 +51,11 @@ loadBalancer:
   announceIfExcluded: false
   # The number of controllers, of which one is active.
   replicas: 1
+  # Placement and resources of the controller. An empty value keeps that of conf/kubernetes/components/load-balancer/deployment.yaml.
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  resources: {}
 
 # Forward established connections by eBPF programs: auto, true or false. Requires Linux 5.11.
 fastPath: auto

@@ -1,6 +1,6 @@
 {{/* The base's heddle.toml with the values. */}}
 {{- define "heddle.config" -}}
-{{- $base := .Files.Get "base/config.yaml" | fromYaml }}
+{{- $base := .Files.Get "manifests/base/config.yaml" | fromYaml }}
 {{- $text := index $base.data "heddle.toml" }}
 {{- $cidrs := .Values.clusterCidrs | default list }}
 {{- if and (not $cidrs) (eq (dig "encryption" "" (.Values.config | default dict)) "required") }}{{ $cidrs = list "10.244.0.0/16" }}{{ end }}
@@ -19,6 +19,15 @@
 {{- $group := int (dig "logGroup" 4839 $flows) }}
 {{- if and (ne $group 4839) (not (hasKey $keys "flow_log_group")) }}{{ $text = printf "%sflow_log_group = %d\n" $text $group }}{{ end }}
 {{- with .Values.apiServers }}{{ $text = printf "%sapi_servers = %s\n" $text (toJson .) }}{{ end }}
+{{- $services := .Values.services | default dict }}
+{{- $serviceKeys := dict }}
+{{- if kindIs "slice" $services.externalIPRanges }}{{ $_ := set $serviceKeys "external_ip_ranges" $services.externalIPRanges }}{{ end }}
+{{- with $services.nodePortAddresses }}{{ $_ := set $serviceKeys "node_port_addresses" . }}{{ end }}
+{{- with $services.conntrack }}{{ $_ := set $serviceKeys "conntrack" . }}{{ end }}
+{{- range $key, $value := $serviceKeys }}
+{{- if hasKey $keys $key }}{{ fail (printf "config.%s repeats a value of services: remove it" $key) }}{{ end }}
+{{- $text = printf "%s%s = %s\n" $text $key (include "heddle.toml" $value) }}
+{{- end }}
 {{- $balancer := .Values.loadBalancer | default dict }}
 {{- if $balancer.enabled }}
 {{- $table := dict "pools" ($balancer.pools | default list) }}

@@ -1,3 +1,3 @@
 {{- if .Values.admissionPolicy }}
-{{- include "heddle.objects" (list . (.Files.Get "admission-policy.yaml")) }}
+{{- include "heddle.objects" (list . (.Files.Get "manifests/admission-policy.yaml")) }}
 {{- end }}

@@ -1,5 +1,5 @@
 {{- /* The base's DaemonSet with the values. */}}
-{{- $daemonset := .Files.Get "base/daemonset.yaml" | fromYaml }}
+{{- $daemonset := .Files.Get "manifests/base/daemonset.yaml" | fromYaml }}
 {{- $template := $daemonset.spec.template }}
 {{- $pod := $template.spec }}
 {{- $install := index $pod.initContainers 0 }}
@@ -51,12 +51,12 @@
 {{- end }}
 
 {{- if (.Values.services | default dict).enabled }}
-{{- $services := .Files.Get "services/daemonset.yaml" | fromYaml }}
+{{- $services := .Files.Get "manifests/components/services/daemonset.yaml" | fromYaml }}
 {{- $_ := set $daemon "env" (concat (index $services.spec.template.spec.containers 0).env $daemon.env) }}
 {{- end }}
 
 {{- if .Values.metrics.enabled }}
-{{- $metrics := .Files.Get "metrics/daemonset.yaml" | fromYaml }}
+{{- $metrics := .Files.Get "manifests/components/metrics/daemonset.yaml" | fromYaml }}
 {{- $container := index $metrics.spec.template.spec.containers 0 }}
 {{- $number := int .Values.metrics.port }}
 {{- $_ := set (index $container.env 0) "value" (toString $number) }}
@@ -74,7 +74,7 @@
 
 {{- /* A changed configuration restarts the daemons. */}}
 {{- $config := include "heddle.config" . }}
-{{- if ne $config (index (.Files.Get "base/config.yaml" | fromYaml).data "heddle.toml") }}
+{{- if ne $config (index (.Files.Get "manifests/base/config.yaml" | fromYaml).data "heddle.toml") }}
 {{- $_ := set $template.metadata "annotations" (merge (dict "heddle.dev/config" (sha256sum $config)) ($template.metadata.annotations | default dict)) }}
 {{- end }}
 {{- include "heddle.objects" (list . (toYaml $daemonset)) }}

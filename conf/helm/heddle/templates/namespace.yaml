@@ -1,1 +1,1 @@
-{{- include "heddle.objects" (list . (.Files.Get "base/namespace.yaml")) }}
+{{- include "heddle.objects" (list . (.Files.Get "manifests/base/namespace.yaml")) }}

@@ -1,3 +1,3 @@
 {{- if and .Values.metrics.enabled .Values.metrics.podMonitor }}
-{{- include "heddle.objects" (list . (.Files.Get "metrics/pod-monitor.yaml")) }}
+{{- include "heddle.objects" (list . (.Files.Get "manifests/components/metrics/pod-monitor.yaml")) }}
 {{- end }}

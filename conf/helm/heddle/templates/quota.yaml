@@ -1,3 +1,3 @@
 {{- if .Values.priorityQuota }}
-{{- include "heddle.objects" (list . (.Files.Get "quota.yaml")) }}
+{{- include "heddle.objects" (list . (.Files.Get "manifests/overlays/gke/quota.yaml")) }}
 {{- end }}

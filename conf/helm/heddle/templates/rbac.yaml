@@ -1,4 +1,4 @@
-{{- range regexSplit "(?m)^---$" (.Files.Get "base/rbac.yaml") -1 }}
+{{- range regexSplit "(?m)^---$" (.Files.Get "manifests/base/rbac.yaml") -1 }}
 {{- $object := fromYaml . }}
 {{- /* For the Job in cleanup.yaml. */}}
 {{- if and (eq $object.kind "ServiceAccount") $.Values.imagePullSecrets }}
@@ -7,5 +7,5 @@
 {{- include "heddle.objects" (list $ (toYaml $object)) }}
 {{- end }}
 {{- if .Values.openshift }}
-{{- include "heddle.objects" (list . (.Files.Get "openshift-rbac.yaml")) }}
+{{- include "heddle.objects" (list . (.Files.Get "manifests/overlays/openshift/rbac.yaml")) }}
 {{- end }}

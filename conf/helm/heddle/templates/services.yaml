@@ -1,3 +1,3 @@
 {{- if (.Values.services | default dict).enabled }}
-{{- include "heddle.objects" (list . (.Files.Get "services/rbac.yaml")) }}
+{{- include "heddle.objects" (list . (.Files.Get "manifests/components/services/rbac.yaml")) }}
 {{- end }}

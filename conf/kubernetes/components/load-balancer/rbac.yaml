@@ -13,6 +13,11 @@ rules:
   - apiGroups: [""]
     resources: [services, nodes]
     verbs: [list, watch]
+  # The addresses of the API servers.
+  - apiGroups: [discovery.k8s.io]
+    resources: [endpointslices]
+    resourceNames: [kubernetes]
+    verbs: [list, watch]
   # patch: set the addresses, an annotation and the finalizer. This does not include the specification.
   - apiGroups: [""]
     resources: [services/status]
@@ -63,7 +68,7 @@ subjects:
     name: heddle-controller
     namespace: heddle
 ---
-# The daemons only read what they announce.
+# The daemons cannot change what they announce.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -75,6 +80,10 @@ rules:
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [list, watch]
+  # The problems of a Service.
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -1,1 +1,0 @@
-../../kubernetes/admission-policy.yaml

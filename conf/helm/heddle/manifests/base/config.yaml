@@ -1,0 +1,16 @@
+# Generated from conf/kubernetes/base/config.yaml by `HEDDLE_WRITE_DOCS=1 make test SUITES=structure`.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: heddle
+  namespace: heddle
+data:
+  # conf/heddle.toml describes all keys. After a change: kubectl -n heddle rollout restart daemonset heddle
+  heddle.toml: |
+    membership = "kubernetes"
+    # The value of --cluster-cidr of kube-controller-manager. The daemon discovers ranges that are missing here (docs/start/kubernetes.md).
+    cluster_cidrs = []
+    # Enforce NetworkPolicies (docs/concepts/policy.md).
+    network_policy = true
+    # For the health checks of the DaemonSet. The port must be free on each node.
+    http = "127.0.0.1:7948"

@@ -1,0 +1,82 @@
+# Generated from conf/kubernetes/base/rbac.yaml by `HEDDLE_WRITE_DOCS=1 make test SUITES=structure`.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: heddle
+  namespace: heddle
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: heddle
+rules:
+  # list, watch: discover the peers with their addresses and pod CIDRs.
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [list, watch]
+  # NetworkPolicies, with the namespaces and pods that they select. Only required with "network_policy = true" in config.yaml.
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [list, watch]
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [list, watch]
+  - apiGroups: [networking.k8s.io]
+    resources: [networkpolicies]
+    verbs: [list, watch]
+  - apiGroups: [policy.networking.k8s.io]
+    resources: [clusternetworkpolicies]
+    verbs: [list, watch]
+  # To notice when that kind is installed.
+  - apiGroups: [apiextensions.k8s.io]
+    resources: [customresourcedefinitions]
+    resourceNames: [clusternetworkpolicies.policy.networking.k8s.io]
+    verbs: [watch]
+  # The names of Services in `heddle flows`. Without it, flows have only their addresses.
+  - apiGroups: [""]
+    resources: [services]
+    verbs: [list, watch]
+  # patch: set the annotations heddle.dev/* and the condition NetworkUnavailable of this node. This does not include taints and
+  # the rest of the specification. RBAC cannot restrict it to one Node and to these fields: admission-policy.yaml does.
+  - apiGroups: [""]
+    resources: [nodes/status]
+    verbs: [patch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: heddle
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: heddle
+subjects:
+  - kind: ServiceAccount
+    name: heddle
+    namespace: heddle
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: heddle
+  namespace: kube-system
+rules:
+  # get: read the cluster CIDRs, unless config.yaml has them.
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [kubeadm-config, kube-proxy]
+    verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: heddle
+  namespace: kube-system
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: heddle
+subjects:
+  - kind: ServiceAccount
+    name: heddle
+    namespace: heddle

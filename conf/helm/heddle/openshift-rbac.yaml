@@ -1,1 +1,0 @@
-../../kubernetes/overlays/openshift/rbac.yaml

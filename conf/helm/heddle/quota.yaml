@@ -1,1 +1,0 @@
-../../kubernetes/overlays/gke/quota.yaml
