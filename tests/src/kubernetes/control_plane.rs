@@ -9,7 +9,7 @@ use crate::{Daemon, Disk, Fabric, Node, Result, find, wait};
 
 const API_SERVER_TIMEOUT: Duration = Duration::from_secs(120);
 
-const API_SERVER_FLAGS: [&str; 16] = [
+const API_SERVER_FLAGS: [&str; 15] = [
     "--etcd-servers=http://127.0.0.1:2379",
     "--bind-address=0.0.0.0",
     "--secure-port=6443",
@@ -23,7 +23,6 @@ const API_SERVER_FLAGS: [&str; 16] = [
     "--service-account-signing-key-file=/etc/kubernetes/service-accounts.key",
     "--service-account-key-file=/etc/kubernetes/service-accounts.pub",
     "--allow-privileged=true",
-    "--endpoint-reconciler-type=lease",
     // Node names do not resolve in the lab, so `kubectl exec` and `kubectl logs` need the nodes' addresses.
     "--kubelet-preferred-address-types=InternalIP",
     "--event-ttl=10m",
@@ -154,15 +153,29 @@ impl ControlPlane {
 
     /// Starts the API server and waits until it is ready.
     pub fn start_api_server(&mut self) -> Result {
-        let advertised = format!("--advertise-address={API_SERVER_IP}");
-        let flags = API_SERVER_FLAGS.into_iter().chain([advertised.as_str()]);
-        self.api_server = Some(self.start_program("kube-apiserver", flags)?);
-        let kubectl = self.kubectl();
+        self.api_server = Some(self.api_server_at(6443, "lease")?);
+        Ok(())
+    }
+
+    /// A further API server at another port, which is no endpoint of the Service `kubernetes`. It stops when dropped.
+    pub fn further_api_server(&self, port: u16) -> Result<Daemon> {
+        self.api_server_at(port, "none")
+    }
+
+    fn api_server_at(&self, port: u16, reconciler: &str) -> Result<Daemon> {
+        let own = format!(
+            "--advertise-address={API_SERVER_IP} --secure-port={port} --endpoint-reconciler-type={reconciler}"
+        );
+        let server = self.start_program(
+            "kube-apiserver",
+            API_SERVER_FLAGS.into_iter().chain(own.split(' ')),
+        )?;
+        let request = format!("--server=https://{API_SERVER_IP}:{port} get --raw /readyz");
         wait::until(API_SERVER_TIMEOUT, "ready API server", || {
-            kubectl.run("get --raw /readyz")
+            self.kubectl().run(&request)
         })
-        .map(drop)
-        .map_err(|error| error.context(self.logs()))
+        .map_err(|error| error.context(self.logs() + &super::log_tail(&server, 3)))?;
+        Ok(server)
     }
 
     /// Kills the API server. etcd keeps running, so all objects survive.

@@ -22,6 +22,7 @@ mod flannel;
 mod helm;
 mod ingress;
 mod kubectl_plugin;
+mod load_balancers;
 mod manifests;
 mod nodes;
 mod packet_loss;
@@ -93,6 +94,7 @@ fn groups() -> Vec<Group> {
                 NEEDS.into_iter().chain(HELM);
                 services::all_types_work,
                 dns::names_resolve_on_every_node: COREDNS,
+                service_proxy::problem_is_an_event_and_a_finding_of_the_check,
                 service_proxy::rolling_update_of_backends_loses_nothing,
             ],
         },
@@ -163,7 +165,18 @@ fn groups() -> Vec<Group> {
                 service_proxy::network_tests_pass: conformance::NEEDS,
                 service_proxy::rolling_update_of_backends_loses_nothing,
                 takeover::rolling_update_of_heddle_loses_nothing,
-                takeover::nodes_return_to_kube_proxy_without_loss,
+                takeover::nodes_return_to_kube_proxy_and_take_over_again_without_loss,
+            ],
+        },
+        Group {
+            name: "load_balancers",
+            start: Some(|| SharedCluster::start(Setup::LoadBalancers)),
+            cases: cases![
+                NEEDS.into_iter().chain(HELM);
+                load_balancers::all_nodes_reboot_without_the_api_server,
+                load_balancers::address_leaves_a_deleted_node,
+                load_balancers::pool_is_announced_to_bird_and_the_removal_leaves_nothing: [Need::Program("bird")],
+                load_balancers::controller_outlives_its_configured_server,
             ],
         },
         Group {

@@ -19,6 +19,8 @@ pub fn missing_permissions_are_logged() -> Result {
         let mut permissions = permissions(&role);
         // Only a flow to a Service starts their watch. A case of the suite `network_policy` forbids it.
         permissions.retain(|(resource, _)| resource != "services");
+        // Without it, the daemon asks for the kind itself at intervals.
+        permissions.retain(|(resource, _)| resource != "customresourcedefinitions");
         ensure!(!permissions.is_empty(), "no permissions in {role}");
         // Without their definition, the daemon does not watch ClusterNetworkPolicies.
         cluster.with_objects(&[cluster_policies::definition()], || {

@@ -2,7 +2,7 @@
 use anyhow::ensure;
 use lab::inspect::sh;
 use lab::kubernetes::{API_SERVER_IP, API_SERVICE_IP, Kubectl};
-use lab::{Result, wait};
+use lab::{Result, find, wait};
 use serde_json::json;
 
 use crate::packet_loss::Client;
@@ -17,6 +17,43 @@ const NETWORK_TESTS: &str = "should check kube-proxy urls|should set TCP CLOSE_W
 
 pub fn network_tests_pass() -> Result {
     fixture::with(|cluster| conformance::expect_passed(cluster, NETWORK_TESTS))
+}
+
+/// Also shows that the chart grants the right to create Events. Without kube-proxy's configuration, the check is incomplete.
+pub fn problem_is_an_event_and_a_finding_of_the_check() -> Result {
+    fixture::with(|cluster| {
+        let (kubectl, node) = (cluster.kubectl(), cluster.kubernetes.worker("n1").address());
+        let mut service = echo_service(&json!({"app": "web"}));
+        service["spec"]["externalIPs"] = json!([node]);
+        let proxy = json!({
+            "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "kube-proxy", "namespace": "kube-system"},
+            "data": {"config.conf": "kind: KubeProxyConfiguration\nmode: nftables"},
+        });
+        let script = format!(
+            "ln -sf {} /run/kubectl-heddle; PATH=/run:$PATH kubectl heddle check-takeover",
+            find::heddle()?.display()
+        );
+        let check = |code: i32, text: &str| {
+            let output = kubectl.script(&script).output()?;
+            ensure!(
+                output.status.code() == Some(code) && output.stdout.contains(text),
+                "{output:?}"
+            );
+            Ok(())
+        };
+        check(69, "--proxy-config")?;
+        cluster.with_objects(&[proxy], || {
+            check(0, "no Service needs a change")?;
+            cluster.with_objects(&[service], || {
+                check(1, &format!("services.externalIPRanges={{{node}/32}}"))?;
+                Kubectl::retry(TIMEOUT, "the Event", || {
+                    let description = kubectl.run("describe service echo")?;
+                    ensure!(description.contains("AddressConflict"), "{description}");
+                    Ok(())
+                })
+            })
+        })
+    })
 }
 
 /// The backend moves to another node, with the steps of a Deployment: the old pod terminates when the new one is ready.
@@ -73,7 +110,7 @@ pub fn rebooted_node_needs_no_translation() -> Result {
             .try_for_each(|worker| expect_direct_connection(cluster, worker.name()))?;
         let n3 = cluster.kubernetes.worker_mut("n3");
         // With this copy, the daemon could translate the ClusterIP itself.
-        sh(n3.node().space(), "rm /var/lib/heddle/proxy.json")?;
+        sh(n3.node().space(), "rm /var/lib/heddle/services.jsonl")?;
         n3.power_off();
         n3.boot()?;
         expect_direct_connection(cluster, "n3")?;

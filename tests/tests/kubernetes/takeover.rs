@@ -53,11 +53,13 @@ pub fn rolling_update_of_heddle_loses_nothing() -> Result {
 }
 
 /// The return starts from a complete takeover.
-pub fn nodes_return_to_kube_proxy_without_loss() -> Result {
+pub fn nodes_return_to_kube_proxy_and_take_over_again_without_loss() -> Result {
     fixture::consume(|cluster| {
         follow(cluster, "Complete the takeover")?;
         follow_under_load(cluster, "Return to kube-proxy")?;
-        expect_rules(cluster, Proxy::KubeProxy)
+        expect_rules(cluster, Proxy::KubeProxy)?;
+        follow_under_load(cluster, "Take over")?;
+        expect_rules(cluster, Proxy::Heddle)
     })
 }
 

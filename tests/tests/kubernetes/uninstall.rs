@@ -44,7 +44,7 @@ pub fn uninstall(
         let output = kubectl.script(&script).ok()?;
         variables.set(output.lines().last().unwrap_or_default().to_owned());
         Kubectl::retry(TIMEOUT, "end of the daemons", || {
-            let remaining = kubectl.list("-n heddle pods")?;
+            let remaining = kubectl.list("-n heddle pods -l app.kubernetes.io/name=heddle")?;
             ensure!(remaining.is_empty(), "{} pods remain", remaining.len());
             Ok(())
         })?;
