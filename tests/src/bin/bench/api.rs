@@ -1,4 +1,5 @@
 //! The bytes that one daemon receives from a real API server until it is ready, in a cluster with many pods on other nodes.
+pub mod load;
 mod objects;
 
 use std::thread;
@@ -92,19 +93,28 @@ fn received_kilobytes(mut member: Member, program: Option<&[u8]>) -> Result<f64>
     if let Some(program) = program {
         member.replace_program(program)?;
     }
-    let before = received_bytes(&member)?;
+    let received = start(&mut member)?;
+    member.stop(true)?;
+    Ok(received)
+}
+
+/// Starts the daemon, and returns the kilobytes that it receives.
+fn start(member: &mut Member) -> Result<f64> {
+    let before = received_bytes(member)?;
     member.start()?;
     member.wait_for("readiness", |status| status["ready"] == true)?;
-    let mut total = received_bytes(&member)?;
+    kilobytes_until_quiet(member, before)
+}
+
+fn kilobytes_until_quiet(member: &Member, before: u64) -> Result<f64> {
+    let mut total = received_bytes(member)?;
     loop {
         thread::sleep(QUIET);
-        let previous = std::mem::replace(&mut total, received_bytes(&member)?);
+        let previous = std::mem::replace(&mut total, received_bytes(member)?);
         if total - previous < QUIET_BYTES {
-            break;
+            return Ok((total - before) as f64 / 1e3);
         }
     }
-    member.stop(true)?;
-    Ok((total - before) as f64 / 1e3)
 }
 
 /// The counter of the uplink, the node's only veth device.

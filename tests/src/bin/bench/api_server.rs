@@ -20,7 +20,7 @@ pub const KUBECONFIG: &str = "/etc/heddle/kubeconfig";
 
 pub struct ApiServer {
     _proxy: Daemon,
-    control_plane: ControlPlane,
+    pub control_plane: ControlPlane,
     pub fabric: Fabric,
 }
 

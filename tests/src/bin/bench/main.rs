@@ -55,7 +55,7 @@ use crate::side::Side;
 type Section = fn(&[Side]) -> Result<Findings>;
 
 /// The sections, in the order of the table.
-const SECTIONS: [(&str, Section); 24] = [
+const SECTIONS: [(&str, Section); 25] = [
     ("start", start::run),
     ("pod", pod::run),
     ("leases", leases::run),
@@ -68,6 +68,7 @@ const SECTIONS: [(&str, Section); 24] = [
     ("foreign", |_| foreign::run()),
     ("served", |_| served::run()),
     ("api", |_| api::run()),
+    ("api_load", |_| api::load::run()),
     ("packet", |_| packet::run()),
     ("busy_pod", |_| packet::busy_pod::run()),
     ("checks", |_| packet::checks::run()),

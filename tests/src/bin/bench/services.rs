@@ -30,7 +30,7 @@ const CHANGE_PAUSE: Duration = Duration::from_millis(1500);
 const CONNECTIONS: usize = 5000;
 /// The number of connections of one turn.
 const BLOCK: usize = 10;
-const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+pub const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
 
 /// The figures of one proxy, in the order of [`ROWS`]. One that did not finish its start has only the first.
 type Figures = Vec<f64>;

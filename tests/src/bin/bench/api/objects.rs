@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 /// The pods of one Deployment.
-const REPLICAS: usize = 10;
+pub const REPLICAS: usize = 10;
+const FIRST_POD: Ipv4Addr = Ipv4Addr::new(10, 32, 64, 0);
 
 pub fn service_account() -> Value {
     json!({"metadata": {"name": "default"}})
@@ -17,6 +18,24 @@ pub fn policy() -> Value {
         "metadata": {"name": "peers"},
         "spec": {"podSelector": {}, "ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "service-0"}}}]}]},
     })
+}
+
+/// The Node `worker-NUMBER`, whose pod CIDR has the addresses of 32 pods in [`pod_status`].
+pub fn node(number: usize) -> Value {
+    let address = Ipv4Addr::from_bits(Ipv4Addr::new(172, 20, 0, 1).to_bits() + number as u32);
+    let pods = Ipv4Addr::from_bits(FIRST_POD.to_bits() + 32 * number as u32);
+    let (_, mut node) = lab::kubernetes::node(
+        &format!("worker-{number}"),
+        &address.to_string(),
+        &format!("{pods}/27"),
+    );
+    let image = |index| {
+        let name = format!("registry.example/shop/service-{}", (number + index) % 75);
+        json!({"names": [format!("{name}@sha256:{}", hash(&name)), format!("{name}:1")], "sizeBytes": 100_000_000 + index})
+    };
+    node["metadata"]["resourceVersion"] = Value::Null;
+    node["status"]["images"] = (0..25).map(image).collect();
+    node
 }
 
 /// The name of a pod, and the pod.
@@ -55,7 +74,7 @@ pub fn pod(number: usize, node: &str) -> (String, Value) {
 
 /// The patch with the status of a running pod.
 pub fn pod_status(number: usize) -> Value {
-    let address = Ipv4Addr::from_bits(Ipv4Addr::new(10, 32, 64, 0).to_bits() + number as u32);
+    let address = Ipv4Addr::from_bits(FIRST_POD.to_bits() + number as u32);
     let host = format!("198.18.0.{}", number / 100 % 250 + 1);
     let time = format!(
         "2026-01-01T{:02}:{:02}:{:02}Z",
