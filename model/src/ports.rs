@@ -109,7 +109,7 @@ catalog! {
         used: "with `encryption`",
         reached_by: "all nodes",
     };
-    /// DNS on the gateway addresses. Their port 53 is redirected to it.
+    /// DNS on the gateway addresses. Their port 53 is redirected to it. A family without a gateway has it on the loopback address.
     DNS = Port {
         key: "names_port",
         number: Number::OfNode,

@@ -24,6 +24,7 @@ pub fn cases() -> Vec<Case> {
         debians_with_a_remote_resolver,
         debians_with_systemd_resolved: resolved::NEEDS,
         addresses::node_without_ipv4_has_containers: [Release::NEED],
+        addresses::node_without_ipv6_has_containers: [Release::NEED],
         crowd::first_queries_succeed_with_the_current_one: both(),
         crowd::first_queries_succeed_with_debians: resolved::NEEDS,
     ]

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::future::pending;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +61,11 @@ impl EventLoop {
         let mut membership = self.state.watch::<Membership>();
         // Those of the previous daemon are valid until the source names others.
         let inherited = self.listeners.iter().map(|listener| listener.address.ip());
-        let mut gateways: Vec<IpAddr> = inherited.sorted().dedup().collect();
+        let mut gateways: Vec<IpAddr> = inherited
+            .filter(|ip| !ip.is_loopback())
+            .sorted()
+            .dedup()
+            .collect();
         loop {
             let change = async {
                 loop {
@@ -84,7 +88,8 @@ impl EventLoop {
     }
 
     async fn serve(&mut self, gateways: &[IpAddr]) -> Infallible {
-        self.bind(gateways).await;
+        let servers = server_addresses(gateways);
+        self.bind(&servers).await;
         // A set of tasks aborts them when it is dropped.
         let _tasks = loop {
             let mut tasks = JoinSet::new();
@@ -107,7 +112,7 @@ impl EventLoop {
         let redirection = async {
             loop {
                 let Err(error) =
-                    maintain_table(&self.state, gateways, self.config.names_port).await;
+                    maintain_table(&self.state, &servers, self.config.names_port).await;
                 report(&self.state, Some(error.into()));
                 sleep(RETRY_DELAY).await;
             }
@@ -120,11 +125,9 @@ impl EventLoop {
     }
 
     /// Waits until this process has the sockets for these addresses, and no others.
-    async fn bind(&mut self, gateways: &[IpAddr]) {
+    async fn bind(&mut self, servers: &[IpAddr]) {
         let number = self.config.names_port;
-        let addresses = gateways
-            .iter()
-            .map(|gateway| SocketAddr::new(*gateway, number));
+        let addresses = servers.iter().map(|ip| SocketAddr::new(*ip, number));
         let wanted: Vec<_> = addresses
             .cartesian_product([Protocol::Udp, Protocol::Tcp])
             .collect();
@@ -163,9 +166,25 @@ impl EventLoop {
     }
 }
 
+/// The gateways, and the loopback address of a family without one: dockerd sends its queries in the family of the host's name server.
+fn server_addresses(gateways: &[IpAddr]) -> Vec<IpAddr> {
+    let loopback = [
+        IpAddr::from(Ipv4Addr::LOCALHOST),
+        Ipv6Addr::LOCALHOST.into(),
+    ]
+    .into_iter()
+    .filter(|ip| {
+        gateways
+            .iter()
+            .all(|gateway| gateway.is_ipv4() != ip.is_ipv4())
+    })
+    .filter(|ip| UdpSocket::bind((*ip, 0)).is_ok());
+    gateways.iter().copied().chain(loopback).collect()
+}
+
 async fn maintain_table(
     state: &State,
-    gateways: &[IpAddr],
+    servers: &[IpAddr],
     port: u16,
 ) -> netlink::Result<Infallible> {
     let drift = Arc::new(Notify::new());
@@ -174,7 +193,7 @@ async fn maintain_table(
         .shared::<Monitor>()
         .manage(redirect::TABLE, move || notify.notify_one())?;
     loop {
-        let problem = redirect::install(&mut table, gateways, port)
+        let problem = redirect::install(&mut table, servers, port)
             .err()
             .map(Problem::from);
         let has_failed = problem.is_some();

@@ -36,15 +36,16 @@ const RESPONSES: &str = "responses";
 /// Writes the table, unless the kernel has it.
 pub fn install(
     table: &mut impl ManagedTable,
-    gateways: &[IpAddr],
+    servers: &[IpAddr],
     port: u16,
 ) -> netlink::Result<()> {
-    if !table.verify(|transaction| fill(transaction, gateways, port))? {
-        table.replace(|transaction| fill(transaction, gateways, port))?;
+    if !table.verify(|transaction| fill(transaction, servers, port))? {
+        table.replace(|transaction| fill(transaction, servers, port))?;
         delete_stale_flows(
-            &gateways
+            &servers
                 .iter()
-                .map(|gateway| (*gateway).into())
+                .filter(|address| !address.is_loopback())
+                .map(|address| (*address).into())
                 .collect::<Vec<_>>(),
             port,
         );
@@ -61,7 +62,7 @@ pub fn remove(cluster_cidrs: &[IpNetwork]) -> netlink::Result<bool> {
     Ok(existed)
 }
 
-fn fill(transaction: &mut Transaction, gateways: &[IpAddr], port: u16) {
+fn fill(transaction: &mut Transaction, servers: &[IpAddr], port: u16) {
     let others = [
         (POSTROUTING, Hook::EARLY_SNAT_POSTROUTING),
         (RESPONSES, Hook::OUTPUT),
@@ -72,26 +73,12 @@ fn fill(transaction: &mut Transaction, gateways: &[IpAddr], port: u16) {
             hook: Some(hook),
         });
     }
-    for gateway in gateways {
-        let family = IpFamily::of(*gateway);
-        let (name, key, value) = family.choose(
-            ("servers-v4", Type::Ipv4Service, Type::Ipv4AddressPort),
-            ("servers-v6", Type::Ipv6Service, Type::Ipv6AddressPort),
-        );
-        transaction.add_map(&DataMap { name, key, value });
-        let elements = [TCP, UDP].map(|protocol| Element {
-            value: Some(Value::AddressPort(*gateway, port)),
-            ..Key::service_at(*gateway, protocol, DNS_PORT).into()
-        });
-        transaction.add_elements(name, &elements);
-        let destination = Concatenation::new(
-            family,
-            &[KeyPart::Destination, KeyPart::Protocol, KeyPart::Port],
-        );
-        for (chain, _) in NAT_CHAINS {
-            transaction.add_rule(chain, destination.dnat(name), None);
+    for address in servers {
+        // Port 53 of a loopback address belongs to the host's own resolver.
+        if !address.is_loopback() {
+            redirect_port(transaction, *address, port);
         }
-        let server = SocketAddr::new(*gateway, port);
+        let server = SocketAddr::new(*address, port);
         transaction.add_rule(
             OUTPUT,
             Expr::marked_dns_query(DNS_PORT).then(Expr::dnat_to(server)),
@@ -99,17 +86,38 @@ fn fill(transaction: &mut Transaction, gateways: &[IpAddr], port: u16) {
         );
         // dockerd sends from any address of the host, and the server accepts only those of the cluster.
         let from_host = Expr::output_interface("lo", Op::Equal)
-            .then(Expr::destination((*gateway).into(), Op::Equal))
+            .then(Expr::destination((*address).into(), Op::Equal))
             .then(Expr::marked_dns_query(port));
-        transaction.add_rule(POSTROUTING, from_host.then(Expr::snat_to(*gateway)), None);
+        transaction.add_rule(POSTROUTING, from_host.then(Expr::snat_to(*address)), None);
         // The table outlives the daemon, and any user can then bind the port.
         if geteuid().is_root() {
-            let forged = Expr::source((*gateway).into(), Op::Equal)
+            let forged = Expr::source((*address).into(), Op::Equal)
                 .then(Expr::source_port(port, Op::Equal))
                 .then(Expr::ct_status_dnat())
                 .then(Expr::sender_is_not_root());
             transaction.add_rule(RESPONSES, forged.then(Expr::drop_packet()), None);
         }
+    }
+}
+
+fn redirect_port(transaction: &mut Transaction, gateway: IpAddr, port: u16) {
+    let family = IpFamily::of(gateway);
+    let (name, key, value) = family.choose(
+        ("servers-v4", Type::Ipv4Service, Type::Ipv4AddressPort),
+        ("servers-v6", Type::Ipv6Service, Type::Ipv6AddressPort),
+    );
+    transaction.add_map(&DataMap { name, key, value });
+    let elements = [TCP, UDP].map(|protocol| Element {
+        value: Some(Value::AddressPort(gateway, port)),
+        ..Key::service_at(gateway, protocol, DNS_PORT).into()
+    });
+    transaction.add_elements(name, &elements);
+    let destination = Concatenation::new(
+        family,
+        &[KeyPart::Destination, KeyPart::Protocol, KeyPart::Port],
+    );
+    for (chain, _) in NAT_CHAINS {
+        transaction.add_rule(chain, destination.dnat(name), None);
     }
 }
 

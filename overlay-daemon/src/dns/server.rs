@@ -200,6 +200,7 @@ impl Server {
         self.cluster_cidrs
             .iter()
             .any(|range| range.contains(client))
+            || client.is_loopback()
             || self.own_node.endpoints.borrow().contains(&client)
             || self
                 .membership

@@ -7,32 +7,67 @@ use lab::docker::{Docker, IMAGE, Release};
 use lab::failure::{Failure, ensure_fails};
 use lab::inspect::sh;
 use lab::overlay::{Member, gossip_config};
+use lab::probe::dns::Server;
 use lab::probe::ping_within;
 use lab::{Fabric, Result, shipped};
 use serde_json::Value;
 
-use super::site::{HEDDLE, MAC, NODE, Site, host};
+use super::site::{HEDDLE, MAC, NODE, SERVER, Site, host};
 
 pub fn node_without_ipv4_has_containers() -> Result {
+    node_with_one_family("fd00:32::/48", "192.0.1.1")
+}
+
+pub fn node_without_ipv6_has_containers() -> Result {
+    node_with_one_family("10.32.0.0/16", "[fd00:1::1]")
+}
+
+/// The host's name server has the other family.
+fn node_with_one_family(range: &str, name_server: &str) -> Result {
     let fabric = Fabric::new()?;
     fabric.switch(1)?;
-    let mut member = Member::new(&fabric, "n1", 1, 11, &gossip_config(&[NODE], ""))?;
+    let _server = Server::start(fabric.space(), name_server, SERVER.1)?;
+    let mut member = Member::new(
+        &fabric,
+        "n1",
+        1,
+        11,
+        &gossip_config(&[NODE], "names = true"),
+    )?;
     sh(
         member.node.space(),
-        r#"sed -i 's|^cluster_cidrs.*|cluster_cidrs = ["fd00:32::/48"]|' /etc/heddle/heddle.toml"#,
+        &format!(
+            r#"sed -i 's|^cluster_cidrs.*|cluster_cidrs = ["{range}"]|' /etc/heddle/heddle.toml
+            rm -f /etc/resolv.conf; echo nameserver {name_server} | tr -d [] >/etc/resolv.conf"#
+        ),
     )?;
     let mut docker = Docker::new(&member.node, Release::Current)?;
     docker.start_driver(HEDDLE)?;
     docker.start(&[])?;
     member.start()?;
     member.wait_ready(0)?;
-    let other = member.add_pod("other")?.addresses[0];
+    let other = member
+        .add_pod_with_args("other", "IgnoreUnknown=1;K8S_POD_NAME=other")?
+        .addresses[0];
     docker.wait_for_network()?;
     docker.import_image()?;
-    let pinged = docker.run(&format!(
-        "run --rm --network heddle {IMAGE} ping -c1 {other}"
-    ));
-    pinged.map(drop).with_context(|| docker.logs())
+    let run = |command: &str| {
+        let words = format!("run --rm --network heddle {IMAGE} busybox {command}");
+        docker.run(&words).with_context(|| docker.logs())
+    };
+    run(&format!("ping -c1 {other}"))?;
+    let kind = if other.is_ipv4() { "a" } else { "aaaa" };
+    for (kind, name, expected) in [
+        (kind, "other.", other),
+        ("a", "outside.example.", SERVER.1.into()),
+    ] {
+        let output = run(&format!("nslookup -type={kind} {name}"))?;
+        assert!(
+            output.ends_with(&format!("Address: {expected}")),
+            "{output}"
+        );
+    }
+    Ok(())
 }
 
 impl Site {
