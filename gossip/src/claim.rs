@@ -79,6 +79,11 @@ pub enum FenceReason {
         "`heddle forget` has removed this node; a majority of the electors (\"electors\") must confirm the claim"
     )]
     Forgotten,
+    /// A forced list of electors has rebuilt the grants.
+    #[error(
+        "`heddle electors set --force` has replaced the electors; a majority of them must confirm the claim"
+    )]
+    Recovered,
     /// After a restart, the list of electors differs from that of the last confirmation.
     #[error(
         "\"electors\" has changed since the last start; a majority of the electors must confirm the claim"

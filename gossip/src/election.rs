@@ -7,6 +7,7 @@
 //! An elector that knows list n+1 grants nothing under n. `docs/concepts/gossip.md` shows why no slot gets two owners.
 
 pub mod handover;
+mod holders;
 pub mod proposer;
 
 use std::collections::BTreeSet;
@@ -16,19 +17,91 @@ use serde::{Deserialize, Serialize};
 
 use crate::claim::Grant;
 use crate::limits::MAX_ELECTORS;
+use crate::transit::Lane;
+pub use holders::Holders;
+
+/// The number of a list has three parts of this width: forced changes, a random value for the last of them, and the changes since.
+const NUMBER_PART_BITS: u32 = 20;
 
 /// A numbered list of electors.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ElectorList {
     /// 0 for the list of the configuration; each change by command adds one.
     pub number: u64,
-    /// Gossip addresses of the electors.
+    /// The seats: the gossip addresses that the electors had when the list was made.
     pub addresses: Vec<SocketAddr>,
-    /// Those of the list before, which hand over their grants.
+    /// Those of the list before, which hand over their grants. Empty after a forced change.
     pub previous: Vec<SocketAddr>,
+    /// The holders of both.
+    #[serde(default, with = "holders")]
+    pub holders: Holders,
 }
 
 impl ElectorList {
+    /// The list after this one.
+    #[must_use]
+    pub fn followed_by(&self, addresses: Vec<SocketAddr>, mut holders: Holders) -> Self {
+        let mut previous = self.addresses.clone();
+        for seat in &mut previous {
+            if let Some(holder) = self.holders.of(*seat) {
+                if !holders.admits(*seat, holder) {
+                    seat.set_ip(holder.address(Lane::ANY));
+                }
+                holders.by_seat.insert(*seat, holder);
+            }
+        }
+        Self {
+            number: self.number.saturating_add(1),
+            addresses,
+            previous,
+            holders,
+        }
+    }
+
+    /// A list that overrides this one, and all that its electors may have chosen since. `random` orders concurrent forced lists.
+    #[must_use]
+    pub fn overridden_by(&self, addresses: Vec<SocketAddr>, holders: Holders, random: u64) -> Self {
+        let (forced, _) = count_changes(self.number);
+        let origin = (forced + 1) << NUMBER_PART_BITS | random >> (u64::BITS - NUMBER_PART_BITS);
+        Self {
+            number: origin << NUMBER_PART_BITS,
+            addresses,
+            previous: Vec::new(),
+            holders,
+        }
+    }
+
+    /// Whether its electors rebuild the grants, because no others hand them over.
+    pub fn is_forced(&self) -> bool {
+        self.number > 0 && self.previous.is_empty()
+    }
+
+    /// Whether there is no forced change between the two lists.
+    pub fn has_same_origin(&self, other: &Self) -> bool {
+        self.number >> NUMBER_PART_BITS == other.number >> NUMBER_PART_BITS
+    }
+
+    /// Whether these seats stand for the same nodes as those of the list.
+    pub fn has_electors(&self, seats: &[SocketAddr], holders: &Holders) -> bool {
+        let is_same = |own: SocketAddr, other: SocketAddr| {
+            let both = self.holders.of(own).zip(holders.of(other));
+            both.map_or(own == other, |(own, other)| own == other)
+        };
+        seats.len() == self.addresses.len()
+            && self
+                .addresses
+                .iter()
+                .all(|own| seats.iter().any(|other| is_same(*own, *other)))
+    }
+
+    /// Replaces the seats. Those that remain keep their holders.
+    pub fn set_addresses(&mut self, addresses: &[SocketAddr]) {
+        self.addresses = addresses.to_vec();
+        self.holders
+            .by_seat
+            .retain(|seat, _| addresses.contains(seat) || self.previous.contains(seat));
+    }
+
     /// The smallest number of electors that is more than half of them.
     pub fn majority(&self) -> usize {
         self.addresses.len() / 2 + 1
@@ -39,6 +112,14 @@ impl ElectorList {
         let own: BTreeSet<_> = self.addresses.iter().collect();
         own.symmetric_difference(&other.iter().collect()).count()
     }
+}
+
+/// The forced changes before the list with this number, and the other changes since the last of them.
+pub fn count_changes(number: u64) -> (u64, u64) {
+    (
+        number >> (2 * NUMBER_PART_BITS),
+        number % (1 << NUMBER_PART_BITS),
+    )
 }
 
 /// Whether these addresses can be a list: not too many, and none twice.
@@ -63,6 +144,9 @@ pub struct Proposal {
     pub ballot: Ballot,
     /// The proposed electors.
     pub addresses: Vec<SocketAddr>,
+    /// Their holders.
+    #[serde(default, with = "holders")]
+    pub holders: Holders,
 }
 
 /// A request to an elector. The order of the variants is part of the protocol.
@@ -141,10 +225,11 @@ impl Election {
             return;
         }
         match self.list.distance(addresses) {
-            _ if self.list.number == 0 => self.list.addresses = addresses.to_vec(),
+            _ if self.list.number == 0 => self.list.set_addresses(addresses),
             0 => {}
             1 => {
-                self.list.addresses = addresses.to_vec();
+                self.list.set_addresses(addresses);
+                self.list.holders.is_automatic = false;
                 (self.serves, self.is_handing_over) = (self.list.number, false);
             }
             _ => return,
@@ -156,7 +241,8 @@ impl Election {
     pub fn adopt(&mut self, list: &ElectorList, written: &[String]) -> bool {
         let is_newer = list.number > self.list.number
             && is_valid_list(&list.addresses)
-            && list.previous.len() <= MAX_ELECTORS;
+            && list.previous.len() <= MAX_ELECTORS
+            && list.holders.by_seat.len() <= 2 * MAX_ELECTORS;
         if is_newer {
             *self = Self {
                 list: list.clone(),
@@ -217,6 +303,7 @@ mod tests {
             number: 1,
             addresses: addresses(&[1, 2]),
             previous: addresses(&[1]),
+            holders: Holders::default(),
         };
         assert!(election.adopt(&list, &election.written.clone()));
         for unchanged_or_too_far in [&[1][..], &[1, 3], &[2, 1]] {

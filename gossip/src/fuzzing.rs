@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::seal::Opened;
-use crate::{Gossip, Input, Key, Machine, PersistentState, PublicKey, Settings, Time};
+use crate::{Gossip, Input, Key, Machine, PersistentState, PublicKey, Reach, Settings, Time};
 
 fn address(node: u8) -> SocketAddr {
     ([192, 0, 2, node], 7946).into()
@@ -22,6 +22,9 @@ fn settings() -> Settings {
         vtep_mac: [2, 0, 0, 0, 0, 9],
         pod_cidrs: Vec::new(),
         tunnel_keys: None,
+        reach: Reach::Local,
+        discovers_address: true,
+        has_automatic_electors: true,
         electors: vec![address(9), address(1), address(2)],
         written_electors: Vec::new(),
         cluster: "test".into(),
@@ -53,6 +56,7 @@ pub fn datagram(bytes: &[u8]) {
     let (mut machine, _) = Machine::new(settings(), None, NOW);
     let datagram = Opened {
         sender: "node-1".into(),
+        session: 0,
         key: PublicKey::default(),
         payload: unsealed.clone(),
     };

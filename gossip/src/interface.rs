@@ -1,5 +1,6 @@
 //! What the driver and the state machine exchange: settings, inputs, outputs and persistent state.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use crate::claim::{Claim, Grant};
 use crate::election::{Election, ElectorList};
 use crate::keyring::Rotation;
 use crate::limits::MAX_ELECTORS;
-use crate::node::{Liveness, Node, TunnelKeys};
+use crate::node::{Liveness, Node, Reach, TunnelKeys};
 use crate::record::Record;
 use crate::seal::Key;
 use crate::signature::{PrivateKey, PublicKey};
@@ -24,6 +25,10 @@ pub struct Settings {
     pub listen_port: u16,
     /// Underlay addresses of this node; the first one receives gossip.
     pub endpoints: Vec<IpAddr>,
+    /// How other sites reach this node.
+    pub reach: Reach,
+    /// Whether the address at which peers see this node becomes its public address.
+    pub discovers_address: bool,
     /// MAC address of the VTEP.
     pub vtep_mac: [u8; 6],
     /// The node CIDRs of the stored claim, if there is one, so that the first record of a restarted node has them.
@@ -35,6 +40,8 @@ pub struct Settings {
     pub electors: Vec<SocketAddr>,
     /// Their text in the configuration. It tells an edit from a name that resolves to another address.
     pub written_electors: Vec<String>,
+    /// Whether this node, as the only configured elector, adds two more as soon as it can.
+    pub has_automatic_electors: bool,
     /// Identifies the cluster: nodes with another value reject each other's datagrams, even if they have the same keys.
     pub cluster: String,
     /// Configured encryption keys of the cluster: the first encrypts, all decrypt. See [`crate::Keyring::new`].
@@ -58,7 +65,7 @@ pub struct PersistentState {
     /// Name of the node. `None` in a file of an earlier version.
     #[serde(default)]
     pub name: Option<String>,
-    /// Its gossip address. `None` in a file of an earlier version.
+    /// Its local gossip address. `None` in a file of an earlier version.
     #[serde(default)]
     pub address: Option<SocketAddr>,
     /// Random number chosen at the first start. Distinguishes this installation from an earlier one with the same name.
@@ -86,6 +93,12 @@ pub struct PersistentState {
     /// The last rotation of the encryption key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation: Option<Rotation>,
+    /// The public address that peers have reported: see [`Settings::discovers_address`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub discovered_address: Option<IpAddr>,
+    /// The local addresses of the peers in this node's site, by their public ones.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub site: BTreeMap<SocketAddr, SocketAddr>,
 }
 
 /// Both clocks at one moment.
@@ -114,8 +127,14 @@ pub enum Input {
     /// The addresses of the electors changed, because their names resolve to other addresses. No effect on a list that a
     /// command has set.
     SetElectors(Vec<SocketAddr>),
-    /// Propose these electors as the next list for the whole cluster. See [`crate::Gossip::check_electors`].
+    /// Propose the nodes at these addresses as the next list for the whole cluster. See [`crate::Gossip::check_electors`].
     ChangeElectors(Vec<SocketAddr>),
+    /// The same without the consent of the current electors. See [`crate::Gossip::check_forced_electors`].
+    ForceElectors(Vec<SocketAddr>),
+    /// This node is about to leave: propose an automatic list without it.
+    Resign,
+    /// The name of this node's public address resolves to another address.
+    SetPublicAddress(IpAddr),
     /// Replace the encryption keys of all nodes by this one, or finish an interrupted rotation. See [`crate::Gossip::check_rotation`].
     RotateKey(Key, AbsentNodes),
     /// The underlay addresses of this node changed.
@@ -180,13 +199,18 @@ pub enum Refusal {
     InProgress,
     /// Too many of the current electors are missing.
     #[error(
-        "a majority of the current electors must agree, but there is no gossip from {}: start the daemon there, or edit \"electors\" as in docs/operate/gossip.md",
+        "a majority of the current electors must agree, but there is no gossip from {}: start the daemon there, or use `heddle electors set --force` if they are lost for good",
         listed(.0)
     )]
     NoMajority(Vec<SocketAddr>),
     /// An added elector, or a majority of the new list, is missing.
     #[error("no gossip from {}: start the daemon there, or name nodes that run", listed(.0))]
     AbsentElectors(Vec<SocketAddr>),
+    /// This node cannot be an elector.
+    #[error(
+        "{0} is behind NAT, where the other nodes cannot dial it: name nodes with a public address"
+    )]
+    Hidden(String),
 }
 
 fn listed(items: &[impl ToString]) -> String {
@@ -200,8 +224,10 @@ fn listed(items: &[impl ToString]) -> String {
 pub enum Output {
     /// Send a datagram.
     Send {
-        /// Destination.
+        /// Destination. In a [transit address](crate::transit), the driver has to choose the lane.
         to: SocketAddr,
+        /// The address for which the datagram is sealed. A receiver behind NAT does not know the destination.
+        receiver: IpAddr,
         /// Content.
         bytes: Vec<u8>,
         /// Whether the message depends on an earlier [`Output::Store`] and must not be sent before that is on disk.
@@ -230,7 +256,11 @@ pub enum NameConflict {
 pub struct Electors {
     /// The newest list that this node knows.
     pub list: ElectorList,
-    /// Those that are down, or are no members.
+    /// Their current gossip addresses and, if they are members, their names, in the order of the list.
+    pub nodes: Vec<(SocketAddr, Option<String>)>,
+    /// Whether the nodes choose the electors by themselves.
+    pub are_automatic: bool,
+    /// The current addresses of those that are down, or are no members.
     pub missing: Vec<SocketAddr>,
     /// Whether no majority has answered the last claims of this node's slot.
     pub is_confirmation_overdue: bool,
@@ -245,6 +275,13 @@ pub struct Electors {
 }
 
 impl Electors {
+    /// Whether the named node is one of them.
+    pub fn includes(&self, name: &str) -> bool {
+        self.nodes
+            .iter()
+            .any(|(_, node)| node.as_deref() == Some(name))
+    }
+
     /// Whether more than half of them run.
     pub fn have_majority(&self) -> bool {
         2 * self.missing.len() < self.list.addresses.len()
@@ -264,6 +301,12 @@ pub struct Member {
     pub slot: Option<u32>,
     /// Address and port for gossip.
     pub address: SocketAddr,
+    /// How other sites reach the node.
+    pub reach: Reach,
+    /// Whether the node has a public address, but answers at its local one.
+    pub is_in_site: bool,
+    /// See [`Record::supports_roaming`].
+    pub supports_roaming: bool,
     /// Session number: at least the start of its process in µs since the epoch, by its own clock.
     pub session: u64,
     /// Its key; `None` if the node is only known from a state file of protocol version 1.

@@ -23,6 +23,7 @@
 //! - [`wire`]: the messages
 //! - [`election`]: the numbered list of electors, the choice of the next one, and the handover of grants
 //! - [`record`], [`node`], [`claim`]: the published data
+//! - [`transit`]: the addresses that follow from a key
 //! - [`signature`]: the key pair of a node
 //! - [`limits`]: sizes and ranges of values
 
@@ -44,6 +45,7 @@ pub mod seal;
 pub mod signature;
 pub mod storage;
 pub mod swim;
+pub mod transit;
 pub mod transport;
 pub mod wire;
 
@@ -54,12 +56,13 @@ pub use interface::{
 };
 pub use keyring::Keyring;
 pub use machine::Machine;
-pub use node::{Liveness, Node, TunnelKeys};
+pub use node::{Liveness, Node, Reach, TunnelKeys};
 pub use owner::slot_order::SlotOrder;
 pub use record::Record;
 pub use seal::Key;
 pub use signature::{PrivateKey, PublicKey};
 pub use storage::StateWriter;
+pub use transit::{Lane, NodeId};
 pub use transport::{Counters, Gossip};
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The state machine without encryption: combines failure detection, records, grants and this node's claim.
 
+mod automatic_electors;
 mod discovery;
 mod elector_change;
 mod electors;
@@ -7,33 +8,36 @@ mod key_rotation;
 mod members;
 mod name_conflicts;
 mod name_owners;
+mod nat;
+mod recovery;
 mod renames;
+mod seats;
+mod start;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use rand::rngs::{SmallRng, StdRng};
-use rand::{Rng, RngExt, SeedableRng};
+use rand::rngs::SmallRng;
 
-use crate::claim::{Claim, ClaimState, FenceReason};
+use crate::claim::{Claim, ClaimState};
 use crate::election::Election;
 use crate::elector::{Decision, Elector};
 use crate::interface::{Input, Member, Output, PersistentState, RotationProgress, Settings, Time};
 use crate::keyring::Keyring;
-use crate::limits::is_plausible_session;
-use crate::node::{Liveness, Node};
-use crate::owner::{ElectorMessages, OwnedSlots, Owner, OwnerSettings, StoredClaim};
-use crate::record::{FIRST_VERSION, Identity, Record, name_hash};
+use crate::node::{Liveness, Reach};
+use crate::owner::{ElectorMessages, OwnedSlots, Owner};
+use crate::record::{Record, name_hash};
 use crate::record_store::RecordStore;
 use crate::seal::{Opened, Rejected};
-use crate::signature::{PrivateKey, Signature};
+use crate::signature::PrivateKey;
 use crate::swim::{Swim, SwimMessages};
 use crate::wire::{ClaimRequest, Message};
 use elector_change::Change;
 use key_rotation::Coordinator;
 use name_conflicts::{Duplicate, Probation};
-use name_owners::{Check, Sender, is_accepted, is_plausible};
+use name_owners::{Check, Sender, is_accepted};
+use nat::Nat;
 use renames::Successor;
 
 /// Interval between two rounds of updates.
@@ -53,6 +57,9 @@ pub struct Machine {
     elector: Elector,
     election: Election,
     change: Change,
+    /// Until when this node takes no seat.
+    resigned_until: Duration,
+    nat: Nat,
     keyring: Keyring,
     coordinator: Option<Coordinator>,
     rotation_progress: RotationProgress,
@@ -62,7 +69,7 @@ pub struct Machine {
     members: BTreeMap<String, Member>,
     /// Names whose entry in `members` is outdated.
     outdated: BTreeSet<String>,
-    /// Node names by [`Identity::id`].
+    /// Node names by [`name_hash`].
     names: HashMap<u64, String>,
     next_round: Duration,
     next_updates: Duration,
@@ -87,150 +94,6 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Starts a session with the state of the previous one.
-    pub fn new(
-        settings: Settings,
-        state: Option<PersistentState>,
-        now: Time,
-    ) -> (Self, Vec<Output>) {
-        let mut rng = StdRng::from_seed(settings.seed);
-        let mut state = match state {
-            // Another name at another address is another node, which has a copy of the disk. An elector never drops its grants.
-            Some(copy) if copy.former_name(&settings).is_some() && copy.has_moved(&settings) => {
-                PersistentState {
-                    instance: rng.next_u64(),
-                    grants: copy.grants,
-                    known: copy.known,
-                    election: copy.election,
-                    rotation: copy.rotation,
-                    ..PersistentState::default()
-                }
-            }
-            Some(state) => state,
-            None => PersistentState {
-                instance: rng.next_u64(),
-                ..PersistentState::default()
-            },
-        };
-        state
-            .election
-            .configure(&settings.written_electors, &settings.electors);
-        let previous_address = state.address.filter(|_| state.has_moved(&settings));
-        let private_key = state
-            .private_key
-            .take()
-            .unwrap_or_else(|| PrivateKey::new(rng.random()));
-        // A session in the future is the result of a wrong clock or of a damaged file. Peers would reject it.
-        if !is_plausible_session(state.session, now.wall) {
-            state.session = 0;
-        }
-        // A session may add generations to its number: leave a distance of one second.
-        let session = (now.wall.as_micros() as u64).max(state.session.saturating_add(1_000_000));
-        let address = discovery::gossip_address(&settings.endpoints, settings.listen_port);
-        let own = Record {
-            node: Node {
-                name: settings.name.clone(),
-                endpoints: settings.endpoints.clone(),
-                vtep_mac: settings.vtep_mac,
-                pod_cidrs: settings.pod_cidrs.clone(),
-                tunnel_keys: settings.tunnel_keys,
-            },
-            address,
-            instance: state.instance,
-            session,
-            version: FIRST_VERSION,
-            generation: session,
-            slot: state.claim.map(|claim| claim.slot),
-            forgotten: false,
-            key: private_key.public(),
-            signature: Signature::default(),
-        };
-        let stored_claim = state.claim.map(|claim| StoredClaim {
-            claim,
-            age: confirmation_age(&state, &settings, now),
-        });
-        let owner_settings = OwnerSettings {
-            name: settings.name.clone(),
-            instance: state.instance,
-            session,
-            electors: state.election.list.addresses.clone(),
-            slots: settings.slots,
-            quarantine: settings.quarantine,
-        };
-        let owner = Owner::new(
-            owner_settings,
-            state.last_attempt,
-            stored_claim,
-            rng.next_u64(),
-            now.monotonic,
-        );
-        let mut elector = Elector::new(
-            std::mem::take(&mut state.grants),
-            settings.quarantine,
-            now.monotonic,
-        );
-        if let Some(former) = state.former_name(&settings) {
-            elector.rename(former, &settings.name, private_key.public());
-        }
-        let identity = Identity {
-            generation: session,
-            id: name_hash(&settings.name),
-            addr: address,
-        };
-        let restored: BTreeMap<String, Record> = state
-            .known
-            .into_iter()
-            .filter(|record| is_plausible(record, now) && record.node.name != settings.name)
-            .map(|record| (record.node.name.clone(), record))
-            .collect();
-        let outdated: BTreeSet<String> = BTreeMap::keys(&restored)
-            .cloned()
-            .chain([settings.name.clone()])
-            .collect();
-        let mut machine = Self {
-            instance: state.instance,
-            session,
-            swim: Swim::new(identity, StdRng::from_rng(&mut rng)),
-            records: RecordStore::new(own, private_key.clone()),
-            private_key,
-            restored,
-            elector,
-            election: state.election,
-            change: Change::default(),
-            keyring: Keyring::new(&settings.keys, state.rotation),
-            coordinator: None,
-            rotation_progress: RotationProgress::Idle,
-            claim: owner.state(now.monotonic),
-            owner,
-            rng: SmallRng::from_rng(&mut rng),
-            members: BTreeMap::new(),
-            outdated,
-            names: HashMap::new(),
-            next_round: now.monotonic + Duration::from_secs(1),
-            next_updates: now.monotonic,
-            next_discovery: now.monotonic,
-            checked: BTreeMap::new(),
-            next_duplicate_notice: now.monotonic,
-            discovery_attempts: 0,
-            records_store_due: None,
-            has_left: false,
-            duplicate: None,
-            probation: previous_address.map(|address| Probation::new(address, now)),
-            malformed: 0,
-            wrong_sender: 0,
-            to_self: VecDeque::new(),
-            outputs: Vec::new(),
-            changed: true,
-            settings,
-        };
-        // The session number must be on disk before a datagram contains it.
-        machine.store(now);
-        machine.announce_tunnel_keys();
-        machine.advance(now);
-        let outputs = machine.finish(now);
-        (machine, outputs)
-    }
-
     /// Session number of this process, see [`PersistentState::session`].
     pub fn session(&self) -> u64 {
         self.session
@@ -259,12 +122,19 @@ impl Machine {
             Input::SetElectors(electors) => {
                 if self.election.list.number == 0 {
                     self.owner.set_electors(electors.clone());
-                    self.election.list.addresses.clone_from(&electors);
+                    self.election.list.set_addresses(&electors);
+                    self.take_own_seats();
                 }
                 self.settings.electors = electors;
                 self.next_discovery = now.monotonic;
             }
-            Input::ChangeElectors(electors) => self.propose(electors, now),
+            Input::ChangeElectors(electors) => {
+                let holders = self.holders_at(&electors);
+                self.propose(electors, holders, now);
+            }
+            Input::ForceElectors(electors) => self.force(electors, now),
+            Input::Resign => self.resign(now),
+            Input::SetPublicAddress(address) => self.set_public_address(address, now),
             Input::RotateKey(key, absent) => self.rotate_key(key, absent, now),
             Input::Retire => self.retire(now),
             Input::SetEndpoints(endpoints) => self.set_endpoints(endpoints, now),
@@ -290,6 +160,7 @@ impl Machine {
         let sender = Sender {
             address: from,
             name: datagram.sender,
+            session: datagram.session,
             key: datagram.key,
         };
         if !self.may_use_name(&sender.name, sender.key, now) {
@@ -297,7 +168,8 @@ impl Machine {
             self.notify_duplicate(from, &sender.name, now);
             return self.finish(now);
         }
-        self.owner_answered(&sender, now);
+        self.owner_answered(&sender, None, now);
+        self.heard_from(&sender, now);
         match Message::decode_with_number(&datagram.payload) {
             Ok((message, number)) if !self.has_left => {
                 let is_digest = matches!(message, Message::Digest { .. });
@@ -397,6 +269,7 @@ impl Machine {
                 // The answer is larger than the digest. It goes to the authenticated address of the sender, so that a replayed
                 // datagram with a forged source address cannot direct it to another host.
                 let address = own.address;
+                self.test_source(&own, sender, now);
                 if sender.name == own.node.name && is_accepted(&own, sender, now) {
                     self.record_received(*own, false, sender, now);
                     let differing = self.records.differing(&buckets);
@@ -425,6 +298,8 @@ impl Machine {
                 }
             }
             Message::Cloned { original } => self.original_reported(original, now),
+            Message::Ping(challenge) => self.ping_received(sender, challenge, now),
+            Message::Pong(challenge) => self.pong_received(sender, challenge, now),
             Message::Claim(claim) => self.claim_received(sender, 0, claim, now),
             Message::Answer { of, granted } => self.answer_received(sender, 0, &of, granted, now),
             Message::List(message) => self.list_message(sender, message, now),
@@ -481,7 +356,7 @@ impl Machine {
         granted: bool,
         now: Time,
     ) {
-        if number == self.election.list.number {
+        if number == self.election.list.number && self.answers_for(of.elector, sender, now) {
             let messages = self
                 .owner
                 .answered(&sender.name, of, granted, now.monotonic);
@@ -528,6 +403,7 @@ impl Machine {
             let sender = Sender {
                 address: own.address,
                 name: own.node.name.clone(),
+                session: own.session,
                 key: own.key,
             };
             self.process(&sender, message, now);
@@ -559,7 +435,21 @@ impl Machine {
         }
     }
 
+    /// The local address of a node behind NAT may also be that of a node in another site.
     fn is_self(&self, address: SocketAddr) -> bool {
+        let own = self.records.own();
+        address == own.address
+            || self.is_local(address)
+                && match own.reach() {
+                    Reach::Local => true,
+                    Reach::Public(_) => self
+                        .member_records()
+                        .all(|record| record.address != address),
+                    Reach::Hidden => false,
+                }
+    }
+
+    fn is_local(&self, address: SocketAddr) -> bool {
         address.port() == self.settings.listen_port
             && self.settings.endpoints.contains(&address.ip())
     }
@@ -578,9 +468,16 @@ impl Machine {
     fn send(&mut self, to: SocketAddr, message: &Message) {
         if self.is_self(to) {
             self.to_self.push_back(message.clone());
-        } else if let Ok(bytes) = message.encode_with(self.election.list.number) {
+        } else {
+            self.transmit(self.nat.shortcut(to).unwrap_or(to), to.ip(), message);
+        }
+    }
+
+    fn transmit(&mut self, to: SocketAddr, receiver: IpAddr, message: &Message) {
+        if let Ok(bytes) = message.encode_with(self.election.list.number) {
             self.outputs.push(Output::Send {
                 to,
+                receiver,
                 bytes,
                 requires_store: message.requires_store(),
             });
@@ -599,7 +496,10 @@ impl Machine {
             self.store(now);
         }
         for (to, message) in messages {
-            self.send(to, &message.under_list(self.election.list.number));
+            self.send(
+                self.locate(to),
+                &message.under_list(self.election.list.number),
+            );
         }
     }
 
@@ -616,7 +516,7 @@ impl Machine {
         let previous_address = self.probation.map(|probation| probation.previous_address);
         self.outputs.push(Output::Store(Box::new(PersistentState {
             name: Some(self.settings.name.clone()),
-            address: previous_address.or(Some(self.records.own().address)),
+            address: previous_address.or(Some(self.records.own().local_address())),
             instance: self.instance,
             private_key: Some(self.private_key.clone()),
             session: self.session,
@@ -628,35 +528,14 @@ impl Machine {
             known,
             election: self.election.clone(),
             rotation: self.keyring.rotation().cloned(),
+            discovered_address: self
+                .settings
+                .reach
+                .public()
+                .filter(|_| self.settings.discovers_address),
+            site: self.nat.site(),
         })));
     }
-}
-
-/// Time since a majority of the current electors confirmed the stored claim, by the wall clock.
-fn confirmation_age(
-    state: &PersistentState,
-    settings: &Settings,
-    now: Time,
-) -> Result<Duration, FenceReason> {
-    if state.former_name(settings).is_some() {
-        return Err(FenceReason::Renamed);
-    }
-    let (mut before, mut current) = (
-        state.electors.clone(),
-        state.election.list.addresses.clone(),
-    );
-    before.sort_unstable();
-    current.sort_unstable();
-    if before != current {
-        return Err(FenceReason::ElectorsChanged);
-    }
-    let confirmed = state
-        .last_majority_wall
-        .map(Duration::from_millis)
-        .ok_or(FenceReason::Restarted)?;
-    now.wall
-        .checked_sub(confirmed)
-        .ok_or(FenceReason::Restarted)
 }
 
 /// Slots that are owned according to the records, with whether the owner is alive.

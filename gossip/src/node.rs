@@ -37,6 +37,27 @@ impl TunnelKeys {
     }
 }
 
+/// How hosts of other sites reach a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// At its own addresses.
+    Local,
+    /// At this address, which a router translates.
+    Public(IpAddr),
+    /// Not at all: they can only answer.
+    Hidden,
+}
+
+impl Reach {
+    /// The address of [`Reach::Public`].
+    pub fn public(self) -> Option<IpAddr> {
+        match self {
+            Self::Public(address) => Some(address),
+            Self::Local | Self::Hidden => None,
+        }
+    }
+}
+
 /// Result of failure detection for a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Liveness {

@@ -322,9 +322,14 @@ impl Owner {
     /// node, so a majority must confirm the claim.
     pub fn forgotten(&mut self, session: u64, now: Duration) {
         self.settings.session = session;
+        self.distrust(FenceReason::Forgotten, now);
+    }
+
+    /// Drops all confirmations of the claim, and requests new ones.
+    pub fn distrust(&mut self, reason: FenceReason, now: Duration) {
         self.answers.clear();
         (self.stored_at, self.stored_until, self.last_stored) = (None, None, None);
-        self.fence_reason = FenceReason::Forgotten;
+        self.fence_reason = reason;
         self.needs_store = true;
         self.next_request = now;
         if self.claim().is_some() {

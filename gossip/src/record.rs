@@ -1,25 +1,28 @@
 //! The record that a node publishes, and the hashes that compare records.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::Node;
+use crate::node::{Node, Reach};
 use crate::signature::{PrivateKey, PublicKey, Purpose, Signature};
+use crate::transit::{self, NodeId};
 
 /// Number of buckets into which records are hashed for comparison.
 pub const BUCKETS: usize = 64;
 
-/// The first [`Record::version`] of a session. Release 322f57a starts at 0, and rejects a record with further fields because they
-/// would not be signed, so this is how a record shows [`Record::follows_commands`].
-pub const FIRST_VERSION: u32 = 1 << 27;
+/// The first [`Record::version`] of a session. Released versions reject a record with further fields, because these would not be
+/// signed, so this number shows what a node can do. Release 322f57a starts at 0.
+pub const FIRST_VERSION: u32 = 3 << 26;
+/// The same for release 8ead46c2.
+const FIRST_VERSION_WITH_COMMANDS: u32 = 1 << 27;
 
 /// A node's published data with its version. Only the node itself creates and signs new versions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// Data for the overlay.
     pub node: Node,
-    /// Address and port for gossip.
+    /// Address and port for gossip. The address also expresses [`Record::reach`].
     pub address: SocketAddr,
     /// See [`crate::PersistentState::instance`].
     pub instance: u64,
@@ -55,7 +58,38 @@ impl Record {
 
     /// Whether the node takes part when a command changes the electors or the key.
     pub fn follows_commands(&self) -> bool {
+        self.version >= FIRST_VERSION_WITH_COMMANDS
+    }
+
+    /// Whether the node knows electors by their keys, and supports public addresses and relays.
+    pub fn supports_roaming(&self) -> bool {
         self.version >= FIRST_VERSION
+    }
+
+    /// The id of the node.
+    pub fn id(&self) -> NodeId {
+        NodeId::of(self.key)
+    }
+
+    /// How other sites reach the node.
+    pub fn reach(&self) -> Reach {
+        match self.address.ip() {
+            ip if self.node.endpoints.contains(&ip) || !self.supports_roaming() => Reach::Local,
+            ip if transit::PREFIX.contains(ip) => Reach::Hidden,
+            ip => Reach::Public(ip),
+        }
+    }
+
+    /// The gossip address within the node's own site.
+    pub fn local_address(&self) -> SocketAddr {
+        let first = self.node.endpoints.first();
+        first.map_or(self.address, |ip| (*ip, self.address.port()).into())
+    }
+
+    /// Whether others can dial the node at this address.
+    pub fn is_at(&self, ip: IpAddr) -> bool {
+        self.address.ip() == ip
+            || self.reach() != Reach::Hidden && self.node.endpoints.contains(&ip)
     }
 
     /// The version that marks the node as permanently removed.

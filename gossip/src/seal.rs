@@ -128,6 +128,8 @@ pub struct Header<'a> {
 pub struct Opened {
     /// Name of the sending node.
     pub sender: String,
+    /// Its session.
+    pub session: u64,
     /// Key with which the sender has signed the datagram.
     pub key: PublicKey,
     /// Encoded message.
@@ -286,8 +288,18 @@ impl Seal {
         }
         Ok(Opened {
             sender: sender.to_owned(),
+            session,
             key,
             payload: payload.to_vec(),
+        })
+    }
+
+    /// Whether a datagram is encrypted for this receiver.
+    pub fn is_for(&self, datagram: &[u8], receiver: IpAddr) -> bool {
+        let sealed = datagram.strip_prefix(&[VERSION]);
+        sealed.is_some_and(|sealed| {
+            self.decrypt(sealed, &self.additional_data(receiver))
+                .is_ok()
         })
     }
 

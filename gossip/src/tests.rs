@@ -30,6 +30,9 @@ fn settings(node: u8, keys: &[&str]) -> Settings {
         vtep_mac: [2, 0, 0, 0, 0, node],
         pod_cidrs: Vec::new(),
         tunnel_keys: None,
+        reach: Reach::Local,
+        discovers_address: false,
+        has_automatic_electors: false,
         electors: vec![address(0), address(1), address(2)],
         written_electors: Vec::new(),
         cluster: "test".into(),
@@ -52,6 +55,7 @@ fn private_key(node: u8) -> PrivateKey {
 fn opened(node: u8, payload: &[u8]) -> seal::Opened {
     seal::Opened {
         sender: format!("node-{node}"),
+        session: 0,
         key: private_key(node).public(),
         payload: payload.to_vec(),
     }

@@ -12,6 +12,7 @@ use crate::interface::{
 use crate::keyring::Keyring;
 use crate::machine::Machine;
 use crate::older_peers::OlderPeers;
+use crate::record::Record;
 use crate::seal::{Rejected, Seal};
 use crate::signature::PrivateKey;
 
@@ -75,8 +76,6 @@ impl Counters {
 pub struct Gossip {
     machine: Machine,
     seal: Seal,
-    /// Underlay addresses of this node. The address to which a datagram was sent is authenticated.
-    endpoints: Vec<IpAddr>,
     counters: Counters,
     /// Senders whose datagrams no configured key decrypts, with the time of the last one.
     unknown_key_senders: BTreeMap<IpAddr, Duration>,
@@ -91,7 +90,7 @@ impl Gossip {
         now: Time,
     ) -> (Self, Vec<Output>) {
         let (cluster, name) = (settings.cluster.clone(), settings.name.clone());
-        let endpoints = settings.endpoints.clone();
+
         let (machine, outputs) = Machine::new(settings, state, now);
         let keys = machine.keyring().keys();
         let mut seal = Seal::new(keys, &cluster, name, machine.private_key().clone());
@@ -99,7 +98,6 @@ impl Gossip {
         let mut gossip = Self {
             machine,
             seal,
-            endpoints,
             counters: Counters::default(),
             unknown_key_senders: BTreeMap::new(),
             older_peers: OlderPeers::default(),
@@ -113,12 +111,7 @@ impl Gossip {
         let step = self.keyring().step();
         let outputs = match input {
             Input::Datagram { from, bytes } => self.receive(from, &bytes, now),
-            input => {
-                if let Input::SetEndpoints(endpoints) = &input {
-                    self.endpoints.clone_from(endpoints);
-                }
-                self.machine.handle(input, now)
-            }
+            input => self.machine.handle(input, now),
         };
         if self.keyring().step() != step {
             self.seal.set_keys(self.machine.keyring().keys());
@@ -131,23 +124,32 @@ impl Gossip {
     fn receive(&mut self, from: SocketAddr, bytes: &[u8], now: Time) -> Vec<Output> {
         self.counters.received_datagrams += 1;
         self.counters.received_bytes += bytes.len() as u64;
-        let receiver = self
-            .endpoints
-            .iter()
-            .find(|ip| ip.is_ipv4() == from.is_ipv4())
-            .copied();
-        let opened = receiver.ok_or(Rejected::WrongKey).and_then(|receiver| {
-            self.seal.open(bytes, receiver, now.wall, |header| {
-                self.machine.admits(from, header, now)
+        let receivers: Vec<IpAddr> = self.machine.receivers().collect();
+        let opened = receivers
+            .into_iter()
+            .map(|receiver| {
+                self.seal.open(bytes, receiver, now.wall, |header| {
+                    self.machine.admits(from, header, now)
+                })
             })
-        });
-        match opened {
-            Ok(opened) => self.machine.receive(from, opened, now),
+            .find(|result| !matches!(result, Err(Rejected::WrongKey)));
+        match opened.unwrap_or(Err(Rejected::WrongKey)) {
+            Ok(opened) => {
+                let outputs = self.machine.receive(from, opened, now);
+                if self.seen_at(now).is_some() {
+                    // Its earlier datagrams were sealed for the translated address.
+                    self.unknown_key_senders.remove(&from.ip());
+                }
+                outputs
+            }
             Err(rejected) => {
                 tracing::trace!(%from, reason = %rejected, "datagram rejected");
                 self.counters.count(&rejected);
                 match &rejected {
-                    Rejected::WrongKey => self.remember_unknown_key(from.ip(), now.monotonic),
+                    Rejected::WrongKey => match self.translated_receiver(bytes, now) {
+                        Some(address) => self.machine.sighted(address, now),
+                        None => self.remember_unknown_key(from.ip(), now.monotonic),
+                    },
                     Rejected::OlderVersion { sender, session } => {
                         self.older_peers.heard(sender, *session, now.monotonic);
                     }
@@ -156,6 +158,14 @@ impl Gossip {
                 self.machine.rejected(from, &rejected, now)
             }
         }
+    }
+
+    /// The address for which a datagram is sealed, if a router may have translated it into one of this node.
+    fn translated_receiver(&self, bytes: &[u8], now: Time) -> Option<IpAddr> {
+        let seats = self.machine.unbound_seats().map(|seat| seat.ip());
+        seats
+            .chain(self.seen_at(now))
+            .find(|address| self.seal.is_for(bytes, *address))
     }
 
     fn remember_unknown_key(&mut self, from: IpAddr, now: Duration) {
@@ -170,8 +180,11 @@ impl Gossip {
 
     fn encrypt(&mut self, mut outputs: Vec<Output>) -> Vec<Output> {
         for output in &mut outputs {
-            if let Output::Send { to, bytes, .. } = output {
-                *bytes = self.seal.seal(bytes, to.ip());
+            if let Output::Send {
+                receiver, bytes, ..
+            } = output
+            {
+                *bytes = self.seal.seal(bytes, *receiver);
                 self.counters.sent_datagrams += 1;
                 self.counters.sent_bytes += bytes.len() as u64;
             }
@@ -185,6 +198,16 @@ impl Gossip {
             .iter()
             .filter(move |(_, last)| now.monotonic.saturating_sub(**last) < UNKNOWN_KEY_TIMEOUT)
             .map(|(address, _)| *address)
+    }
+
+    /// The address by which a peer has known this node within the last minute, if it is neither a local nor the public one.
+    pub fn seen_at(&self, now: Time) -> Option<IpAddr> {
+        self.machine.seen_at(now)
+    }
+
+    /// This node's record.
+    pub fn record(&self) -> &Record {
+        self.machine.record()
     }
 
     /// The sorted names of the running nodes that use version 1 of the protocol.
@@ -251,6 +274,24 @@ impl Gossip {
     /// Why not.
     pub fn check_electors(&self, addresses: &[SocketAddr], now: Time) -> Result<(), Refusal> {
         self.machine.check_electors(addresses, now)
+    }
+
+    /// The same for an [`Input::ForceElectors`].
+    ///
+    /// # Errors
+    /// Why not.
+    pub fn check_forced_electors(&self, addresses: &[SocketAddr]) -> Result<(), Refusal> {
+        self.machine.check_forced_electors(addresses)
+    }
+
+    /// Whether the nodes at these addresses are the electors in force.
+    pub fn has_electors(&self, addresses: &[SocketAddr]) -> bool {
+        self.machine.has_electors(addresses)
+    }
+
+    /// The current gossip address of the elector in a seat.
+    pub fn locate(&self, seat: SocketAddr) -> SocketAddr {
+        self.machine.locate(seat)
     }
 
     /// The electors in force, and their availability.

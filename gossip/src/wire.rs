@@ -4,9 +4,10 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::election::{ElectorList, Reply, Request};
+use crate::election::{ElectorList, Holders, Reply, Request};
 use crate::keyring::Step;
 use crate::record::{BUCKETS, Identity, Record};
+use crate::transit::NodeId;
 
 /// A message. The order of the variants is part of the protocol, because postcard encodes their index.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,10 +62,27 @@ pub enum Message {
         /// Gossip address of that node.
         original: SocketAddr,
     },
-    /// Concerns a list of electors that a command sets.
+    /// Concerns a list of electors that a command sets. Followed by the [`Holders`] of each list and proposal in it.
     List(ListMessage),
     /// The sender's step in a rotation of the key.
     Key(KeyMessage),
+    /// Tests whether a node receives at an address. It is smaller than the digest that causes it.
+    Ping(Challenge),
+    /// Returns the content of a ping to its source.
+    Pong(Challenge),
+}
+
+/// The content of a [`Message::Ping`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Challenge {
+    /// The node that has to answer.
+    pub node: NodeId,
+    /// Where the ping was sent to; a transit address if it only tests whether the node runs.
+    pub address: SocketAddr,
+    /// When it was sent, in seconds by the sender's monotonic clock.
+    pub sent: u64,
+    /// A hash of the other fields and a secret of the sender, who therefore keeps no state.
+    pub cookie: [u8; 16],
 }
 
 /// A message about a numbered list of electors. The order of the variants is part of the protocol.
@@ -106,6 +124,24 @@ pub enum ListMessage {
         /// The reply.
         reply: Reply,
     },
+}
+
+impl ListMessage {
+    fn holders(&mut self) -> Vec<&mut Holders> {
+        match self {
+            Self::Request {
+                list,
+                request: Request::Accept(proposal),
+                ..
+            } => vec![&mut list.holders, &mut proposal.holders],
+            Self::Current(list) | Self::Request { list, .. } => vec![&mut list.holders],
+            Self::Reply {
+                reply: Reply::Promised(_, Some(proposal)),
+                ..
+            } => vec![&mut proposal.holders],
+            _ => Vec::new(),
+        }
+    }
 }
 
 /// Takes the receiver to a step of a rotation, or confirms that step.
@@ -212,16 +248,24 @@ impl Message {
     pub fn encode_with(&self, number: u64) -> postcard::Result<Vec<u8>> {
         match self {
             Self::Digest { .. } if number > 0 => postcard::to_allocvec(&(self, number)),
+            Self::List(message) => postcard::to_allocvec(&(self, message.clone().holders())),
             _ => self.encode(),
         }
     }
 
-    /// Decodes a message and the number that follows it, or 0.
+    /// Decodes the result of [`Message::encode_with`]. The number is 0 if the datagram has none.
     ///
     /// # Errors
     /// As [`Message::decode`].
     pub fn decode_with_number(bytes: &[u8]) -> postcard::Result<(Self, u64)> {
-        let (message, rest) = postcard::take_from_bytes(bytes)?;
+        let (mut message, rest) = postcard::take_from_bytes(bytes)?;
+        if let Self::List(list) = &mut message {
+            let appended: Vec<Holders> = postcard::from_bytes(rest).unwrap_or_default();
+            for (holders, appended) in list.holders().into_iter().zip(appended) {
+                *holders = appended;
+            }
+            return Ok((message, 0));
+        }
         let number = postcard::take_from_bytes(rest).map_or(0, |(number, _)| number);
         Ok((message, number))
     }

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use model::channel::summary::{MAX_LENGTH, Summary, query};
+use model::same_family;
 use model::status::Status;
 use rand::TryRng;
 use rand::rngs::SysRng;
@@ -32,7 +33,8 @@ pub struct Node {
     pub summary: Option<Summary>,
 }
 
-/// Queries all peers over the underlay. `status` is that of this node, which is the first in the result.
+/// Queries all peers over the underlay, and those that do not respond through their tunnels, which also pass NAT.
+/// `status` is that of this node, which is the first in the result.
 ///
 /// # Errors
 /// If no socket can be created, for example because this node no longer has its address.
@@ -44,10 +46,19 @@ pub async fn nodes(status: &Status, probe_port: u16) -> io::Result<Vec<Node>> {
         let peers: Vec<_> = peers
             .filter(|(_, endpoint)| endpoint.is_ipv4() == own.is_ipv4())
             .collect();
-        let socket = UdpSocket::bind((*own, 0)).await?;
-        for group in peers.chunks(GROUP) {
-            summaries.extend(query_group(&socket, probe_port, group).await?);
-        }
+        summaries.extend(query_from(*own, probe_port, &peers).await?);
+    }
+    if let Some(own) = status.pod_cidrs.first() {
+        let silent = status
+            .peers
+            .iter()
+            .filter(|(name, peer)| peer.tunnel.is_some() && !summaries.contains_key(name.as_str()));
+        let peers: Vec<_> = silent
+            .filter_map(|(name, peer)| {
+                Some((name.as_str(), same_family(&peer.pod_cidrs, *own)?.network()))
+            })
+            .collect();
+        summaries.extend(query_from(own.network(), probe_port, &peers).await?);
     }
     let own = Node {
         name: status.node.clone(),
@@ -61,6 +72,18 @@ pub async fn nodes(status: &Status, probe_port: u16) -> io::Result<Vec<Node>> {
 }
 
 /// Returns the responses by name.
+async fn query_from<'a>(
+    own: IpAddr,
+    port: u16,
+    peers: &[(&'a str, IpAddr)],
+) -> io::Result<BTreeMap<&'a str, Summary>> {
+    let mut summaries = BTreeMap::new();
+    for group in peers.chunks(GROUP) {
+        summaries.extend(query_group(&UdpSocket::bind((own, 0)).await?, port, group).await?);
+    }
+    Ok(summaries)
+}
+
 async fn query_group<'a>(
     socket: &UdpSocket,
     port: u16,

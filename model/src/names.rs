@@ -15,8 +15,9 @@ pub const MULTICAST_DEVICE: &str = "vxlan.heddle-mc";
 pub const MULTICAST_VNI_BIT: u32 = 1 << 23;
 /// The first WireGuard device. The names of all WireGuard devices start with it.
 pub const TUNNEL: &str = "wg.heddle";
-/// The WireGuard devices. Traffic uses the second one only while the key of the first one is replaced.
-pub const TUNNELS: [&str; 2] = [TUNNEL, "wg.heddle2"];
+/// The WireGuard devices: a pair for direct packets, and a pair for relayed ones, which exists only when it is needed. Traffic uses the
+/// second device of a pair only while the key of the first one is replaced.
+pub const TUNNELS: [&str; 4] = [TUNNEL, "wg.heddle2", "wg.heddle3", "wg.heddle4"];
 /// Protocol number of our routes, nexthops and neighbours; not assigned in iproute2's `rt_protos`.
 pub const PROTOCOL: u8 = 176;
 /// Metric of the unreachable routes to the cluster CIDRs with `encryption = "required"`.
@@ -47,6 +48,11 @@ pub const ENCRYPTION_TABLE: Table = Table {
     family: Family::Inet,
     name: "heddle_encryption",
 };
+
+/// Whether an interface is one of [`DEVICES`] or [`TUNNELS`].
+pub fn is_overlay_device(name: &str) -> bool {
+    DEVICES.contains(&name) || TUNNELS.contains(&name)
+}
 
 /// Whether a link is a port of the bridge with this index that leads to a pod.
 pub fn is_pod_port(link: &Link, bridge: u32) -> bool {

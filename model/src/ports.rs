@@ -101,7 +101,7 @@ catalog! {
         used: "while the node has issued a valid token",
         reached_by: "new nodes",
     };
-    /// WireGuard, which also uses the next port.
+    /// WireGuard, which also uses the next port. Relayed packets use two more, but only inside the tunnel.
     WIREGUARD = Port {
         key: "wireguard_port",
         number: Number::SameOnAllNodes,

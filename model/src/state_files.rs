@@ -29,9 +29,11 @@ catalog! {
     /// The previous values of the sysctls that the daemon has changed, for `heddle cleanup`.
     SYSCTLS = file("sysctls.json", "41f0dad");
     /// With gossip: the claim, the grants of an elector, the known nodes, and the electors and keys that commands have set.
-    GOSSIP = file("gossip.json", "41f0dad; signatures 322f57a; changed electors and keys 8ead46c2");
+    GOSSIP = file("gossip.json", "41f0dad; signatures 322f57a; changed electors and keys 8ead46c2; keys of electors 0.2.0");
     /// With gossip: the hashes of the join tokens that this node has issued, and its key for TLS.
     TOKENS = file("tokens.json", "8ead46c2");
+    /// With relays: the path to each peer that has needed one, so that a restart changes none.
+    PATHS = file("paths.json", "0.2.0");
     /// With etcd: the CIDRs of this node.
     ETCD = file("etcd.json", "322f57a");
     /// With etcd: a copy of the nodes, for a start while etcd is unreachable.

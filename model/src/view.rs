@@ -34,7 +34,9 @@ use crate::node_lists::changed_ranges;
 use crate::{Node, overlap};
 pub use tracker::ViewTracker;
 pub use unique::UniqueValue;
-pub use validate::{InvalidNode, printable_name, validate as validate_node, validate_pod_cidr};
+pub use validate::{
+    InvalidNode, is_host, printable_name, validate as validate_node, validate_pod_cidr,
+};
 
 /// All valid nodes, sorted by name, and the reasons why others are excluded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -57,6 +57,8 @@ pub struct Peer {
     pub allowed_ips: BTreeSet<IpNetwork>,
     /// When the last handshake was completed, since the epoch; `None` if there was none.
     pub last_handshake: Option<Duration>,
+    /// The interval of keepalives in seconds; 0 for none.
+    pub keepalive: u16,
     /// Received bytes.
     pub received: u64,
     /// Sent bytes.
@@ -74,13 +76,19 @@ pub enum Change {
     SetPeer {
         /// Its public key.
         key: PublicKey,
-        /// Where packets are sent to.
-        endpoint: SocketAddr,
+        /// Where packets are sent to; `None` if the peer has to send first.
+        endpoint: Option<SocketAddr>,
+        /// See [`Peer::keepalive`].
+        keepalive: u16,
         /// Its addresses within the tunnel.
         allowed_ips: BTreeSet<IpNetwork>,
     },
     /// Sets the endpoint of an existing peer. Unlike [`Change::SetPeer`], it drops no packet.
     SetEndpoint(PublicKey, SocketAddr),
+    /// Sets [`Peer::keepalive`] of an existing peer.
+    SetKeepalive(PublicKey, u16),
+    /// Adds allowed addresses to an existing peer, and drops no packet.
+    AddAllowedIps(PublicKey, BTreeSet<IpNetwork>),
     /// Removes a peer.
     RemovePeer(PublicKey),
 }
@@ -154,13 +162,19 @@ impl Handle {
                     Change::SetPeer {
                         key,
                         endpoint,
+                        keepalive,
                         allowed_ips,
-                    } => peers.extend(set_peer(*key, *endpoint, allowed_ips)),
-                    Change::SetEndpoint(key, endpoint) => peers.push(WireguardPeer(vec![
-                        WireguardPeerAttribute::PublicKey(*key),
-                        WireguardPeerAttribute::Flags(WireguardPeerFlags::UpdateOnly),
-                        WireguardPeerAttribute::Endpoint(*endpoint),
-                    ])),
+                    } => peers.extend(set_peer(*key, *endpoint, *keepalive, allowed_ips)),
+                    Change::SetEndpoint(key, endpoint) => {
+                        peers.push(update(*key, WireguardPeerAttribute::Endpoint(*endpoint)))
+                    }
+                    Change::SetKeepalive(key, seconds) => peers.push(update(
+                        *key,
+                        WireguardPeerAttribute::PersistentKeepalive(*seconds),
+                    )),
+                    Change::AddAllowedIps(key, networks) => {
+                        peers.push(update(*key, allowed(networks)))
+                    }
                     Change::RemovePeer(key) => peers.push(WireguardPeer(vec![
                         WireguardPeerAttribute::PublicKey(*key),
                         WireguardPeerAttribute::Flags(WireguardPeerFlags::RemoveMe),
@@ -194,6 +208,7 @@ impl Device {
         for attribute in attributes {
             match attribute {
                 WireguardPeerAttribute::Endpoint(endpoint) => peer.endpoint = Some(endpoint),
+                WireguardPeerAttribute::PersistentKeepalive(seconds) => peer.keepalive = seconds,
                 WireguardPeerAttribute::RxBytes(bytes) => peer.received = bytes,
                 WireguardPeerAttribute::TxBytes(bytes) => peer.sent = bytes,
                 WireguardPeerAttribute::LastHandshake(time) => {
@@ -211,14 +226,41 @@ impl Device {
     }
 }
 
-/// The second element ends the keepalives that the first one starts. The first of them is sent at once and requires a handshake
+/// The second element sets the interval of the keepalives that the first one starts. The first of them is sent at once and requires a handshake
 /// (`set_peer` in drivers/net/wireguard/netlink.c).
 fn set_peer(
     key: PublicKey,
-    endpoint: SocketAddr,
+    endpoint: Option<SocketAddr>,
+    keepalive: u16,
     allowed_ips: &BTreeSet<IpNetwork>,
 ) -> [WireguardPeer; 2] {
-    let allowed_ips = allowed_ips.iter().map(|network| {
+    let mut attributes = vec![
+        WireguardPeerAttribute::PublicKey(key),
+        WireguardPeerAttribute::Flags(WireguardPeerFlags::ReplaceAllowedIps),
+        allowed(allowed_ips),
+    ];
+    if let Some(endpoint) = endpoint {
+        attributes.extend([
+            WireguardPeerAttribute::Endpoint(endpoint),
+            WireguardPeerAttribute::PersistentKeepalive(u16::MAX),
+        ]);
+    }
+    [
+        WireguardPeer(attributes),
+        update(key, WireguardPeerAttribute::PersistentKeepalive(keepalive)),
+    ]
+}
+
+fn update(key: PublicKey, attribute: WireguardPeerAttribute) -> WireguardPeer {
+    WireguardPeer(vec![
+        WireguardPeerAttribute::PublicKey(key),
+        WireguardPeerAttribute::Flags(WireguardPeerFlags::UpdateOnly),
+        attribute,
+    ])
+}
+
+fn allowed(networks: &BTreeSet<IpNetwork>) -> WireguardPeerAttribute {
+    let allowed_ips = networks.iter().map(|network| {
         let family = match network {
             IpNetwork::V4(_) => WireguardAddressFamily::Ipv4,
             IpNetwork::V6(_) => WireguardAddressFamily::Ipv6,
@@ -229,20 +271,7 @@ fn set_peer(
             WireguardAllowedIpAttr::Cidr(network.prefix()),
         ])
     });
-    [
-        WireguardPeer(vec![
-            WireguardPeerAttribute::PublicKey(key),
-            WireguardPeerAttribute::Flags(WireguardPeerFlags::ReplaceAllowedIps),
-            WireguardPeerAttribute::Endpoint(endpoint),
-            WireguardPeerAttribute::AllowedIps(allowed_ips.collect()),
-            WireguardPeerAttribute::PersistentKeepalive(u16::MAX),
-        ]),
-        WireguardPeer(vec![
-            WireguardPeerAttribute::PublicKey(key),
-            WireguardPeerAttribute::Flags(WireguardPeerFlags::UpdateOnly),
-            WireguardPeerAttribute::PersistentKeepalive(0),
-        ]),
-    ]
+    WireguardPeerAttribute::AllowedIps(allowed_ips.collect())
 }
 
 fn allowed_ip(attributes: &WireguardAllowedIp) -> Option<IpNetwork> {

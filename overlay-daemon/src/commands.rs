@@ -5,8 +5,9 @@ use model::config::{Config, MembershipKind};
 
 pub use crate::daemon::cleanup::{CleanupError, check_cleanup, cleanup};
 pub use crate::dns::keep_sockets;
-pub use crate::join::{Admission, InvalidToken, Token, request_admission};
+pub use crate::join::{Admission, InvalidToken, Token, find_public_address, request_admission};
 pub use crate::membership::etcd::{Imported, import_flannel};
+pub use crate::membership::gossip::resolve_reach;
 use crate::membership::{etcd, static_file};
 use crate::multicast;
 use crate::overlay::wireguard::fail_closed;

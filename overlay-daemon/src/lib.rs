@@ -36,6 +36,7 @@ pub mod nft;
 mod overlay;
 mod peers;
 mod policy;
+mod relay;
 mod services;
 mod system;
 #[cfg(feature = "testing")]

@@ -191,6 +191,7 @@ mod tests {
             number: 2,
             addresses: vec![address(4)],
             previous: [1, 2, 3].map(address).into(),
+            ..ElectorList::default()
         };
         Handover::new(list, Duration::ZERO)
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rand::{Rng, RngExt};
 
-use super::{Ballot, ElectorList, Proposal, Reply, Request};
+use super::{Ballot, ElectorList, Holders, Proposal, Reply, Request};
 
 /// Interval at which a request is repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(400);
@@ -20,7 +20,7 @@ enum Phase {
     Checking(Vec<SocketAddr>),
     /// With the accepted proposal of the highest ballot among the promises.
     Preparing(Option<Proposal>),
-    Accepting(Vec<SocketAddr>),
+    Accepting(Proposal),
 }
 
 /// See the module.
@@ -28,6 +28,7 @@ enum Phase {
 pub struct Proposer {
     current: ElectorList,
     wanted: Vec<SocketAddr>,
+    holders: Holders,
     ballot: Ballot,
     phase: Phase,
     /// Node names, so that an elector with two addresses counts once.
@@ -41,6 +42,7 @@ impl Proposer {
     pub fn new(
         current: ElectorList,
         wanted: Vec<SocketAddr>,
+        holders: Holders,
         seen: Ballot,
         rng: &mut impl Rng,
         now: Duration,
@@ -49,6 +51,7 @@ impl Proposer {
             current,
             phase: Phase::Checking(wanted.clone()),
             wanted,
+            holders,
             ballot: above(seen, rng),
             votes: BTreeSet::new(),
             due: now,
@@ -75,12 +78,8 @@ impl Proposer {
         let (receivers, request) = match &self.phase {
             Phase::Checking(silent) => (silent, Request::Presence),
             Phase::Preparing(_) => (&self.current.addresses, Request::Prepare(self.ballot)),
-            Phase::Accepting(addresses) => {
-                let proposal = Proposal {
-                    ballot: self.ballot,
-                    addresses: addresses.clone(),
-                };
-                (&self.current.addresses, Request::Accept(proposal))
+            Phase::Accepting(proposal) => {
+                (&self.current.addresses, Request::Accept(proposal.clone()))
             }
         };
         receivers.iter().map(|to| (*to, request.clone())).collect()
@@ -94,12 +93,21 @@ impl Proposer {
         reply: Reply,
         rng: &mut impl Rng,
         now: Duration,
-    ) -> Option<Vec<SocketAddr>> {
+    ) -> Option<Proposal> {
         let (current, majority) = (&self.current.addresses, self.current.majority());
         match (reply, &mut self.phase) {
             (Reply::Present, Phase::Checking(silent)) => {
                 silent.retain(|other| *other != address);
-                let are_added_present = silent.iter().all(|other| current.contains(other));
+                let is_current = |wanted: &SocketAddr| {
+                    let holder = self.holders.of(*wanted);
+                    current.iter().any(|seat| {
+                        self.current
+                            .holders
+                            .of(*seat)
+                            .map_or(seat == wanted, |it| Some(it) == holder)
+                    })
+                };
+                let are_added_present = silent.iter().all(is_current);
                 if are_added_present && 2 * silent.len() < self.wanted.len() {
                     self.enter(Phase::Preparing(None), now);
                 }
@@ -118,14 +126,23 @@ impl Proposer {
                 *highest = known.max_by_key(|proposal| proposal.ballot);
                 self.votes.insert(elector.to_owned());
                 if self.votes.len() >= majority {
-                    let earlier = highest.take().map(|proposal| proposal.addresses);
-                    let addresses = earlier.unwrap_or_else(|| self.wanted.clone());
-                    self.enter(Phase::Accepting(addresses), now);
+                    let (addresses, holders) = match highest.take() {
+                        Some(earlier) => (earlier.addresses, earlier.holders),
+                        None => (self.wanted.clone(), self.holders.clone()),
+                    };
+                    self.enter(
+                        Phase::Accepting(Proposal {
+                            ballot,
+                            addresses,
+                            holders,
+                        }),
+                        now,
+                    );
                 }
             }
-            (Reply::Accepted(ballot), Phase::Accepting(addresses)) if ballot == self.ballot => {
+            (Reply::Accepted(ballot), Phase::Accepting(proposal)) if ballot == self.ballot => {
                 self.votes.insert(elector.to_owned());
-                return (self.votes.len() >= majority).then(|| addresses.clone());
+                return (self.votes.len() >= majority).then(|| proposal.clone());
             }
             _ => {}
         }

@@ -8,8 +8,10 @@ use rand::RngExt;
 use super::Machine;
 use super::name_owners::{Sender, is_accepted, is_moderately_ahead};
 use super::renames::Successor;
-use crate::interface::Time;
+use crate::interface::{Settings, Time};
+use crate::node::Reach;
 use crate::record::{FIRST_VERSION, Identity, Record, name_hash};
+use crate::transit::{Lane, NodeId};
 use crate::wire::Message;
 
 /// Interval between two digests, and between two refreshes of the members.
@@ -29,6 +31,8 @@ impl Machine {
         self.next_round = now.monotonic + ROUND_INTERVAL.mul_f64(self.rng.random_range(0.9..1.1));
         self.refresh(now);
         self.check_owners(now);
+        self.nat_round(now);
+        self.fill_seats(now);
         if now.monotonic > RESTORED_RECORD_TIMEOUT {
             self.adopt_restored();
         }
@@ -114,17 +118,19 @@ impl Machine {
 
     fn contacts(&mut self, is_alone: bool) -> Vec<SocketAddr> {
         let own = self.records.own().address;
-        let mut missing = self.election.list.addresses.clone();
+        let seats = self.election.list.addresses.iter();
+        let mut missing: Vec<SocketAddr> = seats.map(|seat| self.locate(*seat)).collect();
         if is_alone {
-            let configured = self.settings.electors.iter();
-            missing.extend(configured.filter(|it| !self.election.list.addresses.contains(it)));
+            missing.extend(&self.settings.electors);
+            missing.sort_unstable();
+            missing.dedup();
         }
         missing.retain(|elector| *elector != own && !self.swim.active().contains(elector));
         if is_alone {
             // The electors may be unreachable, or all of them may have been replaced.
             let known = self.records.others().chain(self.restored.values());
             let known: Vec<SocketAddr> = known
-                .filter(|known| !known.forgotten)
+                .filter(|known| !known.forgotten && known.reach() != Reach::Hidden)
                 .map(|known| known.address)
                 .collect();
             for _ in 0..known.len().min(2) {
@@ -171,8 +177,11 @@ impl Machine {
     }
 
     fn store_record(&mut self, record: Record, is_down: bool, now: Time) {
-        let known = self.known_record(&record.node.name);
-        if known.is_some_and(|known| known.address != record.address) {
+        self.follow_holder(&record);
+        let former = self
+            .known_record(&record.node.name)
+            .map(|known| (known.address, known.local_address()));
+        if former.is_some_and(|former| former != (record.address, record.local_address())) {
             self.checked.remove(&record.node.name);
         }
         self.restored.remove(&record.node.name);
@@ -185,6 +194,7 @@ impl Machine {
             addr: record.address,
         };
         self.records.insert(record);
+        self.follow_site(&name, former, now);
         self.names.insert(id, name.clone());
         self.outdated.insert(name.clone());
         self.records_store_due
@@ -211,13 +221,14 @@ impl Machine {
         let own = self.records.own();
         let is_own_key = record.key == own.key && record.instance == own.instance;
         // A different key at the same address is that of an earlier installation of this node.
-        let is_same_host = record.address == own.address;
+        let is_same_host =
+            record.local_address() == own.local_address() && record.reach() == own.reach();
         let is_newer = record.stamp() > own.stamp();
         if !record.is_signed() {
             return;
         }
         if !is_own_key && !record.forgotten && !is_same_host {
-            self.duplicate_reported(record.address, now);
+            self.duplicate_reported(record.local_address(), now);
             return;
         }
         if !is_newer || !(is_own_key || is_moderately_ahead(record, now)) {
@@ -269,8 +280,21 @@ impl Machine {
     }
 
     pub(super) fn set_endpoints(&mut self, endpoints: Vec<IpAddr>, now: Time) {
-        let address = gossip_address(&endpoints, self.settings.listen_port);
-        self.settings.endpoints.clone_from(&endpoints);
+        if endpoints.first() != self.settings.endpoints.first() {
+            self.leave_site();
+        }
+        self.settings.endpoints = endpoints;
+        self.publish_addresses(now);
+    }
+
+    pub(super) fn set_public_address(&mut self, address: IpAddr, now: Time) {
+        self.settings.reach = Reach::Public(address);
+        self.publish_addresses(now);
+    }
+
+    fn publish_addresses(&mut self, now: Time) {
+        let address = gossip_address(&self.settings, self.records.own().id());
+        let endpoints = self.settings.endpoints.clone();
         let old = self.swim.identity();
         if old.addr != address {
             let new = Identity {
@@ -283,14 +307,22 @@ impl Machine {
             self.next_discovery = now.monotonic;
         }
         self.change_own(|own| (own.node.endpoints, own.address) = (endpoints, address));
-        if old.addr != address {
-            self.store(now);
-        }
+        self.bind_seats();
+        self.take_own_seats();
+        self.store(now);
     }
 }
 
-/// Gossip address of a node with these endpoints; unspecified without endpoints.
-pub(super) fn gossip_address(endpoints: &[IpAddr], port: u16) -> SocketAddr {
-    let unspecified = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
-    SocketAddr::new(endpoints.first().copied().unwrap_or(unspecified), port)
+/// The address in the record of a node; unspecified without endpoints.
+pub(super) fn gossip_address(settings: &Settings, id: NodeId) -> SocketAddr {
+    let ip = match settings.reach {
+        Reach::Local => settings
+            .endpoints
+            .first()
+            .copied()
+            .unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
+        Reach::Public(ip) => ip,
+        Reach::Hidden => id.address(Lane::ANY),
+    };
+    SocketAddr::new(ip, settings.listen_port)
 }

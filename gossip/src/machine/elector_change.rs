@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use super::Machine;
 use super::name_owners::Sender;
+use crate::claim::FenceReason;
 use crate::election::handover::{self, Handover};
 use crate::election::proposer::Proposer;
-use crate::election::{ElectorList, Reply, Request, is_valid_list};
+use crate::election::{ElectorList, Holders, Reply, Request, is_valid_list};
 use crate::elector::Elector;
 use crate::interface::Time;
+use crate::transit::NodeId;
 use crate::wire::{ListMessage, Message};
 
 /// The first and the longest pause between two requests for the progress of a handover.
@@ -29,10 +31,17 @@ pub(super) struct Change {
 }
 
 impl Machine {
-    pub(super) fn propose(&mut self, addresses: Vec<SocketAddr>, now: Time) {
+    pub(super) fn propose(&mut self, addresses: Vec<SocketAddr>, holders: Holders, now: Time) {
         if is_valid_list(&addresses) {
             let (current, seen) = (self.election.list.clone(), self.election.promised);
-            let proposer = Proposer::new(current, addresses, seen, &mut self.rng, now.monotonic);
+            let proposer = Proposer::new(
+                current,
+                addresses,
+                holders,
+                seen,
+                &mut self.rng,
+                now.monotonic,
+            );
             self.change.proposer = Some(proposer);
         }
     }
@@ -72,9 +81,14 @@ impl Machine {
             return;
         }
         let at = now.monotonic;
+        let rebuilt = self
+            .election
+            .list
+            .is_forced()
+            .then(|| self.grants_from_records());
         let start = || Handover::new(self.election.list.clone(), at);
         let handover = self.change.handover.get_or_insert_with(start);
-        let Some(grants) = handover.result(at) else {
+        let Some(grants) = rebuilt.or_else(|| handover.result(at)) else {
             for (elector, request) in handover.tick(at) {
                 self.request(elector, request);
             }
@@ -90,12 +104,18 @@ impl Machine {
     }
 
     fn request(&mut self, elector: SocketAddr, request: Request) {
+        // A proposed elector is named by its current address, and not by a seat.
+        let to = if request == Request::Presence {
+            elector
+        } else {
+            self.locate(elector)
+        };
         let message = ListMessage::Request {
             list: self.election.list.clone(),
             elector,
             request,
         };
-        self.send(elector, &Message::List(message));
+        self.send(to, &Message::List(message));
     }
 
     pub(super) fn list_message(&mut self, sender: &Sender, message: ListMessage, now: Time) {
@@ -144,15 +164,20 @@ impl Machine {
         number == own
     }
 
-    fn adopt(&mut self, list: &ElectorList, now: Time) {
+    pub(super) fn adopt(&mut self, list: &ElectorList, now: Time) {
+        let are_grants_copied = list.has_same_origin(&self.election.list);
         if !self.election.adopt(list, &self.settings.written_electors) {
             return;
         }
         tracing::info!(number = list.number, electors = ?list.addresses, "the electors have changed");
         self.change = Change::default();
+        self.take_own_seats();
         self.changed = true;
         let addresses = list.addresses.clone();
         let messages = self.owner.change_electors(addresses, now.monotonic);
+        if !are_grants_copied {
+            self.owner.distrust(FenceReason::Recovered, now.monotonic);
+        }
         self.store(now);
         self.send_to_electors(messages, now);
     }
@@ -162,15 +187,20 @@ impl Machine {
         let is_serving = self.is_serving();
         // During the manual procedure, lists with the same number differ.
         let may_vote = is_serving
-            && self.election.list.distance(&list.addresses) == 0
-            && self.older_members().is_empty();
+            && self
+                .election
+                .list
+                .has_electors(&list.addresses, &list.holders)
+            && self.check_versions().is_ok();
         let reply = match request {
             Request::Grants(from) => {
                 let page = handover::page(self.elector.grants(), self.election.serves, from);
                 return Some(Reply::Grants(page));
             }
             Request::Progress => return is_serving.then_some(Reply::Serving),
-            Request::Presence => return Some(Reply::Present),
+            Request::Presence => {
+                return (self.resigned_until <= now.monotonic).then_some(Reply::Present);
+            }
             Request::Prepare(ballot) if may_vote => self.election.prepare(ballot),
             Request::Accept(proposal) if may_vote && is_valid_list(&proposal.addresses) => {
                 self.election.accept(proposal)
@@ -183,6 +213,9 @@ impl Machine {
 
     fn replied(&mut self, sender: &Sender, elector: SocketAddr, reply: Reply, now: Time) {
         let (list, at) = (&self.election.list, now.monotonic);
+        if reply != Reply::Present && !list.holders.admits(elector, NodeId::of(sender.key)) {
+            return;
+        }
         match reply {
             Reply::Grants(page) => {
                 let handover = self.change.handover.as_mut();
@@ -204,12 +237,8 @@ impl Machine {
                 let chosen = self.change.proposer.as_mut().and_then(|proposer| {
                     proposer.replied(elector, &sender.name, vote, &mut self.rng, at)
                 });
-                if let Some(addresses) = chosen {
-                    let next = ElectorList {
-                        number: list.number.saturating_add(1),
-                        addresses,
-                        previous: list.addresses.clone(),
-                    };
+                if let Some(chosen) = chosen {
+                    let next = list.followed_by(chosen.addresses, chosen.holders);
                     self.adopt(&next, now);
                 }
             }

@@ -5,15 +5,28 @@ use std::net::SocketAddr;
 use super::Machine;
 use crate::election::is_valid_list;
 use crate::interface::{Electors, Refusal, Time};
-use crate::node::Liveness;
+use crate::node::Reach;
+use crate::record::Record;
 
 impl Machine {
     /// See [`crate::Gossip::electors`].
     pub fn electors(&self, now: Time) -> Electors {
         let election = &self.election;
+        let seats = || {
+            election
+                .list
+                .addresses
+                .iter()
+                .map(|seat| (self.locate(*seat), self.holder(*seat)))
+        };
+        let missing = seats().filter(|(_, holder)| !holder.is_some_and(|it| self.is_running(it)));
         Electors {
             list: election.list.clone(),
-            missing: self.missing(&election.list.addresses),
+            nodes: seats()
+                .map(|(address, holder)| (address, holder.map(|it| it.node.name.clone())))
+                .collect(),
+            are_automatic: self.has_automatic_electors(),
+            missing: missing.map(|(address, _)| address).collect(),
             is_confirmation_overdue: self.owner.is_confirmation_overdue(now.monotonic),
             includes_this_node: self.is_elector(),
             is_proposing: self.change.proposer.is_some(),
@@ -22,22 +35,19 @@ impl Machine {
         }
     }
 
-    fn missing(&self, addresses: &[SocketAddr]) -> Vec<SocketAddr> {
-        let mut missing = addresses.to_vec();
-        for member in self.nodes().filter(|it| it.state != Liveness::Down) {
-            missing.retain(|elector| !member.node.endpoints.contains(&elector.ip()));
-        }
-        missing
+    /// See [`crate::Gossip::has_electors`].
+    pub fn has_electors(&self, addresses: &[SocketAddr]) -> bool {
+        self.election
+            .list
+            .has_electors(addresses, &self.holders_at(addresses))
     }
 
     /// See [`crate::Gossip::check_electors`].
     pub fn check_electors(&self, addresses: &[SocketAddr], now: Time) -> Result<(), Refusal> {
-        let (electors, missing) = (self.electors(now), self.missing(addresses));
-        let is_new = |address: &SocketAddr| !electors.list.addresses.contains(address);
         self.check_versions()?;
-        if !is_valid_list(addresses) {
-            Err(Refusal::Count)
-        } else if electors.is_proposing || electors.is_handing_over {
+        let (electors, missing) = (self.electors(now), self.check_candidates(addresses)?);
+        let is_new = |address: &SocketAddr| !electors.missing.contains(address);
+        if electors.is_proposing || electors.is_handing_over {
             Err(Refusal::InProgress)
         } else if !electors.have_majority() {
             Err(Refusal::NoMajority(electors.missing))
@@ -48,8 +58,35 @@ impl Machine {
         }
     }
 
+    /// Checks that these nodes can be a list. Returns those that do not run.
+    pub(super) fn check_candidates(
+        &self,
+        addresses: &[SocketAddr],
+    ) -> Result<Vec<SocketAddr>, Refusal> {
+        if !is_valid_list(addresses) {
+            return Err(Refusal::Count);
+        }
+        let mut absent = Vec::new();
+        for address in addresses {
+            match self.member_at(*address) {
+                Some(record) if record.reach() == Reach::Hidden => {
+                    return Err(Refusal::Hidden(record.node.name.clone()));
+                }
+                Some(record) if self.is_running(record) => {}
+                _ => absent.push(*address),
+            }
+        }
+        Ok(absent)
+    }
+
+    /// Checks that all members, also absent ones, can change electors and keys.
     pub(super) fn check_versions(&self) -> Result<(), Refusal> {
-        let older = self.older_members();
+        self.check_members(Record::follows_commands)
+    }
+
+    pub(super) fn check_members(&self, is_recent: impl Fn(&Record) -> bool) -> Result<(), Refusal> {
+        let older = self.member_records().filter(|record| !is_recent(record));
+        let older: Vec<String> = older.map(|record| record.node.name.clone()).collect();
         if older.is_empty() {
             Ok(())
         } else {
@@ -57,18 +94,8 @@ impl Machine {
         }
     }
 
-    /// The names of the members, also absent ones, whose version can change neither electors nor keys.
-    pub(super) fn older_members(&self) -> Vec<String> {
-        let records = self.records.others().chain(self.restored.values());
-        records
-            .filter(|record| !record.forgotten && !record.follows_commands())
-            .map(|record| record.node.name.clone())
-            .collect()
-    }
-
     pub(super) fn is_elector(&self) -> bool {
-        let mut electors = self.election.list.addresses.iter();
-        electors.any(|elector| self.is_self(*elector))
+        self.has_seat(self.records.own().id())
     }
 
     /// Whether this node may grant slots and vote.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Machine;
 use crate::interface::{Member, Output, Time};
 use crate::node::Liveness;
-use crate::record::name_hash;
+use crate::record::{Record, name_hash};
 use crate::signature::PublicKey;
 
 impl Machine {
@@ -22,6 +22,18 @@ impl Machine {
             self.outputs.push(Output::Changed);
         }
         std::mem::take(&mut self.outputs)
+    }
+
+    /// The records of all nodes that are not forgotten. This node's is the first.
+    pub(super) fn member_records(&self) -> impl Iterator<Item = &Record> {
+        let peers = self.records.others().chain(self.restored.values());
+        std::iter::once(self.records.own()).chain(peers.filter(|record| !record.forgotten))
+    }
+
+    pub(super) fn is_running(&self, record: &Record) -> bool {
+        self.members
+            .get(&record.node.name)
+            .is_some_and(|member| member.state != Liveness::Down)
     }
 
     /// `None` if the node is unknown or forgotten.
@@ -43,6 +55,9 @@ impl Machine {
             since,
             slot: record.slot,
             address: record.address,
+            reach: record.reach(),
+            is_in_site: self.nat.is_in_site(record.address),
+            supports_roaming: record.supports_roaming(),
             session: record.session,
             key: Some(record.key).filter(|key| *key != PublicKey::default()),
         })

@@ -68,7 +68,7 @@ impl Machine {
     /// Processes a datagram that another process has sent in this node's name.
     pub(super) fn duplicate_heard(&mut self, from: SocketAddr, now: Time) {
         match self.probation {
-            _ if self.is_self(from) => {}
+            _ if self.is_local(from) => {}
             Some(probation) if probation.previous_address == from => self.withdraw(from),
             Some(_) => {}
             None => {
@@ -79,7 +79,7 @@ impl Machine {
                     is_member: known.is_some_and(|known| known.is_member),
                 });
                 if self.owner.claim().is_some() {
-                    let original = self.records.own().address;
+                    let original = self.records.own().local_address();
                     self.send_notice(from, &Message::Cloned { original }, now);
                 }
             }
@@ -88,7 +88,7 @@ impl Machine {
 
     /// Processes [`Message::Cloned`].
     pub(super) fn original_reported(&mut self, original: SocketAddr, now: Time) {
-        if self.is_self(original) {
+        if self.is_local(original) {
             return;
         }
         if self.probation.is_some() {

@@ -4,12 +4,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use super::Machine;
+use super::nat::is_transit;
 use crate::interface::Time;
 use crate::limits::{MAX_CLOCK_SKEW, is_plausible_session};
-use crate::node::Liveness;
+use crate::node::{Liveness, Reach};
 use crate::record::{Record, name_hash};
 use crate::seal::Header;
 use crate::signature::PublicKey;
+use crate::transit::{self, Lane, NodeId};
 use crate::wire::Message;
 
 /// If a node has not answered for this time, it may be removed, or another key may use its name.
@@ -33,13 +35,24 @@ pub(super) struct Sender {
     /// Source address of the datagram.
     pub address: SocketAddr,
     pub name: String,
+    pub session: u64,
     pub key: PublicKey,
 }
 
 impl Machine {
     /// Whether a datagram may be processed. That of a clone must not even end the session of the original.
     pub fn admits(&mut self, from: SocketAddr, header: Header<'_>, now: Time) -> bool {
-        !self.is_clone(header, &[from.ip()], from, now)
+        let is_usual_source =
+            self.known_record(header.sender)
+                .is_some_and(|known| match known.reach() {
+                    Reach::Local => false,
+                    Reach::Public(public) => public == from.ip(),
+                    Reach::Hidden => self
+                        .nat
+                        .shortcut(known.address)
+                        .is_none_or(|source| source == from),
+                });
+        is_usual_source || is_transit(from) || !self.is_clone(header, &[from.ip()], from, now)
     }
 
     /// Whether a process has the name and the key of a node that may still run at another address.
@@ -55,7 +68,7 @@ impl Machine {
                 && !known.forgotten
                 && known.session != process.session
                 && !endpoints.iter().all(|ip| known.node.endpoints.contains(ip))
-                && !endpoints.contains(&known.address.ip())
+                && !endpoints.contains(&known.local_address().ip())
         });
         let state = self.swim.state(name_hash(process.sender));
         let is_down = state.is_some_and(|(state, _)| state == Liveness::Down);
@@ -86,15 +99,25 @@ impl Machine {
         self.records.get(name).or_else(|| self.restored.get(name))
     }
 
-    /// Ends the check of a node that has sent a message, and informs its clone.
-    pub(super) fn owner_answered(&mut self, sender: &Sender, now: Time) {
-        let Some(pretender) = self.checked.get(&sender.name).map(|check| check.pretender) else {
+    /// Ends the check of a node that has sent a message, and informs its clone. `pinged` is the second of the ping that the message answers.
+    pub(super) fn owner_answered(&mut self, sender: &Sender, pinged: Option<u64>, now: Time) {
+        let Some(&Check { since, pretender }) = self.checked.get(&sender.name) else {
             return;
+        };
+        // A late datagram of the previous process must not make a clone of a host that has moved.
+        let runs_beside = |owner: &Record, pretender: SocketAddr| {
+            if owner.supports_roaming() {
+                owner.session == sender.session && pinged >= Some(since.as_secs())
+            } else {
+                pretender != sender.address
+            }
         };
         let owner = self.known_record(&sender.name);
         let Some(original) = owner
-            .filter(|owner| owner.key == sender.key && pretender != Some(sender.address))
-            .map(|owner| owner.address)
+            .filter(|owner| {
+                owner.key == sender.key && pretender.is_none_or(|it| runs_beside(owner, it))
+            })
+            .map(Record::local_address)
         else {
             return;
         };
@@ -118,7 +141,7 @@ impl Machine {
                     pretender: None,
                 };
                 self.checked.insert(name.to_owned(), check);
-                self.request_answer(name);
+                self.request_answer(name, now);
                 now.monotonic
             }
         };
@@ -131,19 +154,28 @@ impl Machine {
             .retain(|_, check| now.monotonic.saturating_sub(check.since) < CHECK_TIMEOUT);
         let names: Vec<String> = self.checked.keys().cloned().collect();
         for name in names {
-            self.request_answer(&name);
+            self.request_answer(&name, now);
         }
     }
 
-    /// Requests the node's record from the node itself, which signs its answer.
-    fn request_answer(&mut self, name: &str) {
+    /// Requests a signed answer from the node itself: a pong, or from an older version its record.
+    fn request_answer(&mut self, name: &str, now: Time) {
         if let Some(known) = self.known_record(name) {
             let request = Message::Records {
                 records: Vec::new(),
                 wanted: 1 << known.bucket(),
                 more: false,
             };
-            self.send(known.address, &request);
+            let (to, id) = (known.address, known.id());
+            let ping = self.ping(id, (id.address(Lane::ANY), to.port()).into(), now);
+            self.send(
+                to,
+                if known.supports_roaming() {
+                    &ping
+                } else {
+                    &request
+                },
+            );
         }
     }
 
@@ -176,8 +208,11 @@ impl Machine {
     }
 
     fn is_decided_by(&self, sender: &Sender, now: Time) -> bool {
+        let (list, id) = (&self.election.list, NodeId::of(sender.key));
         now.monotonic < JOIN_TIME
-            && self.election.list.addresses.contains(&sender.address)
+            && (self.has_seat(id)
+                || list.addresses.contains(&sender.address)
+                    && list.holders.admits(sender.address, id))
             && !self.is_elector()
     }
 }
@@ -185,9 +220,14 @@ impl Machine {
 /// Whether a received record may be stored. A record that describes its sender must contain the address from which it was sent,
 /// so that a node cannot claim the address of another one.
 pub(super) fn is_accepted(record: &Record, sender: &Sender, now: Time) -> bool {
-    let is_own_address = record.node.endpoints.contains(&sender.address.ip());
-    let is_accepted =
-        is_plausible(record, now) && (record.node.name != sender.name || is_own_address);
+    let (source, is_hidden) = (sender.address.ip(), record.reach() == Reach::Hidden);
+    let is_own_address = is_hidden
+        || record.is_at(source)
+        || transit::split(source).is_some_and(|(_, id)| id == record.id());
+    let is_well_formed = !is_hidden || record.address.ip() == record.id().address(Lane::ANY);
+    let is_accepted = is_well_formed
+        && is_plausible(record, now)
+        && (record.node.name != sender.name || is_own_address);
     if !is_accepted {
         tracing::debug!(node = record.node.name, ?sender, "record rejected");
     }

@@ -32,7 +32,7 @@ impl<'a> Successor<'a> {
             && !record.forgotten
             && record.node.name != self.name
             && record.session < self.session
-            && self.endpoints.contains(&record.address.ip())
+            && self.endpoints.contains(&record.local_address().ip())
     }
 }
 

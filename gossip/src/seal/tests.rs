@@ -79,6 +79,7 @@ fn datagram_is_accepted_once_by_holders_of_the_key() {
         b.received(&datagram),
         Ok(Opened {
             sender: "a".into(),
+            session: 1,
             key: private_key("a").public(),
             payload: b"hello".to_vec()
         })

@@ -114,12 +114,15 @@ fn machines(world: &World) -> impl Iterator<Item = &Machine> {
 }
 
 /// Whether all nodes have the same list, the handover is complete, and no rotation is running.
-fn is_agreed(world: &World) -> bool {
+pub fn is_agreed(world: &World) -> bool {
     let electors = |machine: &Machine| machine.electors(world.time(0));
-    let first = machines(world).next().map(|it| electors(it).list);
+    let first = machines(world)
+        .next()
+        .map(electors)
+        .map(|it| (it.list.number, it.nodes));
     machines(world).all(|machine| {
         let electors = electors(machine);
-        Some(electors.list) == first
+        Some((electors.list.number, electors.nodes)) == first
             && !electors.is_handing_over
             && !electors.is_proposing
             && *machine.rotation_progress() != RotationProgress::Running

@@ -246,14 +246,21 @@ pub fn describe(world: &World) -> String {
         world.cluster.slots, world.cluster.electors
     );
     for host in &world.hosts {
-        text += &format!("{}: ", host.name);
+        text += &format!("{} at {}: ", host.name, host.address);
         match &host.machine {
             None => text += "down\n",
             Some(machine) => {
                 let election = host.disk.as_ref().map(|disk| &disk.election);
-                text += &format!("{:?} {election:?}", machine.claim());
+                text += &format!(
+                    "{:?} {:?} {election:?}",
+                    machine.claim(),
+                    machine.name_conflict()
+                );
                 for member in machine.nodes() {
-                    text += &format!(" {}={:?}/{:?}", member.node.name, member.state, member.slot);
+                    text += &format!(
+                        " {}@{}={:?}/{:?}",
+                        member.node.name, member.address, member.state, member.slot
+                    );
                 }
                 text += "\n";
             }

@@ -7,9 +7,11 @@
     clippy::print_stdout
 )]
 
+mod anywhere;
 mod commands;
 mod faults;
 mod measurements;
+mod routers;
 mod world;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -94,6 +96,22 @@ fn slot_never_has_two_owners_while_the_electors_change() {
         sum(|it| it.rotations),
     );
     assert!(changes >= seeds / 2 && with_absent_owner >= seeds / 4);
+}
+
+#[test]
+fn nodes_agree_after_new_addresses_and_forced_recoveries() {
+    let summaries = run_seeds(COMMAND_SEEDS, anywhere::run);
+    let seeds = summaries.len() as u64;
+    let sum = |field: fn(&anywhere::Summary) -> u64| summaries.iter().map(field).sum::<u64>();
+    let (moves, recoveries, conflicts) = (
+        sum(|it| it.moves),
+        sum(|it| it.recoveries),
+        sum(|it| it.had_conflict.into()),
+    );
+    println!(
+        "{seeds} seeds; {moves} new addresses, {recoveries} forced recoveries; in {conflicts} runs two sides used one slot"
+    );
+    assert!(moves >= seeds / 2 && recoveries >= seeds / 2 && conflicts >= seeds / 30);
 }
 
 /// The times are simulated, so the results do not depend on the machine.

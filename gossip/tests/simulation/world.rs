@@ -2,7 +2,7 @@
 //! partitions. Deterministic for a given seed.
 
 use std::cmp::{Ordering, Reverse};
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use gossip::limits::SEAL_OVERHEAD;
 use gossip::seal::Opened;
 use gossip::wire::{ListMessage, Message};
 use gossip::{
-    ClaimState, Input, Key, Machine, Output, PersistentState, PublicKey, Settings, StateWriter,
-    Time,
+    ClaimState, Input, Key, Machine, Output, PersistentState, PublicKey, Reach, Settings,
+    StateWriter, Time,
 };
 use rand::rngs::SmallRng;
 use rand::{Rng, RngExt, SeedableRng};
@@ -24,7 +24,7 @@ pub const SECOND: Instant = 1_000_000;
 
 /// Wall clock time at the start, in µs since the epoch.
 const EPOCH: i64 = 1_790_000_000_000_000;
-const PORT: u16 = 6784;
+pub const PORT: u16 = 6784;
 
 /// Properties of the network within a partition.
 #[derive(Clone, Copy)]
@@ -46,11 +46,17 @@ impl Network {
 /// A host with its disk; its node may be stopped.
 pub struct Host {
     pub name: String,
+    /// Where other hosts see it. For a hidden host, that is a mapping of its router.
     pub address: SocketAddr,
+    /// Its address behind a router, if it has one.
+    pub private: Option<IpAddr>,
+    pub is_hidden: bool,
+    /// When a hidden host last sent to each address. Its router passes only the answers.
+    pub dialed: BTreeMap<SocketAddr, Instant>,
     pub machine: Option<Machine>,
     pub disk: Option<PersistentState>,
     /// Public key of the last process.
-    key: PublicKey,
+    pub key: PublicKey,
     pub disk_full: bool,
     writer: StateWriter,
     /// Rate of its clocks relative to simulated time.
@@ -72,6 +78,7 @@ pub struct Host {
 enum Event {
     Deliver {
         to: usize,
+        sender: usize,
         from: SocketAddr,
         datagram: Rc<Opened>,
     },
@@ -135,19 +142,11 @@ pub struct World {
     pub events: u64,
     /// Whether to check the invariants after every event.
     pub checked: bool,
+    pub has_automatic_electors: bool,
 }
 
 pub fn address(host: usize) -> SocketAddr {
     SocketAddr::new(IpAddr::V4(Ipv4Addr::from(0x0a00_0001 + host as u32)), PORT)
-}
-
-fn host_of(address: SocketAddr) -> Option<usize> {
-    let IpAddr::V4(ip) = address.ip() else {
-        return None;
-    };
-    u32::from(ip)
-        .checked_sub(0x0a00_0001)
-        .map(|host| host as usize)
 }
 
 impl World {
@@ -155,6 +154,9 @@ impl World {
         let host = |n: usize| Host {
             name: format!("node-{n}"),
             address: address(n),
+            private: None,
+            is_hidden: false,
+            dialed: BTreeMap::new(),
             machine: None,
             disk: None,
             key: PublicKey::default(),
@@ -180,6 +182,7 @@ impl World {
             numbered: 0,
             events: 0,
             checked: true,
+            has_automatic_electors: false,
         }
     }
 
@@ -195,10 +198,18 @@ impl World {
 
     /// Starts the node with the state on its disk.
     pub fn start(&mut self, number: usize) {
+        let host = &self.hosts[number];
         let settings = Settings {
             name: self.hosts[number].name.clone(),
             listen_port: PORT,
-            endpoints: vec![self.hosts[number].address.ip()],
+            endpoints: vec![host.private.unwrap_or(host.address.ip())],
+            reach: if host.private.is_some() {
+                Reach::Hidden
+            } else {
+                Reach::Local
+            },
+            discovers_address: host.private.is_some() && !host.is_hidden,
+            has_automatic_electors: self.has_automatic_electors,
             vtep_mac: [2, 0, 0, 0, (number >> 8) as u8, number as u8],
             pod_cidrs: Vec::new(),
             tunnel_keys: None,
@@ -265,6 +276,7 @@ impl World {
                     to,
                     bytes,
                     requires_store,
+                    ..
                 } => {
                     if host.writer.may_send(requires_store) {
                         self.send(number, to, bytes);
@@ -295,10 +307,9 @@ impl World {
         let host = &mut self.hosts[number];
         host.sent_bytes += (bytes.len() + SEAL_OVERHEAD + host.name.len()) as u64;
         host.sent_datagrams += 1;
-        let Some(to) = host_of(to).filter(|to| *to < self.hosts.len()) else {
+        let Some((to, from)) = self.route(number, to) else {
             return;
         };
-        let from = self.hosts[number].address;
         let datagram = Rc::new(self.datagram(number, bytes));
         let copies = if self.network.repeat > 0.0 && self.rng.random_bool(self.network.repeat) {
             3
@@ -317,7 +328,15 @@ impl World {
             };
             let at = self.now + self.rng.random_range(100..=longest.max(100));
             let datagram = Rc::clone(&datagram);
-            self.queue(at, Event::Deliver { to, from, datagram });
+            self.queue(
+                at,
+                Event::Deliver {
+                    to,
+                    sender: number,
+                    from,
+                    datagram,
+                },
+            );
         }
     }
 
@@ -326,6 +345,7 @@ impl World {
         let host = &self.hosts[number];
         Opened {
             sender: host.name.clone(),
+            session: host.machine.as_ref().map_or(0, Machine::session),
             key: host.key,
             payload,
         }
@@ -395,9 +415,13 @@ impl World {
                     self.input(host, Input::Tick);
                 }
             }
-            Event::Deliver { to, from, datagram } => {
-                let side = host_of(from).map(|from| self.hosts[from].side);
-                if side == Some(self.hosts[to].side) {
+            Event::Deliver {
+                to,
+                sender,
+                from,
+                datagram,
+            } => {
+                if self.hosts[sender].side == self.hosts[to].side {
                     let now = self.time(to);
                     if let Some(machine) = &mut self.hosts[to].machine {
                         let outputs = machine.receive(from, Rc::unwrap_or_clone(datagram), now);
@@ -433,8 +457,18 @@ impl World {
             Some(slot),
             "the claim is not on disk"
         );
+        // A forced list has no effect on a node before that node hears of it.
+        let list = |host: usize| {
+            self.hosts[host]
+                .machine
+                .as_ref()
+                .unwrap()
+                .electors(self.time(host))
+                .list
+        };
         let other = (0..self.hosts.len())
-            .find(|other| *other != number && self.assigns_from(*other) == Some(slot));
+            .filter(|other| *other != number && self.assigns_from(*other) == Some(slot))
+            .find(|other| list(*other).has_same_origin(&list(number)));
         assert!(
             other.is_none(),
             "slot {slot}: both {number} and {other:?} may assign its addresses, at {} µs",

@@ -9,17 +9,20 @@ use heddle::client;
 use hyper::Method;
 use itertools::Itertools;
 use model::config::{Config, MembershipKind};
-use model::socket::electors::{ChangeState, ElectorsStatus, RotationProgress, Verb};
+use model::socket::electors::{ChangeState, ElectorsStatus, RotationProgress, Verb, count_changes};
 use overlay_daemon::inspect::keys_in_force;
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
 use super::Settings;
-use super::output::{Failure, Format, Result, print, table, wrapped};
+use super::output::{Failure, Format, Result, print, print_error, table, wrapped};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a command waits for the handover of the grants.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
+const RISK: &str = "warning: the grants are rebuilt from what the nodes hold, and the CIDRs of absent nodes stay reserved for \
+\"quarantine_seconds\". If the lost electors still run elsewhere, both parts can give away the same CIDR; when they meet, one node loses it, \
+and its containers have to be recreated.";
 const ROTATION: &str = "/gossip-key/rotation";
 
 #[derive(Debug, Subcommand)]
@@ -43,6 +46,9 @@ pub enum Change {
         /// Names or addresses of 1, 3 or 5 nodes
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
+        /// Also if the majority of the current electors is lost for good: rebuild the grants from what the nodes hold
+        #[arg(long)]
+        force: bool,
     },
     /// Add nodes to the electors
     Add {
@@ -81,7 +87,7 @@ impl GossipCommand {
         match self {
             Self::Electors { change, format } => {
                 let status = match change {
-                    None => call(&config, Method::GET, "/electors").await?,
+                    None => show(&config).await?,
                     Some(change) => change_electors(&config, change).await?,
                 };
                 format.print(&status, text)?;
@@ -99,17 +105,50 @@ impl GossipCommand {
 /// Returns when the new electors no longer need the old ones.
 async fn change_electors(config: &Config, change: Change) -> Result<ElectorsStatus> {
     let path = match change {
-        Change::Set { nodes } => Verb::Set.path(&nodes),
+        Change::Set {
+            nodes,
+            force: false,
+        } => Verb::Set.path(&nodes),
+        Change::Set { nodes, force: true } => Verb::Force.path(&nodes),
         Change::Add { nodes } => Verb::Add.path(&nodes),
         Change::Remove { nodes } => Verb::Remove.path(&nodes),
     };
-    let before: ElectorsStatus = call(config, Method::GET, "/electors").await?;
-    let wanted: Vec<SocketAddr> = call(config, Method::POST, &path).await?;
+    let before = show(config).await?;
+    let result = propose(config, &path, &before).await;
+    // The nodes may have been choosing electors at the same time.
+    let is_busy = |now: ElectorsStatus| {
+        now.automatic
+            && (now.number != before.number
+                || [&before, &now]
+                    .iter()
+                    .any(|it| it.change != ChangeState::Complete))
+    };
+    if result.is_err() && show(config).await.is_ok_and(is_busy) {
+        return propose(config, &path, &completed(config).await?).await;
+    }
+    result
+}
+
+/// Passes this node's seat on, if the nodes choose the electors. After a failure, the daemon refuses to leave, and says why.
+pub(super) async fn resign(config: &Config) {
+    if show(config).await.is_ok_and(|status| status.automatic)
+        && completed(config).await.is_ok()
+        && call::<()>(config, Method::POST, "/resign").await.is_ok()
+    {
+        let _ = completed(config).await;
+    }
+}
+
+async fn show(config: &Config) -> Result<ElectorsStatus> {
+    call(config, Method::GET, "/electors").await
+}
+
+async fn completed(config: &Config) -> Result<ElectorsStatus> {
     let started = Instant::now();
-    let status = loop {
-        let status: ElectorsStatus = call(config, Method::GET, "/electors").await?;
+    loop {
+        let status = show(config).await?;
         if status.change == ChangeState::Complete {
-            break status;
+            return Ok(status);
         }
         if started.elapsed() > HANDOVER_TIMEOUT {
             return Err(Failure::new(
@@ -117,7 +156,15 @@ async fn change_electors(config: &Config, change: Change) -> Result<ElectorsStat
             ));
         }
         sleep(POLL_INTERVAL).await;
-    };
+    }
+}
+
+async fn propose(config: &Config, path: &str, before: &ElectorsStatus) -> Result<ElectorsStatus> {
+    let wanted: Vec<SocketAddr> = call(config, Method::POST, path).await?;
+    let status = completed(config).await?;
+    if count_changes(status.number).0 > count_changes(before.number).0 {
+        print_error(RISK);
+    }
     let addresses = || status.electors.iter().map(|elector| &elector.address);
     if addresses().sorted().eq(wanted.iter().sorted()) {
         Ok(status)
@@ -146,7 +193,13 @@ fn text(status: &ElectorsStatus, columns: usize) -> String {
         ChangeState::Complete if status.number == 0 => "from the configuration",
         ChangeState::Complete => "the change is complete",
     };
-    let mut summary = format!("list {}: {state}", status.number);
+    let mut summary = match count_changes(status.number) {
+        (0, changes) => format!("list {changes}: {state}"),
+        (forced, changes) => format!("list {changes} after recovery {forced}: {state}"),
+    };
+    if status.automatic {
+        summary += "; the nodes choose up to three electors by themselves";
+    }
     if status.electors.len().is_multiple_of(2) {
         summary += "; an even number of electors tolerates no more failures than one fewer";
     }
@@ -160,7 +213,9 @@ async fn rotate(config: &Config, force: bool) -> Result<()> {
         match call(config, Method::GET, ROTATION).await? {
             RotationProgress::Running => sleep(POLL_INTERVAL).await,
             RotationProgress::Done => {
-                return print("the gossip key is replaced: `heddle gossip-key show` prints it");
+                return print(
+                    "the gossip key is replaced: `heddle gossip-key show` prints it\nearlier tokens have ended, except on nodes with version 0.1.0",
+                );
             }
             RotationProgress::Stalled(nodes) => {
                 break format!("no confirmation from {}", nodes.join(", "));

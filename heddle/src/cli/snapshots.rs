@@ -61,6 +61,8 @@ fn peer(host: u8) -> Peer {
         is_direct_path_filtered: false,
         unreachable_endpoint: None,
         tunnel: None,
+        is_hidden: false,
+        relay: None,
         received_ipv4: Some(Received::All),
         received_ipv6: Some(Received::All),
     }

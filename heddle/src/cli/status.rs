@@ -178,7 +178,11 @@ pub fn peers_text(status: &Status, columns: usize) -> String {
         text += &table(columns, &tunnel_rows(status));
     }
     for (name, peer) in &status.peers {
-        if let Some(reason) = &peer.reason {
+        let relay = peer
+            .relay
+            .as_ref()
+            .map(|relay| format!("through {}, because {}", relay.node, relay.reason));
+        for reason in peer.reason.iter().chain(&relay) {
             let _ = writeln!(text, "{}", wrapped(columns, &format!("{name}: "), reason));
         }
     }
@@ -186,11 +190,11 @@ pub fn peers_text(status: &Status, columns: usize) -> String {
 }
 
 /// The encrypted connections.
-fn tunnel_rows(status: &Status) -> Vec<[String; 4]> {
-    let header = ["PEER", "LAST HANDSHAKE", "RECEIVED", "SENT"].map(str::to_owned);
+fn tunnel_rows(status: &Status) -> Vec<[String; 5]> {
+    let header = ["PEER", "LAST HANDSHAKE", "RECEIVED", "SENT", "ROUTE"].map(str::to_owned);
     let peers = status.peers.iter().map(|(name, peer)| {
         let Some(tunnel) = &peer.tunnel else {
-            return [name.as_str(), "not encrypted", "-", "-"].map(str::to_owned);
+            return [name.as_str(), "not encrypted", "-", "-", "-"].map(str::to_owned);
         };
         let handshake = tunnel.handshake_s.map(|seconds| format!("{seconds} s ago"));
         [
@@ -198,6 +202,10 @@ fn tunnel_rows(status: &Status) -> Vec<[String; 4]> {
             handshake.unwrap_or_else(|| "none".to_owned()),
             format!("{} bytes", tunnel.received_bytes),
             format!("{} bytes", tunnel.sent_bytes),
+            peer.relay.as_ref().map_or_else(
+                || "direct".to_owned(),
+                |relay| format!("through {}", relay.node),
+            ),
         ]
     });
     std::iter::once(header).chain(peers).collect()
@@ -217,7 +225,7 @@ pub fn nodes_text(status: &Status, columns: usize) -> String {
         [
             name.clone(),
             peer.state.to_string(),
-            or_dash(peer.endpoint),
+            endpoint(peer),
             join(&peer.pod_cidrs),
         ]
     });
@@ -230,7 +238,7 @@ pub fn nodes_text(status: &Status, columns: usize) -> String {
 fn row(name: &str, peer: &Peer) -> [String; 9] {
     [
         name.to_owned(),
-        or_dash(peer.endpoint),
+        endpoint(peer),
         peer.state.to_string(),
         peer.path.to_string(),
         or_dash(peer.mtu),
@@ -239,6 +247,14 @@ fn row(name: &str, peer: &Peer) -> [String; 9] {
         or_dash(peer.next_probe_s.map(|seconds| format!("{seconds}s"))),
         join(&peer.pod_cidrs),
     ]
+}
+
+fn endpoint(peer: &Peer) -> String {
+    if peer.is_hidden {
+        "hidden".into()
+    } else {
+        or_dash(peer.endpoint)
+    }
 }
 
 fn or_dash(value: Option<impl Display>) -> String {

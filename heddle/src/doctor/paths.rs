@@ -9,11 +9,13 @@ use std::time::Duration;
 
 use model::channel::Kind;
 use model::channel::probe::payload;
-use model::status::{Peer, PeerState, Status};
+use model::status::{Peer, PeerState, Relay, RelayCause, Status};
 
 use super::context::Context;
 use super::problem::Problem;
 
+const LOWER_MTU: &str =
+    "ip link set dev IFACE mtu N on the underlay, with the smallest MTU of the path";
 const UNDERLAY_TIMEOUT: Duration = Duration::from_millis(400);
 /// The number of unreachable peers that are probed over the underlay, to bound the duration of the check.
 const MAX_PROBED: usize = 3;
@@ -31,6 +33,9 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
                 "packets with pod addresses are lost on the direct path, so VXLAN is used",
                 "disable the source and destination check of the cloud network for both nodes, or allow the pod CIDRs, then systemctl restart heddle; or set \"routing\" to \"vxlan\"",
             )),
+            PeerState::Established if peer.relay.is_some() && peer.reason.is_none() => {
+                peer.relay.as_ref().map(|relay| relayed(name, relay))
+            }
             PeerState::Established => unreachable_endpoint(name, peer)
                 .or_else(|| small_mtu(name, peer, status)),
             // The daemon reports it as a problem of its own.
@@ -54,6 +59,21 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     Some(problems)
 }
 
+/// NAT on both sides is no fault.
+fn relayed(name: &str, relay: &Relay) -> Problem {
+    let text = format!("through {}, because {}", relay.node, relay.reason);
+    match relay.cause {
+        RelayCause::Blocked => {
+            Problem::warning(name, text, "open this port and the next one on the path")
+        }
+        RelayCause::SmallMtu => Problem::warning(name, text, LOWER_MTU),
+        RelayCause::Untested
+        | RelayCause::Nat
+        | RelayCause::RandomNat
+        | RelayCause::KeyRotation => Problem::ok(name, text),
+    }
+}
+
 fn unreachable_endpoint(name: &str, peer: &Peer) -> Option<Problem> {
     let (unreachable, used) = (peer.unreachable_endpoint?, peer.endpoint?);
     Some(Problem::warning(
@@ -65,11 +85,14 @@ fn unreachable_endpoint(name: &str, peer: &Peer) -> Option<Problem> {
 
 /// Large packets are lost, or need fragmentation or path MTU discovery.
 fn small_mtu(name: &str, peer: &Peer, status: &Status) -> Option<Problem> {
-    if let (Some(reason), Some(endpoint)) = (&peer.reason, peer.endpoint) {
+    if let Some(reason) = &peer.reason {
+        let route = |endpoint| {
+            format!("ip route add {endpoint} via GATEWAY mtu N, with the smallest MTU of the path")
+        };
         return Some(Problem::error(
             name,
             format!("{reason}: a link on the path has a smaller MTU, and no router reports it"),
-            format!("ip route add {endpoint} via GATEWAY mtu N, with the smallest MTU of the path"),
+            peer.endpoint.map_or_else(|| LOWER_MTU.to_owned(), route),
         ));
     }
     let (path, own) = (peer.mtu?, status.mtu?);
@@ -83,7 +106,7 @@ fn small_mtu(name: &str, peer: &Peer, status: &Status) -> Option<Problem> {
         Problem::warning(
             name,
             format!("the path carries packets of up to {path} bytes, but pods send up to {own}"),
-            "ip link set dev IFACE mtu N on the underlay, with the smallest MTU of the path",
+            LOWER_MTU,
         )
     })
 }

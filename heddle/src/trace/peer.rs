@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use model::channel::path_query::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
 use model::host::forwarding::global_key;
-use model::names::{DEVICES, TUNNELS};
+use model::names::is_overlay_device;
 use model::status::{Peer, PeerState};
 
 use self::query::{AddressPair, QueryResult};
@@ -22,7 +22,7 @@ impl Tracer<'_> {
         let query = PathQuery {
             src,
             dst: egress.dst,
-            is_vxlan: [DEVICES, TUNNELS].concat().contains(&&*egress.dev.name),
+            is_vxlan: is_overlay_device(&egress.dev.name),
         };
         let [overlay, underlay] = self.query_peer(peer, &query);
         let is_unreachable = matches!(

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 pub use inet::Protocol;
-use model::names::{DEVICES, TUNNELS};
+use model::names::is_overlay_device;
 use netlink::{Link, link};
 use serde::Serialize;
 
@@ -215,7 +215,7 @@ impl Hop {
         let is_ours = alias.is_some_and(|alias| alias.starts_with("heddle"));
         Self {
             mtu: Some(link.mtu),
-            ours: is_ours || [DEVICES, TUNNELS].concat().contains(&&*link.name),
+            ours: is_ours || is_overlay_device(&link.name),
             ..Self::new(place, format!("{kind} {}", link.name), effect)
         }
     }

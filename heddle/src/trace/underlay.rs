@@ -34,6 +34,13 @@ impl<'a> Tracer<'a> {
             _ => egress.dst,
         };
         self.uplink(outer)?;
+        if let Some(relay) = self
+            .owner(egress.dst)
+            .and_then(|(_, peer)| peer.relay.as_ref())
+        {
+            let effect = format!("forwards it encrypted, because {}", relay.reason);
+            self.pass(Hop::new(&relay.node, "relay", effect).owned(true))?;
+        }
         match self.owner(egress.dst) {
             Some((name, peer)) => self.enter_peer(egress, src, name, peer),
             None => self.pass(Hop::new(

@@ -34,10 +34,14 @@ pub enum Kind {
     Groups,
     /// The replication of names, whose format the crate `names` defines.
     Names,
+    /// Tests a lane between two transit addresses. An unused id, the sender's state and zeros follow.
+    LaneProbe,
+    /// The reply to it, with the same format and length.
+    LaneReply,
 }
 
 impl Kind {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 13] = [
         Self::ProbeRequest,
         Self::ProbeReply,
         Self::OneWayProbe,
@@ -49,6 +53,8 @@ impl Kind {
         Self::PodAddresses,
         Self::Groups,
         Self::Names,
+        Self::LaneProbe,
+        Self::LaneReply,
     ];
 
     /// The kind of a datagram. `None` if the datagram is too short, or has an unknown magic number.
@@ -73,6 +79,8 @@ impl Kind {
             Self::PodAddresses => b"hdl+",
             Self::Groups => b"hdl*",
             Self::Names => ::names::MAGIC,
+            Self::LaneProbe => b"hdl(",
+            Self::LaneReply => b"hdl)",
         }
     }
 
@@ -96,7 +104,7 @@ mod tests {
 
     #[test]
     fn released_magic_numbers_keep_their_kinds() {
-        for (kind, last) in Kind::ALL.into_iter().zip("?!>=:;%&+*n".chars()) {
+        for (kind, last) in Kind::ALL.into_iter().zip("?!>=:;%&+*n()".chars()) {
             let datagram = format!("hdl{last}12345678");
             assert_eq!(Kind::of(datagram.as_bytes()), Some(kind));
             assert_eq!(Kind::of(&datagram.as_bytes()[..HEADER_LENGTH - 1]), None);

@@ -1,7 +1,7 @@
 //! The settings that exclude each other. `docs/reference/exclusions.md` is generated from this table.
 
 use super::validate::invalid;
-use super::{Config, Encryption, FastPath, MembershipKind, Routing};
+use super::{Config, Encryption, FastPath, MembershipKind, PublicAddress, Routing};
 use crate::Problem;
 
 /// Two settings that a configuration must not combine.
@@ -57,6 +57,47 @@ pub const EXCLUSIONS: &[Exclusion] = &[
         excludes: PREVIOUS_DEVICES,
         cause: |_| r#""previous_devices" contains overlays that do not encrypt"#.into(),
         remedy: r#"write "preferred" until the migration is complete"#,
+    },
+    Exclusion {
+        key: "public_address",
+        setting: Setting {
+            text: r#"`public_address = "ExternalIP"`"#,
+            holds: |config| config.public_address == Some(PublicAddress::ExternalIp),
+        },
+        excludes: NOT_KUBERNETES,
+        cause: |_| r#"it is "ExternalIP", but "membership" is not "kubernetes""#.into(),
+        remedy: "write the address",
+    },
+    Exclusion {
+        key: "public_address",
+        setting: Setting {
+            text: r#"`public_address` other than `"ExternalIP"`"#,
+            holds: |config| {
+                !matches!(
+                    config.public_address,
+                    None | Some(PublicAddress::ExternalIp)
+                )
+            },
+        },
+        excludes: Setting {
+            text: r#"`membership` other than `"gossip"`"#,
+            holds: |config| config.membership != MembershipKind::Gossip,
+        },
+        cause: |_| r#"only gossip publishes it, but "membership" is another source"#.into(),
+        remedy: r#"write "ExternalIP" with Kubernetes, or else remove it"#,
+    },
+    Exclusion {
+        key: "public_address",
+        setting: Setting {
+            text: r#"`public_address = "none"`"#,
+            holds: |config| config.public_address == Some(PublicAddress::Hidden),
+        },
+        excludes: Setting {
+            text: r#"`encryption` other than `"required"`"#,
+            holds: |config| config.encryption != Encryption::Required,
+        },
+        cause: |_| r#"it is "none", but only WireGuard passes NAT without a forwarded port"#.into(),
+        remedy: r#"set "encryption" to "required" on all nodes"#,
     },
     Exclusion {
         key: "network_policy",

@@ -15,6 +15,7 @@ mod mistakes;
 mod names;
 mod new;
 mod prefix_lengths;
+mod public_address;
 mod secret;
 mod services;
 mod source_check;
@@ -44,12 +45,15 @@ pub use exclusions::{EXCLUSIONS, Exclusion, Setting};
 pub use fast_path::FastPath;
 pub use load_balancer::{AddressRange, Announce, Labels, LoadBalancer, Pool};
 pub use new::new_configuration;
+pub use public_address::{InvalidPublicAddress, PublicAddress};
 pub use secret::{REDACTED, Secret};
 pub use source_check::SourceExemption;
 pub use text::ConfigText;
 
 /// The name of the Unix socket of the status API in `run_dir`.
 pub const SOCKET: &str = "heddle.sock";
+/// The same for the socket that changes nothing, and may therefore be forwarded to a browser.
+pub const PAGE_SOCKET: &str = "page.sock";
 
 /// All keys. Each can also be set as `HEDDLE_<KEY>` in the environment. `conf/heddle.toml` is a commented example.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -59,6 +63,8 @@ pub struct Config {
     pub node_name: String,
     /// Interface to the other nodes. Default: the one with the address under which they know this node, or that of the default route.
     pub underlay: Option<String>,
+    /// Where other sites reach this node behind NAT: an address, a name, `"auto"` or `"none"`; with Kubernetes `"ExternalIP"`.
+    pub public_address: Option<PublicAddress>,
     /// Cluster CIDRs, at most one per address family. With `kubernetes` membership, missing ones are discovered.
     pub cluster_cidrs: Vec<IpNetwork>,
     /// Prefix length of an IPv4 node CIDR, 16–30.
@@ -115,6 +121,8 @@ pub struct Config {
     pub nodes_file: PathBuf,
     /// `gossip`: 1, 3 or 5 electors as `ADDRESS`, `ADDRESS:PORT`, `NAME` or `NAME:PORT`; the same list on all nodes. `heddle electors set` replaces it.
     pub electors: Vec<String>,
+    /// `gossip`: whether this node, as the only elector, adds two more when the cluster has them. `heddle init` sets it.
+    pub automatic_electors: bool,
     /// `gossip`: secrets. The first one encrypts, all decrypt.
     pub keys: Vec<Secret>,
     /// `gossip`: UDP port.
@@ -264,6 +272,7 @@ impl Default for Config {
         Self {
             node_name: host_name(),
             underlay: None,
+            public_address: None,
             cluster_cidrs: Vec::new(),
             node_prefix_v4: 24,
             node_prefix_v6: 64,
@@ -292,6 +301,7 @@ impl Default for Config {
             membership: MembershipKind::Gossip,
             nodes_file: "/etc/heddle/nodes.toml".into(),
             electors: Vec::new(),
+            automatic_electors: false,
             keys: Vec::new(),
             gossip_port: 7946,
             quarantine_seconds: 86_400,

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use cni::files::{self, Durability};
-use toml::{Table, Value};
+use toml::Table;
 
 use super::messages::{shorten, syntax_error};
 use super::new::{EXAMPLE, new_configuration, new_key};
@@ -87,14 +87,31 @@ impl ConfigText {
             }
             let mut expected = self.table.clone();
             expected.insert(key.clone(), value.clone());
-            let changed = Self::new(&self.path, with_line(&self.text, key, value)).ok();
-            *self = changed
-                .filter(|changed| changed.table == expected)
-                .ok_or_else(|| {
-                    Problem::new(self.path.display(), format!("cannot change {key:?} in it"))
-                        .with_remedy("remove this key from the file")
-                })?;
+            self.replace_line(key, &format!("{key} = {value}"), &expected)?;
         }
+        Ok(())
+    }
+
+    /// Turns the line of a key into a comment.
+    ///
+    /// # Errors
+    /// As [`Self::set`].
+    pub fn unset(&mut self, key: &str) -> Result<(), Problem> {
+        let mut expected = self.table.clone();
+        match expected.remove(key) {
+            Some(value) => self.replace_line(key, &format!("#{key} = {value}"), &expected),
+            None => Ok(()),
+        }
+    }
+
+    fn replace_line(&mut self, key: &str, line: &str, expected: &Table) -> Result<(), Problem> {
+        let changed = Self::new(&self.path, with_line(&self.text, key, line)).ok();
+        *self = changed
+            .filter(|changed| changed.table == *expected)
+            .ok_or_else(|| {
+                Problem::new(self.path.display(), format!("cannot change {key:?} in it"))
+                    .with_remedy("remove this key from the file")
+            })?;
         Ok(())
     }
 
@@ -131,7 +148,7 @@ fn example_table() -> Table {
     toml::from_str(EXAMPLE).unwrap_or_default()
 }
 
-fn with_line(text: &str, key: &str, value: &Value) -> String {
+fn with_line(text: &str, key: &str, line: &str) -> String {
     let mut lines: Vec<&str> = text.lines().collect();
     let find = |prefix: &str| {
         let mut outside_of_tables = lines.iter().take_while(|line| !line.starts_with('['));
@@ -149,8 +166,8 @@ fn with_line(text: &str, key: &str, value: &Value) -> String {
         }
         None => 0..0,
     };
-    let line = format!("{key} = {value}");
-    lines.splice(replaced, [line.as_str()]);
+
+    lines.splice(replaced, [line]);
     lines.join("\n") + "\n"
 }
 

@@ -28,6 +28,7 @@ impl Config {
         self.validate_cluster_cidrs()?;
         self.validate_vxlan_and_ports()?;
         self.validate_exclusions()?;
+        self.validate_public_address()?;
         match self.membership {
             MembershipKind::Gossip => {
                 self.validate_gossip()?;

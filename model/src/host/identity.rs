@@ -7,7 +7,7 @@ use cni::files::{self, Limit};
 use netlink::Handle;
 use serde::{Deserialize, Serialize};
 
-use crate::names::{BRIDGE_ALIAS, DEVICES, TUNNELS};
+use crate::names::{BRIDGE_ALIAS, is_overlay_device};
 
 /// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,8 +68,7 @@ fn host_addresses() -> Vec<IpAddr> {
         let mut handle = Handle::new()?;
         let mut own = handle.links()?;
         own.retain(|link| {
-            [DEVICES, TUNNELS].concat().contains(&&*link.name)
-                || link.alias.as_deref() == Some(BRIDGE_ALIAS)
+            is_overlay_device(&link.name) || link.alias.as_deref() == Some(BRIDGE_ALIAS)
         });
         let mut addresses = handle.addresses(None)?;
         addresses.retain(|address| own.iter().all(|link| link.index != address.index));

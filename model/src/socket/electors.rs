@@ -3,16 +3,20 @@
 use std::net::SocketAddr;
 
 pub use gossip::RotationProgress;
+pub use gossip::election::count_changes;
 use serde::{Deserialize, Serialize};
 
 /// The list of electors in force.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ElectorsStatus {
-    /// 0 for the list of the configuration; each change by command adds one.
+    /// 0 for the list of the configuration; each change adds one, and a forced one starts a higher series.
     pub number: u64,
     /// The state of the last change, as this node knows it.
     pub change: ChangeState,
+    /// Whether the nodes choose the electors by themselves.
+    #[serde(default)]
+    pub automatic: bool,
     /// The electors.
     pub electors: Vec<ListedElector>,
 }
@@ -34,9 +38,9 @@ pub enum ChangeState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ListedElector {
-    /// Its gossip address.
+    /// Its current gossip address.
     pub address: SocketAddr,
-    /// The name of the member with this address.
+    /// Its name, if it is a member.
     pub node: Option<String>,
     /// Whether gossip is received from it.
     pub up: bool,
@@ -48,6 +52,8 @@ pub struct ListedElector {
 pub enum Verb {
     /// They become the only electors.
     Set,
+    /// The same, also if the majority of the current electors is lost.
+    Force,
     /// They become electors.
     Add,
     /// They cease to be electors.
@@ -59,6 +65,7 @@ impl Verb {
     pub fn path(self, nodes: &[String]) -> String {
         let verb = match self {
             Self::Set => "set",
+            Self::Force => "force",
             Self::Add => "add",
             Self::Remove => "remove",
         };

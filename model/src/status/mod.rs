@@ -14,7 +14,7 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
-pub use self::peer::{Peer, PeerPath, PeerState, Received, Tunnel};
+pub use self::peer::{Peer, PeerPath, PeerState, Received, Relay, RelayCause, Tunnel};
 pub use self::sections::{BgpSession, EncryptionState, FastPathState, PolicyState};
 pub use self::services::{
     EndpointState, ExternalAddress, ListedEndpoint, ListedFrontend, ListedPort, ListedProblem,

@@ -38,12 +38,50 @@ pub struct Peer {
     /// The encrypted connection; null if packets to this peer are not encrypted.
     #[serde(default)]
     pub tunnel: Option<Tunnel>,
+    /// Whether it is behind NAT, and cannot be dialed.
+    #[serde(default)]
+    pub is_hidden: bool,
+    /// The relay that carries the packets; null if they travel directly.
+    #[serde(default)]
+    pub relay: Option<Relay>,
     /// Which IPv4 packets from it arrive; null if one of the nodes has no IPv4 pod CIDR.
     #[serde(default)]
     pub received_ipv4: Option<Received>,
     /// The same for IPv6.
     #[serde(default)]
     pub received_ipv6: Option<Received>,
+}
+
+/// The relay to a peer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct Relay {
+    /// Its node name.
+    pub node: String,
+    /// Why there is no direct path.
+    pub cause: RelayCause,
+    /// The same as a sentence.
+    pub reason: String,
+}
+
+/// Why there is no direct path to a peer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum RelayCause {
+    /// It has not been tested yet.
+    #[default]
+    Untested,
+    /// Both nodes are hidden, and their routers have passed no packet.
+    Nat,
+    /// Both nodes are hidden, and a router chooses another port for each destination.
+    RandomNat,
+    /// No packet passes.
+    Blocked,
+    /// Only small packets pass.
+    SmallMtu,
+    /// Both nodes are hidden, and one replaces its WireGuard key.
+    KeyRotation,
 }
 
 /// The encrypted connection to a peer.

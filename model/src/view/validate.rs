@@ -133,7 +133,8 @@ fn is_name(name: &str) -> bool {
     !name.is_empty() && name.len() <= MAX_NAME_LENGTH && name.chars().all(is_allowed)
 }
 
-fn is_host(ip: IpAddr) -> bool {
+/// Whether an address can be that of another host.
+pub fn is_host(ip: IpAddr) -> bool {
     let is_special = match ip {
         IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast() || v4.octets()[0] == 0,
         IpAddr::V6(v6) => v6.is_unicast_link_local() || v6.to_ipv4_mapped().is_some(),

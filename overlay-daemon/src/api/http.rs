@@ -20,7 +20,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use itertools::Itertools;
 use model::Problem;
-use model::config::{Config, SOCKET};
+use model::config::{Config, PAGE_SOCKET, SOCKET};
 use model::status::Status;
 use tasks::http_connections;
 use tokio::net::{TcpListener, UnixListener};
@@ -33,14 +33,17 @@ use crate::core::ports::Binding;
 
 /// Serves the API. Does not return unless there is an error.
 ///
-/// Only root can connect to the Unix socket. Every process that can reach the TCP port can read. If the port is on a loopback
+/// Only root can connect to the Unix sockets. Every process that can reach the TCP port can read. If the port is on a loopback
 /// address, requests with a foreign `Host` are rejected, so that web pages cannot use a browser on this host to read.
 ///
 /// # Errors
 /// If the socket is not available. An unavailable port is a warning.
 pub async fn serve(config: Config, state: DaemonState) -> Result<(), Problem> {
     let socket = bind_socket(&config.run_dir.join(SOCKET))?;
+    let page = bind_socket(&config.run_dir.join(PAGE_SOCKET))?;
+    let page_routes = root_routes(state.clone()).layer(from_fn(reject_changes));
     tokio::select! {
+        never = http_connections::serve(page, page_routes) => match never {},
         never = http_connections::serve(socket, root_routes(state.clone())) => match never {},
         never = serve_status_port(config.http, &state) => match never {},
         never = metrics_port::serve(config.metrics_port, &state) => match never {},
@@ -83,6 +86,14 @@ fn read_only_routes() -> Router<DaemonState> {
 fn root_routes(state: DaemonState) -> Router {
     let routes = read_only_routes().merge(state.routes());
     for_this_host(routes.with_state(state).layer(from_fn(reject_browsers)))
+}
+
+/// All users of a workstation can reach the port to which SSH forwards a socket.
+async fn reject_changes(request: Request, next: Next) -> Response {
+    if !request.method().is_safe() {
+        return StatusCode::METHOD_NOT_ALLOWED.into_response();
+    }
+    next.run(request).await
 }
 
 /// Browsers send `Origin` with a POST: a web page must not use a socket that the operator forwards to a local port.

@@ -10,11 +10,12 @@ mod summaries;
 use model::status::Status;
 
 use self::drops::DropCounters;
+pub use self::peers::TroubledPeers;
 use self::probe::ProbeTable;
 use crate::core::produces;
 use crate::core::{Context, Error, Feature, Metrics, State};
 
-produces!(Diagnostics: DropCounters, ProbeTable, std::sync::Arc<crate::overlay::underlay::ProbeFindings>);
+produces!(Diagnostics: DropCounters, ProbeTable, TroubledPeers, std::sync::Arc<crate::overlay::underlay::ProbeFindings>);
 
 /// The entry point. It tells the overlay which paths lose packets, and the membership source which peers answer.
 #[derive(Debug)]

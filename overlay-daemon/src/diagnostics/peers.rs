@@ -1,5 +1,6 @@
 //! The results of the probes, for other features and for the peers in the status.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,15 +15,25 @@ use crate::membership::OwnNode;
 use crate::overlay::Report;
 use crate::overlay::underlay::ProbeFindings;
 
+/// The names of the encrypted peers to which all probes are lost, or the large ones.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct TroubledPeers(pub BTreeSet<String>);
+
 pub(super) async fn publish_results(state: State) -> Infallible {
     let mut probes = state.watch::<ProbeTable>();
     let (findings, reachable) = (state.output(), state.shared::<OwnNode>().reachable);
+    let troubled = state.output();
     while probes.changed().await.is_ok() {
         let probes = probes.borrow_and_update();
         publish(&reachable, probes.reachable().cloned().collect());
+        publish(
+            &troubled,
+            TroubledPeers(probes.troubled().cloned().collect()),
+        );
         let found = ProbeFindings {
             filtered: probes.filtered(),
             unreachable: probes.unreachable_endpoints().clone(),
+            ..ProbeFindings::default()
         };
         publish(&findings, Arc::new(found));
     }

@@ -26,6 +26,7 @@ pub use crate::flows::flow_report;
 pub use crate::join::fuzzing::{exchange as join, token};
 use crate::membership::{kubernetes, static_file};
 pub use crate::multicast::fuzz as groups;
+pub use crate::relay::fuzzing::lanes;
 
 /// Secret in the corpus of the configuration.
 const SECRET: &str = "a secret of the lab's, of enough letters";

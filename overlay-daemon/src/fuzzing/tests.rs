@@ -22,6 +22,7 @@ targets! {
     groups crate::multicast::fuzz, 1000;
     http http, 128;
     join crate::join::fuzzing::exchange, 128;
+    lanes crate::relay::fuzzing::lanes, 1000;
     lines lines, 256;
     node_list node_list, 256;
     nodes_file nodes_file, 256;

@@ -1,22 +1,29 @@
 //! The side of the new node: presents a token to its issuer.
 
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use itertools::Itertools;
 use model::Problem;
 use model::config::shorten;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::client::TlsStream;
 
-use super::messages::{self, Admission, Answer, MAX_ANSWER, Refusal, Request};
+use super::messages::{self, Admission, Answer, Connection, MAX_ANSWER, Refusal, Request};
 use super::tls;
 use super::token::Token;
 use crate::system::clocks::wall_time;
 use crate::system::raw_keys::is_other_key;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The lead of each address of the issuer over the next one (RFC 8305). It includes one retransmission.
+const HEAD_START: Duration = Duration::from_millis(1500);
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(20);
+const MAX_PUBLIC_ADDRESSES: usize = 4;
 const NEW_TOKEN: &str = "run `heddle token create` on a node of the cluster for a new one";
 
 /// Fetches the settings of the cluster for the node with this name. The secret is sent only to the owner of the key that the token names.
@@ -24,31 +31,107 @@ const NEW_TOKEN: &str = "run `heddle token create` on a node of the cluster for 
 /// # Errors
 /// If the issuer cannot be reached, is another one, or refuses.
 pub async fn request_admission(token: &Token, node_name: &str) -> Result<Admission, Problem> {
-    let mut first_problem = None;
-    for ip in &token.addresses {
-        let issuer = SocketAddr::new(*ip, token.port);
-        match exchange(token, node_name, issuer).await {
-            Ok(Ok(admission)) => return check(admission, issuer),
-            Ok(Err(refusal)) => return Err(refused(token, node_name, issuer, refusal)),
-            Err(error) => _ = first_problem.get_or_insert(failed(token, issuer, &error)),
-        }
+    let session = Session::open(token, &token.candidates().await).await?;
+    let issuer = SocketAddr::new(session.connection.dialed, token.port);
+    match session.ask(token, node_name, None).await {
+        Ok(Ok(admission)) => check(admission, issuer),
+        Ok(Err(refusal)) => Err(refused(token, node_name, issuer, refusal)),
+        Err(error) => Err(failed(token, issuer, &error)),
     }
-    Err(first_problem.unwrap_or_else(|| problem("the token names no issuer", NEW_TOKEN)))
 }
 
-async fn exchange(token: &Token, node_name: &str, issuer: SocketAddr) -> io::Result<Answer> {
-    let connector = tls::connector(token.fingerprint).map_err(io::Error::other)?;
-    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(issuer)).await??;
-    let request = Request {
-        secret: token.secret,
-        node_name: node_name.into(),
-    };
-    let exchange = async {
-        let mut stream = connector.connect(issuer.ip().into(), stream).await?;
-        messages::send(&mut stream, &request).await?;
-        messages::receive(&mut stream, MAX_ANSWER).await
-    };
-    timeout(EXCHANGE_TIMEOUT, exchange).await?
+impl Token {
+    /// The issuer's addresses, the best first.
+    pub(super) async fn candidates(&self) -> Vec<IpAddr> {
+        let all = self
+            .addresses
+            .iter()
+            .copied()
+            .chain(self.public_addresses().await);
+        all.sorted_by_key(IpAddr::is_ipv6).dedup().collect()
+    }
+
+    /// Those of its public address or name.
+    pub(super) async fn public_addresses(&self) -> Vec<IpAddr> {
+        let Some(public) = &self.public else {
+            return Vec::new();
+        };
+        let resolved = lookup_host((public.to_string(), self.port))
+            .await
+            .into_iter()
+            .flatten();
+        resolved
+            .map(|address| address.ip())
+            .sorted()
+            .take(MAX_PUBLIC_ADDRESSES)
+            .collect()
+    }
+}
+
+/// A connection to the owner of the key that a token names.
+pub(super) struct Session {
+    stream: TlsStream<TcpStream>,
+    pub connection: Connection,
+}
+
+impl Session {
+    /// Connects to the first address at which the issuer answers. In another site, a stranger may have its local one.
+    pub async fn open(token: &Token, addresses: &[IpAddr]) -> Result<Self, Problem> {
+        let (mut waiting, mut running) = (addresses.iter(), FuturesUnordered::new());
+        let mut failures = Vec::new();
+        loop {
+            running.extend(waiting.next().map(|ip| async move {
+                Self::connect(token, *ip)
+                    .await
+                    .map_err(|error| (*ip, error))
+            }));
+            tokio::select! {
+                result = running.next() => match result {
+                    Some(Ok(session)) => return Ok(session),
+                    Some(Err(failure)) => failures.push(failure),
+                    None => break,
+                },
+                () = sleep(HEAD_START) => {}
+            }
+        }
+        let clearest = failures
+            .into_iter()
+            .min_by_key(|(ip, _)| (token.addresses.contains(ip), ip.is_ipv6()));
+        Err(clearest.map_or_else(
+            || problem("the token names no issuer", NEW_TOKEN),
+            |(ip, error)| failed(token, (ip, token.port).into(), &error),
+        ))
+    }
+
+    async fn connect(token: &Token, dialed: IpAddr) -> io::Result<Self> {
+        let connector = tls::connector(token.fingerprint).map_err(io::Error::other)?;
+        let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect((dialed, token.port))).await??;
+        let connection = Connection {
+            local: stream.local_addr()?.ip(),
+            dialed,
+        };
+        let stream = timeout(EXCHANGE_TIMEOUT, connector.connect(dialed.into(), stream)).await??;
+        Ok(Self { stream, connection })
+    }
+
+    pub async fn ask(
+        mut self,
+        token: &Token,
+        node_name: &str,
+        dial_back: Option<[u8; 16]>,
+    ) -> io::Result<Answer> {
+        let request = Request {
+            secret: token.secret,
+            node_name: node_name.into(),
+            connection: Some(self.connection),
+            dial_back,
+        };
+        let exchange = async {
+            messages::send(&mut self.stream, &request).await?;
+            messages::receive(&mut self.stream, MAX_ANSWER).await
+        };
+        timeout(EXCHANGE_TIMEOUT, exchange).await?
+    }
 }
 
 fn check(admission: Admission, issuer: SocketAddr) -> Result<Admission, Problem> {
@@ -65,8 +148,12 @@ fn check(admission: Admission, issuer: SocketAddr) -> Result<Admission, Problem>
 
 fn refused(token: &Token, node_name: &str, issuer: SocketAddr, refusal: Refusal) -> Problem {
     match refusal {
-        Refusal::UnknownToken => expired(token)
-            .unwrap_or_else(|| problem("the token was revoked or is used up", NEW_TOKEN)),
+        Refusal::UnknownToken => expired(token).unwrap_or_else(|| {
+            problem(
+                "the token was revoked, is used up, or is older than the gossip key",
+                NEW_TOKEN,
+            )
+        }),
         Refusal::UsedUp => problem("the token is used up", NEW_TOKEN),
         Refusal::NameInUse => problem(
             format!("a running node of the cluster has the name {node_name}"),
@@ -88,14 +175,14 @@ fn failed(token: &Token, issuer: SocketAddr, error: &io::Error) -> Problem {
         problem(cause, NEW_TOKEN)
     } else if error.kind() == ErrorKind::ConnectionRefused {
         let cause = format!(
-            "{issuer} refuses the connection, so the token was revoked or is used up, or the daemon there does not run"
+            "{issuer} refuses the connection, so the token was revoked, is used up or is older than the gossip key, or the daemon there does not run"
         );
         problem(cause, NEW_TOKEN)
     } else {
         problem(
             format!("no answer from the issuer of the token at {issuer} ({error})"),
             format!(
-                "check that this node runs, and that TCP port {} is open to it",
+                "check that this node runs, and that TCP port {} is open to it; behind NAT it needs \"public_address\"",
                 issuer.port()
             ),
         )
@@ -106,6 +193,6 @@ fn expired(token: &Token) -> Option<Problem> {
     (wall_time().as_secs() >= token.expires).then(|| problem("the token has expired", NEW_TOKEN))
 }
 
-fn problem(cause: impl ToString, remedy: impl Into<String>) -> Problem {
+pub(super) fn problem(cause: impl ToString, remedy: impl Into<String>) -> Problem {
     Problem::new("cannot join", cause).with_remedy(remedy)
 }

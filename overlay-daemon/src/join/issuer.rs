@@ -10,7 +10,7 @@ use std::time::Duration;
 use cni::files;
 use inet::Protocol;
 use model::Problem;
-use model::config::Config;
+use model::config::{Config, PublicAddress};
 use model::socket::tokens::ListedToken;
 use rand::TryRng;
 use rand::rngs::SysRng;
@@ -21,10 +21,10 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tracing::{debug, info, warn};
 
-use super::messages::{self, Admission, Answer, CLUSTER_KEYS, MAX_REQUEST, Refusal, Request};
+use super::messages::{self, Admission, Answer, MAX_REQUEST, Refusal, Request};
 use super::store::{Applicant, Store};
-use super::tls;
 use super::token::{self, Token};
+use super::{dial_back, tls};
 use crate::core::{State, state_files};
 use crate::membership::source::{GossipInForce, Membership, OwnNode, PeerLiveness};
 use crate::system::clocks::wall_time;
@@ -127,6 +127,9 @@ impl Issuer {
 
     async fn prune(&mut self) {
         let mut store = self.store.clone();
+        if store.count() > 0 {
+            store.follow_keys(&self.in_force().keys);
+        }
         store.prune(wall_time().as_secs(), |name| {
             self.membership.borrow().states.get(name) == Some(&PeerLiveness::Up)
         });
@@ -166,16 +169,32 @@ impl Issuer {
             );
         }
         let addresses = self.state.shared::<OwnNode>().endpoints.borrow().clone();
-        let key = self.in_force().keys.into_iter().next();
-        let key = key.filter(|_| !addresses.is_empty()).ok_or_else(|| {
-            Problem::new("this node", "it is not ready").with_remedy("run `heddle status --wait`")
-        })?;
+        let GossipInForce {
+            keys,
+            public_address: public,
+            ..
+        } = self.in_force();
+        if matches!(public, Some(PublicAddress::Hidden | PublicAddress::Auto)) {
+            return Err(Problem::new(
+                "this node",
+                "it is behind NAT, where a new node cannot dial it",
+            )
+            .with_remedy("create the token on a node that `heddle electors` lists"));
+        }
+        let key = keys
+            .first()
+            .filter(|_| !addresses.is_empty())
+            .ok_or_else(|| {
+                Problem::new("this node", "it is not ready")
+                    .with_remedy("run `heddle status --wait`")
+            })?;
         let mut store = self.store.clone();
         let private_key = *store.private_key.get_or_insert(random()?);
         let (_, fingerprint) = tls::acceptor(&private_key).map_err(tls_problem)?;
         self.listen(&private_key).await?;
         let secret = random()?;
         let expires = wall_time().as_secs() + u64::from(limits.seconds);
+        store.follow_keys(&keys);
         store.add(token::secret_hash(&secret), expires, limits.uses);
         self.replace(store).await?;
         Ok(Token {
@@ -184,6 +203,7 @@ impl Issuer {
             fingerprint,
             secret,
             expires,
+            public,
             cluster_tag: token::cluster_tag(&secret, key.reveal()),
         })
     }
@@ -200,15 +220,24 @@ impl Issuer {
     async fn admit(&mut self, request: Request, address: IpAddr) -> Answer {
         let (hash, name) = (token::secret_hash(&request.secret), request.node_name);
         let mut store = self.store.clone();
+        // The keys may have changed while the pruned tokens were written.
+        store.follow_keys(&self.in_force().keys);
+        if let Some(nonce) = request.dial_back.filter(|_| store.contains(&hash)) {
+            dial_back::send(&self.config, address, &nonce)
+                .await
+                .map_err(|_| Refusal::IssuerFailed)?;
+            return Ok(Admission::of_connection(request.connection, address));
+        }
         let applicant = Applicant {
             name: name.clone(),
             address,
+            local: request.connection.map(|connection| connection.local),
         };
         store.admit(&hash, applicant)?;
         if self.is_name_in_use(&name, address) {
             return Err(Refusal::NameInUse);
         }
-        let mut admission = self.admission();
+        let mut admission = Admission::new(&self.config, &self.state, request.connection, address);
         if admission.is_ok() && store != self.store {
             admission = self.replace(store).await.and(admission);
         }
@@ -231,28 +260,6 @@ impl Issuer {
         name == self.config.node_name
             || is_running
                 && nodes.any(|node| node.name == name && !node.endpoints.contains(&address))
-    }
-
-    fn admission(&self) -> Result<Admission, Problem> {
-        let GossipInForce { electors, keys, .. } = self.in_force();
-        if keys.is_empty() {
-            return Err(Problem::new("this node", "it is not ready"));
-        }
-        let mut settings = toml::Table::try_from(&self.config)
-            .map_err(|error| Problem::new("configuration", error))?;
-        settings.retain(|key, _| CLUSTER_KEYS.contains(&key));
-        let keys: Vec<&str> = keys.iter().map(|key| key.reveal()).collect();
-        settings.insert("keys".into(), keys.into());
-        settings.insert("electors".into(), electors.into());
-        let membership = self.membership.borrow();
-        let peers = membership
-            .states
-            .values()
-            .filter(|state| **state == PeerLiveness::Up);
-        Ok(Admission {
-            settings,
-            nodes: peers.count() + 1,
-        })
     }
 
     fn in_force(&self) -> GossipInForce {
@@ -315,7 +322,7 @@ async fn serve(stream: TcpStream, from: SocketAddr, acceptor: TlsAcceptor, state
     }
 }
 
-fn random<const N: usize>() -> Result<[u8; N], Problem> {
+pub(super) fn random<const N: usize>() -> Result<[u8; N], Problem> {
     let mut bytes = [0; N];
     SysRng
         .try_fill_bytes(&mut bytes)

@@ -1,6 +1,7 @@
 //! The exchange inside of TLS: one request and one answer, each as JSON after its length in two bytes.
 
 use std::io::{self, ErrorKind};
+use std::net::IpAddr;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -36,18 +37,37 @@ pub(super) const CLUSTER_KEYS: [&str; 18] = [
 pub(super) struct Request {
     pub secret: TokenSecret,
     pub node_name: String,
+    /// Release 8ead46c2 sends none.
+    #[serde(default)]
+    pub connection: Option<Connection>,
+    /// Asks only for a datagram with these bytes to each port of a node. It is no use of the token, and yields no settings.
+    #[serde(default)]
+    pub dial_back: Option<[u8; 16]>,
+}
+
+/// The addresses of the TCP connection at the new node.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Connection {
+    pub local: IpAddr,
+    pub dialed: IpAddr,
 }
 
 pub(super) type Answer = Result<Admission, Refusal>;
 
 /// What a new node learns from the issuer.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[allow(missing_debug_implementations, reason = "it contains the gossip keys")]
 pub struct Admission {
     /// The keys of the configuration that are the same on all nodes.
     pub settings: toml::Table,
     /// The number of running nodes.
     pub nodes: usize,
+    /// The source of the connection, if a router has translated it.
+    #[serde(default)]
+    pub(super) translated: Option<IpAddr>,
+    /// Some of the nodes whose version supports no NAT; `None` if the issuer is one.
+    #[serde(default)]
+    pub(super) older_nodes: Option<Vec<String>>,
 }
 
 impl Admission {

@@ -10,11 +10,14 @@
 //!
 //! # Layout
 //! - `routes`: the requests of `heddle token` and `heddle leave` to their own daemon
-//! - `issuer`, `store`: the listener and the tokens of this node
+//! - `issuer`, `store`, `admission`: the listener, the tokens of this node, and its answer
 //! - `client`: the side of the new node
+//! - `dial_back`: whether the new node is behind NAT
 //! - `messages`, `tls`, `token`: what both sides use
 
+mod admission;
 mod client;
+mod dial_back;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod issuer;
@@ -28,6 +31,7 @@ use axum::Router;
 use model::config::MembershipKind;
 
 pub use self::client::request_admission;
+pub use self::dial_back::find_public_address;
 use self::issuer::Issuer;
 pub use self::messages::Admission;
 pub use self::token::{InvalidToken, Token};

@@ -3,6 +3,7 @@
 //! A use is *pending* from the answer until the node is a member. Meanwhile the same address can repeat it, so that a join that failed after
 //! the exchange needs no new token.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use model::socket::tokens::ListedToken;
@@ -17,6 +18,9 @@ pub(super) struct Store {
     /// The private key of TLS, from the first token on.
     pub private_key: Option<[u8; 32]>,
     tokens: Vec<Issued>,
+    /// The fingerprints of the gossip keys under which all these tokens were created. Empty in a file of release 8ead46c2.
+    #[serde(default)]
+    keys: BTreeSet<u64>,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -34,6 +38,9 @@ struct Issued {
 pub(super) struct Applicant {
     pub name: String,
     pub address: IpAddr,
+    /// Tells the hosts behind one router apart.
+    #[serde(default)]
+    pub local: Option<IpAddr>,
 }
 
 impl Store {
@@ -48,6 +55,22 @@ impl Store {
             uses_left: uses,
             pending: Vec::new(),
         });
+    }
+
+    /// Ends all tokens if the keys in force have changed: an excluded host must not get the new key with its old token.
+    pub fn follow_keys(&mut self, keys: &[gossip::Key]) {
+        let keys: BTreeSet<u64> = keys.iter().map(gossip::Key::fingerprint).collect();
+        if keys.is_empty() {
+            return;
+        }
+        if !self.keys.is_empty() && self.keys != keys {
+            self.tokens.clear();
+        }
+        self.keys = keys;
+    }
+
+    pub fn contains(&self, hash: &SecretHash) -> bool {
+        self.tokens.iter().any(|issued| issued.hash == *hash)
     }
 
     /// Returns whether there was such a token.
@@ -82,7 +105,10 @@ impl Store {
             return Ok(());
         };
         let mut pending = issued.pending.iter_mut();
-        if let Some(earlier) = pending.find(|earlier| earlier.address == node.address) {
+        if let Some(earlier) = pending.find(|earlier| {
+            earlier.address == node.address
+                && earlier.local.is_none_or(|local| Some(local) == node.local)
+        }) {
             *earlier = node;
         } else {
             *left = left.checked_sub(1).ok_or(Refusal::UsedUp)?;
@@ -100,6 +126,7 @@ mod tests {
         Applicant {
             name: name.into(),
             address: [192, 0, 2, host].into(),
+            local: None,
         }
     }
 

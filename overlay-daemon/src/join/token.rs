@@ -5,12 +5,13 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use model::config::PublicAddress;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 /// The number is the version of the format.
 const PREFIX: &str = "heddle1_";
-const MAX_LENGTH: usize = 256;
+const MAX_LENGTH: usize = 512;
 /// One of each address family.
 const MAX_ADDRESSES: usize = 2;
 
@@ -32,6 +33,9 @@ pub struct Token {
     pub(super) expires: u64,
     /// See [`cluster_tag`].
     pub(super) cluster_tag: [u8; 4],
+    /// The issuer's public address or name. It follows the other fields only if it is set, because release 8ead46c2 would reject it.
+    #[serde(skip)]
+    pub(super) public: Option<PublicAddress>,
 }
 
 /// The text is not a token. The message does not repeat it, because most of it may be the secret.
@@ -61,6 +65,11 @@ impl Token {
     /// The text, which contains the secret.
     pub(super) fn encode(&self) -> String {
         let mut bytes = postcard::to_allocvec(self).unwrap_or_default();
+        bytes.extend(
+            self.public
+                .iter()
+                .flat_map(|public| public.to_string().into_bytes()),
+        );
         bytes.extend(checksum(&bytes));
         format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))
     }
@@ -94,8 +103,13 @@ fn decode(encoded: &str) -> Option<Token> {
 }
 
 pub(super) fn decode_fields(fields: &[u8]) -> Option<Token> {
-    let (token, rest) = postcard::take_from_bytes::<Token>(fields).ok()?;
-    (rest.is_empty() && (1..=MAX_ADDRESSES).contains(&token.addresses.len())).then_some(token)
+    let (mut token, rest) = postcard::take_from_bytes::<Token>(fields).ok()?;
+    if !rest.is_empty() {
+        token.public = Some(str::from_utf8(rest).ok()?.parse().ok()?);
+    }
+    (1..=MAX_ADDRESSES)
+        .contains(&token.addresses.len())
+        .then_some(token)
 }
 
 fn checksum(fields: &[u8]) -> [u8; 4] {
@@ -143,6 +157,7 @@ mod tests {
             secret: [2; 16],
             expires: 1_800_000_000,
             cluster_tag: [3; 4],
+            public: "home.example".parse().ok(),
         };
         let text = token.encode();
         assert_eq!(format!(" {text}\r\n").parse(), Ok(token));

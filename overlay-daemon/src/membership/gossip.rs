@@ -1,19 +1,25 @@
 //! `gossip` membership: runs the state machine of the crate [`gossip`] with a UDP socket, the clocks and a state file.
 
 pub(super) mod api;
+mod dns_names;
+mod in_force;
+mod nat;
 mod orders;
 mod report;
 mod state_file;
 mod warnings;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use gossip::{Counters, Gossip, Input, Key, Keyring, Output, PersistentState, Settings, Time};
+use gossip::{
+    Counters, Gossip, Input, Key, Keyring, Lane, NodeId, Output, PersistentState, Reach, Settings,
+    Time,
+};
 use inet::Protocol;
 use ipnetwork::IpNetwork;
-use model::config::Config;
+use model::config::{Config, PublicAddress};
 use model::names::vtep_mac;
 use model::state_files::GOSSIP;
 use model::{Problem, TunnelKeys};
@@ -21,6 +27,8 @@ use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 
 use self::api::Order;
+pub use self::dns_names::resolve_reach;
+use self::dns_names::{RESOLVE_INTERVAL, resolve_electors};
 use self::state_file::{Datagram, RETRY_INTERVAL, StateFile};
 use super::reachability::Reachability;
 use super::source::{
@@ -34,8 +42,6 @@ use crate::system::port_holder::bind_error;
 const BUFFER_SIZE: usize = 64 * 1024;
 /// Maximum number of datagrams that are processed before the state is written and answers are sent.
 const MAX_BATCH: usize = 64;
-/// Interval at which the names of the electors are resolved.
-const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum interval between log messages about rejected datagrams.
 const REJECTED_LOG_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_QUEUED_ORDERS: usize = 8;
@@ -91,7 +97,8 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     let started = boot_time();
     let state_file = StateFile::new(path, state.as_ref());
     let (electors_out, electors) = watch::channel(settings.electors.clone());
-    let refresh = refresh_electors(config.clone(), electors_out);
+    let (reach_out, reach) = watch::channel(settings.reach);
+    let refresh = dns_names::refresh(config.clone(), electors_out, reach_out);
     let (gossip, outputs) = Gossip::new(settings, state, time_since(started));
     let own = daemon.shared::<OwnNode>();
     own.key.send_replace(Some(gossip.private_key().clone()));
@@ -103,6 +110,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         gossip_counters,
         out,
         in_force: daemon.output(),
+        lanes: own.lanes.subscribe(),
         config,
         last_rejected_log: (Instant::now(), 0),
         reachability: Reachability::default(),
@@ -111,6 +119,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         endpoints,
         tunnel_keys,
         electors,
+        reach,
         reachable,
         commands,
         orders: daemon.open_queue(MAX_QUEUED_ORDERS),
@@ -157,6 +166,9 @@ async fn settings(
         name: config.node_name.clone(),
         listen_port: config.gossip_port,
         endpoints,
+        reach: resolve_reach(config, None).await?,
+        discovers_address: config.public_address == Some(PublicAddress::Auto),
+        has_automatic_electors: config.automatic_electors,
         vtep_mac: vtep_mac(&config.node_name),
         pod_cidrs: Vec::new(),
         tunnel_keys,
@@ -168,59 +180,6 @@ async fn settings(
         quarantine: Duration::from_secs(config.quarantine_seconds),
         seed: orders::random()?,
     })
-}
-
-/// Follows changes of the electors' addresses in DNS. Never completes.
-async fn refresh_electors(config: Config, out: watch::Sender<Vec<SocketAddr>>) {
-    loop {
-        tokio::time::sleep(RESOLVE_INTERVAL).await;
-        let current = out.borrow().clone();
-        // While a name does not resolve, the last addresses are used.
-        if let Ok(electors) = resolve_electors(&config, &current).await {
-            out.send_if_modified(|known| {
-                let has_changed = *known != electors;
-                *known = electors;
-                has_changed
-            });
-        }
-    }
-}
-
-/// The addresses of the electors, in the order of the configuration. If a name has several addresses, one in `current` is preferred,
-/// because name servers return them in changing order.
-async fn resolve_electors(
-    config: &Config,
-    current: &[SocketAddr],
-) -> Result<Vec<SocketAddr>, Problem> {
-    let mut electors = Vec::new();
-    for elector in &config.electors {
-        let addresses = resolve(elector, config.gossip_port).await;
-        let known = addresses.iter().find(|address| current.contains(address));
-        let address = known.or(addresses.first()).ok_or_else(|| {
-            let cause = format!("{elector:?} does not resolve to an address");
-            Problem::new("\"electors\"", cause)
-                .with_remedy("write the address, or correct the name or the DNS server")
-        })?;
-        electors.push(*address);
-    }
-    Ok(electors)
-}
-
-/// The addresses for `ADDRESS`, `ADDRESS:PORT`, `NAME` or `NAME:PORT`.
-async fn resolve(elector: &str, port: u16) -> Vec<SocketAddr> {
-    if let Ok(ip) = elector.parse::<IpAddr>() {
-        return vec![(ip, port).into()];
-    }
-    if let Ok(address) = elector.parse() {
-        return vec![address];
-    }
-    let with_port = if elector.contains(':') {
-        elector.to_owned()
-    } else {
-        format!("{elector}:{port}")
-    };
-    let resolved = tokio::net::lookup_host(&with_port).await;
-    resolved.map(Iterator::collect).unwrap_or_default()
 }
 
 /// Reads the state of the previous process. Waits while the file is damaged or inaccessible: without it, this node does not know
@@ -254,6 +213,7 @@ struct Driver {
     gossip_counters: watch::Sender<Counters>,
     out: watch::Sender<Membership>,
     in_force: watch::Sender<GossipInForce>,
+    lanes: watch::Receiver<BTreeMap<NodeId, Lane>>,
     config: Config,
     /// When rejected datagrams were last logged, and their number then.
     last_rejected_log: (Instant, u64),
@@ -265,6 +225,7 @@ struct Events {
     endpoints: watch::Receiver<Vec<IpAddr>>,
     tunnel_keys: watch::Receiver<Option<TunnelKeys>>,
     electors: watch::Receiver<Vec<SocketAddr>>,
+    reach: watch::Receiver<Reach>,
     reachable: watch::Receiver<BTreeSet<String>>,
     commands: mpsc::Receiver<Command>,
     orders: mpsc::Receiver<Order>,
@@ -295,6 +256,9 @@ impl Driver {
                 }
                 Ok(()) = events.electors.changed() => {
                     Input::SetElectors(events.electors.borrow_and_update().clone())
+                }
+                Ok(()) = events.reach.changed() => {
+                    events.reach.borrow_and_update().public().map_or(Input::Tick, Input::SetPublicAddress)
                 }
                 Ok(()) = events.reachable.changed() => {
                     let reachable = events.reachable.borrow_and_update().clone();
@@ -348,6 +312,7 @@ impl Driver {
                     to,
                     bytes,
                     requires_store,
+                    ..
                 } => {
                     datagrams.extend(self.state_file.admit((to, bytes), requires_store));
                 }
@@ -375,6 +340,10 @@ impl Driver {
 
     async fn send(&self, datagrams: Vec<Datagram>) {
         for (to, bytes) in datagrams {
+            let Some(to) = nat::destination(to, &self.gossip, &self.config, &self.lanes.borrow())
+            else {
+                continue;
+            };
             // The protocol tolerates lost datagrams.
             let _ = self.socket.send_to(&bytes, self.socket_address(to)).await;
         }
@@ -403,7 +372,7 @@ impl Driver {
             &self.reachability,
             self.now(),
         );
-        let in_force = report::in_force(&self.gossip, &self.config, self.now());
+        let in_force = in_force::of(&self.gossip, &self.config, self.now());
         publish(&self.in_force, in_force);
         publish(&self.out, membership);
     }

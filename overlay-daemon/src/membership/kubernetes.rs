@@ -383,6 +383,7 @@ impl NodeWatcher<'_> {
     fn check_own_node(&self, membership: &mut Membership) {
         let name = &self.config.node_name;
         membership.known_addresses = self.nodes.addresses_of(name);
+        membership.translated = self.nodes.translated(self.config);
         if membership.known_addresses.is_empty() {
             let published = self.out.borrow().known_addresses.clone();
             membership.known_addresses = match &self.cached {

@@ -6,6 +6,7 @@
 //! - [`gossip`]: the gossip protocol between the nodes
 //! - [`etcd`]: keys in an etcd cluster
 //! - [`kubernetes`]: the Nodes of the Kubernetes API server
+//! - [`sites`]: nodes behind NAT, and relays
 //! - [`identity`], [`key`]: the stored name, addresses and key of this node
 //! - [`cache`], [`own_record`], [`reachability`], [`request_counts`]: what several sources use, or other tasks
 
@@ -19,6 +20,7 @@ mod metrics;
 mod own_record;
 mod reachability;
 mod request_counts;
+pub mod sites;
 pub mod source;
 pub mod static_file;
 

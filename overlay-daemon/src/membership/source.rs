@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use gossip::{PrivateKey, PublicKey};
+use gossip::{Lane, NodeId, PrivateKey, PublicKey};
 use ipnetwork::IpNetwork;
-use model::config::{Config, Labels};
+use model::config::{Config, Labels, PublicAddress};
 use model::status::Warning;
 use model::view::InvalidNode;
 use model::{KnownAddresses, Node, Problem, TunnelKeys};
@@ -14,6 +14,7 @@ use policy::LabeledNodes;
 use tokio::sync::{mpsc, watch};
 
 use super::request_counts::RequestCounts;
+use super::sites::Transit;
 use crate::core::State;
 use crate::kube::progress::Origin;
 
@@ -64,6 +65,10 @@ pub struct Membership {
     pub known_addresses: KnownAddresses,
     /// The other nodes, including unreachable ones within the grace period.
     pub nodes: Vec<Arc<Node>>,
+    /// The underlay addresses in `nodes` that belong to a router with NAT.
+    pub translated: BTreeSet<IpAddr>,
+    /// `None` if the cluster has no relays.
+    pub transit: Option<Arc<Transit>>,
     /// Nodes whose published data are rejected. They are not in `nodes`.
     pub rejected: BTreeMap<String, InvalidNode>,
     /// The keys with which the other nodes authenticate themselves, by node name.
@@ -106,6 +111,14 @@ pub enum PeerLiveness {
 pub struct GossipInForce {
     /// The value of `electors` for a new node.
     pub electors: Vec<String>,
+    /// The same in this node's site, whose router may not return packets to its own public address.
+    pub site_electors: Vec<String>,
+    /// Where a new node of another site finds this one.
+    pub public_address: Option<PublicAddress>,
+    /// Whether any node is behind NAT.
+    pub has_sites: bool,
+    /// The nodes whose version supports no NAT.
+    pub older_nodes: Vec<String>,
     /// The first one encrypts, all decrypt.
     pub keys: Vec<gossip::Key>,
     /// Whether this node is an elector.
@@ -132,6 +145,8 @@ pub struct OwnNode {
     pub key: watch::Sender<Option<PrivateKey>>,
     /// Names of the peers that answer its probes through the overlay.
     pub reachable: watch::Sender<BTreeSet<String>>,
+    /// The lanes to the peers that answer through a relay.
+    pub lanes: watch::Sender<BTreeMap<NodeId, Lane>>,
 }
 
 /// Inputs of a source.

@@ -15,6 +15,7 @@ use tracing::debug;
 
 use super::underlay::ProbeFindings;
 use super::wireguard::devices::OwnKeys;
+use super::wireguard::state::Detours;
 use super::{Reconciler, ReconcilerInput, Report};
 use crate::core::{State, publish};
 use crate::membership::{Membership, OwnNode};
@@ -24,6 +25,7 @@ pub(super) async fn run(config: Config, state: State, reconciler: Reconciler) ->
     let mut membership = state.watch::<Membership>();
     let mut tunnel_keys = state.watch::<Option<OwnKeys>>();
     let mut findings = state.watch::<Arc<ProbeFindings>>();
+    let mut detours = state.watch::<Arc<Detours>>();
     let mut report = state.watch::<Report>();
     let endpoints = state.shared::<OwnNode>().endpoints;
     let grace = Duration::from_secs(config.grace_seconds);
@@ -36,6 +38,7 @@ pub(super) async fn run(config: Config, state: State, reconciler: Reconciler) ->
             Ok(()) = membership.changed() => {}
             Ok(()) = tunnel_keys.changed() => {}
             Ok(()) = findings.changed() => {}
+            Ok(()) = detours.changed() => {}
             () = ticks::until(view_expiry) => {}
             Ok(()) = report.changed() => {
                 publish_endpoints(&config, &report.borrow_and_update(), &membership.borrow(), &endpoints);
@@ -66,7 +69,12 @@ pub(super) async fn run(config: Config, state: State, reconciler: Reconciler) ->
             known_addresses: membership.known_addresses.clone(),
             view,
             is_complete: membership.is_settled,
-            findings: Arc::clone(&findings.borrow_and_update()),
+            findings: Arc::new(ProbeFindings {
+                translated: membership.translated.clone(),
+                ..ProbeFindings::clone(&findings.borrow_and_update())
+            }),
+            transit: membership.transit.clone(),
+            detours: Arc::clone(&detours.borrow_and_update()),
             tunnel_keys: tunnel_keys.borrow_and_update().clone(),
         });
         revision += 1;

@@ -18,12 +18,13 @@ pub(super) mod writer;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use gossip::transit;
 use ipnetwork::IpNetwork;
 use model::channel::Kind;
 use model::config::{Config, Encryption};
 use model::names::{MULTICAST_VNI_BIT, TABLE};
 use model::{Guard, Node};
-use netlink::nft::{Chain, Element, Expr, Handle, Hook, Key, Set, Transaction, Type};
+use netlink::nft::{Chain, Element, Expr, Handle, Hook, Key, Op, Set, Transaction, Type};
 
 use self::rules::Rules;
 use crate::nft::log_limit;
@@ -85,6 +86,7 @@ pub struct Firewall {
     is_encryption_optional: bool,
     /// The maximum number of connections of a pod.
     connection_limit: Option<u32>,
+    has_relays: bool,
     has_forward_rules: bool,
     has_services: bool,
     disabled_guards: Vec<Guard>,
@@ -121,6 +123,7 @@ impl Firewall {
             status_port: config.http.map(|address| address.port()),
             is_encryption_optional: config.encryption == Encryption::Preferred,
             connection_limit: config.connection_limit(),
+            has_relays: config.relayed_ports().is_some(),
             has_forward_rules: config.forward_rules,
             has_services: config.services,
             disabled_guards: config.disabled_guards.clone(),
@@ -207,6 +210,12 @@ impl Firewall {
         } else {
             &self.cluster_cidrs
         }
+    }
+
+    /// Packets between two transit addresses, for which the barriers of WireGuard admit no other sender than a node.
+    fn transit(&self) -> Option<Expr> {
+        self.has_relays
+            .then(|| Expr::destination(transit::PREFIX, Op::Equal))
     }
 
     /// Packets of this overlay.

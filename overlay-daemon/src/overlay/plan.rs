@@ -12,7 +12,7 @@ use ipnetwork::IpNetwork;
 use model::config::{Config, Encryption, Routing};
 use model::names::{DEVICES, TUNNEL, nexthop_id, vtep_gateway, vtep_mac};
 use model::view::View;
-use model::{Node, TunnelKeys, overlap};
+use model::{Node, overlap};
 use netlink::Mac;
 use netlink::link::VxlanInfo;
 
@@ -21,7 +21,7 @@ pub use self::incremental::Plan;
 pub use self::peers::{Path, PeerChange, PeerPaths, Peers, changed_peers};
 use crate::overlay::firewall::Firewall;
 use crate::overlay::underlay::{Underlay, Vtep};
-use crate::overlay::wireguard::state::{TunnelPeer, TunnelState};
+use crate::overlay::wireguard::state::{DIRECT, RELAYED, TunnelPeer, TunnelState, key_of};
 
 const MISSING_KEY: &str = "it has no WireGuard key, but \"encryption\" is \"required\": set \"encryption\" to \"preferred\" on it first";
 const COPIED_KEY: &str = "its WireGuard key is also this node's: delete wireguard.key in its \"state_dir\", and restart its daemon";
@@ -35,7 +35,7 @@ pub struct Desired {
     pub nexthops: BTreeMap<u32, PeerNexthop>,
     /// The peers of the WireGuard devices, by name.
     pub tunnel_peers: BTreeMap<String, TunnelPeer>,
-    /// Routes by destination, a pod CIDR of a peer.
+    /// Routes by destination: the pod CIDRs of peers, and transit addresses.
     pub routes: BTreeMap<IpNetwork, PeerRoute>,
     /// Whether routes of `previous_devices` to the same destinations have precedence.
     pub appends_routes: bool,
@@ -192,11 +192,21 @@ impl Desired {
             return paths;
         }
         self.firewall.accept(&peer.endpoints);
-        let tunnels = tunnels.zip(vtep);
-        let tunnel = tunnels.and_then(|((state, keys), _)| tunnel(state, &keys, config));
-        paths.tunnel = tunnel
-            .zip(peer.tunnel_keys)
-            .map(|(number, keys)| (number, keys.keys[number]));
+        let tunnels = tunnels
+            .and_then(|(state, keys)| Some((state, state.peer(&peer.name, keys, paths.endpoint)?)));
+        if let Some((state, peer)) = &tunnels {
+            let is_usable = |device: &usize| {
+                config.encryption == Encryption::Required
+                    || state.is_established(*device, &peer.keys)
+            };
+            let device = state.device(peer.pair, peer).filter(is_usable);
+            paths.tunnel = device.map(|device| (device, *key_of(device, &peer.keys)));
+            paths.relay = peer
+                .relay
+                .filter(|_| peer.pair == RELAYED)
+                .map(|(relay, _)| relay);
+        }
+        let tunnel = paths.tunnel.map(|(device, _)| device);
         let mut allowed_ips = BTreeSet::new();
         let mut endpoints = peer.endpoints.iter();
         paths.is_filtered = config.routing == Routing::Auto
@@ -219,7 +229,7 @@ impl Desired {
             let endpoint = endpoints.find(|ip| ip.is_ipv4() == cidr.is_ipv4());
             let is_clear = config.encryption != Encryption::Required;
             let gateway = endpoint
-                .filter(|_| is_clear)
+                .filter(|ip| is_clear && !underlay.findings.translated.contains(ip))
                 .and_then(|ip| match config.routing {
                     Routing::Vxlan => None,
                     Routing::Native => underlay.gateway_to(ip),
@@ -229,7 +239,7 @@ impl Desired {
                         (is_usable && underlay.is_on_link(ip)).then_some(ip)
                     }
                 });
-            let has_ipv6 = tunnels.is_some_and(|((state, _), _)| state.has_ipv6);
+            let has_ipv6 = tunnels.as_ref().is_some_and(|(state, _)| state.has_ipv6);
             let nexthop = match (tunnel, gateway, vtep) {
                 (Some(_), ..) if cidr.is_ipv6() && !has_ipv6 => {
                     paths.fail(format!(
@@ -279,8 +289,7 @@ impl Desired {
                     continue;
                 }
             };
-            let id = self.free_id(&peer.name, nexthop);
-            self.nexthops.insert(id, nexthop);
+            let id = self.add_nexthop(&peer.name, nexthop.path(), nexthop);
             let overlay_mtu = underlay.overlay_mtu();
             let (path, mtu) = match nexthop.interface {
                 // The interfaces of pods have the MTU of the overlay. With br_netfilter, this node joins fragments, and would
@@ -295,8 +304,11 @@ impl Desired {
                     };
                     (path, Some(mtu))
                 }
+                Interface::Tunnel(RELAYED..) => (Path::Wireguard, Some(underlay.relayed_mtu())),
                 Interface::Tunnel(_) => {
-                    let mtu = vtep.and_then(|vtep| underlay.tunnel_path_mtu(vtep.address));
+                    let mtu = tunnels
+                        .as_ref()
+                        .and_then(|(_, peer)| underlay.tunnel_path_mtu(peer.dialed()?));
                     (Path::Wireguard, mtu)
                 }
                 Interface::Vxlan(_) => {
@@ -312,16 +324,31 @@ impl Desired {
             });
             paths.mtu = paths.mtu.min(Some(mtu)).or(Some(mtu));
         }
-        if let Some(((_, keys), vtep)) = tunnels {
-            let tunnel_peer = TunnelPeer {
-                keys,
-                endpoint: vtep.address,
-                allowed_ips,
-            };
+        if let Some((state, mut tunnel_peer)) = tunnels {
+            tunnel_peer.pod_cidrs = allowed_ips;
+            self.add_transit_routes(peer, &tunnel_peer, state);
             self.tunnel_peers.insert(peer.name.clone(), tunnel_peer);
         }
         paths.paths.sort_by_key(|(cidr, _)| *cidr);
         paths
+    }
+
+    fn add_transit_routes(&mut self, node: &Node, peer: &TunnelPeer, state: &TunnelState) {
+        if let Some(device) = state
+            .device(DIRECT, peer)
+            .filter(|_| !peer.transit_ips.is_empty())
+        {
+            let nexthop = PeerNexthop {
+                gateway: vtep_gateway(node.vtep_mac.into()).into(),
+                interface: Interface::Tunnel(device),
+            };
+            let route = PeerRoute {
+                nexthop: self.add_nexthop(&node.name, "transit", nexthop),
+                mtu: None,
+            };
+            self.routes
+                .extend(peer.transit_ips.iter().map(|range| (*range, route)));
+        }
     }
 
     fn vxlan_nexthop(&mut self, mac: Mac, gateway: IpAddr, vtep: Vtep) -> PeerNexthop {
@@ -334,14 +361,8 @@ impl Desired {
         }
     }
 
-    /// The id of a nexthop object: a hash of the peer's name and the path, or the next free id if that one is taken.
-    fn free_id(&mut self, name: &str, nexthop: PeerNexthop) -> u32 {
-        // The id does not depend on the device: replacing the nexthop moves all routes to another one at once.
-        let path = match (nexthop.interface, nexthop.gateway) {
-            (Interface::Vxlan(_) | Interface::Tunnel(_), _) => "vxlan",
-            (Interface::Uplink, IpAddr::V4(_)) => "direct4",
-            (Interface::Uplink, IpAddr::V6(_)) => "direct6",
-        };
+    /// Returns the id: a hash of the peer's name and the path, or the next free id if that one is taken.
+    fn add_nexthop(&mut self, name: &str, path: &str, nexthop: PeerNexthop) -> u32 {
         let mut id = nexthop_id(name, path);
         while self
             .nexthops
@@ -351,16 +372,20 @@ impl Desired {
             self.has_id_collision = true;
             id += 1;
         }
+        self.nexthops.insert(id, nexthop);
         id
     }
 }
 
-/// The WireGuard device for packets to a peer: the preferred one if possible. `None` if they are not encrypted yet.
-fn tunnel(state: &TunnelState, keys: &TunnelKeys, config: &Config) -> Option<usize> {
-    let preferred = state.preferred(keys);
-    let mut devices = [preferred, 1 - preferred].into_iter();
-    let established = devices.find(|device| state.is_established(*device, keys));
-    established.or((config.encryption == Encryption::Required).then_some(preferred))
+impl PeerNexthop {
+    /// A part of the id. It does not depend on the device: replacing the nexthop moves all routes to another one at once.
+    fn path(self) -> &'static str {
+        match (self.interface, self.gateway) {
+            (Interface::Vxlan(_) | Interface::Tunnel(_), _) => "vxlan",
+            (Interface::Uplink, IpAddr::V4(_)) => "direct4",
+            (Interface::Uplink, IpAddr::V6(_)) => "direct6",
+        }
+    }
 }
 
 /// Why there is no path to a peer whose address families differ from those of this node.

@@ -12,6 +12,8 @@ use super::plan::Peers;
 use super::underlay::{ProbeFindings, Underlay};
 use super::wireguard::devices::OwnKeys;
 use super::wireguard::encryption::TunnelSummary;
+use super::wireguard::state::Detours;
+use crate::membership::sites::Transit;
 
 /// Upper bounds in seconds: a pass over one peer takes less than a millisecond, one over 5,000 peers about 0.1 s.
 const PASS_BUCKETS: [f64; 9] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.05, 0.1, 0.5, 2.5];
@@ -32,6 +34,10 @@ pub struct ReconcilerInput {
     pub is_complete: bool,
     /// See [`Underlay::findings`].
     pub findings: Arc<ProbeFindings>,
+    /// `None` if the cluster has no relays.
+    pub transit: Option<Arc<Transit>>,
+    /// The paths to the peers that have needed a relay.
+    pub detours: Arc<Detours>,
     /// The keys of this node's WireGuard devices; `None` if encryption is off.
     pub tunnel_keys: Option<OwnKeys>,
 }

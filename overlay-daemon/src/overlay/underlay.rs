@@ -12,7 +12,7 @@ use netlink::sysctl::Tree;
 use netlink::{Handle, RouteFilter};
 
 use super::uplink;
-use super::wireguard::state::TunnelState;
+use super::wireguard::state::{RELAYED, TunnelState};
 
 /// The uplink.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +46,8 @@ pub struct ProbeFindings {
     pub filtered: BTreeSet<IpAddr>,
     /// Addresses that do not respond, while the other address of the same peer does.
     pub unreachable: BTreeSet<IpAddr>,
+    /// Addresses of routers with NAT, which pass no packets with pod addresses. The membership source knows them.
+    pub translated: BTreeSet<IpAddr>,
 }
 
 /// The underlay address of a peer that VXLAN uses.
@@ -138,6 +140,12 @@ impl Underlay {
         self.mtu.saturating_sub(overhead.unwrap_or_default())
     }
 
+    /// The same for relayed packets, which are encrypted twice. If that leaves too little for IPv6, the kernel fragments them in between.
+    pub fn relayed_mtu(&self) -> u32 {
+        let overhead = tunnel_overhead(gossip::transit::PREFIX.ip());
+        self.tunnel_mtu().saturating_sub(overhead).max(MIN_IPV6_MTU)
+    }
+
     /// The path MTU within WireGuard to the peer at an underlay address in bytes, if it is less than [`Self::tunnel_mtu`].
     pub fn tunnel_path_mtu(&self, ip: IpAddr) -> Option<u32> {
         let mtu = self
@@ -161,7 +169,9 @@ impl Underlay {
     /// The same for both WireGuard devices.
     pub fn tunnels_have_ipv6(&self, config: &Config) -> bool {
         self.tunnel_mtu() >= MIN_IPV6_MTU
-            && TUNNELS.iter().all(|name| is_ipv6_enabled(config, name))
+            && TUNNELS[..RELAYED]
+                .iter()
+                .all(|name| is_ipv6_enabled(config, name))
     }
 
     /// The underlay address of a peer that VXLAN uses, and its other one, if this node has both address families too. Both nodes

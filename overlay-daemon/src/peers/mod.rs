@@ -75,6 +75,8 @@ enum Proof {
     None,
     /// The address of a peer as the source. The guards keep pods from using such an address.
     PeerAddress,
+    /// A transit address as the source, which only WireGuard delivers.
+    TransitAddress,
     /// A signature, which [`SignedInbox`] verifies.
     Signature,
 }
@@ -92,6 +94,7 @@ impl Proof {
             | Kind::Groups
             | Kind::Names => Self::PeerAddress,
             Kind::PodAddresses => Self::Signature,
+            Kind::LaneProbe | Kind::LaneReply => Self::TransitAddress,
         }
     }
 }
@@ -191,6 +194,7 @@ impl Channel {
                     .roster()
                     .is_some_and(|roster| roster.is_peer_address(from))
             }
+            Proof::TransitAddress => gossip::transit::PREFIX.contains(from),
             Proof::Signature => fits,
         };
         registration.rejected += u64::from(!is_admitted);

@@ -3,14 +3,18 @@
 use std::net::IpAddr;
 
 use model::Problem;
-use model::config::{Config, ConfigText, Encryption};
+use model::config::{Config, ConfigText, Encryption, PublicAddress};
 use model::host::identity::Identity;
 use netlink::{Handle, features};
 use overlay_daemon::inspect;
 use toml::Table;
 
+use super::service::Start;
 use crate::cli::Settings;
 use crate::cli::output::{Failure, Result};
+
+pub const PUBLIC_ADDRESS: &str = "public_address";
+pub const AUTOMATIC_ELECTORS: &str = "automatic_electors";
 
 /// A configuration that lacks the keys of the cluster.
 pub struct Draft {
@@ -23,11 +27,13 @@ pub struct Draft {
 
 impl Draft {
     /// The existing text with a new gossip key and the options of the command line.
-    pub fn new(mut text: ConfigText, settings: &Settings) -> Result<Self> {
+    pub fn new(mut text: ConfigText, settings: &Settings, start: &Start) -> Result<Self> {
         text.forget_cluster()?;
         text.set(&Table::try_from(settings)?)?;
         // Only to obtain the local keys from a file without cluster CIDRs.
         let mut complete = text.clone();
+        complete.unset(PUBLIC_ADDRESS)?;
+        set_public_address(&mut text, start.public_address.as_ref())?;
         complete.set(&Table::from_iter([(
             "cluster_cidrs".to_owned(),
             vec!["10.32.0.0/12"].into(),
@@ -66,13 +72,27 @@ impl Draft {
     }
 }
 
+pub fn set_public_address(
+    text: &mut ConfigText,
+    address: Option<&PublicAddress>,
+) -> std::result::Result<(), Problem> {
+    text.set(&Table::from_iter(address.map(|address| {
+        (PUBLIC_ADDRESS.to_owned(), address.to_string().into())
+    })))
+}
+
 /// For a host that is a node already: fails if an option differs from its configuration. `option` is such an option of the command itself.
-pub fn expect_unchanged(settings: &Settings, option: Option<&str>) -> Result<()> {
+pub fn expect_unchanged(settings: &Settings, start: &Start, option: Option<&str>) -> Result<()> {
     let file = Config::load(&settings.config, Table::new()).map_err(Failure::configuration)?;
     let given = settings.load()?;
     let name = (given.node_name != file.node_name).then_some("--node-name");
     let underlay = (given.underlay != file.underlay).then_some("--underlay");
-    match option.or(name).or(underlay) {
+    let is_other = start.public_address.is_some() && start.public_address != file.public_address;
+    match option
+        .or(name)
+        .or(underlay)
+        .or(is_other.then_some("--public-address"))
+    {
         None => Ok(()),
         Some(option) => Err(Failure::new(format!(
             "{option} differs from {}, by which this host is a node already: change this file, or run `heddle leave` first",

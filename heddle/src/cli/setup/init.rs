@@ -6,13 +6,14 @@ use std::process::ExitCode;
 use clap::Args;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use model::config::{Config, ConfigText, Encryption, MembershipKind};
+use model::config::{Config, ConfigText, Encryption, MembershipKind, PublicAddress};
 use model::names::PROTOCOL;
 use model::overlap;
 use netlink::{Handle, RouteFilter, sysctl};
+use overlay_daemon::commands::resolve_reach;
 use toml::Table;
 
-use super::draft::Draft;
+use super::draft::{AUTOMATIC_ELECTORS, Draft};
 use super::service::Start;
 use super::token::Limits;
 use crate::cli::Settings;
@@ -53,15 +54,17 @@ impl Init {
             self.expect_options(&settings.load()?, settings)?;
             None
         } else {
-            Some(self.configure(text, settings)?)
+            Some(self.configure(text, settings).await?)
         };
         let status = self.start.run(settings, new.as_ref(), 0).await?;
         let config = settings.load()?;
         if config.membership == MembershipKind::Gossip {
+            // `echo` is a part of the shell, so no process has the token in its arguments.
+            let sudo = std::env::var_os("SUDO_USER").map_or("", |_| "sudo ");
             print(&match status {
                 None => "then: `heddle token create` prints the token for `heddle join` on the other nodes".into(),
                 Some(_) => format!(
-                    "To add a node, run this on it within a day:\n\n    heddle join {}\n",
+                    "To add a node, run this on it within a day:\n\n    echo {} | {sudo}heddle join -\n",
                     Limits::default().create(&config).await?
                 ),
             })?;
@@ -69,7 +72,7 @@ impl Init {
         Ok(ExitCode::SUCCESS)
     }
 
-    fn configure(&self, text: ConfigText, settings: &Settings) -> Result<ConfigText> {
+    async fn configure(&self, text: ConfigText, settings: &Settings) -> Result<ConfigText> {
         let mut values = Table::new();
         let texts =
             |cidrs: &[IpNetwork]| cidrs.iter().map(ToString::to_string).collect_vec().into();
@@ -78,8 +81,10 @@ impl Init {
         } else if !text.has_own("cluster_cidrs") {
             values.insert("cluster_cidrs".into(), texts(&free_ranges()?));
         }
-        if !text.has_own("names") {
-            values.insert("names".into(), true.into());
+        for key in ["names", AUTOMATIC_ELECTORS] {
+            if !text.has_own(key) {
+                values.insert(key.into(), true.into());
+            }
         }
         if self.encrypt {
             values.insert("encryption".into(), "required".into());
@@ -87,13 +92,22 @@ impl Init {
         if self.multicast {
             values.insert("multicast".into(), true.into());
         }
-        let draft = Draft::new(text, settings)?;
+        let draft = Draft::new(text, settings, &self.start)?;
         let elector = draft.endpoints.clone()?.into_iter().take(1);
         values.insert(
             "electors".into(),
             elector.map(|ip| ip.to_string()).collect_vec().into(),
         );
-        let (text, ..) = draft.complete(&values).map_err(Failure::configuration)?;
+        let (text, config, _) = draft.complete(&values).map_err(Failure::configuration)?;
+        if let Some(value @ (PublicAddress::Auto | PublicAddress::Hidden)) = &config.public_address
+        {
+            return Err(Failure::configuration(format!(
+                "--public-address is {value}, but the other hosts have to dial the first one: write its address or name"
+            )));
+        }
+        resolve_reach(&config, None)
+            .await
+            .map_err(Failure::configuration)?;
         Ok(text)
     }
 
@@ -116,7 +130,7 @@ impl Init {
             .into_iter()
             .find(|(_, differs)| *differs)
             .map(|(option, _)| option);
-        super::draft::expect_unchanged(settings, option)
+        super::draft::expect_unchanged(settings, &self.start, option)
     }
 }
 

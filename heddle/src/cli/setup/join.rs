@@ -1,30 +1,31 @@
 //! `heddle join`: a further node of a cluster.
 
+use std::io::{self, BufRead, Read};
 use std::net::{IpAddr, SocketAddr};
 use std::process::ExitCode;
 
 use clap::Args;
-use itertools::Itertools;
 use model::Problem;
-use model::config::{Config, ConfigText, Secret};
-use model::status::Status;
-use overlay_daemon::commands::{Token, request_admission};
+use model::config::{ConfigText, PublicAddress, Secret};
+use overlay_daemon::commands::{Token, find_public_address, request_admission};
 use overlay_daemon::inspect::keys_in_force;
 
-use super::draft::{Draft, expect_unchanged};
+use super::draft::{Draft, expect_unchanged, set_public_address};
 use super::service::Start;
 use crate::cli::Settings;
 use crate::cli::output::{Failure, Result, print};
 
-/// With this number of peers, the cluster can have three electors.
-const PEERS_FOR_ELECTORS: usize = 2;
+/// The command waits until the node knows this number of peers, if the cluster has them.
+const AWAITED_PEERS: usize = 2;
+/// More than any token has.
+const MAX_LINE: u64 = 1024;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Fetches the settings of the cluster from the node that issued the token, and continues as `heddle init`. On a node of this cluster the \
 command can be repeated, also with an expired token.")]
 pub struct Join {
-    /// The output of `heddle token create` on a node of the cluster
+    /// The output of `heddle token create` on a node of the cluster; - reads it from standard input, which no process list shows
     #[arg(env = "HEDDLE_TOKEN", hide_env_values = true)]
     token: String,
     #[command(flatten)]
@@ -33,34 +34,60 @@ pub struct Join {
 
 impl Join {
     pub async fn run(self, settings: &Settings) -> Result {
-        let token: Token = self.token.parse()?;
+        let token = read_token(&self.token)?;
         let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
         if text.names_cluster() {
             expect_same_cluster(&token, settings)?;
-            expect_unchanged(settings, None)?;
+            expect_unchanged(settings, &self.start, None)?;
             self.start.run(settings, None, 0).await?;
             return Ok(ExitCode::SUCCESS);
         }
-        let draft = Draft::new(text, settings)?;
+        let draft = Draft::new(text, settings, &self.start)?;
         let admission = request_admission(&token, &draft.node_name).await?;
-        let (text, config, endpoints) = draft.complete(&admission.settings).map_err(unsuitable)?;
-        if let Some(own) = endpoints.iter().find(|ip| {
-            config
-                .electors
-                .iter()
-                .any(|elector| address(elector) == Some(**ip))
-        }) {
+        let (mut text, config, endpoints) =
+            draft.complete(&admission.settings).map_err(unsuitable)?;
+        let public = find_public_address(&token, &admission, &config).await?;
+        set_public_address(&mut text, public.as_ref())?;
+        if public != Some(PublicAddress::Hidden)
+            && let Some(own) = endpoints.iter().find(|ip| {
+                config
+                    .electors
+                    .iter()
+                    .any(|elector| address(elector) == Some(**ip))
+            })
+        {
             return Err(Failure::new(format!(
                 "cannot join: {own} is the address of an elector, whose state this host lacks: run `heddle electors set` without it on another node first"
             )));
         }
-        let peers = admission.nodes.min(PEERS_FOR_ELECTORS);
-        let status = self.start.run(settings, Some(&text), peers).await?;
-        if let Some(advice) = status.and_then(|status| three_electors(&config, &status)) {
-            print(&advice)?;
+        self.start
+            .run(settings, Some(&text), admission.nodes.min(AWAITED_PEERS))
+            .await?;
+        match public {
+            Some(PublicAddress::Auto) => {
+                print("this host is behind NAT, and its router forwards the ports")?
+            }
+            Some(PublicAddress::Hidden) => print(
+                "this host is behind NAT: it dials the other nodes, or reaches them through an elector",
+            )?,
+            _ => {}
         }
         Ok(ExitCode::SUCCESS)
     }
+}
+
+fn read_token(argument: &str) -> Result<Token> {
+    if argument != "-" {
+        return Ok(argument.parse()?);
+    }
+    let mut line = Vec::new();
+    io::stdin()
+        .lock()
+        .take(MAX_LINE)
+        .read_until(b'\n', &mut line)?;
+    Ok(String::from_utf8_lossy(&line)
+        .trim_start_matches('\u{feff}')
+        .parse()?)
 }
 
 fn expect_same_cluster(token: &Token, settings: &Settings) -> Result<()> {
@@ -90,18 +117,4 @@ fn unsuitable(mut problem: Problem) -> Failure {
 fn address(elector: &str) -> Option<IpAddr> {
     let with_port = elector.parse::<SocketAddr>().map(|address| address.ip());
     with_port.or_else(|_| elector.parse()).ok()
-}
-
-/// The advice for a cluster that has one elector and three nodes or more.
-fn three_electors(config: &Config, status: &Status) -> Option<String> {
-    let elector = address(config.electors.iter().exactly_one().ok()?)?;
-    let peers = status.peers.values().filter_map(|peer| peer.endpoint);
-    let others = peers
-        .filter(|ip| *ip != elector)
-        .take(1)
-        .chain(status.endpoints.first().copied());
-    let (second, third) = others.collect_tuple()?;
-    Some(format!(
-        "Only {elector} grants address ranges to nodes. To tolerate its failure, run:\n\n    heddle electors set {elector} {second} {third}\n"
-    ))
 }

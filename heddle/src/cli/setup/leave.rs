@@ -11,16 +11,17 @@ use model::status::PeerState;
 use overlay_daemon::commands::check_cleanup;
 use tokio::time::sleep;
 
+use super::draft::{AUTOMATIC_ELECTORS, PUBLIC_ADDRESS};
 use super::{ask_daemon, service};
 use crate::cli::output::{Failure, Result, print, print_error};
-use crate::cli::{Settings, removal, status};
+use crate::cli::{Settings, electors, removal, status};
 
 /// The time in which the daemon tells its peers.
 const FAREWELL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Stops and disables the service, removes what `heddle cleanup` removes, and resets \"electors\" and \"keys\" in the configuration. The \
+Stops and disables the service, removes what `heddle cleanup` removes, and resets the keys of the cluster in the configuration. The \
 programs stay installed.")]
 pub struct Leave {
     /// Also without a running daemon, or as an elector that the others need
@@ -48,6 +49,8 @@ impl Leave {
         removal::clean_node(&config, false).await?;
         if settings.config.exists() {
             text.forget_cluster()?;
+            text.unset(PUBLIC_ADDRESS)?;
+            text.unset(AUTOMATIC_ELECTORS)?;
             text.write()?;
         }
         let name = &config.node_name;
@@ -83,6 +86,7 @@ async fn tell_peers(config: &Config) -> Result<bool> {
         ));
     }
     let peers = status::request(config).await?.peers;
+    electors::resign(config).await;
     ask_daemon::<()>(config, Method::POST, "/leave").await?;
     sleep(FAREWELL).await;
     let is_lost = |state| matches!(state, PeerState::Down | PeerState::Unreachable);

@@ -8,7 +8,7 @@ use clap::Args;
 use heddle::client;
 use hyper::Method;
 use itertools::Itertools;
-use model::config::{Config, ConfigText, SOCKET};
+use model::config::{Config, ConfigText, PublicAddress, SOCKET};
 use model::status::Status;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -26,6 +26,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The options that `heddle init` and `heddle join` share.
 #[derive(Debug, Args)]
 pub struct Start {
+    /// Behind NAT: the address or DNS name at which other sites reach this host [default: `join` finds it out]
+    #[arg(long, value_name = "ADDRESS")]
+    pub public_address: Option<PublicAddress>,
     /// Install nothing, because the plugins and the unit are in place
     #[arg(long)]
     no_install: bool,
@@ -84,15 +87,8 @@ impl Start {
     async fn wait_until_ready(&self, config: &Config, peers: usize) -> Result<Status> {
         let deadline = Instant::now() + Duration::from_secs(self.wait.into());
         let status = loop {
-            let known = |status: &Status| {
-                status
-                    .peers
-                    .values()
-                    .filter(|peer| peer.endpoint.is_some())
-                    .count()
-            };
             match status::request(config).await {
-                Ok(status) if status.ready && known(&status) >= peers => break status,
+                Ok(status) if status.ready && status.peers.len() >= peers => break status,
                 result if Instant::now() >= deadline => break result?,
                 _ => sleep(POLL_INTERVAL).await,
             }

@@ -135,6 +135,11 @@ impl Expr {
         TYPES.map(|kind| Self::icmp(ICMPV6, kind))
     }
 
+    /// `icmpv6 type packet-too-big`.
+    pub fn packet_too_big() -> Self {
+        Self::icmp(ICMPV6, 2)
+    }
+
     /// `icmp type redirect`, or `icmpv6 type nd-redirect`.
     pub fn redirect(is_ipv4: bool) -> Self {
         match is_ipv4 {

@@ -11,7 +11,7 @@ function pageOf(name, peer) {
   }
   if (!['localhost', '127.0.0.1', '[::1]'].includes(location.hostname)) return [];
   url.port = (Number(location.port) || 9946) + 1 + Object.keys(status.peers).indexOf(name);
-  return [['page', [link(url.host), ` after ssh -L ${url.port}:/run/heddle/heddle.sock root@${peer.endpoint}`]]];
+  return [['page', [link(url.host), ` after ssh -L ${url.port}:/run/heddle/page.sock root@${peer.endpoint}`]]];
 }
 function policies(state) {
   return state ? state.problem || `in force for ${state.isolated_pods} pods` : null;
@@ -52,6 +52,7 @@ function detail() {
     ['RTT', rtt(peer.rtt_us)], ['loss', or(peer.loss_percent, ' %') + ' of the last ten probes'],
     ['MTU', or(peer.mtu, ' bytes')], ['pod CIDRs', peer.pod_cidrs.join(', ') || 'none'],
     ['encryption', status.encryption && tunnel(peer.tunnel)],
+    ['route', peer.tunnel && (peer.relay ? `through ${peer.relay.node}: ${peer.relay.reason}` : 'direct')],
   ] : [
     ['state', status.ready ? 'ready' : 'not ready'], ['pod CIDRs', status.pod_cidrs.join(', ') || 'none'],
     ['underlay', [status.underlay || 'none', ...status.endpoints].join(', ')], ['MTU', or(status.mtu, ' bytes')],

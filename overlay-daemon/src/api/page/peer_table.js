@@ -2,7 +2,7 @@
 const COLUMNS = {
   peer: ['', ([name]) => name, ([name]) => name],
   state: ['', ([, peer]) => peer.state, ([, peer]) => String(WORST.indexOf(peer.state))],
-  path: ['', ([, peer]) => peer.path],
+  path: ['', ([, peer]) => peer.relay ? `through ${peer.relay.node}` : peer.path],
   RTT: ['', ([, peer]) => rtt(peer.rtt_us), ([, peer]) => String(peer.rtt_us ?? '')],
   loss: ['', ([, peer]) => or(peer.loss_percent, ' %')],
   MTU: ['', ([, peer]) => or(peer.mtu)],

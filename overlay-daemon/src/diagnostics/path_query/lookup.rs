@@ -54,7 +54,7 @@ fn passes_rp_filter(
 ) -> bool {
     let interfaces = match (query.is_vxlan, &report.underlay) {
         _ if query.src.is_ipv6() => return true,
-        (true, _) => [DEVICES, TUNNELS].concat(),
+        (true, _) => [&DEVICES[..], &TUNNELS].concat(),
         (false, Some(underlay)) => vec![underlay.name.as_str()],
         (false, None) => return true,
     };

@@ -137,6 +137,18 @@ impl ProbeTable {
         peers.filter_map(|(name, probe)| probe.is_reachable().then_some(name))
     }
 
+    /// The names of the encrypted peers that do not reply, or only to small probes.
+    pub fn troubled(&self) -> impl Iterator<Item = &String> {
+        let lost = self.peers.iter().filter(|(_, probe)| {
+            !probe.is_new() && !probe.is_reachable() || probe.is_mtu_too_small()
+        });
+        lost.map(|(name, _)| name).filter(|name| {
+            self.paths
+                .get(name.as_str())
+                .is_some_and(|paths| paths.tunnel.is_some())
+        })
+    }
+
     /// Whether probes of this peer arrive at this node. The timeout assumes that it probes as many peers as this node does.
     pub fn receives_from(&self, name: &str) -> bool {
         let peers = u32::try_from(self.peers.len()).unwrap_or(u32::MAX);

@@ -23,6 +23,7 @@ pub(super) type Responder<T> = oneshot::Sender<Result<T, Problem>>;
 pub(super) enum Order {
     ShowElectors(Responder<ElectorsStatus>),
     ChangeElectors(Verb, Vec<String>, Responder<Vec<SocketAddr>>),
+    Resign(Responder<()>),
     ShowRotation(Responder<RotationProgress>),
     RotateKey(AbsentNodes, Responder<()>),
 }
@@ -32,9 +33,11 @@ type Response<T> = Result<Json<T>, (StatusCode, String)>;
 
 pub(in crate::membership) fn routes() -> Router<State> {
     let electors = |extract::State(state)| order(state, Order::ShowElectors);
+    let resign = |extract::State(state)| order(state, Order::Resign);
     let rotation = |extract::State(state)| order(state, Order::ShowRotation);
     Router::new()
         .route("/electors", get(electors))
+        .route("/resign", post(resign))
         .route("/electors/{verb}", post(change_electors))
         .route("/gossip-key/rotation", get(rotation).post(rotate_key))
 }

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use gossip::{AbsentNodes, Gossip, Input, Key, Liveness, Member, Time};
+use gossip::{AbsentNodes, Electors, Gossip, Input, Key, Liveness, Member, Reach, Refusal, Time};
 use model::Problem;
 use model::socket::electors::{ChangeState, ElectorsStatus, ListedElector, Verb};
 
@@ -13,6 +13,7 @@ pub(super) fn input(order: Order, gossip: &Gossip, obstacle: Option<&Problem>, n
     let can_store = obstacle.cloned().map_or(Ok(()), Err);
     match order {
         Order::ShowElectors(to) => respond(to, Ok((status(gossip, now), Input::Tick))),
+        Order::Resign(to) => respond(to, can_store.map(|()| ((), Input::Resign))),
         Order::ShowRotation(to) => {
             respond(to, Ok((gossip.rotation_progress().clone(), Input::Tick)))
         }
@@ -37,9 +38,9 @@ fn respond<T>(to: Responder<T>, result: Result<(T, Input), Problem>) -> Input {
 
 fn status(gossip: &Gossip, now: Time) -> ElectorsStatus {
     let electors = gossip.electors(now);
-    let listed = |address: &SocketAddr| ListedElector {
+    let listed = |(address, node): &(SocketAddr, Option<String>)| ListedElector {
         address: *address,
-        node: member_at(gossip, address.ip()).map(|member| member.node.name.clone()),
+        node: node.clone(),
         up: !electors.missing.contains(address),
     };
     ElectorsStatus {
@@ -51,14 +52,22 @@ fn status(gossip: &Gossip, now: Time) -> ElectorsStatus {
         } else {
             ChangeState::Complete
         },
-        electors: electors.list.addresses.iter().map(listed).collect(),
+        automatic: electors.are_automatic,
+        electors: electors.nodes.iter().map(listed).collect(),
     }
 }
 
 /// A running member may have the address of one that is gone.
 fn member_at(gossip: &Gossip, ip: IpAddr) -> Option<&Member> {
-    let members = gossip.nodes().filter(|it| it.node.endpoints.contains(&ip));
-    members.min_by_key(|member| member.state == Liveness::Down)
+    let members = gossip
+        .nodes()
+        .filter(|it| it.address.ip() == ip || it.node.endpoints.contains(&ip));
+    members.min_by_key(|member| {
+        (
+            member.reach == Reach::Hidden,
+            member.state == Liveness::Down,
+        )
+    })
 }
 
 fn change_electors(
@@ -67,36 +76,54 @@ fn change_electors(
     nodes: &[String],
     now: Time,
 ) -> Result<(Vec<SocketAddr>, Input), Problem> {
-    let current = gossip.electors(now).list;
+    let current = gossip.electors(now);
     let mut wanted = match verb {
-        Verb::Set => Vec::new(),
-        Verb::Add | Verb::Remove => current.addresses.clone(),
+        Verb::Set | Verb::Force => Vec::new(),
+        Verb::Add | Verb::Remove => current.nodes.iter().map(|(address, _)| *address).collect(),
     };
     for node in nodes {
-        let address = address_of(gossip, &current.addresses, node)?;
+        let address = address_of(gossip, &current, node)?;
         match verb {
             Verb::Remove => wanted.retain(|elector| *elector != address),
             Verb::Add if wanted.contains(&address) => {}
-            Verb::Add | Verb::Set => wanted.push(address),
+            Verb::Add | Verb::Set | Verb::Force => wanted.push(address),
         }
     }
-    if current.distance(&wanted) == 0 && wanted.len() == current.addresses.len() {
-        return Ok((wanted, Input::Tick));
-    }
     let checked = gossip.check_electors(&wanted, now);
+    let is_stuck = !current.have_majority() || current.is_handing_over;
+    // Only the first node knows whether a single configured elector would add others.
+    let may_be_automatic = current.are_automatic
+        || current.list.number == 0 && current.nodes.len() == 1 && !current.includes_this_node;
+    let is_choice = may_be_automatic
+        && matches!(verb, Verb::Set | Verb::Force)
+        && matches!(checked, Ok(()) | Err(Refusal::InProgress));
+    let (checked, input) = if verb == Verb::Force && is_stuck {
+        (
+            gossip.check_forced_electors(&wanted),
+            Input::ForceElectors(wanted.clone()),
+        )
+    } else if gossip.has_electors(&wanted) && !is_choice {
+        (Ok(()), Input::Tick)
+    } else {
+        (checked, Input::ChangeElectors(wanted.clone()))
+    };
     checked.map_err(|refusal| Problem::new("cannot change the electors", refusal))?;
-    Ok((wanted.clone(), Input::ChangeElectors(wanted)))
+    Ok((wanted, input))
 }
 
-/// The address of a node as an elector. `node` is its name or one of its addresses.
-fn address_of(gossip: &Gossip, electors: &[SocketAddr], node: &str) -> Result<SocketAddr, Problem> {
+/// The current gossip address of a node. `node` is its name or one of its addresses.
+fn address_of(gossip: &Gossip, electors: &Electors, node: &str) -> Result<SocketAddr, Problem> {
     let with_port = node.parse::<SocketAddr>().ok();
     let ip = with_port.map(|it| it.ip()).or_else(|| node.parse().ok());
     let named = gossip.nodes().find(|member| member.node.name == node);
     let member = named.or_else(|| member_at(gossip, ip?));
-    let ips = member.map_or(ip.as_slice(), |member| &member.node.endpoints);
-    let elector = electors.iter().find(|elector| ips.contains(&elector.ip()));
-    let address = elector.copied().or(member.map(|member| member.address));
+    let elector = electors.nodes.iter().find(|(address, name)| match member {
+        Some(member) => name.as_ref() == Some(&member.node.name),
+        None => Some(address.ip()) == ip,
+    });
+    let address = elector
+        .map(|(address, _)| *address)
+        .or(member.map(|member| member.address));
     let address = address.filter(|address| with_port.is_none_or(|it| it.port() == address.port()));
     address.ok_or_else(|| {
         let cause = format!("{node:?} is not a node of this cluster");

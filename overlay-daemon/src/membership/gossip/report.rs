@@ -1,23 +1,24 @@
 //! Translates the state of the gossip protocol into the membership.
 
 use std::collections::HashSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use gossip::keyring::Phase;
-use gossip::{ClaimState, Gossip, Liveness, Member, NameConflict, Time};
+use gossip::{ClaimState, Electors, Gossip, Liveness, Member, NameConflict, Reach, Time};
 use ipnetwork::IpNetwork;
 use model::config::Config;
 use model::status::Warning;
 use model::view::InvalidNode;
-use model::{Problem, Severity};
+use model::{Node, Problem, Severity};
 
+use super::nat;
 use super::state_file::StateFile;
 use super::warnings::{ignored_edit, missing_electors, no_gossip, older_version, warnings};
 use crate::membership::ABOUT_GOSSIP;
 use crate::membership::reachability::Reachability;
-use crate::membership::source::{GossipInForce, Membership, PeerLiveness};
+use crate::membership::source::{Membership, PeerLiveness};
 use crate::system::name_conflict;
 
 /// After this time a node knows all others: 1,000 nodes that start simultaneously need half of it in the simulation.
@@ -47,7 +48,14 @@ pub(super) fn membership(
         ..Membership::default()
     };
     membership.problems.extend(state_file.problem().cloned());
-    membership.problems.extend(claim_problem(gossip, config));
+    let translation = nat::unexpected_translation(gossip, config, now);
+    membership
+        .problems
+        .extend(claim_problem(gossip, config, translation.as_ref()));
+    membership
+        .warnings
+        .extend(translation.into_iter().chain(nat::older_nodes(gossip)));
+    membership.notes.extend(nat::note(gossip, config));
     if let ClaimState::Held { slot } = gossip.claim() {
         let note = format!(
             "node CIDR {slot} of {} is granted to this node",
@@ -64,7 +72,10 @@ pub(super) fn membership(
     membership
         .warnings
         .extend(electors.is_edit_ignored.then(ignored_edit));
-    if electors.list.addresses.len() == 1 && gossip.nodes().nth(2).is_some() {
+    let mut dialable = gossip
+        .nodes()
+        .filter(|member| member.reach != Reach::Hidden);
+    if electors.list.addresses.len() == 1 && dialable.nth(2).is_some() {
         let hint = "no node can join while the only elector is down; `heddle electors set` with three nodes avoids that";
         membership.notes.push(hint.to_owned());
     }
@@ -72,34 +83,18 @@ pub(super) fn membership(
         let hint = "the gossip key is being replaced; if this was interrupted, `heddle gossip-key rotate` finishes it";
         membership.notes.push(hint.to_owned());
     }
-    add_peers(gossip, config, reachability, now, &mut membership);
+    add_peers(
+        gossip,
+        &electors,
+        config,
+        reachability,
+        now,
+        &mut membership,
+    );
+    membership.transit = config
+        .relayed_ports()
+        .map(|_| Arc::new(nat::transit(gossip, &electors, &membership)));
     membership
-}
-
-/// During a handover, a new node gets the previous list. It takes its list for number 0, under which an elector that has not heard of
-/// the change would still grant; a majority of the previous list has heard of it, or is that list.
-pub(super) fn in_force(gossip: &Gossip, config: &Config, now: Time) -> GossipInForce {
-    let electors = gossip.electors(now);
-    let addresses = if electors.is_handing_over {
-        &electors.list.previous
-    } else {
-        &electors.list.addresses
-    };
-    let text = |address: &SocketAddr| {
-        if address.port() == config.gossip_port {
-            address.ip().to_string()
-        } else {
-            address.to_string()
-        }
-    };
-    GossipInForce {
-        electors: match electors.list.number {
-            0 => config.electors.clone(),
-            _ => addresses.iter().map(text).collect(),
-        },
-        keys: gossip.keyring().keys().to_vec(),
-        is_elector: electors.includes_this_node,
-    }
 }
 
 /// Without CIDRs and peers: BGP announcements and WireGuard handshakes would divert the traffic of the other node.
@@ -114,6 +109,7 @@ fn excluded(problem: Problem) -> Membership {
 
 fn add_peers(
     gossip: &Gossip,
+    electors: &Electors,
     config: &Config,
     reachability: &Reachability,
     now: Time,
@@ -124,10 +120,11 @@ fn add_peers(
         .nodes()
         .filter(|member| member.state == Liveness::Alive);
     let live_endpoints: HashSet<IpAddr> = live
-        .flat_map(|member| &member.node.endpoints)
-        .copied()
+        .filter(|member| member.reach == Reach::Local || member.node.name != config.node_name)
+        .flat_map(|member| nat::dialed_endpoints(member, gossip))
         .collect();
     let older = gossip.older_peers(now);
+    let has_hidden_nodes = gossip.nodes().any(|member| member.reach == Reach::Hidden);
     let (mut known, mut silent) = (0, Vec::new());
     let keys = Arc::make_mut(&mut membership.keys);
     for member in gossip
@@ -141,11 +138,9 @@ fn add_peers(
             membership.rejected.insert(name.clone(), reason);
             continue;
         }
+        let endpoints = nat::dialed_endpoints(member, gossip);
         // Its address belongs to another node now.
-        let is_replaced = || {
-            let mut endpoints = member.node.endpoints.iter();
-            endpoints.any(|ip| live_endpoints.contains(ip))
-        };
+        let is_replaced = || endpoints.iter().any(|ip| live_endpoints.contains(ip));
         // Only probes can show whether a peer of an older version works.
         let is_older = older.binary_search(&name.as_str()).is_ok() && !is_replaced();
         let mut state = match member.state {
@@ -161,7 +156,9 @@ fn add_peers(
             let silence = now
                 .monotonic
                 .saturating_sub(member.since.max(last_answer.unwrap_or_default()));
-            if is_replaced() || silence > grace {
+            // The kernel of a relay forwards without its daemon.
+            let may_relay = has_hidden_nodes && electors.includes(name);
+            if is_replaced() || silence > grace && !may_relay {
                 continue;
             }
             if reachability.is_answering(name) {
@@ -171,7 +168,14 @@ fn add_peers(
         }
         keys.extend(member.key.map(|key| (name.clone(), key)));
         membership.states.insert(name.clone(), state);
-        membership.nodes.push(member.node.clone().into());
+        membership.translated.extend(member.reach.public());
+        membership.nodes.push(
+            Node {
+                endpoints,
+                ..member.node.clone()
+            }
+            .into(),
+        );
     }
     membership
         .warnings
@@ -207,10 +211,20 @@ pub(super) fn own_cidrs(gossip: &Gossip, config: &Config) -> Vec<IpNetwork> {
     }
 }
 
-fn claim_problem(gossip: &Gossip, config: &Config) -> Option<Problem> {
+fn claim_problem(
+    gossip: &Gossip,
+    config: &Config,
+    translation: Option<&Warning>,
+) -> Option<Problem> {
     match gossip.claim() {
         ClaimState::Held { .. } => None,
         ClaimState::Searching { tried, .. } => {
+            if let Some(Warning { text, remedy, .. }) = translation {
+                return Some(
+                    Problem::new("this node", format!("it has no pod CIDR: {text}"))
+                        .with_remedy(remedy),
+                );
+            }
             let cause = format!(
                 "it has no pod CIDR yet: no majority of the electors has granted one ({tried} of {} were denied)",
                 config.slots()

@@ -61,7 +61,7 @@ pub(super) fn missing_electors(electors: &Electors, config: &Config) -> Option<W
         "no node can join, and this one assigns no new pod addresses after at most {limit} without a majority"
     );
     let restore = format!(
-        "start the daemon there and open UDP port {}, or change \"electors\" as in docs/operate/gossip.md",
+        "start the daemon there and open UDP port {}, or replace lost electors with `heddle electors set --force`",
         config.gossip_port
     );
     let (verdict, text, remedy) = if !electors.have_majority() {
@@ -129,10 +129,12 @@ pub(super) fn older_version(names: &[&str]) -> Warning {
 }
 
 fn unknown_key(gossip: &Gossip, from: IpAddr) -> Warning {
-    let mut nodes = gossip.nodes().map(|member| &member.node);
+    let mut nodes = gossip
+        .nodes()
+        .filter(|it| it.address.ip() == from || it.node.endpoints.contains(&from));
     // A known node has wrong keys. An unknown host may be a new node, or not belong to the cluster at all.
-    let (sender, verdict) = match nodes.find(|node| node.endpoints.contains(&from)) {
-        Some(node) => (format!("{} at {from}", node.name), Severity::Error),
+    let (sender, verdict) = match nodes.next() {
+        Some(member) => (format!("{} at {from}", member.node.name), Severity::Error),
         None => (from.to_string(), Severity::Warning),
     };
     Warning {

@@ -20,6 +20,8 @@ pub(super) const WIREGUARD_KEYS: &str = "heddle.dev/wireguard-keys";
 pub(super) const CONDITION: &str = "NetworkUnavailable";
 /// Label of a Node that gets no traffic of load balancers. Its value has no meaning.
 const EXCLUSION: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+/// Label of a Node. With `public_address`, the Nodes of one region use their InternalIPs.
+pub(super) const REGION: &str = "topology.kubernetes.io/region";
 /// In the message of the condition `Ready` during a graceful node shutdown. Its reason, `KubeletNotReady`, has other causes too.
 const SHUTTING_DOWN: &str = "node is shutting down";
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use gossip::PublicKey;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use model::config::Config;
+use model::config::{Config, PublicAddress};
 use model::names::vtep_mac;
 use model::tunnel_keys::decode_keys;
 use model::view::{InvalidNode, UniqueValue, validate_node};
@@ -16,9 +16,11 @@ use model::{KnownAddresses, Node};
 use netlink::Mac;
 
 use super::api::{
-    Availability, CAPABILITIES, CONDITION, Condition, ENDPOINTS, KubeNode, PUBLIC_KEY, VTEP_MAC,
-    WIREGUARD_KEYS,
+    Availability, CAPABILITIES, CONDITION, Condition, ENDPOINTS, KubeNode, PUBLIC_KEY, REGION,
+    VTEP_MAC, WIREGUARD_KEYS,
 };
+
+use crate::membership::sites::from_other_site;
 
 mod update;
 
@@ -28,6 +30,9 @@ pub(super) struct NodeEntry {
     node: Arc<Node>,
     /// `status.addresses`, of which the InternalIPs are the preferred ones.
     addresses: KnownAddresses,
+    /// The first ExternalIP that stands for another underlay address.
+    public: Option<IpAddr>,
+    region: Option<Box<str>>,
     /// Why the annotations are rejected.
     invalid: Option<InvalidNode>,
     /// Whether the Node is being deleted, or its kubelet is not running. Then another Node may take over its address or CIDR.
@@ -94,7 +99,19 @@ impl NodeEntry {
         let mut conditions = object.status.conditions.iter();
         let is_silent =
             conditions.any(|condition| condition.kind == "Ready" && condition.status == "Unknown");
+        let external = object.addresses().filter(|(kind, _)| *kind == "ExternalIP");
+        let is_translated = |ip: &IpAddr| {
+            endpoints
+                .iter()
+                .any(|own| own.is_ipv4() == ip.is_ipv4() && own != ip)
+        };
         Self {
+            public: external.map(|(_, ip)| ip).find(is_translated),
+            region: object
+                .metadata
+                .labels
+                .get(REGION)
+                .map(|region| region.as_str().into()),
             node: Arc::new(Node {
                 name: name.to_owned(),
                 vtep_mac: mac.map_or_else(|| vtep_mac(name), Mac::bytes),
@@ -196,6 +213,27 @@ impl NodeSet {
         known
     }
 
+    /// The ExternalIPs that this node may dial.
+    pub fn translated(&self, config: &Config) -> BTreeSet<IpAddr> {
+        let entries = config.public_address.iter().flat_map(|_| self.0.values());
+        entries.filter_map(|entry| entry.public).collect()
+    }
+
+    /// A Node with the underlay addresses that this node dials.
+    fn as_dialed(&self, entry: &NodeEntry, config: &Config) -> Arc<Node> {
+        let is_in_site = |own: &NodeEntry| {
+            own.public == entry.public || own.region.is_some() && own.region == entry.region
+        };
+        let mut node = entry.published();
+        if config.public_address == Some(PublicAddress::ExternalIp)
+            && let Some(public) = entry.public
+            && !self.0.get(&config.node_name).is_some_and(is_in_site)
+        {
+            Arc::make_mut(&mut node).endpoints = from_other_site(&entry.node.endpoints, public);
+        }
+        node
+    }
+
     /// Why the other nodes reject a Node.
     pub fn rejection_of(&self, name: &str, cluster_cidrs: &[IpNetwork]) -> Option<InvalidNode> {
         let entry = self.0.get(name)?;
@@ -237,7 +275,7 @@ impl NodeSet {
                 ));
             } else {
                 evaluation.notes.extend(different_settings(entry, config));
-                evaluation.nodes.push(entry.published());
+                evaluation.nodes.push(self.as_dialed(entry, config));
                 keys.extend(entry.key.map(|key| (node.name.clone(), key)));
             }
         }

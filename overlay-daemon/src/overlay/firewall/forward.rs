@@ -23,6 +23,8 @@ pub struct Accepted<'a> {
     pod_ranges: &'a [IpNetwork],
     /// Also the connections that the table of the Services has marked.
     has_services: bool,
+    /// Also the packets that this node relays.
+    has_relays: bool,
 }
 
 /// Keeps the rules in the chains of both address families.
@@ -55,6 +57,7 @@ impl ForwardRules {
             Accepted {
                 pod_ranges: desired.pod_ranges(),
                 has_services: desired.has_services,
+                has_relays: desired.has_relays,
             }
         } else {
             Accepted::default()
@@ -88,10 +91,17 @@ pub fn apply(nft: &mut Handle, accepted: Accepted) -> netlink::Result<usize> {
                 Expr::iptables_connmark(TRANSLATED_MARK),
             )
         });
+        let relayed = (accepted.has_relays && family == Family::Ipv6).then(|| {
+            (
+                format!("{COMMENT_PREFIX}behind relays"),
+                Expr::iptables_destination(gossip::transit::PREFIX),
+            )
+        });
         let rules: Vec<_> = ranges
             .into_iter()
             .flat_map(rules)
             .chain(translated)
+            .chain(relayed)
             .collect();
         count += usize::from(apply_to_family(nft, family, &rules)?);
     }

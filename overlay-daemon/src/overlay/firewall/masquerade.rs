@@ -14,6 +14,9 @@ impl Firewall {
         if self.sources.is_empty() {
             return;
         }
+        if let Some(transit) = self.transit() {
+            rules.add(SOURCE_NAT, transit, Expr::return_from_chain());
+        }
         // Packets of processes on this host with the address of the uplink to pods of other nodes. A strict reverse path filter would
         // drop them there, because they arrive through VXLAN. WireGuard accepts only addresses of the peer's pod CIDRs.
         for device in [DEVICE, TUNNEL] {

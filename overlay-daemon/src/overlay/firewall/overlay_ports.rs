@@ -77,6 +77,9 @@ impl Firewall {
         );
         accept(rules, Expr::input_interface("lo", Op::Equal));
         accept(rules, Expr::ct_direction_reply());
+        if let Some(transit) = self.transit() {
+            accept(rules, transit);
+        }
         for translated in self.translated() {
             rules.drop(OWN_PORTS, translated, GUARD);
         }

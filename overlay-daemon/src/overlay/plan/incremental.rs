@@ -60,7 +60,16 @@ impl Plan {
 
     /// `None` if changed peers conflict with other nodes.
     fn replace_changed_peers(mut self, view: &Arc<View>, config: &Config) -> Option<Self> {
-        if self.desired.has_id_collision || !self.view.conflicts().eq(view.conflicts()) {
+        // Transit routes are not tracked by peer: with WireGuard, each pass reads all peers from the kernel anyway.
+        let has_transit = self
+            .underlay
+            .tunnels
+            .as_ref()
+            .is_some_and(|state| state.transit.is_some());
+        if has_transit
+            || self.desired.has_id_collision
+            || !self.view.conflicts().eq(view.conflicts())
+        {
             return None;
         }
         let (removed, added) = self.view.differences(view);

@@ -43,6 +43,8 @@ pub struct PeerPaths {
     pub is_filtered: bool,
     /// The WireGuard device that carries the packets, and the peer's key; `None` if they are not encrypted.
     pub tunnel: Option<(usize, PublicKey)>,
+    /// The relay that carries the packets.
+    pub relay: Option<gossip::NodeId>,
 }
 
 impl PeerPaths {

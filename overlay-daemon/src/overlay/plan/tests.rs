@@ -197,7 +197,7 @@ fn path_with(
     uses_second: bool,
 ) -> Option<Interface> {
     let own = node(1, &[V4[0]]);
-    let keys = TunnelKeys {
+    let keys = model::TunnelKeys {
         keys: [[1; 32], [2; 32]],
         uses_second,
     };
@@ -220,7 +220,7 @@ fn path_with(
     };
     let view = View::new([peer.clone()], &[]);
     let desired = plan(&view, &own, &underlay, &config);
-    assert_eq!(desired.tunnel_peers["n2"].allowed_ips.len(), 2);
+    assert_eq!(desired.tunnel_peers["n2"].pod_cidrs.len(), 2);
     let route = desired.routes.get(&peer.pod_cidrs[0])?;
     Some(desired.nexthops[&route.nexthop].interface)
 }

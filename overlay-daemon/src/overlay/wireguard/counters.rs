@@ -18,6 +18,7 @@ use tracing::debug;
 
 use crate::core::State;
 use crate::overlay::wireguard::fail_closed;
+use crate::overlay::wireguard::state::RELAYED;
 use crate::system::clocks::wall_time;
 
 const MIN_READ_INTERVAL: Duration = Duration::from_secs(5);
@@ -28,7 +29,7 @@ const READ_INTERVAL_PER_PEER: Duration = Duration::from_millis(30);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TunnelCounters {
     /// The peers of each device by public key.
-    peers: [BTreeMap<PublicKey, Peer>; 2],
+    peers: [BTreeMap<PublicKey, Peer>; 4],
     /// See [`fail_closed::dropped_packets`].
     dropped: (u64, u64),
 }
@@ -52,7 +53,8 @@ impl TunnelCounters {
         keys: TunnelKeys,
         keys_hash: u64,
     ) -> EncryptionState {
-        let peers = || self.peers.iter().flat_map(BTreeMap::values);
+        // Relayed packets pass the first pair of devices too.
+        let peers = || self.peers[..RELAYED].iter().flat_map(BTreeMap::values);
         let (dropped_sent, dropped_received) = self.dropped;
         let mode = *state.watch::<Option<Encryption>>().borrow();
         EncryptionState {

@@ -1,4 +1,4 @@
-//! The WireGuard devices. Each node has two: one carries the traffic, and the key of the other one can be replaced.
+//! The WireGuard devices. They come in pairs: one carries the traffic, and the key of the other one can be replaced.
 //!
 //! Packets to a peer use a device after its first handshake with that peer, so that both nodes know each other's keys.
 
@@ -12,17 +12,19 @@ use inet::Protocol;
 use ipnetwork::IpNetwork;
 use model::names::TUNNELS;
 use netlink::link::{self, Wireguard};
-use netlink::wireguard::{self, Change, Device, PrivateKey, PublicKey};
+use netlink::wireguard::{self, Change, Device, Peer, PrivateKey, PublicKey};
 use netlink::{Handle, Link, address};
 use nix::errno::Errno;
 use tracing::info;
 
 use crate::overlay::stale::StaleObjects;
 use crate::overlay::wireguard::first_handshakes::FirstHandshakes;
-use crate::overlay::wireguard::state::{TunnelPeer, TunnelState};
+use crate::overlay::wireguard::state::{Endpoint, RELAYED, TunnelPeer, TunnelState, key_of};
 use crate::system::port_holder::port_holder;
 
 const KIND: &str = "wireguard";
+/// Some routers drop a mapping after 30 s, and only the hidden side can open it again.
+const KEEPALIVE_SECONDS: u16 = 20;
 
 /// The private keys of this node's WireGuard devices.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +62,9 @@ pub struct DesiredTunnels<'a> {
     pub addresses: Option<&'a BTreeSet<IpNetwork>>,
     /// In bytes.
     pub mtu: u32,
-    /// The UDP port of the first device. The second one has the next port.
+    /// The same for the devices of relayed packets.
+    pub relayed_mtu: u32,
+    /// The UDP port of the first device. The others have the next ports.
     pub first_port: u16,
     /// Whether other peers are removed.
     pub stale: StaleObjects,
@@ -68,7 +72,28 @@ pub struct DesiredTunnels<'a> {
 
 impl DesiredTunnels<'_> {
     fn port(&self, device: usize) -> u16 {
-        self.first_port + u16::from(device == 1)
+        self.first_port.wrapping_add(device as u16)
+    }
+
+    fn mtu(&self, device: usize) -> u32 {
+        if device < RELAYED {
+            self.mtu
+        } else {
+            self.relayed_mtu
+        }
+    }
+
+    fn keepalive(&self, device: usize, peer: &TunnelPeer) -> u16 {
+        let is_hidden = self
+            .state
+            .transit
+            .as_ref()
+            .is_some_and(|transit| transit.own.is_hidden);
+        if is_hidden && device < RELAYED && self.state.needs(device, &peer.keys) {
+            KEEPALIVE_SECONDS
+        } else {
+            0
+        }
     }
 }
 
@@ -76,10 +101,10 @@ impl DesiredTunnels<'_> {
 #[derive(Debug)]
 pub struct Tunnels {
     handle: wireguard::Handle,
-    observed: [Option<ObservedTunnel>; 2],
-    first_handshakes: [FirstHandshakes; 2],
+    observed: [Option<ObservedTunnel>; 4],
+    first_handshakes: [FirstHandshakes; 4],
     /// Why each device does not use its port, if so.
-    port_conflicts: [Option<String>; 2],
+    port_conflicts: [Option<String>; 4],
 }
 
 #[derive(Debug)]
@@ -97,9 +122,9 @@ impl Tunnels {
     pub fn new() -> netlink::Result<Self> {
         Ok(Self {
             handle: wireguard::Handle::new()?,
-            observed: [None, None],
+            observed: Default::default(),
             first_handshakes: Default::default(),
-            port_conflicts: [None, None],
+            port_conflicts: Default::default(),
         })
     }
 
@@ -132,7 +157,7 @@ impl Tunnels {
     }
 
     /// The interface indices; `None` for missing devices.
-    pub fn indices(&self) -> [Option<u32>; 2] {
+    pub fn indices(&self) -> [Option<u32>; 4] {
         let index = |observed: &Option<ObservedTunnel>| Some(observed.as_ref()?.link.index);
         self.observed.each_ref().map(index)
     }
@@ -143,11 +168,11 @@ impl Tunnels {
     }
 
     /// See [`TunnelState::established`], as of the last [`Self::refresh`]. The handshakes of a device whose key changes do not count.
-    pub fn established(&self, own: &TunnelKeys) -> [BTreeSet<PublicKey>; 2] {
-        [0, 1].map(|number| {
+    pub fn established(&self, own: &TunnelKeys) -> [BTreeSet<PublicKey>; 4] {
+        std::array::from_fn(|number| {
             self.observed[number]
                 .iter()
-                .filter(|found| found.device.public_key == Some(own.keys[number]))
+                .filter(|found| found.device.public_key == Some(*key_of(number, own)))
                 .flat_map(|found| &found.device.peers)
                 .filter(|(_, peer)| peer.last_handshake.is_some())
                 .map(|(key, _)| *key)
@@ -166,7 +191,13 @@ impl Tunnels {
     ) -> netlink::Result<usize> {
         let mut count = 0;
         for (number, name) in TUNNELS.into_iter().enumerate() {
-            let mtu = desired.mtu;
+            if number >= RELAYED
+                && self.observed[number].is_none()
+                && desired.peers.values().all(|peer| peer.relay.is_none())
+            {
+                continue;
+            }
+            let mtu = desired.mtu(number);
             let observed = self.observed[number].take();
             let wrong = observed
                 .as_ref()
@@ -187,7 +218,7 @@ impl Tunnels {
                 }
             };
             let index = observed.link.index;
-            let requests = link_changes(&observed, desired);
+            let requests = link_changes(&observed, number, desired);
             let mut changes = changes(&observed.device, number, desired);
             let handshakes = &mut self.first_handshakes[number];
             if changes.is_empty() {
@@ -258,11 +289,15 @@ pub fn delete(route: &mut Handle) -> netlink::Result<bool> {
 }
 
 /// The changes of MTU, state and addresses.
-fn link_changes(observed: &ObservedTunnel, desired: &DesiredTunnels) -> Vec<netlink::Request> {
+fn link_changes(
+    observed: &ObservedTunnel,
+    number: usize,
+    desired: &DesiredTunnels,
+) -> Vec<netlink::Request> {
     let index = observed.link.index;
     let mut requests = Vec::new();
-    if observed.link.mtu != desired.mtu {
-        requests.push(link::set_mtu(index, desired.mtu));
+    if observed.link.mtu != desired.mtu(number) {
+        requests.push(link::set_mtu(index, desired.mtu(number)));
     }
     if !observed.link.up {
         requests.push(link::set_up(index));
@@ -271,8 +306,14 @@ fn link_changes(observed: &ObservedTunnel, desired: &DesiredTunnels) -> Vec<netl
         .addresses
         .into_iter()
         .flatten()
-        .filter(|address| address.is_ipv4() || desired.state.has_ipv6)
         .copied()
+        .chain(
+            desired
+                .state
+                .transit_addresses()
+                .filter(|_| number < RELAYED),
+        )
+        .filter(|address| address.is_ipv4() || desired.state.has_ipv6)
         .collect();
     let flags = address::Flags {
         nodad: true,
@@ -292,37 +333,71 @@ fn changes(observed: &Device, number: usize, desired: &DesiredTunnels) -> Vec<Ch
         keys, state, peers, ..
     } = desired;
     let mut changes = Vec::new();
-    let is_new = observed.public_key != Some(state.own.keys[number]);
+    let is_new = observed.public_key != Some(*key_of(number, &state.own));
     if is_new {
-        changes.push(Change::SetKey(keys.private[number].clone()));
+        changes.push(Change::SetKey(keys.private[number % 2].clone()));
     }
-    let wanted: BTreeMap<&PublicKey, &TunnelPeer> = peers
-        .values()
-        .map(|peer| (&peer.keys.keys[number], peer))
-        .collect();
-    for (key, peer) in &wanted {
-        let endpoint = SocketAddr::new(peer.endpoint, desired.port(number));
-        match observed.peers.get(*key).filter(|_| !is_new) {
-            None if !state.needs(number, &peer.keys) => {}
-            Some(found) if found.allowed_ips == peer.allowed_ips => {
-                // The port is that of the peer's last packet: see `Tunnels::set_port`.
-                if found.endpoint.map(|found| found.ip()) != Some(peer.endpoint) {
-                    changes.push(Change::SetEndpoint(**key, endpoint));
-                }
-            }
-            _ => changes.push(Change::SetPeer {
-                key: **key,
+    let mut wanted = BTreeSet::new();
+    for peer in peers.values() {
+        let Some(endpoint) = peer.endpoint(number) else {
+            continue;
+        };
+        let key = *key_of(number, &peer.keys);
+        wanted.insert(key);
+        let found = observed.peers.get(&key).filter(|_| !is_new);
+        let current = found.and_then(|found| found.endpoint);
+        let endpoint = match endpoint {
+            // The port is that of the peer's last packet: see `Tunnels::set_port`.
+            Endpoint::Host(ip) => current
+                .filter(|it| it.ip() == ip)
+                .or(Some(SocketAddr::new(ip, desired.port(number)))),
+            Endpoint::Learned => current,
+            Endpoint::Attempt(address) => Some(address),
+            Endpoint::Punched(address) => current.or(Some(address)),
+        };
+        if found.is_some() || state.needs(number, &peer.keys) {
+            let settings = Peer {
                 endpoint,
-                allowed_ips: peer.allowed_ips.clone(),
-            }),
+                allowed_ips: peer.allowed_ips(number),
+                keepalive: desired.keepalive(number, peer),
+                ..Peer::default()
+            };
+            changes.extend(peer_changes(key, found, settings));
         }
     }
     if !is_new && desired.stale == StaleObjects::Delete {
-        let stale = observed
-            .peers
-            .keys()
-            .filter(|key| !wanted.contains_key(key));
+        let stale = observed.peers.keys().filter(|key| !wanted.contains(*key));
         changes.extend(stale.map(|key| Change::RemovePeer(*key)));
     }
     changes
+}
+
+/// A peer that carries packets loses none, unless it loses an address.
+fn peer_changes(key: PublicKey, found: Option<&Peer>, wanted: Peer) -> Vec<Change> {
+    let Peer {
+        endpoint,
+        allowed_ips,
+        keepalive,
+        ..
+    } = wanted;
+    let is_kept = |found: &&Peer| {
+        found.allowed_ips == allowed_ips
+            || found.last_handshake.is_some() && found.allowed_ips.is_subset(&allowed_ips)
+    };
+    let Some(found) = found.filter(is_kept) else {
+        return vec![Change::SetPeer {
+            key,
+            endpoint,
+            keepalive,
+            allowed_ips,
+        }];
+    };
+    let changes = [
+        endpoint
+            .filter(|_| endpoint != found.endpoint)
+            .map(|endpoint| Change::SetEndpoint(key, endpoint)),
+        (keepalive != found.keepalive).then_some(Change::SetKeepalive(key, keepalive)),
+        (allowed_ips != found.allowed_ips).then_some(Change::AddAllowedIps(key, allowed_ips)),
+    ];
+    changes.into_iter().flatten().collect()
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use model::TunnelKeys;
@@ -12,6 +13,7 @@ use netlink::Handle;
 use super::devices::{self, DesiredTunnels, Tunnels};
 use super::fail_closed;
 use super::state::{TunnelPeer, TunnelState};
+use crate::membership::sites::Transit;
 use crate::nft::{KernelTable, Monitor};
 
 /// The delay until the first check for missing handshakes, which cause no event. It doubles with each check.
@@ -37,11 +39,15 @@ pub(in crate::overlay) struct Encryptor {
 pub struct TunnelSummary {
     /// This node's public keys.
     pub own_keys: TunnelKeys,
+    /// See [`TunnelState::has_ipv6`].
+    pub has_ipv6: bool,
+    /// See [`TunnelState::transit`].
+    pub transit: Option<Arc<Transit>>,
     /// A hash of the keys of all nodes.
     pub keys_hash: u64,
     /// Whether a peer is replacing its key.
     pub has_rotating_peer: bool,
-    /// Whether a handshake with a peer is missing, for each device.
+    /// Whether a handshake with a peer is missing, for each key.
     pub lacks_handshakes: [bool; 2],
     /// Why devices do not use their configured ports.
     pub port_conflicts: Vec<String>,
@@ -67,7 +73,7 @@ impl Encryptor {
     }
 
     /// The interface indices; `None` for missing devices.
-    pub fn indices(&self) -> [Option<u32>; 2] {
+    pub fn indices(&self) -> [Option<u32>; 4] {
         self.tunnels
             .as_ref()
             .map(Tunnels::indices)
@@ -130,6 +136,8 @@ impl Encryptor {
         self.lacks_handshakes = lacks_handshakes.contains(&true);
         TunnelSummary {
             own_keys: state.own,
+            has_ipv6: state.has_ipv6,
+            transit: state.transit.clone(),
             keys_hash: hasher.finish(),
             has_rotating_peer: peer_keys().any(|keys| keys.is_rotating()),
             lacks_handshakes,

@@ -3,7 +3,10 @@
 //!
 //! There are two independent barriers. Routes reject packets to the cluster CIDRs that have no route to a peer. An nftables table drops
 //! packets on all interfaces except the bridge of the pods and the WireGuard devices. Both stay when the daemon ends.
+//!
+//! The table also confines the transit addresses to the tunnels, and to the ports of the nodes that need them.
 
+use gossip::transit;
 use model::config::{Config, Encryption};
 use model::names::{BARRIER_METRIC, ENCRYPTION_TABLE, TUNNEL};
 use netlink::Handle;
@@ -16,6 +19,8 @@ use crate::overlay::rule_comment::rule_comment;
 
 const SENT: &str = "sent";
 const RECEIVED: &str = "received";
+/// Received packets for a transit address.
+const TRANSIT: &str = "transit";
 const LOOPBACK: &str = "lo";
 
 /// As [`apply`], when the daemon starts, or for a node without one.
@@ -58,12 +63,13 @@ pub fn unencrypted_drops(nft: &mut nft::Handle) -> netlink::Result<(u64, u64)> {
 
 fn apply_routes(route: &mut Handle, config: &Config) -> netlink::Result<bool> {
     let is_required = config.encryption == Encryption::Required;
-    let cidrs = if is_required {
-        &config.cluster_cidrs[..]
+    let mut cidrs = if is_required {
+        config.cluster_cidrs.clone()
     } else {
-        &[]
+        Vec::new()
     };
-    Ok(reject_routes::replace(route, cidrs, BARRIER_METRIC)? > 0)
+    cidrs.extend(config.relayed_ports().map(|_| transit::PREFIX));
+    Ok(reject_routes::replace(route, &cidrs, BARRIER_METRIC)? > 0)
 }
 
 fn apply_rules(table: &mut impl ManagedTable, config: &Config) -> netlink::Result<bool> {
@@ -85,6 +91,12 @@ fn fill(transaction: &mut Transaction, config: &Config) {
         let hook = Some(hook);
         transaction.add_chain(&Chain { name, hook });
     }
+    if config.relayed_ports().is_some() {
+        transaction.add_chain(&Chain {
+            name: TRANSIT,
+            hook: None,
+        });
+    }
     let rules = rules(config);
     let comment = rule_comment(&rules);
     for (chain, rule) in rules {
@@ -95,7 +107,7 @@ fn fill(transaction: &mut Transaction, config: &Config) {
 fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
     let accept = |rule: Expr| rule.then(Expr::accept());
     let drop = |rule: Expr| rule.counted().then(Expr::drop_packet());
-    let mut rules = Vec::new();
+    let mut rules = transit_rules(config);
     for name in [LOOPBACK, &config.bridge] {
         rules.push((SENT, accept(Expr::output_interface(name, Op::Equal))));
         rules.push((RECEIVED, accept(Expr::input_interface(name, Op::Equal))));
@@ -126,5 +138,44 @@ fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
         drop(vxlan.then(Expr::destination_is_remote(Op::NotEqual))),
     ));
     rules.extend(cidrs().map(|cidr| (RECEIVED, drop(Expr::source(cidr, Op::Equal)))));
+    rules
+}
+
+/// A relay may use any source on its lane, so such a source must reach neither a pod nor another service of the host.
+fn transit_rules(config: &Config) -> Vec<(&'static str, Expr)> {
+    let Some(ports) = config.relayed_ports() else {
+        return Vec::new();
+    };
+    let drop = |rule: Expr| rule.then(Expr::drop_packet());
+    let mut rules = vec![
+        (
+            RECEIVED,
+            Expr::destination(transit::PREFIX, Op::Equal).then(Expr::goto(TRANSIT)),
+        ),
+        (RECEIVED, drop(Expr::source(transit::PREFIX, Op::Equal))),
+        (
+            TRANSIT,
+            Expr::input_interface(LOOPBACK, Op::Equal).then(Expr::accept()),
+        ),
+        (
+            TRANSIT,
+            drop(Expr::input_interface_prefix(TUNNEL, Op::NotEqual)),
+        ),
+        (TRANSIT, drop(Expr::source(transit::PREFIX, Op::NotEqual))),
+        // A relay would otherwise keep state for each pair of nodes.
+        (
+            TRANSIT,
+            Expr::destination_is_remote(Op::Equal).then(Expr::notrack()),
+        ),
+    ];
+    let ports = ports
+        .into_iter()
+        .chain([config.gossip_port, config.probe_port]);
+
+    let accepted = ports
+        .map(Expr::udp_destination_port)
+        .chain([Expr::packet_too_big()]);
+    rules.extend(accepted.map(|packets| (TRANSIT, packets.then(Expr::accept()))));
+    rules.push((TRANSIT, Expr::drop_packet()));
     rules
 }

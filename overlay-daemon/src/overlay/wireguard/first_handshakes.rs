@@ -20,7 +20,12 @@ impl FirstHandshakes {
     /// Records the peers that these changes add.
     pub fn record(&mut self, changes: &[Change], now: Instant) {
         for change in changes {
-            if let Change::SetPeer { key, .. } = change {
+            if let Change::SetPeer {
+                key,
+                endpoint: Some(_),
+                ..
+            } = change
+            {
                 self.0.insert(*key, now);
             }
         }
@@ -34,7 +39,6 @@ impl FirstHandshakes {
                 return true;
             }
             if let Some(peer) = device.peers.get(&key)
-                && let Some(endpoint) = peer.endpoint
                 && peer.received > 0
                 && peer.last_handshake.is_none()
                 && device.public_key < Some(key)
@@ -44,7 +48,8 @@ impl FirstHandshakes {
                     Change::RemovePeer(key),
                     Change::SetPeer {
                         key,
-                        endpoint,
+                        endpoint: peer.endpoint,
+                        keepalive: peer.keepalive,
                         allowed_ips,
                     },
                 ]);
@@ -79,7 +84,8 @@ mod tests {
             let mut handshakes = FirstHandshakes::default();
             let added = Change::SetPeer {
                 key,
-                endpoint,
+                endpoint: Some(endpoint),
+                keepalive: 0,
                 allowed_ips: [].into(),
             };
             handshakes.record(&[added], start);

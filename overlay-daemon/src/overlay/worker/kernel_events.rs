@@ -18,7 +18,7 @@ const MAX_EXPECTED: usize = 128;
 pub(super) struct Links {
     pub uplink: Option<u32>,
     pub vxlan: [Option<u32>; 2],
-    pub tunnels: [Option<u32>; 2],
+    pub tunnels: [Option<u32>; 4],
 }
 
 pub(super) struct KernelEvents {
@@ -111,7 +111,7 @@ mod tests {
         let links = Links {
             uplink: Some(2),
             vxlan: [Some(3), None],
-            tunnels: [None; 2],
+            tunnels: [None; 4],
         };
         let (own, unrelated) = (Event::Neighbour(3), Event::Neighbour(9));
         let route = |only_link| Event::Route {

@@ -269,6 +269,8 @@ impl KernelHost {
             let state = TunnelState {
                 own: keys.public(),
                 has_ipv6: underlay.tunnels_have_ipv6(&self.config),
+                transit: input.transit.clone(),
+                detours: Arc::clone(&input.detours),
                 ..TunnelState::default()
             };
             let state = self.encryptor.with_handshakes(&mut self.route, state)?;
@@ -298,6 +300,7 @@ impl KernelHost {
                 peers: &desired.tunnel_peers,
                 addresses: desired.devices.first().map(|device| &device.addresses),
                 mtu: underlay.tunnel_mtu(),
+                relayed_mtu: underlay.relayed_mtu(),
                 first_port: self.config.wireguard_port,
                 stale: self.stale,
             };

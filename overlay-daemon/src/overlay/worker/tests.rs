@@ -190,6 +190,8 @@ fn input(peers: u8) -> ReconcilerInput {
         own: node(200),
         known_addresses: model::KnownAddresses::default(),
         view: Some(Arc::new(View::new((1..=peers).map(node), &[]))),
+        transit: None,
+        detours: Arc::default(),
         is_complete: true,
         findings: Arc::default(),
         tunnel_keys: None,

@@ -22,7 +22,7 @@ function changeView(change) {
 function showMap() {
   $('map-closed').hidden = !!pods;
   for (const part of ['map-part', 'map-detail-part', 'map-table-part']) $(part).hidden = !pods;
-  if (!pods) return text($('map-command'), `ssh -L 9946:/run/heddle/heddle.sock root@${status.endpoints[0] ?? status.node}`);
+  if (!pods) return text($('map-command'), `ssh -L 9946:/run/heddle/page.sock root@${status.endpoints[0] ?? status.node}`);
   const view = currentView(), isDue = view.minutes !== cluster.minutes || Date.now() - cluster.at >= MAP_INTERVAL_MS;
   if (isDue && !cluster.isLoading && !document.hidden) loadMap(view.minutes);
   const width = $('map-diagram').offsetWidth, state = JSON.stringify([view, width]);

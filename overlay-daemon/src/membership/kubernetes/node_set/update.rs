@@ -5,7 +5,7 @@ use std::sync::Arc;
 use itertools::Either;
 use model::config::Config;
 
-use super::{Evaluation, NodeEntry, NodeSet, different_settings};
+use super::{Evaluation, NodeSet, different_settings};
 
 /// Up to this many changed Nodes are compared with all others one by one.
 const MAX_CHANGES: usize = 16;
@@ -71,7 +71,7 @@ impl NodeSet {
                     None => drop(keys.remove(name)),
                 }
             }
-            match (index, entry.map(NodeEntry::published)) {
+            match (index, entry.map(|entry| self.as_dialed(entry, config))) {
                 (Ok(index), Some(node)) => evaluation.nodes[index] = node,
                 (Err(index), Some(node)) => evaluation.nodes.insert(index, node),
                 (Ok(index), None) => drop(evaluation.nodes.remove(index)),

@@ -1,0 +1,46 @@
+//! Which nodes the addresses in a list of electors stand for. An address is only the name of a *seat*: its holder keeps the seat at any
+//! other address, and a host that gets the address does not get the seat.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::transit::NodeId;
+
+/// The part of a list that release 8ead46c2 does not know. In a datagram it follows the message.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holders {
+    /// A seat is missing until its holder is known, as in the list of the configuration.
+    pub by_seat: BTreeMap<SocketAddr, NodeId>,
+    /// Whether the nodes have chosen the list, and not the operator.
+    pub is_automatic: bool,
+}
+
+impl Holders {
+    /// The holder of a seat, if it is known.
+    pub fn of(&self, seat: SocketAddr) -> Option<NodeId> {
+        self.by_seat.get(&seat).copied()
+    }
+
+    /// Whether the seat may be that of this node.
+    pub fn admits(&self, seat: SocketAddr, node: NodeId) -> bool {
+        self.of(seat).is_none_or(|holder| holder == node)
+    }
+}
+
+pub(super) fn serialize<S: Serializer>(holders: &Holders, to: S) -> Result<S::Ok, S::Error> {
+    if to.is_human_readable() {
+        holders.serialize(to)
+    } else {
+        to.serialize_unit()
+    }
+}
+
+pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Holders, D::Error> {
+    if from.is_human_readable() {
+        Holders::deserialize(from)
+    } else {
+        Ok(Holders::default())
+    }
+}

@@ -1,0 +1,85 @@
+//! Addresses that follow from a node's key, and so stay the same wherever the node is. They exist only inside WireGuard tunnels.
+//!
+//! ```text
+//! | fd68:6564 | lane (32 bits) | node id (64 bits) |
+//! ```
+
+use std::net::{IpAddr, Ipv6Addr};
+
+use ipnetwork::{IpNetwork, Ipv6Network};
+use serde::{Deserialize, Serialize};
+
+use crate::signature::PublicKey;
+
+const PREFIX_BITS: u128 = 0xfd68_6564 << 96;
+/// The range of all transit addresses.
+pub const PREFIX: IpNetwork = network(PREFIX_BITS, 32);
+
+/// The first 64 bits of a node's public key.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub struct NodeId(pub u64);
+
+/// The way by which a packet to a transit address travels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Lane(u32);
+
+impl NodeId {
+    /// The id of the node with this key.
+    pub fn of(key: PublicKey) -> Self {
+        Self(u64::from_be_bytes(std::array::from_fn(|index| {
+            key.bytes()[index]
+        })))
+    }
+
+    /// The node's address on a lane.
+    pub fn address(self, lane: Lane) -> IpAddr {
+        Ipv6Addr::from_bits(lane.bits() | u128::from(self.0)).into()
+    }
+}
+
+impl Lane {
+    /// No packet has such an address: the sender replaces the lane by one that works.
+    pub const ANY: Self = Self(0);
+    /// The tunnel between the two nodes.
+    pub const DIRECT: Self = Self(1);
+
+    /// Through this relay.
+    pub fn through(relay: NodeId) -> Self {
+        Self((relay.0 >> 32) as u32 | 1 << 31)
+    }
+
+    /// The addresses of all nodes on the lane.
+    pub fn range(self) -> IpNetwork {
+        network(self.bits(), 64)
+    }
+
+    fn bits(self) -> u128 {
+        PREFIX_BITS | u128::from(self.0) << 64
+    }
+}
+
+/// The parts of a transit address; `None` for other addresses.
+pub fn split(address: IpAddr) -> Option<(Lane, NodeId)> {
+    let IpAddr::V6(v6) = address else { return None };
+    let bits = v6.to_bits();
+    PREFIX
+        .contains(address)
+        .then_some((Lane((bits >> 64) as u32), NodeId(bits as u64)))
+}
+
+/// Whether other sites may use the address too: RFC 1918, RFC 6598 and RFC 4193.
+pub fn is_private(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(v4) => v4.is_private() || matches!(v4.octets(), [100, 64..128, ..]),
+        IpAddr::V6(v6) => v6.is_unique_local(),
+    }
+}
+
+const fn network(bits: u128, length: u8) -> IpNetwork {
+    match Ipv6Network::new_checked(Ipv6Addr::from_bits(bits), length) {
+        Some(network) => IpNetwork::V6(network),
+        None => unreachable!(),
+    }
+}

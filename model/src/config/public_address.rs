@@ -1,0 +1,138 @@
+//! The value of `public_address`.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::str::FromStr;
+
+use gossip::transit;
+use serde::{Deserialize, Serialize};
+
+use super::host::{self, Host};
+use super::validate::invalid;
+use super::{Config, Encryption, MembershipKind};
+use crate::view::is_host;
+use crate::{Problem, overlap};
+
+/// Where hosts of other sites reach a node behind NAT.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum PublicAddress {
+    /// At this address.
+    Address(IpAddr),
+    /// At the address of this name.
+    Name(String),
+    /// `"auto"`: at the address from which its packets arrive.
+    Auto,
+    /// `"none"`: nowhere.
+    Hidden,
+    /// `"ExternalIP"`: each Node of Kubernetes at its address of this type.
+    ExternalIp,
+}
+
+/// The text is no value of `public_address`.
+#[derive(Debug, thiserror::Error)]
+#[error(r#"{0:?} is not the address or name of a host: write one without a port, or "auto", "none" or "ExternalIP""#)]
+pub struct InvalidPublicAddress(String);
+
+impl FromStr for PublicAddress {
+    type Err = InvalidPublicAddress;
+
+    fn from_str(text: &str) -> Result<Self, InvalidPublicAddress> {
+        match host::parse(text) {
+            Ok((Host::Address(ip), None)) if is_host(ip) && !transit::PREFIX.contains(ip) => {
+                Ok(Self::Address(ip))
+            }
+            Ok((Host::Name(name), None)) => Ok(match name.as_str() {
+                "auto" => Self::Auto,
+                "none" => Self::Hidden,
+                "externalip" => Self::ExternalIp,
+                _ => Self::Name(name),
+            }),
+            _ => Err(InvalidPublicAddress(text.to_owned())),
+        }
+    }
+}
+
+impl TryFrom<String> for PublicAddress {
+    type Error = InvalidPublicAddress;
+
+    fn try_from(text: String) -> Result<Self, InvalidPublicAddress> {
+        text.parse()
+    }
+}
+
+impl From<PublicAddress> for String {
+    fn from(address: PublicAddress) -> Self {
+        address.to_string()
+    }
+}
+
+impl fmt::Display for PublicAddress {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        match self {
+            Self::Address(ip) => ip.fmt(f),
+            Self::Name(name) => f.write_str(name),
+            Self::Auto => f.write_str("auto"),
+            Self::Hidden => f.write_str("none"),
+            Self::ExternalIp => f.write_str("ExternalIP"),
+        }
+    }
+}
+
+impl Config {
+    /// The UDP ports of the WireGuard devices for relayed packets; `None` if the cluster has no relays. A configuration that uses these
+    /// ports or the transit addresses for something else stays valid.
+    pub fn relayed_ports(&self) -> Option<[u16; 2]> {
+        let ports = [
+            self.wireguard_port.checked_add(2)?,
+            self.wireguard_port.checked_add(3)?,
+        ];
+        let others = [
+            self.vxlan_port,
+            self.gossip_port,
+            self.probe_port,
+            self.names_port,
+        ];
+        let has_relays = self.membership == MembershipKind::Gossip
+            && self.encryption == Encryption::Required
+            && !ports.iter().any(|port| others.contains(port))
+            && !self
+                .cluster_cidrs
+                .iter()
+                .any(|range| overlap(*range, transit::PREFIX));
+        has_relays.then_some(ports)
+    }
+
+    /// The UDP ports that a router has to forward to a node with a public address.
+    pub fn public_ports(&self) -> Vec<u16> {
+        let vxlan = (self.encryption != Encryption::Required).then_some(self.vxlan_port);
+        [self.gossip_port]
+            .into_iter()
+            .chain(self.wireguard_ports())
+            .chain(vxlan)
+            .collect()
+    }
+
+    pub(super) fn validate_public_address(&self) -> Result<(), Problem> {
+        const KEY: &str = "public_address";
+        match self.public_address {
+            Some(PublicAddress::Address(ip))
+                if self.cluster_cidrs.iter().any(|range| range.contains(ip)) =>
+            {
+                Err(invalid(
+                    KEY,
+                    format!("{ip} is within \"cluster_cidrs\""),
+                    "write the address of this node's router",
+                ))
+            }
+            Some(PublicAddress::Hidden) if self.relayed_ports().is_none() => {
+                let cause = format!(
+                    r#""none" requires relays, which use the three ports after "wireguard_port" and {}"#,
+                    transit::PREFIX
+                );
+                Err(invalid(KEY, cause, "give the other keys other values"))
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! What the issuer tells a new node.
+
+use std::net::IpAddr;
+
+use model::Problem;
+use model::config::Config;
+
+use super::messages::{Admission, CLUSTER_KEYS, Connection};
+use crate::core::State;
+use crate::membership::source::{GossipInForce, Membership, OwnNode, PeerLiveness};
+
+const MAX_LISTED_NODES: usize = 5;
+
+impl Admission {
+    /// Without the settings, for a connection that has arrived from `source`.
+    pub(super) fn of_connection(connection: Option<Connection>, source: IpAddr) -> Self {
+        Self {
+            translated: connection.filter(|it| it.local != source).map(|_| source),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn new(
+        config: &Config,
+        state: &State,
+        connection: Option<Connection>,
+        source: IpAddr,
+    ) -> Result<Self, Problem> {
+        let mut in_force = state.watch::<GossipInForce>().borrow().clone();
+        if in_force.keys.is_empty() {
+            return Err(Problem::new("this node", "it is not ready"));
+        }
+        let mut settings =
+            toml::Table::try_from(config).map_err(|error| Problem::new("configuration", error))?;
+        settings.retain(|key, _| CLUSTER_KEYS.contains(&key));
+        let keys: Vec<&str> = in_force.keys.iter().map(|key| key.reveal()).collect();
+        settings.insert("keys".into(), keys.into());
+        let is_in_site = connection.is_some_and(|it| {
+            state
+                .shared::<OwnNode>()
+                .endpoints
+                .borrow()
+                .contains(&it.dialed)
+        });
+        let electors = if is_in_site {
+            in_force.site_electors
+        } else {
+            in_force.electors
+        };
+        settings.insert("electors".into(), electors.into());
+        if in_force.has_sites && connection.is_none() {
+            // Release 8ead46c2 cannot reach nodes behind NAT. It refuses this key, and tells the operator to upgrade.
+            settings = toml::Table::from_iter([("public_address".into(), "auto".into())]);
+        }
+        in_force.older_nodes.truncate(MAX_LISTED_NODES);
+        let peers = state
+            .watch::<Membership>()
+            .borrow()
+            .states
+            .values()
+            .filter(|state| **state == PeerLiveness::Up)
+            .count();
+        Ok(Self {
+            settings,
+            nodes: peers + 1,
+            older_nodes: Some(in_force.older_nodes),
+            ..Self::of_connection(connection, source)
+        })
+    }
+}

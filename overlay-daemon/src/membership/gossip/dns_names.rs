@@ -1,0 +1,97 @@
+//! Resolves the names in `electors` and `public_address`.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use gossip::Reach;
+use model::Problem;
+use model::config::{Config, PublicAddress};
+use model::view::is_host;
+use tokio::sync::watch;
+
+use crate::core::publish;
+
+pub(super) const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Follows changes in DNS. While a name does not resolve, its last address is used. Never completes.
+pub(super) async fn refresh(
+    config: Config,
+    electors: watch::Sender<Vec<SocketAddr>>,
+    reach: watch::Sender<Reach>,
+) {
+    loop {
+        tokio::time::sleep(RESOLVE_INTERVAL).await;
+        let (known, public) = (electors.borrow().clone(), reach.borrow().public());
+        if let Ok(resolved) = resolve_electors(&config, &known).await {
+            publish(&electors, resolved);
+        }
+        if let Ok(resolved) = resolve_reach(&config, public).await {
+            publish(&reach, resolved);
+        }
+    }
+}
+
+/// The meaning of `public_address` at a start. Of several addresses of a name, `current` is preferred, then IPv4.
+///
+/// # Errors
+/// If its name does not resolve.
+pub async fn resolve_reach(config: &Config, current: Option<IpAddr>) -> Result<Reach, Problem> {
+    match &config.public_address {
+        None | Some(PublicAddress::ExternalIp) => Ok(Reach::Local),
+        Some(PublicAddress::Auto | PublicAddress::Hidden) => Ok(Reach::Hidden),
+        Some(PublicAddress::Address(ip)) => Ok(Reach::Public(*ip)),
+        Some(PublicAddress::Name(name)) => {
+            let addresses = resolve(name, config.gossip_port)
+                .await
+                .into_iter()
+                .map(|address| address.ip());
+            let best = addresses
+                .filter(|ip| is_host(*ip))
+                .min_by_key(|ip| (Some(*ip) != current, *ip));
+            best.map(Reach::Public).ok_or_else(|| {
+                Problem::new(
+                    "\"public_address\"",
+                    format!("{name:?} does not resolve to an address that other hosts can use"),
+                )
+                .with_remedy("write the address, or correct the name, the DNS server or /etc/hosts")
+            })
+        }
+    }
+}
+
+/// The addresses of the electors, in the order of the configuration. If a name has several addresses, one in `current` is preferred,
+/// because name servers return them in changing order.
+pub(super) async fn resolve_electors(
+    config: &Config,
+    current: &[SocketAddr],
+) -> Result<Vec<SocketAddr>, Problem> {
+    let mut electors = Vec::new();
+    for elector in &config.electors {
+        let addresses = resolve(elector, config.gossip_port).await;
+        let known = addresses.iter().find(|address| current.contains(address));
+        let address = known.or(addresses.first()).ok_or_else(|| {
+            let cause = format!("{elector:?} does not resolve to an address");
+            Problem::new("\"electors\"", cause)
+                .with_remedy("write the address, or correct the name or the DNS server")
+        })?;
+        electors.push(*address);
+    }
+    Ok(electors)
+}
+
+/// The addresses for `ADDRESS`, `ADDRESS:PORT`, `NAME` or `NAME:PORT`.
+async fn resolve(elector: &str, port: u16) -> Vec<SocketAddr> {
+    if let Ok(ip) = elector.parse::<IpAddr>() {
+        return vec![(ip, port).into()];
+    }
+    if let Ok(address) = elector.parse() {
+        return vec![address];
+    }
+    let with_port = if elector.contains(':') {
+        elector.to_owned()
+    } else {
+        format!("{elector}:{port}")
+    };
+    let resolved = tokio::net::lookup_host(&with_port).await;
+    resolved.map(Iterator::collect).unwrap_or_default()
+}

@@ -1,0 +1,74 @@
+//! What a new node has to know about the electors and the keys.
+
+use std::net::{IpAddr, SocketAddr};
+
+use gossip::{Gossip, Reach, Time};
+use model::config::{Config, PublicAddress};
+
+use crate::membership::source::GossipInForce;
+
+/// During a handover, a new node gets the previous list. It takes its list for number 0, under which an elector that has not heard of
+/// the change would still grant; a majority of the previous list has heard of it, or is that list.
+pub(super) fn of(gossip: &Gossip, config: &Config, now: Time) -> GossipInForce {
+    let state = gossip.electors(now);
+    let list = &state.list;
+    let seats = if state.is_handing_over && !list.is_forced() {
+        &list.previous
+    } else {
+        &list.addresses
+    };
+    let written = |index: usize| config.electors.get(index).filter(|_| list.number == 0);
+    let entries = seats
+        .iter()
+        .enumerate()
+        .map(|(index, seat)| entries(gossip, config, *seat, written(index)));
+    let (electors, site_electors) = entries.unzip();
+    let older = gossip.nodes().filter(|member| !member.supports_roaming);
+    GossipInForce {
+        electors,
+        site_electors,
+        public_address: match (&config.public_address, gossip.record().reach()) {
+            (Some(PublicAddress::Auto), Reach::Public(address)) => {
+                Some(PublicAddress::Address(address))
+            }
+            (configured, _) => configured.clone(),
+        },
+        has_sites: gossip.nodes().any(|member| member.reach != Reach::Local),
+        older_nodes: older.map(|member| member.node.name.clone()).collect(),
+        keys: gossip.keyring().keys().to_vec(),
+        is_elector: state.includes_this_node,
+    }
+}
+
+/// The text for an elector in other sites, and in this one. A name is preferred, because it outlasts the address.
+fn entries(
+    gossip: &Gossip,
+    config: &Config,
+    seat: SocketAddr,
+    written: Option<&String>,
+) -> (String, String) {
+    let current = gossip.locate(seat);
+    let member = gossip.nodes().find(|member| member.address == current);
+    let is_own = current == gossip.record().address;
+    let text = |ip: IpAddr| {
+        if current.port() == config.gossip_port {
+            ip.to_string()
+        } else {
+            SocketAddr::new(ip, current.port()).to_string()
+        }
+    };
+    let is_at_seat = current == seat
+        || member
+            .is_some_and(|it| it.reach == Reach::Local && it.node.endpoints.contains(&seat.ip()));
+    let remote = match (&config.public_address, written) {
+        (Some(PublicAddress::Name(name)), _) if is_own => name.clone(),
+        (_, Some(written)) if is_at_seat => written.clone(),
+        _ => text(current.ip()),
+    };
+    let near =
+        member.filter(|member| member.reach != Reach::Local && (is_own || member.is_in_site));
+    let local = near
+        .and_then(|member| member.node.endpoints.first())
+        .map_or_else(|| remote.clone(), |ip| text(*ip));
+    (remote, local)
+}

@@ -1,0 +1,137 @@
+//! Nodes behind NAT: the addresses at which this node reaches them, and what the operator learns about them.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use gossip::{Electors, Gossip, Lane, Member, NodeId, Reach, Time, transit};
+use itertools::Itertools;
+use model::Severity;
+use model::config::{Config, PublicAddress};
+use model::status::{About, Warning};
+
+use crate::membership::sites::{Transit, TransitNode, from_other_site};
+use crate::membership::source::Membership;
+
+/// Where a datagram of the protocol is sent to. `None` if it needs a tunnel, and the cluster has none.
+pub(super) fn destination(
+    to: SocketAddr,
+    gossip: &Gossip,
+    config: &Config,
+    lanes: &BTreeMap<NodeId, Lane>,
+) -> Option<SocketAddr> {
+    let on_lane = |id: NodeId, lane: &Lane| SocketAddr::new(id.address(*lane), to.port());
+    if let Some((_, id)) = transit::split(to.ip()) {
+        return config
+            .relayed_ports()
+            .map(|_| on_lane(id, lanes.get(&id).unwrap_or(&Lane::DIRECT)));
+    }
+    if lanes.is_empty() {
+        return Some(to);
+    }
+    let ids = gossip
+        .nodes()
+        .filter(|member| member.address == to)
+        .filter_map(|member| member.key);
+    Some(
+        ids.map(NodeId::of)
+            .find_map(|id| Some(on_lane(id, lanes.get(&id)?)))
+            .unwrap_or(to),
+    )
+}
+
+/// The underlay addresses of a member that this node can dial.
+pub(super) fn dialed_endpoints(member: &Member, gossip: &Gossip) -> Vec<IpAddr> {
+    let (local, own) = (&member.node.endpoints, gossip.record());
+    match member.reach {
+        Reach::Hidden => Vec::new(),
+        Reach::Public(public) if !member.is_in_site => from_other_site(local, public),
+        // Two sites may have the same private range.
+        Reach::Local if own.reach() != Reach::Local => local
+            .iter()
+            .copied()
+            .filter(|ip| !own.node.endpoints.contains(ip))
+            .collect(),
+        Reach::Local | Reach::Public(_) => local.clone(),
+    }
+}
+
+/// For the peers that are in `membership`.
+pub(super) fn transit(gossip: &Gossip, electors: &Electors, membership: &Membership) -> Transit {
+    let mut transit = Transit::default();
+    for member in gossip.nodes().filter(|member| member.supports_roaming) {
+        let (name, id) = (
+            &member.node.name,
+            NodeId::of(member.key.unwrap_or_default()),
+        );
+        let node = TransitNode {
+            id,
+            is_hidden: member.reach == Reach::Hidden,
+        };
+        if *name == gossip.record().node.name {
+            transit.own = node;
+        } else if membership.states.contains_key(name) {
+            transit.peers.insert(name.clone(), node);
+        } else {
+            continue;
+        }
+        if electors.includes(name) && !node.is_hidden {
+            transit.relays.insert(id, name.clone());
+        }
+    }
+    transit
+}
+
+/// How other sites reach this node.
+pub(super) fn note(gossip: &Gossip, config: &Config) -> Option<String> {
+    match gossip.record().reach() {
+        Reach::Local => None,
+        Reach::Public(address) => Some(format!("other sites reach this node at {address}")),
+        Reach::Hidden if config.public_address == Some(PublicAddress::Auto) => {
+            Some("no peer has reported the public address of this node yet".into())
+        }
+        Reach::Hidden => Some(
+            "this node is behind NAT: it dials its peers, or reaches them through an elector"
+                .into(),
+        ),
+    }
+}
+
+/// A router translates this node's address, and the configuration does not say so.
+pub(super) fn unexpected_translation(
+    gossip: &Gossip,
+    config: &Config,
+    now: Time,
+) -> Option<Warning> {
+    let (seen, own) = (gossip.seen_at(now)?, gossip.record());
+    (own.reach() != Reach::Hidden).then(|| Warning {
+        about: About::ADDRESSES,
+        verdict: Severity::Error,
+        text: format!("other nodes see this node at {seen} instead of {}, as behind NAT", own.address.ip()),
+        remedy: format!(
+            "set \"public_address\" to \"{seen}\" if the router forwards the UDP ports {}, or else to \"none\", which requires encryption",
+            config.public_ports().iter().join(", ")
+        ),
+    })
+}
+
+/// Nodes of an older version would send to the private addresses of those behind NAT.
+pub(super) fn older_nodes(gossip: &Gossip) -> Option<Warning> {
+    let translated = &gossip
+        .nodes()
+        .find(|member| member.reach != Reach::Local)?
+        .node
+        .name;
+    let older = &gossip
+        .nodes()
+        .find(|member| !member.supports_roaming)?
+        .node
+        .name;
+    Some(Warning {
+        about: About::ADDRESSES,
+        verdict: Severity::Error,
+        text: format!(
+            "an older version of Heddle is on {older}, which cannot reach {translated} behind NAT"
+        ),
+        remedy: format!("upgrade Heddle on {older}"),
+    })
+}

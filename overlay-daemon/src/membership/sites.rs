@@ -1,0 +1,53 @@
+//! What the other features need to know about nodes behind NAT.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use gossip::NodeId;
+use gossip::transit::is_private;
+use itertools::Itertools;
+
+/// The nodes that have [transit addresses](gossip::transit).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Transit {
+    pub own: TransitNode,
+    /// By name. Nodes of an older version are missing.
+    pub peers: BTreeMap<String, TransitNode>,
+    /// The electors, with their names.
+    pub relays: BTreeMap<NodeId, String>,
+}
+
+/// A node in [`Transit`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TransitNode {
+    pub id: NodeId,
+    pub is_hidden: bool,
+}
+
+impl Transit {
+    /// The relays to a peer. Both nodes compute the same order, and different pairs different ones.
+    pub fn relays_to(&self, peer: NodeId) -> Vec<NodeId> {
+        let others = self
+            .relays
+            .keys()
+            .copied()
+            .filter(|relay| ![self.own.id, peer].contains(relay));
+        others
+            .sorted_by_key(|relay| relay.0.wrapping_mul(self.own.id.0 ^ peer.0))
+            .collect()
+    }
+
+    /// Whether neither this node nor the peer can dial the other one.
+    pub fn are_both_hidden(&self, peer: TransitNode) -> bool {
+        self.own.is_hidden && peer.is_hidden
+    }
+}
+
+/// The underlay addresses of a node in another site: its public address, and a global one of the other family.
+pub(super) fn from_other_site(endpoints: &[IpAddr], public: IpAddr) -> Vec<IpAddr> {
+    let global = endpoints
+        .iter()
+        .copied()
+        .filter(|ip| ip.is_ipv4() != public.is_ipv4() && !is_private(*ip));
+    global.chain([public]).sorted().collect()
+}

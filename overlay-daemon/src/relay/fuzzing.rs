@@ -1,0 +1,66 @@
+//! The body of the fuzz target for the probes of lanes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use gossip::{Lane, NodeId, transit};
+use model::channel::Kind;
+use model::config::Config;
+use model::view::is_host;
+
+use super::message::{LENGTH, Message};
+use super::pair::Size;
+use super::paths::{Choices, Paths, Probe};
+use crate::membership::sites::{Transit, TransitNode};
+
+/// A message from a leading and from a following peer: no reply is larger, and neither a relay nor an endpoint is made up.
+pub fn lanes(bytes: &[u8]) {
+    let mut datagram = [&Kind::LaneProbe.header(0), bytes].concat();
+    datagram.resize(LENGTH, 0);
+    let Some(message) = Message::decode(&datagram) else {
+        return;
+    };
+    assert_eq!(
+        Message::decode(&message.encode(Kind::LaneReply, LENGTH)),
+        Some(message)
+    );
+    let (hidden, relay) = (
+        |id| TransitNode {
+            id: NodeId(id),
+            is_hidden: true,
+        },
+        NodeId(9),
+    );
+    let transit = Transit {
+        own: hidden(2),
+        peers: [1, 3].map(|id| (id.to_string(), hidden(id))).into(),
+        relays: [(relay, "relay".into())].into(),
+    };
+    let mut paths = Paths::new(&Config::default(), Choices::new());
+    paths.set_nodes(&Arc::new(transit), &BTreeSet::new());
+    for _ in 0..3 {
+        for probe in paths.tick() {
+            let probe = Probe {
+                message,
+                size: Size::Small,
+                lane: Lane::through(relay),
+                ..probe
+            };
+            paths.answered(probe);
+            assert!(
+                paths
+                    .probed(probe)
+                    .is_some_and(|reply| reply.encode(Kind::LaneReply, LENGTH).len() == LENGTH)
+            );
+        }
+    }
+    for choice in paths.choices().values() {
+        assert!(choice.detour.is_relayed && choice.detour.relay == Some(relay));
+        assert!(
+            choice
+                .detour
+                .endpoint
+                .is_none_or(|it| is_host(it.ip()) && !transit::PREFIX.contains(it.ip()))
+        );
+    }
+}

@@ -1,0 +1,53 @@
+//! Chooses the path to each peer that cannot be dialed: through which elector, or directly through the routers of both. The kernel
+//! forwards; `docs/concepts/relays.md` describes its devices and addresses.
+//!
+//! - `event_loop`: the datagrams, the timer and the file
+//! - `paths`: which pairs are probed when, without I/O
+//! - `pair`, `punch`: the decisions for one peer
+//! - `message`: the probes
+//! - `status`: what the operator sees
+
+mod event_loop;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
+mod message;
+mod pair;
+mod paths;
+mod punch;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use model::status::Status;
+
+use self::event_loop::EventLoop;
+use self::status::Causes;
+use crate::core::conditions::Conditions;
+use crate::core::{Context, Error, Feature, State, produces};
+use crate::overlay::wireguard::state::Detours;
+
+produces!(Relays: Arc<Detours>, Causes);
+
+/// The entry point. Its output are the [`Detours`].
+#[derive(Debug)]
+pub struct Relays;
+
+impl Feature for Relays {
+    fn start(&self, context: &mut Context) -> Result<(), Error> {
+        if context.config.relayed_ports().is_some() {
+            let event_loop = EventLoop::new(context.config.clone(), context.state.clone());
+            context.spawn_endless(event_loop.run());
+        }
+        Ok(())
+    }
+
+    fn conditions(&self, state: &State, conditions: &mut Conditions) {
+        conditions.warn(status::missing_ipv6(state));
+    }
+
+    fn status(&self, state: &State, status: &mut Status) {
+        status::fill(state, status);
+    }
+}

@@ -1,0 +1,93 @@
+//! Which peers are relayed, and why.
+
+use std::collections::BTreeMap;
+
+use gossip::NodeId;
+use model::Severity;
+use model::status::{About, PeerState, Relay, RelayCause, Status, Warning};
+
+use crate::core::State;
+use crate::overlay::Report;
+
+/// Why the probes have chosen a relay.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Causes {
+    pub(super) by_peer: BTreeMap<NodeId, RelayCause>,
+    /// The UDP port of WireGuard, for messages.
+    pub(super) port: u16,
+}
+
+pub(super) fn fill(state: &State, status: &mut Status) {
+    let (report, causes) = (state.watch::<Report>(), state.watch::<Causes>());
+    let (report, causes) = (report.borrow(), causes.borrow());
+    let Some((tunnels, transit)) = report
+        .tunnels
+        .as_ref()
+        .and_then(|it| Some((it, it.transit.as_ref()?)))
+    else {
+        return;
+    };
+    let is_rotating = tunnels.has_rotating_peer || tunnels.own_keys.is_rotating();
+    for (name, peer) in &mut status.peers {
+        let Some((node, paths)) = transit.peers.get(name).zip(report.peers.get(name.as_str()))
+        else {
+            continue;
+        };
+        let found = causes.by_peer.get(&node.id).copied();
+        let cause = found
+            .or(is_rotating.then_some(RelayCause::KeyRotation))
+            .unwrap_or_default();
+        let relay = paths.relay.and_then(|relay| transit.relays.get(&relay));
+        let dialed = if node.is_hidden { "this node" } else { name };
+        peer.is_hidden = node.is_hidden;
+        peer.relay = relay.map(|relay| Relay {
+            node: relay.clone(),
+            cause,
+            reason: reason(cause, causes.port, dialed),
+        });
+        if peer.state == PeerState::Unreachable && (relay.is_some() || node.is_hidden) {
+            let (port, dialed) = (causes.port, relay.map_or(dialed, String::as_str));
+            peer.reason = Some(format!(
+                "no reply to probes through the overlay: check that {name} runs, and that UDP port {port} is open on {dialed}"
+            ));
+        }
+    }
+}
+
+fn reason(cause: RelayCause, port: u16, dialed: &str) -> String {
+    match cause {
+        RelayCause::Untested => "the direct path is being tested".into(),
+        RelayCause::Nat => {
+            "both nodes are behind NAT, and their routers have let no direct packet pass".into()
+        }
+        RelayCause::RandomNat => {
+            "both nodes are behind NAT, and a router chooses another port for each destination"
+                .into()
+        }
+        RelayCause::Blocked => {
+            format!("direct packets to or from UDP port {port} of {dialed} are lost")
+        }
+        RelayCause::SmallMtu => "the direct path has a smaller MTU, and loses large packets".into(),
+        RelayCause::KeyRotation => {
+            "both nodes are behind NAT, and one replaces its WireGuard key".into()
+        }
+    }
+}
+
+/// Hidden nodes are reached at transit addresses, which are IPv6.
+pub(super) fn missing_ipv6(state: &State) -> Option<Warning> {
+    let report = state.watch::<Report>();
+    let report = report.borrow();
+    let transit = report
+        .tunnels
+        .as_ref()
+        .filter(|tunnels| !tunnels.has_ipv6)?
+        .transit
+        .as_ref()?;
+    transit.peers.values().chain([&transit.own]).any(|node| node.is_hidden).then(|| Warning {
+        about: About::ADDRESSES,
+        verdict: Severity::Error,
+        text: "nodes behind NAT need IPv6 inside the tunnels, which this node lacks".into(),
+        remedy: "sysctl -w net.ipv6.conf.all.disable_ipv6=0, and use an underlay with an MTU of 1360 or more".into(),
+    })
+}
