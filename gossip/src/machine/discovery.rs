@@ -88,7 +88,7 @@ impl Machine {
         }
     }
 
-    /// Contacts electors that are not members: all of them while this node has no peers, otherwise one at a time.
+    /// Contacts some absent nodes, and the absent electors: all of them while this node has no peers, otherwise one at a time.
     pub(super) fn discover(&mut self, now: Time) {
         let is_alone = self.swim.active().is_empty();
         self.discovery_attempts = if is_alone {
@@ -126,18 +126,18 @@ impl Machine {
             missing.dedup();
         }
         missing.retain(|elector| *elector != own && !self.swim.active().contains(elector));
-        if is_alone {
-            // The electors may be unreachable, or all of them may have been replaced.
-            let known = self.records.others().chain(self.restored.values());
-            let known: Vec<SocketAddr> = known
-                .filter(|known| !known.forgotten && known.reach() != Reach::Hidden)
-                .map(|known| known.address)
-                .collect();
-            for _ in 0..known.len().min(2) {
-                missing.push(known[self.rng.random_range(0..known.len())]);
-            }
-        } else if !missing.is_empty() {
+        if !is_alone && !missing.is_empty() {
             missing = vec![missing[self.rng.random_range(0..missing.len())]];
+        }
+        // The electors may be unreachable or replaced, and a node that seems down may not know this one's new address.
+        let known: Vec<SocketAddr> = self
+            .member_records()
+            .skip(1)
+            .filter(|known| known.reach() != Reach::Hidden && (is_alone || !self.is_running(known)))
+            .map(|known| known.address)
+            .collect();
+        for _ in 0..known.len().min(2) {
+            missing.push(known[self.rng.random_range(0..known.len())]);
         }
         missing.extend(self.probation.map(|probation| probation.previous_address));
         missing
