@@ -4,6 +4,7 @@
 mod commands;
 mod hostile_member;
 mod identity;
+mod nat;
 mod older_version;
 mod untrusted_input;
 

@@ -4,7 +4,7 @@
 //! | fd68:6564 | lane (32 bits) | node id (64 bits) |
 //! ```
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use ipnetwork::{IpNetwork, Ipv6Network};
 use serde::{Deserialize, Serialize};
@@ -67,6 +67,10 @@ pub fn split(address: IpAddr) -> Option<(Lane, NodeId)> {
     PREFIX
         .contains(address)
         .then_some((Lane((bits >> 64) as u32), NodeId(bits as u64)))
+}
+
+pub(crate) fn is_transit(address: SocketAddr) -> bool {
+    PREFIX.contains(address.ip())
 }
 
 /// Whether other sites may use the address too: RFC 1918, RFC 6598 and RFC 4193.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use model::channel::summary::{MAX_LENGTH, Summary, query};
 use model::same_family;
-use model::status::Status;
+use model::status::{PeerState, Status};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use serde::Serialize;
@@ -33,7 +33,7 @@ pub struct Node {
     pub summary: Option<Summary>,
 }
 
-/// Queries all peers over the underlay, and those that do not respond through their tunnels, which also pass NAT.
+/// Queries all peers over the underlay, and those that do not respond through the overlay, which also passes NAT.
 /// `status` is that of this node, which is the first in the result.
 ///
 /// # Errors
@@ -49,10 +49,9 @@ pub async fn nodes(status: &Status, probe_port: u16) -> io::Result<Vec<Node>> {
         summaries.extend(query_from(*own, probe_port, &peers).await?);
     }
     if let Some(own) = status.pod_cidrs.first() {
-        let silent = status
-            .peers
-            .iter()
-            .filter(|(name, peer)| peer.tunnel.is_some() && !summaries.contains_key(name.as_str()));
+        let silent = status.peers.iter().filter(|(name, peer)| {
+            peer.state == PeerState::Established && !summaries.contains_key(name.as_str())
+        });
         let peers: Vec<_> = silent
             .filter_map(|(name, peer)| {
                 Some((name.as_str(), same_family(&peer.pod_cidrs, *own)?.network()))

@@ -120,12 +120,15 @@ impl Machine {
         let own = self.records.own().address;
         let seats = self.election.list.addresses.iter();
         let mut missing: Vec<SocketAddr> = seats.map(|seat| self.locate(*seat)).collect();
-        if is_alone {
+        let is_absent =
+            |elector: &SocketAddr| *elector != own && !self.swim.active().contains(elector);
+        // A name in the configuration may lead to the new address of an elector.
+        if is_alone || missing.iter().any(is_absent) {
             missing.extend(&self.settings.electors);
             missing.sort_unstable();
             missing.dedup();
         }
-        missing.retain(|elector| *elector != own && !self.swim.active().contains(elector));
+        missing.retain(is_absent);
         if !is_alone && !missing.is_empty() {
             missing = vec![missing[self.rng.random_range(0..missing.len())]];
         }

@@ -4,14 +4,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use super::Machine;
-use super::nat::is_transit;
 use crate::interface::Time;
 use crate::limits::{MAX_CLOCK_SKEW, is_plausible_session};
 use crate::node::{Liveness, Reach};
 use crate::record::{Record, name_hash};
 use crate::seal::Header;
 use crate::signature::PublicKey;
-use crate::transit::{self, Lane, NodeId};
+use crate::transit::{self, Lane, NodeId, is_transit};
 use crate::wire::Message;
 
 /// If a node has not answered for this time, it may be removed, or another key may use its name.

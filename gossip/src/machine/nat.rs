@@ -19,7 +19,7 @@ use super::name_owners::Sender;
 use crate::interface::Time;
 use crate::node::Reach;
 use crate::record::Record;
-use crate::transit::{self, Lane, NodeId, is_private};
+use crate::transit::{Lane, NodeId, is_private, is_transit};
 use crate::wire::{Challenge, Message};
 
 /// Interval at which a hidden node sends a digest to each elector.
@@ -247,8 +247,11 @@ impl Machine {
         let source = sender.address;
         let known = self.known_record(&sender.name);
         let is_expected = match own.reach() {
+            Reach::Local if own.is_at(source.ip()) => true,
+            // For a known node, another source is more likely a replay than NAT, unless its address is private and the source is not.
             Reach::Local => {
-                own.is_at(source.ip()) || known.is_some_and(|known| known.address == own.address)
+                known.is_some_and(|known| known.address == own.address)
+                    && (!is_private(own.address.ip()) || is_private(source.ip()))
             }
             Reach::Public(public) if public == source.ip() => true,
             Reach::Public(_) | Reach::Hidden => self.nat.shortcut(own.address) == Some(source),
@@ -339,8 +342,4 @@ impl Machine {
             cookie: std::array::from_fn(|index| hash[index]),
         }
     }
-}
-
-pub(super) fn is_transit(address: SocketAddr) -> bool {
-    transit::PREFIX.contains(address.ip())
 }

@@ -138,6 +138,14 @@ fn unreachable(name: &str, peer: &Peer, port: u16) -> Problem {
             format!("{state}: the node responds at {endpoint}, but no daemon is running"),
             format!("systemctl start heddle on {name}; journalctl -u heddle shows why it ended"),
         ),
+        // Across the internet, the port of the probes is usually closed.
+        Response::None if peer.tunnel.is_some() && peer.state == PeerState::Unreachable => {
+            Problem::error(
+                name,
+                format!("{state}: {reason}"),
+                format!("open the port on the path to {endpoint}; heddle doctor on {name}"),
+            )
+        }
         Response::None => Problem::error(
             name,
             format!(

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use super::client::{Session, problem};
 use super::messages::Admission;
 use super::token::Token;
-use crate::membership::gossip::resolve_reach;
+use crate::system::random::random;
 
 /// In case of losses.
 const COPIES: usize = 3;
@@ -33,7 +33,6 @@ pub async fn find_public_address(
     admission: &Admission,
     config: &Config,
 ) -> Result<Option<PublicAddress>, Problem> {
-    resolve_reach(config, None).await?;
     let address = match &config.public_address {
         None => survey(token, admission, config).await?,
         given => given.clone(),
@@ -113,7 +112,7 @@ async fn closed_ports(token: &Token, addresses: &[IpAddr], ports: &[u16]) -> Opt
     )
     .await;
     // The leading zero is no valid datagram for another node behind the same router.
-    let mut nonce: [u8; 16] = super::issuer::random().ok()?;
+    let mut nonce: [u8; 16] = random().ok()?;
     nonce[0] = 0;
     if session
         .ask(token, "", Some(nonce))

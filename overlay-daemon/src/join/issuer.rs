@@ -12,8 +12,6 @@ use inet::Protocol;
 use model::Problem;
 use model::config::{Config, PublicAddress};
 use model::socket::tokens::ListedToken;
-use rand::TryRng;
-use rand::rngs::SysRng;
 use tasks::http_connections::Connections;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -29,6 +27,7 @@ use crate::core::{State, state_files};
 use crate::membership::source::{GossipInForce, Membership, OwnNode, PeerLiveness};
 use crate::system::clocks::wall_time;
 use crate::system::port_holder::bind_error;
+use crate::system::random::random;
 use crate::system::sockets::listen_tcp;
 
 const MAX_TOKENS: usize = 256;
@@ -320,14 +319,6 @@ async fn serve(stream: TcpStream, from: SocketAddr, acceptor: TlsAcceptor, state
     if let Err(error) = result.unwrap_or_else(|elapsed| Err(io::Error::from(elapsed))) {
         debug!(%from, %error, "the exchange with a new node failed");
     }
-}
-
-pub(super) fn random<const N: usize>() -> Result<[u8; N], Problem> {
-    let mut bytes = [0; N];
-    SysRng
-        .try_fill_bytes(&mut bytes)
-        .map_err(|error| Problem::new("kernel", format!("cannot read random numbers: {error}")))?;
-    Ok(bytes)
 }
 
 fn tls_problem(error: rustls::Error) -> Problem {

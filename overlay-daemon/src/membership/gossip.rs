@@ -37,6 +37,7 @@ use super::source::{
 use crate::core::{ExitGuard, publish};
 use crate::system::clocks::{boot_time, wall_time};
 use crate::system::port_holder::bind_error;
+use crate::system::random::random;
 
 /// Larger than any UDP datagram.
 const BUFFER_SIZE: usize = 64 * 1024;
@@ -178,7 +179,7 @@ async fn settings(
         keys: configured_keys(config),
         slots: config.slots(),
         quarantine: Duration::from_secs(config.quarantine_seconds),
-        seed: orders::random()?,
+        seed: random()?,
     })
 }
 

@@ -13,9 +13,9 @@ use tasks::ticks;
 use tokio::sync::watch;
 use tracing::debug;
 
+use super::detours::Detours;
 use super::underlay::ProbeFindings;
 use super::wireguard::devices::OwnKeys;
-use super::wireguard::state::Detours;
 use super::{Reconciler, ReconcilerInput, Report};
 use crate::core::{State, publish};
 use crate::membership::{Membership, OwnNode};

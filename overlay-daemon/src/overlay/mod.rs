@@ -12,6 +12,7 @@ mod connection_limit;
 #[cfg(test)]
 mod convergence_tests;
 mod coordinator;
+pub mod detours;
 pub mod diff;
 mod events;
 pub mod firewall;

@@ -8,11 +8,11 @@ use model::view::View;
 use model::{KnownAddresses, Node, Problem};
 use prometheus_client::metrics::histogram::Histogram;
 
+use super::detours::Detours;
 use super::plan::Peers;
 use super::underlay::{ProbeFindings, Underlay};
 use super::wireguard::devices::OwnKeys;
 use super::wireguard::encryption::TunnelSummary;
-use super::wireguard::state::Detours;
 use crate::membership::sites::Transit;
 
 /// Upper bounds in seconds: a pass over one peer takes less than a millisecond, one over 5,000 peers about 0.1 s.

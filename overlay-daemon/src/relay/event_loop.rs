@@ -25,7 +25,7 @@ use crate::core::{State, publish};
 use crate::diagnostics::TroubledPeers;
 use crate::membership::{Membership, OwnNode};
 use crate::overlay::Report;
-use crate::overlay::wireguard::state::Detours;
+use crate::overlay::detours::Detours;
 use crate::peers::{Channel, Datagram};
 
 /// The replies of all rounds arrive together.

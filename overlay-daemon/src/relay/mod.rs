@@ -26,7 +26,7 @@ use self::event_loop::EventLoop;
 use self::status::Causes;
 use crate::core::conditions::Conditions;
 use crate::core::{Context, Error, Feature, State, produces};
-use crate::overlay::wireguard::state::Detours;
+use crate::overlay::detours::Detours;
 
 produces!(Relays: Arc<Detours>, Causes);
 

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::message::Message;
 use super::punch::{Attempts, Candidates, Stage};
 use crate::membership::sites::{Transit, TransitNode};
-use crate::overlay::wireguard::state::Detour;
+use crate::overlay::detours::Detour;
 
 const ROUNDS_TO_RELAY: u8 = 3;
 const ROUNDS_TO_RETURN: u8 = 2;

@@ -121,12 +121,16 @@ impl Paths {
         let (urgent, calm): (Vec<_>, Vec<_>) = watched
             .sorted_by_key(|(_, pair)| pair.last_round)
             .partition(|(_, pair)| pair.is_urgent(now));
-        let mut probes = Vec::new();
-        for (&peer, pair) in urgent
+        // Each relay in use gets a round, also if the pairs that are due use other ones.
+        let mut relays = BTreeSet::new();
+        let calm = calm
             .into_iter()
-            .take(MAX_URGENT)
-            .chain(calm.into_iter().take(MAX_CALM))
-        {
+            .enumerate()
+            .filter_map(|(rank, (peer, pair))| {
+                (relays.insert(pair.choice.detour.relay) || rank < MAX_CALM).then_some((peer, pair))
+            });
+        let mut probes = Vec::new();
+        for (&peer, pair) in urgent.into_iter().take(MAX_URGENT).chain(calm) {
             for (lane, size) in pair.begin_round(now) {
                 self.unanswered.entry(lane).or_insert(now);
                 probes.push(Probe {

@@ -12,7 +12,7 @@ use model::status::RelayCause;
 use super::pair::Size;
 use super::paths::{Choices, Paths, Probe};
 use crate::membership::sites::{Transit, TransitNode};
-use crate::overlay::wireguard::state::Detour;
+use crate::overlay::detours::Detour;
 
 /// The first two nodes are relays.
 const A: usize = 2;

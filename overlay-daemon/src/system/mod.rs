@@ -1,4 +1,4 @@
-//! What only the daemon needs from this host: addresses, clocks, sockets, eBPF, TLS with raw keys, systemd, and the process that holds a port.
+//! What only the daemon needs from this host: addresses, clocks, random bytes, sockets, eBPF, TLS with raw keys, systemd, and the process that holds a port.
 
 pub mod addresses;
 pub mod clocks;
@@ -7,5 +7,6 @@ pub mod name_conflict;
 pub mod notify;
 pub mod poll;
 pub mod port_holder;
+pub(crate) mod random;
 pub(crate) mod raw_keys;
 pub mod sockets;

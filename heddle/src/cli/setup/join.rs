@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::Args;
 use model::Problem;
 use model::config::{ConfigText, PublicAddress, Secret};
-use overlay_daemon::commands::{Token, find_public_address, request_admission};
+use overlay_daemon::commands::{Token, find_public_address, request_admission, resolve_reach};
 use overlay_daemon::inspect::keys_in_force;
 
 use super::draft::{Draft, expect_unchanged, set_public_address};
@@ -46,6 +46,7 @@ impl Join {
         let admission = request_admission(&token, &draft.node_name).await?;
         let (mut text, config, endpoints) =
             draft.complete(&admission.settings).map_err(unsuitable)?;
+        resolve_reach(&config, None).await.map_err(unsuitable)?;
         let public = find_public_address(&token, &admission, &config).await?;
         set_public_address(&mut text, public.as_ref())?;
         if public != Some(PublicAddress::Hidden)

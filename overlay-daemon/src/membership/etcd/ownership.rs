@@ -10,12 +10,11 @@ use std::time::Duration;
 use cni::files;
 use ipnetwork::IpNetwork;
 use model::Problem;
-use rand::TryRng;
-use rand::rngs::SysRng;
 use serde::{Deserialize, Serialize};
 
 use crate::core::state_files;
 use crate::system::clocks::{boot_time, wall_time};
+use crate::system::random::random;
 
 /// Where the state directory was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,11 +147,7 @@ impl Ownership {
 /// # Errors
 /// If the kernel provides no random numbers.
 pub(super) fn random_id() -> Result<String, Problem> {
-    let mut bytes = [0; 16];
-    SysRng
-        .try_fill_bytes(&mut bytes)
-        .map_err(|error| Problem::new("kernel", format!("cannot read random numbers: {error}")))?;
-    Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
+    Ok(format!("{:032x}", u128::from_be_bytes(random()?)))
 }
 
 async fn write(path: &std::path::Path, content: &Content) -> Result<(), Problem> {

@@ -7,6 +7,7 @@ use model::Problem;
 use model::socket::electors::{ChangeState, ElectorsStatus, ListedElector, Verb};
 
 use super::api::{Order, Responder};
+use crate::system::random::random;
 
 /// Responds to an order. `obstacle` is the reason why this node cannot store a change.
 pub(super) fn input(order: Order, gossip: &Gossip, obstacle: Option<&Problem>, now: Time) -> Input {
@@ -136,12 +137,4 @@ fn rotate_key(gossip: &Gossip, absent: AbsentNodes) -> Result<((), Input), Probl
     let checked = gossip.check_rotation(absent);
     checked.map_err(|refusal| Problem::new("cannot replace the gossip key", refusal))?;
     Ok(((), Input::RotateKey(Key::from_random(random()?), absent)))
-}
-
-/// Random bytes from the kernel.
-pub(super) fn random() -> Result<[u8; 32], Problem> {
-    let mut bytes = [0; 32];
-    rand::TryRng::try_fill_bytes(&mut rand::rngs::SysRng, &mut bytes)
-        .map_err(|error| Problem::new("kernel", format!("cannot read random numbers: {error}")))?;
-    Ok(bytes)
 }

@@ -8,9 +8,9 @@ use gossip::{Lane, NodeId};
 use ipnetwork::IpNetwork;
 use model::TunnelKeys;
 use netlink::wireguard::PublicKey;
-use serde::{Deserialize, Serialize};
 
 use crate::membership::sites::{Transit, TransitNode};
+use crate::overlay::detours::Detours;
 
 /// The numbers of the first devices for direct and for relayed packets. Each is followed by the device with the second key.
 pub const DIRECT: usize = 0;
@@ -19,22 +19,6 @@ pub const RELAYED: usize = 2;
 /// The key of a device.
 pub fn key_of(device: usize, keys: &TunnelKeys) -> &PublicKey {
     &keys.keys[device % 2]
-}
-
-/// The paths to the peers that have needed a relay.
-pub type Detours = BTreeMap<NodeId, Detour>;
-
-/// The path to a peer, as probes have chosen it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Detour {
-    /// The relay in use or in reserve.
-    pub relay: Option<NodeId>,
-    pub is_relayed: bool,
-    /// Between hidden nodes: where the peer is tried or reached directly.
-    pub endpoint: Option<SocketAddr>,
-    /// Whether the path loses the probes of the overlay. A change causes a pass, in case a late packet has led WireGuard to another relay.
-    #[serde(skip)]
-    pub is_troubled: bool,
 }
 
 /// Where a device sends the packets for a peer.

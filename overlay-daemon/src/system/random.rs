@@ -1,0 +1,15 @@
+//! Random bytes from the kernel.
+
+use model::Problem;
+use rand::TryRng;
+use rand::rngs::SysRng;
+
+/// # Errors
+/// If the kernel provides none.
+pub fn random<const N: usize>() -> Result<[u8; N], Problem> {
+    let mut bytes = [0; N];
+    SysRng
+        .try_fill_bytes(&mut bytes)
+        .map_err(|error| Problem::new("kernel", format!("cannot read random numbers: {error}")))?;
+    Ok(bytes)
+}
