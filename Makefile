@@ -1,7 +1,7 @@
 # Heddle's everyday commands. `make demo` and `make test` require root (or sudo) to create namespaces.
 .DEFAULT_GOAL := build
 .PHONY: build other-architecture sbom release packages image demo programs test test-all test-part test-docs try fresh test-package test-systemd \
-        test-runtimes test-kernels test-lacking kubernetes test-k8s conformance policy-conformance soak bench bench-encryption bench-peers \
+        test-runtimes test-kernels test-relays test-lacking kubernetes test-k8s conformance policy-conformance soak bench bench-encryption bench-peers \
         fast-path lint compiler test-deps deps lint-deps machine-deps kernel-deps previous-release oldest-release previous-dist cargo-install install clean
 
 # The directory of the built programs.
@@ -177,11 +177,15 @@ SLOW_CASES := gigabytes differential:: diagnosis:: rules_of_every_proxy_mode tap
 test-kernels: RUNNER = $(AS_ROOT) $(CURDIR)/tests/kernels/boot.sh
 test-kernels: kernel-deps build test-deps ## Suites in virtual machines with Debian's kernels (KERNEL=6.12, SUITES="links", FOCUS=case: only those; SKIP=case: not those)
 	@KERNEL="$(KERNEL)" SUITES="$(or $(SUITES),$(KERNEL_SUITES))" FOCUS="$(FOCUS)" tests/kernels/run.sh $(if $(SUITES)$(FOCUS),,--features) \
-	$(WITH_TOOLS) $(SHIPPED) $(CARGO_TEST) --test suites -- $(if $(SUITES)$(FOCUS),,$(SLOW_CASES:%=--skip %)) $(SKIP:%=--skip %)
+	$(WITH_TOOLS) $(SHIPPED) $(OF_RELEASES) $(CARGO_TEST) --test suites -- $(if $(SUITES)$(FOCUS),,$(SLOW_CASES:%=--skip %)) $(SKIP:%=--skip %)
+
+test-relays: machine-deps packages previous-release ## Hosts behind NAT on Linux 6.12: the suite `relays`, and the package behind each pair of routers
+	@$(AS_ROOT) tests/fresh.sh systemd
+	HEDDLE_SYSTEM="$(CURDIR)/target/fresh/systemd" $(PACKAGES) $(LONG) $(MAKE) test-kernels KERNEL=$(or $(KERNEL),6.12) SUITES="relays systemd::nat::"
 
 test-lacking: test-deps programs ## The cases for which this machine's kernel lacks a feature, and which `make test-kernels` leaves out, on Linux 6.12
 	@lacking=$$(HEDDLE_LACKING=1 $(CARGO_TEST) --quiet --test suites -- --list) && lacking=$$(echo "$$lacking" | sed -n 's/: test$$//p') && \
-	 cases=$$({ echo "$$lacking" | grep -v $(KERNEL_SUITES:%=-e ^%::); echo "$$lacking" | grep $(SLOW_CASES:%=-e %); } | sort -u | xargs) && \
+	 cases=$$({ echo "$$lacking" | grep -v $(KERNEL_SUITES:%=-e ^%::) -e ^relays:: -e ^systemd::; echo "$$lacking" | grep $(SLOW_CASES:%=-e %); } | sort -u | xargs) && \
 	 if [ -n "$$cases" ]; then $(MAKE) test-kernels KERNEL=$(or $(KERNEL),6.12) SUITES="$$cases"; else echo "no such case"; fi
 
 fresh: machine-deps ## README's first commands in a bare Debian 12; SUITES= runs all of `make test` there
@@ -236,9 +240,9 @@ bench: kubernetes previous-dist ## Heddle, the reference plugins and the kernel'
 	cargo build --locked --quiet --release -p lab --features bench --bin bench
 	@$(SHIPPED) HEDDLE_BEFORE="$(BEFORE_DIST)" HEDDLE_K8S_BIN="$(K8S_BIN)" $(AS_ROOT) $(OUTPUT)/release/bench
 
-bench-encryption: kernel-deps build test-deps ## WireGuard with Heddle and with flanneld, in virtual machines with Debian's kernels (KERNEL=6.12: only that)
+bench-encryption: kernel-deps build test-deps ## WireGuard with Heddle and with flanneld, in virtual machines with Debian's kernels (KERNEL=6.12: only that; BENCH=relay: relays)
 	cargo build --locked --quiet --release -p lab --features bench --bin bench
-	@KERNEL="$(KERNEL)" SUITES= tests/kernels/run.sh env $(SHIPPED) BENCH=encryption $(AS_ROOT) tests/kernels/boot.sh $(OUTPUT)/release/bench
+	@KERNEL="$(KERNEL)" SUITES= tests/kernels/run.sh env $(SHIPPED) BENCH=$(or $(BENCH),encryption) $(AS_ROOT) tests/kernels/boot.sh $(OUTPUT)/release/bench
 
 bench-peers: ## The latest reference plugins, and flannel, for `make bench` and the migration from flannel (requires Go and a C compiler)
 	GOBIN=$(PEERS) go install $(addprefix $(PLUGINS)/plugins/,$(PEER_PLUGINS:%=%@latest))

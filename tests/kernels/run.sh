@@ -40,8 +40,8 @@ run_suites() {
     [ -n "$SUITES" ] || { "$@"; return; }
     result=0
     for suite in $SUITES; do
-        # The cases of the first need the whole processor, those of the second change the kernel.
-        case ${suite%%::*} in encryption | missing_modules) threads=1 ;; *) threads=2 ;; esac
+        # The cases of the first two need the whole processor, those of the third change the kernel.
+        case ${suite%%::*} in encryption | relays | missing_modules) threads=1 ;; *) threads=2 ;; esac
         case $suite in *::*) pattern=$suite ;; *) pattern=$suite::$FOCUS ;; esac
         "$@" --test-threads $threads "$pattern" || result=1
     done

@@ -11,6 +11,8 @@ use crate::{Node, Result, Space};
 #[derive(Clone, Debug)]
 pub struct Fabric {
     space: Space,
+    /// Whether it is the network of a [`crate::nat::Site`], with 192.168.`n`.0/24 and without IPv6.
+    is_private: bool,
 }
 
 impl Fabric {
@@ -25,7 +27,17 @@ impl Fabric {
             sysctl::set("net/ipv6/conf/all/forwarding", "1")?;
             sysctl::set("net/ipv6/conf/default/accept_dad", "0")
         })?;
-        Ok(Fabric { space })
+        Ok(Fabric {
+            space,
+            is_private: false,
+        })
+    }
+
+    pub(crate) fn private() -> Result<Fabric> {
+        Ok(Fabric {
+            is_private: true,
+            ..Fabric::new()?
+        })
     }
 
     /// The router's namespace: a host outside of every node.
@@ -45,7 +57,7 @@ impl Fabric {
         // Otherwise it has the MAC of a port, and the nodes lose their router for half a minute when that port is deleted.
         let index = get(&mut netlink, &name)?.index;
         netlink.execute(vec![link::set_mac(index, next_mac())])?;
-        configure(&self.space, &name, n, 1)
+        self.configure(&self.space, &name, n, 1)
     }
 
     /// Connects a node's `eth0` to switch `n` with host number `host` in both subnets. The switch's end of the link has the
@@ -60,9 +72,9 @@ impl Fabric {
     /// Gives a node's `eth0` host number `host` in the subnets of switch `n` and default routes through the router, and sets
     /// it up.
     pub fn address(&self, node: &Node, n: u8, host: u8) -> Result {
-        configure(node.space(), "eth0", n, host)?;
-        node.space().route("0.0.0.0/0", &format!("192.0.{n}.1"))?;
-        if has_ipv6() {
+        self.configure(node.space(), "eth0", n, host)?;
+        node.space().route("0.0.0.0/0", &self.ipv4(n, 1))?;
+        if self.has_ipv6() {
             node.space().route("::/0", &format!("fd00:{n}::1"))?;
         }
         Ok(())
@@ -80,16 +92,22 @@ impl Fabric {
         };
         Ok(netlink.execute(vec![change])?)
     }
-}
 
-/// Gives a link the addresses of host `host` on switch `n`.
-fn configure(space: &Space, link: &str, n: u8, host: u8) -> Result {
-    let (v4, v6) = (
-        format!("192.0.{n}.{host}/24"),
-        format!("fd00:{n}::{host}/64"),
-    );
-    match has_ipv6() {
-        true => space.configure(link, &[&v4, &v6]),
-        false => space.configure(link, &[&v4]),
+    /// Gives a link the addresses of host `host` on switch `n`.
+    fn configure(&self, space: &Space, link: &str, n: u8, host: u8) -> Result {
+        let (v4, v6) = (self.ipv4(n, host) + "/24", format!("fd00:{n}::{host}/64"));
+        if self.has_ipv6() {
+            space.configure(link, &[&v4, &v6])
+        } else {
+            space.configure(link, &[&v4])
+        }
+    }
+
+    fn ipv4(&self, n: u8, host: u8) -> String {
+        format!("192.{}.{n}.{host}", if self.is_private { 168 } else { 0 })
+    }
+
+    fn has_ipv6(&self) -> bool {
+        has_ipv6() && !self.is_private
     }
 }

@@ -61,6 +61,7 @@ pub mod kubernetes;
 mod launcher;
 pub mod leases;
 mod memory_cgroup;
+pub mod nat;
 mod need;
 mod netns_state;
 mod network;

@@ -1,5 +1,6 @@
 //! Virtual nodes that run `heddle daemon` on a fabric.
 mod cluster;
+mod hosts;
 
 use std::fs;
 use std::net::IpAddr;
@@ -9,6 +10,7 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 
 pub use cluster::{Cluster, GOSSIP_KEY, NODES, gossip_config};
+pub use hosts::{Internet, wait_for_route};
 
 use crate::{Command, Daemon, Fabric, Need, Node, Plugins, Pod, Result, find, shipped, wait};
 

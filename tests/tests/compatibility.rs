@@ -6,12 +6,12 @@ mod feature_state;
 mod interface;
 mod older_gossip;
 mod older_pods;
-mod programs;
+pub mod programs;
 mod record;
 mod release;
 mod state;
 mod testbed;
-mod upgrade;
+pub mod upgrade;
 mod usage;
 
 use std::env;
@@ -60,6 +60,7 @@ pub fn cases() -> Vec<Case> {
         older_gossip::signed_datagrams_of_all_releases_are_accepted,
         older_gossip::only_authentic_datagrams_keep_routes,
         upgrade::cluster_is_upgraded_and_returns_without_loss: [BEFORE],
+        upgrade::nat_and_recovery_are_refused_until_the_last_node_is_upgraded: [BEFORE],
         upgrade::plugins_check_and_delete_each_others_pods: [BEFORE, Need::Program("nft")],
         upgrade::oldest_cluster_is_upgraded_and_returns_without_loss: [OLDEST],
         upgrade::oldest_plugins_check_and_delete_each_others_pods: [OLDEST, Need::Program("nft")],

@@ -190,7 +190,7 @@ fn list(member: &Member) -> Result<Vec<String>> {
     Ok(names)
 }
 
-fn wait_for_list(member: &Member, expected: &[&str]) -> Result {
+pub fn wait_for_list(member: &Member, expected: &[&str]) -> Result {
     let waited = wait::until(wait::TIMEOUT, "the list of electors", || {
         let names = list(member)?;
         ensure!(names == expected, "{names:?}");

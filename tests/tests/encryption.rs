@@ -24,7 +24,7 @@ const ROTATION_STEPS: [&str; 4] = [
     "replacing the key of the first",
     "moving the traffic to the first",
 ];
-const ROTATED: &str = "the WireGuard key has been replaced";
+pub const ROTATED: &str = "the WireGuard key has been replaced";
 /// A rotation takes about 20 seconds.
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -75,7 +75,7 @@ fn public_key(member: &Member) -> Result<String> {
         .to_owned())
 }
 
-fn wait_for_log(member: &Member, text: &str) -> Result {
+pub fn wait_for_log(member: &Member, text: &str) -> Result {
     wait::until(ROTATION_TIMEOUT, text, || {
         let log = member.log();
         ensure!(log.contains(text), "{log}");

@@ -167,9 +167,13 @@ fn cluster_from_files_admits_nodes_with_its_settings() -> Result {
     n1.start()?;
     n1.wait_ready(0)?;
     let output = n1.heddle("init --no-install").ok()?;
-    let (_, first) = output.trim().rsplit_once(' ').context("no token")?;
+    let printed = output
+        .split_once("echo ")
+        .and_then(|(_, rest)| rest.split_once(" | "));
+    let (first, _) = printed.with_context(|| output.clone())?;
     ensure!(
-        n2.heddle(&join(first, "n2"))
+        n2.heddle(&join("-", "n2"))
+            .stdin(format!("\u{feff}{first}\r\n"))
             .ok()?
             .starts_with("next: run `heddle daemon`")
     );
@@ -182,7 +186,9 @@ fn cluster_from_files_admits_nodes_with_its_settings() -> Result {
     n1.heddle("gossip-key rotate").ok()?;
     n3.node
         .run(|| fs::write(CONFIG, "# Mine.\ngrace_seconds = 77\n"))?;
-    n3.heddle(&join(first, "n3")).ok()?;
+    let fresh = token(n1, "")?;
+    expect_refusal(n3, &join(first, "n3"), "is older than the gossip key")?;
+    n3.heddle(&join(&fresh, "n3")).ok()?;
     let joined = config(n3)?;
     ensure!(
         joined.ends_with("# Mine.\ngrace_seconds = 77\n"),
@@ -198,6 +204,16 @@ fn cluster_from_files_admits_nodes_with_its_settings() -> Result {
     let client = n1.add_pod("client")?.pod;
     ping(client.space(), n3.add_pod("web")?.addresses[0])?;
     n1.delete_pod(&client)?;
+    // The tokens of all issuers end, but a node can repeat its own command.
+    let former = token(n3, "")?;
+    n1.heddle("gossip-key rotate").ok()?;
+    n2.node.run(|| fs::remove_dir_all("/etc/heddle"))?;
+    expect_refusal(n2, &join(&former, "n2"), "is older than the gossip key")?;
+    ensure!(
+        n3.heddle(&join(&fresh, "n3"))
+            .ok()?
+            .starts_with("n3 is ready")
+    );
     let second = token(n3, "")?;
     ensure!(
         n1.heddle(&join(&second, "n1"))
@@ -270,13 +286,7 @@ fn unconfigured() -> Result<Cluster> {
 /// The same after the first has run `heddle init` with these options, and is ready.
 fn initialised(options: &str) -> Result<Cluster> {
     let mut cluster = unconfigured()?;
-    let first = &mut cluster.members[0];
-    let output = first
-        .heddle(&format!("init --no-install --node-name n1 {options}"))
-        .ok()?;
-    ensure!(output.contains("next: run `heddle daemon`"), "{output}");
-    first.start()?;
-    first.wait_ready(0)?;
+    cluster.members[0].init(options)?;
     Ok(cluster)
 }
 
@@ -299,7 +309,7 @@ fn connect(from: &Member) -> Result<TcpStream> {
 }
 
 /// The command fails with one line, and changes no file.
-fn expect_refusal(member: &Member, command: &str, message: &str) -> Result {
+pub fn expect_refusal(member: &Member, command: &str, message: &str) -> Result {
     let before = files(member);
     let output = member.heddle(command).output()?;
     let is_refused = !output.status.success() && output.stderr.lines().count() == 1;

@@ -2,6 +2,7 @@
 use std::process::ExitCode;
 
 mod aarch64;
+mod anywhere;
 mod bad_input;
 mod bandwidth;
 mod bgp;
@@ -44,6 +45,7 @@ mod portmap;
 mod power_loss;
 mod probes;
 mod reference_defects;
+mod relays;
 mod replay;
 mod ruleset;
 mod runtimes;
@@ -57,6 +59,7 @@ mod without_ipv6;
 fn main() -> ExitCode {
     let suites = [
         ("aarch64", aarch64::cases()),
+        ("anywhere", anywhere::cases()),
         ("bad_input", bad_input::cases()),
         ("bandwidth", bandwidth::cases()),
         ("bgp", bgp::cases()),
@@ -99,6 +102,7 @@ fn main() -> ExitCode {
         ("power_loss", power_loss::cases()),
         ("probes", probes::cases()),
         ("reference_defects", reference_defects::cases()),
+        ("relays", relays::cases()),
         ("replay", replay::cases()),
         ("ruleset", ruleset::cases()),
         ("runtimes", runtimes::cases()),

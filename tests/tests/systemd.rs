@@ -4,6 +4,7 @@ mod cluster;
 mod compose;
 mod host;
 mod names;
+mod nat;
 mod restrictions;
 mod runtimes;
 mod shutdown;
@@ -26,6 +27,7 @@ pub fn cases() -> Vec<Case> {
         [systemd::NEED, Need::Variable(host::RELEASE), Need::Link("vxlan"), Need::Program("bird")];
         shutdown::router_removes_the_routes_at_a_shutdown_only,
     ]);
+    cases.extend(nat::cases());
     cases.extend(runtimes::cases());
     cases.extend(compose::cases());
     cases

@@ -58,7 +58,8 @@ impl Capture {
         Ok(file)
     }
 
-    fn frames(self) -> Result<Vec<Vec<u8>>> {
+    /// Stops the capture and returns the bytes of each frame.
+    pub fn frames(self) -> Result<Vec<Vec<u8>>> {
         self.stop.store(true, Ordering::Relaxed);
         self.thread
             .join()

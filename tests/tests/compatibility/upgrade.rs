@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::inspect::{ruleset, sh};
-use lab::overlay::{Cluster, Member, Placed, gossip_config};
+use lab::nat::Nat;
+use lab::overlay::{Cluster, Internet, Member, Placed, gossip_config};
 use lab::probe::{LossMeter, UdpEcho, ping};
 use lab::{Node, Plugins, Result, wait};
 use serde_json::{Value, json};
@@ -13,21 +14,88 @@ use super::older_pods::attachment_findings;
 use super::programs::{BEFORE, OLDEST, Programs, cnitool};
 use super::testbed::TIMEOUT;
 use crate::cluster_flows::{expect_cause, expect_nodes};
+use crate::electors::wait_for_list;
+use crate::join::expect_refusal;
 
 const DATAGRAM_INTERVAL: Duration = Duration::from_millis(5);
 
 /// `cluster flows` has the flows of both versions.
 pub fn cluster_is_upgraded_and_returns_without_loss() -> Result {
-    upgrade_and_return(&Programs::of_release(BEFORE)?, |members| {
+    upgrade_and_return(&Programs::of_release(BEFORE)?, "", |members| {
         members
             .iter()
             .try_for_each(|member| expect_nodes(member, &["n1", "n2", "n3"]).map(drop))
     })
 }
 
+/// The upgraded nodes get transit addresses.
+pub fn encrypted_cluster_is_upgraded_and_returns_without_loss() -> Result {
+    upgrade_and_return(
+        &Programs::of_release(BEFORE)?,
+        "encryption = \"required\"",
+        |members| {
+            let routes = sh(
+                members[0].node.space(),
+                "ip -6 route show root fd68:6564:0:1::/64",
+            )?;
+            ensure!(routes.lines().count() == 1, "{routes}");
+            Ok(())
+        },
+    )
+}
+
+pub fn nat_and_recovery_are_refused_until_the_last_node_is_upgraded() -> Result {
+    let (old, new, internet) = (
+        Programs::of_release(BEFORE)?,
+        Programs::current()?,
+        Internet::new()?,
+    );
+    let [mut n1, mut n2, mut n3] = [
+        internet.server("n1", 11)?,
+        internet.server("n2", 12)?,
+        internet.server("n3", 13)?,
+    ];
+    let (mut cloud, _site) = internet.home("cloud", 10, Nat::OneToOne)?;
+    n1.init("")?;
+    old.install(&n2)?;
+    n2.join(&n1)?;
+    n2.wait_ready(1)?;
+    n3.join(&n2)?;
+    n3.wait_ready(2)?;
+    expect_refusal(
+        &cloud,
+        &cloud.join_command(&n1)?,
+        "the version of Heddle on n2 does not support",
+    )?;
+    n1.stop(false)?;
+    n3.wait_for("the end of n1", |status| {
+        status["peers"]["n1"]["state"] == "down"
+    })?;
+    expect_refusal(
+        &n3,
+        "electors set --force n3",
+        "an older version of Heddle is on n2",
+    )?;
+
+    n1.start()?;
+    n2.stop(false)?;
+    new.install(&n2)?;
+    n2.start()?;
+    wait_for_list(&n1, &["n1", "n2", "n3"])?;
+    cloud.join(&n1)?;
+    cloud.wait_ready(3)?;
+    let late = internet.server("late", 14)?;
+    old.install(&late)?;
+    expect_refusal(
+        &late,
+        &late.join_command(&n1)?,
+        "install the version of that node",
+    )
+}
+
 /// `cluster flows` names the node that is too old for it.
 pub fn oldest_cluster_is_upgraded_and_returns_without_loss() -> Result {
-    upgrade_and_return(&Programs::of_release(OLDEST)?, |members| {
+    upgrade_and_return(&Programs::of_release(OLDEST)?, "", |members| {
         let listing = expect_nodes(&members[1], &["n1", "n2"])?;
         expect_cause(&listing, "n3", "older release")
     })
@@ -43,10 +111,14 @@ pub fn oldest_plugins_check_and_delete_each_others_pods() -> Result {
 
 /// Node by node, while the pods exchange datagrams. With every mixture of the versions, all peers are established, the node CIDRs stay,
 /// pods of the other version pass CHECK, and new pods reach all others. `check_mixture` runs when only n3 has the old version.
-fn upgrade_and_return(old: &Programs, check_mixture: fn(&[Member]) -> Result) -> Result {
+fn upgrade_and_return(
+    old: &Programs,
+    config: &str,
+    check_mixture: fn(&[Member]) -> Result,
+) -> Result {
     let new = Programs::current()?;
     let electors = ["192.0.1.11", "192.0.1.12", "192.0.2.13"];
-    let mut cluster = Cluster::new(&gossip_config(&electors, ""))?;
+    let mut cluster = Cluster::new(&gossip_config(&electors, config))?;
     cluster
         .members
         .iter()

@@ -1,9 +1,10 @@
 //! The commands in README after `make build`, and those for a configuration by hand, run literally.
 use std::env;
 use std::fs;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use lab::{Fabric, Node, Processes, Result, find};
+use lab::{Fabric, Node, Processes, Result, find, wait};
 
 use crate::install::daemon::{installed_files, machine_with_empty_prefix};
 use crate::install::machine::*;
@@ -126,18 +127,20 @@ pub fn nodes_section_connects_three_nodes() -> Result {
     );
     let join = lines[1].replace(
         "TOKEN",
-        output.split_whitespace().last().context("no token")?,
+        output
+            .split_whitespace()
+            .find(|word| word.starts_with("heddle1_"))
+            .context("no token")?,
     );
     let output = run(1, &join)?;
     ensure!(
         output.contains("n1 is ready") && !output.contains("electors"),
         "{output}"
     );
-    let output = run(2, &join)?;
-    ensure!(
-        output.contains("heddle electors set 192.0.1.11 192.0.1.12 192.0.1.13\n"),
-        "{output}"
-    );
+    run(2, &join)?;
+    wait::until(Duration::from_secs(30), "three electors", || {
+        run(2, "test $(heddle electors | grep -c ' up$') = 3")
+    })?;
 
     // Now with the installed program, and with Heddle's own routes.
     let output = run(0, "heddle init")?;

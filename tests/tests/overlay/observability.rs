@@ -41,6 +41,21 @@ pub fn status_api_serves_socket_and_port() -> Result {
     };
     expect("/healthz", "HTTP/1.1 200")?;
     expect("/readyz", "HTTP/1.1 200")?;
+    // The socket for the page may be forwarded to a port that other users reach.
+    for (request, code) in [
+        ("GET /pods", "200"),
+        ("POST /create-token/60/0", "405"),
+        ("PUT /names", "405"),
+    ] {
+        let request = format!("{request} HTTP/1.1\r\nHost: localhost");
+        let response = member
+            .node
+            .run(|| http_request(UnixStream::connect("/run/heddle/page.sock")?, &request))?;
+        ensure!(
+            response.starts_with(&format!("HTTP/1.1 {code}")),
+            "{response}"
+        );
+    }
     let pod = member.add_pod("pod")?;
     let without_ipam = json!({"cniVersion": "1.0.0", "name": "x", "type": "bridge"});
     let failing = member.plugins.call("ADD", &without_ipam);

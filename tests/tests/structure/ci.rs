@@ -3,7 +3,7 @@
 use crate::{expect_none, tree};
 
 /// Parts that the step of the same name runs without `run-tests`.
-const WITH_OWN_COMMANDS: [&str; 2] = ["kernels", "measurements"];
+const WITH_OWN_COMMANDS: [&str; 3] = ["relays", "kernels", "measurements"];
 
 #[test]
 fn each_part_of_the_slow_tests_has_a_step() {

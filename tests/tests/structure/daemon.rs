@@ -12,13 +12,16 @@ const SHARED: [&str; 5] = ["system", "core", "nft", "kube", "peers"];
 const ENTRY_POINTS: [&str; 4] = ["commands", "fuzzing", "inspect", "testing"];
 
 /// The modules with the outputs of a feature and their types, which other features may use.
-const PUBLISHED: [&str; 13] = [
+const PUBLISHED: [&str; 16] = [
+    "diagnostics::peers",
     "names::directory",
     "policy::explainer",
     "policy::explanation",
     "load_balancer::holders",
     "membership::kubernetes::facts",
+    "membership::sites",
     "membership::source",
+    "overlay::detours",
     "overlay::report",
     "overlay::plan::peers",
     "overlay::underlay",

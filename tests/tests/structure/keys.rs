@@ -97,7 +97,7 @@ fn describe(source: &str, rust_type: &str) -> Result<String> {
     let words = match rust_type {
         "bool" => "boolean",
         "u8" | "u16" | "u32" | "u64" | "usize" => "integer",
-        "String" | "Secret" => "string",
+        "String" | "Secret" | "PublicAddress" => "string",
         "PathBuf" => "path",
         "IpAddr" | "PeerAddress" => "address",
         "Ipv4Addr" => "IPv4 address",

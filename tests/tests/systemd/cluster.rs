@@ -33,7 +33,7 @@ pub fn three_nodes_follow_readme() -> Result {
     hosts.iter().try_for_each(Host::remove).context("removal")
 }
 
-/// Runs the commands of README's section, and then the one that the third node suggests.
+/// Runs the commands of README's section.
 fn connect_nodes(hosts: &[Host]) -> Result {
     let readme = fs::read_to_string(find::workspace().join("README.md"))?;
     let block = readme
@@ -46,14 +46,16 @@ fn connect_nodes(hosts: &[Host]) -> Result {
     let output = hosts[0].sh(init)?;
     let join = join.replace(
         "TOKEN",
-        output.split_whitespace().last().context("no token")?,
+        output
+            .split_whitespace()
+            .find(|word| word.starts_with("heddle1_"))
+            .context("no token")?,
     );
     hosts[1].sh(&join)?;
-    let output = hosts[2].sh(&join)?;
-    let suggested = output
-        .lines()
-        .find(|line| line.contains("heddle electors set"));
-    hosts[2].sh(suggested.with_context(|| output.clone())?)?;
+    hosts[2].sh(&join)?;
+    wait::until(TIMEOUT, "three electors", || {
+        hosts[2].sh("test $(heddle electors | grep -c ' up$') = 3")
+    })?;
     for host in hosts {
         let modes = host.sh(&format!("stat -c %a /etc/cni/net.d/* /run/heddle/cni-status /run/heddle/heddle.sock /var/lib/heddle/gossip.json {CONFIG}"))?;
         ensure!(modes == "644\n644\n600\n600\n600\n", "{modes}");

@@ -43,7 +43,7 @@ fn projects_find_each_other_after_a_reboot() -> Result {
         host("two", 1, 12)?,
         host("three", 2, 13)?,
     ];
-    form_cluster(&hosts[0], [&hosts[1], &hosts[2]])?;
+    form_cluster("", &hosts[0], [&hosts[1], &hosts[2]])?;
 
     let readme = blocks("README.md", "Connect nodes", "sh")?;
     let (serve, fetch) = readme[1].split_once('\n').context("two commands")?;

@@ -107,7 +107,7 @@ fn docker_podman_and_nomad_reach_each_other_by_name() -> Result {
     })?;
 
     let start = Instant::now();
-    form_cluster(&docker, [&podman, &nomad])?;
+    form_cluster("", &docker, [&podman, &nomad])?;
     let report = |step| eprintln!("{:5.1} s: {step}", start.elapsed().as_secs_f32());
     report("the three machines are a cluster");
 
@@ -154,11 +154,9 @@ fn docker_podman_and_nomad_reach_each_other_by_name() -> Result {
 }
 
 /// README's commands: `heddle init`, and on the other hosts the command that it prints.
-pub fn form_cluster(first: &Host, others: [&Host; 2]) -> Result {
-    let output = first.sh("heddle init")?;
-    let join = output
-        .lines()
-        .find_map(|line| line.get(line.find("heddle join ")?..));
+pub fn form_cluster(options: &str, first: &Host, others: [&Host; 2]) -> Result {
+    let output = first.sh(&format!("heddle init {options}"))?;
+    let join = output.lines().find(|line| line.contains("heddle join "));
     let join = join.with_context(|| output.clone())?;
     others.iter().try_for_each(|host| host.sh(join).map(drop))
 }

@@ -55,7 +55,7 @@ use crate::side::Side;
 type Section = fn(&[Side]) -> Result<Findings>;
 
 /// The sections, in the order of the table.
-const SECTIONS: [(&str, Section); 25] = [
+const SECTIONS: [(&str, Section); 26] = [
     ("start", start::run),
     ("pod", pod::run),
     ("leases", leases::run),
@@ -73,6 +73,7 @@ const SECTIONS: [(&str, Section); 25] = [
     ("busy_pod", |_| packet::busy_pod::run()),
     ("checks", |_| packet::checks::run()),
     ("encryption", |_| packet::encrypted::run()),
+    ("relay", |_| packet::relayed::run()),
     ("policy", |_| policy::run()),
     ("flows", |_| flows::run()),
     ("services", |_| services::run()),

@@ -6,6 +6,7 @@ pub mod checks;
 pub mod encrypted;
 mod many_pods;
 mod paths;
+pub mod relayed;
 mod services;
 mod streams;
 

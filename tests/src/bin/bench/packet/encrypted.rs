@@ -3,7 +3,7 @@
 use anyhow::Context;
 use lab::{Need, Result};
 
-use super::{median, paths};
+use super::{TestPath, median, paths};
 use crate::flanneld::Backend;
 use crate::peers::IDLE;
 use crate::row::{Findings, Row};
@@ -54,9 +54,14 @@ fn packets() -> Result<Vec<Row>> {
     paths::enable_br_netfilter(&pair)?;
     all.push(paths::between_pair("flannel's wireguard backend", &pair));
 
+    compare(&all)
+}
+
+/// The round trip and one stream on the first path, beside the others.
+pub(super) fn compare(all: &[TestPath]) -> Result<Vec<Row>> {
     let mut figures = vec![(Times::default(), Vec::new()); all.len()];
     for round in 1..=ROUNDS {
-        progress(&format!("encryption: round {round} of {ROUNDS}"));
+        progress(&format!("WireGuard: round {round} of {ROUNDS}"));
         for (path, (times, rates)) in all.iter().zip(&mut figures) {
             path.udp(times).context(path.name)?;
             rates.push(path.streams(1).context(path.name)?.gigabits());

@@ -1,0 +1,181 @@
+//! Hosts that nobody can dial, their relays and their direct paths. The benchmark measures how long a failure interrupts the traffic.
+
+mod changes;
+mod failures;
+mod hidden_hosts;
+mod routers;
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use lab::inspect::{addresses, sh};
+use lab::nat::{self, Nat, Site};
+use lab::overlay::{Internet, Member, NEEDS, Placed};
+use lab::probe::{LossMeter, UdpEcho, ping_within};
+use lab::{Case, Need, Result, Space, cases, wait};
+
+use crate::compatibility::programs::BEFORE;
+use crate::compatibility::upgrade::encrypted_cluster_is_upgraded_and_returns_without_loss;
+
+const DATAGRAM_INTERVAL: Duration = Duration::from_millis(10);
+
+pub fn cases() -> Vec<Case> {
+    cases![
+        [&NEEDS[..], &nat::NEEDS, &[Need::Link("wireguard")]].concat();
+        hidden_hosts::relay_connects_them_and_reads_nothing: [Need::Program("ip6tables")],
+        hidden_hosts::neighbours_use_their_local_addresses,
+        hidden_hosts::small_mtus_and_host_firewalls_are_no_obstacle,
+        public_addresses_work_with_encryption,
+        changes::direct_path_loses_no_packet,
+        changes::relayed_path_loses_no_packet,
+        failures::pair_outlives_its_relay_and_its_public_address,
+        failures::ordinary_nodes_are_relayed_while_their_path_fails,
+        failures::host_returns_elsewhere_after_all_keys_were_replaced,
+        routers::hosts_of_one_router_are_direct_and_one_moves,
+        routers::router_without_an_input_filter_is_passed,
+        routers::pair_returns_after_a_crash_of_either_and_of_the_relay,
+        encrypted_cluster_is_upgraded_and_returns_without_loss: [Need::Variable(BEFORE)],
+    ]
+}
+
+fn public_addresses_work_with_encryption() -> Result {
+    crate::anywhere::sites_are_connected("--encrypt")
+}
+
+/// A server, and the hosts `a` and `b` in two homes, which have the same private address.
+struct Homes {
+    internet: Internet,
+    server: Member,
+    a: Member,
+    b: Member,
+    sites: [Site; 2],
+}
+
+impl Homes {
+    /// The router of `a` preserves ports.
+    fn new(nat_of_b: Nat) -> Result<Homes> {
+        let internet = Internet::new()?;
+        let ((a, first), (b, second)) = (
+            internet.home("a", 10, Nat::Preserving)?,
+            internet.home("b", 20, nat_of_b)?,
+        );
+        Ok(Homes {
+            server: internet.server("server", 11)?,
+            internet,
+            a,
+            b,
+            sites: [first, second],
+        })
+    }
+
+    fn form_cluster(&mut self) -> Result {
+        self.server.init("--encrypt")?;
+        for member in [&mut self.a, &mut self.b] {
+            let output = member.join(&self.server)?;
+            ensure!(output.contains("behind NAT: it dials"), "{output}");
+        }
+        self.members()
+            .into_iter()
+            .try_for_each(|member| member.wait_ready(2).map(drop))
+    }
+
+    fn members(&self) -> [&Member; 3] {
+        [&self.server, &self.a, &self.b]
+    }
+}
+
+/// Datagrams between new pods of two nodes.
+struct Traffic {
+    meter: LossMeter,
+    echo: UdpEcho,
+    pods: [Placed; 2],
+}
+
+impl Traffic {
+    fn start(from: &Member, to: &Member) -> Result<Traffic> {
+        let pods = [from.add_pod("client")?, to.add_pod("server")?];
+        let (client, address) = (pods[0].pod.space(), pods[1].addresses[0]);
+        ping_within(client, address, wait::TIMEOUT)?;
+        let echo = UdpEcho::start(pods[1].pod.space(), (address, 0).into())?;
+        Ok(Traffic {
+            meter: LossMeter::start_at(DATAGRAM_INTERVAL, client, echo.address())?,
+            echo,
+            pods,
+        })
+    }
+
+    /// Starts the next measurement, and returns the lost datagrams of this one.
+    fn take_losses(&mut self) -> Result<Vec<usize>> {
+        self.meter.wait_for_echo()?;
+        let next = LossMeter::start_at(
+            DATAGRAM_INTERVAL,
+            self.pods[0].pod.space(),
+            self.echo.address(),
+        )?;
+        Ok(std::mem::replace(&mut self.meter, next).stop()?.lost)
+    }
+
+    fn expect_no_loss(&mut self, during: &str) -> Result {
+        let lost = self.take_losses()?;
+        ensure!(
+            lost.is_empty(),
+            "{during}: {} datagrams were lost, from number {}",
+            lost.len(),
+            lost[0]
+        );
+        Ok(())
+    }
+}
+
+/// Drops the arriving packets that match an expression of nftables, in place of earlier ones; none for an empty one.
+fn block(space: &Space, packets: &str) -> Result {
+    let rule = if packets.is_empty() {
+        String::new()
+    } else {
+        format!("{packets} drop;")
+    };
+    let chain = format!("chain arriving {{ type filter hook prerouting priority -500; {rule} }}");
+    sh(
+        space,
+        &format!(
+            "nft 'table inet block; delete table inet block; table inet block {{ {chain}; }}'"
+        ),
+    )
+    .map(drop)
+}
+
+/// As a reboot does.
+fn lose_tunnels(member: &Member) -> Result {
+    sh(
+        member.node.space(),
+        "for name in $(ls /sys/class/net | grep ^wg); do ip link delete $name; done",
+    )
+    .map(drop)
+}
+
+/// The last address of the first WireGuard device that starts with a text.
+fn address_on_tunnel(space: &Space, start: &str) -> Result<IpAddr> {
+    let found = addresses(space, "wg.heddle")?
+        .into_iter()
+        .filter(|it| it.starts_with(start))
+        .max();
+    Ok(found
+        .context("no address")?
+        .trim_end_matches("/128")
+        .parse()?)
+}
+
+/// Waits until the output of a command contains a text, wherever its lines are wrapped.
+fn expect_output(member: &Member, command: &str, text: &str) -> Result {
+    wait::until(wait::TIMEOUT, text, || {
+        let output = member.heddle(command).output()?.stdout;
+        ensure!(
+            Vec::from_iter(output.split_whitespace())
+                .join(" ")
+                .contains(text),
+            "{output}"
+        );
+        Ok(())
+    })
+}
