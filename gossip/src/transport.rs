@@ -108,13 +108,17 @@ impl Gossip {
 
     /// Processes an input. The outputs must be carried out in order.
     pub fn handle(&mut self, input: Input, now: Time) -> Vec<Output> {
-        let step = self.keyring().step();
+        let (step, address) = (self.keyring().step(), self.record().address);
         let outputs = match input {
             Input::Datagram { from, bytes } => self.receive(from, &bytes, now),
             input => self.machine.handle(input, now),
         };
         if self.keyring().step() != step {
             self.seal.set_keys(self.machine.keyring().keys());
+        }
+        if self.record().address != address {
+            // Peers have sealed their replies for the new address before this node knew it.
+            self.unknown_key_senders.clear();
         }
         // The machine starts a new session if this node was forgotten.
         self.seal.set_session(self.machine.session());

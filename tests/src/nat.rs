@@ -54,7 +54,7 @@ impl Site {
         self.fabric.space()
     }
 
-    /// Gives the router another public address. It forgets all mappings.
+    /// Gives the router another public address. It forgets all mappings, and drops what its neighbours still send to the former one.
     pub fn renumber(&self, number: u8) -> Result {
         let [first, second] = [number, number + 1].map(|host| format!("192.0.2.{host}"));
         let [a, b] = [FIRST_HOST, FIRST_HOST + 1].map(|host| format!("192.168.1.{host}"));
@@ -76,6 +76,7 @@ impl Site {
             "ip -4 address flush dev wan; nft -f - <<END
             flush ruleset
             table ip nat {{
+                chain former {{ type filter hook prerouting priority raw; iifname wan ip daddr != {{ {first}, {second} }} drop; }}
                 chain inbound {{ type nat hook prerouting priority dstnat; iifname wan {inbound}; }}
                 chain outbound {{ type nat hook postrouting priority srcnat; oifname wan {outbound}; }}
                 chain input {{ type filter hook input priority filter; iifname wan drop; }}

@@ -71,6 +71,29 @@ fn source_gets_less_than_it_sent_until_it_has_returned_a_ping() {
 }
 
 #[test]
+fn replies_to_a_new_public_address_are_no_unknown_key() {
+    let ((mut elector, _), now) = (greeting(0, Reach::Local, "k"), Net::new().time());
+    let settings = Settings {
+        reach: Reach::Public([203, 0, 113, 1].into()),
+        discovers_address: true,
+        ..settings(5, &["k"])
+    };
+    let (mut moved, outputs) = Gossip::new(settings, None, now);
+    // A datagram that is sealed for another address looks like one with another key.
+    answers(
+        &mut moved,
+        address(0),
+        &greeting(6, Reach::Local, "other").1,
+    );
+    assert_eq!(moved.unknown_key_senders(now).count(), 1);
+    for reply in answers(&mut elector, ROUTER, &sent_to(address(0), outputs)[0]) {
+        answers(&mut moved, address(0), &reply);
+    }
+    assert_eq!(moved.record().address.ip(), ROUTER.ip());
+    assert_eq!(moved.unknown_key_senders(now).count(), 0);
+}
+
+#[test]
 fn longest_list_fits_a_datagram_and_older_nodes_read_it_without_the_holders() {
     let seats = |first: u16| {
         Vec::from_iter(

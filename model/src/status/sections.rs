@@ -27,7 +27,7 @@ pub struct EncryptionState {
     /// The same for packets from other hosts.
     #[serde(default)]
     pub dropped_received: u64,
-    /// Changes with the key of any node. Events are derived from it.
+    /// Changes with the key of any node, and with relays. Events are derived from it.
     #[serde(skip)]
     pub keys_hash: u64,
 }

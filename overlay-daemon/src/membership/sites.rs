@@ -8,7 +8,7 @@ use gossip::transit::is_private;
 use itertools::Itertools;
 
 /// The nodes that have [transit addresses](gossip::transit).
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Transit {
     pub own: TransitNode,
     /// By name. Nodes of an older version are missing.
@@ -18,7 +18,7 @@ pub struct Transit {
 }
 
 /// A node in [`Transit`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TransitNode {
     pub id: NodeId,
     pub is_hidden: bool,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub type Detours = BTreeMap<NodeId, Detour>;
 
 /// The path to a peer, as probes have chosen it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Detour {
     /// The relay in use or in reserve.
     pub relay: Option<NodeId>,

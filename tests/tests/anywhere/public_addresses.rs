@@ -41,6 +41,8 @@ pub fn sites_are_connected(options: &str) -> Result {
     expect_endpoint(&office, "second", "192.0.2.11")?;
 
     first.heddle("cluster status").ok()?;
+    let events = office.heddle("events").ok()?;
+    ensure!(!events.contains("repaired"), "{events}");
 
     second.stop(false)?;
     first.stop(false)?;

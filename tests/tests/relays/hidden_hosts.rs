@@ -164,6 +164,6 @@ pub fn small_mtus_and_host_firewalls_are_no_obstacle() -> Result {
     expect_output(
         &homes.a,
         "doctor --json",
-        "check that UDP port 7950 is open on server and on the path",
+        "packets from this node to UDP port 7950 of server are lost",
     )
 }

@@ -43,7 +43,7 @@ pub struct TunnelSummary {
     pub has_ipv6: bool,
     /// See [`TunnelState::transit`].
     pub transit: Option<Arc<Transit>>,
-    /// A hash of the keys of all nodes.
+    /// A hash of the keys of all nodes, of the relays and of the choices between them.
     pub keys_hash: u64,
     /// Whether a peer is replacing its key.
     pub has_rotating_peer: bool,
@@ -132,6 +132,7 @@ impl Encryptor {
         for keys in peer_keys().chain([state.own]) {
             keys.hash(&mut hasher);
         }
+        (&state.transit, &state.detours).hash(&mut hasher);
         let lacks_handshakes = state.lacks_handshakes(peers);
         self.lacks_handshakes = lacks_handshakes.contains(&true);
         TunnelSummary {
