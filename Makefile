@@ -169,7 +169,7 @@ cargo-install: compiler # The programs of the last commit, as `cargo install` bu
 	--debug --root $(TOOLS)/user/.cargo --target-dir $(TOOLS)/cargo
 
 # The suites whose cases depend on features that some kernels lack.
-KERNEL_SUITES := bridge encryption fast_path flow_log join links missing_modules multicast network_policy overlay portmap without_ipv6
+KERNEL_SUITES := bridge encryption fast_path flow_log join links missing_modules multicast network_policy networks overlay portmap without_ipv6
 # A complete run leaves out these cases. They take minutes in an emulated machine, and common kernels have their features.
 SLOW_CASES := gigabytes differential:: diagnosis:: rules_of_every_proxy_mode tap:: macvlan::add_is_undone macvlan::del_ macvlan::concurrent macvlan::check
 

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 
 use crate::{Code, Error, Result};
 
+/// The key for the networks of a container. Every plugin accepts it.
+pub const NETWORKS_ARGUMENT: &str = "HEDDLE_NETWORKS";
+
 /// The value of `CNI_ARGS`, not yet parsed: plugins that do not use it must accept any value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CniArgs(String);
@@ -21,8 +24,13 @@ impl CniArgs {
 
     /// The value of the last pair with this key, whatever the other pairs are.
     pub fn value(&self, key: &str) -> Option<&str> {
-        let mut pairs = self.0.rsplit(';');
-        pairs.find_map(|pair| pair.strip_prefix(key)?.strip_prefix('='))
+        self.values(key).last()
+    }
+
+    /// The values of all pairs with this key.
+    pub fn values<'a>(&'a self, key: &str) -> impl Iterator<Item = &'a str> {
+        let pairs = self.0.split(';');
+        pairs.filter_map(move |pair| pair.strip_prefix(key)?.strip_prefix('='))
     }
 
     /// Parses `K=V;K=V` and returns the pairs whose keys are in `known`. Keys are case-sensitive; the last of several equal
@@ -53,7 +61,7 @@ impl CniArgs {
                 };
             } else if known.contains(&key) {
                 found.insert(key.to_owned(), value.to_owned());
-            } else {
+            } else if key != NETWORKS_ARGUMENT {
                 unknown.push(pair);
             }
         }

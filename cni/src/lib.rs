@@ -28,17 +28,20 @@
 //!
 //! Shared:
 //! - `error`: [`Error`] and its codes
+//! - [`networks`]: the networks of a container; [`admission`], [`daemon`]: requests to the daemon
 //! - `version`: versions of the protocol
 //! - `names`, `cidr`: validation of names and addresses
 //! - `go_json`: deserialization by the rules of Go
 //! - [`files`]: atomic replacement of files, and reading with a size limit
 
+pub mod admission;
 mod args;
 mod attachment;
 mod call;
 mod cidr;
 mod command;
 mod conf;
+pub mod daemon;
 pub mod delegate;
 mod environment;
 mod error;
@@ -52,6 +55,7 @@ pub mod identity;
 pub mod in_place;
 mod names;
 pub mod netavark;
+pub mod networks;
 mod result;
 pub mod runtime;
 mod serve;

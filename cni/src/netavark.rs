@@ -5,6 +5,7 @@
 
 mod network;
 mod request;
+mod siblings;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -63,7 +64,8 @@ fn read_stdin() -> Result<Value> {
 
 fn setup(request: &Request) -> Result<Value> {
     let list = load(&request.conflist)?;
-    let (runtime, conf) = (runtime(), request.runtime_conf(&list.name)?);
+    let (runtime, mut conf) = (runtime(), request.runtime_conf(&list.name)?);
+    siblings::adapt(&runtime, &list, &mut conf);
     // netavark omits the teardown if the namespace is gone, and podman starts the container again with the same id.
     if !matches!(runtime.cached_result(&list, &conf), Ok(None)) {
         let without_netns = RuntimeConf {
@@ -72,12 +74,17 @@ fn setup(request: &Request) -> Result<Value> {
         };
         runtime.del(&list, &without_netns)?;
     }
-    let result = match add(&runtime, &list, &conf) {
+    let mut result = match add(&runtime, &list, &conf) {
         // A removed container without teardown may have the address or a port.
         Err(_) if delete_orphans(&runtime, &list) > 0 => add(&runtime, &list, &conf),
         result => result,
-    };
-    Ok(status(&result?))
+    }?;
+    if let Some(server) = siblings::name_server(&conf)
+        && result.ips.iter().any(|ip| ip.address.is_ipv4())
+    {
+        result.dns.nameservers = vec![server.clone()];
+    }
+    Ok(status(&result))
 }
 
 /// No teardown follows a failed setup, so this reverts it.
@@ -114,7 +121,14 @@ fn teardown(request: &Request) -> Result<()> {
     let list = list.or_else(|| cache::conflist(&runtime.cache_dir, &request.attachment));
     // Without both, no setup has succeeded.
     list.map_or(Ok(()), |list| {
-        runtime.del(&list, &request.runtime_conf(&list.name)?)
+        let conf = request.runtime_conf(&list.name)?;
+        runtime.del(&list, &conf)?;
+        if let Err(error) = siblings::hand_over_ports(&runtime, &list, &conf) {
+            warn(format_args!(
+                "cannot publish the ports through the container's other network: {error}"
+            ));
+        }
+        Ok(())
     })
 }
 

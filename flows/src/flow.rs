@@ -70,6 +70,6 @@ pub struct Reason {
     pub egress: Vec<Arc<str>>,
     /// The same for the server.
     pub ingress: Vec<Arc<str>>,
-    /// The guard that has dropped it.
+    /// The guard that has dropped it, or `no common network` or `internal network`.
     pub guard: Option<Arc<str>>,
 }

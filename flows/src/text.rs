@@ -4,6 +4,8 @@ use std::fmt;
 
 use policy::Protocol;
 
+use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
+
 use crate::end::End;
 use crate::flow::{Flow, Reason, Verdict};
 
@@ -49,6 +51,9 @@ impl fmt::Display for Verdict {
 /// For example `egress shop/dns; ingress shop/a, shop/b`. Empty without a policy or a guard.
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(reason @ (NO_COMMON_NETWORK | INTERNAL_NETWORK)) = self.guard.as_deref() {
+            return f.write_str(reason);
+        }
         let parts = [
             ("egress", &self.egress[..]),
             ("ingress", &self.ingress[..]),

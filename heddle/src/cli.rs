@@ -19,6 +19,7 @@ mod import;
 mod install;
 pub mod kubectl;
 mod names;
+mod networks;
 mod output;
 mod overview;
 mod period;
@@ -135,6 +136,8 @@ enum Command {
     },
     /// Show the names of the containers of all nodes, or add and remove a name
     Names(names::Names),
+    /// Show the networks of all nodes, with their containers
+    Networks(Format),
     /// Show the path to each peer; exit code 0 if all are established, otherwise 1
     Peers {
         #[command(flatten)]
@@ -373,6 +376,7 @@ impl Command {
             Self::Setup(command) => command.run(settings).await,
             Self::Gossip(command) => command.run(settings).await,
             Self::Docker(docker) => docker.run(settings).await,
+            Self::Networks(format) => networks::run(&settings.load_optional()?, format).await,
             Self::Names(names) => names.run(settings).await,
             Self::Flows(flows) => flows.run(&settings.load_optional()?, "/flows").await,
             Self::Remote(remote) => remote.run(settings).await,

@@ -6,11 +6,14 @@
 //! # Layout
 //! - `server`, `protocol`: the plugin socket, and the calls of Docker
 //! - `driver`, `endpoint`, `ports`: what each call does, and the state that it keeps
-//! - `api`, `network`: Docker's API, and the network `heddle` in it
+//! - `container`: what the endpoints of a container in several networks share
+//! - `api`, `network`, `catalog`: Docker's API, the driver's networks in it, and what their ids stand for
 //! - `upkeep`: what happens between calls: names, and removal of stale endpoints
 //! - `queries`: how the DNS queries of containers reach the daemon
 
 mod api;
+mod catalog;
+mod container;
 mod driver;
 mod endpoint;
 mod error;
@@ -25,12 +28,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cni::runtime::{Conflist, Runtime};
+use itertools::Itertools;
 use model::config::Config;
 use netlink::netns::Netns;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
+use self::catalog::Catalog;
 use self::driver::Driver;
 use self::endpoint::Endpoint;
 pub(crate) use self::endpoint::ID_PREFIX;
@@ -60,7 +65,7 @@ pub async fn run(config: &Config) -> Result<(), Error> {
     }
 }
 
-/// Removes the network from Docker, and what the driver has created on this node. Returns whether there was a network, which is
+/// Removes the networks from Docker, and what the driver has created on this node. Returns whether there was a network, which is
 /// unknown, and so false, if dockerd does not run.
 ///
 /// # Errors
@@ -126,6 +131,7 @@ pub(crate) fn containers_with_names(runtime: &Runtime, list: &Conflist) -> Vec<(
     let endpoints =
         endpoints.filter(|endpoint| endpoint.ips().any(|ip| endpoint.name_server(ip).is_some()));
     endpoints
+        .unique_by(|endpoint| endpoint.details.sandbox.clone())
         .filter_map(|endpoint| Some((endpoint.name()?.to_owned(), endpoint.sandbox()?)))
         .collect()
 }
@@ -138,6 +144,10 @@ fn start(config: &Config) -> Result<(Server, Upkeep), Error> {
         let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
     }
     let driver = Arc::new(Driver::new(config)?);
+    let catalog = Catalog::new(config);
     let upkeep = Upkeep::new(Arc::clone(&driver));
-    Ok((Server::new(listener, driver, upkeep.clone()), upkeep))
+    Ok((
+        Server::new(listener, driver, upkeep.clone(), catalog),
+        upkeep,
+    ))
 }

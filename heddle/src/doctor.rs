@@ -6,6 +6,7 @@
 mod attachments;
 mod conflist;
 mod connections;
+mod containers;
 mod context;
 mod daemon;
 mod drops;
@@ -19,6 +20,7 @@ mod leases;
 mod managers;
 mod masquerade;
 mod names;
+mod networks;
 mod paths;
 mod pods;
 mod problem;
@@ -105,6 +107,11 @@ const CHECKS: &[Check] = &[
         "names",
         names::check,
         "containers resolve the names of the cluster",
+    ),
+    (
+        "networks",
+        networks::check,
+        "no other interface bypasses them",
     ),
     (
         "attachments",

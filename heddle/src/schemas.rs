@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use model::socket::{electors, events, names};
+use model::socket::{electors, events, names, networks};
 use model::status;
 use schemars::{JsonSchema, schema_for};
 
@@ -39,6 +39,7 @@ fn json_output_is_documented() {
     expect_documented::<flows::Preview>("policy-preview");
     expect_documented::<Vec<gc::Leftover>>("gc");
     expect_documented::<Vec<pods::Pod>>("pods");
+    expect_documented::<Vec<networks::ListedNetwork>>("networks");
     expect_documented::<Vec<names::ListedName>>("names");
     expect_documented::<Vec<status::ListedService>>("services");
     expect_documented::<electors::ElectorsStatus>("electors");

@@ -7,6 +7,7 @@ mod bridge;
 mod guards;
 mod live;
 mod lookup;
+mod networks;
 mod node;
 mod peer;
 mod pod;
@@ -27,6 +28,7 @@ use netlink::{Handle, Link};
 
 pub use self::live::live;
 use self::lookup::{NODE, Pod};
+pub use self::networks::apply_networks;
 use self::node::NextStep;
 pub use self::result::{
     Backend, Counters, Hop, Live, Packet, Problem, Protocol, ProxyMode, Service, Trace,

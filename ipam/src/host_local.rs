@@ -19,10 +19,11 @@ mod store;
 use std::collections::HashSet;
 use std::net::IpAddr;
 
+use cni::networks::Networks;
 use cni::{AddResult, Attachment, Call, Code, Error, IpConfig, Plugin, Result};
 
 pub use self::lease::{Lease, Owner, read as read_lease, read_all as read_leases};
-pub use self::names::NameStore;
+pub use self::names::{LeaseDetails, NameStore};
 
 use self::conf::{Conf, DataDir};
 use self::store::Store;
@@ -38,11 +39,20 @@ impl Plugin for HostLocal {
 
     fn add(&self, call: &Call) -> Result<AddResult> {
         let conf = Conf::new(call)?;
+        let networks = Networks::of_args(&call.args)?;
         let mut store = Store::create(&conf.data_dir)?;
         let ips = allocate::allocate(&mut store, &conf, &call.attachment)?;
         if conf.data_dir.stores_names {
             let addresses = ips.iter().map(|(address, _)| address.ip());
-            store.name(&call.attachment, addresses, &name_sources::of_call(call));
+            let details = LeaseDetails {
+                names: name_sources::of_call(call),
+                networks,
+                ..Owner(call.attachment.clone()).into()
+            };
+            if let Err(error) = store.describe(addresses, &details) {
+                store.release(&call.attachment)?;
+                return Err(error);
+            }
         }
         Ok(AddResult {
             ips: ips

@@ -53,7 +53,15 @@ fn each_runtime_gives_its_names() {
     assert_eq!(names.read(address).unwrap(), ["web", "api"]);
     conf["runtimeConfig"] = json!({"aliases": "of another type"});
     add("type", "K8S_POD_NAME=", &conf);
-    assert_eq!(names.read_all().unwrap().len(), 5);
+    assert_eq!(
+        names
+            .read_all()
+            .unwrap()
+            .values()
+            .filter(|details| !details.names.is_empty())
+            .count(),
+        5
+    );
     assert_eq!(data_dir.addresses().len(), 7);
     assert_eq!(data_dir.read("10.0.0.2"), "podman\r\neth0");
 }

@@ -38,6 +38,11 @@ pub const POLICY_TABLE: Table = Table {
 };
 /// The prefix of the packets that [`POLICY_TABLE`] logs.
 pub const POLICY_LOG_PREFIX: &str = "policy";
+/// Our nftables table with the rules of networks. A table of the family `bridge` has the same name.
+pub const NETWORKS_TABLE: Table = Table {
+    family: Family::Inet,
+    name: "heddle_networks",
+};
 /// Our nftables table that translates the addresses of Services.
 pub const SERVICES_TABLE: Table = Table {
     family: Family::Inet,

@@ -76,10 +76,12 @@ catalog! {
     BGP_SERVICES = file("services.json", "8ead46c2");
     /// With a `layer2` pool: the addresses of load balancers that the nodes have to hold.
     ANNOUNCED = file("announced.json", "8ead46c2");
-    /// With `names`: a copy of the names of all nodes.
+    /// With `names`: a copy of the names and the networks of the containers of all nodes.
     NAMES = file("names.json", "8ead46c2");
     /// With `names`: the changes by `heddle names add` and `heddle names remove`.
     MANUAL_NAMES = file("manual-names.json", "8ead46c2");
+    /// With Docker: the network for which each of its ids stands, because its API does not answer while containers start at boot.
+    DOCKER_NETWORKS = file("docker-networks.json", "0.2.0");
     /// With `flow_history`: the recorded connections.
     FLOWS = file("flows.json.gz", "8ead46c2");
 }

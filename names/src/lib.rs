@@ -15,4 +15,4 @@ pub use self::index::{Entry, Index};
 pub use self::message::{MAGIC, MAX_DATAGRAM};
 pub use self::record::{Origin, Record, is_valid_name};
 pub use self::replica::{Counters, Output, PeerTable, Replica};
-pub use self::table::{MAX_TABLE_SIZE, Table};
+pub use self::table::{ESSENTIAL, MAX_TABLE_SIZE, Table};

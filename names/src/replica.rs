@@ -220,6 +220,11 @@ impl Replica {
         self.peers.get(&address)?.copy.as_ref()
     }
 
+    /// The table of this node that a peer holds, if that is known.
+    pub fn acknowledged(&self, address: IpAddr) -> Option<&Arc<Table>> {
+        self.peers.get(&address)?.acknowledged.as_ref()
+    }
+
     /// Whether the tables of all peers that are up have arrived or are overdue.
     pub fn is_complete(&self, now: Duration) -> bool {
         let mut peers = self.peers.values();

@@ -10,6 +10,9 @@ use crate::record::{Record, is_valid_name};
 /// The maximum size of a table in bytes: about 10,000 records with names of 15 characters.
 pub const MAX_TABLE_SIZE: usize = 256 * 1024;
 
+/// The start of names that a full table keeps before all others.
+pub const ESSENTIAL: &str = "-.";
+
 /// The hash of a table. It detects damage and divergence, and authenticates nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Hash([u8; 8]);
@@ -38,7 +41,7 @@ impl Table {
         records.sort_unstable();
         records.dedup_by_key(|record| record.key());
         let count = records.len();
-        records.sort_by_key(|record| record.origin);
+        records.sort_by_key(|record| (!record.name.starts_with(ESSENTIAL), record.origin));
         let mut bytes = Vec::new();
         records.retain(|record| {
             record.encode(&mut bytes);
@@ -79,6 +82,13 @@ impl Table {
     /// All records, sorted.
     pub fn records(&self) -> impl Iterator<Item = Record<'_>> {
         self.records_from(0)
+    }
+
+    /// The records whose names begin with [`ESSENTIAL`]. Only names that begin with a hyphen are sorted before them.
+    pub fn essential_records(&self) -> impl Iterator<Item = Record<'_>> {
+        self.records()
+            .take_while(|record| record.name.starts_with('-'))
+            .filter(|record| record.name.starts_with(ESSENTIAL))
     }
 
     /// The records of a name.

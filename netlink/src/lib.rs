@@ -39,6 +39,7 @@ mod handle;
 pub mod link;
 mod mac;
 mod monitor;
+pub mod multihoming;
 mod neighbour;
 pub mod netns;
 mod nexthop;

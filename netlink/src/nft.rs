@@ -32,7 +32,7 @@ pub use inet::IpFamily;
 pub use self::chain::{Chain, ChainInfo, Hook};
 pub use self::element::{Element, Value};
 pub use self::expr::concatenation::{Concatenation, KeyPart};
-pub use self::expr::dns::DNS_MARK;
+pub use self::expr::dns::{DNS_MARK, DNS_REPEAT_MARK};
 pub use self::expr::frame::FrameSource;
 pub use self::expr::service::ServiceKey;
 pub use self::expr::{Expr, Op};

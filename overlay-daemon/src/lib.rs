@@ -32,6 +32,7 @@ mod load_balancer;
 mod membership;
 mod multicast;
 mod names;
+mod networks;
 pub mod nft;
 mod overlay;
 mod peers;

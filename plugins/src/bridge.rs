@@ -7,6 +7,7 @@ mod check;
 mod conf;
 mod device;
 mod gateway;
+mod networks;
 mod node_status;
 mod port;
 mod vlan_gateway;
@@ -100,6 +101,7 @@ impl Plugin for Bridge {
 }
 
 fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<AddResult> {
+    let requested = networks::requested(call, conf)?;
     let netns = pod_netns::open(call)?;
     let ipam = Ipam::from_conf(call)?;
     let mut host = Handle::new().map_err(kernel)?;
@@ -116,6 +118,7 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
         None => AddResult::default(),
     };
     let gateways = gateway::plan(&mut host, conf, &bridge, &mut result)?;
+    let additional = networks::admit(conf, requested, &netns, &result)?;
 
     let addresses: Vec<IpNetwork> = result.ips.iter().map(|ip| ip.address).collect();
     let ips: Vec<_> = addresses.iter().map(IpNetwork::ip).collect();
@@ -161,9 +164,11 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
             mac: announcement.derived_mac,
         };
         // The port is set up last, when it has a carrier: the bridge then updates the state of all ports once instead of three times.
-        let index = interface.configure(&mut handle, &result, || {
-            port::set_up(&mut host, &veth.host_name)
-        })?;
+        let connect = || port::set_up(&mut host, &veth.host_name);
+        let index = match &additional {
+            Some(additional) => networks::configure(&interface, &mut handle, additional, connect)?,
+            None => interface.configure(&mut handle, &result, connect)?,
+        };
         pod = Some((handle, index));
     }
     if conf.ip_masq && !addresses.is_empty() {

@@ -1,9 +1,6 @@
 //! Announces a new pod to the daemon, which returns when the NetworkPolicies for it are in force (configuration key `policySocket`).
 
-use std::io::{Read, Write};
-use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::time::Duration;
 
 use cni::{Call, Code, Error, Result};
 use ipnetwork::IpNetwork;
@@ -12,10 +9,6 @@ use serde_json::json;
 
 /// The `CNI_ARGS` that identify a pod in Kubernetes.
 const IDENTITY: [&str; 3] = ["K8S_POD_UID", "K8S_POD_NAMESPACE", "K8S_POD_NAME"];
-/// Slightly more than the time after which the daemon gives up.
-const TIMEOUT: Duration = Duration::from_secs(6);
-/// Maximum length of a response in bytes.
-const MAX_RESPONSE: u64 = 64 * 1024;
 
 /// Whether the bridge must not forward frames between the ports of pods, because netfilter would not see them. If it does, isolated
 /// ports would drop packets to Services (`overlay-daemon/src/policy/ports.rs`).
@@ -43,29 +36,11 @@ pub fn announce(socket: &Path, call: &Call, addresses: &[IpNetwork]) -> Result<(
             ),
         )
     };
-    let response = request(socket, &pod.to_string()).map_err(|error| failed(&error))?;
-    let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
-    match head.split(' ').nth(1) {
-        Some("204") => Ok(()),
-        Some("503") => Err(failed(&body)),
+    match cni::daemon::post(socket, "/pods", &pod).map_err(|error| failed(&error))? {
+        (204, _) => Ok(()),
+        (503, cause) => Err(failed(&cause)),
         _ => Err(failed(
             &"the heddle daemon does not support NetworkPolicies",
         )),
     }
-}
-
-fn request(socket: &Path, body: &str) -> std::io::Result<String> {
-    let mut stream = UnixStream::connect(socket)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.set_write_timeout(Some(TIMEOUT))?;
-    let length = body.len();
-    stream.write_all(
-        format!(
-            "POST /pods HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}"
-        )
-        .as_bytes(),
-    )?;
-    let mut response = String::new();
-    stream.take(MAX_RESPONSE).read_to_string(&mut response)?;
-    Ok(response)
 }

@@ -18,6 +18,7 @@
 //! # Layout
 //! In reading order; each module uses only those listed after it.
 //!
+//! - [`isolation`]: the networks of plain hosts, as objects for the compiler
 //! - `compiler`: [`Compiler`], the entry
 //! - `chains`: classes of pods and their chains
 //! - `sets`: sets in use and their members; `index` finds the sets for a pod
@@ -43,6 +44,7 @@ mod definition;
 mod direction;
 mod elements;
 mod index;
+pub mod isolation;
 mod names;
 mod network;
 mod object;

@@ -7,6 +7,7 @@ mod cost;
 mod equivalence;
 mod fixtures;
 mod impossible;
+mod isolation;
 mod mirror;
 mod oracle;
 mod properties;

@@ -1,7 +1,7 @@
 //! The DNS server on the gateway address: its answers, its clients, and its restarts.
 mod lifecycle;
 mod resolvers;
-mod testbed;
+pub mod testbed;
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};

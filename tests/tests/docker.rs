@@ -5,6 +5,7 @@ mod crowd;
 mod lifecycle;
 mod mistakes;
 mod names;
+mod networks;
 mod ports;
 mod site;
 
@@ -23,6 +24,8 @@ pub fn cases() -> Vec<Case> {
         current_one_with_systemd_resolved: both(),
         debians_with_a_remote_resolver,
         debians_with_systemd_resolved: resolved::NEEDS,
+        networks::current_one_isolates_them: both(),
+        networks::debians_isolates_them,
         addresses::node_without_ipv4_has_containers: [Release::NEED],
         addresses::node_without_ipv6_has_containers: [Release::NEED],
         crowd::first_queries_succeed_with_the_current_one: both(),

@@ -38,6 +38,7 @@ mod multicast;
 mod names;
 mod netavark;
 mod network_policy;
+mod networks;
 mod nomad;
 mod overlay;
 mod podman;
@@ -93,6 +94,7 @@ fn main() -> ExitCode {
         ("missing_modules", missing_modules::cases()),
         ("multicast", multicast::cases()),
         ("names", names::cases()),
+        ("networks", networks::cases()),
         ("netavark", netavark::cases()),
         ("network_policy", network_policy::cases()),
         ("nomad", nomad::cases()),

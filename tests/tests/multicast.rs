@@ -1,5 +1,5 @@
 //! Multicast between the pods of different nodes.
-mod groups;
+pub mod groups;
 
 use std::net::{IpAddr, TcpStream, UdpSocket};
 

@@ -1,5 +1,6 @@
 //! The network driver for podman 5: with podman and netavark as `heddle install` sets them up, and with requests that podman does not
 //! send on demand.
+mod networks;
 mod requests;
 
 use std::net::{IpAddr, SocketAddr};
@@ -21,22 +22,30 @@ pub fn cases() -> Vec<Case> {
     cases![
         NEEDS.into_iter().chain(programs);
         containers_are_connected_from_installation_to_removal: podman::NEEDS_5,
+        networks::containers_have_several: podman::NEEDS_5,
         requests::failures_leave_nothing_behind,
     ]
 }
 
-fn containers_are_connected_from_installation_to_removal() -> Result {
+/// Two nodes, the first with podman and the driver.
+fn cluster_with_podman() -> Result<(Cluster, Podman)> {
     let mut cluster = Cluster::new(&gossip_config(&["192.0.1.11"], "names = true"))?;
     cluster.members.remove(1);
     cluster.start()?;
     cluster.ready()?;
-    let (host, other) = (&cluster.members[0], &cluster.members[1]);
-    let db = other.add_pod_with_args("db", "IgnoreUnknown=1;K8S_POD_NAME=db")?;
+    let host = &cluster.members[0];
     // The installer writes to this directory, which nodes share with the host.
     sh(host.node.space(), "mount -t tmpfs lab /usr/local")?;
     let output = install(host, &format!("--from {}", find::heddle_cni()?.display()))?;
     ensure!(output.contains("\"heddle\" for podman 5"), "{output}");
     let podman = Podman::version_5(&host.node)?;
+    Ok((cluster, podman))
+}
+
+fn containers_are_connected_from_installation_to_removal() -> Result {
+    let (cluster, podman) = cluster_with_podman()?;
+    let (host, other) = (&cluster.members[0], &cluster.members[1]);
+    let db = other.add_pod_with_args("db", "IgnoreUnknown=1;K8S_POD_NAME=db")?;
 
     let [v4, v6] = free_addresses(host)?;
     let options = format!(

@@ -17,6 +17,7 @@ use lab::{Case, Need, Result, Space, cases, wait};
 
 use crate::compatibility::programs::BEFORE;
 use crate::compatibility::upgrade::encrypted_cluster_is_upgraded_and_returns_without_loss;
+use crate::networks::containers::Containers;
 
 const DATAGRAM_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -27,6 +28,7 @@ pub fn cases() -> Vec<Case> {
         hidden_hosts::neighbours_use_their_local_addresses,
         hidden_hosts::small_mtus_and_host_firewalls_are_no_obstacle,
         public_addresses_work_with_encryption,
+        networks_are_isolated_through_a_relay,
         changes::direct_path_loses_no_packet,
         changes::relayed_path_loses_no_packet,
         failures::pair_outlives_its_relay_and_its_public_address,
@@ -41,6 +43,15 @@ pub fn cases() -> Vec<Case> {
 
 fn public_addresses_work_with_encryption() -> Result {
     crate::anywhere::sites_are_connected("--encrypt")
+}
+
+fn networks_are_isolated_through_a_relay() -> Result {
+    let mut homes = Homes::new(Nat::Random)?;
+    homes.form_cluster()?;
+    let mut all = Containers::of_two_projects(&homes.a, &homes.b)?;
+    all.connect(&homes.server, "proxy", "shop")?;
+    all.wait_for_matrix()?;
+    all["shop-web"].wait_for_answer("db", &[all["shop-db"].ipv4()])
 }
 
 /// A server, and the hosts `a` and `b` in two homes, which have the same private address.

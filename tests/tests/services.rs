@@ -3,7 +3,7 @@
 
 mod changes;
 mod continuity;
-mod diagnosis;
+pub mod diagnosis;
 mod health_ports;
 mod lifecycle;
 mod paths;

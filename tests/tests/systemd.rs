@@ -5,6 +5,7 @@ mod compose;
 mod host;
 mod names;
 mod nat;
+mod projects;
 mod restrictions;
 mod runtimes;
 mod shutdown;

@@ -1,23 +1,24 @@
-//! A network of podman with this driver. It only refers to a conflist, which determines addresses, routes and DNS.
+//! A network of podman with this driver. A conflist determines addresses, routes and DNS, and its name whom a container reaches.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::{Error, Result, format_json, go_json, identity};
+use crate::networks::{Access, Networks};
+use crate::{Error, Result, files, format_json, go_json, identity};
 
 /// The name of the driver, which is that of its file, and of the network that the installer creates.
 pub const DRIVER: &str = "heddle";
-/// The only option of a network.
+/// The name of the network in the cluster. Networks that 0.1.0 has created lack it, and remain the default network.
+const NAME_OPTION: &str = "name";
 const CONFLIST_OPTION: &str = "conflist";
 /// The conflist of the daemon, with its default `cni_conf_dir`.
 const DEFAULT_CONFLIST: &str = "/etc/cni/net.d/10-heddle.conflist";
 /// Keys of a network that would have no effect, with their options of `podman network create`.
-const UNSUPPORTED: [(&str, &str); 5] = [
+const UNSUPPORTED: [(&str, &str); 4] = [
     ("subnets", "--subnet"),
     ("routes", "--route"),
-    ("internal", "--internal"),
     ("network_dns_servers", "--dns"),
     ("network_interface", "--interface-name"),
 ];
@@ -36,7 +37,7 @@ pub fn network_file(conflist: Option<&Path>) -> Vec<u8> {
 }
 
 /// The command `create`: validates a new network, and returns it as podman is to store it.
-pub fn create(network: Value) -> Result<Value> {
+pub fn create(mut network: Value) -> Result<Value> {
     if !network.is_object() {
         return Err(Error::invalid_config("a network must be a JSON object"));
     }
@@ -47,8 +48,53 @@ pub fn create(network: Value) -> Result<Value> {
             )));
         }
     }
-    conflist(&network)?;
+    let path = conflist(&network)?;
+    if network["name"].as_str().is_some_and(|name| name != DRIVER) && !is_foreign(&path) {
+        let mut options = options(&network)?;
+        options
+            .entry(NAME_OPTION.to_owned())
+            .or_insert_with(|| network["name"].as_str().unwrap_or_default().to_owned());
+        network["options"] = json!(options);
+    }
+    networks(&network)?;
     Ok(without_services_of_podman(network))
+}
+
+/// Whether a conflist is that of the user, for which no daemon isolates networks.
+fn is_foreign(conflist: &Path) -> bool {
+    let list = files::read_text(conflist)
+        .ok()
+        .and_then(|text| serde_json::from_str(&text).ok());
+    list.is_some_and(|list: Value| list["plugins"][0]["statusFile"].is_null())
+}
+
+/// The network of the cluster for which this one stands.
+pub fn networks(network: &Value) -> Result<Networks> {
+    let access = Access::of_flag(network["internal"] == true);
+    match options(network)?.get(NAME_OPTION) {
+        Some(name) => {
+            Networks::single(name, access).map_err(|error| Error::invalid_config(error.to_string()))
+        }
+        None if access == Access::Internal => Err(Error::invalid_config(format!(
+            "--internal needs the daemon's conflist and another name than {DRIVER:?}: remove the option"
+        ))),
+        None => Ok(Networks::default()),
+    }
+}
+
+fn options(network: &Value) -> Result<BTreeMap<String, String>> {
+    let options: BTreeMap<String, String> = go_json::from_path(network, &["options"])
+        .map_err(|error| Error::invalid_config(error.to_string()))?
+        .unwrap_or_default();
+    match options
+        .keys()
+        .find(|key| ![CONFLIST_OPTION, NAME_OPTION].contains(&key.as_str()))
+    {
+        Some(unknown) => Err(Error::invalid_config(format!(
+            "the driver {DRIVER} has no option {unknown:?}: its options are {CONFLIST_OPTION:?} and {NAME_OPTION:?}"
+        ))),
+        None => Ok(options),
+    }
 }
 
 /// podman must neither assign addresses nor start aardvark-dns.
@@ -60,17 +106,7 @@ fn without_services_of_podman(mut network: Value) -> Value {
 
 /// The path of the network's conflist.
 pub fn conflist(network: &Value) -> Result<PathBuf> {
-    let options = go_json::from_path(network, &["options"]);
-    let mut options: BTreeMap<String, String> = options
-        .map_err(|error| Error::invalid_config(error.to_string()))?
-        .unwrap_or_default();
-    let path = options.remove(CONFLIST_OPTION);
-    if let Some(unknown) = options.keys().next() {
-        return Err(Error::invalid_config(format!(
-            "the driver {DRIVER} has no option {unknown:?}: its only option is {CONFLIST_OPTION:?}"
-        )));
-    }
-    match path {
+    match options(network)?.remove(CONFLIST_OPTION) {
         None => Ok(DEFAULT_CONFLIST.into()),
         Some(path) if path.starts_with('/') => Ok(path.into()),
         Some(path) => Err(Error::invalid_value(
@@ -97,12 +133,23 @@ mod tests {
     }
 
     #[test]
+    fn only_new_networks_are_isolated() {
+        let network = json!({"name": "shop"});
+        assert!(networks(&network).unwrap().are_default());
+        assert_eq!(
+            networks(&create(network).unwrap()).unwrap().to_string(),
+            "shop"
+        );
+    }
+
+    #[test]
     fn settings_without_effect_are_rejected() {
         for (network, text) in [
             (json!({"subnets": [{"subnet": "10.0.0.0/8"}]}), "--subnet"),
             (json!({"internal": true}), "--internal"),
             (json!({"options": {"mtu": "1400"}}), "no option \"mtu\""),
             (json!({"options": {"conflist": "a"}}), "absolute path"),
+            (json!({"name": "a.b"}), "not the name of a network"),
             (json!([]), "JSON object"),
         ] {
             let error = create(network).unwrap_err();

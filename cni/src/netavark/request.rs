@@ -6,9 +6,12 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::network;
+use crate::networks::{self, Networks};
 use crate::runtime::RuntimeConf;
 use crate::{Attachment, Error, Result, go_json, names};
 
+/// The capability for published ports.
+pub const PORTS: &str = "portMappings";
 /// The maximum number of published ports, after the expansion of ranges and protocols.
 const MAX_PORTS: usize = 65_536;
 /// The maximum length of a value in `CNI_ARGS`.
@@ -19,6 +22,7 @@ const MAX_ARG_LENGTH: usize = 255;
 pub struct Request {
     pub attachment: Attachment,
     pub conflist: PathBuf,
+    networks: Networks,
     netns: PathBuf,
     raw: Raw,
 }
@@ -66,6 +70,7 @@ impl Request {
                 ifname: raw.network_options.interface_name.clone(),
             },
             conflist: network::conflist(&document["network"])?,
+            networks: network::networks(&document["network"])?,
             netns: netns.into(),
             raw,
         })
@@ -76,8 +81,8 @@ impl Request {
         let mut capability_args = Map::new();
         let aliases = &self.raw.network_options.aliases;
         capability_args.insert("aliases".into(), json!({network: aliases}));
-        if !self.raw.port_mappings.is_empty() {
-            capability_args.insert("portMappings".into(), self.port_mappings()?.into());
+        if !self.raw.port_mappings.is_empty() && !self.networks.are_internal() {
+            capability_args.insert(PORTS.into(), self.port_mappings()?.into());
         }
         Ok(RuntimeConf {
             attachment: self.attachment.clone(),
@@ -94,6 +99,9 @@ impl Request {
         // A container works without a name.
         if is_valid(&self.raw.container_name) {
             args.push(("K8S_POD_NAME".into(), self.raw.container_name.clone()));
+        }
+        if !self.networks.are_default() {
+            args.push((networks::ARGUMENT.into(), self.networks.to_string()));
         }
         let options = &self.raw.network_options;
         // `podman network reload` appends the current addresses to the requested ones.

@@ -146,10 +146,29 @@ pub(super) fn remove(cache_dir: &Path, network: &str, attachment: &Attachment) {
 
 /// All cached attachments to `network`, sorted by file name. Unreadable files are ignored.
 pub(super) fn attachments(cache_dir: &Path, network: &str) -> Vec<RuntimeConf> {
+    attachments_in(cache_dir, network, "")
+}
+
+/// Those of one container. The files of others are not read.
+pub(crate) fn attachments_of(
+    cache_dir: &Path,
+    network: &str,
+    container_id: &str,
+) -> Vec<RuntimeConf> {
+    let mut found = attachments_in(cache_dir, network, &format!("{network}-{container_id}-"));
+    found.retain(|conf| conf.attachment.container_id == container_id);
+    found
+}
+
+fn attachments_in(cache_dir: &Path, network: &str, file_prefix: &str) -> Vec<RuntimeConf> {
     let Ok(dir) = fs::read_dir(cache_dir.join("results")) else {
         return Vec::new();
     };
-    let mut files: Vec<PathBuf> = dir.flatten().map(|entry| entry.path()).collect();
+    let mut files: Vec<PathBuf> = dir
+        .flatten()
+        .filter(|entry| entry.file_name().to_string_lossy().starts_with(file_prefix))
+        .map(|entry| entry.path())
+        .collect();
     files.sort();
     files
         .iter()

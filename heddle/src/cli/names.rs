@@ -71,7 +71,7 @@ impl Names {
     }
 }
 
-async fn request(config: &Config, method: Method, path: &str) -> Result<Bytes> {
+pub(super) async fn request(config: &Config, method: Method, path: &str) -> Result<Bytes> {
     let response = client::request(&config.run_dir, method, path).await;
     match response.map_err(Failure::unavailable)? {
         (status, body) if status.is_success() => Ok(body),

@@ -24,6 +24,7 @@ const GROUPS: [Group; 5] = [
         ("peers", "Show the path to each peer"),
         ("pods", "Show the pods of this node"),
         ("names", "Show, add or remove the names of containers"),
+        ("networks", "Show the networks with their containers and hosts"),
         ("services", "Show the Services that this node implements"),
         ("policy", "Show, trace, preview or suggest NetworkPolicies"),
         ("bgp", "Show the sessions with BGP peers"),

@@ -26,6 +26,7 @@ pub async fn run(
     let status = client::get(&config.run_dir, "/status").await;
     let names = services::names(config, ends[1]).await;
     let mut trace = trace::trace(config, status.as_ref().ok(), &names, ends, packet)?;
+    trace::apply_networks(config, status.as_ref().ok(), &mut trace, packet).await;
     if live {
         trace::live(&config.network, &mut trace, ends[0], packet)?;
     }

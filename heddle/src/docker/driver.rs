@@ -3,8 +3,8 @@
 //! | call | action |
 //! |---|---|
 //! | RequestAddress | ADD, for all families at the first request |
-//! | CreateEndpoint | records Docker's id, and the servers of `--dns` |
-//! | Join | redirects the DNS queries |
+//! | CreateEndpoint | records Docker's id, the network, and the servers of `--dns` |
+//! | Join | waits for the rules of the networks, adds an additional interface, and redirects the DNS queries |
 //! | ProgramExternalConnectivity, RevokeExternalConnectivity | holds and releases the ports; ADD and DEL of `portmap` |
 //! | DeleteEndpoint; ReleaseAddress without CreateEndpoint | DEL |
 //!
@@ -18,21 +18,23 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use cni::networks::Networks;
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
 use cni::{Attachment, identity};
-use ipam::{Lease, NameStore, Owner};
+use ipam::NameStore;
 use ipnetwork::IpNetwork;
-use model::config::Config;
+use model::config::{Config, SOCKET};
 use model::host::leases;
 use netlink::netns::Netns;
 use netlink::{Handle, Mac, link};
 use tracing::{debug, info, warn};
 
+use super::container::Container;
 use super::endpoint::Endpoint;
 use super::error::Error;
 use super::ports::HeldPorts;
-use super::protocol::{Join, NewEndpoint, PortBinding};
-use super::queries;
+use super::protocol::{Join, NewEndpoint, PoolId, PortBinding};
+use super::queries::{self, Existing};
 use crate::port_mapping::{self, PortMapping};
 use crate::runtime;
 
@@ -45,12 +47,21 @@ pub struct Driver {
     conflist: PathBuf,
     disabled_conflist: PathBuf,
     run_dir: PathBuf,
+    names_port: u16,
     runtime: Runtime,
     scratch: Netns,
     pub started: Instant,
     /// The time of the last call for each new endpoint. Also the lock for all changes.
     recent: Mutex<BTreeMap<Attachment, Instant>>,
     ports: Mutex<BTreeMap<Attachment, HeldPorts>>,
+}
+
+/// The result of Join.
+#[derive(Debug)]
+pub struct Joined {
+    pub endpoint: Endpoint,
+    /// Whether its additional interface has to wait for the container's namespace.
+    pub is_deferred: bool,
 }
 
 impl Driver {
@@ -60,6 +71,7 @@ impl Driver {
             conflist: config.conflist_path(),
             disabled_conflist: config.disabled_conflist_path(),
             run_dir: config.run_dir.clone(),
+            names_port: config.names_port,
             runtime: runtime::local(),
             scratch: Netns::create(Path::new(SCRATCH))?,
             started: Instant::now(),
@@ -105,12 +117,12 @@ impl Driver {
     pub fn request_address(
         &self,
         mac: Mac,
-        pool: IpNetwork,
+        pool: PoolId,
         wanted: Option<IpAddr>,
     ) -> Result<IpNetwork, Error> {
         let mut recent = self.lock();
         let list = self.conflist()?;
-        let is_of_pool = |address: &IpAddr| address.is_ipv4() == pool.is_ipv4();
+        let is_of_pool = |address: &IpAddr| address.is_ipv4() == pool.cidr.is_ipv4();
         let mut endpoints = self.delete_stale(&list, |_| false)?.into_iter();
         let endpoint = match endpoints.find(|endpoint| endpoint.has_mac(mac)) {
             Some(other) if other.details.id.is_some() => return Err(Error::MacInUse(mac)),
@@ -121,16 +133,16 @@ impl Driver {
                 let kept = own.leased().filter(|address| !is_of_pool(address));
                 self.add(
                     &list,
-                    Endpoint::new(mac, &Vec::from_iter(kept.chain(wanted))),
+                    Endpoint::new(mac, pool, &Vec::from_iter(kept.chain(wanted))),
                 )?
             }
-            None => self.add(&list, Endpoint::new(mac, wanted.as_slice()))?,
+            None => self.add(&list, Endpoint::new(mac, pool, wanted.as_slice()))?,
         };
         recent.insert(endpoint.conf.attachment, Instant::now());
         let mut addresses = endpoint.result.ips.iter().map(|ip| ip.address);
         addresses
             .find(|address| is_of_pool(&address.ip()))
-            .ok_or(Error::NoFamily(if pool.is_ipv4() {
+            .ok_or(Error::NoFamily(if pool.cidr.is_ipv4() {
                 "IPv4"
             } else {
                 "IPv6"
@@ -142,7 +154,31 @@ impl Driver {
         self.delete(|it| it.details.id.is_none() && it.leased().any(|leased| leased == address))
     }
 
-    pub fn create_endpoint(&self, new: NewEndpoint) -> Result<(), Error> {
+    pub fn is_of_user(&self, mac: Mac) -> Result<bool, Error> {
+        let _lock = self.lock();
+        Ok(self
+            .find(|endpoint| endpoint.has_mac(mac))?
+            .1
+            .details
+            .is_of_user)
+    }
+
+    /// Docker's ids of the networks with endpoints, except for `heddle`.
+    pub fn network_ids(&self) -> Result<BTreeSet<String>, Error> {
+        let _lock = self.lock();
+        let endpoints = Endpoint::all(&self.runtime, &self.stored_conflist()?);
+        Ok(endpoints
+            .into_iter()
+            .filter_map(|endpoint| endpoint.details.network_id)
+            .collect())
+    }
+
+    /// `networks` is `None` for Docker's network `heddle`.
+    pub fn create_endpoint(
+        &self,
+        new: NewEndpoint,
+        networks: Option<Networks>,
+    ) -> Result<(), Error> {
         new.options.validate()?;
         let mut recent = self.lock();
         let mac = new.interface.mac;
@@ -151,6 +187,8 @@ impl Driver {
             return Err(Error::MacInUse(mac));
         }
         endpoint.details.id = Some(new.id);
+        endpoint.details.network_id = networks.is_some().then_some(new.network_id);
+        endpoint.details.networks = networks.unwrap_or_default();
         let servers = new.options.name_servers.iter();
         endpoint.details.dns = Some(servers.filter_map(|server| server.parse().ok()).collect());
         endpoint.details.has_ipv6 = new.interface.ipv6.is_some();
@@ -158,29 +196,80 @@ impl Driver {
         Ok(endpoint.save(&self.runtime, &list)?)
     }
 
-    pub fn join(&self, join: Join) -> Result<Endpoint, Error> {
-        let _lock = self.lock();
-        let (list, mut endpoint) = self.find(|endpoint| endpoint.has_id(&join.id))?;
+    pub fn join(&self, join: Join) -> Result<Joined, Error> {
+        let lock = self.lock();
+        let list = self.stored_conflist()?;
+        let mut all = Endpoint::all(&self.runtime, &list);
+        let mut endpoint = all
+            .extract_if(.., |endpoint| endpoint.has_id(&join.id))
+            .next()
+            .ok_or(Error::UnknownEndpoint)?;
         endpoint.details.sandbox = Some(join.sandbox);
+        let earlier = Container::of(&endpoint, &all);
+        endpoint.details.is_additional = earlier.is_some();
         endpoint.save(&self.runtime, &list)?;
-        self.publish_servers(&Endpoint::all(&self.runtime, &list));
-        let joined = endpoint.clone();
-        // Containers work without names, and `collect` tries again.
-        let report =
-            |error: Error| warn!(%error, "a container cannot resolve the names of other nodes");
-        if queries::redirect(&endpoint).map_err(report) == Ok(false) {
-            let wait = move || queries::redirect_when_mounted(&endpoint).map_err(report);
-            thread::Builder::new()
-                .spawn(wait)
-                .map_err(Error::io("start a thread"))?;
+        all.push(endpoint.clone());
+        self.publish_servers(&all);
+        // Other containers need not wait for the daemon. Docker makes one call at a time for this one.
+        drop(lock);
+        let container = Container::of(&endpoint, &all).ok_or(Error::UnknownEndpoint)?;
+        container.admit(&endpoint, &name_store(&list), &self.run_dir.join(SOCKET))?;
+        let is_deferred = self.equip(container, endpoint.clone())?;
+        // Docker publishes ports only through an endpoint with a gateway, and not through an internal one.
+        if is_deferred && earlier.is_some_and(|earlier| earlier.is_internal()) {
+            self.publish(&join.id, &join.options.ports)?;
         }
-        Ok(joined)
+        Ok(Joined {
+            endpoint,
+            is_deferred,
+        })
     }
 
-    /// Replaces the published ports.
+    /// Prepares the container's namespace for a new endpoint, as soon as it exists. Returns whether an interface has to wait for that.
+    fn equip(&self, container: Container, new: Endpoint) -> Result<bool, Error> {
+        let (port, is_additional) = (self.names_port, new.details.is_additional);
+        // The threads of several endpoints run in any order.
+        let existing = if is_additional {
+            Existing::Replace
+        } else {
+            Existing::Keep
+        };
+        let redirect = move |container: &Container| {
+            // Containers work without names, and `collect` tries again.
+            queries::redirect(container, port, existing)
+                .inspect_err(
+                    |error| warn!(%error, "a container cannot resolve the names of other nodes"),
+                )
+                .unwrap_or(true)
+        };
+        let connect =
+            move |container: &Container| Ok(!is_additional || container.add_interface(&new)?);
+        if redirect(&container) && connect(&container)? {
+            return Ok(false);
+        }
+        let wait = move || {
+            let done = container
+                .when_started(|| Ok(redirect(&container)))
+                .and_then(|()| container.when_started(|| connect(&container)));
+            done.inspect_err(|error| warn!(%error, "cannot complete the network of a container"))
+        };
+        thread::Builder::new()
+            .spawn(wait)
+            .map_err(Error::io("start a thread"))?;
+        Ok(is_additional)
+    }
+
+    /// Replaces the published ports, unless [`Driver::join`] has given them to another endpoint of the container.
     pub fn publish(&self, id: &str, bindings: &[PortBinding]) -> Result<(), Error> {
         let _lock = self.lock();
         let (list, mut endpoint) = self.find(|endpoint| endpoint.has_id(id))?;
+        let is_taken = || {
+            Container::of(&endpoint, &Endpoint::all(&self.runtime, &list))
+                .is_some_and(|container| container.publishes_beside(&endpoint))
+        };
+        if endpoint.details.networks.are_internal() || !bindings.is_empty() && is_taken() {
+            return Ok(());
+        }
         self.ports().remove(&endpoint.conf.attachment);
         let held = HeldPorts::take(bindings)?;
         let arguments = &mut endpoint.conf.capability_args;
@@ -206,16 +295,12 @@ impl Driver {
         let (list, mut endpoint) = self.find(|endpoint| endpoint.has_id(id))?;
         let relative = names.iter().map(|name| endpoint.without_domain(name));
         let relative: Vec<_> = relative.map(str::to_owned).collect();
-        let store = NameStore::new(&leases::directory(&list.name));
+        let store = name_store(&list);
         for ip in endpoint
             .ips()
             .filter(|ip| endpoint.name_server(ip).is_some())
         {
-            let lease = Lease {
-                address: ip.address.ip(),
-                owner: Some(Owner(endpoint.conf.attachment.clone())),
-            };
-            let stored = store.set(&lease, &relative);
+            let stored = store.set(&endpoint.lease(ip.address.ip()), &relative);
             stored.map_err(Error::io("store the names of a container"))?;
         }
         endpoint.set_name(names.first().map_or("", String::as_str));
@@ -245,10 +330,9 @@ impl Driver {
             is_unknown && !recent.contains_key(&endpoint.conf.attachment)
         })?;
         self.publish_servers(&endpoints);
-        for error in endpoints
-            .iter()
-            .filter_map(|endpoint| queries::redirect(endpoint).err())
-        {
+        for error in Container::all(&endpoints).filter_map(|container| {
+            queries::redirect(&container, self.names_port, Existing::Keep).err()
+        }) {
             debug!(%error, "cannot redirect the DNS queries of a container");
         }
         Ok(endpoints)
@@ -280,11 +364,17 @@ impl Driver {
             Err(Error::UnknownEndpoint) => return Ok(()),
             found => found?,
         };
-        if let Err(error) = queries::restore(&endpoint) {
-            warn!(%error, "cannot end the redirection of a container's DNS queries");
-        }
         self.del(&list, &mut endpoint)?;
-        self.publish_servers(&Endpoint::all(&self.runtime, &list));
+        let others = Endpoint::all(&self.runtime, &list);
+        self.publish_servers(&others);
+        let adapted = match Container::of(&endpoint, &others) {
+            Some(container) => queries::redirect(&container, self.names_port, Existing::Replace)
+                .and_then(|_| container.restore_routes()),
+            None => queries::restore(&endpoint),
+        };
+        if let Err(error) = adapted {
+            warn!(%error, "cannot adapt the routes and DNS queries of a container to its remaining networks");
+        }
         Ok(())
     }
 
@@ -351,6 +441,10 @@ impl Drop for Driver {
         let _ = Netns::remove(Path::new(SCRATCH));
         let _ = Path::new(SCRATCH).parent().map(std::fs::remove_dir);
     }
+}
+
+fn name_store(list: &Conflist) -> NameStore {
+    NameStore::new(&leases::directory(&list.name))
 }
 
 fn in_scratch(endpoint: &Endpoint) -> RuntimeConf {

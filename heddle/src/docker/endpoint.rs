@@ -3,13 +3,17 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use cni::networks::Networks;
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
 use cni::{AddResult, Attachment, IpConfig, identity};
+use ipam::{Lease, Owner};
 use itertools::Itertools;
 use netlink::Mac;
 use netlink::netns::Netns;
 use nix::net::if_::if_nametoindex;
 use serde::{Deserialize, Serialize};
+
+use super::protocol::PoolId;
 
 /// The key of [`Details`] among the capability arguments. No plugin declares it.
 const DETAILS: &str = "dev.heddle.docker";
@@ -33,16 +37,24 @@ pub struct Endpoint {
 pub struct Details {
     /// Docker's id; `None` before CreateEndpoint.
     pub id: Option<String>,
-    /// False if Docker's network is older than the IPv6 CIDR of the node.
+    /// False if Docker's network lacks `--ipv6`, or is older than the IPv6 CIDR of the node.
     pub has_ipv6: bool,
     pub sandbox: Option<PathBuf>,
     /// The servers of `--dns`, or of `dns` in daemon.json. `None` if the driver of 8ead46c2 has created the endpoint.
     pub dns: Option<Vec<IpAddr>>,
+    /// Whether its addresses are from the pool of a network that a user has created.
+    pub is_of_user: bool,
+    /// Docker's id of such a network, from CreateEndpoint on.
+    pub network_id: Option<String>,
+    /// The one network of the cluster for which that stands.
+    pub networks: Networks,
+    /// Whether the container had another endpoint when this one joined it.
+    pub is_additional: bool,
 }
 
 impl Endpoint {
     /// A new endpoint that requests these addresses.
-    pub fn new(mac: Mac, addresses: &[IpAddr]) -> Self {
+    pub fn new(mac: Mac, pool: PoolId, addresses: &[IpAddr]) -> Self {
         let mut args = vec![
             ("IgnoreUnknown".to_owned(), "1".to_owned()),
             ("MAC".to_owned(), mac.to_string()),
@@ -57,7 +69,10 @@ impl Endpoint {
                 ..RuntimeConf::default()
             },
             result: AddResult::default(),
-            details: Details::default(),
+            details: Details {
+                is_of_user: pool.is_of_user,
+                ..Details::default()
+            },
         }
     }
 
@@ -95,6 +110,13 @@ impl Endpoint {
     /// All leased addresses.
     pub fn leased(&self) -> impl Iterator<Item = IpAddr> {
         self.result.ips.iter().map(|ip| ip.address.ip())
+    }
+
+    pub fn lease(&self, address: IpAddr) -> Lease {
+        Lease {
+            address,
+            owner: Some(Owner(self.conf.attachment.clone())),
+        }
     }
 
     /// The addresses that Docker configures.
@@ -138,7 +160,7 @@ impl Endpoint {
         relative.unwrap_or(name)
     }
 
-    /// The name of the container end while it is in the namespace of the host. It has 15 bytes, the maximum.
+    /// The name of the container end until Docker renames it. It has 15 bytes, the maximum.
     pub fn link_name(&self) -> String {
         let id = &self.conf.attachment.container_id;
         id.replacen(ID_PREFIX, "dkr", 1)

@@ -4,6 +4,7 @@ use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use cni::networks::InvalidNetworks;
 use netlink::Mac;
 
 /// Why the driver cannot start, or a call has failed.
@@ -43,11 +44,29 @@ pub enum Error {
         "Docker's network \"heddle\" has the driver {0:?}: remove it with `docker network rm heddle`"
     )]
     ForeignNetwork(String),
-    /// A user has tried to create a network with the driver.
+    /// A new network has another IPAM driver.
     #[error(
-        "Heddle has one network, which it creates itself: use `--network heddle`, and in Compose `external: true`"
+        "the addresses of this network must come from Heddle: add `--ipam-driver heddle`, or in Compose the line `ipam: {{driver: heddle}}` below `driver: heddle`"
     )]
-    OtherNetwork,
+    OtherIpam,
+    /// A new network has this option for its addresses.
+    #[error(
+        "{0} is not possible, because all networks have the addresses of the node's pod CIDR: remove it, or `config` and `options` of `ipam` in Compose"
+    )]
+    AddressOption(String),
+    /// A new network has an option that the driver does not have.
+    #[error(
+        "a network of Heddle has no option {0:?}, only \"name\": remove it from `--opt`, or from `driver_opts` in Compose"
+    )]
+    UnknownNetworkOption(String),
+    /// The name of a network is valid only for Docker.
+    #[error("{0}; `--opt name=NAME` gives a network another name in the cluster")]
+    NetworkName(#[from] InvalidNetworks),
+    /// An endpoint in a network of a user has no IPv4 address.
+    #[error(
+        "with Docker, names in other networks than \"heddle\" need IPv4: remove `--ipv4=false`, or add an IPv4 range to \"cluster_cidrs\""
+    )]
+    NetworkNeedsIpv4,
     /// Docker wants an address of a family that the node lacks.
     #[error(
         "Docker needs an {0} address, but this node has no such pod CIDR: see \"cluster_cidrs\""
@@ -66,7 +85,7 @@ pub enum Error {
     UnknownEndpoint,
     /// The endpoint has an option that the driver does not have.
     #[error(
-        "the network \"heddle\" has no option {0:?}: remove it from `--driver-opt`, or from `driver_opts` in Compose"
+        "an interface of Heddle has no option {0:?}: remove it from `--driver-opt`, or from `driver_opts` in Compose"
     )]
     UnknownOption(String),
     /// The container's interface is to have a certain name.

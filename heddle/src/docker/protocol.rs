@@ -1,11 +1,12 @@
 //! The calls of Docker: `docs/remote.md` and `docs/ipam.md` of libnetwork. Fields that the driver does not use are ignored.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
+use std::fmt::{self, Display, Formatter};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use cni::networks::{Access, Networks};
 use ipnetwork::IpNetwork;
 use netlink::Mac;
 use serde::de::IgnoredAny;
@@ -18,6 +19,10 @@ use super::error::Error;
 pub const NAME: &str = "heddle";
 /// The IPAM option that marks the network which the driver has created.
 pub const MANAGED: &str = "dev.heddle.managed";
+/// The option of a network for its name in the cluster, if that is not its name in Docker.
+pub const NAME_OPTION: &str = "name";
+/// The start of the id of a pool that is not [`MANAGED`].
+const USER_POOL: &str = "user/";
 /// The maximum size of a call, and of a response of Docker's API. A call that publishes all ports has 8 MB.
 pub const MAX_MESSAGE: usize = 16 << 20;
 
@@ -30,7 +35,7 @@ pub enum Call {
     AddressSpaces,
     RequestPool(PoolRequest),
     CreateNetwork(NewNetwork),
-    DeleteNetwork,
+    DeleteNetwork(NetworkId),
     RequestAddress(AddressRequest),
     ReleaseAddress(AddressRequest),
     CreateEndpoint(NewEndpoint),
@@ -47,6 +52,11 @@ pub enum Call {
 pub struct PoolRequest {
     #[serde(default, deserialize_with = "optional")]
     pub pool: Option<IpNetwork>,
+    /// That of `--ip-range`.
+    #[serde(default, deserialize_with = "optional")]
+    pub sub_pool: Option<IpNetwork>,
+    #[serde(default, rename = "V6")]
+    pub is_ipv6: bool,
     #[serde(default, deserialize_with = "nullable")]
     pub options: serde_json::Map<String, serde_json::Value>,
 }
@@ -57,6 +67,75 @@ pub struct NewNetwork {
     pub ipv4_pools: Vec<Pool>,
     #[serde(rename = "IPv6Data", default, deserialize_with = "nullable")]
     pub ipv6_pools: Vec<Pool>,
+    #[serde(rename = "Options", default, deserialize_with = "nullable")]
+    pub options: NetworkOptions,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct NetworkOptions {
+    /// Those of `--opt`.
+    #[serde(rename = "com.docker.network.generic", deserialize_with = "nullable")]
+    pub generic: BTreeMap<String, String>,
+    #[serde(rename = "com.docker.network.internal")]
+    pub is_internal: bool,
+}
+
+impl NewNetwork {
+    pub fn validate(&self) -> Result<(), Error> {
+        if self
+            .ipv4_pools
+            .iter()
+            .chain(&self.ipv6_pools)
+            .any(|pool| pool.address_space != NAME)
+        {
+            return Err(Error::OtherIpam);
+        }
+        for (key, value) in &self.options.generic {
+            if key == NAME_OPTION {
+                Networks::single(value, Access::of_flag(self.options.is_internal))?;
+            } else if !key.starts_with("com.docker.network.enable_ipv") {
+                return Err(Error::UnknownNetworkOption(key.clone()));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[derive(Debug, Deserialize)]
+pub struct NetworkId {
+    #[serde(rename = "NetworkID", default)]
+    pub id: String,
+}
+
+/// Docker stores it, so it tells the network `heddle` from the others even if the driver has lost its files.
+#[derive(Clone, Copy, Debug)]
+pub struct PoolId {
+    pub cidr: IpNetwork,
+    pub is_of_user: bool,
+}
+
+impl Display for PoolId {
+    fn fmt(&self, f: &mut Formatter) -> fmt::Result {
+        write!(
+            f,
+            "{}{}",
+            if self.is_of_user { USER_POOL } else { "" },
+            self.cidr
+        )
+    }
+}
+
+impl FromStr for PoolId {
+    type Err = ipnetwork::IpNetworkError;
+
+    fn from_str(id: &str) -> Result<Self, Self::Err> {
+        let cidr = id.strip_prefix(USER_POOL);
+        Ok(Self {
+            cidr: cidr.unwrap_or(id).parse()?,
+            is_of_user: cidr.is_some(),
+        })
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -68,9 +147,8 @@ pub struct Pool {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct AddressRequest {
-    /// The id of a pool is its CIDR.
     #[serde(rename = "PoolID", deserialize_with = "parsed")]
-    pub pool: IpNetwork,
+    pub pool: PoolId,
     #[serde(default, deserialize_with = "optional")]
     pub address: Option<IpAddr>,
     #[serde(default, deserialize_with = "nullable")]
@@ -96,6 +174,8 @@ pub struct EndpointId {
 pub struct NewEndpoint {
     #[serde(rename = "EndpointID")]
     pub id: String,
+    #[serde(rename = "NetworkID", default)]
+    pub network_id: String,
     pub interface: Interface,
     #[serde(default, deserialize_with = "nullable")]
     pub options: EndpointOptions,
@@ -133,6 +213,8 @@ impl EndpointOptions {
 pub struct Interface {
     #[serde(rename = "MacAddress", deserialize_with = "parsed")]
     pub mac: Mac,
+    #[serde(rename = "Address", default, deserialize_with = "optional")]
+    pub ipv4: Option<IpNetwork>,
     #[serde(rename = "AddressIPv6", default, deserialize_with = "optional")]
     pub ipv6: Option<IpNetwork>,
 }
@@ -144,6 +226,8 @@ pub struct Join {
     /// The path of the container's network namespace, which need not exist yet.
     #[serde(rename = "SandboxKey")]
     pub sandbox: PathBuf,
+    #[serde(rename = "Options", default, deserialize_with = "nullable")]
+    pub options: PublicationOptions,
 }
 
 #[derive(Debug, Deserialize)]
@@ -187,7 +271,7 @@ impl Call {
             "/IpamDriver.GetDefaultAddressSpaces" => Self::AddressSpaces,
             "/IpamDriver.RequestPool" => Self::RequestPool(from_slice(body)?),
             "/NetworkDriver.CreateNetwork" => Self::CreateNetwork(from_slice(body)?),
-            "/NetworkDriver.DeleteNetwork" => Self::DeleteNetwork,
+            "/NetworkDriver.DeleteNetwork" => Self::DeleteNetwork(from_slice(body)?),
             "/IpamDriver.RequestAddress" => Self::RequestAddress(from_slice(body)?),
             "/IpamDriver.ReleaseAddress" => Self::ReleaseAddress(from_slice(body)?),
             "/NetworkDriver.CreateEndpoint" => Self::CreateEndpoint(from_slice(body)?),

@@ -9,24 +9,29 @@
 //!  program ── mark ──► 127.0.0.11 ─┬─ from the container ── this table ────┬─► daemon ──► the host's servers, or those of `--dns`
 //!                                  └─ from the host ─────── the daemon's ──┘
 //! ```
+//!
+//! In other networks than `heddle`, the answer depends on who asks, and Docker forwards nothing for an internal one. There, a second mark
+//! makes the daemon fail the forwarded query. The table turns Docker's SERVFAIL into a query from the container's own address, and the
+//! daemon's answer into that of Docker's resolver.
 
-use std::fs::{self, File};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::os::fd::AsFd;
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use cni::files::{self, Durability};
 use model::host::resolver_files::{ChosenServers, DNS_PORT};
-use netlink::nft::{Chain, Expr, Family, Handle, Hook, Op, Table};
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use netlink::nft::{
+    Chain, DNS_MARK, DNS_REPEAT_MARK, Expr, Family, Handle, Hook, Op, Table, Transaction,
+};
 use overlay_daemon::nft::delete_table;
 
+use super::container::Container;
 use super::endpoint::Endpoint;
 use super::error::Error;
 
 /// The address of Docker's resolver in each container.
-pub const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
+pub const RESOLVER: IpAddr = IpAddr::V4(RESOLVER_V4);
+const RESOLVER_V4: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 const TABLE: Table = Table {
     family: Family::Inet,
     name: "heddle_docker",
@@ -34,23 +39,42 @@ const TABLE: Table = Table {
 const MARK: &str = "mark";
 const REDIRECT: &str = "redirect";
 const SOURCE: &str = "source";
-const MOUNTS: &str = "/proc/self/mountinfo";
-/// For the namespace of a container that has joined the network.
-const START_TIMEOUT: Duration = Duration::from_secs(120);
+const REPEAT: &str = "repeat";
+const RESPOND: &str = "respond";
 
-/// Writes the table, unless the container has it. Returns false if its namespace does not exist.
-pub fn redirect(endpoint: &Endpoint) -> Result<bool, Error> {
+/// What happens to a table that the container has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Existing {
+    Keep,
+    Replace,
+}
+
+/// Writes the table. `port` is that of the daemon's server. Returns false if the container's namespace does not exist.
+pub fn redirect(container: &Container, port: u16, existing: Existing) -> Result<bool, Error> {
+    let endpoint = container.first();
     let Some(mut nft) = open(endpoint)? else {
         return Ok(false);
     };
     let servers = endpoint.name_servers();
     nft.commit_with_retry(TABLE, |nft, transaction| {
         let generation = nft.generation()?;
-        if servers.is_empty() || nft.has_table(TABLE)? {
+        let exists = nft.has_table(TABLE)?;
+        if servers.is_empty() || exists && existing == Existing::Keep {
             return Ok(());
         }
         transaction.require_generation(generation);
+        if exists {
+            transaction.delete_table();
+        }
         transaction.add_table();
+        let mut marks = DNS_MARK;
+        if !container.is_only_in_default_network()
+            && let Some(&(IpAddr::V4(own), IpAddr::V4(server))) =
+                servers.iter().find(|(own, _)| own.is_ipv4())
+        {
+            marks |= DNS_REPEAT_MARK;
+            repeat_failures(transaction, own, SocketAddrV4::new(server, port));
+        }
         for (name, hook) in [
             (MARK, Hook::RAW_OUTPUT),
             (REDIRECT, Hook::DNAT_OUTPUT.shifted(10)),
@@ -62,20 +86,20 @@ pub fn redirect(endpoint: &Endpoint) -> Result<bool, Error> {
             });
         }
         let to_resolver = || Expr::destination(RESOLVER.into(), Op::Equal);
-        transaction.add_rule(MARK, to_resolver().then(Expr::mark_dns_query()), None);
+        transaction.add_rule(MARK, to_resolver().then(Expr::mark_dns_query(marks)), None);
         transaction.add_rule(REDIRECT, to_resolver().then(Expr::accept()), None);
-        for (own, server) in &servers {
+        for (_, server) in &servers {
             let marked = || Expr::marked_dns_query(DNS_PORT);
             transaction.add_rule(
                 REDIRECT,
                 marked().then(Expr::dnat_to(SocketAddr::new(*server, DNS_PORT))),
                 None,
             );
-            // The source may be the address of another network.
+            // The source may be the address of another interface.
             let to_server = Expr::destination((*server).into(), Op::Equal);
             transaction.add_rule(
                 SOURCE,
-                to_server.then(marked()).then(Expr::snat_to(*own)),
+                to_server.then(marked()).then(Expr::masquerade()),
                 None,
             );
         }
@@ -84,22 +108,26 @@ pub fn redirect(endpoint: &Endpoint) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// The same for a namespace that does not exist yet, as at Join before Docker 28. Docker mounts it before it creates the interfaces and
-/// the resolver, and before the runtime starts the program.
-pub fn redirect_when_mounted(endpoint: &Endpoint) -> Result<(), Error> {
-    let mounts = File::open(MOUNTS).map_err(Error::io(format!("open {MOUNTS}")))?;
-    let start = Instant::now();
-    while !redirect(endpoint)? && endpoint.has_link() && start.elapsed() < START_TIMEOUT {
-        // See proc_pid_mounts(5). The only expected error is EINTR.
-        let _ = poll(
-            &mut [PollFd::new(mounts.as_fd(), PollFlags::POLLPRI)],
-            PollTimeout::from(1000_u16),
-        );
+/// Only these queries go to the server's own port, so their responses are known by it.
+fn repeat_failures(transaction: &mut Transaction, own: Ipv4Addr, server: SocketAddrV4) {
+    let from = |address: Ipv4Addr| Expr::source(IpAddr::V4(address).into(), Op::Equal);
+    let repeat = from(RESOLVER_V4).then(Expr::repeat_failed_dns_query(own, server));
+    let respond = from(*server.ip())
+        .then(Expr::udp_source_port(server.port()))
+        .then(Expr::respond_as_dns_resolver(RESOLVER_V4));
+    for (name, hook, rule) in [
+        (REPEAT, Hook::RAW_REROUTE, repeat),
+        (RESPOND, Hook::LATE_INPUT, respond),
+    ] {
+        transaction.add_chain(&Chain {
+            name,
+            hook: Some(hook),
+        });
+        transaction.add_rule(name, rule, None);
     }
-    Ok(())
 }
 
-/// Deletes the table from a container that leaves the network.
+/// Deletes the table from a container that leaves its last network.
 pub fn restore(endpoint: &Endpoint) -> Result<(), Error> {
     if let Some(netns) = endpoint.sandbox() {
         netns.run(|| delete_table(TABLE))??;

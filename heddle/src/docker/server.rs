@@ -16,16 +16,16 @@ use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use inet::IpFamily;
 use ipnetwork::IpNetwork;
-use model::gateway;
 use serde_json::{Value, json};
 use tokio::net::UnixListener;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::driver::Driver;
-use super::endpoint::Endpoint;
+use super::catalog::Catalog;
+use super::driver::{Driver, Joined};
 use super::error::Error;
-use super::protocol::{AddressRequest, Call, MANAGED, MAX_MESSAGE, NAME, PoolRequest};
+use super::network;
+use super::protocol::{AddressRequest, Call, MAX_MESSAGE, NAME, NewEndpoint};
 use super::upkeep::Upkeep;
 
 const DIRECTORY: &str = "/run/docker/plugins";
@@ -73,11 +73,21 @@ pub struct Server {
 struct Handler {
     driver: Arc<Driver>,
     upkeep: Upkeep,
+    catalog: Catalog,
 }
 
 impl Server {
-    pub fn new(listener: UnixListener, driver: Arc<Driver>, upkeep: Upkeep) -> Self {
-        let handler = Handler { driver, upkeep };
+    pub fn new(
+        listener: UnixListener,
+        driver: Arc<Driver>,
+        upkeep: Upkeep,
+        catalog: Catalog,
+    ) -> Self {
+        let handler = Handler {
+            driver,
+            upkeep,
+            catalog,
+        };
         Self { listener, handler }
     }
 
@@ -146,29 +156,24 @@ impl Handler {
                     json!({"LocalDefaultAddressSpace": NAME, "GlobalDefaultAddressSpace": NAME}),
                 );
             }
-            Call::RequestPool(request) => return pool(&request),
+            Call::RequestPool(request) => return network::pool(&request, || driver.conflist()),
             Call::RequestAddress(request) => {
                 let address = self.request_address(request).await?;
                 return Ok(json!({"Address": address.to_string()}));
             }
             Call::Join(join) => {
-                let endpoint = driver.call(|it| it.join(join)).await?;
-                let response = joined(&endpoint);
-                tokio::spawn(self.upkeep.clone().follow_join(endpoint));
+                let joined = driver.call(|it| it.join(join)).await?;
+                let response = join_response(&joined);
+                tokio::spawn(self.upkeep.clone().follow_join(joined.endpoint));
                 return Ok(response);
             }
-            Call::CreateNetwork(network) => {
-                let mut pools = network.ipv4_pools.iter().chain(&network.ipv6_pools);
-                if !pools.all(|pool| pool.address_space == NAME) {
-                    return Err(Error::OtherNetwork);
-                }
-            }
+            Call::CreateNetwork(network) => network.validate()?,
             Call::ReleaseAddress(request) => {
                 if let Some(address) = request.address {
                     driver.call(move |it| it.release_address(address)).await?;
                 }
             }
-            Call::CreateEndpoint(new) => driver.call(|it| it.create_endpoint(new)).await?,
+            Call::CreateEndpoint(new) => self.create_endpoint(new).await?,
             Call::Publish(new) => {
                 driver
                     .call(move |it| it.publish(&new.id, &new.options.ports))
@@ -179,14 +184,32 @@ impl Handler {
                 result => result?,
             },
             Call::DeleteEndpoint(old) => driver.call(move |it| it.delete_endpoint(&old.id)).await?,
-            Call::DeleteNetwork => self.upkeep.wake(),
+            Call::DeleteNetwork(old) => {
+                self.catalog.remove(&old.id).await;
+                self.upkeep.wake();
+            }
             Call::Notice => {}
         }
         Ok(json!({}))
     }
 
+    async fn create_endpoint(&self, new: NewEndpoint) -> Result<(), Error> {
+        let mac = new.interface.mac;
+        let mut networks = None;
+        if self.driver.call(move |it| it.is_of_user(mac)).await? {
+            new.interface.ipv4.ok_or(Error::NetworkNeedsIpv4)?;
+            networks = Some(self.catalog.get(&new.network_id).await?);
+        }
+        self.driver
+            .call(|it| it.create_endpoint(new, networks))
+            .await
+    }
+
     async fn request_address(&self, request: AddressRequest) -> Result<IpNetwork, Error> {
-        let mac = request.options.mac.ok_or(Error::OtherNetwork)?;
+        let mac = request
+            .options
+            .mac
+            .ok_or_else(|| Error::AddressOption("`--gateway` or `--aux-address`".into()))?;
         let add = move |driver: &Driver| driver.request_address(mac, request.pool, request.address);
         let mut is_first = true;
         loop {
@@ -206,20 +229,17 @@ impl Handler {
     }
 }
 
-/// The driver never chooses a pool: Docker would reject it because the host has a route to it, and ask again without end.
-fn pool(request: &PoolRequest) -> Result<Value, Error> {
-    if !request.options.contains_key(MANAGED) {
-        return Err(Error::OtherNetwork);
+fn join_response(
+    Joined {
+        endpoint,
+        is_deferred,
+    }: &Joined,
+) -> Value {
+    // Docker could not set a gateway before the interface exists.
+    if *is_deferred {
+        return json!({"DisableGatewayService": true});
     }
-    let pool = request.pool.ok_or(Error::NeedsIpv4)?;
-    let gateway = format!("{}/{}", gateway(pool), pool.prefix());
-    let pool = pool.to_string();
-    Ok(json!({"PoolID": pool, "Pool": pool, "Data": {"com.docker.network.gateway": gateway}}))
-}
-
-fn joined(endpoint: &Endpoint) -> Value {
-    let mut response =
-        json!({"InterfaceName": {"SrcName": endpoint.link_name(), "DstPrefix": "eth"}});
+    let mut response = json!({});
     let mut routes = Vec::new();
     for gateway in endpoint.ips().filter_map(|ip| ip.gateway) {
         response[IpFamily::of(gateway).choose("Gateway", "GatewayIPv6")] = json!(gateway);
@@ -231,6 +251,9 @@ fn joined(endpoint: &Endpoint) -> Value {
             ranges.map(|range| json!({"Destination": range, "RouteType": 0, "NextHop": gateway})),
         );
     }
-    response["StaticRoutes"] = routes.into();
+    if !endpoint.details.is_additional {
+        response["InterfaceName"] = json!({"SrcName": endpoint.link_name(), "DstPrefix": "eth"});
+        response["StaticRoutes"] = routes.into();
+    }
     response
 }

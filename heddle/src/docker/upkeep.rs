@@ -1,5 +1,6 @@
 //! The work that needs Docker's API, which must not be used within a call: it does not respond while Docker starts containers at boot.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -65,7 +66,7 @@ impl Upkeep {
         let start = Instant::now();
         while start.elapsed() < JOIN_TIMEOUT {
             sleep(JOIN_POLL_INTERVAL).await;
-            let Ok(Some(network)) = network::inspect().await else {
+            let Ok(Some(network)) = network::of(&endpoint).await else {
                 break;
             };
             if self.name(&endpoint, &network).await {
@@ -81,10 +82,22 @@ impl Upkeep {
             info!("Docker's network created");
             return Ok(());
         };
-        let members = network.containers.values();
+        let mut networks = BTreeMap::from([(None, network)]);
+        for id in self.driver.call(Driver::network_ids).await? {
+            networks.extend(
+                network::inspect_id(&id)
+                    .await?
+                    .map(|network| (Some(id), network)),
+            );
+        }
+        let members = networks
+            .values()
+            .flat_map(|network| network.containers.values());
         let known = members.map(|member| member.endpoint.clone()).collect();
         for endpoint in self.driver.call(move |it| it.collect(&known)).await? {
-            self.name(&endpoint, &network).await;
+            if let Some(network) = networks.get(&endpoint.details.network_id) {
+                self.name(&endpoint, network).await;
+            }
         }
         Ok(())
     }
@@ -101,7 +114,7 @@ impl Upkeep {
             return true;
         }
         let set_names = async {
-            let names = network::names_of(container).await?;
+            let names = network::names_of(container, network).await?;
             let (id, names) = (
                 member.endpoint.clone(),
                 names.ok_or(Error::UnknownEndpoint)?,

@@ -5,17 +5,18 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 use std::{fs, thread};
 
-use cni::runtime::{Conflist, Runtime};
+use cni::networks::DEFAULT;
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
 use inet::IpFamily;
 use model::host::resolver_files::{DNS_PORT, parse_servers};
 use model::socket::names::{ListedName, NameState, PATH};
-use netlink::netns::Netns;
+use model::socket::networks::{self, ListedNetwork};
 
-use super::context::{Context, wait_for};
+use super::containers::{Client, clients, fetch};
+use super::context::Context;
 use super::problem::Problem;
-use crate::{client, docker, runtime};
+use crate::docker;
 
 /// The number of containers that are listed.
 const LISTED: usize = 5;
@@ -23,35 +24,25 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// The stub resolver of systemd-resolved.
 const STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
 
-/// A container, and the server in its resolv.conf.
-struct Client {
-    name: String,
-    netns: Netns,
-    server: IpAddr,
-}
-
 pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     let (config, status) = (context.config, context.status.as_ref().ok()?);
-    let list = Conflist::load(&config.conflist_path())
-        .ok()
-        .filter(|_| config.names)?;
-    let clients = clients(&runtime::local(), &list);
-    if clients.is_empty() {
-        return None;
-    }
-    let listed: Vec<ListedName> = match wait_for(client::get(&config.run_dir, PATH)) {
-        Ok(Ok(listed)) => listed,
-        Ok(Err(error)) => return Some(vec![Problem::unknown("names", error)]),
+    let clients = clients(config)?;
+    let mut listed: Vec<ListedName> = match fetch(config, PATH) {
+        Ok(listed) => listed,
         Err(error) => return Some(vec![Problem::unknown("names", error)]),
     };
-    let active = listed
-        .iter()
-        .filter(|record| record.state == NameState::Active);
-    let record =
-        active.min_by_key(|record| (record.node == status.node, record.name.contains('.')))?;
-    let full = format!("{}.{}", record.name, config.names_domain);
-    let family = IpFamily::of(record.address);
+    listed.retain(|record| record.state == NameState::Active);
+    listed.sort_by_key(|record| (record.node == status.node, record.name.contains('.')));
+    let first = listed.first()?;
+    // The check `networks` reports a failure.
+    let networks: Vec<ListedNetwork> = fetch(config, networks::PATH).unwrap_or_default();
+    let with_domain = |record: &ListedName| format!("{}.{}", record.name, config.names_domain);
     let examine = |client: &Client| {
+        let own = client.networks(&networks);
+        let record = listed
+            .iter()
+            .find(|record| own.contains(&record.network.as_deref().unwrap_or(DEFAULT)))?;
+        let (full, family) = (with_domain(record), IpFamily::of(record.address));
         // Docker's containers have no search domain.
         let is_docker = client.server == docker::RESOLVER;
         let short = Some(&record.name).filter(|name| is_docker && !name.contains('.'));
@@ -82,29 +73,13 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     Some(
         batches
             .take(LISTED)
-            .chain(host(&full, family, &config.bridge))
+            .chain(host(
+                &with_domain(first),
+                IpFamily::of(first.address),
+                &config.bridge,
+            ))
             .collect(),
     )
-}
-
-fn clients(runtime: &Runtime, list: &Conflist) -> Vec<Client> {
-    let of_docker = docker::containers_with_names(runtime, list).into_iter();
-    let of_docker = of_docker.map(|(name, netns)| Client {
-        name,
-        netns,
-        server: docker::RESOLVER,
-    });
-    let others = runtime.attachments(&list.name).into_iter();
-    let others = others.filter(|conf| !conf.attachment.container_id.starts_with(docker::ID_PREFIX));
-    let others = others.filter_map(|conf| {
-        let result = runtime.cached_result(list, &conf).ok()??;
-        Some(Client {
-            netns: Netns::open(conf.netns.as_ref()?).ok()?,
-            server: result.dns.nameservers.first()?.parse().ok()?,
-            name: runtime::pod_name(&conf).unwrap_or(conf.attachment.container_id),
-        })
-    });
-    of_docker.chain(others).collect()
 }
 
 /// Only systemd-resolved is configured by the daemon.

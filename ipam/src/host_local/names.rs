@@ -1,7 +1,8 @@
-//! The DNS names of leases, for `storeNames`: one file for each address, in a directory that the reference plugin does not read.
+//! The DNS names and the networks of leases, for `storeNames`: one file for each address, in a directory that the reference plugin does not read.
 //!
 //! A file contains the boot id, the names and the owner of the lease. It is valid only while boot and owner match, so names
-//! do not outlive a lease that another program removes, and do not pass to the next owner of the address.
+//! do not outlive a lease that another program removes, and do not pass to the next owner of the address. The networks and the
+//! container are words among the names that begin with a dot, which 0.1.0 ignores.
 
 use std::collections::BTreeMap;
 use std::fs::DirBuilder;
@@ -11,12 +12,18 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use cni::files::{self, Durability};
+use cni::networks::Networks;
 
 use super::conf::names_directory;
 use super::index::read_boot_id;
 use super::lease::{self, Lease, Owner};
 use super::lock;
 use super::name_sources::normalise;
+
+const NETWORKS: &str = ".networks=";
+const CONTAINER: &str = ".container=";
+/// `ENOMEM`, `ENFILE`, `EMFILE`: errors of the reader, which say nothing about a file.
+const EXHAUSTED: [i32; 3] = [12, 23, 24];
 
 /// The names of the leases of one network.
 #[derive(Clone, Debug)]
@@ -25,12 +32,36 @@ pub struct NameStore {
     directory: PathBuf,
 }
 
+/// What is stored about a lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseDetails {
+    /// The main one first.
+    pub names: Vec<String>,
+    /// Those of this attachment. The container may have further ones.
+    pub networks: Networks,
+    /// One word that all attachments of the container have. Only with Docker, it is not the owner's container id.
+    pub container: String,
+    /// The attachment.
+    pub owner: Owner,
+}
+
 /// The content of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Record {
     boot_id: String,
-    names: Vec<String>,
-    owner: Owner,
+    details: LeaseDetails,
+}
+
+/// The details of a lease without a file.
+impl From<Owner> for LeaseDetails {
+    fn from(owner: Owner) -> Self {
+        Self {
+            names: Vec::new(),
+            networks: Networks::default(),
+            container: owner.0.container_id.clone(),
+            owner,
+        }
+    }
 }
 
 impl NameStore {
@@ -52,28 +83,46 @@ impl NameStore {
     /// # Errors
     /// If a file cannot be read.
     pub fn read(&self, address: IpAddr) -> io::Result<Vec<String>> {
-        let bytes = match files::read_own(&self.path(address)) {
-            Err(error) if files::is_missing(&error) => return Ok(Vec::new()),
-            read => read?,
-        };
-        let Some(record) = Record::parse(&String::from_utf8_lossy(&bytes)) else {
-            return Ok(Vec::new());
-        };
-        let owner = lease::read(&self.leases, address)?.and_then(|lease| lease.owner);
-        let is_valid = owner == Some(record.owner) && record.boot_id == read_boot_id()?;
-        Ok(if is_valid { record.names } else { Vec::new() })
+        Ok(self
+            .details(address)?
+            .map(|details| details.names)
+            .unwrap_or_default())
     }
 
-    /// All addresses that have names, as [`NameStore::read`] returns them. An unreadable file affects no other address.
+    fn details(&self, address: IpAddr) -> io::Result<Option<LeaseDetails>> {
+        let bytes = match files::read_own(&self.path(address)) {
+            Err(error) if files::is_missing(&error) => return Ok(None),
+            read => read?,
+        };
+        let Some(Record { boot_id, details }) = Record::parse(&String::from_utf8_lossy(&bytes))
+        else {
+            return Ok(None);
+        };
+        let is_valid =
+            self.owner(address)?.as_ref() == Some(&details.owner) && boot_id == read_boot_id()?;
+        Ok(is_valid.then_some(details))
+    }
+
+    /// All addresses that have a valid file. An unreadable file affects no other address.
     ///
     /// # Errors
-    /// If the directory exists and cannot be read.
-    pub fn read_all(&self) -> io::Result<BTreeMap<IpAddr, Vec<String>>> {
-        let addresses = self.addresses()?.into_iter();
-        Ok(addresses
-            .filter_map(|address| Some((address, self.read(address).ok()?)))
-            .filter(|(_, names)| !names.is_empty())
-            .collect())
+    /// If the directory exists and cannot be read, or if this process lacks memory or descriptors.
+    pub fn read_all(&self) -> io::Result<BTreeMap<IpAddr, LeaseDetails>> {
+        let mut all = BTreeMap::new();
+        for address in self.addresses()? {
+            match self.details(address) {
+                Ok(details) => all.extend(details.map(|details| (address, details))),
+                Err(error)
+                    if error
+                        .raw_os_error()
+                        .is_some_and(|code| EXHAUSTED.contains(&code)) =>
+                {
+                    return Err(error);
+                }
+                Err(_) => {}
+            }
+        }
+        Ok(all)
     }
 
     /// Replaces the names of `lease` by the valid ones of `names`. Nothing changes if the lease is gone or has another owner.
@@ -81,25 +130,33 @@ impl NameStore {
     /// # Errors
     /// After a timeout for the lock of the leases, or if a file cannot be read or written.
     pub fn set(&self, lease: &Lease, names: &[String]) -> io::Result<()> {
-        let _lock = lock::acquire(&self.leases).map_err(|error| io::Error::other(error.msg))?;
-        match &lease.owner {
-            Some(owner) if lease::read(&self.leases, lease.address)?.as_ref() == Some(lease) => {
-                self.write(lease.address, owner, names)
-            }
-            _ => Ok(()),
-        }
+        self.change(lease, |details| details.names = names.to_vec())
     }
 
-    /// As [`NameStore::set`], for a caller that holds the lock and knows the owner.
-    pub(super) fn write(&self, address: IpAddr, owner: &Owner, names: &[String]) -> io::Result<()> {
+    /// The same for any of the details.
+    ///
+    /// # Errors
+    /// As for [`NameStore::set`].
+    pub fn change(&self, lease: &Lease, change: impl FnOnce(&mut LeaseDetails)) -> io::Result<()> {
+        let _lock = lock::acquire(&self.leases).map_err(|error| io::Error::other(error.msg))?;
+        let Some(owner) = self
+            .owner(lease.address)?
+            .filter(|owner| lease.owner.as_ref() == Some(owner))
+        else {
+            return Ok(());
+        };
+        let mut details = self.details(lease.address)?.unwrap_or_else(|| owner.into());
+        change(&mut details);
+        self.write(lease.address, details)
+    }
+
+    /// For a caller that holds the lock and knows the owner.
+    pub(super) fn write(&self, address: IpAddr, mut details: LeaseDetails) -> io::Result<()> {
+        details.names = normalise(details.names.iter().map(String::as_str));
         let record = Record {
             boot_id: read_boot_id()?,
-            names: normalise(names.iter().map(String::as_str)),
-            owner: owner.clone(),
+            details,
         };
-        if record.names.is_empty() {
-            return self.remove(address);
-        }
         let (path, content) = (self.path(address), record.content());
         let replace = || files::replace(&path, &content, 0o600, Durability::None);
         match replace() {
@@ -120,11 +177,15 @@ impl NameStore {
     /// Removes the files that are no longer valid. The caller holds the lock.
     pub(super) fn remove_invalid(&self) -> io::Result<()> {
         for address in self.addresses()? {
-            if self.read(address)?.is_empty() {
+            if self.details(address)?.is_none() {
                 self.remove(address)?;
             }
         }
         Ok(())
+    }
+
+    fn owner(&self, address: IpAddr) -> io::Result<Option<Owner>> {
+        Ok(lease::read(&self.leases, address)?.and_then(|lease| lease.owner))
     }
 
     fn addresses(&self) -> io::Result<Vec<IpAddr>> {
@@ -142,16 +203,35 @@ impl NameStore {
 impl Record {
     pub(super) fn parse(content: &str) -> Option<Self> {
         let (boot_id, rest) = content.split_once('\n')?;
-        let (names, owner) = rest.split_once('\n')?;
+        let (words, owner) = rest.split_once('\n')?;
+        let value = |key| words.split(' ').find_map(|word| word.strip_prefix(key));
+        let mut details = LeaseDetails::from(Owner::parse(owner)?);
+        details.names = normalise(words.split(' '));
+        if let Some(list) = value(NETWORKS) {
+            details.networks = list.parse().ok()?;
+        }
+        if let Some(container) = value(CONTAINER) {
+            container.clone_into(&mut details.container);
+        }
         Some(Self {
             boot_id: boot_id.to_owned(),
-            names: normalise(names.split(' ')),
-            owner: Owner::parse(owner)?,
+            details,
         })
     }
 
     fn content(&self) -> Vec<u8> {
-        let lines = format!("{}\n{}\n", self.boot_id, self.names.join(" "));
-        [lines.into_bytes(), self.owner.content()].concat()
+        let LeaseDetails {
+            names,
+            networks,
+            container,
+            owner,
+        } = &self.details;
+        let mut words = names.clone();
+        words.extend((!networks.are_default()).then(|| format!("{NETWORKS}{networks}")));
+        words.extend(
+            (*container != owner.0.container_id).then(|| format!("{CONTAINER}{container}")),
+        );
+        let lines = format!("{}\n{}\n", self.boot_id, words.join(" "));
+        [lines.into_bytes(), owner.content()].concat()
     }
 }

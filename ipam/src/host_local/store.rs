@@ -13,7 +13,7 @@ use super::conf::DataDir;
 use super::index::Index;
 use super::lease::{self, Lease, Owner, PendingLease};
 use super::lock;
-use super::names::NameStore;
+use super::names::{LeaseDetails, NameStore};
 use super::range::RangeSet;
 
 /// Mode of the lease directory, as in the reference plugin.
@@ -146,23 +146,26 @@ impl Store {
         let _ = update_index();
     }
 
-    /// Stores the names of the attachment's addresses. A failure is only a warning: a container works without names.
-    pub fn name(
+    /// Stores the names and the networks of an attachment's addresses. A container works without names, but not without its networks.
+    pub fn describe(
         &self,
-        attachment: &Attachment,
         mut addresses: impl Iterator<Item = IpAddr>,
-        names: &[String],
-    ) {
-        let owner = Owner(attachment.clone());
+        details: &LeaseDetails,
+    ) -> Result<()> {
         if let Some(store) = &self.names
             && let Err(error) =
-                addresses.try_for_each(|address| store.write(address, &owner, names))
+                addresses.try_for_each(|address| store.write(address, details.clone()))
         {
-            cni::warn(format!(
-                "the container has no DNS name: cannot write to {}: {error}",
-                store.directory().display()
-            ));
+            let cause = format!("cannot write to {}: {error}", store.directory().display());
+            if !details.networks.are_default() {
+                return Err(Error::new(
+                    Code::Io,
+                    format!("cannot store the container's networks: {cause}"),
+                ));
+            }
+            cni::warn(format!("the container has no DNS name: {cause}"));
         }
+        Ok(())
     }
 
     /// Removes leases of an ADD that failed before [`Store::commit`].

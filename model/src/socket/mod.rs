@@ -3,6 +3,7 @@
 pub mod electors;
 pub mod events;
 pub mod names;
+pub mod networks;
 pub mod policy;
 pub mod services;
 pub mod tokens;

@@ -12,8 +12,11 @@ pub const PATH: &str = "/names";
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ListedName {
-    /// Without the domain.
+    /// Without the domain. It ends with a dot and `network`, if that is present.
     pub name: String,
+    /// The network in which the name resolves. Omitted for `heddle`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<String>,
     /// An address in a CIDR of the node.
     pub address: IpAddr,
     /// The node that publishes the record.
@@ -60,6 +63,7 @@ impl ListedName {
         };
         Self {
             name: record.name.to_owned(),
+            network: None,
             address: record.address,
             node: node.to_owned(),
             origin,

@@ -60,7 +60,7 @@ pub(super) struct Peer {
     /// Whether the peer has acknowledged the current version and hash of this node.
     is_current: bool,
     /// The table of this node that the peer holds, if known.
-    acknowledged: Option<Arc<Table>>,
+    pub acknowledged: Option<Arc<Table>>,
     /// The table of this node that the last delta or chunk was for. A transfer can thus finish while the table keeps changing.
     offered: Option<Arc<Table>>,
 }

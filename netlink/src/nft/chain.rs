@@ -119,6 +119,17 @@ impl Hook {
         priority: -300,
         kind: "filter",
     };
+    /// `type route hook output priority raw - 10`: a changed packet is routed again, before conntrack sees it.
+    pub const RAW_REROUTE: Self = Self {
+        priority: -310,
+        kind: "route",
+        ..Self::RAW_OUTPUT
+    };
+    /// `type filter hook prerouting priority mangle`: after conntrack, and before destination NAT.
+    pub const MANGLE_PREROUTING: Self = Self {
+        priority: -150,
+        ..Self::RAW_PREROUTING
+    };
     /// `type filter hook prerouting priority dstnat` of a bridge: before all other chains.
     pub const BRIDGE_PREROUTING: Self = Self {
         number: InetHookNumber::PreRouting,

@@ -38,6 +38,8 @@ pub struct Conflist {
     reserved_addresses: u16,
     /// The socket of the daemon, if it enforces NetworkPolicies.
     policy_socket: Option<PathBuf>,
+    /// The same, if it isolates networks.
+    network_socket: Option<PathBuf>,
     /// UDP and TCP ports of the daemon, as `portmap` expects them.
     reserved_ports: Vec<String>,
     has_fast_path: bool,
@@ -69,6 +71,7 @@ impl Conflist {
             routes_cluster: config.membership != MembershipKind::Kubernetes,
             reserved_addresses: config.reserved_addresses,
             policy_socket: config.network_policy.then(|| config.run_dir.join(SOCKET)),
+            network_socket: config.names.then(|| config.run_dir.join(SOCKET)),
             reserved_ports: reserved_ports(config),
             has_fast_path: config.fast_path != FastPath::Off,
             has_services: config.services,
@@ -275,6 +278,9 @@ impl Conflist {
         if self.source_check && !self.source_exemptions.is_empty() {
             plugins[0]["sourceExemptions"] = json!(self.source_exemptions);
             plugins[0]["capabilities"]["io.kubernetes.cri.pod-annotations"] = json!(true);
+        }
+        if let Some(socket) = &self.network_socket {
+            plugins[0]["networkSocket"] = json!(socket);
         }
         if let Some(socket) = &self.policy_socket {
             plugins[0]["policySocket"] = json!(socket);

@@ -62,6 +62,11 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Cache<T> {
         self.store_with(|| Some(value));
     }
 
+    /// Starts the write of the stored value now.
+    pub fn hurry(&self) {
+        self.writes.hurry();
+    }
+
     /// As [`Self::store`], for a value that is expensive to copy: the writing thread calls `value`. `None` leaves the file as it is.
     pub fn store_with(&self, value: impl FnOnce() -> Option<T> + Send + 'static) {
         let (path, consequence) = (self.path.clone(), self.consequence);

@@ -15,7 +15,7 @@ use std::time::Duration;
 use cni::files::{self, Durability};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 /// Changes of a cache within this time are written together.
 const WRITE_DELAY: Duration = Duration::from_secs(2);
@@ -53,6 +53,7 @@ type Job = Box<dyn FnOnce() + Send>;
 pub(super) struct PendingWrites {
     jobs: Arc<Mutex<BTreeMap<PathBuf, Job>>>,
     added: Arc<Notify>,
+    hurried: Arc<Notify>,
     /// Held during a flush, so that an older content never replaces a newer one.
     flushing: Arc<tokio::sync::Mutex<()>>,
 }
@@ -65,10 +66,15 @@ impl PendingWrites {
         self.added.notify_one();
     }
 
+    /// Starts the pending writes without the delay.
+    pub fn hurry(&self) {
+        self.hurried.notify_one();
+    }
+
     pub async fn run(self) -> Infallible {
         loop {
             self.added.notified().await;
-            sleep(WRITE_DELAY).await;
+            let _ = timeout(WRITE_DELAY, self.hurried.notified()).await;
             self.flush().await;
         }
     }
@@ -87,5 +93,27 @@ impl PendingWrites {
 impl std::fmt::Debug for PendingWrites {
     fn fmt(&self, f: &mut std::fmt::Formatter) -> std::fmt::Result {
         f.debug_struct("PendingWrites").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_hurried_write_starts_at_once() {
+        let writes = PendingWrites::default();
+        tokio::spawn(writes.clone().run());
+        for delay in [Duration::ZERO, WRITE_DELAY] {
+            let (start, (done, written)) = (Instant::now(), oneshot::channel());
+            writes.set(PathBuf::new(), Box::new(|| _ = done.send(())));
+            if delay.is_zero() {
+                writes.hurry();
+            }
+            assert_eq!((written.await, start.elapsed()), (Ok(()), delay));
+        }
     }
 }

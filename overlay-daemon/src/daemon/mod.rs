@@ -36,6 +36,7 @@ pub(crate) const FEATURES: &[&dyn Feature] = &[
     &crate::diagnostics::Diagnostics,
     &crate::relay::Relays,
     &crate::names::NamesFeature,
+    &crate::networks::NetworksFeature,
     &crate::dns::Dns,
     &crate::join::Join,
     &crate::flows::Flows,

@@ -12,6 +12,7 @@ use super::host_files::Hosts;
 use super::message::Query;
 use super::zone::{Lookup, Zone, look_up_in_hosts};
 use crate::names::directory::Directory;
+use crate::names::scope::Viewer;
 
 /// A query, a response of a server, and the host's files. Each response of ours is a valid message that the client can receive.
 pub fn dns(bytes: &[u8]) {
@@ -32,7 +33,7 @@ pub fn dns(bytes: &[u8]) {
 
 fn respond(query: &Query, bytes: &[u8], hosts: &Hosts) -> Vec<u8> {
     let zone = zone();
-    let lookup = match zone.look_up(query) {
+    let lookup = match zone.look_up(query, &Viewer::Host) {
         Lookup::Foreign => look_up_in_hosts(query, hosts),
         lookup => lookup,
     };

@@ -9,7 +9,7 @@ use hickory_proto::op::{self, Header, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 use inet::Protocol;
-use netlink::nft::DNS_MARK;
+use netlink::nft::{DNS_MARK, DNS_REPEAT_MARK};
 
 /// The size limit of a query, also with TCP.
 pub const MAX_QUERY: usize = 4096;
@@ -125,6 +125,16 @@ impl Query {
         })
     }
 
+    /// Whether a container has sent it to Docker's resolver.
+    pub fn is_marked(&self) -> bool {
+        self.bytes[3] & MARK != 0
+    }
+
+    /// Whether the container repeats it from its own address after a failure: see `heddle/src/docker/queries.rs`.
+    pub fn is_to_be_repeated(&self) -> bool {
+        self.is_marked() && self.bytes[2] & DNS_REPEAT_MARK.to_be_bytes()[0] != 0
+    }
+
     /// An authoritative response with as many of the records as fit. Old resolvers without TCP use those of a truncated response.
     pub fn answer(&self, records: &[Data]) -> Vec<u8> {
         let mut response = self.start_authoritative(ResponseCode::NoError);
@@ -136,7 +146,7 @@ impl Query {
             if response.len() > limit {
                 response.truncate(length);
                 // Docker's resolver would repeat a marked query by TCP, which is not redirected.
-                if self.bytes[3] & MARK == 0 {
+                if !self.is_marked() {
                     response[2] |= TRUNCATED;
                 }
                 break;

@@ -5,8 +5,10 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use cni::networks::NAME_SERVERS;
 use inet::Protocol;
 use ipnetwork::IpNetwork;
+use itertools::Itertools;
 use netlink::conntrack;
 use netlink::nft::{
     Chain, Concatenation, DataMap, Element, Expr, Family, Hook, IpFamily, Key, KeyPart, Op, Table,
@@ -93,7 +95,6 @@ fn fill(transaction: &mut Transaction, servers: &[IpAddr], port: u16) {
         if geteuid().is_root() {
             let forged = Expr::source((*address).into(), Op::Equal)
                 .then(Expr::source_port(port, Op::Equal))
-                .then(Expr::ct_status_dnat())
                 .then(Expr::sender_is_not_root());
             transaction.add_rule(RESPONSES, forged.then(Expr::drop_packet()), None);
         }
@@ -107,10 +108,18 @@ fn redirect_port(transaction: &mut Transaction, gateway: IpAddr, port: u16) {
         ("servers-v6", Type::Ipv6Service, Type::Ipv6AddressPort),
     );
     transaction.add_map(&DataMap { name, key, value });
-    let elements = [TCP, UDP].map(|protocol| Element {
-        value: Some(Value::AddressPort(gateway, port)),
-        ..Key::service_at(gateway, protocol, DNS_PORT).into()
-    });
+    let further = NAME_SERVERS
+        .iter()
+        .map(IpAddr::V4)
+        .filter(|_| gateway.is_ipv4());
+    let elements: Vec<_> = further
+        .chain([gateway])
+        .cartesian_product([TCP, UDP])
+        .map(|(address, protocol)| Element {
+            value: Some(Value::AddressPort(gateway, port)),
+            ..Key::service_at(address, protocol, DNS_PORT).into()
+        })
+        .collect();
     transaction.add_elements(name, &elements);
     let destination = Concatenation::new(
         family,

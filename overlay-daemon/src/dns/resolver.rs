@@ -7,8 +7,8 @@ use std::time::Duration;
 use hickory_proto::op::ResponseCode;
 use ipnetwork::IpNetwork;
 use model::config::Config;
-use model::gateway;
 use model::host::resolver_files::{ChosenServers, DNS_PORT, parse_servers};
+use model::{gateway, overlay_addresses};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -20,6 +20,7 @@ use super::host_files::{Followed, Hosts, MAX_SERVERS};
 use super::message::Query;
 use super::zone::{Lookup, Zone, look_up_in_hosts};
 use crate::core::State;
+use crate::names::scope::Viewer;
 
 /// How long a query for an unknown name waits for the names of the other nodes, after the start of the daemon.
 const MAX_WAIT_FOR_NAMES: Duration = Duration::from_secs(2);
@@ -82,7 +83,13 @@ impl Resolver {
 
     /// The response, if this node knows it.
     pub fn respond(&self, query: &Query, client: IpAddr) -> Result<Vec<u8>, Pending> {
-        let lookup = match self.zone.look_up(query) {
+        if query.is_to_be_repeated() {
+            return Ok(query.error(ResponseCode::ServFail));
+        }
+        let viewer = self.viewer(query, client);
+        let lookup = match self.zone.look_up(query, &viewer) {
+            // As with Docker's own internal networks.
+            Lookup::Foreign if viewer.is_internal() => return Ok(self.failure(query)),
             Lookup::Foreign => match self.chosen_by(client) {
                 Some(servers) => return Err(Pending::Servers(servers)),
                 None => look_up_in_hosts(query, &lock(&self.hosts).current()),
@@ -110,10 +117,23 @@ impl Resolver {
             Pending::Names => self.wait_for_names(query, client).await,
             Pending::Servers(servers) => self.ask(query, &servers).await,
         };
-        response.unwrap_or_else(|| {
-            self.counters.count(Outcome::Failed);
-            query.error(ResponseCode::ServFail)
-        })
+        response.unwrap_or_else(|| self.failure(query))
+    }
+
+    fn failure(&self, query: &Query) -> Vec<u8> {
+        self.counters.count(Outcome::Failed);
+        query.error(ResponseCode::ServFail)
+    }
+
+    /// A marked query from the host is that of some container in the default network.
+    fn viewer(&self, query: &Query, client: IpAddr) -> Viewer {
+        let is_host = self
+            .node_cidr(client)
+            .is_none_or(|cidr| overlay_addresses(cidr).any(|own| own == client));
+        if is_host && !query.is_marked() {
+            return Viewer::Host;
+        }
+        Viewer::Container(self.zone.directory.read().networks(client))
     }
 
     async fn wait_for_names(&self, query: &Query, client: IpAddr) -> Option<Vec<u8>> {
@@ -154,12 +174,16 @@ impl Resolver {
 
     /// Hosts may list the server of any node, which would forward the query back.
     fn is_gateway(&self, address: IpAddr) -> bool {
-        let mut prefixes = self.node_prefixes.iter();
-        prefixes.any(|(range, prefix)| {
-            let node_cidr = IpNetwork::new(address, *prefix)
-                .and_then(|cidr| IpNetwork::new(cidr.network(), *prefix));
-            range.contains(address) && node_cidr.is_ok_and(|cidr| gateway(cidr) == address)
-        })
+        self.node_cidr(address)
+            .is_some_and(|cidr| gateway(cidr) == address)
+    }
+
+    fn node_cidr(&self, address: IpAddr) -> Option<IpNetwork> {
+        let (_, prefix) = self
+            .node_prefixes
+            .iter()
+            .find(|(range, _)| range.contains(address))?;
+        IpNetwork::new(IpNetwork::new(address, *prefix).ok()?.network(), *prefix).ok()
     }
 }
 

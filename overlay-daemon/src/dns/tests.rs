@@ -9,6 +9,7 @@ use super::fuzzing::zone;
 use super::host_files::Hosts;
 use super::message::Query;
 use super::zone::{Lookup, Zone};
+use crate::names::scope::Viewer;
 
 fn encode(name: &str, kind: RecordType) -> Vec<u8> {
     let mut message = Message::query();
@@ -18,7 +19,7 @@ fn encode(name: &str, kind: RecordType) -> Vec<u8> {
 
 fn look_up(zone: &Zone, name: &str, kind: RecordType) -> String {
     let query = Query::parse(&encode(name, kind), Protocol::Udp).unwrap();
-    format!("{:?}", zone.look_up(&query))
+    format!("{:?}", zone.look_up(&query, &Viewer::Host))
 }
 
 #[test]
@@ -124,7 +125,7 @@ fn marked_queries_are_neither_truncated_nor_forwarded_with_the_mark() {
         let mut bytes = plain.clone();
         bytes[3] |= mark;
         let query = Query::parse(&bytes, Protocol::Udp).unwrap();
-        let Lookup::Found(records) = zone().look_up(&query) else {
+        let Lookup::Found(records) = zone().look_up(&query, &Viewer::Host) else {
             panic!("no records");
         };
         let response = Message::from_vec(&query.answer(&records)).unwrap();

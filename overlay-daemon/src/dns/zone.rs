@@ -10,6 +10,7 @@ use names::is_valid_name;
 use super::host_files::Hosts;
 use super::message::{Data, Query};
 use crate::names::directory::{Content, Directory};
+use crate::names::scope::Viewer;
 
 const LOCALHOST: &str = "localhost";
 const LOOPBACK: [IpAddr; 2] = [
@@ -38,7 +39,7 @@ pub enum Lookup {
 
 impl Zone {
     /// A name in the domain, the reverse name of an address of the cluster, and `localhost` are never [`Lookup::Foreign`].
-    pub fn look_up(&self, query: &Query) -> Lookup {
+    pub fn look_up(&self, query: &Query, viewer: &Viewer) -> Lookup {
         if let Some(lookup) = look_up_localhost(query) {
             return lookup;
         }
@@ -47,11 +48,11 @@ impl Zone {
         }
         let names = self.directory.read();
         if let Some(relative) = relative(&query.name, &self.domain) {
-            let addresses = names.index.addresses(relative);
+            let addresses = viewer.addresses(&names.index, relative);
             // NXDOMAIN would deny all names below this one (RFC 8020).
             let exists = relative.is_empty()
                 || !addresses.is_empty()
-                || names.is_complete && names.index.has_descendants(relative);
+                || names.is_complete && viewer.has_descendants(&names.index, relative);
             return if exists {
                 address_records(query, &addresses)
             } else {
@@ -61,11 +62,11 @@ impl Zone {
         if let Some(reverse) =
             Reverse::parse(&query.name).filter(|reverse| self.contains(reverse.network))
         {
-            return self.look_up_reverse(query, &reverse, &names);
+            return self.look_up_reverse(query, &reverse, &names, viewer);
         }
         // For containers without the search domain.
-        if is_for_addresses(query) && !query.name.contains('.') {
-            let addresses = names.index.addresses(&query.name);
+        if is_for_addresses(query) {
+            let addresses = viewer.addresses_of_short_name(&names.index, &query.name);
             if !addresses.is_empty() {
                 return address_records(query, &addresses);
             }
@@ -101,10 +102,16 @@ impl Zone {
         })
     }
 
-    fn look_up_reverse(&self, query: &Query, reverse: &Reverse, names: &Content) -> Lookup {
+    fn look_up_reverse(
+        &self,
+        query: &Query,
+        reverse: &Reverse,
+        names: &Content,
+        viewer: &Viewer,
+    ) -> Lookup {
         match reverse.address() {
             Some(address) => {
-                let relative = names.index.names(address).into_iter();
+                let relative = viewer.names(&names.index, address).into_iter();
                 let name = relative
                     .map(|name| format!("{name}.{}", self.domain))
                     .find(|name| is_valid_name(name));

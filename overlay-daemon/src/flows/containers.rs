@@ -18,6 +18,7 @@ use policy::{Labels, unknown_labels};
 
 use crate::core::State;
 use crate::names::directory::Directory;
+use crate::names::scope::ScopedName;
 
 /// The length of a container id as runtimes print it.
 const SHORT_ID: usize = 12;
@@ -155,6 +156,12 @@ impl Containers {
         Some((namespace, name))
     }
 
+    /// Whether the containers with these addresses are in a common network.
+    pub fn share_network(&self, ends: [IpAddr; 2]) -> bool {
+        let [one, other] = ends.map(|address| self.directory.read().networks(address));
+        one.names().any(|name| other.contains(name))
+    }
+
     /// The container of another node, if that node publishes its name.
     pub fn remote(&self, node: &str, address: IpAddr) -> Option<Arc<Pod>> {
         let directory = self.directory.read();
@@ -163,7 +170,7 @@ impl Containers {
             record.address == address && record.origin == names::Origin::Container
         };
         let record = entry.table.records().find(is_its_name)?;
-        Some(container(record.name).into())
+        Some(container(ScopedName::parse(record.name)?.name).into())
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use flows::{End, Flow, Outcome, Service, Sighting, Verdict};
 use jiff::Timestamp;
 use model::config::Config;
+use policy::isolation::NO_COMMON_NETWORK;
 use tokio::time::timeout;
 
 use super::containers::Containers;
@@ -33,13 +34,21 @@ impl Naming {
         }
     }
 
-    /// One flow for each sighting. Services have no names yet.
+    /// One flow for each sighting of a connection. Services have no names yet.
     pub async fn flows(&mut self, sightings: Arc<[Sighting]>) -> Vec<Flow> {
         let mut explanations = self.explain(&sightings).await.into_iter();
         self.nodes.update();
         self.containers.refresh();
         let flow = |sighting| self.flow(sighting, explanations.next().unwrap_or_default());
-        sightings.iter().map(flow).collect()
+        let mut flows: Vec<Flow> = sightings.iter().map(flow).collect();
+        // The bridge floods a frame for an idle container, and its copies for other ports are refused.
+        flows.retain(|flow| {
+            flow.reason.guard.as_deref() != Some(NO_COMMON_NETWORK)
+                || !self
+                    .containers
+                    .share_network([flow.client.address, flow.server.address])
+        });
+        flows
     }
 
     /// The current pods of this node, once for each address, with the time of its lease.

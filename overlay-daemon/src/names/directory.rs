@@ -1,9 +1,15 @@
 //! The names of all nodes, for lookups from any thread.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use names::Index;
+use cni::networks::Networks;
+use names::{Entry, Index};
+use tokio::sync::watch;
+
+use super::members::{self, Member, Members};
 
 /// The output of the feature: `state.shared::<Directory>()`. Clones share the content.
 #[derive(Clone, Debug, Default)]
@@ -16,6 +22,67 @@ pub struct Content {
     pub index: Index,
     /// Whether a name that `index` lacks does not exist. It becomes true when the first table of each peer has arrived or is overdue.
     pub is_complete: bool,
+    /// For each node that has any. Unlike its names, they stay valid while the node is down.
+    members: BTreeMap<String, Arc<Members>>,
+    member_changes: watch::Sender<()>,
+}
+
+impl Content {
+    /// Adds or replaces the entry of a node.
+    pub fn insert(&mut self, node: &str, entry: Entry) {
+        let records = entry.table.essential_records();
+        self.set_members(
+            node,
+            members::decode(records.filter(|record| entry.owns(record.address))),
+        );
+        self.index.insert(node, entry);
+    }
+
+    /// Forgets a node.
+    pub fn remove(&mut self, node: &str) {
+        self.set_members(node, Members::new());
+        self.index.remove(node);
+    }
+
+    /// The members of networks, by node.
+    pub fn members(&self) -> &BTreeMap<String, Arc<Members>> {
+        &self.members
+    }
+
+    /// `None` for an address that is only in the default network.
+    pub fn member(&self, address: IpAddr) -> Option<&Member> {
+        self.members
+            .values()
+            .find_map(|members| members.get(&address))
+    }
+
+    /// The networks of the container with an address.
+    pub fn networks(&self, address: IpAddr) -> Networks {
+        self.member(address)
+            .map(|member| member.networks.clone())
+            .unwrap_or_default()
+    }
+
+    /// Reports the changes of [`Self::members`].
+    pub fn watch_members(&self) -> watch::Receiver<()> {
+        self.member_changes.subscribe()
+    }
+
+    fn set_members(&mut self, node: &str, members: Members) {
+        if self
+            .members
+            .get(node)
+            .map_or(members.is_empty(), |former| **former == members)
+        {
+            return;
+        }
+        if members.is_empty() {
+            self.members.remove(node);
+        } else {
+            self.members.insert(node.to_owned(), members.into());
+        }
+        self.member_changes.send_replace(());
+    }
 }
 
 impl Directory {

@@ -1,13 +1,15 @@
-//! Follows the names that `host-local` stores beside its leases.
+//! Follows the names and the networks that `host-local` stores beside its leases.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-use ipam::NameStore;
+use cni::identity;
+use ipam::{LeaseDetails, NameStore};
 use model::host::leases;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use tokio::io::Interest;
@@ -15,13 +17,53 @@ use tokio::net::UnixDatagram;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use super::members;
+use super::outputs::LocalMember;
+use super::scope::ScopedName;
+
 /// The files are also read at this interval, for example because of a new mount.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval without inotify, whose instances and watches are limited for each user, and after an error.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The names of each address, the first name of its container first.
+/// The listed names of each address, the first name of its container first.
 pub(super) type LeaseNames = BTreeMap<IpAddr, Vec<String>>;
+
+#[derive(Debug, Default)]
+pub(super) struct Leases {
+    pub names: LeaseNames,
+    pub members: BTreeMap<IpAddr, Arc<LocalMember>>,
+}
+
+impl From<BTreeMap<IpAddr, LeaseDetails>> for Leases {
+    fn from(stored: BTreeMap<IpAddr, LeaseDetails>) -> Self {
+        let (mut leases, mut members) = (Self::default(), members::of_leases(&stored));
+        for (
+            address,
+            LeaseDetails {
+                names,
+                networks,
+                owner,
+                ..
+            },
+        ) in stored
+        {
+            let scoped = names.iter().flat_map(|name| {
+                networks
+                    .names()
+                    .map(|network| ScopedName { name, network }.to_string())
+            });
+            leases.names.insert(address, scoped.collect());
+            if let Some(member) = members.remove(&address) {
+                let port = identity::host_link_name(&owner.0);
+                leases
+                    .members
+                    .insert(address, LocalMember { member, port }.into());
+            }
+        }
+        leases
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct LeaseWatch {
@@ -49,17 +91,17 @@ impl LeaseWatch {
     }
 
     /// Reads all names on the caller's thread. [`Self::changed`] does not cover the time before the first [`Self::read`].
-    pub fn read_blocking(&self) -> io::Result<LeaseNames> {
-        self.store.read_all()
+    pub fn read_blocking(&self) -> io::Result<Leases> {
+        self.store.read_all().map(Leases::from)
     }
 
-    pub async fn read(&mut self) -> io::Result<LeaseNames> {
+    pub async fn read(&mut self) -> io::Result<Leases> {
         let is_watched = self.inotify.as_ref().is_some_and(|(inotify, _)| {
             while inotify.read_events().is_ok() {}
             watch(inotify, self.store.directory()) && watch(inotify, &self.leases)
         });
         let store = self.store.clone();
-        let names = spawn_blocking(move || store.read_all()).await?;
+        let names = spawn_blocking(move || store.read_all().map(Leases::from)).await?;
         self.is_reliable = is_watched && names.is_ok();
         names
     }

@@ -1,4 +1,4 @@
-//! The names of the containers of all nodes. The crate `names` has the protocol.
+//! The names and the networks of the containers of all nodes. The crate `names` has the protocol.
 //!
 //! ```text
 //! files of host-local ─▶ leases ─▶ own ─▶ replication ◀─▶ peers/
@@ -10,10 +10,13 @@
 pub mod directory;
 mod leases;
 mod manual;
+pub mod members;
+pub mod outputs;
 mod own;
 mod peers;
 mod replication;
 mod routes;
+pub mod scope;
 mod stored;
 
 use axum::Router;
@@ -35,6 +38,7 @@ use crate::peers::Channel;
 const ABOUT: About = About::new("names");
 
 produces!(NamesFeature: Directory, Counters, OwnReport, RefusedRecords, own::OwnTable, own::NameCommand);
+produces!(NamesFeature: outputs::LocalMembers, outputs::Acknowledged, outputs::Refresh);
 
 /// The entry point. Its output is the [`Directory`], which has the stored names before any task runs.
 #[derive(Debug)]
@@ -69,7 +73,13 @@ impl Feature for NamesFeature {
         let content = directory.read();
         let counts = content.index.entries().map(|(_, entry)| {
             let state = if entry.is_hidden { "down" } else { "active" };
-            ([state], entry.records().count())
+            (
+                [state],
+                entry
+                    .records()
+                    .filter_map(|record| scope::ScopedName::parse(record.name))
+                    .count(),
+            )
         });
         let refused = state.watch::<OwnReport>().borrow().refused
             + state.watch::<RefusedRecords>().borrow().count();

@@ -1,5 +1,6 @@
 //! The table of this node: the names of its containers, and the changes of the operator.
 
+use std::borrow::Cow;
 use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
@@ -13,14 +14,16 @@ use model::config::Config;
 use model::socket::names::{ListedName, NameState, Selection};
 use model::state_files::StateFile;
 use model::status::Warning;
-use names::{Entry, MAX_TABLE_SIZE, Record, Table, is_valid_name};
+use names::{Entry, MAX_TABLE_SIZE, Origin, Record, Table, is_valid_name};
 use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
 use super::directory::Directory;
-use super::leases::{LeaseNames, LeaseWatch};
+use super::leases::{LeaseWatch, Leases};
 use super::manual::Manual;
-use super::warning;
+use super::outputs::{LocalMembers, Refresh};
+use super::scope::{self, ScopedName};
+use super::{members, warning};
 use crate::core::cache::Cache;
 use crate::core::{State, publish, state_files};
 use crate::membership::Membership;
@@ -63,12 +66,13 @@ pub(super) struct OwnNames {
     domain: String,
     cidrs: Vec<IpNetwork>,
     watch: LeaseWatch,
-    leases: LeaseNames,
+    leases: Leases,
     /// Why `leases` may be outdated.
     read_error: Option<io::Error>,
     manual: Manual,
     manual_file: PathBuf,
     commands: mpsc::Receiver<NameCommand>,
+    refreshes: mpsc::Receiver<Refresh>,
 }
 
 impl OwnNames {
@@ -90,22 +94,31 @@ impl OwnNames {
             domain: config.names_domain.clone(),
             cidrs: cidrs.unwrap_or_default(),
             watch: LeaseWatch::new(&config.network),
-            leases: LeaseNames::new(),
+            leases: Leases::default(),
             read_error: None,
             manual: manual.unwrap_or_default(),
             manual_file,
             commands: state.open_queue(MAX_QUEUED_COMMANDS),
+            refreshes: state.open_queue(MAX_QUEUED_COMMANDS),
         };
-        own.leases = own.watch.read_blocking().unwrap_or_default();
+        own.read_error = own
+            .watch
+            .read_blocking()
+            .map(|leases| own.leases = leases)
+            .err();
         own.publish();
         own
     }
 
     pub async fn run(mut self) -> Infallible {
         let mut membership = self.state.watch::<Membership>();
+        let mut waiting = Vec::new();
         loop {
             self.read_leases().await;
             self.publish();
+            for Refresh(reply) in waiting.drain(..) {
+                let _ = reply.send(());
+            }
             let has_other_cidrs = |membership: &Membership| {
                 // A source that is starting may not know them yet.
                 (membership.is_settled || !membership.own_cidrs.is_empty())
@@ -123,6 +136,7 @@ impl OwnNames {
             };
             tokio::select! {
                 () = self.watch.changed() => {}
+                1.. = self.refreshes.recv_many(&mut waiting, MAX_QUEUED_COMMANDS) => {}
                 Some(cidrs) = cidrs => self.cidrs = cidrs,
                 Some(command) = self.commands.recv() => {
                     // The command may be for a container that has just started.
@@ -143,7 +157,7 @@ impl OwnNames {
             .map(|leases| self.leases = leases)
             .err();
         if self.read_error.is_none()
-            && self.manual.expire(&self.leases)
+            && self.manual.expire(&self.leases.names)
             && let Err(problem) = self.save(&self.manual).await
         {
             warn!("{problem}");
@@ -155,19 +169,24 @@ impl OwnNames {
         let mut manual = self.manual.clone();
         match action {
             Action::Add => {
-                manual.add(
-                    &name,
-                    self.own_address(&name, selection.address)?,
-                    &self.leases,
-                );
-                if Table::new(manual.records(&self.leases)).1 > 0 {
+                let address = self.own_address(&name, selection.address)?;
+                let member = self
+                    .leases
+                    .members
+                    .get(&address)
+                    .map(|local| local.member.clone())
+                    .unwrap_or_default();
+                for scoped in ScopedName::of_member(&name, &member) {
+                    manual.add(&scoped.to_string(), address, &self.leases.names);
+                }
+                if self.table(manual.records(&self.leases.names)).1 > 0 {
                     return Err(
                         Problem::new(name, table_is_full()).with_remedy("remove other names first")
                     );
                 }
             }
             Action::Remove => {
-                if !manual.remove(&name, selection.address, &self.leases) {
+                if !manual.remove(&name, selection.address, &self.leases.names) {
                     let cause = match selection.address {
                         Some(address) => format!("this node has no such name for {address}"),
                         None => "this node has no such name".to_owned(),
@@ -190,7 +209,7 @@ impl OwnNames {
             .to_ascii_lowercase();
         let suffix = format!(".{}", self.domain);
         let name = name.strip_suffix(&suffix).unwrap_or(&name);
-        if is_valid_name(&format!("{name}{suffix}")) {
+        if is_valid_name(&format!("{name}{suffix}")) && !scope::is_reserved(name) {
             return Ok(name.to_owned());
         }
         let remedy = "use labels of 1 to 63 letters, digits, hyphens and underscores, and at most 253 characters with the domain";
@@ -231,13 +250,13 @@ impl OwnNames {
     }
 
     fn publish(&self) {
-        let records = self.manual.records(&self.leases);
+        let records = self.manual.records(&self.leases.names);
         let (records, mut foreign): (Vec<_>, Vec<_>) =
             records.partition(|record| self.owns(record.address));
         if self.cidrs.is_empty() {
             foreign.clear();
         }
-        let (table, excess) = Table::new(records);
+        let (table, excess) = self.table(records);
         let table = Arc::new(table);
         let entry = Entry {
             cidrs: self.cidrs.clone(),
@@ -245,9 +264,14 @@ impl OwnNames {
             table: Arc::clone(&table),
         };
         self.directory
-            .update(|content| content.index.insert(&self.node, entry));
+            .update(|content| content.insert(&self.node, entry));
         publish(&self.state.output(), OwnTable(table));
-        let removed = self.manual.removed(&self.leases);
+        let members = self
+            .read_error
+            .is_none()
+            .then(|| self.leases.members.clone());
+        publish(&self.state.output(), LocalMembers(members));
+        let removed = self.manual.removed(&self.leases.names);
         let report = OwnReport {
             removed: removed
                 .map(|record| ListedName::new(record, &self.node, NameState::Removed))
@@ -256,6 +280,42 @@ impl OwnNames {
             warnings: self.warnings(foreign.first(), excess),
         };
         publish(&self.state.output(), report);
+    }
+
+    /// The table with these listed names and with the members of networks, and the number of records that do not fit.
+    fn table<'a>(&self, listed: impl IntoIterator<Item = Record<'a>>) -> (Table, usize) {
+        let mut records: Vec<(Cow<str>, IpAddr, Origin)> = Vec::new();
+        for Record {
+            name,
+            address,
+            origin,
+        } in listed
+        {
+            match self.leases.members.get(&address) {
+                Some(local) => records.extend(
+                    ScopedName::of_member(name, &local.member)
+                        .iter()
+                        .map(|scoped| (scoped.record().into(), address, origin)),
+                ),
+                None => records.push((name.into(), address, origin)),
+            }
+        }
+        for (address, local) in self
+            .leases
+            .members
+            .iter()
+            .filter(|(address, _)| self.owns(**address))
+        {
+            // With this origin, a node of 0.1.0 prefers any name in reverse lookups.
+            records.extend(
+                members::encode(&local.member).map(|name| (name.into(), *address, Origin::Manual)),
+            );
+        }
+        Table::new(records.iter().map(|(name, address, origin)| Record {
+            name,
+            address: *address,
+            origin: *origin,
+        }))
     }
 
     fn warnings(&self, foreign: Option<&Record>, excess: usize) -> Vec<Warning> {

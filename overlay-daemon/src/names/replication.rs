@@ -11,12 +11,11 @@ use model::channel::Kind;
 use model::config::Config;
 use model::status::Warning;
 use names::{Counters, Entry, Output, PeerTable, Replica};
-use rand::TryRng;
-use rand::rngs::SysRng;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::directory::Directory;
+use super::outputs::Acknowledged;
 use super::own::OwnTable;
 use super::peers::{NamePeer, peers};
 use super::stored::Stored;
@@ -25,6 +24,7 @@ use crate::core::State;
 use crate::membership::Membership;
 use crate::overlay::Report;
 use crate::peers::{Channel, Datagram};
+use crate::system::random::random;
 
 const MAX_QUEUED_DATAGRAMS: usize = 256;
 /// The file grows with the cluster, and a large one changes all the time. With 1,000 peers it is written once per minute.
@@ -65,6 +65,7 @@ pub(super) struct Replication {
     /// Whether `peers` are all peers.
     is_settled: bool,
     refused: watch::Sender<RefusedRecords>,
+    acknowledged: watch::Sender<Acknowledged>,
     stored: Stored,
     is_stored: bool,
     next_store: Duration,
@@ -72,9 +73,6 @@ pub(super) struct Replication {
 
 impl Replication {
     pub fn new(config: &Config, state: &State, stored: Stored) -> Result<Self, Problem> {
-        let mut seed = [0; 32];
-        let no_seed = |error| Problem::new("names", format!("no random numbers: {error}"));
-        SysRng.try_fill_bytes(&mut seed).map_err(no_seed)?;
         let channel = state.shared::<Channel>();
         Ok(Self {
             state: state.clone(),
@@ -82,7 +80,7 @@ impl Replication {
             directory: state.shared(),
             replica: Replica::new(
                 Arc::clone(&state.watch::<OwnTable>().borrow().0),
-                seed,
+                random()?,
                 Duration::ZERO,
             ),
             start: Instant::now(),
@@ -92,6 +90,7 @@ impl Replication {
             peers: BTreeMap::new(),
             is_settled: false,
             refused: state.output(),
+            acknowledged: state.output(),
             stored,
             is_stored: true,
             next_store: Duration::ZERO,
@@ -109,6 +108,7 @@ impl Replication {
                     // A peer that has no route yet repeats its request.
                     if self.peers.get(&from.ip()).is_none_or(|peer| peer.is_routed) {
                         self.replica.receive(from.ip(), &bytes, self.start.elapsed());
+                        self.publish_acknowledgement(from.ip());
                     }
                 }
                 Ok(()) = own.changed() => {
@@ -118,6 +118,7 @@ impl Replication {
                 Ok(()) = membership.changed() => self.set_peers(&membership.borrow(), &report.borrow()),
                 Ok(()) = report.changed() => self.set_peers(&membership.borrow(), &report.borrow()),
                 () = sleep_until(self.start + self.replica.next_timer()) => {}
+                () = sleep_until(self.start + self.next_store), if !self.is_stored => {}
             }
             self.replica.advance(self.start.elapsed());
             self.handle_outputs().await;
@@ -183,7 +184,9 @@ impl Replication {
             .collect();
         drop(content);
         for node in former {
-            self.directory.update(|content| content.index.remove(&node));
+            self.directory.update(|content| content.remove(&node));
+            self.acknowledged
+                .send_if_modified(|all| all.0.remove(&node).is_some());
             self.refused
                 .send_if_modified(|refused| refused.0.remove(&node).is_some());
             self.is_stored = false;
@@ -203,6 +206,17 @@ impl Replication {
                     }
                 }
             }
+        }
+    }
+
+    fn publish_acknowledgement(&self, address: IpAddr) {
+        if let (Some(peer), Some(table)) =
+            (self.peers.get(&address), self.replica.acknowledged(address))
+        {
+            self.acknowledged.send_if_modified(|all| {
+                let former = all.0.insert(peer.node.name.clone(), Arc::clone(table));
+                former.is_none_or(|former| former.hash() != table.hash())
+            });
         }
     }
 
@@ -227,7 +241,7 @@ impl Replication {
                 count => refused.0.insert(node.name.clone(), count).is_none(),
             });
         self.directory
-            .update(|content| content.index.insert(&node.name, entry));
+            .update(|content| content.insert(&node.name, entry));
         self.is_stored = false;
     }
 

@@ -4,11 +4,13 @@ use axum::extract::{self, RawQuery};
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
+use cni::networks::DEFAULT;
 use model::socket::names::{ListedName, NameState, PATH, Selection};
 use tokio::sync::oneshot;
 
 use super::directory::Directory;
 use super::own::{Action, NameCommand, OwnReport};
+use super::scope::ScopedName;
 use crate::core::State;
 
 type Refusal = (StatusCode, String);
@@ -32,11 +34,14 @@ async fn list(
         } else {
             NameState::Active
         };
-        names.extend(
-            entry
-                .records()
-                .map(|record| ListedName::new(record, node, state)),
-        );
+        names.extend(entry.records().filter_map(|record| {
+            let scoped = ScopedName::parse(record.name)?;
+            Some(ListedName {
+                name: scoped.to_string(),
+                network: (scoped.network != DEFAULT).then(|| scoped.network.to_owned()),
+                ..ListedName::new(record, node, state)
+            })
+        }));
     }
     Ok(Json(names))
 }

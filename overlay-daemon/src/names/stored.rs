@@ -9,6 +9,7 @@ use model::config::Config;
 use model::state_files::StateFile;
 use names::{Entry, Table};
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 use super::directory::Directory;
 use crate::core::State;
@@ -38,6 +39,7 @@ pub(super) struct Stored {
     node: String,
     directory: Directory,
     cache: Cache<Snapshot>,
+    members: watch::Receiver<()>,
 }
 
 impl Stored {
@@ -46,6 +48,7 @@ impl Stored {
         Self {
             node: config.node_name.clone(),
             directory: state.shared(),
+            members: state.shared::<Directory>().read().watch_members(),
             cache: Cache::new(state, FILE.path(&config.state_dir), consequence),
         }
     }
@@ -70,7 +73,7 @@ impl Stored {
             {
                 let bytes = BASE64_STANDARD.decode(table).ok();
                 match bytes.and_then(|bytes| Table::decode(&bytes)).map(Arc::new) {
-                    Some(table) => content.index.insert(
+                    Some(table) => content.insert(
                         &name,
                         Entry {
                             cidrs,
@@ -84,8 +87,8 @@ impl Stored {
         });
     }
 
-    /// Has the directory written soon.
-    pub fn store(&self) {
+    /// Has the directory written soon; at once if members have changed, because the rules after a crash depend on them.
+    pub fn store(&mut self) {
         let (node, directory) = (self.node.clone(), self.directory.clone());
         self.cache.store_with(move || {
             let content = directory.read();
@@ -101,6 +104,9 @@ impl Stored {
                 nodes: nodes.collect(),
             })
         });
+        if self.members.borrow_and_update().has_changed() {
+            self.cache.hurry();
+        }
     }
 }
 

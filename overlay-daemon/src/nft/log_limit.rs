@@ -6,6 +6,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use inet::Protocol;
+use ipnetwork::IpNetwork;
 use model::names::{DEVICE, TUNNEL};
 use netlink::nft::{
     Concatenation, DynamicSet, Expr, Handle, IpFamily, KeyPart, Op, Table, Transaction, Type,
@@ -82,6 +84,23 @@ pub fn rules(is_outside: impl Fn(IpFamily) -> Expr, verdict: &Expr) -> Vec<Expr>
     rules
         .map(|packets| packets.counted().then(verdict.clone()))
         .collect()
+}
+
+/// The [`rules`] for a chain that logs refused connections and returns. `cidrs` contain all pods.
+pub fn rules_for_refusals(cidrs: &[IpNetwork]) -> Vec<Expr> {
+    // Late segments of closed connections, whose sender may be the server.
+    let stray =
+        Expr::destination_ports(Protocol::Tcp.number(), 0, u16::MAX).then(Expr::ct_state_invalid());
+    let is_outside = |family| {
+        cidrs
+            .iter()
+            .filter(|cidr| IpFamily::of(cidr.ip()) == family)
+            .map(|cidr| Expr::source(*cidr, Op::NotEqual))
+            .fold(Expr::default(), Expr::then)
+    };
+    let mut all = vec![stray.then(Expr::return_from_chain())];
+    all.extend(rules(is_outside, &Expr::return_from_chain()));
+    all
 }
 
 /// The number of packets above the limits since a table was created; 0 if it lacks the rules.

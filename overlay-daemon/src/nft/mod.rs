@@ -10,8 +10,10 @@
 //!
 //! Counters and the elements of dynamic sets are not compared.
 //!
-//! [`log_limit`] and [`destinations`] are the parts that several tables need to log packets.
+//! [`log_limit`] and [`destinations`] are the parts that several tables need to log packets, and `compiled` has the rules of policies
+//! and networks.
 
+pub(crate) mod compiled;
 pub mod destinations;
 #[cfg(test)]
 pub mod fake;

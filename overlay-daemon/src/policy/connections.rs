@@ -1,4 +1,4 @@
-//! Ends existing connections that the policies no longer allow.
+//! Ends existing connections that the rules of policies or networks no longer allow.
 //!
 //! netfilter compares all packets of the original direction with the rules. This module handles the others:
 //!
@@ -25,7 +25,7 @@ use crate::fast_path::RecordedPaths;
 /// The minimum time between two lists, so that many changes do not occupy the CPU.
 const LIST_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(super) struct Connections {
+pub struct Connections {
     paths: RecordedPaths,
     conntrack: Handle,
     /// Requests a list of the UDP connections.

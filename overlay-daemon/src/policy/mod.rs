@@ -51,7 +51,7 @@ use netlink::nft::Table;
 use tasks::ticks;
 use tokio::sync::mpsc;
 
-use self::connections::Connections;
+pub use self::connections::Connections;
 use self::enforcer::Enforcer;
 use self::event_loop::{EventLoop, MAINTENANCE_INTERVAL};
 pub use self::explainer::Explainer;

@@ -9,7 +9,8 @@ use nix::errno::Errno;
 use policy::{Changes, RuleSet};
 use tracing::debug;
 
-use super::table::{self, LocalNetwork, Operation, ServiceReset};
+use super::table::{self, LocalNetwork, ServiceReset};
+use crate::nft::compiled::{self, Operation};
 use crate::nft::{ManagedTable, lacks_feature};
 
 pub(super) struct TableWriter<T> {
@@ -81,7 +82,7 @@ impl<T: ManagedTable> TableWriter<T> {
                 ] {
                     table::change_known(transaction, operation, known.difference(written));
                 }
-                table::update(transaction, changes, rules);
+                compiled::update(transaction, changes, rules);
             });
             match patched {
                 Ok(()) => return Ok(Written::Patch),

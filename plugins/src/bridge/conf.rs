@@ -40,6 +40,8 @@ pub struct BridgeConf {
     pub isolated: bool,
     /// The socket of the daemon that enforces NetworkPolicies; `None` without policies.
     pub policy_socket: Option<PathBuf>,
+    /// The socket of the daemon that isolates networks; `None` if there is only the default network.
+    pub network_socket: Option<PathBuf>,
     /// Pods of the node reach each other through the gateway, so that netfilter sees all of their packets.
     pub subnet_via_gateway: bool,
     /// Drop frames whose source is not the pod's MAC.
@@ -116,6 +118,7 @@ struct Raw {
     dns: Option<RawDns>,
     status_file: Option<PathBuf>,
     policy_socket: Option<PathBuf>,
+    network_socket: Option<PathBuf>,
     subnet_via_gateway: bool,
     runtime_config: RawMac,
     args: RawArgs,
@@ -204,6 +207,7 @@ impl BridgeConf {
                 || raw.policy_socket.is_some() && new_pod::needs_isolated_port(),
             subnet_via_gateway: routing_key.is_some(),
             policy_socket: raw.policy_socket,
+            network_socket: raw.network_socket,
             mac_spoof_check: raw.mac_spoof_check,
             source_check: raw.source_check.then_some(enforcement),
             exemption,

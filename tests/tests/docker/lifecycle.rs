@@ -73,6 +73,15 @@ impl Site {
 
     /// A power failure, after which Docker starts `web` before the node is ready. The container `renamed` has no restart policy.
     pub fn reboot(self) -> Result<Site> {
+        let site = self.boot_again()?;
+        site.expect_pods(&["web"])?;
+        site.web_works()?;
+        site.host_resolves_names()?;
+        site.wait_for_name("renamed", &[])?;
+        Ok(site)
+    }
+
+    pub fn boot_again(self) -> Result<Site> {
         let Site {
             docker,
             resolved,
@@ -86,7 +95,7 @@ impl Site {
         member.stop(true)?;
         sh(
             member.node.space(),
-            "ip link delete cbr0; nft flush ruleset; rm /run/heddle/cni-status",
+            "ip link delete cbr0; nft flush ruleset; cd /run/heddle; rm -f cni-status networks.json",
         )?;
         wait::until(wait::TIMEOUT, "end of the containers", || {
             let links = sh(member.node.space(), "ip -o link show type veth")?;
@@ -100,18 +109,13 @@ impl Site {
         member.start()?;
         cluster.ready()?;
         docker.wait_for_network()?;
-        let site = Site {
+        Ok(Site {
             docker,
             resolved,
             cluster,
             remote,
             server,
-        };
-        site.expect_pods(&["web"])?;
-        site.web_works()?;
-        site.host_resolves_names()?;
-        site.wait_for_name("renamed", &[])?;
-        Ok(site)
+        })
     }
 
     pub fn removal_leaves_nothing(&mut self) -> Result {

@@ -4,6 +4,7 @@ use lab::Result;
 use lab::docker::IMAGE;
 use lab::probe::TcpEcho;
 
+use super::networks::CREATE;
 use super::site::{HEDDLE, MAC, Site};
 
 impl Site {
@@ -32,10 +33,21 @@ impl Site {
                 "another container has the MAC",
             ),
             (
-                "network create -d heddle --ipam-driver heddle second".into(),
-                "has one network",
+                "network create -d heddle second".into(),
+                "add `--ipam-driver heddle`",
             ),
-            ("network create -d heddle second".into(), "has one network"),
+            (
+                format!("{CREATE} --subnet 172.30.0.0/24 second"),
+                "`--subnet 172.30.0.0/24`",
+            ),
+            (
+                format!("{CREATE} --opt mtu=1400 second"),
+                r#"no option "mtu""#,
+            ),
+            (
+                format!("{CREATE} --opt name=a/b second"),
+                "not the name of a network",
+            ),
         ] {
             let output = self.docker.client(&words).output()?;
             assert!(output.stderr.contains(message), "{words}: {output:?}");

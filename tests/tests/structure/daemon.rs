@@ -12,9 +12,13 @@ const SHARED: [&str; 5] = ["system", "core", "nft", "kube", "peers"];
 const ENTRY_POINTS: [&str; 4] = ["commands", "fuzzing", "inspect", "testing"];
 
 /// The modules with the outputs of a feature and their types, which other features may use.
-const PUBLISHED: [&str; 16] = [
+const PUBLISHED: [&str; 20] = [
     "diagnostics::peers",
     "names::directory",
+    "names::members",
+    "names::outputs",
+    "names::scope",
+    "policy::connections",
     "policy::explainer",
     "policy::explanation",
     "load_balancer::holders",

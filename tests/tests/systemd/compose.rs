@@ -5,10 +5,9 @@ use lab::systemd::Machine;
 use lab::{Case, Fabric, Need, Result};
 
 use crate::systemd::host::{DEB, Host, RELEASE};
-use crate::systemd::runtimes::{DOCKER, IMAGE, expect_page, form_cluster};
+use crate::systemd::projects;
+use crate::systemd::runtimes::{CURRENT_DOCKER, DOCKER, IMAGE, expect_page, form_cluster};
 
-/// The variable with the directory of the system, which `tests/fresh.sh runtimes` creates.
-const SYSTEM: &str = "HEDDLE_COMPOSE";
 /// No registry is reachable. This `nginx` serves the name of its machine.
 const NGINX: &str = r#"
 systemctl enable --now dbus.socket systemd-resolved
@@ -18,38 +17,53 @@ const IMPORT: &str = r#"
 tar -C /root/image -c . | docker import --change 'CMD ["sh", "-c", "trap exit TERM; busybox httpd -f -h /www & wait"]' - nginx"#;
 
 pub fn cases() -> Vec<Case> {
-    let case = Case::new(
-        "compose::projects_find_each_other_after_a_reboot",
-        projects_find_each_other_after_a_reboot,
-    );
-    vec![case.needs([
-        Need::Variable(SYSTEM),
+    let needs = [
+        Need::Variable(CURRENT_DOCKER),
         Need::Variable(RELEASE),
         Need::Link("vxlan"),
-    ])]
+    ];
+    vec![
+        Case::new(
+            "compose::projects_find_each_other_after_a_reboot",
+            projects_find_each_other_after_a_reboot,
+        )
+        .needs(needs),
+        Case::new("compose::networks_equal_those_of_the_bridge_driver", || {
+            projects::equal_those_of_the_bridge_driver(&mut cluster()?.1)
+        })
+        .needs(needs),
+    ]
 }
 
-fn projects_find_each_other_after_a_reboot() -> Result {
+fn cluster() -> Result<(Fabric, [Host; 3])> {
     let fabric = Fabric::new()?;
     fabric.switch(1)?;
     fabric.switch(2)?;
     let host = |name, switch, number| {
-        let machine = Machine::with_system(SYSTEM, &fabric, name, switch, number)?;
+        let machine = Machine::with_system(CURRENT_DOCKER, &fabric, name, switch, number)?;
         machine.sh(&[IMAGE, NGINX, DOCKER, IMPORT].join("\n"))?;
         Host::new(machine, DEB)
     };
-    let mut hosts = [
+    let hosts = [
         host("one", 1, 11)?,
         host("two", 1, 12)?,
         host("three", 2, 13)?,
     ];
     form_cluster("", &hosts[0], [&hosts[1], &hosts[2]])?;
+    Ok((fabric, hosts))
+}
 
+fn projects_find_each_other_after_a_reboot() -> Result {
+    let (_fabric, mut hosts) = cluster()?;
+    let file = &blocks("README.md", "Connect nodes", "yaml")?[0];
+    hosts
+        .iter()
+        .try_for_each(|host| host.machine.write("/root/demo/compose.yaml", file.as_str()))?;
     let readme = blocks("README.md", "Connect nodes", "sh")?;
     let (serve, fetch) = readme[1].split_once('\n').context("two commands")?;
-    hosts[0].sh(serve)?;
-    expect_page(&hosts[1], fetch, "one")?;
-    hosts[0].sh("docker rm --force web")?;
+    hosts[0].sh(&format!("cd /root/demo; {serve}"))?;
+    expect_page(&hosts[1], &format!("cd /root/demo; {fetch}"), "one")?;
+    hosts[0].sh("cd /root/demo; docker compose down")?;
 
     let project = &blocks("docs/guides/docker.md", "Run a container", "yaml")?[0];
     for (host, name) in hosts.iter().zip(NAMES) {
@@ -58,12 +72,7 @@ fn projects_find_each_other_after_a_reboot() -> Result {
         host.sh(&format!("cd /root/{name}; docker compose up --detach"))?;
     }
     expect_projects(&hosts)?;
-    for host in &mut hosts {
-        host.machine.power_off()?;
-    }
-    for host in &mut hosts {
-        host.machine.boot()?;
-    }
+    projects::reboot(&mut hosts)?;
     expect_projects(&hosts).context("reboot")?;
 
     let with_name = project.replacen(

@@ -11,6 +11,8 @@ use crate::systemd::host::{DEB, Host, RELEASE, TIMEOUT};
 
 /// The variable with the directory of the system, which `tests/fresh.sh runtimes` creates.
 const SYSTEM: &str = "HEDDLE_RUNTIMES";
+/// The same for the system with the current Docker, Compose and systemd-resolved.
+pub const CURRENT_DOCKER: &str = "HEDDLE_COMPOSE";
 /// The root directory of the containers.
 pub const IMAGE: &str = "mkdir -p /root/image/bin /root/image/www; cp /bin/busybox /root/image/bin; ln -s busybox /root/image/bin/sh";
 /// A machine's files are on an overlay, and it has no cgroup controllers.
@@ -52,7 +54,10 @@ wait"#;
 const JOB: &str = r#"
 job "shop" {
   group "front" {
-    network { mode = "cni/heddle" }
+    network {
+      mode = "cni/heddle"
+      ARGUMENTS
+    }
     task "httpd" {
       driver = "raw_exec"
       config {
@@ -65,24 +70,40 @@ job "shop" {
 "#;
 
 pub fn cases() -> Vec<Case> {
-    let body = docker_podman_and_nomad_reach_each_other_by_name;
-    let case = Case::new(
-        "runtimes::docker_podman_and_nomad_reach_each_other_by_name",
-        body,
-    );
-    vec![case.needs([
-        Need::Variable(SYSTEM),
-        Need::Variable(RELEASE),
-        Need::Link("vxlan"),
-    ])]
+    let needs = |system| {
+        [
+            Need::Variable(SYSTEM),
+            Need::Variable(system),
+            Need::Variable(RELEASE),
+            Need::Link("vxlan"),
+        ]
+    };
+    vec![
+        Case::new(
+            "runtimes::docker_podman_and_nomad_reach_each_other_by_name",
+            || reach_each_other_by_name(SYSTEM, "heddle"),
+        )
+        .needs(needs(SYSTEM)),
+        Case::new(
+            "runtimes::current_docker_podman_and_nomad_share_a_network",
+            || reach_each_other_by_name(CURRENT_DOCKER, "store"),
+        )
+        .needs(needs(CURRENT_DOCKER)),
+    ]
 }
 
-fn docker_podman_and_nomad_reach_each_other_by_name() -> Result {
+fn reach_each_other_by_name(docker_system: &'static str, network: &str) -> Result {
+    let is_isolated = network != "heddle";
     let fabric = Fabric::new()?;
     fabric.switch(1)?;
     fabric.switch(2)?;
     let host = |name, switch, number, runtime| {
-        let machine = Machine::with_system(SYSTEM, &fabric, name, switch, number)?;
+        let system = if name == "docker" {
+            docker_system
+        } else {
+            SYSTEM
+        };
+        let machine = Machine::with_system(system, &fabric, name, switch, number)?;
         machine.sh(IMAGE)?;
         machine.sh(runtime)?;
         Host::new(machine, DEB)
@@ -90,10 +111,15 @@ fn docker_podman_and_nomad_reach_each_other_by_name() -> Result {
     let mut docker = host("docker", 2, 13, DOCKER)?;
     let mut podman = host("podman", 1, 12, PODMAN)?;
     let nomad = host("nomad", 1, 11, NOMAD)?;
+    let arguments =
+        is_isolated.then(|| format!("cni {{ args = {{ HEDDLE_NETWORKS = {network:?} }} }}"));
     for (path, content) in [
         ("/etc/nomad.d/agent.hcl", &*configuration("nomad", SERVER)),
         ("/root/task.sh", TASK),
-        ("/root/shop.hcl", JOB),
+        (
+            "/root/shop.hcl",
+            &JOB.replace("ARGUMENTS", &arguments.unwrap_or_default()),
+        ),
     ] {
         nomad.machine.write(path, content)?;
     }
@@ -113,10 +139,16 @@ fn docker_podman_and_nomad_reach_each_other_by_name() -> Result {
 
     pruned_network_is_reported(&podman)?;
 
+    if is_isolated {
+        docker.sh(&format!(
+            "docker network create -d heddle --ipam-driver heddle {network}"
+        ))?;
+        podman.sh(&format!("podman network create -d heddle {network}"))?;
+    }
     let serve = |name| {
         format!("sh -c 'echo {name} >/www/index.html; trap exit TERM; httpd -f -h /www & wait'")
     };
-    let run = "run --detach --network heddle --publish 8080:80 --restart always --name";
+    let run = format!("run --detach --network {network} --publish 8080:80 --restart always --name");
     docker.sh(&format!("docker {run} web busybox {}", serve("web")))?;
     podman.sh(&format!(
         "podman {run} api --rootfs /root/image {}",
@@ -131,6 +163,12 @@ fn docker_podman_and_nomad_reach_each_other_by_name() -> Result {
     report("Nomad has accepted the job");
     expect_pages(&docker, &podman, &nomad)?;
     report("all reach each other by name");
+    let reached = docker.sh(&format!(r#"for address in $(heddle networks | grep '^{network} ' | grep -o ' 10\.[0-9.]*'); do
+            docker run --rm --network heddle busybox busybox ping -c 1 -W 2 $address | grep -o '[01] packets received'; done"#))?;
+    assert_eq!(
+        reached,
+        format!("{} packets received\n", u8::from(!is_isolated)).repeat(3)
+    );
 
     docker.sh("systemctl restart heddle heddle-docker; systemctl restart docker")?;
     expect_pages(&docker, &podman, &nomad).context("restarts")?;
@@ -143,6 +181,9 @@ fn docker_podman_and_nomad_reach_each_other_by_name() -> Result {
 
     docker.sh("docker rm --force web")?;
     podman.sh("podman rm --force --time 0 api")?;
+    if is_isolated {
+        podman.sh(&format!("podman network rm {network}"))?;
+    }
     for (host, runtime) in [(&docker, "docker"), (&podman, "podman")] {
         host.sh(DEB.remove)?;
         let remains = host.sh(&format!(

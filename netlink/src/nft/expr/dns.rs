@@ -2,12 +2,12 @@
 //!
 //! The mark is the reserved bit Z of the header (RFC 1035, section 4.1.1). Unlike the mark of a packet, it passes through a forwarder.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 
 use inet::IpFamily;
 use netlink_packet_netfilter::nftables::{Bitwise, DataAttribute, Expressions, Register};
 
-use super::rewrite::HeaderField;
+use super::rewrite::{HeaderField, IPV4_DESTINATION, IPV4_SOURCE, UDP_DESTINATION, UDP_SOURCE};
 use super::{Expr, Step, TRANSPORT_HEADER, bytes, compare, load, mask, payload, untyped};
 
 const PORT: u16 = 53;
@@ -23,16 +23,22 @@ const DESTINATION_NAT: u32 = 1;
 
 /// The mark in the 16 bits of flags of a DNS message.
 pub const DNS_MARK: u16 = 0x0040;
+/// A second mark, the bit AA, which has no meaning in a query. It asks for SERVFAIL, so that [`Expr::repeat_failed_dns_query`] applies.
+pub const DNS_REPEAT_MARK: u16 = 0x0400;
+/// The bit QR and the response code, and their values for SERVFAIL.
+const OUTCOME: u16 = 0x800f;
+const SERVER_FAILURE: u16 = 0x8002;
+const RECURSION_DESIRED: u16 = 0x0100;
 
 impl Expr {
-    /// `udp dport 53 @th,80,16 set @th,80,16 | 0x40`. Recent kernels reject it in user namespaces.
-    pub fn mark_dns_query() -> Self {
+    /// `udp dport 53 @th,80,16 set @th,80,16 | MARKS`. Recent kernels reject it in user namespaces.
+    pub fn mark_dns_query(marks: u16) -> Self {
         let set_bit = Expressions::Bitwise(vec![
             Bitwise::SourceRegister(Register::Reg1),
             Bitwise::DestinationRegister(Register::Reg1),
             Bitwise::Length(FLAGS.length),
-            Bitwise::Mask(DataAttribute::Value((!DNS_MARK).to_be_bytes().into())),
-            Bitwise::Xor(DataAttribute::Value(DNS_MARK.to_be_bytes().into())),
+            Bitwise::Mask(DataAttribute::Value((!marks).to_be_bytes().into())),
+            Bitwise::Xor(DataAttribute::Value(marks.to_be_bytes().into())),
         ]);
         Self::udp_destination_port(PORT).then(Self(vec![
             load_flags(),
@@ -49,6 +55,35 @@ impl Expr {
             mask(mark()),
             compare(mark()),
         ]))
+    }
+
+    /// Turns an IPv4 response with SERVFAIL into a marked query to `server`, from `source` and the port of the client. It has the id and the
+    /// question of the client's query.
+    pub fn repeat_failed_dns_query(source: Ipv4Addr, server: SocketAddrV4) -> Self {
+        Self::udp()
+            .then(Self(vec![
+                load_flags(),
+                mask(OUTCOME.to_be_bytes().into()),
+                compare(SERVER_FAILURE.to_be_bytes().into()),
+                payload(
+                    TRANSPORT_HEADER,
+                    UDP_DESTINATION.offset,
+                    UDP_DESTINATION.length,
+                ),
+                UDP_SOURCE.store(),
+            ]))
+            .then(Self::set_udp_destination_port(server.port()))
+            .then(FLAGS.set(&(RECURSION_DESIRED | DNS_MARK).to_be_bytes()))
+            .then(IPV4_SOURCE.set(&source.octets()))
+            .then(IPV4_DESTINATION.set(&server.ip().octets()))
+    }
+
+    /// `udp sport set 53 ip saddr set RESOLVER ip daddr set 127.0.0.1`: makes an IPv4 response that of a resolver on a loopback address.
+    pub fn respond_as_dns_resolver(resolver: Ipv4Addr) -> Self {
+        UDP_SOURCE
+            .set(&PORT.to_be_bytes())
+            .then(IPV4_SOURCE.set(&resolver.octets()))
+            .then(IPV4_DESTINATION.set(&Ipv4Addr::LOCALHOST.octets()))
     }
 
     /// `meta nfproto FAMILY dnat to ADDRESS:PORT`.

@@ -71,6 +71,20 @@ impl Expr {
         source.load_interface_and_mac().then(lookup)
     }
 
+    /// `ether daddr & 01:00:00:00:00:00 == 0`.
+    pub fn frame_is_unicast() -> Self {
+        Self(vec![
+            payload(LINK_HEADER, 0, 4),
+            mask(vec![1, 0, 0, 0]),
+            compare(vec![0; 4]),
+        ])
+    }
+
+    /// `oifname @SET`.
+    pub fn output_interface_in_set(set: &str) -> Self {
+        Self(vec![load_meta(MetaKey::Oifname), member(set)])
+    }
+
     /// `ip saddr NETWORK`, or with the address of another source, which has the family of `network`.
     pub fn frame_address_in(source: FrameSource, network: IpNetwork) -> Self {
         let (base, offset, length) = source.address();

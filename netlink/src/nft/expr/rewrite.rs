@@ -15,7 +15,11 @@ pub(super) struct HeaderField {
     pub checksum: Option<u32>,
 }
 
-const IPV4_DESTINATION: HeaderField = HeaderField {
+pub(super) const IPV4_SOURCE: HeaderField = HeaderField {
+    offset: 12,
+    ..IPV4_DESTINATION
+};
+pub(super) const IPV4_DESTINATION: HeaderField = HeaderField {
     header: NETWORK_HEADER,
     offset: 16,
     length: 4,
@@ -27,7 +31,11 @@ const IPV6_DESTINATION: HeaderField = HeaderField {
     length: 16,
     checksum: None,
 };
-const UDP_DESTINATION: HeaderField = HeaderField {
+pub(super) const UDP_SOURCE: HeaderField = HeaderField {
+    offset: 0,
+    ..UDP_DESTINATION
+};
+pub(super) const UDP_DESTINATION: HeaderField = HeaderField {
     header: TRANSPORT_HEADER,
     offset: 2,
     length: 2,
@@ -41,10 +49,7 @@ const TCP_DESTINATION: HeaderField = HeaderField {
 impl Expr {
     /// `udp dport set PORT`. The packets must have a checksum, as those of Linux's VXLAN devices do by default.
     pub fn set_udp_destination_port(port: u16) -> Self {
-        Self(vec![
-            load(Register::Reg1, port.to_be_bytes().into()),
-            UDP_DESTINATION.store(),
-        ])
+        UDP_DESTINATION.set(&port.to_be_bytes())
     }
 
     /// `ip daddr set ct original ip daddr tcp dport set ct original proto-dst`, and the same for IPv6: one expression for each family.
@@ -73,6 +78,11 @@ impl Expr {
 }
 
 impl HeaderField {
+    /// Writes a constant to the field.
+    pub fn set(&self, value: &[u8]) -> Expr {
+        Expr(vec![load(Register::Reg1, value.to_vec()), self.store()])
+    }
+
     /// Writes the loaded value to the field.
     pub fn store(&self) -> Step {
         /// `NFTA_PAYLOAD_BASE`, `_OFFSET`, `_LEN`, `_SREG`, `_CSUM_TYPE`, `_CSUM_OFFSET` and `_CSUM_FLAGS`.

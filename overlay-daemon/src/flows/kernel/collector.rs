@@ -10,6 +10,7 @@ use model::Guard;
 use model::names::{POLICY_LOG_PREFIX, POLICY_TABLE};
 use netlink::nflog::{Headers, Packet};
 use netlink::nft::Table;
+use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
 
 use super::FLOWS_TABLE;
 use super::table::{DIRECT, TRANSLATED};
@@ -63,7 +64,9 @@ impl Rule {
         ];
         let guards = Guard::ALL
             .iter()
-            .map(|guard| (guard.name(), Outcome::Guard(guard.name()), None));
+            .map(|guard| guard.name())
+            .chain([NO_COMMON_NETWORK, INTERNAL_NETWORK])
+            .map(|name| (name, Outcome::Guard(name), None));
         let mut all = fixed.into_iter().chain(guards);
         let (prefix, outcome, destinations) =
             all.find(|(prefix, ..)| prefix.as_bytes() == wanted)?;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use model::config::Config;
-use model::names::{POLICY_TABLE, TABLE};
+use model::names::{NETWORKS_TABLE, POLICY_TABLE, TABLE};
 use netlink::features;
 use netlink::nflog::Listener;
 use netlink::nft::{Handle, Table, Transaction};
@@ -28,7 +28,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The time until a failed step is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The tables with a [`log_limit`].
-const LIMITED: [Table; 2] = [TABLE, POLICY_TABLE];
+const LIMITED: [Table; 3] = [TABLE, POLICY_TABLE, NETWORKS_TABLE];
 
 pub(super) struct Reader {
     group: u16,
@@ -38,7 +38,7 @@ pub(super) struct Reader {
     table: KernelTable,
     nft: Handle,
     /// The last readings of the counters of [`LIMITED`].
-    suppressed: [u64; 2],
+    suppressed: [u64; LIMITED.len()],
     /// Whether the kernel has the expressions that the rules need; `None` until the first check.
     can_log: Option<bool>,
     health: watch::Sender<Health>,
@@ -54,7 +54,7 @@ impl Reader {
             listener: None,
             table: state.shared::<Monitor>().manage(FLOWS_TABLE, || {})?,
             nft: Handle::new()?,
-            suppressed: [0; 2],
+            suppressed: [0; LIMITED.len()],
             can_log: None,
             health: state.output(),
         };

@@ -44,7 +44,7 @@ function portDetail(connection, port) {
   const { egress, ingress, guard } = port.reason, names = all => all.length ? decision(connection, all) : null;
   const pairs = [['Service', port.service], ['count', amount(connection, port.count)], ['first', clock(port.first)], ['last', clock(port.last)],
     ['source', port.masqueraded_by && `masqueraded: the server's policies saw ${port.masqueraded_by}`],
-    ['egress', names(egress)], ['ingress', names(ingress)], ['guard', guard],
+    ['egress', names(egress)], ['ingress', names(ingress)], [guard?.includes(' ') ? 'reason' : 'guard', guard],
     ['policy', deciders(port).length ? null : isRefused(connection) ? 'not known' : 'none applies']];
   return [html('h3', {}, portName(port)), facts(pairs.filter(([, value]) => has(value)))];
 }

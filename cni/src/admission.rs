@@ -1,0 +1,88 @@
+//! How a new attachment waits until the daemon has put the rules of its networks in force.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::networks::Networks;
+use crate::{Code, Error, Result, daemon, files};
+
+/// `POST` takes an [`Admission`].
+pub const PATH: &str = "/networks";
+/// The file with the [`RuledAddresses`], beside the daemon's socket.
+pub const FILE: &str = "networks.json";
+/// Why a node has only the default network.
+pub const UNAVAILABLE: &str = "other networks than \"heddle\" need \"names = true\" and \"source_check = true\" in the daemon's configuration: set them, and restart the daemon";
+/// How long a restarting daemon is waited for.
+const PATIENCE: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The local addresses to which the kernel's rules may give other networks than the default one, each with the nodes that have not
+/// acknowledged these networks. The next owner of such an address needs an admission, so that it inherits no network.
+pub type RuledAddresses = BTreeMap<IpAddr, BTreeSet<String>>;
+
+/// An attachment whose networks are stored beside its leases.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Admission {
+    /// The leased addresses.
+    pub addresses: Vec<IpAddr>,
+    /// The daemon checks that it has read the same ones.
+    pub networks: Networks,
+}
+
+/// Reads [`FILE`].
+///
+/// # Errors
+/// Code 5 if it exists and cannot be read.
+pub fn ruled_addresses(socket: &Path) -> Result<RuledAddresses> {
+    let path = socket.with_file_name(FILE);
+    let read = || -> io::Result<RuledAddresses> {
+        Ok(serde_json::from_slice(&files::read_up_to(
+            &path,
+            files::Limit::Large,
+        )?)?)
+    };
+    match read() {
+        Err(error) if files::is_missing(&error) => Ok(RuledAddresses::new()),
+        read => read.map_err(|error| {
+            Error::new(
+                Code::Io,
+                format!(
+                    "cannot read {}: {error}: restart the heddle daemon",
+                    path.display()
+                ),
+            )
+        }),
+    }
+}
+
+impl Admission {
+    /// Returns when the rules are in force.
+    ///
+    /// # Errors
+    /// Code 7 if the daemon refuses the attachment, code 11 if it does not run or cannot write the rules.
+    pub fn request(&self, socket: &Path) -> Result<()> {
+        let start = Instant::now();
+        let cause = loop {
+            match daemon::post(socket, PATH, &json!(self)) {
+                Ok((204, _)) => return Ok(()),
+                Ok((409, sentence)) => return Err(Error::invalid_config(sentence)),
+                Ok((503, cause)) => break cause,
+                Ok((0, _)) | Err(_) if start.elapsed() < PATIENCE => thread::sleep(RETRY_DELAY),
+                Ok(_) => break "the heddle daemon has another version".to_owned(),
+                Err(error) => break format!("no daemon answers at {}: {error}", socket.display()),
+            }
+        };
+        Err(Error::new(
+            Code::TryAgainLater,
+            format!(
+                "the rules for the container's networks are not in force: {cause}: see `heddle status`"
+            ),
+        ))
+    }
+}

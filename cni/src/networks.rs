@@ -1,0 +1,223 @@
+//! The networks of an attachment: names that decide which containers reach each other. They are unrelated to the name of a conflist.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::Ipv4Addr;
+use std::str::FromStr;
+
+use ipnetwork::Ipv4Network;
+use serde::{Deserialize, Serialize};
+
+pub use crate::args::NETWORKS_ARGUMENT as ARGUMENT;
+use crate::{CniArgs, Code, Error};
+
+/// The network of a container that names none.
+pub const DEFAULT: &str = "heddle";
+/// The maximum number of networks of a container.
+pub const MAX_PER_CONTAINER: usize = 32;
+/// Further addresses of each node's name server. When podman disconnects a network, it removes that network's servers from resolv.conf, so
+/// no two networks of a container can have the same.
+pub const NAME_SERVERS: Ipv4Network =
+    Ipv4Network::new_checked(Ipv4Addr::new(169, 254, 53, 32), 27).expect("a valid prefix length");
+/// A name is one label in DNS.
+const MAX_NAME: usize = 63;
+const INTERNAL_SUFFIX: &str = ":internal";
+
+/// What a network gives access to, besides its containers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Access {
+    /// Nothing.
+    Internal,
+    /// The hosts, and everything outside the cluster.
+    Outside,
+}
+
+/// Networks by name, written as `front,back:internal`. The default has only [`DEFAULT`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Networks(BTreeMap<String, Access>);
+
+/// Why a network or a list of them is refused.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidNetworks {
+    /// With the start of the name.
+    #[error(
+        "{0:?} is not the name of a network: use 1 to {MAX_NAME} letters, digits, hyphens and underscores, and begin with a letter or a digit"
+    )]
+    Name(String),
+    /// The default network is to be internal.
+    #[error("the network \"{DEFAULT}\" cannot be internal: choose another name")]
+    InternalDefault,
+    /// With their number.
+    #[error(
+        "a container can be in at most {MAX_PER_CONTAINER} networks, not in {0}: remove some of them"
+    )]
+    TooMany(usize),
+}
+
+impl Access {
+    /// For the flag `internal` of Docker and podman.
+    pub fn of_flag(is_internal: bool) -> Self {
+        if is_internal {
+            Self::Internal
+        } else {
+            Self::Outside
+        }
+    }
+}
+
+impl Networks {
+    /// One network. As in DNS, capitals make no difference.
+    ///
+    /// # Errors
+    /// If the name is invalid.
+    pub fn single(name: &str, access: Access) -> Result<Self, InvalidNetworks> {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
+        if name.len() > MAX_NAME
+            || !name.starts_with(|c: char| c.is_ascii_alphanumeric())
+            || !name.chars().all(is_allowed)
+        {
+            return Err(InvalidNetworks::Name(
+                name.chars().take(2 * MAX_NAME).collect(),
+            ));
+        }
+        let name = name.to_ascii_lowercase();
+        if name == DEFAULT && access == Access::Internal {
+            return Err(InvalidNetworks::InternalDefault);
+        }
+        Ok(Self([(name, access)].into()))
+    }
+
+    /// The networks of a call.
+    ///
+    /// # Errors
+    /// Code 4 if the argument is invalid or repeated.
+    pub fn of_args(args: &CniArgs) -> crate::Result<Self> {
+        let invalid = |cause: &dyn fmt::Display| {
+            Error::new(Code::InvalidEnvironment, format!("{ARGUMENT}: {cause}"))
+        };
+        let mut values = args.values(ARGUMENT);
+        match (values.next(), values.next()) {
+            (None, _) => Ok(Self::default()),
+            (Some(list), None) => list.parse().map_err(|error| invalid(&error)),
+            _ => Err(invalid(
+                &"CNI_ARGS has it twice: write one list, separated by commas",
+            )),
+        }
+    }
+
+    /// Sorted by name.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, Access)> + Clone {
+        self.0.iter().map(|(name, access)| (name.as_str(), *access))
+    }
+
+    /// Sorted.
+    pub fn names(&self) -> impl ExactSizeIterator<Item = &str> + Clone {
+        self.0.keys().map(String::as_str)
+    }
+
+    /// Whether one of the networks has this name.
+    pub fn contains(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    /// Whether there is no other network than [`DEFAULT`].
+    pub fn are_default(&self) -> bool {
+        self.names().eq([DEFAULT])
+    }
+
+    /// Whether all networks are internal.
+    pub fn are_internal(&self) -> bool {
+        self.0.values().all(|access| *access == Access::Internal)
+    }
+}
+
+impl Default for Networks {
+    fn default() -> Self {
+        Self::from_iter([(DEFAULT, Access::Outside)])
+    }
+}
+
+/// For valid names. A repeated network is internal if one of its mentions is.
+impl<'a> FromIterator<(&'a str, Access)> for Networks {
+    fn from_iter<I: IntoIterator<Item = (&'a str, Access)>>(networks: I) -> Self {
+        let mut all = BTreeMap::new();
+        for (name, access) in networks {
+            let known = all.entry(name.to_owned()).or_insert(access);
+            *known = access.min(*known);
+        }
+        Self(all)
+    }
+}
+
+impl FromStr for Networks {
+    type Err = InvalidNetworks;
+
+    fn from_str(list: &str) -> Result<Self, Self::Err> {
+        let count = list.split(',').count();
+        if count > MAX_PER_CONTAINER {
+            return Err(InvalidNetworks::TooMany(count));
+        }
+        let parse = |item: &str| match item.strip_suffix(INTERNAL_SUFFIX) {
+            Some(name) => Self::single(name, Access::Internal),
+            None => Self::single(item, Access::Outside),
+        };
+        let singles: Vec<Self> = list
+            .split(',')
+            .map(str::trim)
+            .map(parse)
+            .collect::<Result<_, _>>()?;
+        Ok(singles.iter().flat_map(Self::iter).collect())
+    }
+}
+
+impl fmt::Display for Networks {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        let items = self.iter().map(|(name, access)| match access {
+            Access::Internal => format!("{name}{INTERNAL_SUFFIX}"),
+            Access::Outside => name.to_owned(),
+        });
+        f.write_str(&Vec::from_iter(items).join(","))
+    }
+}
+
+impl TryFrom<String> for Networks {
+    type Error = InvalidNetworks;
+
+    fn try_from(list: String) -> Result<Self, Self::Error> {
+        list.parse()
+    }
+}
+
+impl From<Networks> for String {
+    fn from(networks: Networks) -> Self {
+        networks.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn a_list_is_read_as_people_type_it() {
+        let read = |args| Networks::of_args(&CniArgs::new(args)).map(String::from);
+        assert_eq!(read("IP=a"), Ok("heddle".into()));
+        assert_eq!(
+            read("HEDDLE_NETWORKS=Shop, back:internal,back"),
+            Ok("back:internal,shop".into())
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn a_valid_list_is_one_word_that_reads_the_same(list in "([aB_, .é-]|:internal|heddle){0,6}") {
+            if let Ok(networks) = list.parse::<Networks>() {
+                assert!(!networks.to_string().contains([' ', '.']));
+                assert_eq!(networks.to_string().parse(), Ok(networks));
+            }
+        }
+    }
+}

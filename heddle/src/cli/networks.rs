@@ -1,0 +1,40 @@
+//! `heddle networks`: the networks of all nodes, with their containers.
+
+use std::process::ExitCode;
+
+use heddle::client;
+use hyper::Method;
+use itertools::Itertools;
+use model::config::Config;
+use model::socket::networks::{ListedNetwork, PATH};
+
+use super::names::request;
+use super::output::{Format, Result, table};
+
+pub async fn run(config: &Config, format: Format) -> Result {
+    let body = request(config, Method::GET, PATH).await?;
+    let networks: Vec<ListedNetwork> =
+        serde_json::from_slice(&body).map_err(client::Error::from)?;
+    format.print(&networks[..], text)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn text(networks: &[ListedNetwork], columns: usize) -> String {
+    let mut rows = vec![["NETWORK", "CONTAINER", "NODE", "ADDRESSES"].map(str::to_owned)];
+    for ListedNetwork { name, containers } in networks {
+        rows.extend(containers.iter().map(|container| {
+            let note = if container.internal {
+                " (internal)"
+            } else {
+                ""
+            };
+            [
+                format!("{name}{note}"),
+                container.name.clone(),
+                container.node.clone(),
+                container.addresses.iter().join(", "),
+            ]
+        }));
+    }
+    table(columns, &rows)
+}

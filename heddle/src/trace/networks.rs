@@ -1,0 +1,65 @@
+//! The rules of networks, which the daemon evaluates.
+
+use model::config::Config;
+use model::gateway;
+use model::host::resolver_files::DNS_PORT;
+use model::names::NETWORKS_TABLE;
+use model::socket::networks::REFUSAL_PATH;
+use model::status::Status;
+use netlink::nft;
+use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
+
+use super::result::{Hop, Packet, Trace};
+use crate::client;
+
+/// Ends the trace of a container's packet where it reaches the node, if the rules refuse it or cannot be evaluated.
+pub async fn apply_networks(
+    config: &Config,
+    status: Option<&Status>,
+    trace: &mut Trace,
+    packet: Packet,
+) {
+    let Trace { src, dst, .. } = *trace;
+    let in_pod = trace
+        .hops
+        .iter()
+        .take_while(|hop| hop.place == "pod" && hop.problem.is_none())
+        .count();
+    let leaves_pod = in_pod > 0 && trace.hops.get(in_pod).is_some_and(|hop| hop.place != "pod");
+    let is_query = packet.port == Some(DNS_PORT)
+        && status.is_some_and(|status| status.pod_cidrs.iter().any(|cidr| gateway(*cidr) == dst));
+    let has_no_rules = || {
+        matches!(
+            nft::Handle::new().and_then(|mut nft| nft.has_table(NETWORKS_TABLE)),
+            Ok(false)
+        )
+    };
+    if !leaves_pod || is_query || has_no_rules() {
+        return;
+    }
+    let hop = Hop::new("node", "networks", "").owned(true);
+    let refusal: Result<Option<String>, _> =
+        client::get_slowly(&config.run_dir, &format!("{REFUSAL_PATH}/{src}/{dst}")).await;
+    let hop = match refusal.as_ref().map(Option::as_deref) {
+        Ok(None) => return,
+        Ok(Some(NO_COMMON_NETWORK)) => hop.lost(
+            format!("{src} and {dst} have {NO_COMMON_NETWORK}"),
+            "connect both containers to one network; `heddle networks` lists them",
+        ),
+        Ok(Some(INTERNAL_NETWORK)) => hop.lost(
+            format!("{src} is only in an {INTERNAL_NETWORK}"),
+            "connect the container to a network that is not internal",
+        ),
+        Ok(Some(reason)) => hop.lost(
+            format!("{reason}: the node of {dst} has not heard of {src}"),
+            "heddle peers: the daemon of that node must run and be reachable",
+        ),
+        Err(error) => hop.lost(
+            format!("it is unknown whether the networks allow the packet: {error}"),
+            "heddle status",
+        ),
+    };
+    trace.hops.truncate(in_pod);
+    trace.hops.push(hop);
+    trace.arrives = false;
+}

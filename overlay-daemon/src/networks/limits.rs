@@ -1,0 +1,162 @@
+//! Why the daemon refuses a new attachment.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use cni::admission::{Admission, UNAVAILABLE};
+use cni::networks::{InvalidNetworks, MAX_PER_CONTAINER};
+use model::Problem;
+use names::MAX_TABLE_SIZE;
+
+use crate::names::directory::Content;
+use crate::names::outputs::LocalMember;
+
+/// The maximum number of networks in a cluster. Nodes that add some at the same time can exceed it.
+const MAX_PER_CLUSTER: usize = 4096;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    /// Only this one is worth another attempt.
+    #[error("{0}")]
+    NoRules(Problem),
+    #[error("{UNAVAILABLE}")]
+    Unavailable,
+    #[error(
+        "the lease of {0} does not have the container's networks: use the daemon's conflist, and plugins of its version"
+    )]
+    NoLease(IpAddr),
+    #[error(transparent)]
+    Invalid(InvalidNetworks),
+    #[error("the networks of this node's containers exceed {} KiB: use fewer networks or shorter names", MAX_TABLE_SIZE / 1024)]
+    TableFull,
+    #[error(
+        "the network {0:?} would exceed the {MAX_PER_CLUSTER} that a cluster can have: remove the containers of another one"
+    )]
+    ClusterFull(String),
+}
+
+pub(super) fn check(
+    new: &Admission,
+    local: &BTreeMap<IpAddr, Arc<LocalMember>>,
+    directory: &Content,
+) -> Result<(), Refusal> {
+    for address in &new.addresses {
+        let member = local
+            .get(address)
+            .map(|local| local.member.clone())
+            .unwrap_or_default();
+        if !member.attached.names().eq(new.networks.names()) {
+            return Err(Refusal::NoLease(*address));
+        }
+        let count = member.networks.names().count();
+        if count > MAX_PER_CONTAINER {
+            return Err(Refusal::Invalid(InvalidNetworks::TooMany(count)));
+        }
+    }
+    if new.networks.are_default() {
+        return Ok(());
+    }
+    if local
+        .iter()
+        .any(|(address, local)| directory.member(*address) != Some(&local.member))
+    {
+        return Err(Refusal::TableFull);
+    }
+    let others = directory
+        .members()
+        .values()
+        .flat_map(|members| members.iter())
+        .filter(|(address, _)| !new.addresses.contains(address));
+    // With one address of each interface, this count is usually enough.
+    let is_ipv4 = new.addresses.iter().any(IpAddr::is_ipv4);
+    let attached = others
+        .filter(|(address, _)| address.is_ipv4() == is_ipv4)
+        .map(|(_, member)| member.attached.names());
+    if attached.clone().map(|names| names.len()).sum::<usize>() + MAX_PER_CONTAINER
+        <= MAX_PER_CLUSTER
+    {
+        return Ok(());
+    }
+    let mut all: BTreeSet<&str> = attached.flatten().collect();
+    let excess = new
+        .networks
+        .names()
+        .find(|name| all.insert(name) && all.len() > MAX_PER_CLUSTER);
+    excess.map_or(Ok(()), |name| Err(Refusal::ClusterFull(name.to_owned())))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use names::{Entry, Origin, Record, Table};
+
+    use super::*;
+    use crate::names::members::Member;
+
+    /// Admits a container to a cluster whose other containers have the networks `n0` and so on.
+    fn admit(network: &str, others: usize, is_published: bool) -> String {
+        let (old, new) = (IpAddr::from([10, 32, 0, 2]), IpAddr::from([10, 32, 0, 3]));
+        let mut names: Vec<_> = (0..others)
+            .map(|number| (format!("-.n{number}.-attached"), old))
+            .collect();
+        names.extend(is_published.then(|| (format!("-.{network}.-attached"), new)));
+        let table = Table::new(names.iter().map(|(name, address)| Record {
+            name,
+            address: *address,
+            origin: Origin::Manual,
+        }))
+        .0
+        .into();
+        let mut directory = Content::default();
+        directory.insert(
+            "n1",
+            Entry {
+                cidrs: vec!["10.32.0.0/24".parse().unwrap()],
+                is_hidden: false,
+                table,
+            },
+        );
+        let networks = || network.parse().unwrap();
+        let member = Member {
+            attached: networks(),
+            networks: networks(),
+        };
+        let local = [(
+            new,
+            LocalMember {
+                member,
+                port: String::new(),
+            }
+            .into(),
+        )]
+        .into();
+        format!(
+            "{:?}",
+            check(
+                &Admission {
+                    addresses: vec![new],
+                    networks: networks()
+                },
+                &local,
+                &directory
+            )
+        )
+    }
+
+    #[test]
+    fn a_full_cluster_refuses_only_new_networks() {
+        assert_eq!(admit("shop", MAX_PER_CLUSTER - 1, true), "Ok(())");
+        assert_eq!(admit("n7", MAX_PER_CLUSTER, true), "Ok(())");
+        assert_eq!(
+            admit("shop", MAX_PER_CLUSTER, true),
+            r#"Err(ClusterFull("shop"))"#
+        );
+    }
+
+    #[test]
+    fn networks_that_the_peers_cannot_learn_are_refused() {
+        assert_eq!(admit("shop", 1, false), "Err(TableFull)");
+    }
+}

@@ -1,0 +1,312 @@
+//! The part of a table that the crate `policy` has compiled.
+//!
+//! One map for each direction leads from the address of a pod to its chain. The cost per packet depends on the number of rules in these
+//! chains only, not on that of pods and policies.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use netlink::nft::{
+    Chain, Element, Expr, IpFamily, Key, NetworkSet, Set, Transaction, Type, Value,
+};
+use policy::{
+    ChainName, Changes, Direction, Elements, Peer, Ports, Rule, RuleSet, Service, SetBase, SetName,
+    Verdict,
+};
+
+/// The table's own chain that rejects what no NetworkPolicy allows.
+pub const REFUSE: &str = "refuse";
+/// The table's own chain that drops what a ClusterNetworkPolicy denies, and new connections with a pending verdict.
+pub const DENY: &str = "deny";
+
+/// The maximum length of a comment in bytes.
+const MAX_COMMENT: usize = 127;
+
+/// What a transaction does with elements.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    Add,
+    Delete,
+}
+
+/// Adds all sets, chains and maps. The chains for the verdicts must exist.
+pub fn add(transaction: &mut Transaction, rules: &RuleSet) {
+    for (name, elements) in &rules.sets {
+        add_set(transaction, name, elements);
+    }
+    add_chains(transaction, rules, rules.chains.keys());
+    for (direction, entries) in [
+        (Direction::Egress, &rules.egress),
+        (Direction::Ingress, &rules.ingress),
+    ] {
+        for family in IpFamily::ALL {
+            let key = family.choose(Type::Ipv4Address, Type::Ipv6Address);
+            transaction.add_set(&Set {
+                name: map(direction, family),
+                key,
+                verdicts: true,
+            });
+        }
+        change_entries(transaction, Operation::Add, direction, entries);
+    }
+}
+
+/// The rules that jump to the chain of the source, and to that of the destination.
+pub fn jumps(family: IpFamily) -> [Expr; 2] {
+    let (egress, ingress) = (
+        map(Direction::Egress, family),
+        map(Direction::Ingress, family),
+    );
+    match family {
+        IpFamily::Ipv4 => [
+            Expr::source_v4_vmap(egress),
+            Expr::destination_v4_vmap(ingress),
+        ],
+        IpFamily::Ipv6 => [
+            Expr::source_v6_vmap(egress),
+            Expr::destination_v6_vmap(ingress),
+        ],
+    }
+}
+
+fn map(direction: Direction, family: IpFamily) -> &'static str {
+    match direction {
+        Direction::Egress => family.choose("egress4", "egress6"),
+        Direction::Ingress => family.choose("ingress4", "ingress6"),
+    }
+}
+
+/// Fills the transaction for changes of the rules. `rules` is the new rule set.
+pub fn update(transaction: &mut Transaction, changes: &Changes, rules: &RuleSet) {
+    for name in &changes.added_sets {
+        if let Some(elements) = rules.sets.get(name) {
+            add_set(transaction, name, elements);
+        }
+    }
+    for (name, elements) in &changes.elements {
+        transaction.delete_elements(name.as_str(), &keys(&elements.removed));
+        transaction.add_elements(name.as_str(), &keys(&elements.added));
+    }
+    add_chains(transaction, rules, changes.added_chains.iter());
+    for name in &changes.replaced_chains {
+        transaction.flush_chain(name.as_str());
+        add_rules(transaction, rules, name);
+    }
+    for (direction, entries) in [
+        (Direction::Egress, &changes.egress),
+        (Direction::Ingress, &changes.ingress),
+    ] {
+        change_entries(transaction, Operation::Delete, direction, &entries.removed);
+        change_entries(transaction, Operation::Add, direction, &entries.added);
+    }
+    // A chain can only be deleted after all rules that refer to it.
+    for name in &changes.removed_chains {
+        transaction.flush_chain(name.as_str());
+    }
+    for name in &changes.removed_chains {
+        transaction.delete_chain(name.as_str());
+    }
+    for name in &changes.removed_sets {
+        transaction.delete_set(name.as_str());
+    }
+}
+
+fn change_entries(
+    transaction: &mut Transaction,
+    operation: Operation,
+    direction: Direction,
+    entries: &BTreeMap<IpAddr, ChainName>,
+) {
+    for family in IpFamily::ALL {
+        let elements: Vec<_> = entries
+            .iter()
+            .filter(|(address, _)| IpFamily::of(**address) == family)
+            .map(|(address, chain)| Element {
+                key: (*address).into(),
+                value: (operation == Operation::Add)
+                    .then(|| Value::Jump(chain.as_str().to_owned())),
+                comment: None,
+            })
+            .collect();
+        change(transaction, operation, map(direction, family), &elements);
+    }
+}
+
+pub fn change(
+    transaction: &mut Transaction,
+    operation: Operation,
+    set: &str,
+    elements: &[Element],
+) {
+    match operation {
+        Operation::Add => transaction.add_elements(set, elements),
+        Operation::Delete => transaction.delete_elements(set, elements),
+    }
+}
+
+fn add_set(transaction: &mut Transaction, name: &SetName, elements: &Elements) {
+    let (family, name) = (name.family(), name.as_str());
+    let key = match (elements, family) {
+        (Elements::Networks(networks), _) => {
+            let is_ipv4 = family == IpFamily::Ipv4;
+            transaction.add_network_set(&NetworkSet { name, is_ipv4 });
+            let networks: Vec<_> = networks.iter().copied().collect();
+            return transaction.add_networks(name, &networks);
+        }
+        (Elements::Addresses(_), IpFamily::Ipv4) => Type::Ipv4Address,
+        (Elements::Addresses(_), IpFamily::Ipv6) => Type::Ipv6Address,
+        (Elements::SharedAddresses(_), _) => numbered_address(family),
+        (Elements::Services(_), IpFamily::Ipv4) => Type::Ipv4Service,
+        (Elements::Services(_), IpFamily::Ipv6) => Type::Ipv6Service,
+        (Elements::SharedServices(_), _) => numbered_service(family),
+    };
+    transaction.add_set(&Set {
+        name,
+        key,
+        verdicts: false,
+    });
+    transaction.add_elements(name, &keys(elements));
+}
+
+fn numbered_address(family: IpFamily) -> Type {
+    match family {
+        IpFamily::Ipv4 => Type::Ipv4Numbered,
+        IpFamily::Ipv6 => Type::Ipv6Numbered,
+    }
+}
+
+fn numbered_service(family: IpFamily) -> Type {
+    match family {
+        IpFamily::Ipv4 => Type::Ipv4ServiceNumbered,
+        IpFamily::Ipv6 => Type::Ipv6ServiceNumbered,
+    }
+}
+
+/// The elements of a set of addresses or services. A set of networks never changes.
+fn keys(elements: &Elements) -> Vec<Element> {
+    let service =
+        |(address, protocol, port): &Service| Key::service_at(*address, protocol.number(), *port);
+    let keys: Vec<Key> = match elements {
+        Elements::Addresses(elements) => elements.iter().copied().map(Key::from).collect(),
+        Elements::SharedAddresses(elements) => elements
+            .iter()
+            .map(|(number, address)| Key::from(*address).numbered(*number))
+            .collect(),
+        Elements::Services(elements) => elements.iter().map(service).collect(),
+        Elements::SharedServices(elements) => elements
+            .iter()
+            .map(|(number, element)| service(element).numbered(*number))
+            .collect(),
+        Elements::Networks(_) => Vec::new(),
+    };
+    keys.into_iter().map(Element::from).collect()
+}
+
+/// Rules may refer to other new chains, so all chains exist before the first rule.
+fn add_chains<'a>(
+    transaction: &mut Transaction,
+    rules: &RuleSet,
+    names: impl Iterator<Item = &'a ChainName> + Clone,
+) {
+    for name in names.clone() {
+        transaction.add_chain(&Chain {
+            name: name.as_str(),
+            hook: None,
+        });
+    }
+    names.for_each(|name| add_rules(transaction, rules, name));
+}
+
+fn add_rules(transaction: &mut Transaction, rules: &RuleSet, name: &ChainName) {
+    let Some(chain) = rules.chains.get(name) else {
+        return;
+    };
+    for rule in &chain.rules {
+        let comment: String = rule.policy.chars().take(MAX_COMMENT).collect();
+        for matches in matches(rule, name.direction()) {
+            for verdict in verdicts(&rule.verdict) {
+                transaction.add_rule(name.as_str(), matches.clone().then(verdict), Some(&comment));
+            }
+        }
+    }
+    for verdict in verdicts(&chain.otherwise) {
+        transaction.add_rule(name.as_str(), verdict, None);
+    }
+}
+
+/// The ends of the nftables rules for a verdict. `return` leads to the next direction, which `accept` would skip.
+fn verdicts(verdict: &Verdict) -> Vec<Expr> {
+    match verdict {
+        Verdict::Allow => vec![Expr::return_from_chain()],
+        Verdict::Refuse => vec![Expr::jump(REFUSE)],
+        Verdict::Deny => vec![Expr::jump(DENY)],
+        // Unlike `ct state established`, this includes UDP flows without replies. A dropped packet never confirms its entry.
+        Verdict::Pending => vec![
+            Expr::ct_status_confirmed().then(Expr::return_from_chain()),
+            Expr::jump(DENY),
+        ],
+        Verdict::Continue(next) => vec![Expr::goto(next.as_str())],
+    }
+}
+
+/// The matches for a rule of a policy: one for each address family and port range.
+fn matches(rule: &Rule, direction: Direction) -> Vec<Expr> {
+    let ports = port_matches(&rule.ports);
+    peer_matches(&rule.peer, direction)
+        .iter()
+        .flat_map(|peer| ports.iter().map(|port| peer.clone().then(port.clone())))
+        .collect()
+}
+
+fn peer_matches(peer: &Peer, direction: Direction) -> Vec<Expr> {
+    let in_set = |set: &SetName| match (direction, set.family()) {
+        (Direction::Ingress, IpFamily::Ipv4) => Expr::source_v4_in_set(set.as_str()),
+        (Direction::Ingress, IpFamily::Ipv6) => Expr::source_v6_in_set(set.as_str()),
+        (Direction::Egress, IpFamily::Ipv4) => Expr::destination_v4_in_set(set.as_str()),
+        (Direction::Egress, IpFamily::Ipv6) => Expr::destination_v6_in_set(set.as_str()),
+    };
+    match peer {
+        Peer::Any => vec![Expr::default()],
+        Peer::Set(sets) => names(sets)
+            .map(|set| match sets.number {
+                Some(number) => in_set(set).numbered(numbered_address(set.family()), number),
+                None => in_set(set),
+            })
+            .collect(),
+        Peer::Blocks {
+            networks,
+            nodes,
+            all_nodes,
+        } => names(networks)
+            .filter_map(|set| {
+                let all_nodes = names(all_nodes).find(|other| other.family() == set.family())?;
+                Some(in_set(set).but_not_in_set(all_nodes.as_str()))
+            })
+            .chain(names(nodes).map(in_set))
+            .collect(),
+    }
+}
+
+fn port_matches(ports: &Ports) -> Vec<Expr> {
+    match ports {
+        Ports::All => vec![Expr::default()],
+        Ports::Ranges(ranges) => ranges
+            .iter()
+            .map(|range| Expr::destination_ports(range.protocol.number(), range.first, range.last))
+            .collect(),
+        Ports::Services(sets) => names(sets)
+            .map(|set| {
+                let service = Expr::service_in_set(set.family() == IpFamily::Ipv4, set.as_str());
+                match sets.number {
+                    Some(number) => service.numbered(numbered_service(set.family()), number),
+                    None => service,
+                }
+            })
+            .collect(),
+    }
+}
+
+/// The existing sets of both families.
+fn names(sets: &SetBase) -> impl Iterator<Item = &SetName> {
+    sets.ipv4.iter().chain(&sets.ipv6)
+}

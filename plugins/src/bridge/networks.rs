@@ -1,0 +1,116 @@
+//! The networks of a new container (configuration key `networkSocket`). One that is only in the default network needs no daemon, unless
+//! the kernel's rules still give other networks to its address.
+
+use std::net::IpAddr;
+
+use cni::admission::{self, Admission};
+use cni::networks::{ARGUMENT, Networks};
+use cni::{AddResult, Call, Result};
+use netlink::multihoming::AdditionalInterface;
+use netlink::netns::Netns;
+use netlink::{Handle, link};
+
+use super::conf::BridgeConf;
+use crate::error::kernel;
+use crate::interface::ContainerInterface;
+use crate::keys::invalid;
+use crate::links;
+
+/// The networks that the runtime requests.
+///
+/// # Errors
+/// Code 4 if they are invalid, code 7 if nothing would isolate them.
+pub fn requested(call: &Call, conf: &BridgeConf) -> Result<Networks> {
+    let networks = Networks::of_args(&call.args)?;
+    if networks.are_default() {
+        Ok(networks)
+    } else if conf.network_socket.is_none() || conf.source_check.is_none() {
+        Err(invalid(format!(
+            "{ARGUMENT}={networks}: {}",
+            admission::UNAVAILABLE
+        )))
+    } else if conf.exemption.is_unchecked || !conf.exemption.ranges.is_empty() {
+        Err(invalid(format!(
+            "{ARGUMENT}={networks}: a container with other source addresses cannot be isolated: remove its exemption from the source check"
+        )))
+    } else {
+        Ok(networks)
+    }
+}
+
+/// Waits until the rules for the addresses of `result` are in force. Returns the configuration of the interface if its routes must yield
+/// to others: to those of an earlier interface in the same subnet, or to all if its networks are internal.
+///
+/// # Errors
+/// See [`Admission::request`].
+pub fn admit(
+    conf: &BridgeConf,
+    networks: Networks,
+    netns: &Netns,
+    result: &AddResult,
+) -> Result<Option<AdditionalInterface>> {
+    let Some(socket) = &conf.network_socket else {
+        return Ok(None);
+    };
+    let ruled = admission::ruled_addresses(socket)?;
+    if ruled.is_empty() && networks.are_default() {
+        return Ok(None);
+    }
+    let existing = Handle::in_netns(netns)
+        .and_then(|mut pod| pod.addresses(None))
+        .map_err(kernel)?;
+    let earlier: Vec<IpAddr> = existing
+        .iter()
+        .map(|address| address.network.ip())
+        .filter(|address| result.ips.iter().any(|ip| ip.address.contains(*address)))
+        .collect();
+    let is_additional = !earlier.is_empty() || networks.are_internal();
+    let addresses: Vec<IpAddr> = result.ips.iter().map(|ip| ip.address.ip()).collect();
+    if !networks.are_default()
+        || addresses
+            .iter()
+            .chain(&earlier)
+            .any(|address| ruled.contains_key(address))
+    {
+        Admission {
+            addresses,
+            networks,
+        }
+        .request(socket)?;
+    }
+    Ok(is_additional.then(|| AdditionalInterface {
+        addresses: result
+            .ips
+            .iter()
+            .filter_map(|ip| Some((ip.address, ip.gateway?)))
+            .collect(),
+        destinations: result.routes.iter().map(|route| route.dst).collect(),
+    }))
+}
+
+/// As [`ContainerInterface::configure`].
+///
+/// # Errors
+/// The kernel's error.
+pub fn configure(
+    interface: &ContainerInterface,
+    pod: &mut Handle,
+    additional: &AdditionalInterface,
+    connect: impl FnOnce() -> Result<()>,
+) -> Result<u32> {
+    let link = links::require(pod, interface.name)?;
+    if let Some(mac) = interface.mac {
+        pod.execute(vec![link::set_mac(link.index, mac)])
+            .map_err(kernel)?;
+    }
+    additional
+        .configure(interface.netns, pod, &link)
+        .map_err(kernel)?;
+    connect()?;
+    let addresses = additional.addresses.iter().map(|(address, _)| address.ip());
+    interface
+        .netns
+        .run(|| links::wait_for_addresses(pod, link.index, addresses))
+        .map_err(kernel)??;
+    Ok(link.index)
+}

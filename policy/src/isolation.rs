@@ -1,0 +1,83 @@
+//! Expresses "containers reach each other only if they share a network" as pods and ClusterNetworkPolicies for the [`Compiler`].
+//!
+//! Only the addresses of containers with another network than the default one are pods. All others in the cluster CIDRs are in the default
+//! network, also those that no daemon has seen. Pods of other nodes share one chain, which keeps such local addresses from them. So both
+//! nodes of a connection check it, and the number of chains depends on the local containers only.
+
+pub(crate) mod objects;
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+pub use self::objects::{INTERNAL_NETWORK, Member, NO_COMMON_NETWORK, Topology, UNACKNOWLEDGED};
+use crate::changes::Changes;
+use crate::cluster_spec::ClusterNetworkPolicy;
+use crate::compiler::Compiler;
+use crate::decide::Decision;
+use crate::object::LabeledNode;
+use crate::rules::RuleSet;
+
+/// The rules of one node.
+#[derive(Debug, Default)]
+pub struct Isolation {
+    compiler: Compiler,
+    local: BTreeMap<IpAddr, Member>,
+    /// Whether the policies were made for other local members.
+    is_outdated: bool,
+    policies: BTreeMap<String, ClusterNetworkPolicy>,
+    topology: Topology,
+}
+
+impl Isolation {
+    /// Adds, replaces or removes the member with an address.
+    pub fn set_member(&mut self, address: IpAddr, member: Option<Member>) {
+        match &member {
+            Some(member) => self.compiler.set_pod(objects::pod(address, member)),
+            None => self.compiler.remove_pod(&address.to_string()),
+        }
+        let local = member.filter(|member| member.is_local);
+        self.is_outdated |= self.local.remove(&address) != local;
+        self.local.extend(local.map(|member| (address, member)));
+    }
+
+    /// Updates the rules. Returns the difference since the last call.
+    pub fn take_changes(&mut self, topology: Topology) -> Changes {
+        if self.topology != topology {
+            let hosts = LabeledNode {
+                addresses: topology.hosts.clone().into(),
+                ..LabeledNode::default()
+            };
+            self.compiler.set_labeled_nodes([Arc::new(hosts)].into());
+            (self.topology, self.is_outdated) = (topology, true);
+        }
+        if mem::take(&mut self.is_outdated) {
+            let mut former = mem::take(&mut self.policies);
+            for policy in objects::policies(&self.topology, self.local.values()) {
+                if former.remove(&policy.name).as_ref() != Some(&policy) {
+                    self.compiler.set_cluster_policy(&policy);
+                }
+                self.policies.insert(policy.name.clone(), policy);
+            }
+            former
+                .keys()
+                .for_each(|name| self.compiler.remove_cluster_policy(name));
+        }
+        self.compiler.take_changes()
+    }
+
+    /// The result of the last update.
+    pub fn rules(&self) -> &RuleSet {
+        self.compiler.rules()
+    }
+
+    /// Why this node refuses a connection: [`NO_COMMON_NETWORK`], [`INTERNAL_NETWORK`] or [`UNACKNOWLEDGED`].
+    pub fn refusal(&self, source: IpAddr, destination: IpAddr) -> Option<&'static str> {
+        let Decision::Refused { rule, .. } = self.rules().decide(source, destination, None, None)
+        else {
+            return None;
+        };
+        Some(objects::reason(&rule?.policy))
+    }
+}

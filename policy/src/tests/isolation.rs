@@ -1,0 +1,150 @@
+//! The objects for networks against the rule "share a network", and against the oracle.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use proptest::prelude::*;
+
+use super::world::{NodeObject, Objects, PodOnNode};
+use crate::Labels;
+use crate::isolation::{
+    INTERNAL_NETWORK, Isolation, Member, NO_COMMON_NETWORK, Topology, UNACKNOWLEDGED, objects,
+};
+
+/// The networks of a container are bits. The first is the default network, and the last an internal one.
+const DEFAULT: u8 = 1;
+const INTERNAL: u8 = 8;
+const HOST: [u8; 4] = [10, 32, 1, 1];
+const OUTSIDE: [u8; 4] = [198, 51, 100, 1];
+
+fn topology() -> Topology {
+    Topology {
+        cluster_cidrs: vec!["10.32.0.0/12".parse().unwrap()],
+        hosts: vec![HOST.into()],
+        node_cidrs: [("n1".into(), vec!["10.32.1.0/24".parse().unwrap()])].into(),
+    }
+}
+
+/// Containers with an even number are local.
+fn address(container: usize) -> IpAddr {
+    [10, 32, container as u8 % 2, container as u8 + 2].into()
+}
+
+fn members(containers: &[u8]) -> BTreeMap<IpAddr, Member> {
+    let members = containers
+        .iter()
+        .enumerate()
+        .filter(|(_, bits)| **bits != DEFAULT);
+    members
+        .map(|(number, bits)| {
+            let member = Member {
+                networks: [2, 4, 8]
+                    .iter()
+                    .filter(|bit| bits & **bit != 0)
+                    .map(u8::to_string)
+                    .collect(),
+                is_in_default: bits & DEFAULT != 0,
+                is_internal: *bits == INTERNAL,
+                is_local: number % 2 == 0,
+                ..Member::default()
+            };
+            (address(number), member)
+        })
+        .collect()
+}
+
+fn update(isolation: &mut Isolation, members: BTreeMap<IpAddr, Member>) {
+    for address in members.keys().chain(&isolation.rules().known.clone()) {
+        isolation.set_member(*address, members.get(address).cloned());
+    }
+    isolation.take_changes(topology());
+}
+
+fn oracle(members: &BTreeMap<IpAddr, Member>) -> Objects {
+    let policies = objects::policies(&topology(), members.values()).into_iter();
+    let pods = members.iter().map(|(address, member)| {
+        (
+            address.to_string(),
+            PodOnNode {
+                node: 0,
+                pod: objects::pod(*address, member),
+            },
+        )
+    });
+    Objects {
+        cluster_policies: policies
+            .map(|policy| (policy.name.clone(), policy))
+            .collect(),
+        pods: pods.collect(),
+        labeled_nodes: vec![NodeObject {
+            labels: Labels::new(),
+            addresses: topology().hosts,
+        }],
+        ..Objects::default()
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn one_node_alone_decides_by_common_networks(steps in prop::collection::vec([1..16_u8, 1..16, 1..16, 1..16, 1..3, 1..3], 3)) {
+        let mut isolation = Isolation::default();
+        for containers in steps {
+            let oracle = oracle(&members(&containers));
+            update(&mut isolation, members(&containers));
+            let expect = |from, to, is_refused: bool, reason| {
+                assert_eq!(isolation.refusal(from, to), is_refused.then_some(reason), "{from} -> {to}");
+                assert_eq!(oracle.allow(from, to, None), !is_refused, "{from} -> {to}");
+            };
+            for (local, own) in containers.iter().enumerate().step_by(2) {
+                let local = address(local);
+                for (peer, other) in containers.iter().enumerate() {
+                    expect(local, address(peer), own & other == 0, NO_COMMON_NETWORK);
+                    expect(address(peer), local, own & other == 0, NO_COMMON_NETWORK);
+                    expect(OUTSIDE.into(), address(peer), other & DEFAULT == 0, NO_COMMON_NETWORK);
+                }
+                expect(local, HOST.into(), *own == INTERNAL, INTERNAL_NETWORK);
+                expect(local, OUTSIDE.into(), *own == INTERNAL, INTERNAL_NETWORK);
+                expect(HOST.into(), local, false, "");
+            }
+        }
+    }
+}
+
+#[test]
+fn new_address_is_closed_to_a_node_that_has_not_acknowledged_it() {
+    let (mut isolation, mut members) = (Isolation::default(), members(&[2, 2, 2]));
+    members
+        .get_mut(&address(0))
+        .unwrap()
+        .unaware_nodes
+        .insert("n1".into());
+    update(&mut isolation, members);
+    assert_eq!(
+        isolation.refusal(address(1), address(0)),
+        Some(UNACKNOWLEDGED)
+    );
+    assert_eq!(isolation.refusal(address(2), address(0)), None);
+    assert_eq!(isolation.refusal(address(1), address(2)), None);
+}
+
+#[test]
+fn networks_of_other_nodes_add_no_chain_and_no_set() {
+    let size = |networks: u16| {
+        let (mut isolation, mut members) = (Isolation::default(), members(&[2]));
+        members.extend((0..networks).map(|number| {
+            let [high, low] = number.to_be_bytes();
+            (
+                IpAddr::from([10, 33, high, low]),
+                Member {
+                    networks: vec![format!("n{number}")],
+                    ..Member::default()
+                },
+            )
+        }));
+        update(&mut isolation, members);
+        (isolation.rules().chains.len(), isolation.rules().sets.len())
+    };
+    assert_eq!(size(10), size(1000));
+}

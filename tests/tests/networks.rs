@@ -1,0 +1,124 @@
+//! Networks, with containers that `cnitool` adds. The suites of the runtimes have their drivers.
+
+pub mod boundaries;
+mod changes;
+mod commands;
+pub mod containers;
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use lab::inspect::sh;
+use lab::overlay::{Cluster, NEEDS, gossip_config};
+use lab::{Case, Need, Result, cases};
+
+use self::containers::Containers;
+use crate::compatibility::programs::{BEFORE, Programs};
+use crate::etcd::store::Store;
+
+pub fn cases() -> Vec<Case> {
+    cases![
+            NEEDS.into_iter().chain(["ip", "nft"].map(Need::Program));
+            random_memberships_have_no_wrong_cell,
+    many_changes_have_no_wrong_cell,
+            etcd_cluster_is_isolated: [Need::Program("etcd"), Need::Program("etcdctl")],
+            older_node_has_only_the_default_network: [Need::Variable(BEFORE)],
+            boundaries::hosts_and_published_ports_are_open_except_to_internal_networks,
+            boundaries::no_frame_bypasses_the_rules,
+            changes::disconnecting_ends_busy_connections,
+            changes::rules_hold_without_the_daemon_and_after_a_boot,
+            changes::addresses_reused_during_a_partition_inherit_nothing,
+            commands::names_belong_to_networks: [Need::Program("dig")],
+            commands::refusals_are_explained,
+            commands::mistakes_leave_nothing,
+        ]
+}
+
+fn cluster(config: &str) -> Result<Cluster> {
+    started(Cluster::new(&gossip_config(
+        &["192.0.1.11"],
+        &format!("names = true\n{config}"),
+    ))?)
+}
+
+/// Only the first node has `br_netfilter`, as Docker 28 does not load it.
+fn started(mut cluster: Cluster) -> Result<Cluster> {
+    for member in &cluster.members[1..] {
+        sh(
+            member.node.space(),
+            "for key in /proc/sys/net/bridge/bridge-nf-call-*; do ! test -e $key || echo 0 >$key; done",
+        )?;
+    }
+    cluster.start()?;
+    cluster.ready()?;
+    Ok(cluster)
+}
+
+fn random_memberships_have_no_wrong_cell() -> Result {
+    change_randomly(1, 20)
+}
+
+fn many_changes_have_no_wrong_cell() -> Result {
+    (2..6).try_for_each(|seed| change_randomly(seed, 60))
+}
+
+/// Connects and disconnects seven containers. Every seventh check happens while a daemon is dead.
+fn change_randomly(seed: u64, steps: usize) -> Result {
+    const NETWORKS: [&str; 4] = ["heddle", "shop", "blog", "back:internal"];
+    let (mut cluster, mut all, mut hasher) =
+        (cluster("")?, Containers::default(), DefaultHasher::new());
+    let mut choose = |count: usize| {
+        seed.hash(&mut hasher);
+        hasher.finish() as usize % count
+    };
+    for step in 1..=steps {
+        let (number, network) = (choose(7), NETWORKS[choose(4)]);
+        let (member, name) = (&cluster.members[number % 3], format!("c{number}"));
+        let connected = all.networks_of(&name);
+        if connected.len() == 2 || connected.iter().any(|it| it == network) {
+            all.disconnect(&name, &connected[choose(connected.len())])?;
+            all.wait_for_matrix()?;
+        } else {
+            all.connect(member, &name, network)?;
+            all.expect_matrix()?;
+        }
+        if step % 7 == 0 {
+            let member = &mut cluster.members[choose(3)];
+            member.stop(true)?;
+            all.expect_matrix()?;
+            member.start()?;
+            all.expect_matrix()?;
+            cluster.ready()?;
+        }
+    }
+    Ok(())
+}
+
+fn etcd_cluster_is_isolated() -> Result {
+    let cluster = Cluster::new("membership = \"etcd\"\nnames = true")?;
+    let store = Store::new(&cluster.fabric, 1, None)?;
+    for member in &cluster.members {
+        sh(
+            member.node.space(),
+            &format!(
+                "echo 'etcd_endpoints = {:?}' >>/etc/heddle/heddle.toml",
+                store.endpoints()
+            ),
+        )?;
+    }
+    let cluster = started(cluster)?;
+    Containers::of_two_projects(&cluster.members[0], &cluster.members[2])?.expect_matrix()
+}
+
+fn older_node_has_only_the_default_network() -> Result {
+    let cluster = Cluster::new(&gossip_config(&["192.0.1.11"], "names = true"))?;
+    Programs::of_release(BEFORE)?.install(&cluster.members[2])?;
+    let cluster = started(cluster)?;
+    let mut all = Containers::of_two_projects(&cluster.members[0], &cluster.members[1])?;
+    all.connect(&cluster.members[0], "both", "shop,heddle")?;
+    all.connect(&cluster.members[2], "old", "heddle")?;
+    all.expect_matrix()?;
+    all["old"].wait_for_answer("both", &[all["both"].ipv4()])?;
+    all["both"].wait_for_answer("old", &[all["old"].ipv4()])?;
+    all["old"].expect_failure("db.heddle.internal", "NXDomain")?;
+    all["old"].expect_failure("db.shop.heddle.internal", "NXDomain")
+}
