@@ -5,6 +5,7 @@ pub mod busy_pod;
 pub mod checks;
 pub mod encrypted;
 mod many_pods;
+pub mod networks;
 mod paths;
 pub mod relayed;
 mod services;
