@@ -181,7 +181,7 @@ impl Swim {
 
     /// Replaces the identity of this process.
     pub fn change_identity(&mut self, identity: Identity, now: Duration) -> SwimMessages {
-        let _ = self.foca.change_identity(identity, &mut self.runtime);
+        self.assume(identity);
         self.stale = true;
         self.drain(now)
     }
@@ -283,7 +283,15 @@ impl Swim {
             generation: reported.max(identity.generation).saturating_add(1),
             ..identity
         };
-        let _ = self.foca.change_identity(newer, &mut self.runtime);
+        self.assume(newer);
+    }
+
+    /// With a new identity, foca stops its probes until the next update, which never comes if all members have failed.
+    fn assume(&mut self, identity: Identity) {
+        let _ = self.foca.change_identity(identity, &mut self.runtime);
+        let _ = self
+            .foca
+            .apply_many(std::iter::empty(), false, &mut self.runtime);
     }
 
     /// Takes timers, notifications and messages from foca.
@@ -302,5 +310,29 @@ impl Swim {
             sends.push((to.addr, body.to_vec()));
         }
         sends
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+
+    use super::*;
+
+    #[test]
+    fn silent_member_is_missed_after_a_new_identity() {
+        let identity = |id, generation| Identity {
+            generation,
+            id,
+            addr: ([192, 0, 2, 1], 7946).into(),
+        };
+        let mut swim = Swim::new(identity(1, 1), StdRng::seed_from_u64(1));
+        swim.add(identity(2, 1), false, Duration::ZERO);
+        swim.change_identity(identity(1, 2), Duration::ZERO);
+        for now in (0..300).map(|step| Duration::from_millis(100 * step)) {
+            swim.tick(now);
+            swim.refresh(now);
+        }
+        assert!(matches!(swim.state(2), Some((Liveness::Down, _))));
     }
 }
