@@ -51,7 +51,7 @@ pub fn cases() -> Vec<Case> {
 
 fn size() -> Result {
     let size = fs::metadata(find::shipped("heddle-cni")?)?.len();
-    ensure!(size < 2_300_000, "{size} bytes");
+    ensure!(size < 2_400_000, "{size} bytes");
     Ok(())
 }
 

@@ -75,6 +75,12 @@ pub fn lost_elector_is_replaced_and_returns() -> Result {
             .contains("are owned by other nodes")
     };
     n3.wait_for("the reservation for n1", is_exhausted)?;
+    // The probes need longer than the electors to miss a node.
+    n2.wait_for("the loss of n1", |status| {
+        ["unreachable", "down"]
+            .iter()
+            .any(|state| status["peers"]["n1"]["state"] == *state)
+    })?;
     n2.heddle("forget n1").ok()?;
     n3.stop(false)?;
     n3.start()?;

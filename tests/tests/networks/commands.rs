@@ -147,6 +147,8 @@ pub fn refusals_are_explained() -> Result {
         all.retain(|finding| {
             finding["verdict"] != "good" && checks.split('|').any(|check| finding["check"] == check)
         });
+        // A new VXLAN device counts the kernel's MLD reports as dropped.
+        all.retain(|finding| !finding["text"].to_string().starts_with("\"vxlan.heddle:"));
         Ok(all.iter().map(Value::to_string).collect())
     };
     assert_eq!(
