@@ -8,6 +8,7 @@
 //! | Which packets are exempt from source NAT? | [`nat_exemptions`] | `exemptions` |
 //!
 //! - `nftables`, `legacy`, `extension`: decode the kernel's rules into the `steps` that both have in common
+//! - `harmless`: what `nftables` may decode as something without an effect
 //! - `passage`, `first_packet`, `bits`: what is known about the packets
 //! - `evaluate`: evaluates a rule with this knowledge
 
@@ -16,6 +17,7 @@ mod evaluate;
 mod exemptions;
 mod extension;
 mod first_packet;
+mod harmless;
 pub(crate) mod legacy;
 mod nat;
 pub(crate) mod nftables;
@@ -25,6 +27,7 @@ mod refusal;
 mod steps;
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::fmt;
 use std::sync::Arc;
 
@@ -65,6 +68,8 @@ pub enum Need {
     Condition,
     /// Its purpose is to count packets.
     Counter,
+    /// It looks up this set, whose elements have limits, quotas or counters.
+    Elements(String),
 }
 
 impl fmt::Display for PacketRule {
@@ -74,6 +79,10 @@ impl fmt::Display for PacketRule {
         match &self.need {
             Need::Effect(name) => write!(to, "applies {name:?} to each packet"),
             Need::Condition => to.write_str("distinguishes the packets of a connection"),
+            Need::Elements(set) => write!(
+                to,
+                "uses the set {set:?}, whose elements limit or count packets"
+            ),
             Need::Counter => to.write_str("counts packets"),
         }
     }
@@ -88,6 +97,9 @@ pub struct Ruleset {
     base_chains: Vec<BaseChain>,
     /// By family, table and chain. A chain is read when a packet can reach it: kube-proxy has thousands that none can.
     chains: HashMap<(u8, String, String), Arc<[Rule]>>,
+    /// Likewise, whether the elements of a set have statements.
+    sets: HashMap<(u8, String, String), bool>,
+    timeout_policies: Vec<String>,
     legacy: Vec<LegacyTable>,
 }
 
@@ -102,6 +114,8 @@ impl Ruleset {
             own_tables,
             base_chains: Vec::new(),
             chains: HashMap::new(),
+            sets: HashMap::new(),
+            timeout_policies: Vec::new(),
             legacy: Vec::new(),
         })
     }
@@ -115,6 +129,8 @@ impl Ruleset {
         self.base_chains
             .retain(|base| !&self.own_tables.contains(&base.table.as_str()));
         self.chains.clear();
+        self.sets.clear();
+        self.timeout_policies = nftables::timeout_policies(&mut self.socket)?;
         Ok(())
     }
 
@@ -132,6 +148,11 @@ impl Ruleset {
         Ok(has_changed)
     }
 
+    /// The name of an object `ct timeout`. A rule assigns it at the first packet, and the entry does not show it.
+    pub fn timeout_policy(&self) -> Option<&str> {
+        self.timeout_policies.first().map(String::as_str)
+    }
+
     /// The first rule that must see each of these packets.
     ///
     /// # Errors
@@ -147,7 +168,24 @@ impl Ruleset {
                 self.chains.insert(key, Arc::clone(&rules));
                 Ok(rules)
             };
-            if let Some(mut found) = Evaluation::run(base, passage, &mut rules)? {
+            let mut lookups = Vec::new();
+            let mut found = Evaluation::run(base, passage, &mut rules, &mut lookups)?;
+            for lookup in lookups {
+                if let (None, Need::Elements(set)) = (&found, &lookup.need) {
+                    let has_statements =
+                        match self
+                            .sets
+                            .entry((base.family, base.table.clone(), set.clone()))
+                        {
+                            Entry::Occupied(known) => *known.get(),
+                            Entry::Vacant(new) => {
+                                *new.insert(nftables::has_statements(&mut self.socket, base, set)?)
+                            }
+                        };
+                    found = has_statements.then_some(lookup);
+                }
+            }
+            if let Some(mut found) = found {
                 let family = nftables::family_name(base.family);
                 found.chain = format!("{family} {} {}", base.table, found.chain);
                 return Ok(Some(found));
@@ -156,7 +194,9 @@ impl Ruleset {
         for table in &self.legacy {
             let mut rules = |chain: &str| Ok(table.rules(chain));
             for base in &table.base_chains {
-                if let Some(mut found) = Evaluation::run(base, passage, &mut rules)? {
+                if let Some(mut found) =
+                    Evaluation::run(base, passage, &mut rules, &mut Vec::new())?
+                {
                     found.chain = format!("{} ({} -t {})", found.chain, table.program, base.table);
                     return Ok(Some(found));
                 }

@@ -213,10 +213,9 @@ pub(crate) fn token_bucket(socket: &mut Socket, index: u32) -> Result<Option<Tok
 
 /// Whether a link has a queueing discipline for ingress filters.
 pub(crate) fn has_ingress_qdisc(socket: &mut Socket, index: u32) -> Result<bool> {
-    Ok(qdiscs(socket)?.contains(&Qdisc {
-        link: index,
-        is_for_filters: true,
-    }))
+    Ok(qdiscs(socket)?
+        .iter()
+        .any(|qdisc| qdisc.link == index && qdisc.is_for_filters))
 }
 
 /// A queueing discipline.
@@ -226,6 +225,8 @@ pub struct Qdisc {
     pub link: u32,
     /// Whether it is `ingress` or `clsact`, which have filters but no queue.
     pub is_for_filters: bool,
+    /// Whether the kernel has chosen it. Only such a one has no handle.
+    pub is_default: bool,
 }
 
 /// Those of all links, without the placeholder `noqueue` with which a virtual link starts.
@@ -236,6 +237,7 @@ pub(crate) fn qdiscs(socket: &mut Socket) -> Result<Vec<Qdisc>> {
         Ok((name != "noqueue").then_some(Qdisc {
             link,
             is_for_filters,
+            is_default: payload.get(8..12) == Some(&[0; 4]),
         }))
     })
 }

@@ -4,6 +4,11 @@ use serde_json::Value;
 
 use crate::{Daemon, Result, Space, wait};
 
+/// The uplink gets the programs only by tcx, which exists since Linux 6.6.
+pub fn has_tcx() -> Result<bool> {
+    Ok(std::fs::read_to_string("/proc/kallsyms")?.contains(" tcx_link_attach\n"))
+}
+
 /// The objects that `ip -j -d <words>` prints, for example for `link show dev cbr0`.
 pub fn ip(space: &Space, words: &str) -> Result<Vec<Value>> {
     tool(space, "ip", &format!("-j -d {words}"))

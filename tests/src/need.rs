@@ -54,6 +54,8 @@ pub enum Need {
     Qdisc(&'static str),
     /// The filter `matchall` of `tc`.
     Matchall,
+    /// Attaching eBPF programs by tcx, since Linux 6.6.
+    Tcx,
     /// IPVS, and the program `ipvsadm`.
     Ipvs,
     /// SCTP sockets.
@@ -87,6 +89,7 @@ impl Need {
             Need::BridgeNetfilter => Some("netfilter for bridged packets".into()),
             Need::Qdisc(kind) => Some(format!("queueing discipline {kind}")),
             Need::Matchall => Some("filter matchall".into()),
+            Need::Tcx => Some("tcx".into()),
             Need::Ipvs => Some("IPVS".into()),
             Need::Sctp => Some("SCTP sockets".into()),
             Need::NoIpv6 => Some("parameter ipv6.disable=1".into()),
@@ -151,6 +154,10 @@ impl Need {
                 (!is_virtual_machine()).then(|| "only `make test-kernels` runs it".into())
             }
             Need::Qdisc(kind) => self.probe(|space| qdisc(space, kind)),
+            Need::Tcx => self.probe(|_| {
+                anyhow::ensure!(crate::inspect::has_tcx()?);
+                Ok(())
+            }),
             Need::Matchall => self.probe(|space| {
                 sh(
                     space,

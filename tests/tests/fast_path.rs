@@ -7,6 +7,7 @@ mod forwarding;
 mod history;
 mod host_rules;
 mod loading;
+mod observers;
 mod order;
 mod tracking;
 pub mod traffic;
@@ -32,6 +33,12 @@ pub fn cases() -> Vec<Case> {
         tracking::resets_close_entries_after_gigabytes,
         tracking::idle_connections_keep_their_timeout_across_a_restart,
         tracking::stray_resets_and_silent_peers_are_recognised,
+        tracking::calm_connections_leave_it_and_return,
+        observers::later_tcx_programs_see_each_packet: [Need::Tcx],
+        observers::guard_sees_each_datagram_to_its_port: [Need::Tcx],
+        observers::ipvs_sees_each_packet: lab::ipvs::NEEDS,
+        observers::shaper_does_not_fill_the_send_buffer,
+        host_rules::stateful_objects_keep_their_effect,
         host_rules::rules_of_nftables_keep_their_effect,
         host_rules::rules_of_iptables_keep_their_effect: IPTABLES,
         host_rules::rules_of_iptables_legacy_keep_their_effect: [Need::Program("iptables-legacy")],

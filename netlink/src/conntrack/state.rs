@@ -30,6 +30,8 @@ pub struct Tracked {
     pub has_reply: bool,
     /// Whether the kernel changes the sequence numbers of its packets, as after a SYN proxy.
     pub is_renumbered: bool,
+    /// Whether NAT has changed its destination.
+    pub has_destination_nat: bool,
     /// Whether the kernel counts its packets and bytes (`nf_conntrack_acct`).
     pub is_counted: bool,
     /// The name of the helper that reads its packets.
@@ -154,8 +156,9 @@ fn query(protocol: u8, packet: &Tuple) -> Vec<u8> {
 }
 
 pub(crate) fn parse(payload: &[u8]) -> Result<Option<Tracked>> {
-    /// `IPS_SEEN_REPLY`, `IPS_SEQ_ADJUST`.
+    /// `IPS_SEEN_REPLY`, `IPS_DST_NAT`, `IPS_SEQ_ADJUST`.
     const SEEN_REPLY: u32 = 0x02;
+    const DESTINATION_NAT: u32 = 0x20;
     const RENUMBERED: u32 = 0x40;
     let body = payload.get(HEADER..).unwrap_or_default();
     let status = u32::from_be_bytes(find(body, STATUS).try_into().unwrap_or_default());
@@ -165,6 +168,7 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Option<Tracked>> {
         connection,
         has_reply: status & SEEN_REPLY != 0,
         is_renumbered: status & RENUMBERED != 0,
+        has_destination_nat: status & DESTINATION_NAT != 0,
         is_counted: !find(body, COUNTERS).is_empty(),
         helper: Some(helper).filter(|name| !name.is_empty()),
         tcp_state,

@@ -83,8 +83,12 @@ impl<'a> Evaluator<'a> {
             }
             // An unknown expression may write to any register.
             Step::Effect(_) => self.registers.fill(Byte::VARYING),
-            Step::Assign(_) | Step::Comment(_) | Step::Counter | Step::Log | Step::Translate(_) => {
-            }
+            Step::Set(_)
+            | Step::Assign(_)
+            | Step::Comment(_)
+            | Step::Counter
+            | Step::Log
+            | Step::Translate(_) => {}
         }
     }
 

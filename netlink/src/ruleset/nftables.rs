@@ -6,11 +6,14 @@ use netlink_packet_core::DefaultNla;
 
 use super::evaluate::REGISTERS;
 use super::extension;
+use super::harmless::{is_harmless, is_harmless_in_element};
 use super::passage::{BRIDGE, BaseChain, INET, IPV4, IPV6};
 use super::steps::{Field, Header, Register, Rule, Step, Verdict};
 use crate::attributes::{ip, text};
 use crate::error::Result;
-use crate::nft::message::{GET_CHAIN, GET_ELEMENT, GET_RULE, body, each_attribute, read_comment};
+use crate::nft::message::{
+    GET_CHAIN, GET_ELEMENT, GET_OBJECT, GET_RULE, body, each_attribute, read_comment,
+};
 use crate::request::emit;
 use crate::socket::Socket;
 
@@ -105,6 +108,37 @@ fn read_rule(socket: &mut Socket, family: u8, table: &str, message: &[u8]) -> Re
     })
 }
 
+/// Whether an element of a set has a statement, such as a limit or a counter.
+pub(super) fn has_statements(socket: &mut Socket, base: &BaseChain, set: &str) -> Result<bool> {
+    let found = socket.dump(
+        GET_ELEMENT,
+        &query(base.family, &[&base.table, set]),
+        "elements",
+        |_, payload| {
+            let mut attributes = Attributes(body(payload))
+                .nested(3)
+                .all()
+                .flat_map(|(_, element)| element.all());
+            Ok(attributes
+                .any(|(kind, _)| !is_harmless_in_element(kind))
+                .then_some(()))
+        },
+    );
+    match found {
+        Err(error) if error.is_not_found() => Ok(false),
+        found => Ok(!found?.is_empty()),
+    }
+}
+
+/// The names of the objects `ct timeout` of all tables.
+pub(super) fn timeout_policies(socket: &mut Socket) -> Result<Vec<String>> {
+    socket.dump(GET_OBJECT, &query(0, &[]), "objects", |_, payload| {
+        // `NFTA_OBJ_*`: 2 name, 3 type, with `NFT_OBJECT_CT_TIMEOUT`.
+        let object = Attributes(body(payload));
+        Ok((object.number(3) == Some(7)).then(|| object.text(2)))
+    })
+}
+
 /// The messages about rules or elements. `names` are the table, and optionally the chain or the set.
 fn list(socket: &mut Socket, kind: u16, family: u8, names: &[&str]) -> Result<Vec<Vec<u8>>> {
     let query = query(family, names);
@@ -154,10 +188,6 @@ pub(crate) fn parse_rule(payload: &[u8], elements: Elements<'_>) -> Result<Rule>
                 continue;
             }
             "target" => Some(extension::target(&data.text(1), revision, info, family)),
-            "lookup" => {
-                last_set = data.text(1);
-                lookup(data, elements)?
-            }
             // `NFTA_NAT_TYPE` with `NFT_NAT_DNAT`.
             "nat" if data.number(1) == Some(1) => {
                 let mut destinations = Vec::from_iter(constant_destination(&rule, data));
@@ -165,6 +195,13 @@ pub(crate) fn parse_rule(payload: &[u8], elements: Elements<'_>) -> Result<Rule>
                     destinations.extend(elements(&last_set)?.iter().filter_map(mapped_destination));
                 }
                 Some(Step::Translate(destinations))
+            }
+            _ if !is_harmless(&name, each_attribute(data.0)) => None,
+            "lookup" => {
+                last_set = data.text(1);
+                rule.push(lookup(data, elements)?.unwrap_or(Step::Effect(name)));
+                rule.push(Step::Set(last_set.clone()));
+                continue;
             }
             _ => step(&name, data),
         };
@@ -276,8 +313,6 @@ fn step(name: &str, data: Attributes<'_>) -> Option<Step> {
             mask: data.value(4),
             xor: data.value(5),
         },
-        // With a second register, which may precede the first one.
-        "bitwise" if data.get(8).is_some() => return None,
         "bitwise" | "byteorder" | "hash" => Step::Derive {
             from: data.register(1)?,
             to: data.register(2)?,

@@ -22,6 +22,8 @@ pub(super) struct Evaluation<'a> {
     /// Each chain is evaluated once, so that the effort is bounded by the number of rules.
     visited: HashMap<String, Outcome>,
     depth: usize,
+    /// The rules that must see each packet if the elements of their set have statements.
+    lookups: &'a mut Vec<PacketRule>,
 }
 
 #[derive(Clone, Debug)]
@@ -38,6 +40,7 @@ impl Evaluation<'_> {
         base: &BaseChain,
         passage: &Passage<'_>,
         read: Reader<'_>,
+        lookups: &mut Vec<PacketRule>,
     ) -> Result<Option<PacketRule>> {
         for view in passage.views(base) {
             let mut evaluation = Evaluation {
@@ -45,6 +48,7 @@ impl Evaluation<'_> {
                 read,
                 visited: HashMap::new(),
                 depth: 0,
+                lookups,
             };
             if let Outcome::Found(rule) = evaluation.chain(&base.name)? {
                 return Ok(Some(rule));
@@ -68,7 +72,14 @@ impl Evaluation<'_> {
         let mut may_return = false;
         let (view, rules) = (self.view, (self.read)(chain)?);
         for (position, rule) in (1..).zip(rules.iter()) {
-            let verdicts = match verdicts(&view, rule, chain) {
+            let mut looked_up = |set: &str| {
+                self.lookups.push(PacketRule {
+                    chain: chain.to_owned(),
+                    position,
+                    need: Need::Elements(set.to_owned()),
+                })
+            };
+            let verdicts = match verdicts(&view, rule, chain, &mut looked_up) {
                 Ok(_) if self.depth > MAX_DEPTH => Err(Need::Effect("jump".into())),
                 verdicts => verdicts,
             };
@@ -117,6 +128,7 @@ fn verdicts<'a>(
     view: &'a View<'_>,
     rule: &'a Rule,
     chain: &str,
+    looked_up: &mut dyn FnMut(&str),
 ) -> std::result::Result<Vec<(Truth, &'a Verdict)>, Need> {
     let mut evaluator = Evaluator::new(view);
     let (mut has_statement, mut has_counter) = (false, false);
@@ -137,6 +149,9 @@ fn verdicts<'a>(
             Step::Translate(_) => return Err(Need::Effect("nat".into())),
             Step::Verdict(_) | Step::Dispatch(..) => has_statement = true,
             _ => {}
+        }
+        if let Some(Step::Set(set)) = rule.get(position + 1) {
+            looked_up(set);
         }
         evaluator.execute(step);
         if evaluator.truth == Truth::Never {

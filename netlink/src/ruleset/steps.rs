@@ -34,6 +34,8 @@ pub(crate) enum Step {
     },
     /// Any other condition on a register.
     Test(Register),
+    /// The previous step has looked up this set, whose elements can have statements of their own.
+    Set(String),
     /// A condition of iptables that is not evaluated.
     Condition(Truth),
     /// Sets a mark or the priority, to the value of a register or else to a constant.

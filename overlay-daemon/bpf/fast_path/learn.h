@@ -13,6 +13,8 @@
 // depend on it. The queueing discipline GRED uses the other four bits.
 #define TICKET 0xfff0
 #define TICKET_STEP 0x10
+// As in overlay-daemon/src/fast_path/correction.rs.
+#define MAX_RETRANSMISSIONS 3
 
 // Sequence numbers wrap around (RFC 9293, section 3.4).
 static __always_inline void advance(__u32 *highest, __u32 number)
@@ -58,7 +60,7 @@ static __always_inline int observe(struct packet *packet, struct way *way, struc
 	// Connection tracking must see all further packets: it would not leave the state LAST_ACK, or keep the short timeout for a zero window.
 	if (way->ends || packet->has_zero_window)
 		way->learned = way->expires = opposite->learned = opposite->expires = 0;
-	return way->is_dormant || new_ends & RST;
+	return new_ends & RST || (way->is_dormant && (new_ends || way->retransmissions >= MAX_RETRANSMISSIONS));
 }
 
 static __always_inline void record(struct __sk_buff *skb, struct scratch *scratch, struct way *way, struct way *opposite, __u8 is_to_pod)

@@ -102,7 +102,11 @@ struct way {
 	__u32 mark;
 	__u32 priority;
 	// Length of the longest IP packet that took the slow path.
-	__u32 longest;
+	__u16 longest;
+	// Set by the daemon: how often the rate is doubled from which a slow connection is reported as busy.
+	__u8 doublings;
+	// Set by the daemon: whether packets must not stay in the send buffer of their socket.
+	__u8 must_leave_socket;
 	__u32 slow_packets;
 	// The sequence number of the last data on the slow path.
 	__u32 sequence;
@@ -119,7 +123,7 @@ struct way {
 	__u8 retransmissions;
 	// Set by the daemon: whether the way may be recorded.
 	__u8 is_permitted;
-	// Set by the daemon: whether the next packet is reported.
+	// Set by the daemon: whether it checks the connection only after a report.
 	__u8 is_dormant;
 	// Whether a RST has passed that the receiver will ignore. The daemon clears it.
 	__u8 has_stray_reset;
@@ -191,6 +195,8 @@ struct packet {
 	__u8 unusual_flags;
 	// Whether it is one segment with a checksum, and ends with the frame.
 	__u8 is_plain;
+	// Set if `parse` fails, but knows the flow.
+	__u8 has_flow;
 };
 
 // Why `learn` has to look at a packet.

@@ -2,7 +2,8 @@
 // Reads and rewrites the headers of TCP and UDP packets.
 
 // The fields that identify a fragment: IP_MF and IP_OFFSET (include/net/ip.h).
-#define FRAGMENT 0x3fff
+#define MORE_FRAGMENTS 0x2000
+#define FRAGMENT_OFFSET 0x1fff
 // The fourteenth byte of a TCP header (RFC 9293, section 3.1).
 #define FIN 0x01
 #define SYN 0x02
@@ -46,6 +47,13 @@ static __always_inline int parse_transport(struct __sk_buff *skb, __u32 start, _
 	return packet->total <= skb->len - start;
 }
 
+// For a first fragment, or a packet with options. It always takes the slow path, but the later packets of its flow have to follow it.
+static __always_inline int find_ports(struct __sk_buff *skb, __u32 offset, struct packet *packet)
+{
+	packet->has_flow = !bpf_skb_load_bytes(skb, offset, &packet->flow.ports, sizeof(packet->flow.ports));
+	return 0;
+}
+
 // Reads the IP packet at `start`. Returns 0 unless it is TCP or UDP, and can be forwarded without looking further.
 static __always_inline int parse(struct __sk_buff *skb, __u32 start, __be16 ether_type, struct packet *packet)
 {
@@ -56,7 +64,7 @@ static __always_inline int parse(struct __sk_buff *skb, __u32 start, __be16 ethe
 		struct iphdr *ip = &packet->headers.v4.ip;
 		if (bpf_skb_load_bytes(skb, start, ip, sizeof(*ip) + sizeof(struct udphdr)))
 			return 0;
-		if (ip->version != 4 || ip->ihl != 5 || ip->frag_off & bpf_htons(FRAGMENT))
+		if (ip->version != 4 || ip->frag_off & bpf_htons(FRAGMENT_OFFSET))
 			return 0;
 		packet->dscp = ip->tos >> 2;
 		packet->ecn = ip->tos & 3;
@@ -66,6 +74,8 @@ static __always_inline int parse(struct __sk_buff *skb, __u32 start, __be16 ethe
 		flow->destination[1] = (__u64)ip->daddr << 32;
 		flow->protocol = ip->protocol;
 		flow->is_ipv4 = 1;
+		if (ip->ihl != 5 || ip->frag_off & bpf_htons(MORE_FRAGMENTS))
+			return find_ports(skb, start + ip->ihl * 4, packet);
 		return parse_transport(skb, start, sizeof(*ip), bpf_ntohs(ip->tot_len), &packet->headers.v4.transport, packet);
 	}
 	struct ipv6hdr *ip = &packet->headers.v6.ip;
@@ -79,6 +89,12 @@ static __always_inline int parse(struct __sk_buff *skb, __u32 start, __be16 ethe
 	__builtin_memcpy(flow, (__u64 *)&ip->saddr, offsetof(struct flow, ports));
 	flow->protocol = ip->nexthdr;
 	flow->is_ipv4 = 0;
+	if (ip->nexthdr == IPPROTO_HOPOPTS || ip->nexthdr == IPPROTO_ROUTING || ip->nexthdr == IPPROTO_FRAGMENT || ip->nexthdr == IPPROTO_DSTOPTS) {
+		// The header of a fragment has a zero in place of the length. Later fragments have other bytes than the ports.
+		struct ipv6_opt_hdr *extension = (void *)&packet->headers.v6.transport;
+		flow->protocol = extension->nexthdr;
+		return find_ports(skb, start + sizeof(*ip) + 8 * (1 + extension->hdrlen), packet);
+	}
 	return parse_transport(skb, start, sizeof(*ip), sizeof(*ip) + bpf_ntohs(ip->payload_len), &packet->headers.v6.transport, packet);
 }
 

@@ -6,7 +6,7 @@
 #define TURNS 4
 
 // True for one packet of a busy flow in each second.
-static __always_inline int count(struct scratch *scratch)
+static __always_inline int count(struct scratch *scratch, __u32 busy)
 {
 	__u64 sum = 0;
 #pragma unroll
@@ -26,7 +26,7 @@ static __always_inline int count(struct scratch *scratch)
 		rate->hash = hash;
 		rate->packets = 0;
 	}
-	return ++rate->packets == BUSY;
+	return ++rate->packets == busy;
 }
 
 // Makes `learn` look at the packet. Those of short connections get no ticket.
@@ -72,6 +72,16 @@ static __always_inline int is_like_recorded(struct packet *packet, struct way *w
 	       packet->hop_limit == way->arrival.hop_limit && bpf_ktime_get_coarse_ns() < way->expires;
 }
 
+// The slow path takes a packet from its socket (`skb_orphan` in `ip_rcv_core`), so a shaper's queue does not fill the send buffer. No helper
+// does that, but a clone has no socket.
+static __always_inline int transmit(struct __sk_buff *skb, struct way *way, __u32 link)
+{
+	if (!way->must_leave_socket)
+		return bpf_redirect(link, 0);
+	bpf_clone_redirect(skb, link, 0);
+	return TC_ACT_STOLEN;
+}
+
 static __always_inline int forward(struct __sk_buff *skb, struct scratch *scratch, struct way *way, __u8 is_from_pod)
 {
 	struct packet *packet = &scratch->packet;
@@ -93,7 +103,7 @@ static __always_inline int forward(struct __sk_buff *skb, struct scratch *scratc
 			if (outcome) {
 				skb->mark = tunnel->mark;
 				skb->priority = tunnel->priority;
-				return bpf_redirect(tunnel->link, 0);
+				return transmit(skb, way, tunnel->link);
 			}
 		} else if (packet->length > tunnel->longest_watched) {
 			__u32 always_fits = MIN_PATH_MTU - sizeof(struct iphdr) - ENVELOPE;
@@ -112,18 +122,19 @@ static __always_inline int forward(struct __sk_buff *skb, struct scratch *scratc
 	}
 	skb->mark = way->mark;
 	skb->priority = way->priority;
-	return bpf_redirect(way->link, 0);
+	return transmit(skb, way, way->link);
 }
 
 // A packet that is left to the VXLAN device meets `replay` again there.
 static __always_inline int replay_tunnelled(struct __sk_buff *skb, struct scratch *scratch)
 {
-	if (!parse_inner(skb, scratch))
+	int is_ordinary = parse_inner(skb, scratch);
+	if (!is_ordinary && !scratch->packet.has_flow)
 		return TC_ACT_UNSPEC;
 	struct way *way = bpf_map_lookup_elem(&ways, &scratch->packet.flow);
 	if (!way || !has_inbound_tunnel(way))
 		return TC_ACT_UNSPEC;
-	if (may_decapsulate(skb, scratch, &way->tunnel) && is_like_recorded(&scratch->packet, way)) {
+	if (is_ordinary && may_decapsulate(skb, scratch, &way->tunnel) && is_like_recorded(&scratch->packet, way)) {
 		take_turn(scratch, way);
 		if (way->missing_turns)
 			return TC_ACT_UNSPEC;
@@ -134,6 +145,15 @@ static __always_inline int replay_tunnelled(struct __sk_buff *skb, struct scratc
 	return TC_ACT_UNSPEC;
 }
 
+// A slow packet waits for the rest of its batch (`__netif_receive_skb_list_core` in net/core/dev.c), which must not overtake it.
+// `learn` renews the way when the last one has left. A packet on another link may be forged.
+static __always_inline void hold_back(struct __sk_buff *skb, struct way *way)
+{
+	if (skb->ifindex == way->arrival.link)
+		way->expires = 0;
+	way->missing_turns = TURNS;
+}
+
 static __always_inline int replay(struct __sk_buff *skb, __u8 is_from_pod)
 {
 	struct scratch *scratch = own_scratch();
@@ -142,8 +162,13 @@ static __always_inline int replay(struct __sk_buff *skb, __u8 is_from_pod)
 	if (!scratch || (!is_from_pod && skb->pkt_type != PACKET_HOST))
 		return TC_ACT_UNSPEC;
 	struct packet *packet = &scratch->packet;
-	if (!parse(skb, ETH_HLEN, skb->protocol, packet))
+	packet->has_flow = 0;
+	if (!parse(skb, ETH_HLEN, skb->protocol, packet)) {
+		struct way *way = packet->has_flow ? bpf_map_lookup_elem(&ways, &packet->flow) : 0;
+		if (way)
+			hold_back(skb, way);
 		return TC_ACT_UNSPEC;
+	}
 	if (!is_from_pod && is_vxlan(packet))
 		return replay_tunnelled(skb, scratch);
 	struct way *way = bpf_map_lookup_elem(&ways, &packet->flow);
@@ -154,13 +179,9 @@ static __always_inline int replay(struct __sk_buff *skb, __u8 is_from_pod)
 				take_turn(scratch, way);
 			return forward(skb, scratch, way, is_from_pod);
 		}
-		// The packet waits for the rest of its batch (`__netif_receive_skb_list_core` in net/core/dev.c), which must not overtake it.
-		// `learn` renews the way when the last one has left. A packet on another link may be forged.
-		if (skb->ifindex == way->arrival.link)
-			way->expires = 0;
-		way->missing_turns = TURNS;
+		hold_back(skb, way);
 	}
-	if ((!way || !way->is_permitted) && !packet->unusual_flags && count(scratch))
+	if ((!way || !way->is_permitted) && !packet->unusual_flags && count(scratch, way ? BUSY << way->doublings : BUSY))
 		issue_ticket(skb, scratch, TO_REPORT, is_from_pod);
 	else if (way)
 		issue_ticket(skb, scratch, TO_OBSERVE, is_from_pod);

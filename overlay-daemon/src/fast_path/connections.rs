@@ -1,14 +1,14 @@
 //! Admits busy connections to the fast path, and follows them until they end.
 //!
 //! ```text
-//!        busy, no obstacle           obstacle, FIN            a second without packets
-//! (none) ─────────────────▶ Fast ───────────────────▶ Slow ───────────────────────────▶ Dormant
-//!                            ▲ ◀───────────────────── ▲ ◀───────────────────────────────┘
-//!                               busy, no obstacle                 any packet
+//!        busy, no obstacle        calm, obstacle, FIN         the next check
+//! (none) ─────────────────▶ Fast ────────────────────▶ Slow ─────────────────▶ Dormant
+//!                            ▲ ◀─────────────────────────┴────────────────────────┘
+//!                                               busy, no obstacle
 //! ```
 //!
-//! A connection is checked each second while it has packets. One of TCP is followed until its conntrack entry is closed, because that needs
-//! corrections for good; one of UDP only while it is fast.
+//! A connection is checked each second while it is fast. One of TCP is followed until its conntrack entry is closed, because a reset or a
+//! silent peer needs a correction for good; the programs report these. One of UDP is followed only while it is fast.
 
 use std::collections::{BTreeSet, HashMap};
 use std::os::fd::AsFd;
@@ -25,6 +25,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use tracing::debug;
 
 use super::Publisher;
+use super::activity::{Activity, Packets};
 use super::correction::{Course, correct};
 use super::maps::{Ends, Flow, MAX_CONNECTIONS, Mode, RecordedPaths, Report};
 use super::obstacles::{Clearance, Obstacle, Obstacles};
@@ -32,7 +33,7 @@ use super::obstacles::{Clearance, Obstacle, Obstacles};
 /// The time until the check that follows an admission or a report.
 const FIRST_CHECK: Duration = Duration::from_millis(50);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// For connections without packets, whose entries may have expired or been deleted.
+/// For dormant connections, whose entries may have expired or been deleted.
 const DORMANT_INTERVAL: Duration = Duration::from_secs(120);
 /// Reports and checks are handled in rounds. The pause between them lets work accumulate.
 const ROUND_PAUSE: Duration = Duration::from_millis(2);
@@ -56,11 +57,7 @@ struct Followed {
     mode: Mode,
     clearance: Option<Clearance>,
     next_check: Instant,
-    /// When it was admitted, or a check last found new packets.
-    last_active: Instant,
-    /// Of both directions, at the last check.
-    fast_packets: u64,
-    slow_packets: u32,
+    activity: Activity,
 }
 
 pub struct Connections {
@@ -231,7 +228,7 @@ impl Connections {
         self.follow(&entry.connection)?;
         if let Some(followed) = self.followed.get_mut(&original) {
             followed.clearance = Some(clearance);
-            followed.last_active = Instant::now();
+            followed.activity.admit(Instant::now());
         }
         self.set_mode(&original, Mode::Fast(clearance.shortcuts))?;
         self.check_soon(&original);
@@ -267,9 +264,7 @@ impl Connections {
             mode: Mode::Slow,
             clearance: None,
             next_check,
-            last_active: Instant::now(),
-            fast_packets: 0,
-            slow_packets: 0,
+            activity: Activity::new(Instant::now()),
         };
         self.followed.insert(*flow, followed);
         self.originals.insert(*replies, *flow);
@@ -297,24 +292,21 @@ impl Connections {
             self.forget(flow);
             return Ok(());
         };
-        let fast_packets = ways[0].fast_packets() + ways[1].fast_packets();
-        let slow_packets = ways[0].slow_packets().wrapping_add(ways[1].slow_packets());
-        let has_packets =
-            (fast_packets, slow_packets) != (followed.fast_packets, followed.slow_packets);
-        self.fast_packets += fast_packets.saturating_sub(followed.fast_packets);
-        (followed.fast_packets, followed.slow_packets) = (fast_packets, slow_packets);
-        if has_packets {
-            followed.last_active = Instant::now();
-        }
-        let is_active = followed.last_active.elapsed() < CHECK_INTERVAL;
+        let packets = Packets {
+            fast: ways[0].fast_packets() + ways[1].fast_packets(),
+            slow: ways[0].slow_packets().wrapping_add(ways[1].slow_packets()),
+        };
+        let before = std::mem::replace(&mut followed.activity.packets, packets);
+        self.fast_packets += packets.fast.saturating_sub(before.fast);
+        let is_busy = followed.mode.is_fast() && followed.activity.stays_busy(Instant::now());
         let (connection, mode, earlier) = (followed.connection, followed.mode, followed.clearance);
         let course = match Course::of(&ways) {
             // Its timeout has been set, and runs.
-            Course::Stalled if !has_packets => Course::Open,
+            Course::Stalled if packets == before => Course::Open,
             course => course,
         };
-        if !is_active {
-            // Before the correction, so that each later packet causes another one.
+        if !mode.is_fast() {
+            // Before the correction, so that a later reset or repetition causes another one.
             self.set_mode(flow, Mode::Dormant)?;
         }
         let Some(entry) = correct(&mut self.conntrack, &self.sysctls, &connection, course)? else {
@@ -322,9 +314,7 @@ impl Connections {
             return Ok(());
         };
         let mut clearance = None;
-        if let Some(earlier) =
-            earlier.filter(|_| is_active && mode.is_fast() && is_established(&entry))
-        {
+        if let Some(earlier) = earlier.filter(|_| is_busy && is_established(&entry)) {
             let ends =
                 [0, 1].map(|direction| ways[direction].ends().unwrap_or(earlier.ends[direction]));
             clearance = self.clear(&connection, &entry, ends, Some(earlier));
@@ -338,7 +328,7 @@ impl Connections {
             return Ok(());
         }
         let new_mode = clearance.map_or(Mode::Slow, |clearance| Mode::Fast(clearance.shortcuts));
-        if is_active && (new_mode != mode || course == Course::StrayReset) {
+        if mode.is_fast() && (new_mode != mode || course == Course::StrayReset) {
             self.set_mode(flow, new_mode)?;
         }
         if let Some(followed) = self.followed.get_mut(flow) {
@@ -346,7 +336,7 @@ impl Connections {
         }
         self.schedule(
             flow,
-            if is_active {
+            if mode.is_fast() {
                 CHECK_INTERVAL
             } else {
                 DORMANT_INTERVAL
@@ -378,7 +368,11 @@ impl Connections {
             return Ok(());
         };
         if let Some(ways) = self.paths.lock().as_mut() {
-            ways.set_mode(&Flow::of(&followed.connection), mode)?;
+            ways.set_mode(
+                &Flow::of(&followed.connection),
+                mode,
+                followed.activity.doublings,
+            )?;
         }
         self.fast_connections += usize::from(mode.is_fast());
         self.fast_connections -= usize::from(followed.mode.is_fast());

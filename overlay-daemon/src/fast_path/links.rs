@@ -162,13 +162,9 @@ impl Links {
 
     /// The index of the uplink, if it should have the programs. They would take packets past the ingress filters of others.
     fn uplink(&mut self, changed: Option<&BTreeSet<u32>>) -> netlink::Result<Option<u32>> {
-        let device = self.route.link(DEVICES[0])?;
-        let local = device.and_then(|device| device.vxlan?.local);
-        let mut addresses = self.route.addresses(None)?.into_iter();
-        let Some(address) = addresses.find(|address| Some(address.network.ip()) == local) else {
+        let Some(index) = find_uplink(&mut self.route)? else {
             return Ok(None);
         };
-        let index = address.index;
         // The kernel lists the queueing disciplines of all links.
         let is_known = self.links.contains_key(&index)
             && changed.is_some_and(|changed| !changed.contains(&index));
@@ -240,4 +236,15 @@ impl Links {
             }
         }
     }
+}
+
+/// The index of the link with the address of the VXLAN device.
+pub fn find_uplink(route: &mut Handle) -> netlink::Result<Option<u32>> {
+    let local = route
+        .link(DEVICES[0])?
+        .and_then(|device| device.vxlan?.local);
+    let mut addresses = route.addresses(None)?.into_iter();
+    Ok(addresses
+        .find(|address| Some(address.network.ip()) == local)
+        .map(|address| address.index))
 }

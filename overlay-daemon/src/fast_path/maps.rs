@@ -95,7 +95,7 @@ impl Ends {
 pub enum Report {
     /// Many packets of the flow take the slow path.
     Busy(Flow, Ends),
-    /// A dormant connection has sent a packet, or a connection was reset.
+    /// A dormant connection has stalled or is closing, or a connection was reset.
     Changed(Flow),
 }
 
@@ -126,6 +126,8 @@ pub struct Shortcuts {
     pub skips_device: bool,
     /// The host end of the receiving pod's link.
     pub skips_port: bool,
+    /// The step in which a packet leaves the send buffer of its socket. Only a pod's own packets are in one.
+    pub keeps_socket: bool,
 }
 
 /// What the programs do with the packets of a connection.
@@ -135,7 +137,7 @@ pub enum Mode {
     Fast([Shortcuts; 2]),
     /// They observe its packets.
     Slow,
-    /// They also report the next packet.
+    /// They also report a packet after which its entry needs a correction.
     Dormant,
 }
 
@@ -157,6 +159,8 @@ impl Way {
     const FROM: usize = 32;
     const IS_FROM_POD: usize = 46;
     const TO: usize = 48;
+    const DOUBLINGS: usize = 62;
+    const MUST_LEAVE_SOCKET: usize = 63;
     const SLOW_PACKETS: usize = 64;
     const IS_TO_POD: usize = 95;
     const ENDS: usize = 96;
@@ -221,15 +225,17 @@ impl Way {
         self
     }
 
-    fn in_mode(self, mode: Mode, direction: usize) -> Self {
+    fn in_mode(self, mode: Mode, doublings: u8, direction: usize) -> Self {
         let mut way = self.expired();
         way.0[Self::IS_PERMITTED] = mode.is_fast().into();
         if let Mode::Fast(shortcuts) = mode {
             way.0[Self::MAY_SKIP_DEVICE] = shortcuts[direction].skips_device.into();
             way.0[Self::MAY_SKIP_PORT] = shortcuts[direction].skips_port.into();
+            way.0[Self::MUST_LEAVE_SOCKET] = (!shortcuts[direction].keeps_socket).into();
         }
         way.0[Self::IS_DORMANT] = (mode == Mode::Dormant).into();
         way.0[Self::HAS_STRAY_RESET] = 0;
+        way.0[Self::DOUBLINGS] = doublings;
         way
     }
 }
@@ -251,11 +257,17 @@ impl Ways {
         ])
     }
 
-    pub fn set_mode(&mut self, flows: &[Flow; 2], mode: Mode) -> Result<(), MapError> {
+    /// `doublings` raises the rate from which the connection is reported as busy.
+    pub fn set_mode(
+        &mut self,
+        flows: &[Flow; 2],
+        mode: Mode,
+        doublings: u8,
+    ) -> Result<(), MapError> {
         let ways = self.get(flows)?;
         self.set(
             flows,
-            [0, 1].map(|direction| ways[direction].in_mode(mode, direction)),
+            [0, 1].map(|direction| ways[direction].in_mode(mode, doublings, direction)),
         )
     }
 

@@ -5,8 +5,10 @@
 //! - `links`: a thread that attaches them
 //! - `connections`: a thread that admits connections, unless `obstacles` finds something that must see their packets, and applies the
 //!   `correction` to their conntrack entries
+//! - `activity`: when a connection has become calm
 //! - `shortcuts`: what else these packets may bypass
 
+mod activity;
 mod connections;
 mod correction;
 mod links;
@@ -31,7 +33,7 @@ use self::obstacles::Obstacles;
 use self::programs::Programs;
 use crate::core::produces;
 use crate::core::{Context, Error, Feature, Metrics, State};
-use crate::overlay::Report;
+use crate::overlay::{Report, RouteCache};
 
 produces!(FastPathFeature: Availability, RecordedPaths, Option<FastPathState>);
 
@@ -111,6 +113,10 @@ fn start(config: &Config, state: &State) -> Result<Availability, Problem> {
             return Ok(Availability::Off);
         }
     };
+    let recorded = paths.clone();
+    state
+        .shared::<RouteCache>()
+        .register(move || recorded.remove(|_, _| true));
     let failed = |cause: &dyn std::fmt::Display| {
         Problem::new("fast path", format!("cannot start: {cause}"))
             .with_remedy("set \"fast_path\" to false")

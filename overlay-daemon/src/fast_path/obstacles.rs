@@ -5,13 +5,14 @@ use std::time::{Duration, Instant};
 use itertools::Itertools;
 use model::config::Config;
 use netlink::conntrack::{Connection, Tracked};
-use netlink::ruleset::{Interface, PacketRule, Passage, Role, Ruleset};
+use netlink::ruleset::{Interface, PacketRule, Passage, Role, Ruleset, UDP};
 use netlink::{Handle, nft};
 use nix::net::if_::if_indextoname;
 use nix::time::ClockId;
 
 use super::maps::{End, Ends, Shortcuts};
 use super::shortcuts::Bypasses;
+use crate::system::ebpf::{TcxHook, tcx_programs};
 
 /// The minimum time between two reads of what the kernel reports no changes of.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -30,6 +31,14 @@ pub enum Obstacle {
     Helper(String),
     #[error("the bridge {0} has a queueing discipline")]
     BridgeQueue(String),
+    #[error("another eBPF program is attached to {0} by tcx")]
+    Program(String),
+    #[error("IPVS counts their packets")]
+    Ipvs,
+    #[error("the guard overlay_ports reads each datagram to port {0}")]
+    Guard(u16),
+    #[error("the timeout policy {0:?} of nftables may apply to their conntrack entries")]
+    TimeoutPolicy(String),
     #[error("{0}")]
     Unreadable(String),
 }
@@ -47,6 +56,8 @@ pub struct Obstacles {
     rules: Ruleset,
     bridge: Interface,
     bypasses: Bypasses,
+    /// Unlike our other rules, those for these UDP ports depend on the content of a packet.
+    guarded_ports: Vec<u16>,
     /// The generation of nftables when the rules were read.
     generation: Option<u32>,
     next_read: Instant,
@@ -79,6 +90,11 @@ impl Obstacles {
                 ..Interface::default()
             },
             bypasses: Bypasses::new(config.vxlan_port),
+            guarded_ports: config
+                .guarded_ports()
+                .into_iter()
+                .map(|(_, port)| port)
+                .collect(),
             generation: None,
             next_read: Instant::now(),
             next_poll: Instant::now(),
@@ -121,7 +137,40 @@ impl Obstacles {
         if self.bypasses.has_qdisc(self.bridge.index) {
             return Err(Obstacle::BridgeQueue(self.bridge.name.clone()));
         }
+        if [TcxHook::Ingress, TcxHook::Egress]
+            .into_iter()
+            .any(|hook| tcx_programs(self.bridge.index, hook) > 0)
+        {
+            return Err(Obstacle::Program(self.bridge.name.clone()));
+        }
         Ok(())
+    }
+
+    fn of_entry(&self, entry: &Tracked) -> Option<Obstacle> {
+        let Connection {
+            protocol,
+            original,
+            reply,
+        } = entry.connection;
+        let ports = [original, reply]
+            .into_iter()
+            .flat_map(|packets| [packets.source_port, packets.destination_port]);
+        // IPVS changes the entry without NAT (`ip_vs_update_conntrack`, net/netfilter/ipvs/ip_vs_nfct.c).
+        let is_of_ipvs = original.destination != reply.source && !entry.has_destination_nat;
+        (entry.is_counted.then_some(Obstacle::Accounting))
+            .or_else(|| entry.helper.clone().map(Obstacle::Helper))
+            .or_else(|| is_of_ipvs.then_some(Obstacle::Ipvs))
+            .or_else(|| {
+                ports
+                    .filter(|_| protocol == UDP)
+                    .find(|port| self.guarded_ports.contains(port))
+                    .map(Obstacle::Guard)
+            })
+            .or_else(|| {
+                self.rules
+                    .timeout_policy()
+                    .map(|name| Obstacle::TimeoutPolicy(name.to_owned()))
+            })
     }
 
     /// Examines a connection. `entry` may be the reply tuple. Reuses `earlier` while it is valid.
@@ -135,13 +184,17 @@ impl Obstacles {
         if let Some(obstacle) = self.from_read.as_ref().or(self.from_poll.as_ref()) {
             return Err(obstacle.clone());
         }
-        if entry.is_counted {
-            return Err(Obstacle::Accounting);
-        }
-        if let Some(helper) = &entry.helper {
-            return Err(Obstacle::Helper(helper.clone()));
+        if let Some(obstacle) = self.of_entry(entry) {
+            return Err(obstacle);
         }
         let links = ends.map(|ends| (interface(ends.from), interface(ends.to)));
+        // A program that follows ours would miss the packets. On the links of pods, ours is a filter, which runs after all of them.
+        if let Some((link, _)) = links
+            .iter()
+            .find(|(from, _)| !from.is_port && tcx_programs(from.index, TcxHook::Ingress) > 1)
+        {
+            return Err(Obstacle::Program(link.name.clone()));
+        }
         let clearance = Clearance {
             revision: self.revision,
             ends,

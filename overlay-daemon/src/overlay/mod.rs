@@ -24,6 +24,7 @@ mod reconciler;
 mod reject_routes;
 mod report;
 mod roster;
+mod route_cache;
 mod rule_comment;
 mod stale;
 mod status;
@@ -42,13 +43,14 @@ use netlink::nft::Table;
 use self::reconciler::Reconciler;
 pub use self::report::{ReconcilerInput, Report};
 use self::roster::RoutedNodes;
+pub(crate) use self::route_cache::RouteCache;
 use crate::core::conditions::Conditions;
 use crate::core::events::EventDetails;
 use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 use crate::peers::Channel;
 
-produces!(Overlay: Report);
+produces!(Overlay: Report, RouteCache);
 
 /// The entry point. Its output is the [`Report`].
 #[derive(Debug)]

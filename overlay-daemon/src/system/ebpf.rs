@@ -1,4 +1,4 @@
-//! Loading eBPF programs.
+//! Loading eBPF programs, and counting those of a link.
 
 use std::thread;
 
@@ -45,6 +45,36 @@ fn without_files<T: Send + 'static>(create: fn() -> T) -> T {
     thread
         .and_then(|thread| thread.join().ok())
         .unwrap_or_else(create)
+}
+
+/// `BPF_TCX_INGRESS` and `BPF_TCX_EGRESS`, include/uapi/linux/bpf.h.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum TcxHook {
+    Ingress = 46,
+    Egress = 47,
+}
+
+/// The number of programs that are attached to a link by tcx; 0 if the kernel has no tcx, or if the link is gone.
+#[allow(
+    unsafe_code,
+    reason = "aya's query opens each program, which requires CAP_SYS_ADMIN"
+)]
+pub(crate) fn tcx_programs(link: u32, hook: TcxHook) -> u32 {
+    /// `BPF_PROG_QUERY`, and the position of `query.count` in `union bpf_attr`.
+    const QUERY: libc::c_long = 16;
+    const COUNT: usize = 6;
+    let mut attributes = [0_u32; 16];
+    (attributes[0], attributes[1]) = (link, hook as u32);
+    // SAFETY: the array has the size of `query`, and all its pointers are null. So the kernel writes only to the array.
+    unsafe {
+        libc::syscall(
+            libc::SYS_bpf,
+            QUERY,
+            attributes.as_mut_ptr(),
+            size_of_val(&attributes),
+        )
+    };
+    attributes[COUNT]
 }
 
 /// Both settings apply only to the calling thread (seccomp(2)).

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::failure::{Failure, ensure_fails};
+use lab::inspect::has_tcx;
 use lab::inspect::{conntrack, ip_one, sh, tool};
 use lab::overlay::Cluster;
 use lab::probe::{LossMeter, UdpEcho, ping, uninterrupted};
@@ -11,8 +12,7 @@ use lab::{Pod, Result, wait};
 use nix::errno::Errno;
 
 use crate::fast_path::traffic::{
-    Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, first_port, has_tcx, start_cluster,
-    wait_for_links,
+    Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, first_port, start_cluster, wait_for_links,
 };
 
 pub fn connections_use_the_fast_path() -> Result {

@@ -3,13 +3,13 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use anyhow::{Context, ensure};
+use lab::Result;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, Placed};
 use lab::probe::UdpEcho;
-use lab::{Result, wait};
 
 use self::Expected::{Fast, Slow};
-use crate::fast_path::traffic::{Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, with_pods};
+use crate::fast_path::traffic::{Flow, ROUND_TRIPS, RoundTrips, Streams, with_pods};
 
 #[derive(Clone, Copy, Debug)]
 enum Expected {
@@ -171,6 +171,40 @@ pub fn rules_of_nftables_keep_their_effect() -> Result {
     Ok(())
 }
 
+pub fn stateful_objects_keep_their_effect() -> Result {
+    let testbed = Testbed::new()?;
+    let set = |statement| {
+        format!("set s {{ type ipv4_addr; {statement}; elements = {{ ADDRESS {statement} }}; }}")
+    };
+    let policy = "ct timeout short { protocol tcp; policy = { established: 100 }; }";
+    for (object, rule, expected) in [
+        (
+            set("limit rate over 100000/second"),
+            "ip daddr @s drop",
+            Slow("set \"s\""),
+        ),
+        (set("counter"), "udp dport 1 ip daddr @s accept", Fast),
+        (
+            set("counter"),
+            "ct state established accept; ip daddr @s accept",
+            Fast,
+        ),
+        (
+            policy.into(),
+            "ct state new tcp dport PORT ct timeout set \"short\"",
+            Slow("timeout policy \"short\""),
+        ),
+        (set("counter"), "ip daddr @s accept", Slow("set \"s\"")),
+        (set("comment \"plain\""), "ip daddr @s accept", Fast),
+    ] {
+        let script = format!(
+            "nft 'table ip t {{ {object}; chain c {{ type filter hook prerouting priority 0; {rule}; }}; }}'"
+        );
+        testbed.expect(&script, expected, "nft delete table ip t")?;
+    }
+    Ok(())
+}
+
 pub fn rules_of_iptables_keep_their_effect() -> Result {
     try_rules("iptables-nft").map(drop)
 }
@@ -216,8 +250,8 @@ pub fn usual_firewalls_leave_it_on() -> Result {
     let (streams, member) = (testbed.open(testbed.next_address())?, testbed.member());
     streams.wait_until_fast(&member.node)?;
     sh(member.node.space(), "iptables-nft -I FORWARD -p tcp")?;
-    testbed.wait_for_obstacle(
-        &streams,
+    streams.wait_for_obstacle(
+        member,
         "rule 1 of the chain ip filter FORWARD counts packets",
     )?;
     let output = member.heddle("status").ok()? + &member.heddle("doctor --json").output()?.stdout;
@@ -321,20 +355,9 @@ impl Testbed {
         let streams = self.open(address)?;
         let outcome = match expected {
             Fast => streams.wait_until_fast(node),
-            Slow(reason) => self.wait_for_obstacle(&streams, reason),
+            Slow(reason) => streams.wait_for_obstacle(self.member(), reason),
         };
         outcome.with_context(|| format!("{script}: {expected:?}"))?;
         sh(node.space(), undo).map(drop)
-    }
-
-    /// Waits until the packets are bridged, and the latest obstacle is `reason`.
-    fn wait_for_obstacle(&self, streams: &Streams, reason: &str) -> Result {
-        wait::until(TIMEOUT, reason, || {
-            streams.ensure_slow(&self.member().node)?;
-            let obstacles = &self.member().status()?["fast_path"]["obstacles"];
-            let latest = obstacles[0].as_str().unwrap_or_default();
-            ensure!(latest.contains(reason), "{obstacles}");
-            Ok(())
-        })
     }
 }

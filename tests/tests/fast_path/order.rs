@@ -15,7 +15,8 @@ use crate::fast_path::traffic::{
 
 const BURST: u8 = 20;
 
-/// The first datagram of each burst is longer than all earlier ones, so it takes the slow path. n2 has a direct path to n1, and n3 uses VXLAN.
+/// The first datagram of each burst is longer than all earlier ones, so it takes the slow path; the last one has two fragments.
+/// n2 has a direct path to n1, and n3 uses VXLAN.
 pub fn bursts_keep_their_order_behind_a_slow_packet() -> Result {
     let (cluster, pods) = start_cluster()?;
     for receiver in [1, 2] {
@@ -31,7 +32,7 @@ pub fn bursts_keep_their_order_behind_a_slow_packet() -> Result {
             let client = Flow::new(&pods[0].pod, server.local_addr()?)?;
             server.connect(client.0.local_addr()?)?;
             let pair = Pair(client, server);
-            for longest in [400, 800, 1200] {
+            for longest in [400, 800, 1200, 2000] {
                 pair.wait_until_seen(node, &first_port(node)?, [true, !skips_ports()?])?;
                 gate.close()?;
                 pods[0].pod.run(|| pair.send_burst(longest))?;

@@ -2,18 +2,19 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use etherparse::PacketBuilder;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Placed};
-use lab::{Node, Result};
+use lab::{Node, Result, wait};
 use nix::sys::socket::{
     self, AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrStorage,
 };
 
 use crate::fast_path::entries::{name_timeouts, wait_for_entry};
-use crate::fast_path::traffic::{RoundTrips, Streams, start_cluster};
+use crate::fast_path::traffic::{RoundTrips, Streams, TIMEOUT, start_cluster};
 
 const PORT: u16 = 5432;
 
@@ -84,6 +85,30 @@ pub fn stray_resets_and_silent_peers_are_recognised() -> Result {
     sh(pods[2].pod.space(), "nft delete table inet silent")?;
     (&streams.0[1]).read_exact(&mut [0])?;
     wait_for_entry(node, PORT, "ESTABLISHED", "established")
+}
+
+pub fn calm_connections_leave_it_and_return() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let (member, streams) = (&cluster.members[0], open_fast(&cluster, &pods, PORT)?);
+    for _ in 0..2 {
+        wait::until(TIMEOUT, "a busy connection", || {
+            streams.wait_until_fast(&member.node)?;
+            ensure!(member.status()?["fast_path"]["connections"] == 1);
+            Ok(())
+        })?;
+        let mut next = Instant::now();
+        wait::until(TIMEOUT, "a calm connection", || {
+            if next <= Instant::now() {
+                streams.round_trip(b"calm").unwrap();
+                next = Instant::now() + Duration::from_millis(400);
+            }
+            ensure!(member.status()?["fast_path"]["connections"] == 0);
+            Ok(())
+        })?;
+        wait_for_entry(&member.node, PORT, "ESTABLISHED", "established")?;
+    }
+    let _client = streams.reset(1)?;
+    wait_for_entry(&member.node, PORT, "CLOSE", "close")
 }
 
 /// A connection through VXLAN that uses the fast path on both nodes.

@@ -94,6 +94,17 @@ pub trait RoundTrips {
         })?
     }
 
+    /// Waits until the packets are bridged, and the latest obstacle is `reason`.
+    fn wait_for_obstacle(&self, member: &Member, reason: &str) -> Result {
+        wait::until(TIMEOUT, reason, || {
+            self.ensure_slow(&member.node)?;
+            let obstacles = &member.status()?["fast_path"]["obstacles"];
+            let latest = obstacles[0].as_str().unwrap_or_default();
+            ensure!(latest.contains(reason), "{obstacles}");
+            Ok(())
+        })
+    }
+
     fn ensure_slow(&self, node: &Node) -> Result {
         let bridged = self.bridged_frames(node)?;
         ensure!(
@@ -216,11 +227,6 @@ fn counters(node: &Node, link: &str) -> Result<[u64; 2]> {
         .zip(sent)
         .map(Into::into)
         .with_context(|| format!("{link:#}"))
-}
-
-/// The uplink gets the programs only by tcx, which exists since Linux 6.6.
-pub fn has_tcx() -> Result<bool> {
-    Ok(std::fs::read_to_string("/proc/kallsyms")?.contains(" tcx_link_attach\n"))
 }
 
 /// Packets bypass the host end of a pod's link since Linux 6.7.

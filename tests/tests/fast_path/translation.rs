@@ -3,15 +3,14 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, ensure};
+use lab::inspect::has_tcx;
 use lab::inspect::sh;
 use lab::overlay::NODES;
 use lab::probe::{UdpEcho, uninterrupted};
 use lab::{Result, Space, wait};
 use nix::sys::socket::{setsockopt, sockopt};
 
-use crate::fast_path::traffic::{
-    Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, has_tcx, start_cluster,
-};
+use crate::fast_path::traffic::{Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, start_cluster};
 
 const PORT: u16 = 7000;
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::failure::{Failure, ensure_fails};
+use lab::inspect::has_tcx;
 use lab::inspect::{sh, tool};
 use lab::overlay::{Cluster, NODES, Placed};
 use lab::probe::{Capture, UdpEcho};
@@ -12,8 +13,8 @@ use lab::{Result, Space, wait};
 use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::fast_path::traffic::{
-    Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, first_port, has_tcx, skips_ports,
-    start_cluster, with_pods,
+    Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, first_port, skips_ports, start_cluster,
+    with_pods,
 };
 
 const DEVICE: &str = "vxlan.heddle";

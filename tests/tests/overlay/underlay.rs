@@ -163,8 +163,10 @@ pub fn vxlan_replaces_filtered_direct_paths() -> Result {
     for address in &pods[1].addresses {
         ping(pods[0].pod.space(), *address)?;
     }
-    // The fast path uses the previous route of a flow for up to two seconds.
-    meter.wait_for_echo()
+    meter.wait_for_echo()?;
+    let loss = meter.stop()?;
+    ensure!(loss.lost.is_empty(), "{loss:?}");
+    Ok(())
 }
 
 fn enable_br_netfilter(member: &Member) -> Result {

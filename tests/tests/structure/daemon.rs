@@ -12,7 +12,7 @@ const SHARED: [&str; 5] = ["system", "core", "nft", "kube", "peers"];
 const ENTRY_POINTS: [&str; 4] = ["commands", "fuzzing", "inspect", "testing"];
 
 /// The modules with the outputs of a feature and their types, which other features may use.
-const PUBLISHED: [&str; 20] = [
+const PUBLISHED: [&str; 21] = [
     "diagnostics::peers",
     "names::directory",
     "names::members",
@@ -27,6 +27,7 @@ const PUBLISHED: [&str; 20] = [
     "membership::source",
     "overlay::detours",
     "overlay::report",
+    "overlay::route_cache",
     "overlay::plan::peers",
     "overlay::underlay",
     "fast_path",

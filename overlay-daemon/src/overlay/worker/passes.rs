@@ -34,7 +34,7 @@ use crate::overlay::underlay::Underlay;
 use crate::overlay::wireguard::devices::DesiredTunnels;
 use crate::overlay::wireguard::encryption::Encryptor;
 use crate::overlay::wireguard::state::TunnelState;
-use crate::overlay::{ReconcilerInput, sysctls};
+use crate::overlay::{ReconcilerInput, RouteCache, sysctls};
 use crate::system::poll::wait_readable;
 
 const NFTABLES: &str = "nftables";
@@ -44,6 +44,7 @@ pub(in crate::overlay) struct KernelHost {
     inbox: Inbox,
     events: KernelEvents,
     route: Handle,
+    cache: RouteCache,
     table: TableWriter<KernelTable>,
     forward: ForwardRules,
     own_cidrs: OwnCidrRoutes,
@@ -77,6 +78,7 @@ impl KernelHost {
         Ok(Self {
             encryptor: Encryptor::new(&config, monitor, inbox.on_drift())?,
             route: Handle::new()?,
+            cache: state.shared(),
             events: KernelEvents::new(&config)?,
             table: TableWriter::new(monitor.manage(TABLE, inbox.on_drift())?),
             forward: ForwardRules::new(monitor, inbox.on_forward_change())?,
@@ -341,7 +343,28 @@ impl KernelHost {
 
     /// Returns whether the kernel has executed each change.
     fn execute(&mut self, changes: &[Change], desired: &Desired) -> bool {
-        let result = changes::execute(&mut self.route, changes, desired);
+        // The new routes precede the deletion of stale entries.
+        let kept = changes
+            .iter()
+            .rposition(|change| {
+                !matches!(
+                    change,
+                    Change::DeleteAddress(..)
+                        | Change::DeleteNeighbour(_)
+                        | Change::DeleteFdb(_)
+                        | Change::DeleteDevice(_)
+                )
+            })
+            .map_or(0, |last| last + 1);
+        let deletes_entry = changes
+            .iter()
+            .any(|change| matches!(change, Change::DeleteFdb(_)));
+        let (first, rest) = changes.split_at(if deletes_entry { kept } else { changes.len() });
+        let mut result = changes::execute(&mut self.route, first, desired);
+        if deletes_entry {
+            self.cache.flush();
+            result = result.and(changes::execute(&mut self.route, rest, desired));
+        }
         for change in changes {
             self.reporter.count_writes(change.kind(), 1);
         }

@@ -1,0 +1,180 @@
+//! The expressions of nftables that can leave a connection on the fast path, with their attributes and values. All others count as an effect
+//! on each packet, and so does whatever a later kernel adds.
+//!
+//! Each list has the ends of the names of an `enum` in include/uapi/linux/netfilter/nf_tables.h, in their order. `!` marks a harmful one.
+
+/// An expression, and `enum nft_NAME_attributes`.
+const EXPRESSIONS: [(&str, &str); 17] = [
+    ("bitwise", "!UNSPEC SREG DREG LEN MASK XOR OP DATA !SREG2"),
+    ("byteorder", "!UNSPEC SREG DREG OP LEN SIZE"),
+    ("cmp", "!UNSPEC SREG OP DATA"),
+    ("counter", "!UNSPEC BYTES PACKETS PAD"),
+    ("ct", "!UNSPEC DREG KEY DIRECTION SREG"),
+    ("exthdr", "!UNSPEC DREG TYPE OFFSET LEN FLAGS OP !SREG"),
+    ("fib", "!UNSPEC DREG RESULT FLAGS"),
+    (
+        "hash",
+        "!UNSPEC SREG DREG LEN MODULUS SEED OFFSET TYPE !SET_NAME !SET_ID",
+    ),
+    ("immediate", "!UNSPEC DREG DATA"),
+    ("log", "!UNSPEC GROUP PREFIX SNAPLEN QTHRESHOLD LEVEL FLAGS"),
+    ("lookup", "!UNSPEC SET SREG DREG SET_ID FLAGS"),
+    ("meta", "!UNSPEC DREG KEY SREG"),
+    (
+        "payload",
+        "!UNSPEC DREG BASE OFFSET LEN !SREG !CSUM_TYPE !CSUM_OFFSET !CSUM_FLAGS",
+    ),
+    ("range", "!UNSPEC SREG OP FROM_DATA TO_DATA"),
+    ("reject", "!UNSPEC TYPE ICMP_CODE"),
+    ("rt", "!UNSPEC DREG KEY"),
+    ("xfrm", "!UNSPEC DREG KEY DIR SPNUM"),
+];
+
+/// The name of an `enum` without `nft_`, which begins with its expression; the attribute that has its values; and these. Flags are bits.
+const VALUES: [(&str, u16, &str); 15] = [
+    ("bitwise_ops", 6, "MASK_XOR LSHIFT RSHIFT !AND !OR !XOR"),
+    ("byteorder_ops", 3, "NTOH HTON"),
+    ("cmp_ops", 2, "EQ NEQ LT LTE GT GTE"),
+    (
+        "ct_keys",
+        2,
+        "STATE DIRECTION STATUS MARK SECMARK EXPIRATION HELPER L3PROTOCOL SRC DST PROTOCOL PROTO_SRC PROTO_DST LABELS PKTS BYTES \
+         AVGPKT ZONE EVENTMASK SRC_IP DST_IP SRC_IP6 DST_IP6 ID",
+    ),
+    ("exthdr_flags", 5, "PRESENT"),
+    ("exthdr_op", 6, "IPV6 TCPOPT IPV4 SCTP DCCP"),
+    ("fib_flags", 3, "SADDR DADDR MARK IIF OIF PRESENT"),
+    ("fib_result", 2, "!UNSPEC OIF OIFNAME ADDRTYPE"),
+    ("hash_types", 7, "JENKINS !SYM"),
+    ("lookup_flags", 5, "INV"),
+    (
+        "meta_keys",
+        2,
+        "LEN PROTOCOL PRIORITY MARK IIF OIF IIFNAME OIFNAME IFTYPE OIFTYPE SKUID SKGID NFTRACE RTCLASSID SECMARK NFPROTO L4PROTO \
+         BRI_IIFNAME BRI_OIFNAME PKTTYPE CPU IIFGROUP OIFGROUP CGROUP PRANDOM SECPATH IIFKIND OIFKIND BRI_IIFPVID BRI_IIFVPROTO TIME_NS \
+         TIME_DAY TIME_HOUR SDIF SDIFNAME !BRI_BROUTE",
+    ),
+    (
+        "payload_bases",
+        2,
+        "LL_HEADER NETWORK_HEADER TRANSPORT_HEADER INNER_HEADER !TUN_HEADER",
+    ),
+    ("range_ops", 2, "EQ NEQ"),
+    ("rt_keys", 2, "CLASSID NEXTHOP4 NEXTHOP6 TCPMSS XFRM"),
+    (
+        "xfrm_keys",
+        2,
+        "!UNSPEC DADDR_IP4 DADDR_IP6 SADDR_IP4 SADDR_IP6 REQID SPI",
+    ),
+];
+
+/// `enum nft_set_elem_attributes`.
+const ELEMENT: &str =
+    "!UNSPEC KEY DATA FLAGS TIMEOUT EXPIRATION USERDATA !EXPR PAD !OBJREF KEY_END !EXPRESSIONS";
+
+/// For an expression with the kind and the value of each attribute.
+pub(super) fn is_harmless<'a>(
+    name: &str,
+    mut attributes: impl Iterator<Item = (u16, &'a [u8])>,
+) -> bool {
+    let known = EXPRESSIONS.iter().find(|(known, _)| *known == name);
+    known.is_some_and(|(_, list)| {
+        attributes
+            .all(|(kind, value)| admits(list, kind.into()) && is_harmless_value(name, kind, value))
+    })
+}
+
+/// For an attribute of the element of a set.
+pub(super) fn is_harmless_in_element(kind: u16) -> bool {
+    admits(ELEMENT, kind.into())
+}
+
+fn is_harmless_value(expression: &str, attribute: u16, value: &[u8]) -> bool {
+    let mut lists = VALUES
+        .iter()
+        .filter(|(name, kind, _)| *kind == attribute && name.split('_').next() == Some(expression));
+    lists.all(
+        |(name, _, list)| match value.try_into().map(u32::from_be_bytes) {
+            Ok(flags) if name.ends_with("_flags") => {
+                (0..u32::BITS).all(|bit| flags >> bit & 1 == 0 || admits(list, bit))
+            }
+            number => number.is_ok_and(|number| admits(list, number)),
+        },
+    )
+}
+
+fn admits(list: &str, number: u32) -> bool {
+    list.split(' ')
+        .nth(number as usize)
+        .is_some_and(|name| !name.starts_with('!'))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    /// The starts of the other enums: of harmful expressions and objects, of details that change no verdict, and of the ruleset's structure.
+    const OTHERS: &str = "connlimit ct_expectation ct_helper ct_timeout dup dynset fwd inner last limit masq nat ng objref offload osf payload_csum queue \
+        quota redir secmark socket synproxy tproxy tunnel log_level reject_inet reject_types chain data devices expr flowtable gen hook list object \
+        registers rule set table trace verdict";
+
+    #[test]
+    fn each_definition_of_the_installed_header_is_listed() {
+        let header = std::fs::read_to_string("/usr/include/linux/netfilter/nf_tables.h").unwrap();
+        let attributes = EXPRESSIONS
+            .into_iter()
+            .chain([("set_elem", ELEMENT)])
+            .map(|(name, list)| (format!("{name}_attributes"), list));
+        let mut lists: Vec<_> = attributes
+            .chain(VALUES.map(|(name, _, list)| (name.to_owned(), list)))
+            .collect();
+        for definition in header.split("\nenum nft_").skip(1) {
+            let (name, body) = definition
+                .split_once("};")
+                .unwrap()
+                .0
+                .split_once(" {")
+                .unwrap();
+            let Some((_, list)) = lists.extract_if(.., |(known, _)| known == name).next() else {
+                assert!(
+                    OTHERS.split(' ').any(|start| name.starts_with(start)),
+                    "nft_{name} is on no list"
+                );
+                continue;
+            };
+            let members = body
+                .lines()
+                .filter_map(|line| line.trim().split([',', ' ', '\t']).next())
+                .filter(|word| word.starts_with("NFT"));
+            let mut listed = list.split(' ').map(|name| name.trim_start_matches('!'));
+            // Older headers have another name for the first operation.
+            for member in members.map(|member| member.replace("BITWISE_BOOL", "BITWISE_MASK_XOR")) {
+                assert!(
+                    listed.next().is_some_and(|name| member.ends_with(name)),
+                    "{member} is not listed"
+                );
+            }
+        }
+        assert_eq!(lists, []);
+    }
+
+    #[test]
+    fn what_a_later_kernel_adds_is_harmful() {
+        for (name, kind, value, expected) in [
+            ("meta", 2, 3_u32, true),
+            ("meta", 2, 90, false),
+            ("meta", 9, 0, false),
+            ("lookup", 5, 1, true),
+            ("lookup", 5, 3, false),
+            ("new", 1, 0, false),
+        ] {
+            assert_eq!(
+                is_harmless(name, [(kind, &value.to_be_bytes()[..])].into_iter()),
+                expected,
+                "{name} {kind} {value}"
+            );
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! A feature that remembers routes must forget them before the overlay deletes what they lead to.
+
+use std::sync::{Arc, OnceLock};
+
+/// Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct RouteCache(Arc<OnceLock<Box<dyn Fn() + Send + Sync>>>);
+
+impl RouteCache {
+    /// Only the first call has an effect.
+    pub fn register(&self, flush: impl Fn() + Send + Sync + 'static) {
+        self.0.get_or_init(|| Box::new(flush));
+    }
+
+    pub(super) fn flush(&self) {
+        if let Some(flush) = self.0.get() {
+            flush();
+        }
+    }
+}
