@@ -1,11 +1,13 @@
 //! The nftables table `inet heddle`. Each module adds the chains and rules of one job:
 //!
 //! - `sources`, [`overlay_ports`] and [`limits`]: the [guards](Guard)
+//! - `detoured`: an exception to one of them
 //! - `drops`: what happens to their packets
 //! - `masquerade`: source NAT
 //!
 //! `writer` writes the table, and [`forward`] the rules in that of iptables.
 
+mod detoured;
 mod drops;
 pub mod forward;
 pub mod limits;
@@ -92,9 +94,11 @@ pub struct Firewall {
     disabled_guards: Vec<Guard>,
     /// The nflog group for the packets that guards drop.
     log_group: u16,
-    /// Equal for tables that differ only in their peers.
+    /// Equal for tables that differ only in `peers` and `detoured`.
     rules_id: String,
     peers: BTreeSet<IpAddr>,
+    /// See [`detoured`].
+    pub(super) detoured: BTreeSet<IpNetwork>,
 }
 
 impl Firewall {
@@ -130,6 +134,7 @@ impl Firewall {
             log_group: config.flow_log_group,
             rules_id: String::new(),
             peers: BTreeSet::new(),
+            detoured: BTreeSet::new(),
         };
         firewall.rules_id = rule_comment(&firewall.rules(Extras::Log));
         firewall
@@ -163,6 +168,7 @@ impl Firewall {
         }
         let rules = self.rules(extras);
         self.add_limit_sets(transaction);
+        detoured::add(transaction, &self.detoured);
         if extras >= Extras::Log {
             log_limit::add_sets(transaction);
             transaction.add_chain(&Chain {

@@ -236,7 +236,11 @@ impl Desired {
                     Routing::Auto => {
                         let is_usable =
                             !paths.is_filtered && !underlay.findings.unreachable.contains(&ip);
-                        (is_usable && underlay.is_on_link(ip)).then_some(ip)
+                        let is_on_link = underlay.is_on_link(ip);
+                        if is_on_link && !is_usable {
+                            self.firewall.detoured.insert(*cidr);
+                        }
+                        (is_on_link && is_usable).then_some(ip)
                     }
                 });
             let has_ipv6 = tunnels.as_ref().is_some_and(|(state, _)| state.has_ipv6);

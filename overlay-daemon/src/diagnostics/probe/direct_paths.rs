@@ -10,8 +10,7 @@
 //!                                                                  └─ a test by the peer starts one at once
 //! ```
 //!
-//! Both nodes thus return to the direct path at the same time. Until then, each of them drops the other's packets on it, because they
-//! arrive on an interface that does not lead to their source.
+//! Both nodes thus return to the direct path at the same time. Until then, a strict `rp_filter` drops the other's packets on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

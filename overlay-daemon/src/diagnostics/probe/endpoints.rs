@@ -158,6 +158,10 @@ impl EndpointTests {
         }
         let found = self.tests.iter_mut().find_map(|(name, test)| {
             let address = test.sent.remove(&id)?;
+            if test.replied.is_empty() {
+                // The peer's daemon may have started just now, so earlier rounds say nothing about its other address.
+                test.rounds = 1;
+            }
             test.replied.insert(address);
             let is_done = test.pending_addresses().next().is_none();
             Some((address, is_done.then(|| name.clone())))
@@ -231,18 +235,22 @@ mod tests {
             is_other_used,
         };
         tests.start("n3", addresses, Reason::PeerChange, Instant::now());
+        answer(tests, |address| up.contains(&address));
+        tests.unreachable().iter().copied().collect()
+    }
+
+    fn answer(tests: &mut EndpointTests, mut replies: impl FnMut(IpAddr) -> bool) {
         while let Some(now) = tests.next_round() {
             for (address, datagram) in tests.advance(now).0 {
                 assert!(!announces_change(&datagram));
                 let id = datagram[4..HEADER_LENGTH]
                     .try_into()
                     .map(u64::from_be_bytes);
-                if up.contains(&address) {
+                if replies(address) {
                     tests.record_reply(id.unwrap_or_default());
                 }
             }
         }
-        tests.unreachable().iter().copied().collect()
     }
 
     #[test]
@@ -263,6 +271,25 @@ mod tests {
         let mut tests = EndpointTests::default();
         assert_eq!(run(&mut tests, (V4, V6), true, &[OVERLAY, V4]), [V6]);
         assert!(run(&mut tests, (V4, V6), false, &[OVERLAY, V4, V6]).is_empty());
+    }
+
+    #[test]
+    fn a_daemon_that_starts_during_a_test_is_reachable() {
+        let addresses = Addresses {
+            overlay: OVERLAY,
+            endpoint: V4,
+            other: Some(V6),
+            is_other_used: true,
+        };
+        for missed in 0..3 * ROUNDS {
+            let (mut tests, mut sent) = (EndpointTests::default(), 0);
+            tests.start("n3", addresses, Reason::PeerChange, Instant::now());
+            answer(&mut tests, |_| {
+                sent += 1;
+                sent > missed
+            });
+            assert!(tests.unreachable().is_empty(), "after {missed} datagrams");
+        }
     }
 
     #[test]

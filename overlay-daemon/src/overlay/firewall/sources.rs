@@ -11,7 +11,7 @@ use netlink::nft::{Expr, Hook, Op};
 
 use super::overlay_ports::{FROM_PODS, POD_SOURCE_PORTS};
 use super::rules::Rules;
-use super::{Firewall, OUTPUT, PEERS_V4, PEERS_V6, to_peers};
+use super::{Firewall, OUTPUT, PEERS_V4, PEERS_V6, detoured, to_peers};
 
 const SOURCE_CHECK: &str = "source-check";
 const FROM_UPLINK: &str = "from-uplink";
@@ -80,6 +80,7 @@ impl Firewall {
         rules.add(FROM_UPLINK, Expr::default(), Expr::accept());
         let test = self.direct_test().then(Expr::destination_is_local());
         rules.add(FORGED, test, Expr::accept());
+        rules.add(FORGED, Expr::default(), Expr::jump(detoured::CHAIN));
         if self.is_encryption_optional {
             // A peer in the same layer 2 segment sends unencrypted packets until it has completed a handshake too.
             let early = Expr::return_route_uses_prefix(TUNNEL);

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use ipnetwork::IpNetwork;
 use model::names::TABLE;
 use tracing::{debug, info, warn};
 
-use super::{Extras, Firewall, PEER_SETS, peer_elements};
+use super::{Extras, Firewall, PEER_SETS, detoured, peer_elements};
 use crate::nft::{ManagedTable, lacks_feature};
 use crate::overlay::stale::StaleObjects;
 
@@ -22,6 +23,7 @@ pub struct TableWriter<T> {
 struct Written {
     rules_id: String,
     peers: BTreeSet<IpAddr>,
+    detoured: BTreeSet<IpNetwork>,
 }
 
 impl<T: ManagedTable> TableWriter<T> {
@@ -69,7 +71,7 @@ impl<T: ManagedTable> TableWriter<T> {
             stale == StaleObjects::Delete && !desired.accepts(ip) && written.contains(ip)
         });
         let (added, removed) = (added.copied().collect(), removed.copied().collect());
-        self.patch(added, removed)
+        self.patch(desired, added, removed)
             .or_else(|_| self.write(desired, stale))
     }
 
@@ -90,7 +92,7 @@ impl<T: ManagedTable> TableWriter<T> {
         let added = wanted.difference(&found).copied().collect();
         let removed = found.difference(&wanted).copied().collect();
         if (self.current_peers(desired).is_some() || self.adopt(desired, found)?)
-            && let Ok(count) = self.patch(added, removed)
+            && let Ok(count) = self.patch(desired, added, removed)
         {
             return Ok(count);
         }
@@ -126,12 +128,24 @@ impl<T: ManagedTable> TableWriter<T> {
         Ok(is_equal)
     }
 
-    fn patch(&mut self, added: Vec<IpAddr>, removed: Vec<IpAddr>) -> netlink::Result<usize> {
-        if added.is_empty() && removed.is_empty() {
+    fn patch(
+        &mut self,
+        desired: &Firewall,
+        added: Vec<IpAddr>,
+        removed: Vec<IpAddr>,
+    ) -> netlink::Result<usize> {
+        let has_new_detours = self
+            .written
+            .as_ref()
+            .is_some_and(|written| written.detoured != desired.detoured);
+        if added.is_empty() && removed.is_empty() && !has_new_detours {
             return Ok(0);
         }
         self.table
             .patch(|transaction| {
+                if has_new_detours {
+                    detoured::replace(transaction, &desired.detoured);
+                }
                 for (set, elements) in peer_elements(removed.iter()) {
                     transaction.delete_elements(set, &elements);
                 }
@@ -146,12 +160,17 @@ impl<T: ManagedTable> TableWriter<T> {
                 written.peers.remove(peer);
             }
             written.peers.extend(added);
+            written.detoured.clone_from(&desired.detoured);
         }
         Ok(1)
     }
 
     fn record(&mut self, desired: &Firewall, peers: BTreeSet<IpAddr>) {
         let rules_id = desired.rules_id.clone();
-        self.written = Some(Written { rules_id, peers });
+        self.written = Some(Written {
+            rules_id,
+            peers,
+            detoured: desired.detoured.clone(),
+        });
     }
 }

@@ -100,6 +100,9 @@ impl Desired {
     /// Reverts [`Desired::add`]. No other peer may share addresses with this one.
     fn remove(&mut self, peer: &Node) {
         self.firewall.remove(&peer.endpoints);
+        for cidr in &peer.pod_cidrs {
+            self.firewall.detoured.remove(cidr);
+        }
         self.tunnel_peers.remove(&peer.name);
         let paths = self.peers.remove(peer.name.as_str()).unwrap_or_default();
         for route in paths.cidrs().filter_map(|cidr| self.routes.remove(cidr)) {
