@@ -12,7 +12,8 @@ use crate::progress;
 use crate::row::{Findings, Row};
 use crate::times::{MEDIAN, Times};
 
-const ROUNDS: usize = 40;
+/// The duration of a start varies by several percent.
+const ROUNDS: usize = 150;
 /// The numbers of networks besides `heddle`.
 const SIZES: [usize; 3] = [0, 10, 1000];
 /// The containers that have the other networks, on the second and third node. Each cluster has as many.
@@ -53,8 +54,11 @@ pub fn run() -> Result<Findings> {
         .collect::<Result<_>>()?;
     for round in 1..=ROUNDS {
         progress(&format!("networks: round {round} of {ROUNDS}"));
-        all.iter_mut()
-            .try_for_each(|contender| contender.start_containers(round))?;
+        // A start can wait for the end of the previous container, so each contender follows both others.
+        let order = if round % 2 == 0 { [0, 1, 2] } else { [0, 2, 1] };
+        order
+            .into_iter()
+            .try_for_each(|index| all[index].start_containers(round))?;
     }
     for _ in 0..ROUNDS {
         for Contender { paths, times, .. } in &mut all {
