@@ -1,6 +1,6 @@
 # Heddle's everyday commands. `make demo` and `make test` require root (or sudo) to create namespaces.
 .DEFAULT_GOAL := build
-.PHONY: build other-architecture sbom release packages image demo programs test test-all test-part test-docs try fresh test-package test-systemd \
+.PHONY: build kubectl-plugin portability other-architecture sbom release packages image demo programs test test-all test-part test-docs try fresh test-package test-systemd \
         test-runtimes test-kernels test-relays test-lacking kubernetes test-k8s conformance policy-conformance soak bench bench-encryption bench-peers \
         fast-path lint compiler test-deps deps lint-deps machine-deps kernel-deps previous-release oldest-release previous-dist cargo-install install clean
 
@@ -89,11 +89,24 @@ build: compiler ## The static programs, in dist/
 	install -C -D -t $(DIST) $(OUTPUT)/$(TARGET)/dist/heddle-cni $(OUTPUT)/$(TARGET)/dist/heddle
 	@stat -c '%n: %s bytes, for $(TARGET)' $(DIST)/heddle-cni $(DIST)/heddle
 
+kubectl-plugin: ## The plugin as a small program, in dist/kubectl (TARGET=aarch64-apple-darwin on a Mac, TARGET=x86_64-pc-windows-gnu with MinGW)
+	RUSTFLAGS="$(BUILD_FLAGS)" cargo build --locked --profile dist --target $(TARGET) -p kubectl-heddle
+	mkdir -p dist/kubectl/$(TARGET)
+	cp $(OUTPUT)/$(TARGET)/dist/kubectl-heddle$(if $(findstring windows,$(TARGET)),.exe) dist/kubectl/$(TARGET)
+
+# A check links nothing, so `true` stands for the C compilers of these systems, which the TLS library would need.
+portability: compiler ## The plugin compiles for macOS and Windows
+	@for target in aarch64-apple-darwin x86_64-pc-windows-gnu; do \
+	 if rustup target list --installed 2>/dev/null | grep -qx $$target || rustup target add $$target >/dev/null 2>&1; then \
+	 TARGET_CC=true TARGET_AR=true cargo check --locked --target $$target -p kubectl-heddle || exit 1; \
+	 else echo "skipped: compiling for $$target: its standard library cannot be installed, so only the dependencies are checked"; \
+	 crates=$$(cargo tree --locked --target $$target -p kubectl-heddle -e normal --prefix none) && ! echo "$$crates" | grep -E '^(aya|cni|model|netlink|procfs)' || exit 1; fi; done
+
 other-architecture: # The programs for $(OTHER), in dist/$(OTHER).
 	@rm -rf dist/$(OTHER)
 	@if ! command -v $(OTHER_CC) >/dev/null; then \
 	 echo "skipped: the packages for $(OTHER): $(OTHER_CC) is not installed (apt-get install gcc-$(subst _,-,$(OTHER))-linux-gnu)"; \
-	 else rustup target add $(OTHER_TARGET) && $(MAKE) build TARGET=$(OTHER_TARGET) DIST=dist/$(OTHER); fi
+	 else rustup target add $(OTHER_TARGET) && $(MAKE) build kubectl-plugin TARGET=$(OTHER_TARGET) DIST=dist/$(OTHER); fi
 
 sbom: ## The dependencies of the shipped programs in CycloneDX format, in dist/ (requires cargo-cyclonedx)
 	@rm -f dist/*.cdx.json
@@ -106,7 +119,7 @@ sbom: ## The dependencies of the shipped programs in CycloneDX format, in dist/ 
 	 sed 's|path+file://$(CURDIR)/|path+file:///|' plugins/heddle-cni_bin.cdx.json >dist/heddle-cni.cdx.json && \
 	 rm */*_bin.cdx.json; fi
 
-release: build other-architecture sbom ## Archives, packages and the container image for x86_64 and aarch64, the dependencies and SHA256SUMS, in dist/release
+release: build kubectl-plugin other-architecture sbom ## Archives, packages and the container image for x86_64 and aarch64, the dependencies and SHA256SUMS, in dist/release
 	cargo xtask release
 
 packages: build # The archive and the packages for this machine, in dist/release.

@@ -1,5 +1,5 @@
 # The rights of the users of `kubectl heddle` (docs/operate/kubectl.md). This file binds them to nobody.
-# status, doctor, flows, policy and ui. A user can run any command of `heddle` in the containers of the daemons.
+# status, doctor, flows, events, policy, version and ui. A user can run any command of `heddle` in the containers of the daemons.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -14,7 +14,7 @@ rules:
     resources: [pods/exec]
     verbs: [get, create]
 ---
-# In addition for trace, check and `doctor --privileged`. A user can create privileged pods, and is therefore root on all nodes.
+# In addition for trace, check, report and `doctor --privileged`. A user can create privileged pods, and is therefore root on all nodes.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -25,17 +25,14 @@ rules:
     resources: [pods]
     verbs: [create, delete]
 ---
-# Pods and Services as arguments. The ClusterRole `view` has these rights, too.
+# Pods, workloads and Services as arguments. The ClusterRole `view` has these rights, too.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: heddle-operator-lookup
 rules:
   - apiGroups: [""]
-    resources: [pods]
-    verbs: [get]
-  - apiGroups: [""]
-    resources: [services]
+    resources: [pods, services]
     verbs: [get, list]
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]

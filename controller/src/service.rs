@@ -226,7 +226,7 @@ impl ApiNode {
             .status
             .addresses
             .iter()
-            .filter(|entry| model::is_ip_type(&entry.r#type));
+            .filter(|entry| ::services::api::is_ip_type(&entry.r#type));
         let own = addresses(entries.map(|entry| entry.address.as_str()));
         // A kubelet can register its Node with any pod CIDR.
         let pods = self

@@ -27,6 +27,9 @@ pub struct Flow {
     pub service: Option<Service>,
     /// What has happened to the connections.
     pub verdict: Verdict,
+    /// Whether they are allowed attempts of TCP, none of which the server has accepted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unanswered: bool,
     /// What has decided about the last one.
     pub reason: Reason,
     /// The number of connections. Each packet of a refused attempt counts, so repetitions do too.
@@ -37,6 +40,23 @@ pub struct Flow {
     /// The time of the last one.
     #[cfg_attr(feature = "schemas", schemars(with = "String"))]
     pub last: Timestamp,
+}
+
+impl Flow {
+    /// Whether the client is the node of the server, as for the probes of kubelet.
+    pub(crate) fn is_from_own_node(&self) -> bool {
+        self.client.is_node
+            && self.client.node.is_some()
+            && self.client.node == self.server.node
+            && self.masqueraded_by.is_none()
+    }
+
+    /// Whether the client has used the Service of the API servers.
+    pub(crate) fn is_to_api_service(&self) -> bool {
+        self.service
+            .as_ref()
+            .is_some_and(|service| service.name.as_deref() == Some("default/kubernetes"))
+    }
 }
 
 /// A destination before its translation: a Service, a node port or a host port.

@@ -61,6 +61,7 @@ impl History {
         let key = self.key(&flow);
         if let Some(stored) = self.flows.get_mut(&key) {
             flow.count = flow.count.saturating_add(stored.count);
+            flow.unanswered &= stored.unanswered;
             flow.first = flow.first.min(stored.first);
             flow.last = flow.last.max(stored.last);
             // The policy was changed between the refusal and its evaluation.
@@ -72,7 +73,7 @@ impl History {
             {
                 let stored = Arc::make_mut(stored);
                 (stored.count, stored.first, stored.last) = (flow.count, flow.first, flow.last);
-                stored.service = flow.service;
+                (stored.service, stored.unanswered) = (flow.service, flow.unanswered);
                 return;
             }
             self.remove(&key);
@@ -81,6 +82,30 @@ impl History {
         while self.size > MAX_SIZE {
             self.evict();
         }
+    }
+
+    /// Notes that the server has accepted a recorded attempt, at which the node may not have known one of the pods yet.
+    pub fn accept(&mut self, flow: &Flow) {
+        for (has_client, has_server) in [(true, true), (false, true), (true, false)] {
+            let mut attempt = flow.clone();
+            attempt.client.pod.take_if(|_| !has_client);
+            attempt.server.pod.take_if(|_| !has_server);
+            if let Some(stored) = self.flows.get_mut(&self.key(&attempt)) {
+                Arc::make_mut(stored).unanswered = false;
+                return;
+            }
+        }
+    }
+
+    /// Removes flows, which do not count as evicted.
+    pub fn discard(&mut self, is_meant: impl Fn(&Flow) -> bool) {
+        let keys: Vec<Key> = self
+            .flows
+            .iter()
+            .filter(|(_, flow)| is_meant(flow))
+            .map(|(key, _)| *key)
+            .collect();
+        keys.iter().for_each(|key| self.remove(key));
     }
 
     /// The flows that match, in the order of their last connections.

@@ -8,12 +8,13 @@
 //! - `suggestion`: [`Suggestion`], NetworkPolicies that allow what was observed
 //! - `preview`: [`Preview`], the flows whose verdict a [`Proposal`] (`proposal`) would change; `replay` and `decision` decide about them
 //! - `basis`: [`Basis`], the period and the gaps of the records; `wording`: parts of its messages
-//! - `objects`: [`Objects`], the current namespaces, policies and nodes
+//! - `objects`: [`Objects`], the current namespaces, policies and nodes; `surroundings`: [`Surroundings`], what else suggestions need
+//! - `question`: [`Question`], a connection that `heddle trace` asks about
 //! - `map`: [`Map`], the flows by workload
 //! - `workload`: [`Group`], the ends that belong together
 //! - `merge`: [`merge()`], the flows of a cluster from a [`NodeReport`] (`node_report`) of each node; `tenancy`: [`Tenancy`]
 //! - `history`: [`History`], the flows of one node in bounded memory
-//! - `filter`: [`Filter`], which flows are listed
+//! - `filter`: [`Filter`], which flows are listed; `subject`: [`Subject`], an object as kubectl names it
 //! - `text`: the parts of a flow as text
 //! - `listing`: [`Listing`], the flows of some nodes and what is missing from them
 //! - `flow`: [`Flow`], the connections between one client and one port of a server
@@ -33,27 +34,33 @@ mod node_report;
 mod objects;
 mod preview;
 mod proposal;
+mod question;
 mod replay;
 mod sighting;
+mod subject;
 mod suggestion;
+mod surroundings;
 mod tenancy;
 mod text;
 mod wording;
 mod workload;
 
-pub use basis::Basis;
+pub use basis::{Basis, MIN_PERIOD};
 pub use end::{End, Pod, Workload};
 pub use filter::{Filter, InvalidFilter};
 pub use flow::{Flow, Reason, Service, Verdict};
 pub use history::History;
-pub use listing::{Coverage, Gap, Listing, MissingNode};
+pub use listing::{Coverage, Departure, Gap, Listing, MissingNode};
 pub use map::Map;
-pub use merge::merge;
+pub use merge::{Tenancies, merge};
 pub use node_report::{CLOCK_TOLERANCE, NodeReport, shifted};
 pub use objects::Objects;
 pub use preview::{Change, Preview};
 pub use proposal::{AnyPolicy, InvalidProposal, Proposal};
+pub use question::{Answer, Question};
 pub use sighting::{Outcome, Sighting};
+pub use subject::{InvalidSubject, Subject};
 pub use suggestion::{SuggestedPolicy, Suggestion};
+pub use surroundings::{Entrance, Surroundings};
 pub use tenancy::Tenancy;
 pub use workload::Group;

@@ -20,7 +20,7 @@ pub struct Listing {
 }
 
 /// How complete the flows of a node are.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Coverage {
     /// The name of the node.
@@ -41,6 +41,46 @@ pub struct Coverage {
     pub lost: u64,
     /// Flows that were removed because the history was full.
     pub evicted: u64,
+    /// When `lost` or `evicted` has last grown, if that is known.
+    #[serde(default)]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
+    pub last_omission: Option<Timestamp>,
+    /// The nodes that have left the cluster with their flows.
+    #[serde(default)]
+    pub departures: Vec<Departure>,
+    /// Whether the flows include all its open connections.
+    #[serde(default)]
+    pub open: bool,
+    /// With `open`: when its oldest pod has started.
+    #[serde(default)]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
+    pub oldest_pod: Option<Timestamp>,
+}
+
+impl Coverage {
+    /// Leaves out what does not concern a period.
+    pub fn limit(&mut self, since: Option<Timestamp>, until: Option<Timestamp>) {
+        self.since = self.since.max(since.unwrap_or(self.since));
+        self.until = self.until.min(until.unwrap_or(self.until));
+        self.gaps
+            .retain(|gap| gap.to >= self.since && gap.from <= self.until);
+        self.departures
+            .retain(|departure| departure.time >= self.since);
+        if self.last_omission.is_some_and(|time| time < self.since) {
+            (self.lost, self.evicted) = (0, 0);
+        }
+    }
+}
+
+/// A node that has left the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct Departure {
+    /// Its name.
+    pub node: Arc<str>,
+    /// When.
+    #[cfg_attr(feature = "schemas", schemars(with = "String"))]
+    pub time: Timestamp,
 }
 
 /// A period without records.

@@ -18,6 +18,7 @@ const MAX_CONNECTIONS: usize = 5000;
 const MAX_PORTS: usize = 16;
 /// For each role without names. Further addresses share a box, so that a crawler or a public server does not fill the map.
 const MAX_ADDRESSES: usize = 100;
+const DNS_PORT: u16 = 53;
 const OTHER_ADDRESSES: &str = "other addresses";
 
 /// Who has connected to whom.
@@ -51,6 +52,7 @@ enum Role {
     /// An address in a pod CIDR.
     Unnamed,
     Outside,
+    Api,
 }
 
 /// The flows with the same verdict from one vertex to another.
@@ -77,6 +79,8 @@ struct Port {
     /// The node whose address the server saw instead of the client's.
     masqueraded_by: Option<String>,
     reason: Reason,
+    /// Whether all are allowed probes of kubelet or DNS queries.
+    routine: bool,
     count: u64,
     first: Timestamp,
     last: Timestamp,
@@ -87,11 +91,23 @@ impl Map {
     pub fn of(listing: &Listing) -> Self {
         let mut flows: Vec<_> = listing.flows.iter().collect();
         flows.sort_by_key(|flow| Reverse((flow.verdict, flow.last)));
+        let endpoint = |flow: &Flow| (flow.server.address, flow.port);
+        let api_servers: HashSet<_> = listing
+            .flows
+            .iter()
+            .filter(|flow| flow.is_to_api_service())
+            .map(endpoint)
+            .collect();
         let mut vertices = Vertices::default();
         let mut positions = HashMap::new();
         let mut groups: Vec<(usize, usize, Vec<&Flow>)> = Vec::new();
         for flow in flows {
-            let (client, server) = (vertices.index(&flow.client), vertices.index(&flow.server));
+            let client = vertices.index(&flow.client);
+            let server = if api_servers.contains(&endpoint(flow)) {
+                vertices.api_server()
+            } else {
+                vertices.index(&flow.server)
+            };
             let position = *positions
                 .entry((client, server, flow.verdict))
                 .or_insert(groups.len());
@@ -127,7 +143,7 @@ struct Vertices<'a> {
     indices: HashMap<Group, usize>,
     /// The number of vertices by role.
     counts: HashMap<Role, usize>,
-    /// The indices of the vertices for [`OTHER_ADDRESSES`].
+    /// The indices of the vertices for [`OTHER_ADDRESSES`] and for the API server.
     others: HashMap<Role, usize>,
     pods: HashSet<(usize, &'a str)>,
 }
@@ -143,6 +159,13 @@ impl<'a> Vertices<'a> {
             self.all[index].pods += 1;
         }
         index
+    }
+
+    fn api_server(&mut self) -> usize {
+        *self.others.entry(Role::Api).or_insert_with(|| {
+            self.all.push(Vertex::named(Role::Api, "API server".into()));
+            self.all.len() - 1
+        })
     }
 
     fn add(&mut self, group: Group) -> usize {
@@ -163,14 +186,18 @@ impl<'a> Vertices<'a> {
 }
 
 impl Vertex {
-    fn of(group: &Group) -> Self {
-        let named = |role, name| Self {
+    fn named(role: Role, name: Arc<str>) -> Self {
+        Self {
             role,
             namespace: None,
             kind: None,
             name,
             pods: 0,
-        };
+        }
+    }
+
+    fn of(group: &Group) -> Self {
+        let named = Self::named;
         match group {
             Group::Workload {
                 namespace,
@@ -229,6 +256,7 @@ impl Port {
             service,
             masqueraded_by: flow.masqueraded_by.as_ref().map(ToString::to_string),
             reason: flow.reason.clone(),
+            routine: is_routine(flow),
             count: flow.count,
             first: flow.first,
             last: flow.last,
@@ -237,8 +265,22 @@ impl Port {
 
     fn add(&mut self, earlier: &Flow) {
         self.count = self.count.saturating_add(earlier.count);
+        self.routine &= is_routine(earlier);
         self.first = self.first.min(earlier.first);
     }
+}
+
+fn is_routine(flow: &Flow) -> bool {
+    let requested = flow.service.as_ref().map(|service| service.port);
+    let is_probe = flow.is_from_own_node()
+        && requested.is_none()
+        && flow
+            .server
+            .pod
+            .as_ref()
+            .is_some_and(|pod| pod.namespace.is_some());
+    flow.verdict == Verdict::Allowed
+        && (is_probe || [flow.port, requested].contains(&Some(DNS_PORT)))
 }
 
 #[cfg(test)]
@@ -291,6 +333,7 @@ mod tests {
             port: port.try_into().ok(),
             service: None,
             masqueraded_by: None,
+            unanswered: false,
             verdict,
             reason: Reason {
                 ingress: vec![second.to_string().into()],

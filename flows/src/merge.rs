@@ -19,10 +19,10 @@ use std::collections::btree_map::Entry;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use self::naming::Tenancies;
+pub use self::naming::Tenancies;
 use crate::end::End;
 use crate::flow::{Flow, Verdict};
-use crate::listing::Listing;
+use crate::listing::{Coverage, Listing};
 use crate::node_report::NodeReport;
 
 /// The flows of all reports, whose clocks must agree within [`CLOCK_TOLERANCE`](crate::CLOCK_TOLERANCE). The order of the reports
@@ -30,7 +30,29 @@ use crate::node_report::NodeReport;
 pub fn merge(mut reports: Vec<NodeReport>) -> Listing {
     reports.sort_by(|a, b| a.coverage.node.cmp(&b.coverage.node));
     let (mut nodes, mut flows, mut tenancies) = (Vec::new(), Vec::new(), Tenancies::default());
+    let now = reports
+        .iter()
+        .map(|report| report.coverage.until)
+        .max()
+        .unwrap_or_default();
+    let (mut present, mut open) = (Vec::new(), Vec::new());
     for report in reports {
+        // No later report completes an open connection.
+        present.push(Coverage {
+            node: report.coverage.node.clone(),
+            ..Coverage::default()
+        });
+        open.push(
+            report
+                .open
+                .into_iter()
+                .map(|flow| Flow {
+                    first: now,
+                    last: now,
+                    ..flow
+                })
+                .collect(),
+        );
         tenancies.add(&report.coverage.node, report.tenancies);
         flows.push(report.flows);
         nodes.push(report.coverage);
@@ -42,6 +64,13 @@ pub fn merge(mut reports: Vec<NodeReport>) -> Listing {
             Entry::Vacant(entry) => _ = entry.insert(Box::new(flow)),
             Entry::Occupied(mut entry) => add(entry.get_mut(), flow),
         }
+    });
+    pairing::pair(present.iter().zip(open), |mut flow| {
+        tenancies.name(&mut flow);
+        let row = rows
+            .entry(RowKey::of(&flow))
+            .or_insert_with(|| Box::new(flow));
+        (row.last, row.unanswered) = (now, false);
     });
     let mut flows: Vec<Flow> = rows.into_values().map(|flow| *flow).collect();
     flows.sort_by_key(|flow| flow.last);
@@ -81,6 +110,7 @@ fn add(row: &mut Flow, mut other: Flow) {
         std::mem::swap(row, &mut other);
     }
     row.count = row.count.saturating_add(other.count);
+    row.unanswered &= other.unanswered;
     row.first = row.first.min(other.first);
     row.service = row.service.take().or(other.service);
 }

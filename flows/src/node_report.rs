@@ -16,6 +16,8 @@ pub struct NodeReport {
     pub coverage: Coverage,
     /// What it has recorded.
     pub flows: Vec<Flow>,
+    /// Its open connections, on request.
+    pub open: Vec<Flow>,
     /// Its pods, for the flows of nodes that have no names for them.
     pub tenancies: Vec<Tenancy>,
 }
@@ -24,7 +26,13 @@ impl NodeReport {
     /// Adds an offset to all times.
     pub fn shift(&mut self, offset: SignedDuration) {
         let Coverage {
-            since, until, gaps, ..
+            since,
+            until,
+            gaps,
+            last_omission,
+            departures,
+            oldest_pod,
+            ..
         } = &mut self.coverage;
         let gaps = gaps.iter_mut().flat_map(|gap| [&mut gap.from, &mut gap.to]);
         let flows = self
@@ -34,7 +42,17 @@ impl NodeReport {
         let tenancies = self.tenancies.iter_mut();
         let tenancies =
             tenancies.flat_map(|tenancy| tenancy.until.iter_mut().chain([&mut tenancy.from]));
-        for time in gaps.chain([since, until]).chain(flows).chain(tenancies) {
+        let others = departures
+            .iter_mut()
+            .map(|departure| &mut departure.time)
+            .chain(last_omission)
+            .chain(oldest_pod);
+        for time in gaps
+            .chain(others)
+            .chain([since, until])
+            .chain(flows)
+            .chain(tenancies)
+        {
             *time = shifted(*time, offset);
         }
     }

@@ -1,5 +1,7 @@
 //! The recorded connections whose verdict a proposal would change.
 
+mod selectors;
+
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::net::IpAddr;
@@ -14,6 +16,7 @@ use crate::listing::Listing;
 use crate::objects::{CurrentPods, Objects};
 use crate::proposal::Proposal;
 use crate::replay::Replay;
+use crate::wording::count;
 
 /// What added, changed and deleted policies would do to the recorded connections.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -29,6 +32,8 @@ pub struct Preview {
     pub allowed: Vec<Change>,
     /// The number of recorded flows.
     pub flows: usize,
+    /// Selectors that match nothing, and attempts that are left out.
+    pub warnings: Vec<String>,
     /// What has been recorded.
     pub basis: Basis,
 }
@@ -52,6 +57,8 @@ impl Preview {
         pods: &[Arc<Pod>],
         listing: &Listing,
     ) -> Self {
+        let (mut warnings, mut unanswered) =
+            (selectors::unmatched(proposal, objects, pods, listing), 0);
         let pods = CurrentPods::new(pods);
         let mut current = Replay::new(objects, &pods);
         let mut proposed = Replay::new(&proposal.result(objects), &pods);
@@ -64,6 +71,10 @@ impl Preview {
         {
             let (before, after) = (current.decide(flow), proposed.decide(flow));
             if before.is_allowed() == after.is_allowed() {
+                continue;
+            }
+            if flow.unanswered && before.is_allowed() {
+                unanswered += 1;
                 continue;
             }
             let ends = [identity(&flow.client), identity(&flow.server)];
@@ -98,6 +109,12 @@ impl Preview {
                 }
             }
         }
+        warnings.extend((unanswered > 0).then(|| {
+            format!(
+                "also refused, but never accepted by the server: {}",
+                count(unanswered, "flow")
+            )
+        }));
         let is_refused = |change: &Change| change.flow.verdict == Verdict::Refused;
         let (refused, allowed) = changes.into_iter().partition(is_refused);
         Self {
@@ -106,17 +123,15 @@ impl Preview {
             refused,
             allowed,
             flows: listing.flows.len(),
-            basis: Basis::new(objects, listing),
+            warnings,
+            basis: Basis::new(objects, listing, proposal.min_period),
         }
     }
 }
 
 /// No policy allows what a guard drops, or refuses what a node sends to its own pods.
 pub(crate) fn depends_on_policies(flow: &Flow) -> bool {
-    let (client, server) = (&flow.client, &flow.server);
-    let is_direct = flow.masqueraded_by.is_none();
-    let is_from_own_node = client.is_node && client.node.is_some() && client.node == server.node;
-    flow.reason.guard.is_none() && !(is_from_own_node && is_direct)
+    flow.reason.guard.is_none() && !flow.is_from_own_node()
 }
 
 fn identity(end: &End) -> (IpAddr, Option<&str>) {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use jiff::SignedDuration;
 use policy::{ClusterNetworkPolicy, Compiler, NetworkPolicy, Problem};
 
 use crate::objects::Objects;
@@ -15,6 +16,8 @@ pub struct Proposal {
     pub deleted: BTreeSet<String>,
     /// Namespaces that are created together with the policies.
     pub new_namespaces: BTreeSet<String>,
+    /// How long the nodes must have recorded without a gap for a complete preview.
+    pub min_period: SignedDuration,
 }
 
 /// A policy of either kind.

@@ -30,6 +30,8 @@ pub struct Sighting {
 pub enum Outcome {
     /// It has passed.
     Allowed,
+    /// The server has accepted a TCP connection that was sighted before.
+    Accepted,
     /// A policy has rejected or dropped it.
     Policy,
     /// The guard with this name has dropped it.

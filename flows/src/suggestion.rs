@@ -5,25 +5,26 @@
 
 mod blocks;
 mod catalog;
+mod hosts;
 mod labels;
 mod needs;
 mod permissions;
 mod selector;
 mod writer;
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use self::catalog::Catalog;
+use self::hosts::Hosts;
 use self::needs::{DNS_LABEL, DNS_NAMESPACE, Learner, is_dns_server};
 pub use self::writer::SuggestedPolicy;
 use self::writer::Writer;
-use crate::basis::Basis;
+use crate::basis::{Basis, MIN_PERIOD};
 use crate::end::{End, Pod};
 use crate::flow::{Flow, Verdict};
 use crate::listing::Listing;
 use crate::objects::{CurrentPods, Objects};
-use crate::preview::depends_on_policies;
+use crate::surroundings::Surroundings;
 use crate::wording::count;
 
 /// The policies for one namespace.
@@ -40,13 +41,13 @@ pub struct Suggestion {
 }
 
 impl Suggestion {
-    /// `pods` are those that exist. `dns_caches` are the addresses of a node-local DNS cache, whose queries are not recorded.
+    /// `pods` are those that exist.
     pub fn new(
         namespace: &str,
         objects: &Objects,
         pods: &[Arc<Pod>],
         listing: &Listing,
-        dns_caches: &[IpAddr],
+        surroundings: &Surroundings,
     ) -> Self {
         let current = CurrentPods::new(pods);
         let is_own = |end: &End| {
@@ -59,7 +60,7 @@ impl Suggestion {
             .iter()
             .filter(|flow| is_own(&flow.client) || is_own(&flow.server));
         let (allowed, refused): (Vec<&Flow>, Vec<_>) =
-            flows.partition(|flow| flow.verdict == Verdict::Allowed);
+            flows.partition(|flow| flow.verdict == Verdict::Allowed && !flow.unanswered);
 
         // A selector must also exclude the workloads that are idle, and those that run only at times.
         let ends = listing
@@ -73,10 +74,10 @@ impl Suggestion {
         let mut learner = Learner::new(
             namespace,
             &current,
-            &objects.pod_cidrs,
-            Catalog::new(known()),
+            Hosts::new(objects, surroundings),
+            Catalog::new(known(), surroundings),
         );
-        for flow in allowed.iter().filter(|flow| depends_on_policies(flow)) {
+        for flow in &allowed {
             learner.learn(flow);
         }
         for server in known().filter(|pod| is_dns_server(pod)) {
@@ -84,7 +85,12 @@ impl Suggestion {
         }
         let (needs, mut notes) = learner.finish();
 
-        let mut writer = Writer::new(namespace, objects, needs::dns(dns_caches), &mut notes);
+        let mut writer = Writer::new(
+            namespace,
+            objects,
+            needs::dns(&surroundings.dns_caches),
+            &mut notes,
+        );
         let mut needs = Vec::from_iter(needs);
         needs.sort_by_cached_key(|(_, needs)| {
             needs
@@ -105,14 +111,16 @@ impl Suggestion {
         if !refused.is_empty() {
             notes.push(format!(
                 "left out: {}",
-                count(refused.len() as u64, "refused flow")
+                count(refused.len() as u64, "refused or unanswered flow")
             ));
         }
+        let mut basis = Basis::new(objects, listing, MIN_PERIOD);
+        basis.problems.extend_from_slice(&surroundings.problems);
         Self {
             policies,
             flows: allowed.len(),
             notes,
-            basis: Basis::new(objects, listing),
+            basis,
         }
     }
 }

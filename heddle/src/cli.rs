@@ -17,12 +17,9 @@ mod flows;
 mod gc;
 mod import;
 mod install;
-pub mod kubectl;
 mod names;
 mod networks;
-mod output;
 mod overview;
-mod period;
 mod pods;
 mod policy;
 mod remote;
@@ -33,23 +30,21 @@ mod setup;
 #[cfg(test)]
 mod snapshots;
 mod status;
-mod takeover;
 mod trace;
 mod version;
 
 use std::fs;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
-use heddle::trace::{Packet, Protocol};
+use frontend::options::{self, PolicyCommand};
+use frontend::output::{Failure, Format, Result, block_on, print_verbatim};
+use heddle::trace::Packet;
 use model::config::Config;
 use serde::Serialize;
-
-use self::output::{Failure, Format, Result, print_verbatim};
 
 /// The node daemon of the Heddle overlay network, and commands to operate it.
 #[derive(Debug, Parser)]
@@ -105,22 +100,7 @@ enum Command {
     /// Serve Docker as network and IPAM driver, until SIGTERM
     Docker(docker::Docker),
     /// Show the state of this node; exit code 0 if it is ready, otherwise 1
-    Status {
-        /// Wait until the node is ready, for at most this number of seconds [default: 60]
-        #[arg(
-            long,
-            value_name = "SECONDS",
-            num_args = 0..=1,
-            require_equals = true,
-            default_missing_value = "60"
-        )]
-        wait: Option<u64>,
-        /// Then show the state again after each change, until the command is terminated
-        #[arg(long)]
-        watch: bool,
-        #[command(flatten)]
-        format: Format,
-    },
+    Status(options::Status),
     /// Show all nodes that this node knows, with their state and pod CIDRs
     Nodes {
         #[command(flatten)]
@@ -157,58 +137,20 @@ enum Command {
         format: Format,
     },
     /// Show the events since the start of the daemon, with remedies; the newest is the last
-    Events {
-        /// Also show new events, until the command is terminated
-        #[arg(short, long)]
-        follow: bool,
-        #[command(flatten)]
-        format: Format,
-    },
+    Events(options::Events),
     /// Show the connections that this node has refused, and with flow_history those that it has allowed
-    Flows(flows::Flows),
+    Flows(options::Flows),
     /// Check this node for known causes of lost connectivity; exit code 0 if there is none
-    Doctor {
-        /// Correct sysctls, then check again
-        #[arg(long)]
-        fix: bool,
-        #[command(flatten)]
-        format: Format,
-    },
+    Doctor(options::Doctor),
     /// Follow a packet hop by hop; exit code 0 if it arrives
-    Trace {
-        /// A pod of this node: its address, netns path, container id or namespace/name; or "node"
-        from: String,
-        /// Any address, also of a Service; or a pod of this node as above
-        to: String,
-        /// The port of a Service [default: its first port]
-        #[arg(long)]
-        port: Option<u16>,
-        /// The protocol of the port
-        #[arg(long, value_parser = trace::protocol_parser())]
-        proto: Option<Protocol>,
-        /// Also send marked UDP packets and capture them on each interface
-        #[arg(long)]
-        live: bool,
-        #[command(flatten)]
-        format: Format,
-    },
+    Trace(options::Trace),
     /// Show which NetworkPolicies apply to the pods of this node
-    Policy {
-        #[command(subcommand)]
-        command: Option<PolicyCommand>,
-        #[command(flatten)]
-        format: Format,
-    },
+    #[command(mut_subcommand("suggest", |suggest| suggest.mut_arg("namespace", |option| option.required_unless_present("all_namespaces"))))]
+    Policy(options::Policy),
     /// Create two pods, test connections between them, this node and all peers, and remove them
-    Check {
-        /// A TCP destination outside of the cluster that pods must reach
-        #[arg(long, value_name = "ADDRESS:PORT")]
-        to: Vec<SocketAddr>,
-        #[command(flatten)]
-        format: Format,
-    },
+    Check(options::Check),
     /// List what would change if Heddle replaced kube-proxy; exit code 0 if nothing needs a correction
-    CheckTakeover(takeover::CheckTakeover),
+    CheckTakeover(kubectl_heddle::CheckTakeover),
     /// Remove leases and interfaces of deleted pods from this node
     Gc {
         /// Show them, but remove nothing
@@ -286,7 +228,7 @@ enum ClusterCommand {
         format: Format,
     },
     /// Show the flows of all nodes, with each connection counted once; exit code 1 if a node has not reported
-    Flows(flows::Flows),
+    Flows(options::Flows),
     /// Write the archive of `heddle report` with the state of all other nodes
     Report {
         /// The directory of the archive
@@ -315,43 +257,11 @@ enum ConfigCommand {
     Init,
 }
 
-#[derive(Debug, Subcommand)]
-enum PolicyCommand {
-    /// Show which policies of this node allow or refuse a connection; exit code 0 if it is allowed
-    Trace {
-        /// A pod of this node as NAMESPACE/NAME, or any address
-        from: String,
-        /// The same for the destination; the address of a Service stands for its endpoints
-        to: String,
-        /// The destination port [default: all ports of a Service, otherwise protocols without ports]
-        #[arg(long)]
-        port: Option<u16>,
-        /// The protocol of the port
-        #[arg(long, default_value = "tcp")]
-        proto: String,
-    },
-    /// Show the recorded connections of all nodes that changed policies would newly refuse or allow; exit code 0 if none would be refused, 1 if some would
-    Preview(policy::PreviewArgs),
-    /// Print NetworkPolicies that allow only the recorded connections of a namespace, and DNS
-    Suggest(policy::SuggestArgs),
-}
-
 impl Cli {
     /// Runs the command.
     pub fn run(self) -> ExitCode {
         block_on(self.command.run(&self.settings))
     }
-}
-
-fn block_on(command: impl Future<Output = Result>) -> ExitCode {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let result = match runtime {
-        Ok(runtime) => runtime.block_on(command),
-        Err(error) => Err(error.into()),
-    };
-    result.unwrap_or_else(Failure::report)
 }
 
 impl Settings {
@@ -378,7 +288,7 @@ impl Command {
             Self::Docker(docker) => docker.run(settings).await,
             Self::Networks(format) => networks::run(&settings.load_optional()?, format).await,
             Self::Names(names) => names.run(settings).await,
-            Self::Flows(flows) => flows.run(&settings.load_optional()?, "/flows").await,
+            Self::Flows(flows) => flows::run(flows, &settings.load_optional()?, "/flows").await,
             Self::Remote(remote) => remote.run(settings).await,
             Self::Daemon => daemon::run(settings).await,
             Self::KeepSockets => {
@@ -386,11 +296,11 @@ impl Command {
                 Ok(ExitCode::SUCCESS)
             }
             Self::Controller(controller) => controller.run(&settings.load()?).await,
-            Self::Status {
+            Self::Status(options::Status {
                 wait,
                 watch,
                 format,
-            } => {
+            }) => {
                 let wait = Duration::from_secs(wait.unwrap_or(0));
                 status::status(&settings.load_optional()?, wait, watch, format).await
             }
@@ -402,30 +312,34 @@ impl Command {
             Self::Services { scope, format } => {
                 services::run(&settings.load_optional()?, scope, format).await
             }
-            Self::Events { follow, format } => {
+            Self::Events(options::Events { follow, format }) => {
                 events::run(&settings.load_optional()?, follow, format).await
             }
-            Self::Doctor { fix, format } => {
+            Self::Doctor(options::Doctor { fix, format }) => {
                 doctor::run(&settings.load_optional()?, fix, format).await
             }
-            Self::Trace {
+            Self::Trace(options::Trace {
                 from,
                 to,
                 port,
                 proto: protocol,
                 live,
                 format,
-            } => {
+            }) => {
                 let packet = Packet { port, protocol };
                 let config = settings.load_optional()?;
                 trace::run(&config, [&from, &to], packet, live, format).await
             }
-            Self::Policy { command, format } => {
+            Self::Policy(options::Policy { command, format }) => {
                 let config = settings.load_optional()?;
                 match command {
                     None => policy::list(&config, format).await,
-                    Some(PolicyCommand::Preview(preview)) => preview.run(&config).await,
-                    Some(PolicyCommand::Suggest(suggest)) => suggest.run(&config).await,
+                    Some(PolicyCommand::Preview(preview)) => {
+                        policy::preview(preview, &config).await
+                    }
+                    Some(PolicyCommand::Suggest(suggest)) => {
+                        policy::suggest(suggest, &config).await
+                    }
                     Some(PolicyCommand::Trace {
                         from,
                         to,
@@ -434,15 +348,19 @@ impl Command {
                     }) => policy::trace(&config, [&from, &to], port, &protocol).await,
                 }
             }
-            Self::Check { to, format } => check::run(&settings.load()?, &to, format).await,
+            Self::Check(options::Check { to, format }) => {
+                check::run(&settings.load()?, &to, format).await
+            }
             Self::CheckTakeover(check) => {
+                let config = settings
+                    .config
+                    .exists()
+                    .then(|| settings.load())
+                    .transpose()?;
                 check
                     .run(
-                        settings
-                            .config
-                            .exists()
-                            .then(|| settings.load())
-                            .transpose()?,
+                        config.as_ref().map(Config::service_settings),
+                        config.and_then(|config| config.kubeconfig),
                     )
                     .await
             }
@@ -476,9 +394,7 @@ impl ClusterCommand {
             Self::Status { format } => cluster::status(&settings.load_optional()?, format).await,
             Self::Check { format } => cluster::check(&settings.load_optional()?, format).await,
             Self::Flows(flows) => {
-                flows
-                    .run(&settings.load_optional()?, "/cluster/flows")
-                    .await
+                flows::run(flows, &settings.load_optional()?, "/cluster/flows").await
             }
             Self::Report { directory } => report::run(&settings.load()?, &directory, true).await,
         }

@@ -4,14 +4,13 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use frontend::http::{self, Connection};
 use hyper::body::Bytes;
 use hyper::{Method, StatusCode};
 use model::config::SOCKET;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
-
-use crate::http::{self, Connection};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// For requests that the daemon passes on to other nodes or to the API server, and for large responses.

@@ -10,11 +10,7 @@
 //! - [`cluster`]: the state of all nodes, and the connections between them
 //! - [`docker`]: the network and IPAM driver for Docker
 //! - [`gc`]: removal of what deleted pods left
-//! - [`manifests`]: policies in the files that kubectl takes
-//! - [`kubectl`]: the same commands from another machine, through the Kubernetes API
-//! - [`takeover`]: what would change if Heddle replaced kube-proxy
 //! - [`report`]: an archive for bug reports
-//! - `http`: the HTTP client of `client`, `docker` and `kubectl`
 //! - `inventory`, `namespaces`, `packet_filter`, `runtime`: leases, network namespaces, foreign packet filters and the CNI runtime of
 //!   this node
 
@@ -26,10 +22,7 @@ pub mod doctor;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod gc;
-mod http;
 mod inventory;
-pub mod kubectl;
-pub mod manifests;
 #[cfg(test)]
 mod messages;
 mod namespaces;
@@ -41,5 +34,4 @@ mod runtime;
 #[cfg(test)]
 mod schemas;
 pub mod services;
-pub mod takeover;
 pub mod trace;

@@ -11,8 +11,8 @@ use clap::Parser;
 static ALLOCATOR: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 
 fn main() -> ExitCode {
-    if cli::kubectl::is_called() {
-        cli::kubectl::run()
+    if kubectl_heddle::is_called() {
+        kubectl_heddle::run()
     } else {
         cli::Cli::parse().run()
     }

@@ -10,14 +10,17 @@ const SECTIONS: [&str; 3] = [
     "## Messages of the daemon and the commands",
     "## Messages of the installer",
 ];
-const CRATES: [&str; 11] = [
+const CRATES: [&str; 14] = [
     "cni",
     "controller",
+    "frontend",
     "gossip",
     "heddle",
     "installer",
     "ipam",
+    "k8s-access",
     "k8s-client",
+    "kubectl-plugin",
     "model",
     "netlink",
     "plugins",

@@ -3,7 +3,7 @@
 
 use std::fmt::Display;
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -69,30 +69,49 @@ pub struct Responses {
 /// # Errors
 /// If the archive cannot be written.
 pub fn report(config: &Config, responses: Responses, directory: &Path) -> Result<PathBuf, Error> {
-    let time = SystemTime::now().duration_since(UNIX_EPOCH);
-    let seconds = time.map_or(0, |time| time.as_secs());
-    let name = format!("heddle-report-{}-{seconds}", config.node_name);
+    let (name, seconds) = name(config);
     let path = directory.join(format!("{name}.tar"));
-    match write(config, responses, &path, name, seconds) {
+    let file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&path);
+    match file.and_then(|mut file| write(config, responses, &mut file, (name, seconds))) {
         Ok(()) => Ok(path),
         Err(source) => Err(Error { path, source }),
     }
 }
 
+/// Writes the archive to the standard output.
+///
+/// # Errors
+/// If that is closed.
+pub fn stream(config: &Config, responses: Responses) -> io::Result<()> {
+    write(config, responses, &mut io::stdout().lock(), name(config))
+}
+
+/// The directory in the archive, and the time of its files.
+fn name(config: &Config) -> (String, u64) {
+    let seconds = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |time| time.as_secs());
+    (
+        format!("heddle-report-{}-{seconds}", config.node_name),
+        seconds,
+    )
+}
+
 fn write(
     config: &Config,
     responses: Responses,
-    path: &Path,
-    name: String,
-    seconds: u64,
+    to: &mut dyn Write,
+    (name, seconds): (String, u64),
 ) -> io::Result<()> {
-    let mut options = File::options();
-    options.write(true).create_new(true).mode(0o600);
     let rotated = keys_in_force(config).unwrap_or_default();
     let secrets = config.keys.iter().map(|key| key.reveal());
     let secrets = secrets.chain(rotated.iter().map(|key| key.reveal()));
     let mut archive = Archive {
-        builder: Builder::new(options.open(path)?),
+        builder: Builder::new(to),
         name,
         seconds,
         secrets: secrets.map(str::to_owned).collect(),
@@ -128,7 +147,7 @@ fn write(
         let name = file.rsplit('/').next().unwrap_or(file);
         archive.add(name, &text(files::read_text(file.as_ref())))?;
     }
-    archive.builder.finish()
+    archive.builder.into_inner()?.flush()
 }
 
 fn json(value: &Result<impl Serialize, impl Display>) -> String {
@@ -172,8 +191,8 @@ fn output(command: &str) -> String {
     }
 }
 
-struct Archive {
-    builder: Builder<File>,
+struct Archive<'a> {
+    builder: Builder<&'a mut dyn Write>,
     /// The directory in the archive.
     name: String,
     /// The modification time of the files.
@@ -181,7 +200,7 @@ struct Archive {
     secrets: Vec<String>,
 }
 
-impl Archive {
+impl Archive<'_> {
     /// Adds a file, and removes the secrets of the configuration from its text, whichever program wrote them there.
     fn add(&mut self, file: &str, text: &str) -> io::Result<()> {
         let redacted = self.secrets.iter().fold(text.to_owned(), |text, secret| {

@@ -8,7 +8,7 @@ use model::socket::{electors, events, names, networks};
 use model::status;
 use schemars::{JsonSchema, schema_for};
 
-use crate::{check, cluster, doctor, gc, pods, takeover, trace};
+use crate::{check, cluster, doctor, gc, pods, trace};
 
 /// Compares a schema with its file. If `HEDDLE_WRITE_SCHEMAS` is set, the file is updated instead.
 fn expect_documented<T: JsonSchema>(command: &str) {
@@ -34,7 +34,7 @@ fn json_output_is_documented() {
     expect_documented::<Vec<doctor::Finding>>("doctor");
     expect_documented::<trace::Trace>("trace");
     expect_documented::<Vec<check::Connection>>("check");
-    expect_documented::<takeover::Report>("check-takeover");
+    expect_documented::<kubectl_heddle::TakeoverReport>("check-takeover");
     expect_documented::<flows::Listing>("flows");
     expect_documented::<flows::Preview>("policy-preview");
     expect_documented::<Vec<gc::Leftover>>("gc");

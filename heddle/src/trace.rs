@@ -11,6 +11,7 @@ mod networks;
 mod node;
 mod peer;
 mod pod;
+mod policies;
 mod reject_route;
 mod result;
 pub mod service;
@@ -30,6 +31,7 @@ pub use self::live::live;
 use self::lookup::{NODE, Pod};
 pub use self::networks::apply_networks;
 use self::node::NextStep;
+pub use self::policies::apply_policies;
 pub use self::result::{
     Backend, Counters, Hop, Live, Packet, Problem, Protocol, ProxyMode, Service, Trace,
 };
@@ -96,6 +98,7 @@ pub fn trace(
         input: None,
         hops: Vec::new(),
         service: None,
+        is_masqueraded: false,
     };
     let local = destination.netns.is_some().then_some(destination);
     let step = tracer.run(source, [src, dst], packet, local);
@@ -110,6 +113,7 @@ pub fn trace(
         hops: tracer.hops,
         service: tracer.service,
         live: None,
+        is_masqueraded: tracer.is_masqueraded,
     })
 }
 
@@ -183,6 +187,7 @@ impl Tracer<'_> {
             masquerades_all,
             selection,
         } = proxied;
+        self.is_masqueraded = masquerades_all;
         let before = std::mem::take(&mut self.hops);
         let mut kept: Option<(Vec<Hop>, Step)> = None;
         for backend in service.backends.iter_mut().take(MAX_TRACED_BACKENDS) {

@@ -4,18 +4,17 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
-use hyper::client::conn::{http1, http2};
-use hyper::header::{HOST, HeaderValue, PROXY_AUTHORIZATION};
-use hyper::{Method, Request, Response, StatusCode, Uri};
+use hyper::client::conn::http2;
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use k8s_access::link::{Link, Protocol, send_http1};
 use model::error_chain;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout};
 use tower::BoxError;
 
+use super::servers::Target;
 use super::turn::Turn;
 
 /// The time limit for TCP, a proxy and TLS together.
@@ -27,39 +26,6 @@ const PING_TIMEOUT: Duration = Duration::from_secs(10);
 const STREAM_WINDOW: u32 = 512 << 10;
 /// Larger than the windows of all watches together, so that none of them blocks another.
 const CONNECTION_WINDOW: u32 = 32 * STREAM_WINDOW;
-
-/// Opens a stream to the server.
-pub(super) type Dial = Box<dyn Fn() -> BoxFuture<'static, Result<Link, BoxError>> + Send + Sync>;
-
-/// An open stream, and what to speak on it.
-pub(super) struct Link {
-    pub stream: Box<dyn Stream>,
-    pub protocol: Protocol,
-    /// Set if there can be several servers.
-    pub turn: Option<Turn>,
-}
-
-impl Link {
-    pub fn new(stream: Box<dyn Stream>, protocol: Protocol) -> Self {
-        Self {
-            stream,
-            protocol,
-            turn: None,
-        }
-    }
-}
-
-pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Protocol {
-    Http1,
-    Http2,
-    /// HTTP/1.1 to a forward proxy, with the value of `Proxy-Authorization`.
-    Http1Proxy(Option<HeaderValue>),
-}
 
 /// The last connection.
 #[derive(Clone, Default)]
@@ -114,7 +80,7 @@ impl Current {
 }
 
 pub(super) struct Connections {
-    dial: Dial,
+    target: Target,
     current: Mutex<Current>,
     /// Held while dialling, so that concurrent requests share the connection or the error. It contains the last error.
     dialling: tokio::sync::Mutex<Option<(Instant, String)>>,
@@ -129,9 +95,9 @@ impl std::fmt::Debug for Connections {
 }
 
 impl Connections {
-    pub fn new(dial: Dial) -> Self {
+    pub fn new(target: Target) -> Self {
         Self {
-            dial,
+            target,
             current: Mutex::default(),
             dialling: tokio::sync::Mutex::default(),
         }
@@ -178,13 +144,10 @@ impl Connections {
         if let Some(current) = self.open_connection() {
             return Ok((current, None));
         }
-        let mut link = self.open_link().await.inspect_err(|error| {
+        let (link, turn) = self.open_link().await.inspect_err(|error| {
             *last_error = Some((Instant::now(), error_chain(&**error)));
         })?;
-        let mut current = Current {
-            sender: None,
-            turn: link.turn.take(),
-        };
+        let mut current = Current { sender: None, turn };
         let link = if link.protocol == Protocol::Http2 {
             current.sender = Some(start_http2(link).await.inspect_err(|_| current.fail())?);
             None
@@ -195,8 +158,8 @@ impl Connections {
         Ok((current, link))
     }
 
-    async fn open_link(&self) -> Result<Link, BoxError> {
-        timeout(DIAL_TIMEOUT, (self.dial)())
+    async fn open_link(&self) -> Result<(Link, Option<Turn>), BoxError> {
+        timeout(DIAL_TIMEOUT, self.target.connect())
             .await
             .map_err(|_| format!("no connection within {} seconds", DIAL_TIMEOUT.as_secs()))?
     }
@@ -222,27 +185,4 @@ async fn start_http2(link: Link) -> hyper::Result<http2::SendRequest<Full<Bytes>
         .await?;
     tokio::spawn(connection);
     Ok(sender)
-}
-
-/// The connection is closed when the response has been read or dropped.
-pub(super) async fn send_http1(
-    link: Link,
-    mut request: Request<Full<Bytes>>,
-) -> Result<Response<Incoming>, BoxError> {
-    let uri = request.uri().clone();
-    if let Some(authority) = uri.authority() {
-        request
-            .headers_mut()
-            .insert(HOST, authority.as_str().try_into()?);
-    }
-    if let Protocol::Http1Proxy(credentials) = link.protocol {
-        request
-            .headers_mut()
-            .extend(credentials.map(|value| (PROXY_AUTHORIZATION, value)));
-    } else if let Some(origin_form) = uri.path_and_query() {
-        *request.uri_mut() = Uri::from(origin_form.clone());
-    }
-    let (mut sender, connection) = http1::handshake(TokioIo::new(link.stream)).await?;
-    tokio::spawn(connection.with_upgrades());
-    Ok(sender.send_request(request).await?)
 }

@@ -6,11 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_access::dialer;
+use k8s_access::proxy::Proxy;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep_until};
 
-use super::dialer;
-use super::proxy::Proxy;
 use super::servers::{Server, Servers};
 use super::{Event, Kind, Resource, Scope, Subscription};
 

@@ -6,15 +6,17 @@ use std::path::Path;
 
 use cni::files;
 use hyper::Uri;
-use kube::config::{Cluster, KubeConfigOptions, Kubeconfig};
+use k8s_access::Credentials;
+use k8s_access::dialer;
+use k8s_access::kubeconfig::{self, current_cluster, current_context};
+use k8s_access::proxy::{Proxy, host, port};
+use kube::config::{Cluster, Kubeconfig};
 use model::config::Config;
 use model::host::access;
 use model::{Problem, error_chain};
 
-use super::dialer;
 use super::endpoints::Endpoints;
-use super::proxy::{Proxy, host, port};
-use super::servers::{Server, Servers};
+use super::servers::{Server, Servers, Target};
 use super::transport::Transport;
 
 const KEY: &str = "\"kubeconfig\"";
@@ -48,21 +50,14 @@ pub(super) async fn load(keys: &Config, failover: Failover) -> Result<Access, Pr
         })?;
         return access_by(config, None, keys, failover);
     };
-    let mut file = read(path)?;
+    let file = read(path)?;
     let unreadable = named_files(&file)
         .try_for_each(|path| access::check_readable(KEY, path))
         .err();
-    let proxy_url = take_proxy_url(&mut file);
-    kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default())
+    kubeconfig::select(file)
         .await
-        .map_err(|error| invalid(&error))
-        .and_then(|config| access_by(config, proxy_url.as_deref(), keys, failover))
+        .and_then(|(config, proxy_url)| access_by(config, proxy_url.as_deref(), keys, failover))
         .map_err(|problem| unreadable.unwrap_or(problem))
-}
-
-/// Leaves a placeholder: without `proxy-url`, the crate `kube` would parse HTTPS_PROXY, and fail on it even if NO_PROXY excludes the server.
-pub(super) fn take_proxy_url(file: &mut Kubeconfig) -> Option<String> {
-    current_cluster(file)?.proxy_url.replace("unused".into())
 }
 
 /// Checks a kubeconfig for `heddle config check`, without contact to the server or to an exec plugin.
@@ -100,7 +95,7 @@ fn read(path: &Path) -> Result<Kubeconfig, Problem> {
         _ => Ok(()),
     };
     test(path)?;
-    let file = Kubeconfig::read_from(path).map_err(|error| invalid(&error))?;
+    let file = kubeconfig::read(path).map_err(|problem| Problem::new(KEY, problem))?;
     named_files(&file).try_for_each(test)?;
     Ok(file)
 }
@@ -111,6 +106,7 @@ fn access_by(
     keys: &Config,
     failover: Failover,
 ) -> Result<Access, Problem> {
+    let credentials = Credentials::take(&mut config.auth_info)?;
     let cluster_ip = keys
         .kubeconfig
         .is_none()
@@ -153,9 +149,10 @@ fn access_by(
     } else {
         None
     };
-    let dial = servers
-        .as_ref()
-        .map_or_else(|| dial_to(url), |servers| Ok(servers.dial()))?;
+    let target = match &servers {
+        Some(servers) => Target::Several(servers.clone()),
+        None => Target::One(dial_to(url)?),
+    };
     let proxy = proxy_for(url)?;
     Ok(Access {
         server: url.to_string(),
@@ -168,25 +165,8 @@ fn access_by(
             config: config.clone(),
             proxy,
         }),
-        transport: Transport::new(config, dial).map_err(|error| invalid(&error))?,
+        transport: Transport::new(&config, credentials, target)?,
     })
-}
-
-fn current_context(file: &Kubeconfig) -> Option<&kube::config::Context> {
-    file.contexts
-        .iter()
-        .find(|named| Some(&named.name) == file.current_context.as_ref())?
-        .context
-        .as_ref()
-}
-
-fn current_cluster(file: &mut Kubeconfig) -> Option<&mut Cluster> {
-    let name = current_context(file)?.cluster.clone();
-    file.clusters
-        .iter_mut()
-        .find(|named| named.name == name)?
-        .cluster
-        .as_mut()
 }
 
 /// The certificates, the key and the token of the current context.

@@ -7,24 +7,20 @@
 //! - `client`, `kind`, `subscription`, `error`, `backoff`: what features use
 //! - `reflector`, `messages`: the list and watch of one kind
 //! - `journal`: the copy of a kind on disk
-//! - `transport`, `connections`, `dialer`: requests with time limits, HTTP/2 or HTTP/1.1, TCP and TLS
-//! - `kubeconfig`, `proxy`, `token_file`: the address of the server and the credentials
-//! - `operator`: the client of `kubectl heddle`
+//! - `transport`, `connections`: requests with time limits, HTTP/2 or HTTP/1.1
+//! - `kubeconfig`: the address of the server and the credentials
 //! - `servers`, `turn`, `endpoints`: failover between several servers, and the endpoints of `default/kubernetes`
 //! - `testing`: a scripted server
 
 mod backoff;
 mod client;
 mod connections;
-mod dialer;
 mod endpoints;
 mod error;
 mod journal;
 mod kind;
 mod kubeconfig;
 mod messages;
-mod operator;
-mod proxy;
 mod reflector;
 mod servers;
 mod subscription;
@@ -32,7 +28,6 @@ mod subscription;
 pub mod testing;
 #[cfg(test)]
 mod tests;
-mod token_file;
 mod transport;
 mod turn;
 
@@ -45,5 +40,4 @@ pub use kind::{Identity, Key, Kind, Resource, Scope};
 pub use kubeconfig::check_kubeconfig;
 #[cfg(feature = "testing")]
 pub use messages::objects_in;
-pub use operator::Login;
 pub use subscription::{Event, Subscription};

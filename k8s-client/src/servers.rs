@@ -12,12 +12,12 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hyper::Uri;
 use itertools::Itertools;
+use k8s_access::link::{Dial, Link};
+use k8s_access::proxy::{host, port};
 use model::error_chain;
 use tokio::time::sleep;
 use tower::BoxError;
 
-use super::connections::{Dial, Link};
-use super::proxy::{host, port};
 use super::turn::{Standing, Turn};
 
 /// The time after which the next server is tried, too.
@@ -26,6 +26,21 @@ const HEAD_START: Duration = Duration::from_secs(1);
 const MAX_SPREAD: Duration = Duration::from_secs(4);
 
 const BOOTSTRAP_HINT: &str = "this ClusterIP works only with kube-proxy, so set \"api_servers\" (Helm: apiServers) to the URLs of the API servers";
+
+/// Where connections lead.
+pub(super) enum Target {
+    One(Dial),
+    Several(Arc<Servers>),
+}
+
+impl Target {
+    pub async fn connect(&self) -> Result<(Link, Option<Turn>), BoxError> {
+        match self {
+            Self::One(dial) => Ok((dial().await?, None)),
+            Self::Several(servers) => servers.connect().await,
+        }
+    }
+}
 
 /// One address of the API.
 pub(super) struct Server {
@@ -83,11 +98,6 @@ impl Servers {
         *endpoints = new.into_iter().map(keep).collect();
     }
 
-    pub fn dial(self: &Arc<Self>) -> Dial {
-        let servers = Arc::clone(self);
-        Box::new(move || Box::pin(Arc::clone(&servers).connect()))
-    }
-
     /// Closes the connections to the ClusterIP if an endpoint is reachable.
     pub async fn leave_cluster_ip(&self) {
         if let Some(cluster_ip) = &self.cluster_ip
@@ -102,7 +112,7 @@ impl Servers {
         }
     }
 
-    async fn connect(self: Arc<Self>) -> Result<Link, BoxError> {
+    async fn connect(&self) -> Result<(Link, Option<Turn>), BoxError> {
         let mut candidates = self.direct();
         let direct = candidates.len();
         candidates.extend(self.cluster_ip.clone());
@@ -128,8 +138,7 @@ impl Servers {
         let has_successor = direct > usize::from(is_direct);
         let turn = Turn::begin(winner.url.clone(), &winner.standing, has_successor);
         link.stream = Box::new(turn.limit(link.stream));
-        link.turn = Some(turn);
-        Ok(link)
+        Ok((link, Some(turn)))
     }
 
     /// The servers that need no translation, the preferred one first.

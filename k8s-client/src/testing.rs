@@ -21,13 +21,13 @@ use hyper::http::response::Builder;
 use hyper::server::conn::{http1, http2};
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use k8s_access::link::{Dial, Link, Protocol, Stream};
 use serde_json::{Value, json};
 use tokio::io::{copy_bidirectional, duplex};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use crate::Client;
-use crate::connections::{Dial, Link, Protocol, Stream};
 use crate::transport::Transport;
 
 const BUFFER_SIZE: usize = 64 << 10;
@@ -86,7 +86,12 @@ impl Server {
         let (server, acceptor) = Self::new();
         let mut config = kube::Config::new("http://api.test".parse().unwrap());
         configure(&mut config);
-        let transport = Transport::new(config, acceptor.dial(protocol));
+        let credentials = k8s_access::Credentials::take(&mut config.auth_info).unwrap();
+        let transport = Transport::new(
+            &config,
+            credentials,
+            crate::servers::Target::One(acceptor.dial(protocol)),
+        );
         (server, Client::new(transport.unwrap(), "http://api.test/"))
     }
 

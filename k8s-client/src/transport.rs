@@ -12,17 +12,16 @@ use hyper::header::{
 };
 use hyper::http::request::Builder;
 use hyper::{Request, Response, Version};
-use kube::client::ConfigExt;
-use model::error_chain;
+use k8s_access::{Credentials, Sender};
+use model::{Problem, error_chain};
 use tokio::time::timeout;
-use tower::util::BoxCloneSyncService;
-use tower::{BoxError, ServiceBuilder, ServiceExt};
+use tower::ServiceExt;
 
 use super::ApiError;
-use super::connections::{Connections, Dial};
+use super::connections::Connections;
 use super::error::Action;
 use super::messages::Status;
-use super::token_file::TokenFile;
+use super::servers::Target;
 
 /// The usual time limit for the headers of a response, and for each part of its body.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -42,29 +41,25 @@ const AGENT: &str = concat!("heddle/", env!("CARGO_PKG_VERSION"));
 /// Sends requests. Clones share the connection.
 #[derive(Clone, Debug)]
 pub(super) struct Transport {
-    service: BoxCloneSyncService<Request<Full<Bytes>>, Response<Incoming>, BoxError>,
+    service: Sender<Full<Bytes>>,
     connections: Arc<Connections>,
     accepted_encoding: &'static str,
 }
 
 impl Transport {
-    pub fn new(mut config: kube::Config, dial: Dial) -> kube::Result<Self> {
-        let connections = Arc::new(Connections::new(dial));
-        let token_file = TokenFile::take(&mut config.auth_info).map(Arc::new);
-        let sender = Arc::clone(&connections);
-        let service = ServiceBuilder::new()
-            .layer(config.base_uri_layer())
-            .option_layer(config.auth_layer()?)
-            .layer(config.extra_headers_layer()?)
-            .service_fn(move |mut request: Request<Full<Bytes>>| {
-                if let Some(file) = &token_file {
-                    file.authorize(request.headers_mut());
-                }
-                let sender = Arc::clone(&sender);
-                async move { sender.send(request).await }
-            });
+    pub fn new(
+        config: &kube::Config,
+        credentials: Credentials,
+        target: Target,
+    ) -> Result<Self, Problem> {
+        let connections = Arc::new(Connections::new(target));
+        let shared = Arc::clone(&connections);
+        let send = move |request| {
+            let connections = Arc::clone(&shared);
+            async move { connections.send(request).await }
+        };
         Ok(Self {
-            service: BoxCloneSyncService::new(service),
+            service: credentials.sender(config, send)?,
             connections,
             accepted_encoding: if config.disable_compression {
                 "identity"

@@ -13,11 +13,6 @@ pub struct KnownAddresses {
     pub other: Vec<IpAddr>,
 }
 
-/// Whether an element of a Node's `status.addresses` with this `type` is an IP address of the node. A name can look like one.
-pub fn is_ip_type(address_type: &str) -> bool {
-    matches!(address_type, "InternalIP" | "ExternalIP")
-}
-
 impl KnownAddresses {
     /// Addresses that are equally good.
     pub fn new(preferred: Vec<IpAddr>) -> Self {

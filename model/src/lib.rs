@@ -5,13 +5,12 @@
 //! - [`channel`]: the datagrams between nodes
 //! - [`ports`], [`state_files`]: the lists from which the manual is generated
 //! - [`host`]: readers of this host's files and settings
-//! - the other modules: nodes, the names of kernel objects, and problems
+//! - the other modules: nodes, and the names of kernel objects
 
 #[macro_use]
 mod catalog;
 pub mod channel;
 pub mod config;
-mod escape;
 mod guard;
 pub mod host;
 mod interner;
@@ -20,8 +19,6 @@ pub mod names;
 mod networks;
 pub mod node_lists;
 pub mod ports;
-mod problem;
-mod severity;
 pub mod socket;
 pub mod state_files;
 pub mod status;
@@ -30,10 +27,9 @@ pub mod view;
 
 pub use gossip::{Node, TunnelKeys};
 
-pub use escape::escape;
 pub use guard::Guard;
 pub use interner::Interner;
-pub use known_addresses::{KnownAddresses, is_ip_type};
+pub use known_addresses::KnownAddresses;
+pub use netlink::netlink_problem;
 pub use networks::{contains, gateway, node_addresses, overlap, overlay_addresses, same_family};
-pub use problem::{Fatal, Problem, error_chain, netlink_problem};
-pub use severity::Severity;
+pub use problem::{Fatal, Problem, Severity, error_chain, escape};

@@ -1,5 +1,6 @@
 //! Lists and deletes conntrack entries.
 
+mod open;
 pub(crate) mod state;
 
 use std::net::IpAddr;
@@ -10,6 +11,7 @@ use netlink_packet_netfilter::conntrack::{
 };
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterProtoFamily};
 
+pub use self::open::OpenConnection;
 pub use self::state::{BE_LIBERAL, DATA_UNACKNOWLEDGED, MAXACK_SET, TcpChange, TcpState, Tracked};
 use crate::attributes;
 use crate::error::{Error, Result};

@@ -24,6 +24,13 @@ enum Condition {
     DoesNotExist,
 }
 
+impl LabelSelector {
+    /// Whether it is valid, and selects an object with these labels.
+    pub fn matches(&self, labels: &Labels) -> bool {
+        Selector::new(self).is_ok_and(|selector| selector.matches(labels))
+    }
+}
+
 impl Selector {
     pub fn new(selector: &LabelSelector) -> Result<Self, Reason> {
         let labels = selector.match_labels.iter().flatten();

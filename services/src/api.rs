@@ -30,6 +30,11 @@ pub struct ApiService {
     pub status: ServiceStatus,
 }
 
+/// Whether an element of a Node's `status.addresses` with this `type` is an IP address of the node. A name can look like one.
+pub fn is_ip_type(address_type: &str) -> bool {
+    matches!(address_type, "InternalIP" | "ExternalIP")
+}
+
 /// `discovery.k8s.io/v1.EndpointSlice`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]

@@ -30,6 +30,7 @@ mod frontends;
 mod model;
 mod problem;
 mod route;
+mod settings;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -44,4 +45,5 @@ pub use model::{
 };
 pub use problem::ServiceProblem;
 pub use route::{Frontend, FrontendKind, OtherPorts, Route};
+pub use settings::{Conntrack, Settings};
 pub use store::{Served, Store};

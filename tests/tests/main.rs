@@ -30,6 +30,7 @@ mod helm;
 mod install;
 mod isolation;
 mod join;
+mod kubectl;
 mod links;
 mod load_balancer;
 mod migration;
@@ -88,6 +89,7 @@ fn main() -> ExitCode {
         ("install", install::cases()),
         ("isolation", isolation::cases()),
         ("join", join::cases()),
+        ("kubectl", kubectl::cases()),
         ("links", links::cases()),
         ("load_balancer", load_balancer::cases()),
         ("migration", migration::cases()),

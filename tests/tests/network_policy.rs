@@ -3,7 +3,9 @@
 #![allow(clippy::unwrap_used)]
 
 mod advice;
+mod answers;
 pub mod attempt;
+mod blind_spots;
 mod cluster_policies;
 pub mod flows;
 mod ipvs;
@@ -80,15 +82,9 @@ use self::truth_tables::truth_tables_hold_for_packets;
 
 const SERVICE_NEEDS: [Need; 2] = [Need::BridgeNetfilter, Need::Program("iptables-nft-restore")];
 
-/// The name of a case is that of its function.
-macro_rules! cases {
-    ($($body:ident $(: $needs:expr)?),* $(,)?) => {
-        vec![$(Case::new(stringify!($body), $body).needs(NEEDS)$(.needs($needs))?),*]
-    };
-}
-
 pub fn cases() -> Vec<Case> {
-    cases![
+    lab::cases![
+        NEEDS;
         only_allowed_connections_are_accepted,
         policies_for_egress_apply_to_all_destinations,
         blocks_contain_other_nodes_by_their_own_addresses,
@@ -101,6 +97,11 @@ pub fn cases() -> Vec<Case> {
         existing_pods_stay_connected_when_policies_are_enabled: [Need::BridgeNetfilter],
         commands_explain_the_policies,
         suggestions_and_previews_hold_for_packets,
+        blind_spots::preview_that_passes_cuts_no_older_connection,
+        blind_spots::what_is_unknown_changes_the_exit_code,
+        blind_spots::answers_through_ipvs_are_recorded: lab::ipvs::NEEDS,
+        answers::trace_names_each_cause_of_a_refusal,
+        answers::refused_client_of_another_node_has_its_name,
         rebooted_nodes_use_the_stored_policies,
         services_work_with_and_without_br_netfilter: [Need::BridgeNetfilter],
         policies_apply_to_the_backends_of_ipvs: lab::ipvs::NEEDS,

@@ -148,6 +148,7 @@ pub fn cases() -> Vec<Case> {
         status_page::interaction::texts_are_legible_in_both_colour_schemes: [Need::Program("chromium")],
         status_page::interaction::links_lead_to_the_pages_of_peers: [Need::Program("chromium")],
         status_page::map::map_of_500_workloads_is_usable_and_interprets_no_name: [Need::Program("chromium")],
+        status_page::map::shop_is_grouped_and_has_no_probes_or_dns: [Need::Program("chromium")],
         status_page::map::map_shows_real_connections_only_on_the_socket: [Need::Program("chromium")],
         errors::invalid_configuration_is_rejected,
         errors::missing_privileges_and_used_ports_are_reported,

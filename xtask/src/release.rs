@@ -1,4 +1,5 @@
 //! The files of a release, in `dist/release`. The same programs and the same commit result in the same bytes.
+mod krew;
 mod packages;
 mod shell;
 
@@ -6,9 +7,10 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
+use shell::{Shell, copy, write};
+
 use crate::dist::{shipped_for, workspace};
 use crate::{Result, oci};
-use shell::{Shell, copy, write};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// A link to `heddle`, by which kubectl finds it.
@@ -17,8 +19,8 @@ const OUTPUT: &str = "dist/release";
 /// The trees of files before they are packed.
 const WORK: &str = "dist/release.work";
 
-/// Writes an archive with `install.sh`, a Debian package and an RPM package for each architecture, the lists of dependencies, the
-/// container image if there is one, the release notes and `SHA256SUMS`.
+/// Writes an archive with `install.sh`, a Debian package and an RPM package for each architecture, the kubectl plugin, the lists of dependencies,
+/// the container image if there is one, the release notes and `SHA256SUMS`.
 pub fn pack(architectures: &[&str], image: Option<&Path>) -> Result {
     let shell = Shell::new()?;
     let [output, work] = [OUTPUT, WORK].map(|name| workspace().join(name));
@@ -33,6 +35,7 @@ pub fn pack(architectures: &[&str], image: Option<&Path>) -> Result {
         packages::debian(&shell, architecture, &work, &output)?;
         packages::rpm(&shell, architecture, &work, &output)?;
     }
+    krew::pack(&shell, &work, &output)?;
     fs::remove_dir_all(work)?;
     for name in ["heddle.cdx.json", "heddle-cni.cdx.json"] {
         let list = workspace().join("dist").join(name);
@@ -60,13 +63,7 @@ fn archive(shell: &Shell, architecture: &str, work: &Path, output: &Path) -> Res
     symlink("heddle", root.join("dist").join(KUBECTL_PLUGIN))?;
     let files = "install.sh README.md CHANGELOG.md LICENSE conf docs".split(' ');
     shell.run(shell.command("cp").arg("-R").args(files).arg(&root))?;
-    let file = output.join(format!("{name}.tar"));
-    let mut tar = shell.command("tar");
-    tar.args("--create --sort=name --owner=0 --group=0 --numeric-owner --mode=go=rX".split(' '));
-    tar.arg(format!("--mtime=@{}", shell.time()));
-    tar.arg("--file").arg(&file);
-    shell.run(tar.arg("--directory").arg(work).arg(name))?;
-    shell.compress(&file)
+    shell.pack(work, &name, output)
 }
 
 /// The first section of the changelog, without its title.

@@ -42,6 +42,7 @@ fn flow(client: End, server: End, port: u16, verdict: Verdict, second: u32) -> F
         port: Some(port),
         service: None,
         masqueraded_by: None,
+        unanswered: false,
         verdict,
         reason: Reason::default(),
         count: 1,

@@ -12,10 +12,11 @@ use crate::node_report::{CLOCK_TOLERANCE, shifted};
 use crate::tenancy::Tenancy;
 
 /// By node and address.
-#[derive(Default)]
-pub(super) struct Tenancies(HashMap<(Arc<str>, IpAddr), Vec<Tenancy>>);
+#[derive(Debug, Default)]
+pub struct Tenancies(HashMap<(Arc<str>, IpAddr), Vec<Tenancy>>);
 
 impl Tenancies {
+    /// Adds the pods of a node.
     pub fn add(&mut self, node: &Arc<str>, tenancies: Vec<Tenancy>) {
         for tenancy in tenancies {
             let key = (node.clone(), tenancy.address);
@@ -23,6 +24,7 @@ impl Tenancies {
         }
     }
 
+    /// Adds the missing pods of a flow, where they are certain.
     pub fn name(&self, flow: &mut Flow) {
         for end in [&mut flow.client, &mut flow.server] {
             if end.pod.is_none() && !end.is_node {

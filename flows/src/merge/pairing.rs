@@ -136,6 +136,7 @@ fn combine(departure: &Flow, arrival: &Flow) -> Flow {
             .service
             .clone()
             .or_else(|| arrival.service.clone()),
+        unanswered: departure.unanswered && arrival.unanswered,
         reason: Reason {
             egress: departure.reason.egress.clone(),
             ..arrival.reason.clone()

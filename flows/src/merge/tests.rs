@@ -351,6 +351,7 @@ fn sight(connection: &Connection, node: u8, recorder: &Recorder) -> Option<Flow>
         }),
         server: end(server),
         masqueraded_by: None,
+        unanswered: false,
         protocol: 6,
         port: Some(connection.port),
         service: (connection.is_masqueraded && has_client).then_some(service),
@@ -379,6 +380,7 @@ fn empty_report(node: u8, recorder: &Recorder) -> NodeReport {
             until: (from == 0).then(|| time(GENERATION)),
         });
     NodeReport {
+        open: Vec::new(),
         coverage: Coverage {
             node: format!("n{node}").into(),
             history: recorder.has_history,
@@ -387,7 +389,8 @@ fn empty_report(node: u8, recorder: &Recorder) -> NodeReport {
             gaps: Vec::new(),
             suppressed: 0,
             lost: 0,
-            evicted: 0,
+            open: true,
+            ..Coverage::default()
         },
         flows: Vec::new(),
         tenancies: tenancies.into(),

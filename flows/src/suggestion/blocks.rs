@@ -30,6 +30,26 @@ pub struct Blocks {
 }
 
 impl Blocks {
+    pub fn outside(pod_cidrs: &[IpNetwork]) -> Self {
+        let blocks = [("0.0.0.0/0", true), ("::/0", false)]
+            .into_iter()
+            .filter_map(|(cidr, is_ipv4)| {
+                let except: Vec<_> = pod_cidrs
+                    .iter()
+                    .filter(|pods| pods.is_ipv4() == is_ipv4)
+                    .map(ToString::to_string)
+                    .collect();
+                (!except.is_empty()).then(|| IpBlock {
+                    cidr: cidr.into(),
+                    except: Some(except),
+                })
+            });
+        Self {
+            blocks: blocks.collect(),
+            is_widened: false,
+        }
+    }
+
     /// `addresses` are sorted.
     pub fn new(mut addresses: Vec<IpAddr>, pod_cidrs: &[IpNetwork]) -> Self {
         let private = PRIVATE.into_iter();

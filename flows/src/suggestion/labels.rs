@@ -3,7 +3,7 @@
 use policy::{Labels, unknown_labels};
 
 /// Labels that say what a workload is, the most telling first.
-const IDENTIFYING: [&str; 8] = [
+const IDENTIFYING: [&str; 10] = [
     "app.kubernetes.io/name",
     "app",
     "k8s-app",
@@ -12,6 +12,8 @@ const IDENTIFYING: [&str; 8] = [
     "app.kubernetes.io/component",
     "component",
     "app.kubernetes.io/instance",
+    "tier",
+    "role",
 ];
 /// Labels that differ between the pods, revisions or runs of a workload, by their name without the prefix.
 const VOLATILE: [&str; 7] = [
@@ -24,20 +26,40 @@ const VOLATILE: [&str; 7] = [
     "rev",
 ];
 /// The same by the end of the name, as in `pod-template-hash` and `controller-revision-hash`.
-const VOLATILE_ENDINGS: [&str; 5] = ["hash", "checksum", "-uid", "revision", "Generation"];
+const VOLATILE_ENDINGS: [&str; 9] = [
+    "commit",
+    "sha",
+    "build",
+    "timestamp",
+    "hash",
+    "checksum",
+    "-uid",
+    "revision",
+    "Generation",
+];
 /// Labels that a release may change.
 const OF_RELEASES: [&str; 2] = ["version", "chart"];
 /// Kubernetes copies these from the node to its pods.
 const TOPOLOGY: &str = "topology.kubernetes.io/";
 
+/// The pods of a Job have one of these labels, or both, with its name.
+pub const JOB_NAMES: [&str; 2] = ["batch.kubernetes.io/job-name", "job-name"];
+
 /// The labels that a replacement of the pod has too.
 pub fn stable(labels: &Labels) -> Labels {
     let mut stable = labels.clone();
-    stable.retain(|key, _| !is_volatile(key));
+    stable.retain(|key, value| {
+        !is_volatile(key) && (IDENTIFYING.contains(&key.as_str()) || !is_serial(value))
+    });
     if stable == unknown_labels() {
         stable.clear();
     }
     stable
+}
+
+/// A commit, a checksum or a time.
+fn is_serial(value: &str) -> bool {
+    value.len() >= 7 && value.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 fn is_volatile(key: &str) -> bool {

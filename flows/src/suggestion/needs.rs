@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use ipnetwork::IpNetwork;
 use policy::{Direction, Protocol};
 
 use super::catalog::Catalog;
+use super::hosts::Hosts;
 use super::permissions::{Peer, Permissions, Ports};
 use super::selector::Selector;
 use crate::end::{End, Pod, Workload};
@@ -34,32 +34,30 @@ pub struct Needs {
 pub struct Learner<'a> {
     namespace: &'a str,
     pods: &'a CurrentPods<'a>,
-    pod_cidrs: &'a [IpNetwork],
+    hosts: Hosts<'a>,
     catalog: Catalog,
     needs: BTreeMap<Arc<Selector>, Needs>,
     /// Pairs with a protocol that has no ports.
     without_ports: BTreeSet<(Group, Group)>,
     /// Addresses in the pod network that no selector matches.
     left_out: BTreeSet<IpAddr>,
-    nodes: BTreeSet<Arc<str>>,
 }
 
 impl<'a> Learner<'a> {
     pub fn new(
         namespace: &'a str,
         pods: &'a CurrentPods<'a>,
-        pod_cidrs: &'a [IpNetwork],
+        hosts: Hosts<'a>,
         catalog: Catalog,
     ) -> Self {
         Self {
             namespace,
             pods,
-            pod_cidrs,
+            hosts,
             catalog,
             needs: BTreeMap::new(),
             without_ports: BTreeSet::new(),
             left_out: BTreeSet::new(),
-            nodes: BTreeSet::new(),
         }
     }
 
@@ -85,9 +83,10 @@ impl<'a> Learner<'a> {
             (Direction::Egress, &flow.client, &flow.server),
             (Direction::Ingress, &flow.server, source),
         ] {
-            if let Some(pod) = self.pods.of(own).filter(|pod| self.is_own(pod))
-                && let Some(peer) = self.peer(other)
-            {
+            let Some(pod) = self.pods.of(own).filter(|pod| self.is_own(pod)) else {
+                continue;
+            };
+            for peer in self.peers(flow, direction, pod, other) {
                 if ports == Ports::All {
                     self.without_ports
                         .insert((Group::of(&flow.client), Group::of(&flow.server)));
@@ -117,12 +116,7 @@ impl<'a> Learner<'a> {
                 list(&self.left_out)
             ));
         }
-        if !self.nodes.is_empty() {
-            notes.push(format!(
-                "the rules contain only the observed addresses of the nodes {}: widen them if pods may use other nodes",
-                list(&self.nodes)
-            ));
-        }
+        notes.extend(self.hosts.notes.into_iter().map(str::to_owned));
         (self.needs, notes)
     }
 
@@ -136,21 +130,21 @@ impl<'a> Learner<'a> {
         needs
     }
 
-    fn peer(&mut self, end: &'a End) -> Option<Peer> {
-        if let Some(pod) = self.pods.of(end) {
-            return Some(Peer::Pods {
-                namespace: pod.namespace.clone()?,
+    fn peers(&mut self, flow: &Flow, direction: Direction, own: &Pod, other: &'a End) -> Vec<Peer> {
+        if let Some(pod) = self.pods.of(other) {
+            return vec![Peer::Pods {
+                namespace: pod.namespace.clone().unwrap_or_default(),
                 selector: self.catalog.selector(pod),
-            });
+            }];
         }
-        if end.is_node {
-            self.nodes.extend(end.node.clone());
-        } else if end.node.is_some() || self.pod_cidrs.iter().any(|cidr| cidr.contains(end.address))
-        {
-            self.left_out.insert(end.address);
-            return None;
+        if self.hosts.is_in_pod_network(other) {
+            self.left_out.insert(other.address);
+            return Vec::new();
         }
-        Some(Peer::Address(end.address))
+        match direction {
+            Direction::Ingress => self.hosts.clients(flow, other, own),
+            Direction::Egress => self.hosts.servers(flow),
+        }
     }
 }
 
@@ -161,7 +155,7 @@ pub fn dns(caches: &[IpAddr]) -> Permissions {
         selector: Arc::new(Selector::of_label(DNS_LABEL.0, DNS_LABEL.1)),
     };
     let mut permissions = Permissions::default();
-    for peer in caches.iter().copied().map(Peer::Address).chain([server]) {
+    for peer in caches.iter().copied().map(Peer::at).chain([server]) {
         permissions.allow(peer, Ports::dns(DNS_PORT));
     }
     permissions

@@ -21,7 +21,15 @@ pub enum Peer {
         namespace: Arc<str>,
         selector: Arc<Selector>,
     },
-    Address(IpAddr),
+    Addresses(Arc<[IpAddr]>),
+    /// All addresses outside of the pod network.
+    Outside,
+}
+
+impl Peer {
+    pub fn at(address: IpAddr) -> Self {
+        Self::Addresses([address].into())
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,6 +105,8 @@ impl Permissions {
         let rules = by_ports.into_iter();
         rules
             .map(|(ports, peers)| rule(&peers, ports, namespace, pod_cidrs))
+            // An empty list would allow all peers.
+            .filter(|rule| rule.peers.as_ref().is_none_or(|peers| !peers.is_empty()))
             .collect()
     }
 }
@@ -113,7 +123,8 @@ fn rule(peers: &[&Peer], ports: &Ports, own_namespace: &str, pod_cidrs: &[IpNetw
                     is_widened: false,
                 };
             }
-            Peer::Address(address) => addresses.push(*address),
+            Peer::Addresses(some) => addresses.extend_from_slice(some),
+            Peer::Outside => {}
             Peer::Pods {
                 namespace,
                 selector,
@@ -125,7 +136,13 @@ fn rule(peers: &[&Peer], ports: &Ports, own_namespace: &str, pod_cidrs: &[IpNetw
             }),
         }
     }
-    let Blocks { blocks, is_widened } = Blocks::new(addresses, pod_cidrs);
+    addresses.sort();
+    addresses.dedup();
+    let Blocks { blocks, is_widened } = if peers.contains(&&Peer::Outside) {
+        Blocks::outside(pod_cidrs)
+    } else {
+        Blocks::new(addresses, pod_cidrs)
+    };
     listed.extend(blocks.into_iter().map(|block| PolicyPeer {
         ip_block: Some(block),
         ..PolicyPeer::default()

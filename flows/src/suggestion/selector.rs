@@ -1,13 +1,13 @@
 //! A short selector that matches all pods of a workload, and as few others as labels permit.
 //!
 //! It begins with the most telling label that the pods have in common. Further requirements are added greedily while they exclude other
-//! pods, also by the absence of a label: the labels of a workload may be a subset of those of another one.
+//! pods; except for Jobs, also by the absence of a label: the labels of a workload may be a subset of those of another one.
 
 use std::collections::BTreeSet;
 
 use policy::{LabelRequirement, LabelSelector, Labels};
 
-use super::labels::{is_of_release, rank};
+use super::labels::{JOB_NAMES, is_of_release, rank};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Selector(Vec<Requirement>);
@@ -22,13 +22,21 @@ struct Requirement {
 enum Condition {
     Equal(String),
     Absent,
+    Present,
     NotIn(BTreeSet<String>),
     In(BTreeSet<String>),
 }
 
 impl Selector {
     /// `own` and `others` are the stable labels of the pods of the workload, and of the other pods of its namespace.
-    pub fn new(own: &BTreeSet<Labels>, mut others: Vec<&Labels>) -> Self {
+    pub fn new(own: &BTreeSet<Labels>, mut others: Vec<&Labels>, is_job: bool) -> Self {
+        let candidates = |own, others: &[&Labels]| {
+            let mut all = candidates(own, others);
+            all.retain(|candidate| {
+                !is_job || candidate.is_positive() && !is_of_release(&candidate.key)
+            });
+            all
+        };
         let common = candidates(own, &[]).into_iter().next();
         let first = common.filter(|first| first.is_positive() && !is_of_release(&first.key));
         let mut chosen: Vec<_> = first.into_iter().collect();
@@ -53,6 +61,41 @@ impl Selector {
         Self(chosen)
     }
 
+    /// The selector of a workload, which the API server has validated.
+    pub fn declared(selector: &LabelSelector) -> Self {
+        let labels = selector
+            .match_labels
+            .clone()
+            .into_iter()
+            .flatten()
+            .map(|(key, value)| Requirement {
+                key,
+                condition: Condition::Equal(value),
+            });
+        let expressions = selector
+            .match_expressions
+            .clone()
+            .into_iter()
+            .flatten()
+            .map(
+                |LabelRequirement {
+                     key,
+                     operator,
+                     values,
+                 }| {
+                    let values = values.into_iter().flatten().collect();
+                    let condition = match operator.as_str() {
+                        "Exists" => Condition::Present,
+                        "DoesNotExist" => Condition::Absent,
+                        "NotIn" => Condition::NotIn(values),
+                        _ => Condition::In(values),
+                    };
+                    Requirement { key, condition }
+                },
+            );
+        Self(labels.chain(expressions).collect())
+    }
+
     pub fn of_label(key: &str, value: &str) -> Self {
         Self(vec![Requirement {
             key: key.to_owned(),
@@ -64,9 +107,11 @@ impl Selector {
         matches(&self.0, labels)
     }
 
-    /// Whether a pod without any label matches.
+    /// Whether a pod without a label of its template matches.
     pub fn matches_unlabeled(&self) -> bool {
-        self.matches(&Labels::new())
+        self.0
+            .iter()
+            .all(|requirement| requirement.is_of_job() || requirement.matches(&Labels::new()))
     }
 
     /// A key whose value the next release may change.
@@ -86,6 +131,7 @@ impl Selector {
                         .insert(key, value);
                     continue;
                 }
+                Condition::Present => ("Exists", None),
                 Condition::Absent => ("DoesNotExist", None),
                 Condition::NotIn(values) => ("NotIn", Some(values)),
                 Condition::In(values) => ("In", Some(values)),
@@ -124,6 +170,15 @@ fn candidates(own: &BTreeSet<Labels>, others: &[&Labels]) -> Vec<Requirement> {
             Some(foreign.cloned().collect::<BTreeSet<_>>())
                 .filter(|foreign| !foreign.is_empty())
                 .map(Condition::NotIn)?
+        } else if JOB_NAMES.contains(&key.as_str())
+            && (values.contains("")
+                || own.iter().any(|labels| {
+                    labels
+                        .keys()
+                        .any(|other| other != key && !is_of_release(other))
+                }))
+        {
+            Condition::Present
         } else if values.len() == 1 {
             Condition::Equal(values.pop_first()?)
         } else {
@@ -140,6 +195,7 @@ fn candidates(own: &BTreeSet<Labels>, others: &[&Labels]) -> Vec<Requirement> {
             is_of_release(key),
             is_enumeration,
             !candidate.is_positive(),
+            candidate.is_of_job(),
             rank(key),
         )
     });
@@ -148,7 +204,11 @@ fn candidates(own: &BTreeSet<Labels>, others: &[&Labels]) -> Vec<Requirement> {
 
 impl Requirement {
     fn is_positive(&self) -> bool {
-        matches!(self.condition, Condition::Equal(_))
+        matches!(self.condition, Condition::Equal(_) | Condition::Present)
+    }
+
+    fn is_of_job(&self) -> bool {
+        JOB_NAMES.contains(&self.key.as_str())
     }
 
     fn matches(&self, labels: &Labels) -> bool {
@@ -156,6 +216,7 @@ impl Requirement {
         match &self.condition {
             Condition::Equal(expected) => value == Some(expected),
             Condition::Absent => value.is_none(),
+            Condition::Present => value.is_some(),
             Condition::NotIn(values) => value.is_none_or(|value| !values.contains(value)),
             Condition::In(values) => value.is_some_and(|value| values.contains(value)),
         }

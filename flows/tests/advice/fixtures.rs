@@ -99,6 +99,7 @@ pub fn flow(client: &End, server: &End, port: Port) -> Flow {
         client: client.clone(),
         server: server.clone(),
         masqueraded_by: None,
+        unanswered: false,
         protocol: port.map_or(ICMP, |(protocol, _)| protocol.number()),
         port: port.map(|(_, number)| number),
         service: None,
@@ -120,7 +121,8 @@ pub fn listing(flows: Vec<Flow>) -> Listing {
         gaps: Vec::new(),
         suppressed: 0,
         lost: 0,
-        evicted: 0,
+        open: true,
+        ..Coverage::default()
     };
     Listing {
         flows,

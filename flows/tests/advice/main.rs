@@ -14,6 +14,7 @@ mod shared {
 
 mod fixtures;
 mod preview;
+mod releases;
 mod suggestion;
 
 // The shared modules expect the items of `policy` at the root.

@@ -225,7 +225,7 @@ fn missing_records_are_stated() {
         basis.problems[0].contains("flow_history") && basis.problems[1].contains("n3"),
         "{basis:?}"
     );
-    assert!(basis.gaps[0].contains("7 flows"), "{basis:?}");
+    assert!(basis.decisive_gaps[0].contains("7 flows"), "{basis:?}");
 }
 
 #[test]
@@ -327,7 +327,9 @@ fn ingress_rules_see_the_masquerading_node_and_egress_rules_the_client() {
         assert_eq!(preview.refused.len(), refused, "{:?}", preview.applied);
     }
     let mut proposal = Proposal::default();
-    for suggested in Suggestion::new("x", &cluster(&["x"]), &[], &listing, &[]).policies {
+    for suggested in
+        Suggestion::new("x", &cluster(&["x"]), &[], &listing, &Default::default()).policies
+    {
         proposal.apply(AnyPolicy::Namespaced(suggested.policy));
     }
     assert_eq!(

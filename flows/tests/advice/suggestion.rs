@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use flows::{End, Flow, Suggestion, Verdict};
+use flows::{End, Flow, Suggestion, Surroundings, Verdict};
 use policy::{Labels, Protocol};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
@@ -14,7 +14,7 @@ use crate::fixtures::{
 };
 use crate::shared::world::Objects;
 
-const NAMESPACES: [&str; 3] = ["x", "y", "kube-system"];
+pub const NAMESPACES: [&str; 3] = ["x", "y", "kube-system"];
 const PORTS: [Port; 6] = [
     None,
     Some((Protocol::Tcp, 80)),
@@ -92,13 +92,16 @@ fn parties() -> impl Strategy<Value = Vec<Party>> {
 
 fn suggest(namespace: &str, existing: &[End], flows: Vec<Flow>) -> (Suggestion, Objects) {
     let pods: Vec<_> = existing.iter().filter_map(|end| end.pod.clone()).collect();
-    let caches = [IpAddr::from([169, 254, 20, 10])];
+    let surroundings = Surroundings {
+        dns_caches: vec![[169, 254, 20, 10].into()],
+        ..Surroundings::default()
+    };
     let suggestion = Suggestion::new(
         namespace,
         &cluster(&NAMESPACES),
         &pods,
         &listing(flows),
-        &caches,
+        &surroundings,
     );
     let objects = objects(&suggestion, suggestion.policies.len());
     assert_eq!(
@@ -110,7 +113,7 @@ fn suggest(namespace: &str, existing: &[End], flows: Vec<Flow>) -> (Suggestion, 
 }
 
 /// After the creation of the first policies.
-fn objects(suggestion: &Suggestion, created: usize) -> Objects {
+pub fn objects(suggestion: &Suggestion, created: usize) -> Objects {
     let policies = suggestion.policies[..created]
         .iter()
         .map(|suggested| suggested.policy.clone());
@@ -174,7 +177,7 @@ proptest! {
     }
 }
 
-fn pod_at(namespace: &str, deployment: &str, text: &str, host: u8) -> End {
+pub fn pod_at(namespace: &str, deployment: &str, text: &str, host: u8) -> End {
     pod(namespace, deployment, labels(text), [10, 0, 0, host].into())
 }
 

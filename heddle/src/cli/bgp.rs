@@ -3,11 +3,11 @@
 use std::fmt::Write;
 use std::process::ExitCode;
 
+use frontend::output::{Format, Result, exit_code, table, wrapped};
 use itertools::Itertools;
 use model::config::Config;
 use model::status::BgpSession;
 
-use super::output::{Format, Result, exit_code, table, wrapped};
 use super::status::request;
 
 pub async fn run(config: &Config, format: Format) -> Result<ExitCode> {

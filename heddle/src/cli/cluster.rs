@@ -2,11 +2,11 @@
 
 use std::fmt::Write;
 
+use frontend::output::{Format, Result, exit_code, table, wrapped};
 use heddle::cluster::{Connectivity, Node, check as evaluate, nodes};
 use itertools::Itertools;
 use model::config::Config;
 
-use super::output::{Format, Result, exit_code, table, wrapped};
 use super::status::request;
 
 /// `heddle cluster status`.

@@ -6,8 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use clap::Args;
-
-use super::output::{Failure, Result};
+use frontend::output::{Failure, Result};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

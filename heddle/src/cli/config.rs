@@ -6,10 +6,9 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::ExitCode;
 
+use frontend::output::{Failure, Result, print, print_error};
 use model::config::{Config, new_configuration};
 use overlay_daemon::commands::check_membership_files;
-
-use super::output::{Failure, Result, print, print_error};
 
 pub fn check(config: &Config) -> Result {
     config.check_mistakes().map_err(Failure::configuration)?;

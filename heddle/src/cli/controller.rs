@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 
 use clap::Args;
+use frontend::output::{Failure, Result};
 use model::config::Config;
 
 use super::daemon::start_log;
-use super::output::{Failure, Result};
 
 #[derive(Debug, Args)]
 pub struct Controller {

@@ -6,13 +6,13 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
+use frontend::output::{EscapedLog, Failure, Result};
 use model::config::{Config, LogFormat};
 use model::host::access;
 use overlay_daemon::Exit;
 use tracing_subscriber::EnvFilter;
 
 use super::Settings;
-use super::output::{EscapedLog, Failure, Result};
 
 pub async fn run(settings: &Settings) -> Result {
     let load = || {

@@ -3,11 +3,11 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use frontend::output::{Failure, Result, print};
 use heddle::docker;
 
 use super::Settings;
 use super::daemon::start_log;
-use super::output::{Failure, Result, print};
 
 #[derive(Debug, Args)]
 pub struct Docker {

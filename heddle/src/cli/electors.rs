@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
+use frontend::output::{Failure, Format, Result, print, print_error, table, wrapped};
 use heddle::client;
 use hyper::Method;
 use itertools::Itertools;
@@ -15,7 +16,6 @@ use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
 use super::Settings;
-use super::output::{Failure, Format, Result, print, print_error, table, wrapped};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a command waits for the handover of the grants.

@@ -2,12 +2,11 @@
 
 use std::process::ExitCode;
 
+use frontend::output::{Failure, Result, print};
 use heddle::client;
 use hyper::{Method, StatusCode};
 use model::config::{Config, Encryption};
 use overlay_daemon::commands;
-
-use super::output::{Failure, Result, print};
 
 pub async fn rotate_key(config: &Config) -> Result {
     let response = client::request(&config.run_dir, Method::POST, "/rotate-key").await;

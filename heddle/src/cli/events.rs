@@ -4,12 +4,11 @@ use std::fmt::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use frontend::output::{Failure, Format, Result, is_reader_gone, label, wrapped};
 use heddle::client;
 use model::config::Config;
 use model::socket::events::Event;
 use tokio::time::sleep;
-
-use super::output::{Failure, Format, Result, is_reader_gone, label, wrapped};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

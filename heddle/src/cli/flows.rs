@@ -1,91 +1,101 @@
 //! `heddle flows` and `heddle cluster flows`: the recorded connections, and what is missing from them.
 
+mod table;
+
 use std::collections::HashSet;
 use std::hash::Hash;
-use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Args;
-use flows::{Coverage, End, Filter, Flow, Listing};
+use flows::{Coverage, End, Filter, Flow, Listing, Pod};
+use frontend::options::Flows;
+use frontend::output::{Failure, Format, Result, exit_code, is_reader_gone, print_error, wrapped};
 use heddle::client;
 use itertools::Itertools;
-use jiff::{SignedDuration, Timestamp};
+use jiff::SignedDuration;
 use model::config::Config;
-use model::escape;
 use tokio::time::sleep;
 
-use super::output::{Failure, Format, Result, exit_code, is_reader_gone, table, wrapped};
-use super::period::Period;
+pub use self::table::table_of;
+use self::table::time;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A connection is in the history within this time, so `--follow` asks for this much of the past again.
 const RECORDING_DELAY: SignedDuration = SignedDuration::from_secs(10);
 /// The footer counts further nodes.
 const MAX_NAMED_NODES: usize = 5;
-const HEADER: [&str; 8] = [
-    "FIRST", "LAST", "COUNT", "VERDICT", "CLIENT", "SERVER", "PORT", "DETAILS",
-];
-
-#[derive(Debug, Args)]
-pub struct Flows {
-    /// Only refused connections
-    #[arg(long)]
-    refused: bool,
-    /// Then show each flow that has new connections, until the command is terminated
-    #[arg(short, long, conflicts_with = "until")]
-    follow: bool,
-    /// Only flows whose client or server is in this namespace
-    #[arg(short, long)]
-    namespace: Option<String>,
-    /// Only flows from or to this pod or container
-    #[arg(long, value_name = "[NAMESPACE/]NAME")]
-    pod: Option<String>,
-    /// Only flows to this port of a server or Service
-    #[arg(long)]
-    port: Option<u16>,
-    #[command(flatten)]
-    period: Period,
-    #[command(flatten)]
-    format: Format,
+/// `route` is that of the daemon for one node or for all.
+pub async fn run(options: Flows, config: &Config, route: &str) -> Result {
+    let filter = Filter {
+        refused: options.refused,
+        subject: options.subject,
+        namespace: options.namespace.filter(|_| !options.all_namespaces),
+        pod: options.pod,
+        port: options.port,
+        ..options.period.filter()
+    };
+    let request = async |filter: &Filter| {
+        let path = format!("{route}?{}", filter.to_query());
+        client::get_slowly::<Listing>(&config.run_dir, &path).await
+    };
+    let mut previous = request(&filter).await.map_err(Failure::unavailable)?;
+    options.format.print(&previous, |listing, columns| {
+        table_of(&listing.flows, columns) + &footer(listing, columns)
+    })?;
+    if previous.flows.is_empty() && !filter.matches_pod(None) {
+        check_names(config, &filter).await;
+    }
+    if !options.follow {
+        return Ok(exit_code(previous.missing.is_empty()));
+    }
+    while !is_reader_gone() {
+        sleep(POLL_INTERVAL).await;
+        let reported = previous.nodes.iter().map(|node| node.until).min();
+        let since = reported.and_then(|time| time.checked_sub(RECORDING_DELAY).ok());
+        let recent = Filter {
+            since: since.max(filter.since),
+            ..filter.clone()
+        };
+        // The daemon does not respond while it is restarted.
+        if let Ok(current) = request(&recent).await {
+            print_changes(&previous, &current, options.format)?;
+            previous = current;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
-impl Flows {
-    /// `route` is that of the daemon for one node or for all.
-    pub async fn run(self, config: &Config, route: &str) -> Result {
-        let filter = Filter {
-            refused: self.refused,
-            namespace: self.namespace,
-            pod: self.pod,
-            port: self.port,
-            ..self.period.filter()
-        };
-        let request = async |filter: &Filter| {
-            let path = format!("{route}?{}", filter.to_query());
-            client::get_slowly::<Listing>(&config.run_dir, &path).await
-        };
-        let mut previous = request(&filter).await.map_err(Failure::unavailable)?;
-        self.format.print(&previous, |listing, columns| {
-            table_of(&listing.flows, columns) + &footer(listing, columns)
-        })?;
-        if !self.follow {
-            return Ok(exit_code(previous.missing.is_empty()));
-        }
-        while !is_reader_gone() {
-            sleep(POLL_INTERVAL).await;
-            let reported = previous.nodes.iter().map(|node| node.until).min();
-            let since = reported.and_then(|time| time.checked_sub(RECORDING_DELAY).ok());
-            let recent = Filter {
-                since: since.max(filter.since),
-                ..filter.clone()
-            };
-            // The daemon does not respond while it is restarted.
-            if let Ok(current) = request(&recent).await {
-                print_changes(&previous, &current, self.format)?;
-                previous = current;
+/// Says if no pod has the names of the filter. Without policies, only the pods of this node are known.
+async fn check_names(config: &Config, filter: &Filter) {
+    let (is_known, place) =
+        match client::get_slowly::<Vec<Pod>>(&config.run_dir, "/policy/pods").await {
+            Ok(pods) => (
+                pods.iter().any(|pod| filter.matches_pod(Some(pod))),
+                "the cluster",
+            ),
+            Err(_) => {
+                let ends = client::get_slowly::<Vec<End>>(&config.run_dir, "/pods/names").await;
+                (
+                    ends.iter()
+                        .flatten()
+                        .any(|end| filter.matches_pod(end.pod.as_deref())),
+                    "this node",
+                )
             }
-        }
-        Ok(ExitCode::SUCCESS)
+        };
+    if !is_known {
+        let names = [
+            filter.subject.as_ref().map(ToString::to_string),
+            filter.pod.as_ref().map(|name| format!("the name {name:?}")),
+            filter
+                .namespace
+                .as_ref()
+                .map(|name| format!("the namespace {name:?}")),
+        ];
+        print_error(&format!(
+            "no pod of {place} matches {}: check the spelling",
+            names.iter().flatten().join(" and ")
+        ));
     }
 }
 
@@ -111,60 +121,8 @@ fn print_changes(previous: &Listing, current: &Listing, format: Format) -> Resul
         return Ok(());
     }
     format.print(&changes, |changes, columns| {
-        let rows = changes.flows.iter().map(row).collect_vec();
-        table(columns, &rows) + &note_lines(&notes, columns)
+        table::lines(None, &changes.flows, columns) + &note_lines(&notes, columns)
     })
-}
-
-/// A header, and one row for each flow. Times are in UTC.
-pub fn table_of(flows: &[Flow], columns: usize) -> String {
-    let rows = [HEADER.map(str::to_owned)]
-        .into_iter()
-        .chain(flows.iter().map(row));
-    table(columns, &rows.collect_vec())
-}
-
-fn row(flow: &Flow) -> [String; 8] {
-    let service = flow.service.as_ref().map(|service| match &service.name {
-        Some(name) => format!("Service {name}:{}", service.port),
-        None => format!("through {}", SocketAddr::new(service.address, service.port)),
-    });
-    let details = [
-        Some(flow.reason.to_string()).filter(|reason| !reason.is_empty()),
-        service,
-        flow.masqueraded_by
-            .as_ref()
-            .map(|node| format!("masqueraded by {node}")),
-        place(&flow.client).map(|place| format!("from {place}")),
-        place(&flow.server).map(|place| format!("to {place}")),
-    ];
-    let cells = [
-        time(flow.first),
-        time(flow.last),
-        flow.count.to_string(),
-        flow.verdict.to_string(),
-        flow.client.to_string(),
-        flow.server.to_string(),
-        flow.destination(),
-        details.iter().flatten().join("; "),
-    ];
-    cells.map(|cell| escape(&cell).into_owned())
-}
-
-/// The workload, address and node of a pod.
-fn place(end: &End) -> Option<String> {
-    let node = end.node.as_ref().filter(|_| !end.is_node)?;
-    let workload = end.pod.as_ref().and_then(|pod| pod.workload.as_ref());
-    let workload = workload.map(|workload| format!("{} {} at ", workload.kind, workload.name));
-    Some(format!(
-        "{}{} on {node}",
-        workload.unwrap_or_default(),
-        end.address
-    ))
-}
-
-fn time(time: Timestamp) -> String {
-    time.strftime("%m-%d %H:%M:%SZ").to_string()
 }
 
 /// The recorded period, and what is missing from it.

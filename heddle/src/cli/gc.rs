@@ -2,10 +2,9 @@
 
 use std::process::ExitCode;
 
+use frontend::output::{Format, Result, wrapped};
 use heddle::gc::{self, Leftover};
 use model::config::Config;
-
-use super::output::{Format, Result, wrapped};
 
 pub fn run(config: &Config, dry_run: bool, format: Format) -> Result {
     let leftovers = gc::gc(config, dry_run)?;

@@ -2,11 +2,10 @@
 
 use std::process::ExitCode;
 
+use frontend::output::{Failure, Format, Result, table};
 use itertools::Itertools;
 use model::config::{Config, MembershipKind};
 use overlay_daemon::commands::{Imported, import_flannel};
-
-use super::output::{Failure, Format, Result, table};
 
 pub async fn flannel_etcd(config: &Config, flannel_prefix: &str, format: Format) -> Result {
     if config.membership != MembershipKind::Etcd {

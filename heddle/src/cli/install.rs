@@ -7,14 +7,14 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
+use daemon_files::daemon_files;
+use frontend::output::{Result, print};
 use heddle::docker;
 use installer::{Notice, Options};
 use model::escape;
 
 use super::Settings;
-use super::output::{Result, print};
 use super::removal;
-use daemon_files::daemon_files;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use frontend::output::{Failure, Format, Result, print, table};
 use heddle::client;
 use hyper::Method;
 use hyper::body::Bytes;
@@ -12,7 +13,6 @@ use model::config::Config;
 use model::socket::names::{ListedName, NameOrigin, NameState, PATH, Selection};
 
 use super::Settings;
-use super::output::{Failure, Format, Result, print, table};
 
 #[derive(Debug, Args)]
 pub struct Names {

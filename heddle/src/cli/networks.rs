@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use frontend::output::{Format, Result, table};
 use heddle::client;
 use hyper::Method;
 use itertools::Itertools;
@@ -9,7 +10,6 @@ use model::config::Config;
 use model::socket::networks::{ListedNetwork, PATH};
 
 use super::names::request;
-use super::output::{Format, Result, table};
 
 pub async fn run(config: &Config, format: Format) -> Result {
     let body = request(config, Method::GET, PATH).await?;

@@ -2,11 +2,10 @@
 
 use std::process::ExitCode;
 
+use frontend::output::{Format, Result, table};
 use heddle::pods::{Pod, pods};
 use itertools::Itertools;
 use model::config::Config;
-
-use super::output::{Format, Result, table};
 
 /// Container ids are shortened to this length, which `heddle trace` accepts.
 const ID_LENGTH: usize = 12;

@@ -9,6 +9,7 @@ use std::fmt::Write;
 use std::net::IpAddr;
 use std::process::ExitCode;
 
+use frontend::output::{Failure, Format, Result, wrapped};
 use heddle::client;
 use itertools::Itertools;
 use model::config::Config;
@@ -16,9 +17,8 @@ use model::socket::policy::Description;
 use policy::{ChainName, RuleSet, Verdict};
 
 pub use self::connection::trace;
-pub use self::preview::PreviewArgs;
-pub use self::suggest::SuggestArgs;
-use super::output::{Failure, Format, Result, wrapped};
+pub use self::preview::preview;
+pub use self::suggest::suggest;
 
 /// Without a subcommand.
 pub async fn list(config: &Config, format: Format) -> Result {

@@ -11,10 +11,10 @@ use std::thread;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
+use frontend::output::{Failure, Result};
 use model::config::SOCKET;
 use nix::sched::{CloneFlags, setns};
 
-use super::output::{Failure, Result};
 use super::{Cli, Settings};
 
 /// The root directory of the container. A running command has a shared lock on it.
@@ -41,6 +41,8 @@ pub enum Remote {
     },
     /// Connect the standard input and output to the socket of the daemon
     Relay,
+    /// Write the archive of `heddle cluster report` to the standard output
+    Report,
 }
 
 impl Remote {
@@ -55,6 +57,7 @@ impl Remote {
                 });
                 run(parse(arguments)).await
             }
+            Self::Report => super::report::stream(&settings.load()?).await,
             Self::Relay => relay(&settings.load_optional()?.run_dir.join(SOCKET)),
         }
     }

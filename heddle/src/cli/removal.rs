@@ -2,12 +2,11 @@
 
 use std::process::ExitCode;
 
+use frontend::output::{Failure, Result, print};
 use heddle::client;
 use hyper::{Method, StatusCode};
 use model::config::{Config, MembershipKind};
 use model::status::Status;
-
-use super::output::{Failure, Result, print};
 
 pub async fn forget(config: &Config, node: &str, force: bool) -> Result {
     let status = client::get(&config.run_dir, "/status").await;

@@ -4,14 +4,25 @@ use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
+use frontend::output::{Result, print};
 use heddle::report::{Responses, report};
 use heddle::{client, cluster, services};
 use model::config::Config;
 
-use super::output::{Result, print};
-
 /// `has_all_nodes` adds the state of the other nodes.
 pub async fn run(config: &Config, directory: &Path, has_all_nodes: bool) -> Result {
+    let path = report(config, responses(config, has_all_nodes).await, directory)?;
+    print(&path.display().to_string())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// For `kubectl heddle report`.
+pub async fn stream(config: &Config) -> Result {
+    heddle::report::stream(config, responses(config, true).await)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn responses(config: &Config, has_all_nodes: bool) -> Responses {
     let status = client::get(&config.run_dir, "/status").await;
     let events = client::get(&config.run_dir, "/events").await;
     let nodes = match &status {
@@ -19,13 +30,10 @@ pub async fn run(config: &Config, directory: &Path, has_all_nodes: bool) -> Resu
         Ok(status) => Some(cluster::nodes(status, config.probe_port).await),
         Err(error) => Some(Err(io::Error::other(error.to_string()))),
     };
-    let responses = Responses {
+    Responses {
         status,
         events,
         services: services::list(config, None).await,
         nodes,
-    };
-    let path = report(config, responses, directory)?;
-    print(&path.display().to_string())?;
-    Ok(ExitCode::SUCCESS)
+    }
 }

@@ -3,6 +3,7 @@
 use std::fmt::Write;
 use std::process::ExitCode;
 
+use frontend::output::{Failure, Format, Result, table, wrapped};
 use heddle::services;
 use itertools::Itertools;
 use model::config::Config;
@@ -10,8 +11,6 @@ use model::escape;
 use model::status::{
     EndpointState, ExternalAddress, ListedEndpoint, ListedFrontend, ListedPort, ListedService,
 };
-
-use super::output::{Failure, Format, Result, table, wrapped};
 
 /// The number of frontends of a port in the table.
 const LISTED_FRONTENDS: usize = 6;

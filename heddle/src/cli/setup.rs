@@ -8,13 +8,13 @@ mod service;
 mod token;
 
 use clap::Subcommand;
+use frontend::output::{Failure, Result};
 use heddle::client;
 use hyper::{Method, StatusCode};
 use model::config::Config;
 use serde::de::DeserializeOwned;
 
 use super::Settings;
-use super::output::{Failure, Result};
 
 #[derive(Debug, Subcommand)]
 pub enum SetupCommand {

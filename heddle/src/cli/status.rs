@@ -5,13 +5,12 @@ use std::fmt::{Display, Write};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use frontend::output::{Failure, Format, Result, exit_code, is_reader_gone, table, wrapped};
 use heddle::client;
 use itertools::Itertools;
 use model::config::{Config, Encryption};
 use model::status::{Peer, PeerState, Status};
 use tokio::time::sleep;
-
-use super::output::{Failure, Format, Result, exit_code, is_reader_gone, table, wrapped};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

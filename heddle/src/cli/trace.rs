@@ -2,19 +2,10 @@
 
 use std::fmt::Write;
 
-use clap::builder::{PossibleValuesParser, TypedValueParser};
+use frontend::output::{Format, Result, exit_code, print_error, wrapped};
 use heddle::trace::{self, Counters, Hop, Packet, Trace};
 use heddle::{client, services};
-use inet::Protocol;
 use model::config::Config;
-
-use super::output::{Format, Result, exit_code, print_error, wrapped};
-
-/// Accepts the keywords, and lists them in the help.
-pub fn protocol_parser() -> impl TypedValueParser<Value = Protocol> {
-    PossibleValuesParser::new(Protocol::ALL.map(Protocol::keyword))
-        .map(|keyword| Protocol::from_keyword(&keyword).unwrap_or_default())
-}
 
 pub async fn run(
     config: &Config,
@@ -27,6 +18,7 @@ pub async fn run(
     let names = services::names(config, ends[1]).await;
     let mut trace = trace::trace(config, status.as_ref().ok(), &names, ends, packet)?;
     trace::apply_networks(config, status.as_ref().ok(), &mut trace, packet).await;
+    trace::apply_policies(config, &mut trace, packet).await;
     if live {
         trace::live(&config.network, &mut trace, ends[0], packet)?;
     }

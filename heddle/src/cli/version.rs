@@ -2,12 +2,11 @@
 
 use std::process::ExitCode;
 
+use frontend::output::{Format, Result};
 use heddle::client;
 use model::config::Config;
 use model::status::Status;
 use serde::Serialize;
-
-use super::output::{Format, Result};
 
 #[derive(Serialize)]
 struct Versions {

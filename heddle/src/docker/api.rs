@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 
+use frontend::http::Connection;
 use hyper::body::Bytes;
 use hyper::{Method, StatusCode};
 use serde::de::DeserializeOwned;
@@ -13,7 +14,6 @@ use tokio::time::timeout;
 
 use super::error::Error;
 use super::protocol::MAX_MESSAGE;
-use crate::http::Connection;
 
 const SOCKET: &str = "/run/docker.sock";
 const PID_FILE: &str = "/run/docker.pid";

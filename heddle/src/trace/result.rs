@@ -37,6 +37,9 @@ pub struct Trace {
     /// The result of `--live`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub live: Option<Live>,
+    /// Whether the backends of the Service see this node as the source.
+    #[serde(skip)]
+    pub is_masqueraded: bool,
 }
 
 /// A kernel object that processes the packet.

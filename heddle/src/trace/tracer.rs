@@ -32,6 +32,7 @@ pub struct Tracer<'a> {
     pub input: Option<String>,
     pub hops: Vec<Hop>,
     pub service: Option<Service>,
+    pub is_masqueraded: bool,
 }
 
 impl Tracer<'_> {

@@ -3,6 +3,7 @@
 use std::fs;
 use std::sync::Arc;
 
+use k8s_access::link::Protocol;
 use model::config::Config;
 use rustls::pki_types::PrivateKeyDer;
 use serde_json::{Value, json};
@@ -11,7 +12,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
 use super::Pod;
-use crate::connections::Protocol;
 use crate::testing::Server;
 use crate::{Client, kubeconfig};
 
@@ -121,7 +121,7 @@ async fn http_needs_no_certificate_authorities() {
     let address = listener.local_addr().unwrap();
     let mut config = kube::Config::new(format!("http://{address}").parse().unwrap());
     config.root_cert = Some(vec![b"not a certificate".to_vec()]);
-    let dial = crate::dialer::new(&config, None).unwrap();
+    let dial = k8s_access::dialer::new(&config, None).unwrap();
     assert_eq!(dial().await.unwrap().protocol, Protocol::Http1);
 }
 

@@ -5,6 +5,7 @@ use std::future::{pending, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_access::link::{Dial, Protocol};
 use model::config::Config;
 use rustls::pki_types::PrivateKeyDer;
 use serde_json::json;
@@ -14,7 +15,6 @@ use tokio::time::{Instant, sleep};
 use tokio_rustls::TlsAcceptor;
 
 use super::{Custom, Pod, Recorder};
-use crate::connections::{Dial, Protocol};
 use crate::servers::{Server, Servers};
 use crate::testing::Server as FakeServer;
 use crate::transport::Transport;
@@ -37,7 +37,15 @@ fn refusing(name: &str) -> Arc<Server> {
 
 fn client_of(servers: &Arc<Servers>) -> Client {
     let config = kube::Config::new("http://first".parse().unwrap());
-    Client::new(Transport::new(config, servers.dial()).unwrap(), "")
+    Client::new(
+        Transport::new(
+            &config,
+            Default::default(),
+            crate::servers::Target::Several(servers.clone()),
+        )
+        .unwrap(),
+        "",
+    )
 }
 
 #[tokio::test(start_paused = true)]

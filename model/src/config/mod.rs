@@ -26,29 +26,29 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+pub use ::services::Conntrack;
+pub use chained_plugins::{ChainedPlugin, MANAGED_PLUGINS};
 use cni::files;
+pub use exclusions::{EXCLUSIONS, Exclusion, Setting};
+pub use fast_path::FastPath;
 use figment::Figment;
 use figment::providers::{Env, Serialized};
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
+pub use load_balancer::{AddressRange, Announce, Labels, LoadBalancer, Pool};
+pub use new::new_configuration;
+pub use public_address::{InvalidPublicAddress, PublicAddress};
+pub use secret::{REDACTED, Secret};
 use serde::{Deserialize, Serialize};
+pub use source_check::SourceExemption;
+pub use text::ConfigText;
 
 pub use self::bgp::{Bgp, BgpPeer, PeerAddress};
 use self::former_names::ALIASES;
 pub use self::messages::{locate, plain_type, shorten};
 use self::messages::{syntax_error, value_error};
-pub use self::services::Conntrack;
 use crate::host::identity;
 use crate::{Guard, Problem, contains};
-pub use chained_plugins::{ChainedPlugin, MANAGED_PLUGINS};
-pub use exclusions::{EXCLUSIONS, Exclusion, Setting};
-pub use fast_path::FastPath;
-pub use load_balancer::{AddressRange, Announce, Labels, LoadBalancer, Pool};
-pub use new::new_configuration;
-pub use public_address::{InvalidPublicAddress, PublicAddress};
-pub use secret::{REDACTED, Secret};
-pub use source_check::SourceExemption;
-pub use text::ConfigText;
 
 /// The name of the Unix socket of the status API in `run_dir`.
 pub const SOCKET: &str = "heddle.sock";

@@ -1,7 +1,6 @@
 //! The keys for Services.
 
 use ipnetwork::IpNetwork;
-use serde::{Deserialize, Serialize};
 
 use super::validate::invalid;
 use super::{Announce, Config};
@@ -13,41 +12,6 @@ const MIN_BUDGET: usize = 1000;
 const MAX_RANGES: usize = 256;
 /// The kernel stores timeouts as 31 bits of jiffies, of which a second can have 1,000.
 const MAX_TIMEOUT_SECONDS: u32 = i32::MAX as u32 / 1000;
-
-/// The table `[conntrack]`, with the settings of kube-proxy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Conntrack {
-    /// `nf_conntrack_max` is raised to this number for each core, but not above 1,048,576; 0 leaves it alone.
-    pub max_per_core: u32,
-    /// The least value of `nf_conntrack_max`, which may exceed that bound.
-    pub min: u32,
-    /// Timeout of idle TCP connections; 0 leaves it alone.
-    pub tcp_established_seconds: u32,
-    /// Timeout of half-closed TCP connections; 0 leaves it alone.
-    pub tcp_close_wait_seconds: u32,
-    /// Timeout of UDP flows; 0 leaves it alone.
-    pub udp_seconds: u32,
-    /// Timeout of lasting UDP flows with replies; 0 leaves it alone.
-    pub udp_stream_seconds: u32,
-    /// Whether `nf_conntrack_tcp_be_liberal` is set. Otherwise a reply outside the TCP window is not translated, and can reset its connection.
-    pub tcp_be_liberal: bool,
-}
-
-impl Default for Conntrack {
-    fn default() -> Self {
-        Self {
-            max_per_core: 32_768,
-            min: 131_072,
-            tcp_established_seconds: 86_400,
-            // The kernel's minute would end the translation of half-closed connections.
-            tcp_close_wait_seconds: 3600,
-            udp_seconds: 0,
-            udp_stream_seconds: 0,
-            tcp_be_liberal: true,
-        }
-    }
-}
 
 impl Config {
     /// The ranges of the external addresses of Services that the nodes announce by BGP.
@@ -66,21 +30,19 @@ impl Config {
             || !self.pool_networks(Announce::Layer2).is_empty()
     }
 
-    /// A compiler for Services with the values of the keys.
-    pub fn service_compiler(&self) -> services::Compiler {
-        let mut compiler = services::Compiler::default();
-        compiler.set_limits(services::Limits {
-            namespace: self.max_service_elements_per_namespace,
-            total: self.max_service_elements,
-        });
-        *compiler.next_environment_mut() = services::Environment {
-            node: self.node_name.clone(),
+    /// The keys for Services.
+    pub fn service_settings(&self) -> services::Settings {
+        services::Settings {
+            api_servers: self.api_servers.clone(),
             cluster_cidrs: self.cluster_cidrs.clone(),
-            announced: self.announced_ranges(),
+            conntrack: self.conntrack.unwrap_or_default(),
             external_ip_ranges: self.external_ip_ranges.clone(),
-            ..services::Environment::default()
-        };
-        compiler
+            max_service_elements: Some(self.max_service_elements),
+            max_service_elements_per_namespace: Some(self.max_service_elements_per_namespace),
+            node_port_addresses: self.node_port_addresses.clone(),
+            node_name: self.node_name.clone(),
+            announced: self.announced_ranges(),
+        }
     }
 
     pub(super) fn validate_services(&self) -> Result<(), Problem> {

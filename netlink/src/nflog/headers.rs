@@ -21,6 +21,8 @@ pub struct Headers {
     pub protocol: u8,
     /// Destination port; `None` for other protocols than [these](Self::PROTOCOLS_WITH_PORTS), later fragments and truncated packets.
     pub port: Option<u16>,
+    /// The same for the source.
+    pub source_port: Option<u16>,
     /// The last eight bytes of the addresses and the eight bytes behind them, which identify the packet for a while: without options they
     /// contain the ports, and the sequence number of TCP or the checksum of UDP. `None` if the packet is shorter.
     pub excerpt: Option<[u8; 16]>,
@@ -53,6 +55,7 @@ impl Headers {
             destination: ip(destination)?,
             protocol,
             port: ports.map(|&[_, _, high, low]| u16::from_be_bytes([high, low])),
+            source_port: ports.map(|&[high, low, _, _]| u16::from_be_bytes([high, low])),
             excerpt: excerpt.first_chunk().copied(),
             is_midstream: flags.is_some_and(|flags| flags & (SYN | ACK) != SYN),
         })

@@ -15,7 +15,10 @@ mod failure;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
 mod messages;
+mod own_answer;
 mod own_report;
+mod questions;
+mod refused_clients;
 mod server;
 mod tls;
 
@@ -32,26 +35,18 @@ use tokio::sync::{Mutex, Semaphore};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, timeout_at};
 
-use self::client::Client;
+use self::client::{Client, Settings};
 use self::failure::Failure;
-use self::messages::Period;
+use self::messages::Request;
 use super::routes::{Query, respond};
 use crate::core::produces;
 use crate::core::{Context, State};
-use crate::membership::{Membership, OwnNode};
 
 produces!(super::Flows: Settings, Turn);
 
 /// For all nodes together.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_CONCURRENT_NODES: usize = 64;
-
-/// The part of the configuration that a listing needs.
-#[derive(Clone, Copy, Debug, Default)]
-struct Settings {
-    port: u16,
-    is_static: bool,
-}
 
 /// Held during a listing, so that the limit of its size also limits the memory.
 #[derive(Clone, Default)]
@@ -64,10 +59,13 @@ pub(super) fn start(context: &mut Context) {
     };
     context.state.output().send_replace(settings);
     context.spawn(server::run(context.state.clone(), settings.port));
+    context.spawn_endless(refused_clients::run(context.state.clone()));
 }
 
 pub(super) fn router() -> Router<State> {
-    Router::new().route("/cluster/flows", get(get_flows))
+    Router::new()
+        .route("/cluster/flows", get(get_flows))
+        .route("/cluster/answers", get(questions::respond))
 }
 
 async fn get_flows(extract::State(state): extract::State<State>, Query(filter): Query) -> Response {
@@ -78,7 +76,7 @@ async fn get_flows(extract::State(state): extract::State<State>, Query(filter): 
 pub(super) async fn listing(state: &State, filter: &Filter) -> Listing {
     let turn = state.shared::<Turn>();
     let _turn = turn.0.lock().await;
-    let period = Period::around(filter);
+    let period = Request::around(filter);
     let (mut reports, missing) = ask_peers(state, period).await;
     reports.extend(own_report::collect(state, period).await);
     let filter = filter.clone();
@@ -90,15 +88,9 @@ pub(super) async fn listing(state: &State, filter: &Filter) -> Listing {
     spawn_blocking(merge).await.unwrap_or_default()
 }
 
-async fn ask_peers(state: &State, period: Period) -> (Vec<NodeReport>, Vec<MissingNode>) {
-    let settings = *state.watch::<Settings>().borrow();
-    let membership = Arc::new(state.watch::<Membership>().borrow().clone());
-    let key = state.shared::<OwnNode>().key.borrow().clone();
-    let client = Arc::new(Client::new(
-        key.as_ref(),
-        Arc::clone(&membership),
-        settings.port,
-    ));
+async fn ask_peers(state: &State, period: Request) -> (Vec<NodeReport>, Vec<MissingNode>) {
+    let client = Arc::new(Client::new(state));
+    let membership = &client.membership;
     let deadline = Instant::now() + TIMEOUT;
     let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_NODES));
     let mut requests = JoinSet::new();
@@ -124,14 +116,13 @@ async fn ask_peers(state: &State, period: Period) -> (Vec<NodeReport>, Vec<Missi
     let mut results = requests.join_all().await;
     results.extend(rejected.chain(unknown));
     results.sort_by(|(a, _), (b, _)| a.cmp(b));
-    let static_key = key.filter(|_| settings.is_static).map(|key| key.public());
     let (mut reports, mut missing) = (Vec::new(), Vec::new());
     for (name, result) in results {
         match result {
             Ok(report) => reports.push(report),
             Err(failure) => missing.push(MissingNode {
                 node: printable_name(&name).into(),
-                cause: failure.explain(settings.port, static_key),
+                cause: client.explain(&failure),
             }),
         }
     }

@@ -38,7 +38,7 @@ produces!(super::Flows: Health);
 /// What the kernel has reported since the previous batch.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
-    /// In the order of their times.
+    /// In the order of their times, except that answers are last.
     pub sightings: Vec<Sighting>,
     /// Refused packets above a rate limit.
     pub suppressed: u64,

@@ -13,12 +13,15 @@ mod containers;
 mod kernel;
 mod naming;
 mod nodes;
+mod open;
 mod page;
 mod recorder;
 mod records;
 mod routes;
 mod service_names;
 mod stored;
+mod surroundings;
+mod turnover;
 
 use axum::Router;
 use model::config::{Config, MembershipKind};
@@ -51,6 +54,7 @@ impl Feature for Flows {
         let (config, state) = (context.config.clone(), context.state.clone());
         start_records(context);
         cluster::start(context);
+        context.spawn_endless(turnover::run(state.clone()));
         let (inbox, services) = (Inbox::default(), ServiceNames::default());
         let recorder = Recorder::new(&config, &state, inbox.clone(), services.clone());
         kernel::start(context, move |batch| inbox.push(batch))?;
@@ -94,6 +98,7 @@ impl Feature for Flows {
         routes::router()
             .merge(cluster::router())
             .merge(page::router())
+            .merge(surroundings::router())
     }
 
     fn cleanup(&self, _: &Config, cleanup: &mut Cleanup) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use flows::{End, Flow, Outcome, Service, Sighting, Verdict};
 use jiff::Timestamp;
 use model::config::Config;
+use policy::Protocol;
 use policy::isolation::NO_COMMON_NETWORK;
 use tokio::time::timeout;
 
@@ -34,7 +35,7 @@ impl Naming {
         }
     }
 
-    /// One flow for each sighting of a connection. Services have no names yet.
+    /// One flow for each sighting of a connection. Services have no names yet, and the flow for an answer has the count 0.
     pub async fn flows(&mut self, sightings: Arc<[Sighting]>) -> Vec<Flow> {
         let mut explanations = self.explain(&sightings).await.into_iter();
         self.nodes.update();
@@ -78,6 +79,26 @@ impl Naming {
         flows.into_iter().filter_map(with_lease).collect()
     }
 
+    /// Whether a policy has refused a pod of another node that this one does not watch.
+    pub fn lacks_remote_client(
+        &self,
+        Flow {
+            client,
+            verdict,
+            reason,
+            ..
+        }: &Flow,
+    ) -> bool {
+        *verdict == Verdict::Refused
+            && reason.guard.is_none()
+            && client.pod.is_none()
+            && !client.is_node
+            && client
+                .node
+                .as_ref()
+                .is_some_and(|node| !self.nodes.is_own(node))
+    }
+
     async fn explain(&self, sightings: &Arc<[Sighting]>) -> Vec<Explanation> {
         let Some(policies) = &self.policies else {
             return Vec::new();
@@ -91,9 +112,10 @@ impl Naming {
             client,
             server,
             mut reason,
+            ..
         } = explanation;
         let verdict = match sighting.outcome {
-            Outcome::Allowed => Verdict::Allowed,
+            Outcome::Allowed | Outcome::Accepted => Verdict::Allowed,
             Outcome::Policy => Verdict::Refused,
             Outcome::Guard(name) => {
                 reason.guard = Some(name.into());
@@ -113,7 +135,13 @@ impl Naming {
             masqueraded_by: None,
             verdict,
             reason,
-            count: sighting.count,
+            unanswered: sighting.outcome == Outcome::Allowed
+                && sighting.protocol == Protocol::Tcp.number(),
+            count: if sighting.outcome == Outcome::Accepted {
+                0
+            } else {
+                sighting.count
+            },
             first: sighting.time,
             last: sighting.time,
         }

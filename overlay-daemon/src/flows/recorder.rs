@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use flows::{End, Filter, Listing, Tenancy};
+use flows::{End, Filter, Flow, Listing, Sighting, Tenancy};
 use jiff::Timestamp;
 use model::config::Config;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -17,7 +17,7 @@ use super::service_names::ServiceNames;
 use crate::core::State;
 use crate::core::produces;
 
-produces!(super::Flows: PodsRequest);
+produces!(super::Flows: Request, Unnamed);
 
 /// Further sightings are lost while the recorder is busy.
 const MAX_WAITING: usize = 8192;
@@ -63,12 +63,26 @@ pub(super) async fn tenancies(state: &State) -> Vec<Tenancy> {
 async fn leased_pods(state: &State) -> Vec<(End, Timestamp)> {
     let (request, reply) = oneshot::channel();
     // Without a recorder, the request is dropped, which ends the wait.
-    let _ = state.queue().send(PodsRequest(request)).await;
+    let _ = state.queue().send(Request::Pods(request)).await;
+    reply.await.unwrap_or_default()
+}
+
+/// The flows for these sightings, which are not recorded.
+pub(super) async fn name(state: &State, sightings: Vec<Sighting>) -> Vec<Flow> {
+    let (request, reply) = oneshot::channel();
+    let _ = state.queue().send(Request::Names(sightings, request)).await;
     reply.await.unwrap_or_default()
 }
 
 #[derive(Debug)]
-struct PodsRequest(oneshot::Sender<Vec<(End, Timestamp)>>);
+enum Request {
+    Pods(oneshot::Sender<Vec<(End, Timestamp)>>),
+    Names(Vec<Sighting>, oneshot::Sender<Vec<Flow>>),
+}
+
+/// A refusal whose client only another node knows. The receiver records it.
+#[derive(Debug)]
+pub(super) struct Unnamed(pub Box<Flow>);
 
 /// What the kernel has reported and the recorder has not taken yet. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -100,7 +114,8 @@ pub(super) struct Recorder {
     services: ServiceNames,
     records: SharedRecords,
     health: watch::Receiver<Health>,
-    requests: mpsc::Receiver<PodsRequest>,
+    requests: mpsc::Receiver<Request>,
+    unnamed: mpsc::Sender<Unnamed>,
 }
 
 impl Recorder {
@@ -112,6 +127,7 @@ impl Recorder {
             records: state.shared(),
             health: state.watch(),
             requests: state.open_queue(MAX_QUEUED_REQUESTS),
+            unnamed: state.queue(),
         }
     }
 
@@ -123,10 +139,29 @@ impl Recorder {
                     sleep(PAUSE).await;
                 }
                 Ok(()) = self.health.changed() => self.follow_health(),
-                Some(PodsRequest(reply)) = self.requests.recv() => {
-                    let _ = reply.send(self.naming.local_pods().await);
-                }
+                Some(request) = self.requests.recv() => self.answer(request).await,
             }
+        }
+    }
+
+    async fn answer(&mut self, request: Request) {
+        match request {
+            Request::Pods(reply) => _ = reply.send(self.naming.local_pods().await),
+            Request::Names(sightings, reply) => {
+                let mut flows = Vec::new();
+                for part in sightings.chunks(MAX_EXPLAINED) {
+                    flows.extend(self.naming.flows(part.into()).await);
+                }
+                flows.iter_mut().for_each(|flow| self.name_service(flow));
+                let _ = reply.send(flows);
+            }
+        }
+    }
+
+    fn name_service(&self, flow: &mut Flow) {
+        let name = self.services.name(flow);
+        if let Some(service) = &mut flow.service {
+            service.name = name;
         }
     }
 
@@ -137,16 +172,19 @@ impl Recorder {
             // Under this lock, a flow either gets the name of its Service, or is in the history when the list of Services arrives.
             let mut records = self.records.lock();
             for mut flow in flows {
-                let name = self.services.name(&flow);
-                if let Some(service) = &mut flow.service {
-                    service.name = name;
+                self.name_service(&mut flow);
+                if self.naming.lacks_remote_client(&flow)
+                    && let Ok(place) = self.unnamed.try_reserve()
+                {
+                    place.send(Unnamed(Box::new(flow)));
+                } else {
+                    records.record(flow);
                 }
-                records.record(flow);
             }
         }
         let mut records = self.records.lock();
         records.suppressed = records.suppressed.saturating_add(batch.suppressed);
-        records.lost = records.lost.saturating_add(batch.lost);
+        records.lose(batch.lost);
     }
 
     fn follow_health(&mut self) {

@@ -1,13 +1,17 @@
 //! What this node has recorded, and how complete it is.
 
+use std::collections::HashSet;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use flows::{Coverage, Filter, Flow, Gap, History, Verdict};
+use flows::{Coverage, Departure, Filter, Flow, Gap, History, Verdict};
 use jiff::Timestamp;
+use model::Guard;
 use model::config::Config;
 
 /// Further gaps are joined with the oldest one.
 const MAX_GAPS: usize = 32;
+const MAX_DEPARTURES: usize = 32;
 
 /// Clones share the records.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +36,13 @@ pub(super) struct Records {
     pub allowed: u64,
     pub refused: u64,
     pub suppressed: u64,
-    pub lost: u64,
+    /// Increases with each change that is worth storing.
+    pub revision: u64,
+    lost: u64,
+    last_omission: Option<Timestamp>,
+    departures: Vec<Departure>,
+    /// The addresses of the nodes that have just appeared.
+    newcomers: HashSet<IpAddr>,
     node: Arc<str>,
     has_allowed: bool,
     since: Timestamp,
@@ -58,16 +68,56 @@ impl Records {
         self.history = history;
         (self.suppressed, self.lost) = (stored.suppressed, stored.lost);
         (self.since, self.evicted) = (stored.since, stored.evicted);
+        (self.last_omission, self.departures) = (stored.last_omission, stored.departures);
         stored.gaps.into_iter().for_each(|gap| self.add_gap(gap));
         self.interrupted = Some(stored.until);
     }
 
     pub fn record(&mut self, flow: Flow) {
+        if is_too_early(&flow, &self.newcomers) {
+            return;
+        }
+        self.revision += 1;
+        if flow.count == 0 {
+            return self.history.accept(&flow);
+        }
         match flow.verdict {
             Verdict::Allowed => self.allowed += flow.count,
             Verdict::Refused => self.refused += flow.count,
         }
+        let evicted = self.history.evicted();
         self.history.record(flow);
+        if self.history.evicted() > evicted {
+            self.last_omission = Some(Timestamp::now());
+        }
+    }
+
+    pub fn lose(&mut self, count: u64) {
+        if count > 0 {
+            (self.lost, self.last_omission) =
+                (self.lost.saturating_add(count), Some(Timestamp::now()));
+        }
+    }
+
+    /// Replaces the newcomers, and forgets what the guards have dropped before they knew them.
+    pub fn welcome(&mut self, newcomers: HashSet<IpAddr>) {
+        self.history.discard(|flow| is_too_early(flow, &newcomers));
+        self.newcomers = newcomers;
+    }
+
+    pub fn add_departure(&mut self, node: &str) {
+        if self.has_allowed {
+            self.departures.retain(|earlier| *earlier.node != *node);
+            self.departures.insert(
+                0,
+                Departure {
+                    node: node.into(),
+                    time: Timestamp::now(),
+                },
+            );
+            self.departures.truncate(MAX_DEPARTURES);
+            self.revision += 1;
+        }
     }
 
     /// Begins a gap, unless one is open.
@@ -102,6 +152,16 @@ impl Records {
             suppressed: self.suppressed,
             lost: self.lost,
             evicted: self.evicted.saturating_add(self.history.evicted()),
+            last_omission: self.last_omission,
+            departures: self.departures.clone(),
+            ..Coverage::default()
         }
     }
+}
+
+fn is_too_early(flow: &Flow, newcomers: &HashSet<IpAddr>) -> bool {
+    let is_of_source = [Guard::VxlanSource, Guard::UplinkSource]
+        .iter()
+        .any(|guard| flow.reason.guard.as_deref() == Some(guard.name()));
+    is_of_source && newcomers.contains(&flow.client.address)
 }

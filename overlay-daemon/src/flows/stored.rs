@@ -90,10 +90,7 @@ impl HistoryFile {
         let (mut interval, mut written) = (ticks::every(WRITE_INTERVAL), 0);
         loop {
             interval.tick().await;
-            let recorded = {
-                let records = self.records.lock();
-                records.allowed + records.refused
-            };
+            let recorded = self.records.lock().revision;
             if std::mem::replace(&mut written, recorded) != recorded {
                 self.write().await;
             }

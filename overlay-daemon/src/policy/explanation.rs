@@ -22,6 +22,8 @@ pub struct Explanation {
     pub server: Owner,
     /// Empty if no policy applies, or if the rules contradict the outcome because they have changed since.
     pub reason: Reason,
+    /// Whether the client and the server are admitted pods or containers of this node.
+    pub are_admitted: [bool; 2],
 }
 
 /// Who had an address at some time.
@@ -42,7 +44,7 @@ pub(super) fn reason(rules: &RuleSet, sighting: &Sighting) -> Reason {
     let is_confirmed = match sighting.outcome {
         Outcome::Allowed => decision.is_allowed(),
         Outcome::Policy => !decision.is_allowed(),
-        Outcome::Guard(_) => false,
+        Outcome::Accepted | Outcome::Guard(_) => false,
     };
     if is_confirmed {
         Reason::from(&decision)

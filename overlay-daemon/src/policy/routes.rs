@@ -6,6 +6,7 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router, extract};
 use flows::{Objects, Pod};
+use k8s_client::Resource;
 use model::socket::policy::Description;
 
 use super::enforcer::Enforcer;
@@ -72,7 +73,7 @@ async fn pods(extract::State(state): extract::State<State>) -> Result<Json<Vec<P
     enforcer(&state).ok_or_else(not_enforced)?;
     let client = kube::existing_client(&state).ok_or_else(not_listed)?;
     let mut pods = Vec::new();
-    let listed = client.list(|key, object: ApiPod| {
+    let listed = client.list(ApiPod::KIND, |key, object: ApiPod| {
         if let Object::Pod { pod, workload, .. } = object.convert(&key, "")
             && !pod.is_host_network
         {

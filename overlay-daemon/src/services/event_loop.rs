@@ -63,7 +63,7 @@ pub(super) fn start(
     let table = state
         .shared::<Monitor>()
         .manage(SERVICES_TABLE, move || notify.notify_one())?;
-    let mut compiler = config.service_compiler();
+    let mut compiler = config.service_settings().compiler();
     compiler.prefer_owners(conflicts.owners.clone());
     *state.shared::<SharedCompiler>().lock() = compiler;
     let event_loop = EventLoop {

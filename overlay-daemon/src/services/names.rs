@@ -20,7 +20,7 @@ pub fn stored_service_names(config: &Config, address: IpAddr) -> ServiceNames {
     let stored = journals(config)
         .or_else(|| FormerCopy::load(config))
         .unwrap_or_default();
-    let mut compiler = config.service_compiler();
+    let mut compiler = config.service_settings().compiler();
     *compiler.next_environment_mut() = stored.environment;
     compiler.prefer_owners(
         cache::load(&state_files::PROXY_OWNERS.path(&config.state_dir)).unwrap_or_default(),
@@ -37,7 +37,11 @@ fn journals(config: &Config) -> Option<FormerCopy> {
     let ranges =
         stored_objects::<ApiServiceCidr>(&state_files::SERVICE_CIDRS.path(&config.state_dir))?;
     let services = stored_objects::<ApiService>(&state_files::SERVICES.path(&config.state_dir))?;
-    let mut environment = config.service_compiler().next_environment_mut().clone();
+    let mut environment = config
+        .service_settings()
+        .compiler()
+        .next_environment_mut()
+        .clone();
     environment.service_cidrs = ranges
         .flat_map(|(_, object)| object.into_ranges())
         .collect();

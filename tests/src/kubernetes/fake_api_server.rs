@@ -204,6 +204,22 @@ impl FakeApiServer {
         });
     }
 
+    /// Deletes a Node, and tells the open watches.
+    pub fn delete_node(&self, name: &str) {
+        self.locked(|inner| {
+            let ApiResponse::Nodes(nodes) = &mut inner.response else {
+                return;
+            };
+            let mut node = nodes.remove(name).unwrap_or_default();
+            inner.resource_version += 1;
+            node["metadata"]["resourceVersion"] = inner.resource_version.to_string().into();
+            let event = Bytes::from(format!("{}\n", json!({"type": "DELETED", "object": node})));
+            inner
+                .watches
+                .retain(|watch| watch.send(event.clone()).is_ok());
+        });
+    }
+
     /// The requests since the last [`FakeApiServer::respond_with`].
     pub fn request_counts(&self) -> RequestCounts {
         self.locked(|inner| inner.counts)

@@ -11,7 +11,7 @@ use crate::fixture;
 use crate::refusal::expect_refused;
 use crate::shared_cluster::{TIMEOUT, pod_spec};
 
-const NAMESPACE: &str = "advice";
+pub const NAMESPACE: &str = "advice";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub fn suggested_policies_allow_only_what_was_observed() -> Result {
@@ -67,8 +67,8 @@ pub fn suggested_policies_allow_only_what_was_observed() -> Result {
                 let suggested = heddle(&format!("suggest -n {NAMESPACE}"), "")?;
                 let peers =
                     ["podSelector:", "ipBlock:"].map(|peer| suggested.matches(peer).count());
-                // Three policies, each with DNS, and four peers.
-                ensure!(peers == [10, 1], "{suggested}");
+                // Three policies, each with DNS, four peers, and the nodes.
+                ensure!(peers[0] == 10 && peers[1] > 0, "{suggested}");
                 Ok(suggested)
             })?;
             ensure!(suggested.contains("# Deployment front"), "{suggested}");
@@ -85,7 +85,7 @@ pub fn suggested_policies_allow_only_what_was_observed() -> Result {
     })
 }
 
-fn deployment(name: &str, app: &str, node: &str) -> Value {
+pub fn deployment(name: &str, app: &str, node: &str) -> Value {
     let labels = json!({"app": app, "suite": "advice"});
     let mut spec = pod_spec(json!({}));
     spec["nodeName"] = node.into();
@@ -95,7 +95,7 @@ fn deployment(name: &str, app: &str, node: &str) -> Value {
     })
 }
 
-fn connect(from: &Space, to: (IpAddr, u16)) -> Result {
+pub fn connect(from: &Space, to: (IpAddr, u16)) -> Result {
     let to = SocketAddr::from(to);
     let stream = from.run(|| TcpStream::connect_timeout(&to, CONNECT_TIMEOUT));
     stream.map(drop).with_context(|| to.to_string())

@@ -84,6 +84,19 @@ pub fn names_resolve_on_every_node() -> Result {
     })
 }
 
+/// Fails unless the name of a Service resolves.
+pub fn resolve(from: &Space, service: &str) -> Result {
+    let found = query(
+        from,
+        SocketAddr::new(SERVER.parse()?, PORT),
+        &format!("{service}.svc.cluster.local"),
+        A,
+        false,
+    )?;
+    ensure!((found.code, found.answers) == (0, 1), "{found:?}");
+    Ok(())
+}
+
 /// Imports the image of CoreDNS into the node of the server.
 pub fn import_image(cluster: &SharedCluster) -> Result {
     let worker = cluster.kubernetes.worker("n3");

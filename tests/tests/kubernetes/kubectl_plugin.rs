@@ -1,24 +1,20 @@
 //! `kubectl heddle`: the real kubectl finds the plugin in `PATH`, on a machine that has no file of a node.
 use std::io::{self, BufRead, BufReader, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::panic::resume_unwind;
-use std::{fs, thread};
+use std::thread;
 
 use anyhow::{Context, ensure};
 use flows::Listing;
 use lab::kubernetes::API_SERVER_IP;
 use lab::probe::http_request;
-use lab::{Browser, Command, Daemon, Node, Result, find, wait};
+use lab::{Browser, Result, wait};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::fixture;
-use crate::refusal::expect_refused;
-use crate::shared_cluster::{NODES, Pod, SharedCluster, TIMEOUT, conf};
-
-const DIRECTORY: &str = "/run/operator";
-const PLUGIN: &str = "/run/operator/kubectl-heddle";
-const PRIVILEGED_PODS: &str = "pods -n heddle -l app.kubernetes.io/name=heddle-diagnosis";
+use crate::operator::{DIRECTORY, Operator, PRIVILEGED_PODS, contains};
+use crate::shared_cluster::{NODES, SharedCluster, TIMEOUT, conf};
 
 /// The first web pod is the client. A policy isolates the last one, which is on another node.
 pub fn commands_run_on_the_right_nodes() -> Result {
@@ -85,6 +81,41 @@ pub fn commands_run_on_the_right_nodes() -> Result {
         ensure!(!check.stdout.contains("DNS"), "{check:?}");
         ensure!(doctor.stdout.contains("ok   pods"), "{doctor:?}");
         operator.expect_no_privileged_pod()
+    })
+}
+
+pub fn further_commands_and_forms_work() -> Result {
+    fixture::with(|cluster| {
+        let operator = Operator::new(cluster)?;
+        contains(&operator.expect("version", 0)?, " on n1, n2, n3")?;
+        contains(
+            &operator.expect("version --client --context none -o json", 0)?,
+            "\"plugin\"",
+        )?;
+        contains(&operator.expect("events", 0)?, "[n3] ")?;
+        contains(&operator.expect("status --node node/n2", 0)?, "node: n2 ")?;
+        let archive = operator.expect(&format!("report {DIRECTORY} --node ds/web"), 0)?;
+        contains(
+            &cluster
+                .kubectl()
+                .script(&format!("tar -tf {archive}"))
+                .ok()?,
+            "/cluster.json",
+        )?;
+        operator.expect("policy trace deploy/web ds/web", 65)?;
+
+        let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "forms"}, "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}});
+        cluster.with_objects(&[service, closing_policy()], || {
+let pods = cluster.web_pods()?;
+operator.wait_for_refusal(&pods[0], &pods[2], 80)?;
+wait::until(TIMEOUT, "the policy in the trace", || contains(&operator.expect("trace ds/web svc/forms", 1)?, "refused by ingress default/closed"))?;
+for (line, part) in [("flows -A ds/web", "refused"), ("status", "[n1] "), ("doctor", "[n1] ")] {
+let script = format!("PATH={DIRECTORY}:$PATH script -qc 'stty rows 25 cols 70; kubectl heddle {line}' /dev/null");
+let text = cluster.kubectl().script(&script).output()?.stdout;
+ensure!(text.contains(part) && text.lines().all(|line| line.chars().count() <= 70), "{text}");
+}
+Ok(())
+})
     })
 }
 
@@ -254,84 +285,5 @@ fn status_page(operator: &Operator) -> Result {
         let head = format!("{request} HTTP/1.1\r\nHost: {host}");
         contains(&http_request(stream, &head)?, expected)?;
     }
-    Ok(())
-}
-
-/// The machine of the control plane, with the plugin.
-struct Operator<'a> {
-    cluster: &'a SharedCluster,
-    node: &'a Node,
-}
-
-impl<'a> Operator<'a> {
-    fn new(cluster: &'a SharedCluster) -> Result<Self> {
-        let node = cluster.kubernetes.control_plane.node();
-        if !node.run(|| fs::exists(PLUGIN))? {
-            node.run(|| fs::create_dir_all(DIRECTORY))?;
-            node.add_program(&find::heddle()?, PLUGIN)?;
-        }
-        Ok(Self { cluster, node })
-    }
-
-    fn write(&self, name: &str, text: &str) -> Result {
-        Ok(self
-            .node
-            .run(|| fs::write(format!("{DIRECTORY}/{name}"), text))?)
-    }
-
-    fn command(&self, line: &str) -> Command {
-        let script = format!("PATH={DIRECTORY}:$PATH exec kubectl heddle {line}");
-        let mut command = self.cluster.kubectl().script(&script);
-        command.deadline(TIMEOUT);
-        command
-    }
-
-    /// The standard output of a command that has this exit code.
-    fn expect(&self, line: &str, code: i32) -> Result<String> {
-        let output = self.command(line).output()?;
-        ensure!(output.status.code() == Some(code), "{output:?}");
-        Ok(output.stdout)
-    }
-
-    fn start(&self, line: &str) -> Result<Daemon> {
-        let line =
-            format!("env NO_PROXY=* {PLUGIN} --kubeconfig /etc/kubernetes/admin.kubeconfig {line}");
-        Daemon::start(self.node.space(), &line.split(' ').collect::<Vec<_>>())
-    }
-
-    fn wait_for_refusal(&self, client: &Pod, server: &Pod, port: u16) -> Result {
-        let to = SocketAddr::new(server.ip, port);
-        wait::until(TIMEOUT, "recorded refusal", || {
-            expect_refused(&client.space, to)?;
-            let flows = self.expect(&format!("flows --refused -n default --port {port}"), 0)?;
-            contains(&flows, &server.name)
-        })
-    }
-
-    /// Also returns the address and the secret path of the URL.
-    fn start_ui(&self, options: &str) -> Result<(Daemon, String, String)> {
-        let plugin = self.start(&format!("ui {options}"))?;
-        let (address, secret) = wait::until(TIMEOUT, "the URL", || {
-            let log = plugin.log()?;
-            let url = log
-                .strip_prefix("http://")
-                .and_then(|it| it.strip_suffix("/#map\n"));
-            let (address, secret) = url
-                .and_then(|url| url.split_once('/'))
-                .context(log.clone())?;
-            Ok((address.to_owned(), secret.to_owned()))
-        })?;
-        Ok((plugin, address, secret))
-    }
-
-    fn expect_no_privileged_pod(&self) -> Result {
-        let pods = self.cluster.kubectl().list(PRIVILEGED_PODS)?;
-        ensure!(pods.is_empty(), "{pods:?}");
-        Ok(())
-    }
-}
-
-fn contains(text: &str, part: &str) -> Result {
-    ensure!(text.contains(part), "no {part:?} in:\n{text}");
     Ok(())
 }

@@ -8,6 +8,7 @@
     reason = "the cases report measured times and rates"
 )]
 
+mod adoption;
 mod advice;
 mod allocation;
 mod api_server;
@@ -25,6 +26,7 @@ mod kubectl_plugin;
 mod load_balancers;
 mod manifests;
 mod nodes;
+mod operator;
 mod packet_loss;
 mod pod_churn;
 mod rbac;
@@ -124,8 +126,14 @@ fn groups() -> Vec<Group> {
                 advice::suggested_policies_allow_only_what_was_observed,
                 kubectl_plugin::map_in_a_browser_shows_the_refusing_policy: CHROMIUM,
                 kubectl_plugin::access_needs_only_a_kubeconfig_and_the_documented_roles,
+                kubectl_plugin::further_commands_and_forms_work,
                 diagnosis::doctor_reports_faults_of_the_cluster,
             ],
+        },
+        Group {
+            name: "adoption",
+            start: Some(|| SharedCluster::start(Setup::Default)),
+            cases: cases![NEEDS; adoption::suggestions_for_a_running_cluster_break_nothing: COREDNS],
         },
         Group {
             name: "maintenance",

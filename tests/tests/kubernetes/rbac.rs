@@ -21,6 +21,17 @@ pub fn missing_permissions_are_logged() -> Result {
         permissions.retain(|(resource, _)| resource != "services");
         // Without it, the daemon asks for the kind itself at intervals.
         permissions.retain(|(resource, _)| resource != "customresourcedefinitions");
+        // `heddle policy suggest` reports these itself.
+        permissions.retain(|(resource, _)| {
+            ![
+                "deployments",
+                "statefulsets",
+                "daemonsets",
+                "ingresses",
+                "endpointslices",
+            ]
+            .contains(&resource.as_str())
+        });
         ensure!(!permissions.is_empty(), "no permissions in {role}");
         // Without their definition, the daemon does not watch ClusterNetworkPolicies.
         cluster.with_objects(&[cluster_policies::definition()], || {

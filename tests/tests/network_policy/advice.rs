@@ -13,9 +13,9 @@ use super::attempt::Outcome;
 use super::testbed::{Testbed, connect, policy};
 
 const PORTS: [u16; 2] = [80, 81];
-const WOULD_REFUSE: i32 = 1;
+pub const WOULD_REFUSE: i32 = 1;
 const INVALID_INPUT: i32 = 65;
-const INCOMPLETE: i32 = 69;
+pub const INCOMPLETE: i32 = 69;
 
 /// Client, server and port, for each address of the server.
 type Connections = BTreeSet<(String, String, u16, String)>;
@@ -144,12 +144,12 @@ fn name(pod: &Placed) -> String {
     pod.pod.name().to_owned()
 }
 
-fn heddle(testbed: &Testbed, arguments: &str, input: &str) -> Result<Output> {
+pub fn heddle(testbed: &Testbed, arguments: &str, input: &str) -> Result<Output> {
     let mut command = testbed.members[0].heddle(&format!("policy {arguments}"));
     command.stdin(input).output()
 }
 
-fn expect_failure(testbed: &Testbed, input: &str, code: i32, message: &str) -> Result {
+pub fn expect_failure(testbed: &Testbed, input: &str, code: i32, message: &str) -> Result {
     let output = heddle(testbed, "preview -f -", input)?;
     ensure!(
         output.status.code() == Some(code) && output.stderr.contains(message),

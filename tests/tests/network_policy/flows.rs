@@ -80,11 +80,8 @@ pub fn refusals_name_workloads_services_and_nodes() -> Result {
     testbed.expect(&client, &server, 80, Connected)?;
     knock(&far, address, 81)?;
     connect(testbed.members[1].node.space(), (address, 81).into())?;
-    let unnamed = format!(
-        "refused {} default/server 81/TCP ingress default/p",
-        far.addresses[0]
-    );
-    ensure!(wait_for(member, "", &unnamed)?.client.node.as_deref() == Some("n2"));
+    let of_peer = "refused default/far default/server 81/TCP ingress default/p";
+    ensure!(wait_for(member, "", of_peer)?.client.node.as_deref() == Some("n2"));
     let of_node = wait_for(
         member,
         "",

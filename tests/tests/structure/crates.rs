@@ -7,11 +7,12 @@ use lab::find::workspace;
 use crate::{expect_none, modules, tokens, tree};
 
 /// The crates of the product, with the crates of this workspace that each may use.
-const CRATES: [(&str, &str); 19] = [
+const CRATES: [(&str, &str); 23] = [
     ("inet", ""),
+    ("problem", ""),
     ("dbus", ""),
     ("cni", ""),
-    ("netlink", "inet"),
+    ("netlink", "inet problem"),
     ("gossip", ""),
     ("names", "gossip"),
     ("ipam", "cni"),
@@ -23,10 +24,16 @@ const CRATES: [(&str, &str); 19] = [
     ("bgp", "inet"),
     (
         "model",
-        "bgp cni gossip inet ipam names netlink policy services",
+        "bgp cni gossip inet ipam names netlink policy problem services",
     ),
     ("tasks", ""),
-    ("k8s-client", "cni model services tasks"),
+    ("k8s-access", "problem"),
+    ("frontend", "flows inet k8s-access problem"),
+    (
+        "kubectl-plugin",
+        "flows frontend k8s-access problem services",
+    ),
+    ("k8s-client", "cni k8s-access model services tasks"),
     ("controller", "inet k8s-client model services tasks"),
     (
         "overlay-daemon",
@@ -34,12 +41,15 @@ const CRATES: [(&str, &str); 19] = [
     ),
     (
         "heddle",
-        "cni controller flows inet installer ipam k8s-client model netlink overlay-daemon policy services",
+        "cni controller flows frontend inet installer ipam kubectl-heddle model netlink overlay-daemon policy services",
     ),
 ];
 
 /// The crates that may use the asynchronous runtime.
-const ASYNCHRONOUS: [&str; 5] = [
+const ASYNCHRONOUS: [&str; 8] = [
+    "frontend",
+    "k8s-access",
+    "kubectl-plugin",
     "tasks",
     "k8s-client",
     "controller",

@@ -19,7 +19,7 @@ struct Member<'a> {
 
 /// A section for each table of the configuration.
 pub fn sections() -> Result<String> {
-    let source = tree::read_all("model/src", "rs");
+    let source = tree::read_all("model/src", "rs") + &tree::read("services/src/settings.rs");
     let peer = json!({"address": "192.0.2.1", "asn": 1});
     let pool = json!({"name": "", "addresses": []});
     Ok([

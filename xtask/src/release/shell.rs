@@ -53,6 +53,19 @@ impl Shell {
         Ok(String::from_utf8(output.stdout)?)
     }
 
+    /// Writes `NAME.tar.gz` to `output`, with the directory `name` of `work`.
+    pub(super) fn pack(&self, work: &Path, name: &str, output: &Path) -> Result {
+        let file = output.join(format!("{name}.tar"));
+        let mut tar = self.command("tar");
+        tar.args(
+            "--create --sort=name --owner=0 --group=0 --numeric-owner --mode=go=rX".split(' '),
+        );
+        tar.arg(format!("--mtime=@{}", self.time()));
+        tar.arg("--file").arg(&file);
+        self.run(tar.arg("--directory").arg(work).arg(name))?;
+        self.compress(&file)
+    }
+
     /// Replaces a file by `FILE.gz`.
     pub(super) fn compress(&self, file: &Path) -> Result {
         let mut gzip = self.command("gzip");

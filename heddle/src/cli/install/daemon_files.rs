@@ -4,11 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap_complete::Shell;
+use frontend::output::{Failure, Result};
 use installer::NewFile;
 use model::config::new_configuration;
 
 use crate::cli::documents::{completion_script, manual_pages};
-use crate::cli::output::{Failure, Result};
 
 pub const CONFIG: &str = "/etc/heddle/heddle.toml";
 const UNIT_DIRECTORY: &str = "/etc/systemd/system";

@@ -3,10 +3,10 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
+use frontend::output::Result;
 use installer::Options;
 
 use super::daemon_files::{CONFIG, daemon_files};
-use crate::cli::output::Result;
 
 /// The programs of the Debian and RPM packages, which also contain the units.
 const PACKAGED_PROGRAM: &str = "/usr/bin/heddle";

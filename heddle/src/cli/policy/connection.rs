@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use frontend::output::{Failure, Result, exit_code, print, print_error};
 use heddle::services;
 use heddle::trace::service::{self, Client, ClientPort};
 use itertools::Itertools;
@@ -13,7 +14,6 @@ use overlay_daemon::inspect::Origin;
 use policy::{Decision, Direction, Protocol, Rule};
 
 use super::request;
-use crate::cli::output::{Failure, Result, exit_code, print, print_error};
 
 /// In its mode `ipvs`, kube-proxy adds the addresses of all Services to this interface.
 const IPVS_INTERFACE: &str = "kube-ipvs0";

@@ -3,52 +3,60 @@
 use std::net::IpAddr;
 use std::process::ExitCode;
 
-use clap::Args;
 use flows::Suggestion;
-use heddle::manifests;
+use frontend::manifests;
+use frontend::options::Suggest;
+use frontend::output::{Failure, Result, print};
+use itertools::Itertools;
 use model::config::Config;
 
 use super::connection::local_addresses;
 use super::records;
-use crate::cli::output::{Failure, Result, print};
-use crate::cli::period::Period;
 
-#[derive(Debug, Args)]
-pub struct SuggestArgs {
-    /// The namespace of the pods
-    #[arg(short, long)]
-    namespace: String,
-    #[command(flatten)]
-    period: Period,
-}
-
-impl SuggestArgs {
-    pub async fn run(self, config: &Config) -> Result {
-        let namespace = &self.namespace;
-        let objects = records::objects(config).await?;
-        if !objects.has_namespace(namespace) {
-            return Err(Failure::invalid_input(format!(
-                "there is no namespace {namespace:?}: kubectl get namespaces shows the names"
-            )));
-        }
-        let (pods, listing) = records::traffic(config, self.period).await?;
-        let (_, mut dns_caches) = local_addresses()?;
-        dns_caches
-            .retain(|address| !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()));
-        let suggestion = Suggestion::new(namespace, &objects, &pods, &listing, &dns_caches);
-        let problem = suggestion.basis.problems.first();
-        // Applied, the result would only cut the namespace off.
-        if suggestion.flows == 0 {
-            let remedy = problem.map_or("let its workloads run, then try again", String::as_str);
-            return Err(Failure::unavailable(format!(
-                "no allowed connection of the namespace {namespace} has been recorded: {remedy}"
-            )));
-        }
-        print(&manifests::write(namespace, &suggestion)?)?;
-        problem.map_or(Ok(ExitCode::SUCCESS), |problem| {
-            Err(Failure::unavailable(format!(
-                "the suggestion is incomplete: {problem}"
-            )))
-        })
+pub async fn suggest(options: Suggest, config: &Config) -> Result {
+    let objects = records::objects(config).await?;
+    let wanted = options.namespace.filter(|_| !options.all_namespaces);
+    if let Some(namespace) = wanted.as_ref().filter(|name| !objects.has_namespace(name)) {
+        return Err(Failure::invalid_input(format!(
+            "there is no namespace {namespace:?}: kubectl get namespaces shows the names"
+        )));
     }
+    let ((pods, listing), mut surroundings) = tokio::try_join!(
+        records::traffic(config, options.period),
+        records::surroundings(config)
+    )?;
+    (_, surroundings.dns_caches) = local_addresses()?;
+    surroundings
+        .dns_caches
+        .retain(|address| !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()));
+    let (mut files, mut problem) = (Vec::new(), None);
+    let names = objects.namespaces.iter().map(|namespace| &namespace.name);
+    for name in names
+        .filter(|name| wanted.as_ref().is_none_or(|wanted| wanted == *name))
+        .sorted()
+    {
+        let suggestion = Suggestion::new(name, &objects, &pods, &listing, &surroundings);
+        // Without flows, the result would only cut the namespace off.
+        if suggestion.flows > 0 {
+            files.push(manifests::write(name, &suggestion)?);
+        }
+        problem = suggestion.basis.problems.into_iter().next();
+    }
+    if files.is_empty() {
+        let place = wanted.map_or("any namespace".into(), |name| {
+            format!("the namespace {name}")
+        });
+        let remedy = problem
+            .as_deref()
+            .unwrap_or("let its workloads run, then try again");
+        return Err(Failure::unavailable(format!(
+            "no allowed connection of {place} has been recorded: {remedy}"
+        )));
+    }
+    print(&files.join("\n---\n"))?;
+    problem.map_or(Ok(ExitCode::SUCCESS), |problem| {
+        Err(Failure::unavailable(format!(
+            "the suggestion is incomplete: {problem}"
+        )))
+    })
 }

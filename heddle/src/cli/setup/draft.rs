@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use frontend::output::{Failure, Result};
 use model::Problem;
 use model::config::{Config, ConfigText, Encryption, PublicAddress};
 use model::host::identity::Identity;
@@ -11,7 +12,6 @@ use toml::Table;
 
 use super::service::Start;
 use crate::cli::Settings;
-use crate::cli::output::{Failure, Result};
 
 pub const PUBLIC_ADDRESS: &str = "public_address";
 pub const AUTOMATIC_ELECTORS: &str = "automatic_electors";

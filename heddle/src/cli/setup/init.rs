@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::process::ExitCode;
 
 use clap::Args;
+use frontend::output::{Failure, Result, print};
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use model::config::{Config, ConfigText, Encryption, MembershipKind, PublicAddress};
@@ -17,7 +18,6 @@ use super::draft::{AUTOMATIC_ELECTORS, Draft};
 use super::service::Start;
 use super::token::Limits;
 use crate::cli::Settings;
-use crate::cli::output::{Failure, Result, print};
 
 /// The second bytes of the candidates in 10.0.0.0/8, without the defaults of podman (10.88) and of Kubernetes (10.96, 10.244).
 const PRIVATE_RANGES: [u8; 11] = [32, 48, 64, 112, 128, 144, 160, 176, 192, 208, 224];

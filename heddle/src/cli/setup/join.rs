@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::process::ExitCode;
 
 use clap::Args;
+use frontend::output::{Failure, Result, print};
 use model::Problem;
 use model::config::{ConfigText, PublicAddress, Secret};
 use overlay_daemon::commands::{Token, find_public_address, request_admission, resolve_reach};
@@ -13,7 +14,6 @@ use overlay_daemon::inspect::keys_in_force;
 use super::draft::{Draft, expect_unchanged, set_public_address};
 use super::service::Start;
 use crate::cli::Settings;
-use crate::cli::output::{Failure, Result, print};
 
 /// The command waits until the node knows this number of peers, if the cluster has them.
 const AWAITED_PEERS: usize = 2;

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use frontend::output::{Failure, Result, print, print_error};
 use hyper::Method;
 use model::config::{Config, ConfigText, MembershipKind};
 use model::host::identity::Identity;
@@ -13,7 +14,6 @@ use tokio::time::sleep;
 
 use super::draft::{AUTOMATIC_ELECTORS, PUBLIC_ADDRESS};
 use super::{ask_daemon, service};
-use crate::cli::output::{Failure, Result, print, print_error};
 use crate::cli::{Settings, electors, removal, status};
 
 /// The time in which the daemon tells its peers.

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use frontend::output::{Failure, Result, print, print_error};
 use heddle::client;
 use hyper::Method;
 use itertools::Itertools;
@@ -15,7 +16,6 @@ use nix::unistd::Pid;
 use tokio::net::UnixStream;
 use tokio::time::sleep;
 
-use crate::cli::output::{Failure, Result, print, print_error};
 use crate::cli::{Settings, install, status};
 
 /// The file that the unit's daemon reads.

@@ -3,13 +3,13 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use frontend::output::{Failure, Format, Result, print, table};
 use hyper::Method;
 use model::config::Config;
 use model::socket::tokens::ListedToken;
 use overlay_daemon::commands::Token;
 
 use super::ask_daemon;
-use crate::cli::output::{Failure, Format, Result, print, table};
 
 const DAY: u32 = 86_400;
 const UNITS: [(char, u32); 4] = [('d', DAY), ('h', 3600), ('m', 60), ('s', 1)];

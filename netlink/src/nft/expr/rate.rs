@@ -9,23 +9,37 @@ use super::{
     Expr, Field, Op, Step, TRANSPORT_HEADER, attribute, compare, compared, load_meta, mask, payload,
 };
 
+/// Byte 13 of the header (RFC 9293, section 3.1).
+const SYN: u8 = 0x02;
+const ACK: u8 = 0x10;
+
 impl Expr {
     /// `tcp dport PORT tcp flags & (syn | ack) == syn`: matches the first packet of a connection.
     pub fn new_tcp_connection(port: u16) -> Self {
-        /// `IPPROTO_TCP`.
-        const TCP: u8 = 6;
-        /// Byte 13 of the header (RFC 9293, section 3.1).
-        const SYN: u8 = 0x02;
-        const ACK: u8 = 0x10;
-        Self(vec![
+        Self::handshake(
+            Self(vec![
+                payload(TRANSPORT_HEADER, 2, 2),
+                compare(port.to_be_bytes().to_vec()),
+            ]),
+            SYN,
+        )
+    }
+
+    /// `tcp flags & (syn | ack) == syn | ack`.
+    pub fn accepted_tcp_connection() -> Self {
+        Self::handshake(Self(Vec::new()), SYN | ACK)
+    }
+
+    fn handshake(ports: Self, flags: u8) -> Self {
+        let tcp = Self(vec![
             load_meta(MetaKey::L4Proto),
-            compare(vec![TCP]),
-            payload(TRANSPORT_HEADER, 2, 2),
-            compare(port.to_be_bytes().to_vec()),
+            compare(vec![inet::Protocol::Tcp.number()]),
+        ]);
+        tcp.then(ports).then(Self(vec![
             payload(TRANSPORT_HEADER, 13, 1),
             mask(vec![SYN | ACK]),
-            compare(vec![SYN]),
-        ])
+            compare(vec![flags]),
+        ]))
     }
 
     /// `meta skuid != 0`: matches packets of processes on this host that do not run as root.

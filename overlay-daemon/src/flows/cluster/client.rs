@@ -2,21 +2,22 @@
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::time::Duration;
 
-use ::flows::NodeReport;
+use ::flows::{Answer, NodeReport, Question};
 use gossip::{PrivateKey, PublicKey};
 use jiff::{SignedDuration, Timestamp};
 use model::{Node, same_family};
 use tokio::io::BufStream;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
+use tokio_rustls::client::TlsStream;
 
 use super::failure::Failure;
-use super::messages::{self, Greeting, Period, Quota};
+use super::messages::{self, Greeting, Quota, Request};
 use super::tls;
-use crate::membership::Membership;
+use crate::core::State;
+use crate::membership::{Membership, OwnNode};
 
 /// For each address. It includes one retransmission.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,34 +25,88 @@ const GREETING_TIMEOUT: Duration = Duration::from_secs(8);
 /// For the responses of all nodes: about 150,000 flows.
 const MAX_BYTES: usize = 128 << 20;
 
+type Stream = BufStream<TlsStream<TcpStream>>;
+
+/// The part of the configuration that a listing needs.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Settings {
+    pub port: u16,
+    pub is_static: bool,
+}
+
 /// The requests of one listing.
 #[derive(Debug)]
 pub(super) struct Client {
     key: Option<PrivateKey>,
-    membership: Arc<Membership>,
+    pub membership: Membership,
     port: u16,
+    is_static: bool,
     quota: Quota,
 }
 
 impl Client {
-    pub fn new(key: Option<&PrivateKey>, membership: Arc<Membership>, port: u16) -> Self {
+    pub fn new(state: &State) -> Self {
+        let Settings { port, is_static } = *state.watch().borrow();
         Self {
-            key: key.cloned(),
-            membership,
+            key: state.shared::<OwnNode>().key.borrow().clone(),
+            membership: state.watch::<Membership>().borrow().clone(),
             port,
+            is_static,
             quota: Quota::new(MAX_BYTES),
         }
     }
 
-    /// The period and the result are by the clock of this node.
-    pub async fn ask(&self, node: &Node, period: Period) -> Result<NodeReport, Failure> {
+    /// Cause and remedy.
+    pub fn explain(&self, failure: &Failure) -> String {
+        failure.explain(
+            self.port,
+            self.key
+                .as_ref()
+                .filter(|_| self.is_static)
+                .map(PrivateKey::public),
+        )
+    }
+
+    /// The request and the result are by the clock of this node.
+    pub async fn ask(&self, node: &Node, request: Request) -> Result<NodeReport, Failure> {
+        let (mut stream, offset) = self.send(node, request).await?;
+        let mut report = messages::receive_report(&mut stream, &self.quota)
+            .await
+            .map_err(Failure::Exchange)?;
+        report.shift(-offset);
+        report.coverage.node = node.name.as_str().into();
+        Ok(report)
+    }
+
+    pub async fn consult(&self, node: &Node, question: Question) -> Result<Answer, Failure> {
+        let (mut stream, _) = self
+            .send(
+                node,
+                Request {
+                    question: Some(question),
+                    ..Request::without_flows()
+                },
+            )
+            .await?;
+        let answer = messages::receive(&mut stream)
+            .await
+            .map_err(Failure::Exchange)?;
+        Ok(serde_json::from_value(answer)
+            .unwrap_or_else(|_| Answer::Unknown("it runs an older release".into())))
+    }
+
+    /// Also returns the offset of the node's clock.
+    async fn send(
+        &self,
+        node: &Node,
+        request: Request,
+    ) -> Result<(Stream, SignedDuration), Failure> {
         let own = self.key.as_ref().ok_or(Failure::NoOwnKey)?;
         let peer = self.membership.keys.get(&node.name).ok_or(Failure::NoKey)?;
         let stream = self.connect(node).await.map_err(Failure::Connect)?;
-        let report = self.exchange(stream, own, *peer, period).await;
-        let mut report = report.map_err(Failure::Exchange)?;
-        report.coverage.node = node.name.as_str().into();
-        Ok(report)
+        Self::begin(stream, own, *peer, request)
+            .await
+            .map_err(Failure::Exchange)
     }
 
     /// The overlay comes first, because firewalls between the nodes let it pass. The underlay also works while the overlay is broken.
@@ -76,13 +131,12 @@ impl Client {
         Err(failure.unwrap_or_else(|| io::Error::other("the node has no address")))
     }
 
-    async fn exchange(
-        &self,
+    async fn begin(
         stream: TcpStream,
         own: &PrivateKey,
         peer: PublicKey,
-        period: Period,
-    ) -> io::Result<NodeReport> {
+        request: Request,
+    ) -> io::Result<(Stream, SignedDuration)> {
         let connector = tls::connector(own, peer).map_err(io::Error::other)?;
         let before = Timestamp::now();
         let greeting = async {
@@ -93,10 +147,8 @@ impl Client {
         };
         let (mut stream, greeting) = timeout(GREETING_TIMEOUT, greeting).await??;
         let offset = clock_offset(before, greeting.time, Timestamp::now());
-        messages::send(&mut stream, &period.shifted(offset)).await?;
-        let mut report = messages::receive_report(&mut stream, &self.quota).await?;
-        report.shift(-offset);
-        Ok(report)
+        messages::send(&mut stream, &request.shifted(offset)).await?;
+        Ok((stream, offset))
     }
 }
 

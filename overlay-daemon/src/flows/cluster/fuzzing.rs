@@ -3,12 +3,12 @@
 use futures_util::FutureExt;
 use jiff::SignedDuration;
 
-use super::messages::{self, Greeting, Period, Quota};
+use super::messages::{self, Greeting, Quota, Request};
 
 /// Any message. An accepted response can be merged with that of another node, whatever its times and counts are.
 pub fn flow_report(bytes: &[u8]) {
     let _ = messages::receive::<Greeting>(&mut &*bytes).now_or_never();
-    let _ = messages::receive::<Period>(&mut &*bytes).now_or_never();
+    let _ = messages::receive::<Request>(&mut &*bytes).now_or_never();
     let report = messages::receive_report(&mut &*bytes, &Quota::new(usize::MAX)).now_or_never();
     if let Some(Ok(report)) = report {
         let mut other = report.clone();

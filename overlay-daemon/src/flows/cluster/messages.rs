@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use ::flows::{CLOCK_TOLERANCE, Coverage, Filter, Flow, NodeReport, Tenancy};
+use ::flows::{CLOCK_TOLERANCE, Coverage, Filter, Flow, NodeReport, Question, Tenancy};
 use jiff::{SignedDuration, Timestamp};
 use model::Interner;
 use serde::de::DeserializeOwned;
@@ -20,13 +20,26 @@ pub(super) struct Greeting {
 }
 
 /// The request, by the clock of the node that is asked.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Period {
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Request {
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
+    /// Asks for the open connections too. 8ead46c2 ignores this field and the next.
+    #[serde(default)]
+    pub open: bool,
+    /// The response is then an [`Answer`](::flows::Answer).
+    pub question: Option<Question>,
 }
 
-impl Period {
+impl Request {
+    /// For the pods of a node.
+    pub fn without_flows() -> Self {
+        Self {
+            since: Some(Timestamp::MAX),
+            ..Self::default()
+        }
+    }
+
     /// It contains the rows of both nodes for each connection that the filter may match.
     pub fn around(filter: &Filter) -> Self {
         Self {
@@ -36,13 +49,19 @@ impl Period {
             until: filter
                 .until
                 .map(|time| ::flows::shifted(time, CLOCK_TOLERANCE)),
+            open: filter.open,
+            question: None,
         }
     }
 
     pub fn shifted(self, offset: SignedDuration) -> Self {
         let [since, until] =
             [self.since, self.until].map(|time| Some(::flows::shifted(time?, offset)));
-        Self { since, until }
+        Self {
+            since,
+            until,
+            ..self
+        }
     }
 }
 
@@ -52,6 +71,7 @@ impl Period {
 enum Part {
     Tenancy(Tenancy),
     Flow(Flow),
+    Open(Flow),
     /// The last one, without which the response is incomplete.
     Coverage(Coverage),
 }
@@ -103,6 +123,9 @@ pub(super) async fn send_report(
     for flow in report.flows {
         write_line(stream, &Part::Flow(flow)).await?;
     }
+    for flow in report.open {
+        write_line(stream, &Part::Open(flow)).await?;
+    }
     send(stream, &Part::Coverage(report.coverage)).await
 }
 
@@ -125,8 +148,16 @@ pub(super) async fn receive_report(
     stream: &mut (impl AsyncBufRead + Unpin),
     quota: &Quota,
 ) -> io::Result<NodeReport> {
-    let (mut flows, mut tenancies) = (Vec::new(), Vec::new());
+    let (mut flows, mut open, mut tenancies) = (Vec::new(), Vec::new(), Vec::new());
     let mut pods = Interner::default();
+    let mut shared = |mut flow: Flow| {
+        flow.client
+            .pod
+            .iter_mut()
+            .chain(&mut flow.server.pod)
+            .for_each(|pod| pods.share(pod));
+        flow
+    };
     let mut loan = Loan { quota, bytes: 0 };
     loop {
         let line = read_line(stream).await?;
@@ -134,16 +165,14 @@ pub(super) async fn receive_report(
         loan.bytes += line.len();
         match decode(&line)? {
             Part::Tenancy(tenancy) => tenancies.push(tenancy),
-            Part::Flow(mut flow) => {
-                let ends = flow.client.pod.iter_mut().chain(&mut flow.server.pod);
-                ends.for_each(|pod| pods.share(pod));
-                flows.push(flow);
-            }
+            Part::Flow(flow) => flows.push(shared(flow)),
+            Part::Open(flow) => open.push(shared(flow)),
             Part::Coverage(coverage) => {
                 loan.bytes = 0;
                 return Ok(NodeReport {
                     coverage,
                     flows,
+                    open,
                     tenancies,
                 });
             }

@@ -18,8 +18,8 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tracing::debug;
 
-use super::messages::{self, Greeting};
-use super::{own_report, tls};
+use super::messages::{self, Greeting, Request};
+use super::{own_answer, own_report, tls};
 use crate::core::State;
 use crate::core::ports::Binding;
 use crate::membership::{Membership, OwnNode};
@@ -132,8 +132,11 @@ async fn respond(stream: TlsStream<TcpStream>, state: State) -> io::Result<()> {
         },
     )
     .await?;
-    let period = messages::receive(&mut stream).await?;
-    match own_report::collect(&state, period).await {
+    let request: Request = messages::receive(&mut stream).await?;
+    if let Some(question) = request.question {
+        return messages::send(&mut stream, &own_answer::of(&state, question).await).await;
+    }
+    match own_report::collect(&state, request).await {
         Some(report) => messages::send_report(&mut stream, report).await,
         None => Ok(()),
     }

@@ -13,7 +13,7 @@ use netlink::nft::Table;
 use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
 
 use super::FLOWS_TABLE;
-use super::table::{DIRECT, TRANSLATED};
+use super::table::{ACCEPTED, DIRECT, TRANSLATED};
 
 /// Packets are combined only within such a period, in milliseconds, because an address may pass to another pod while they are queued.
 const PERIOD: i64 = 10;
@@ -59,6 +59,7 @@ impl Rule {
     fn with_prefix(wanted: &[u8]) -> Option<Self> {
         let fixed = [
             (DIRECT, Outcome::Allowed, None),
+            (ACCEPTED, Outcome::Accepted, None),
             (TRANSLATED, Outcome::Allowed, Some(FLOWS_TABLE)),
             (POLICY_LOG_PREFIX, Outcome::Policy, Some(POLICY_TABLE)),
         ];
@@ -89,13 +90,17 @@ impl Collector {
     }
 
     pub fn add(&mut self, packet: &Packet) {
-        let headers = packet.headers;
+        let mut headers = packet.headers;
         let rule = Rule::with_prefix(packet.prefix);
         let Some(rule) =
             rule.filter(|rule| rule.outcome != Outcome::Allowed || opens_connection(&headers))
         else {
             return;
         };
+        if rule.outcome == Outcome::Accepted {
+            (headers.source, headers.destination, headers.port) =
+                (headers.destination, headers.source, headers.source_port);
+        }
         let time = packet
             .time
             .and_then(|time| Timestamp::UNIX_EPOCH.checked_add(time).ok());
@@ -130,7 +135,9 @@ impl Collector {
         mut self,
         mut original: impl FnMut(Table, &Headers) -> Option<SocketAddr>,
     ) -> Vec<Sighting> {
-        self.entries.sort_by_key(|entry| entry.time);
+        // An answer must follow its attempt, also if only one of them has the time of the kernel.
+        self.entries
+            .sort_by_key(|entry| (entry.rule.outcome == Outcome::Accepted, entry.time));
         let sightings = self.entries.iter().map(
             |Entry {
                  rule,
@@ -174,6 +181,7 @@ mod tests {
             port: Some(80),
             excerpt: Some([number; 16]),
             is_midstream: false,
+            source_port: None,
         };
         Packet {
             prefix: prefix.as_bytes(),

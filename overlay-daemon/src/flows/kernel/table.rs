@@ -1,7 +1,7 @@
 //! The nftables table `inet heddle_flows`, which logs the first packet of each allowed connection from or to a pod of this node.
 //!
 //! A connection ends on the node or leaves it, so it passes exactly one of the two base chains, after destination NAT, the policies and the
-//! guards.
+//! guards. Further chains log the SYN-ACK of TCP, before NAT or IPVS replaces the server's address.
 
 use netlink::nft::{Chain, Expr, Hook, Op, Transaction};
 
@@ -11,6 +11,7 @@ use crate::nft::destinations;
 pub(super) const DIRECT: &str = "allowed";
 pub(super) const TRANSLATED: &str = "translated";
 
+pub(super) const ACCEPTED: &str = "accepted";
 const POSTROUTING: &str = "leaving";
 const INPUT: &str = "arriving";
 const ALLOWED: &str = "log-allowed";
@@ -35,6 +36,26 @@ pub(super) fn fill(transaction: &mut Transaction, bridge: &str, group: u16) {
         (INPUT, Expr::ct_status_unconfirmed().then(from_pods())),
     ] {
         transaction.add_rule(chain, packets.then(Expr::goto(ALLOWED)), None);
+    }
+    for (name, hook) in [
+        ("answer-forwarded", Hook::FORWARD),
+        ("answer-sent", Hook::OUTPUT.shifted(-110)),
+        ("answer-arriving", Hook::LATE_INPUT.shifted(-110)),
+    ] {
+        transaction.add_chain(&Chain {
+            name,
+            hook: Some(hook),
+        });
+        for packets in [from_pods(), Expr::output_interface(bridge, Op::Equal)] {
+            transaction.add_rule(
+                name,
+                Expr::accepted_tcp_connection()
+                    .then(packets)
+                    .then(Expr::log(group, ACCEPTED))
+                    .then(Expr::accept()),
+                None,
+            );
+        }
     }
     let rules = [
         // The reset for a refused packet is the first one of its connection to get here.

@@ -55,7 +55,7 @@ impl KubeNode {
             .status
             .addresses
             .iter()
-            .filter(|entry| model::is_ip_type(&entry.kind));
+            .filter(|entry| ::services::api::is_ip_type(&entry.kind));
         entries.filter_map(|entry| Some((entry.kind.as_str(), entry.address.parse().ok()?)))
     }
 

@@ -45,6 +45,9 @@ impl Inventory {
             client: self.owner(sighting.client, sighting.time, scope),
             server: self.owner(sighting.server, sighting.time, scope),
             reason: explanation::reason(self.rules(), sighting),
+            are_admitted: [sighting.client, sighting.server].map(|address| {
+                self.rules().known.contains(&address) || self.admitted.others().contains(&address)
+            }),
         }
     }
 

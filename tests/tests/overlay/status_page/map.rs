@@ -7,7 +7,7 @@ use lab::{Browser, Result};
 use serde_json::json;
 
 use super::interaction::{expect_legible, tab_to};
-use super::server::{forward, with_server};
+use super::server::{forward, response, with_server};
 use super::{DAEMON_ADDRESS, MALICIOUS_NAMES, with_200_nodes};
 use crate::network_policy::attempt::Outcome;
 use crate::network_policy::testbed::{Testbed, policy};
@@ -79,6 +79,33 @@ pub fn map_of_500_workloads_is_usable_and_interprets_no_name() -> Result {
         let effects = browser.evaluate(effects)?;
         ensure!(effects == json!([false, 0, 1]), "{effects}");
         Ok(())
+    })
+}
+
+/// Its screenshot is that of the manual.
+pub fn shop_is_grouped_and_has_no_probes_or_dns() -> Result {
+    let cluster = lab::overlay::Cluster::fixed("")?;
+    let node = &cluster.members[0].node;
+    let respond = |path: &str| match path {
+        "/cluster/map" => response(
+            "200 OK",
+            "application/json",
+            &super::workloads::shop().to_string(),
+        ),
+        _ => forward(path),
+    };
+    with_server(node, respond, |url| {
+        let mut browser = Browser::open(node, &format!("{url}#map"))?;
+        browser.wait_for_texts(
+            "map-scope",
+            &["8 workloads, 8 connections, 1 refused", "are hidden"],
+        )?;
+        browser.wait_for_texts("map-diagram", &["API server"])?;
+        assert_eq!(browser.evaluate("[...document.querySelectorAll('.namespace')].map(frame => frame.textContent).sort()")?, json!(["ingress", "kube-system", "shop"]));
+        ensure!(browser.evaluate(OVERLAPS)? == 0);
+        browser.screenshot("map-shop")?;
+        browser.click("#map-routine")?;
+        browser.wait_for_texts("map-scope", &["9 workloads, 18 connections"])
     })
 }
 

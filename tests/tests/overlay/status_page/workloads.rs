@@ -35,7 +35,8 @@ pub fn map(added: usize) -> Value {
         gaps: Vec::new(),
         suppressed: 600,
         lost: 0,
-        evicted: 0,
+        open: true,
+        ..Coverage::default()
     };
     json!(Map::of(&Listing {
         flows: flows.chain(added).collect(),
@@ -44,6 +45,57 @@ pub fn map(added: usize) -> Value {
             node: "n3".into(),
             cause: MARKUP.into(),
         }],
+    }))
+}
+
+/// Five workloads with their probes and DNS queries, and what surrounds them.
+pub fn shop() -> Value {
+    let host = |node: Option<&str>, number| End {
+        address: [192, 0, 2, number].into(),
+        is_node: node.is_some(),
+        node: node.map(Into::into),
+        pod: None,
+    };
+    let to = |client: &End, server: &End, port| Flow {
+        port: Some(port),
+        service: None,
+        reason: Reason::default(),
+        last: Timestamp::now(),
+        ..flow(client.clone(), server.clone(), Verdict::Allowed)
+    };
+    let shop = ["web", "cart", "orders", "db", "cache"].map(|name| named("shop", name));
+    let ([web, cart, orders, db, cache], dns, proxy) = (
+        &shop,
+        named("kube-system", "coredns"),
+        named("ingress", "traefik"),
+    );
+    let api = Service {
+        address: [10, 96, 0, 1].into(),
+        port: 443,
+        name: Some("default/kubernetes".into()),
+    };
+    let mut flows = vec![
+        to(&proxy, web, 8080),
+        to(web, cart, 7070),
+        to(web, orders, 7071),
+        to(cart, cache, 6379),
+        to(orders, db, 5432),
+        Flow {
+            verdict: Verdict::Refused,
+            ..to(web, db, 5432)
+        },
+    ];
+    flows.extend([(&dns, 1), (&proxy, 2)].map(|(client, number)| Flow {
+        service: Some(api.clone()),
+        ..to(client, &host(None, number), 6443)
+    }));
+    flows.extend(
+        shop.iter()
+            .flat_map(|pod| [to(&host(Some("n1"), 11), pod, 8081), to(pod, &dns, 53)]),
+    );
+    json!(Map::of(&Listing {
+        flows,
+        ..Listing::default()
     }))
 }
 
@@ -104,6 +156,7 @@ fn flow(client: End, server: End, verdict: Verdict) -> Flow {
             name: Some(MARKUP.into()),
         }),
         masqueraded_by: None,
+        unanswered: false,
         verdict,
         reason: Reason {
             egress: vec!["ClusterNetworkPolicy/out".into()],

@@ -2,26 +2,33 @@
 const MAX_GRAPH_BOXES = 30, MAX_GRAPH_ARROWS = 48;
 /** Texts are not legible at a smaller scale. */
 const MIN_SCALE = 0.8;
-const BOX_SIZE = [148, 42], LABEL_SIZE = [76, 20], MARGIN = 6, ARROWHEAD = 9;
+const BOX_SIZE = [148, 42], LABEL_SIZE = [76, 20], MARGIN = 26, ARROWHEAD = 9;
 /** The space between layers, and between the slots of a layer. */
 const MIN_GAP = 30, MAX_GAP = 110, PADDING = 8;
 /** The index of the coordinate in which the layers follow each other. */
 const RIGHTWARDS = 0, DOWNWARDS = 1;
 
 /** Null if the diagram is too large for a graph of this width. */
-function graph(diagram, width, selected) {
+function graph(diagram, width, selected, hasLanes = true) {
   if (diagram.boxes.length > MAX_GRAPH_BOXES || diagram.arrows.length > MAX_GRAPH_ARROWS) return null;
-  const { layers, routes } = layered(diagram);
+  const { layers, routes } = layered(diagram, hasLanes);
   const needed = along => arrange(layers, along, width)[0];
   const along = needed(RIGHTWARDS) <= Math.max(width, needed(DOWNWARDS)) ? RIGHTWARDS : DOWNWARDS;
   const [wide, tall] = arrange(layers, along, width);
-  if (wide * MIN_SCALE > width) return null;
+  if (wide * MIN_SCALE > width) return hasLanes ? graph(diagram, width, selected, false) : null;
   const isNear = arrow => [arrow.id, arrow.client.id, arrow.server.id].includes(selected);
   const drawn = routes.map(({ arrow, path }) => svg('g', { class: `arrow ${arrow.verdict}${isNear(arrow) ? ' near' : ''}`, 'data-select': arrow.id },
     ...arrowLines(path, along)));
   const items = layers.flat().flatMap(slot => slot.box ? [graphBox(slot, selected)] : slot.label ? [graphLabel(slot, selected)] : []);
   return svg('svg', { viewBox: `0 0 ${wide} ${tall}`, height: Math.ceil(tall * Math.min(1, width / wide)),
-    class: diagram.arrows.some(isNear) ? 'has-near' : '' }, ...drawn, ...items);
+    class: diagram.arrows.some(isNear) ? 'has-near' : '' },
+  ...[...grouped(layers.flat().filter(slot => slot.box && slot.lane), slot => slot.lane)].map(namespaceFrame), ...drawn, ...items);
+}
+function namespaceFrame([name, slots]) {
+  const edge = (axis, sign) => sign * (Math.max(...slots.map(({ centre }) => sign * centre[axis])) + BOX_SIZE[axis] / 2 + PADDING);
+  const [x, y] = [edge(0, -1), edge(1, -1) - LANE_MARGIN];
+  return svg('g', { class: 'namespace' }, svg('rect', { x, y, width: edge(0, 1) - x, height: edge(1, 1) - y, rx: 8 }),
+    svg('text', { class: 'left', x: x + PADDING, y: y + LANE_MARGIN }, short(name, 20)));
 }
 
 /** Sets the `centre` of each slot and the `depth` of its layer. Returns width and height. */
@@ -70,7 +77,7 @@ function graphItem({ centre }, [wide, tall], { id, about, kind, selected }, ...t
 function graphBox(slot, selected) {
   const { box } = slot, kind = box.isGroup ? 'group' : box.role;
   return graphItem(slot, BOX_SIZE, { id: box.id, about: `${box.title}: ${boxAbout(box)}`, kind: 'box ' + kind, selected },
-    svg('text', { class: 'name', y: -3 }, short(box.name, 16)), svg('text', { class: 'about', y: 13 }, short(box.namespace ?? boxAbout(box), 20)));
+    svg('text', { class: 'name', y: -3 }, short(box.name, 16)), svg('text', { class: 'about', y: 13 }, short(!slot.lane && box.namespace || boxAbout(box), 20)));
 }
 function graphLabel(slot, selected) {
   const arrow = slot.label, ports = arrowPorts(arrow), names = ports.map(port => port.replace('/TCP', '').replace('protocol', 'IP')).join(', ');

@@ -1,27 +1,45 @@
 // Positions for a layered drawing of a directed graph (Sugiyama's method). It does not access the document.
 // Layers of boxes alternate with layers of labels, and an arrow has a slot in each layer that it crosses, so that nothing overlaps.
+// Each namespace has a lane across all layers, if there is room.
 const SWEEPS = 8;
+/** The space on both sides of the lane of a namespace. */
+const LANE_MARGIN = 16;
 
 /** Returns the layers of slots, and for each arrow its slots from client to server. A slot has a `box`, a `label`, or neither. */
-function layered({ boxes, arrows }) {
+function layered({ boxes, arrows }, hasLanes) {
   const ranks = rankBoxes(boxes, arrows), layers = [];
+  const laneOf = box => hasLanes && box.namespace || '';
+  const lanes = orderLanes(boxes, arrows, laneOf);
   const addSlot = (layer, content) => {
-    const slot = { ...content, layer, before: [], after: [] };
+    const slot = { ...content, laneRank: lanes.indexOf(content.lane), layer, before: [], after: [] };
     (layers[layer] ??= []).push(slot);
     return slot;
   };
-  const slots = new Map(boxes.map(box => [box, addSlot(2 * ranks.get(box), { box })]));
+  const slots = new Map(boxes.map(box => [box, addSlot(2 * ranks.get(box), { box, lane: laneOf(box) })]));
   // Sorted, so that the drawing does not change with the times of the connections.
   const routes = arrows.toSorted((a, b) => natural(a.id, b.id)).map(arrow => {
     const ends = [slots.get(arrow.client), slots.get(arrow.server)], [low, high] = ends.toSorted((a, b) => a.layer - b.layer);
-    const path = [low, addSlot(low.layer + 1, { label: arrow })];
-    for (let layer = low.layer + 2; layer < high.layer; layer++) path.push(addSlot(layer, {}));
+    const path = [low, addSlot(low.layer + 1, { label: arrow, lane: low.lane })];
+    for (let layer = low.layer + 2; layer < high.layer; layer++) path.push(addSlot(layer, { lane: low.lane }));
     if (high !== low) path.push(high);
     path.slice(1).forEach((slot, i) => { slot.before.push(path[i]); path[i].after.push(slot); });
     return { arrow, path: high === low ? [...path, low] : low === ends[0] ? path : path.reverse() };
   });
   orderLayers(layers);
   return { layers, routes };
+}
+
+/** The largest lane first, and after each one those that it has arrows with. */
+function orderLanes(boxes, arrows, laneOf) {
+  const bySize = [...grouped(boxes, laneOf)].sort(([, a], [, b]) => b.length - a.length).map(([lane]) => lane), order = new Set();
+  const pairs = arrows.map(({ client, server }) => [client, server].map(laneOf));
+  const visit = lane => {
+    if (order.has(lane)) return;
+    order.add(lane);
+    bySize.filter(other => pairs.some(pair => pair.includes(lane) && pair.includes(other))).forEach(visit);
+  };
+  bySize.forEach(visit);
+  return [...order];
 }
 
 /** Clients come before their servers, except in cycles, and as close to them as possible. */
@@ -54,7 +72,7 @@ function orderLayers(layers) {
   for (let sweep = SWEEPS; sweep >= 0; sweep--) {
     const [side, sequence] = sweep % 2 ? ['after', layers.toReversed()] : ['before', layers];
     for (const layer of sequence) {
-      layer.sort((a, b) => meanPlace(a[side], a.place) - meanPlace(b[side], b.place));
+      layer.sort((a, b) => a.laneRank - b.laneRank || meanPlace(a[side], a.place) - meanPlace(b[side], b.place));
       number(layer);
     }
   }
@@ -62,14 +80,20 @@ function orderLayers(layers) {
 
 /** Sets `place`, the centre of each slot within its layer: near its neighbours, in order, and within the extent, which is returned. */
 function placeSlots(layers, size) {
-  const extent = Math.max(...layers.map(layer => total(layer, size)));
-  for (const layer of layers) pack(layer, layer.map(() => extent / 2), size, extent);
+  let end = 0;
+  const lanes = [...new Set(layers.flat().sort((a, b) => a.laneRank - b.laneRank).map(({ lane }) => lane))].map(name => {
+    const parts = layers.map(layer => layer.filter(({ lane }) => lane === name)), margin = name ? LANE_MARGIN : 0;
+    const start = end + margin, extent = Math.max(...parts.map(part => total(part, size)));
+    end = start + extent + margin;
+    return parts.map(slots => ({ slots, start, extent }));
+  });
+  for (const part of lanes.flat()) pack(part, part.slots.map(() => part.start + part.extent / 2), size);
   for (let sweep = 0; sweep < SWEEPS; sweep++)
-    for (const layer of layers) pack(layer, layer.map(slot => meanPlace([...slot.before, ...slot.after], slot.place)), size, extent);
-  return extent;
+    for (const part of lanes.flat()) pack(part, part.slots.map(slot => meanPlace([...slot.before, ...slot.after], slot.place)), size);
+  return end;
 }
 /** The places nearest to the wanted ones without overlap: slots that would overlap join a block (pool adjacent violators). */
-function pack(layer, wanted, size, extent) {
+function pack({ slots: layer, start, extent }, wanted, size) {
   const blocks = [];
   let used = 0;
   const offsets = layer.map(slot => (used += size(slot)) - size(slot) / 2);
@@ -83,5 +107,5 @@ function pack(layer, wanted, size, extent) {
     blocks.push(block);
   });
   blocks.flatMap(({ shift, length }) => Array(length).fill(shift))
-    .forEach((shift, i) => { layer[i].place = offsets[i] + Math.max(0, Math.min(extent - used, shift)); });
+    .forEach((shift, i) => { layer[i].place = offsets[i] + Math.max(start, Math.min(start + extent - used, shift)); });
 }

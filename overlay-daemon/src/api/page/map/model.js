@@ -3,7 +3,7 @@
 const MAX_UNGROUPED = 24;
 const PROTOCOLS = { 1: 'ICMP', 6: 'TCP', 17: 'UDP', 58: 'ICMPv6', 132: 'SCTP' };
 /** The groups of what has no namespace, by the role of the workload. No namespace has such a name. */
-const GROUPS = { pods: '(containers)', node: '(nodes)', unnamed: '(unknown pods)', outside: '(outside)' };
+const GROUPS = { pods: '(containers)', node: '(nodes)', api: '(nodes)', unnamed: '(unknown pods)', outside: '(outside)' };
 
 const protocolName = ({ protocol }) => PROTOCOLS[protocol] || 'protocol ' + protocol;
 const portName = port => has(port.port) ? `${port.port}/${protocolName(port)}` : protocolName(port);
@@ -30,12 +30,18 @@ const wordsOf = view => view.filter.toLowerCase().split(/\s+/).filter(Boolean);
 /** The connections that a view shows, in the daemon's order: refused ones first, then the most recent. */
 function filterConnections(connections, view) {
   const words = wordsOf(view);
-  return connections.filter(connection => {
+  return (view.routine ? connections : connections.flatMap(withoutRoutine)).filter(connection => {
     const ends = [connection.client, connection.server];
     return (!view.refused || isRefused(connection)) && words.every(word => connection.searched.includes(word))
       && (!view.namespace || ends.some(end => end.group === view.namespace))
       && (!view.around || ends.some(end => end.id === view.around));
   });
+}
+/** Without the allowed probes of kubelet and DNS queries; nothing if these are all. */
+function withoutRoutine(connection) {
+  const ports = connection.ports.filter(({ routine }) => !routine);
+  const count = connection.count - total(connection.ports, port => port.routine ? port.count : 0);
+  return ports.length ? [{ ...connection, ports, count }] : connection.more_ports ? [connection] : [];
 }
 const endsOf = arrows => [...new Set(arrows.flatMap(({ client, server }) => [client, server]))];
 
@@ -75,7 +81,7 @@ function parseArrowId(id) {
 
 function boxAbout(box) {
   if (box.isGroup) return box.members ? counted(box.members.length, box.group === GROUPS.outside ? 'host' : 'workload') : 'group';
-  if (box.role !== 'pods') return { node: 'node', unnamed: 'unknown pod', outside: 'outside' }[box.role];
+  if (box.role !== 'pods') return { node: 'node', api: 'Kubernetes', unnamed: 'unknown pod', outside: 'outside' }[box.role];
   return `${box.kind}${box.pods > 1 ? `, ${box.pods} pods` : ''}`;
 }
 const MARKS = { allowed: '✓', refused: '✕' };

@@ -2,7 +2,8 @@
 /** Each request makes the daemon ask all nodes. */
 const MAP_INTERVAL_MS = 15000, MAP_TIMEOUT_MS = 60000;
 const MAX_TABLE_ROWS = 200;
-const VIEW_KEYS = ['filter', 'namespace', 'around', 'refused', 'minutes', 'select'];
+const VIEW_KEYS = ['filter', 'namespace', 'around', 'refused', 'routine', 'minutes', 'select'];
+const SWITCHES = ['refused', 'routine'];
 /** `minutes` and `at` describe the last request, and `objects` is as policyPart() expects it. */
 const cluster = { map: null, error: null, minutes: null, at: 0, isLoading: false, objects: null, areObjectsCurrent: false, drawn: '' };
 
@@ -52,7 +53,7 @@ function drawControls(view) {
   update($('map-namespace'), html('option', { value: '' }, 'all namespaces'),
     ...[...groups].sort(natural).map(value => html('option', { value }, value)));
   for (const key of ['filter', 'namespace', 'minutes']) if ($('map-' + key).value !== view[key]) $('map-' + key).value = view[key];
-  attributes($('map-refused'), { 'aria-pressed': !!view.refused });
+  for (const key of SWITCHES) attributes($('map-' + key), { 'aria-pressed': !!view[key] });
   $('map-error').hidden = !cluster.error;
   text($('map-error'), cluster.error ? `The map cannot be updated (${cluster.error.message}).` : '');
 }
@@ -76,10 +77,11 @@ function drawMap(map, view, width) {
 function scopeLine(map, connections, view) {
   const around = map.workloads.find(({ id }) => id === view.around), isNarrowed = view.filter || view.namespace || view.around || view.refused;
   const time = map.nodes.length ? ` From ${counted(map.nodes.length, 'node')} at ${clock(map.nodes[0].until)}.` : '';
+  const isHidden = !view.routine && map.connections.some(({ ports }) => ports.some(({ routine }) => routine));
   return [around ? html('b', {}, `Around ${around.title}: `) : '',
     `${counted(endsOf(connections).length, 'workload')}, ${counted(connections.length, 'connection')}, `
-      + `${connections.filter(isRefused).length.toLocaleString('en')} refused.`, html('span', { class: 'soft' }, time), ' ',
-    isNarrowed ? html('a', { id: 'map-all', href: mapLink({ minutes: view.minutes, select: view.select }) }, 'Show all') : ''];
+      + `${connections.filter(isRefused).length.toLocaleString('en')} refused.`, html('span', { class: 'soft' }, time, isHidden ? ' Probes and DNS are hidden.' : ''), ' ',
+    isNarrowed ? html('a', { id: 'map-all', href: mapLink({ minutes: view.minutes, routine: view.routine, select: view.select }) }, 'Show all') : ''];
 }
 function drawDiagram(diagram, width, selected) {
   const show = (element, about) => { updateItems($('map-diagram'), element); text($('map-legend'), about); };
@@ -106,5 +108,5 @@ $('map-view').addEventListener('keydown', ({ key, target }) => { if (key === 'Es
 $('map-filter').addEventListener('input', ({ target }) => location.replace(mapLink({ ...currentView(), filter: target.value })));
 $('map-namespace').addEventListener('change', ({ target }) => changeView({ namespace: target.value, around: '' }));
 $('map-minutes').addEventListener('change', ({ target }) => changeView({ minutes: target.value }));
-$('map-refused').addEventListener('click', () => changeView({ refused: currentView().refused ? '' : '1' }));
+for (const key of SWITCHES) $('map-' + key).addEventListener('click', () => changeView({ [key]: currentView()[key] ? '' : '1' }));
 $('map-update').addEventListener('click', () => redrawMap({ at: 0 }));

@@ -1,0 +1,36 @@
+//! `heddle trace` asks what the policies in force would do with a connection.
+
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::flow::Reason;
+
+/// A connection after destination NAT.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Question {
+    /// The source.
+    pub client: IpAddr,
+    /// The destination.
+    pub server: IpAddr,
+    /// The number of the IP protocol.
+    pub protocol: u8,
+    /// Without it, only rules for all ports match.
+    pub port: Option<u16>,
+    /// Whether the server's node sees the client's node as the source.
+    pub is_masqueraded: bool,
+}
+
+/// The answer of one node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Answer {
+    /// By these policies, if any apply.
+    Allowed(Reason),
+    /// By these policies.
+    Refused(Reason),
+    /// The node drops the packets of this address, because it knows no pod with it.
+    NotAdmitted(IpAddr),
+    /// Why the node cannot be asked.
+    Unknown(String),
+}

@@ -1,0 +1,12 @@
+//! What the command lines of `heddle` and of the kubectl plugin share. It builds for any operating system.
+//!
+//! - [`options`], [`period`]: the options of the commands that both have
+//! - [`output`]: what commands print, and how they end
+//! - [`manifests`]: policies in the files that kubectl takes
+//! - [`http`]: the HTTP client
+
+pub mod http;
+pub mod manifests;
+pub mod options;
+pub mod output;
+pub mod period;

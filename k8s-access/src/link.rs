@@ -1,0 +1,69 @@
+//! An open stream to the API server.
+
+use futures_util::future::BoxFuture;
+use http_body_util::Full;
+use hyper::body::{Bytes, Incoming};
+use hyper::client::conn::http1;
+use hyper::header::{HOST, HeaderValue, PROXY_AUTHORIZATION};
+use hyper::{Request, Response, Uri};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tower::BoxError;
+
+/// Opens a stream to the server.
+pub type Dial = Box<dyn Fn() -> BoxFuture<'static, Result<Link, BoxError>> + Send + Sync>;
+
+/// An open stream, and what to speak on it.
+#[allow(missing_debug_implementations, reason = "a stream has none")]
+pub struct Link {
+    /// The stream.
+    pub stream: Box<dyn Stream>,
+    /// The protocol.
+    pub protocol: Protocol,
+}
+
+impl Link {
+    /// Combines both.
+    pub fn new(stream: Box<dyn Stream>, protocol: Protocol) -> Self {
+        Self { stream, protocol }
+    }
+}
+
+/// TCP, with any layers.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// What the other end expects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    /// HTTP/1.1.
+    Http1,
+    /// HTTP/2.
+    Http2,
+    /// HTTP/1.1 to a forward proxy, with the value of `Proxy-Authorization`.
+    Http1Proxy(Option<HeaderValue>),
+}
+
+/// The connection is closed when the response has been read or dropped.
+pub async fn send_http1(
+    link: Link,
+    mut request: Request<Full<Bytes>>,
+) -> Result<Response<Incoming>, BoxError> {
+    let uri = request.uri().clone();
+    if let Some(authority) = uri.authority() {
+        request
+            .headers_mut()
+            .insert(HOST, authority.as_str().try_into()?);
+    }
+    if let Protocol::Http1Proxy(credentials) = link.protocol {
+        request
+            .headers_mut()
+            .extend(credentials.map(|value| (PROXY_AUTHORIZATION, value)));
+    } else if let Some(origin_form) = uri.path_and_query() {
+        *request.uri_mut() = Uri::from(origin_form.clone());
+    }
+    let (mut sender, connection) = http1::handshake(TokioIo::new(link.stream)).await?;
+    tokio::spawn(connection.with_upgrades());
+    Ok(sender.send_request(request).await?)
+}

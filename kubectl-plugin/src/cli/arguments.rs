@@ -1,0 +1,282 @@
+//! The command line of the plugin. Its commands have the options of those of `heddle`.
+
+use std::ffi::{OsStr, OsString};
+use std::path::PathBuf;
+
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, Subcommand};
+use frontend::options;
+use frontend::output::Format;
+use k8s_access::Login;
+
+use crate::cli::takeover::CheckTakeover;
+
+/// The name by which kubectl finds the plugin.
+pub const PROGRAM: &str = "kubectl-heddle";
+
+const END: &str =
+    "An address, or a pod, Service or workload: [TYPE/][NAMESPACE/]NAME, such as deploy/web";
+
+/// The commands that `heddle` has on a node.
+#[derive(Subcommand)]
+enum OfNode {
+    /// Show the state of all nodes, or of one; exit code 0 if they are ready
+    Status(options::Status),
+    /// Check all nodes, or one, for known causes of lost connectivity; exit code 0 if there is none
+    Doctor(options::Doctor),
+    /// Follow a packet hop by hop, in a privileged pod on the node of its source; exit code 0 if it arrives
+    Trace(options::Trace),
+    /// Test the connections of two temporary pods, in a privileged pod on one node
+    Check(options::Check),
+    /// Show the recorded connections of all nodes, or of one
+    Flows(options::Flows),
+    /// Show the events of all daemons, or of one
+    Events(options::Events),
+    /// Show which NetworkPolicies apply to pods, or trace, preview or suggest policies
+    Policy(options::Policy),
+}
+
+/// The commands that the plugin carries out itself.
+#[derive(Debug, Subcommand)]
+pub enum OfPlugin {
+    /// List what would change if Heddle replaced kube-proxy; exit code 0 if nothing needs a correction
+    CheckTakeover(CheckTakeover),
+    /// Write an archive for a bug report, without secrets: one node in detail, and the state of all others
+    Report {
+        /// The directory of the archive
+        #[arg(default_value = ".")]
+        directory: PathBuf,
+    },
+    /// Serve the status page of a node on this machine, until the command is terminated
+    Ui {
+        /// The port on 127.0.0.1 [default: a free one]
+        #[arg(long)]
+        port: Option<u16>,
+    },
+    /// Show the versions of this program and of the daemons
+    Version {
+        /// Only that of this program
+        #[arg(long)]
+        client: bool,
+        #[command(flatten)]
+        format: Format,
+    },
+}
+
+/// The options of all commands.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Cluster options")]
+pub struct Options {
+    /// The kubeconfig file [default: those in KUBECONFIG, or ~/.kube/config]
+    #[arg(long, global = true, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// The context in the kubeconfig [default: the current one]
+    #[arg(long, global = true)]
+    context: Option<String>,
+    /// The user to impersonate
+    #[arg(long = "as", global = true, value_name = "USER")]
+    impersonate: Option<String>,
+    /// The namespace of pods and Services [default: that of the context]
+    #[arg(short, long, global = true)]
+    pub namespace: Option<String>,
+    /// A node, or the node of TYPE/NAME, NAMESPACE/NAME or an address
+    #[arg(long, global = true)]
+    pub node: Option<String>,
+    /// The namespace of Heddle's DaemonSet [default: heddle, or else the one that has it]
+    #[arg(long, global = true, value_name = "NAMESPACE")]
+    pub heddle_namespace: Option<String>,
+}
+
+impl Options {
+    pub fn login(&self) -> Login {
+        Login {
+            kubeconfig: self.kubeconfig.clone(),
+            context: self.context.clone(),
+            impersonate: self.impersonate.clone(),
+        }
+    }
+}
+
+/// A valid command line.
+#[derive(Debug)]
+pub struct Call {
+    pub options: Options,
+    /// The command and its subcommand.
+    pub names: Vec<String>,
+    pub own: Option<OfPlugin>,
+    matches: ArgMatches,
+}
+
+impl Call {
+    pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
+        let matches = command().try_get_matches_from(words)?;
+        Ok(Self {
+            options: Options::from_arg_matches(&matches)?,
+            own: OfPlugin::from_arg_matches(&matches).ok(),
+            names: levels(&matches).map(|(name, _)| name.into()).collect(),
+            matches,
+        })
+    }
+
+    /// The arguments for `heddle` on a node: the command and its given options, without operands and without the options with these ids.
+    pub fn arguments(&self, omitted: &[&str]) -> Vec<String> {
+        let heddle = OfNode::augment_subcommands(Command::new(PROGRAM));
+        let (mut definition, mut arguments) = (Some(&heddle), Vec::new());
+        for (name, matches) in levels(&self.matches) {
+            definition = definition.and_then(|parent| parent.find_subcommand(name));
+            arguments.push(name.to_owned());
+            for option in definition.into_iter().flat_map(Command::get_arguments) {
+                let id = option.get_id().as_str();
+                let is_given = matches.value_source(id) == Some(ValueSource::CommandLine);
+                match option
+                    .get_long()
+                    .filter(|_| is_given && !omitted.contains(&id))
+                {
+                    Some(long) if option.get_action().takes_values() => arguments.extend(
+                        values(matches, id).map(|value| format!("--{long}={}", value.display())),
+                    ),
+                    Some(long) => arguments.push(format!("--{long}")),
+                    None => {}
+                }
+            }
+        }
+        arguments
+    }
+
+    /// The values of an option or operand of the innermost command.
+    pub fn values(&self, id: &str) -> impl Iterator<Item = &OsStr> + use<'_> {
+        values(self.innermost(), id)
+    }
+
+    pub fn text(&self, id: &str) -> Option<String> {
+        Some(self.values(id).next()?.to_string_lossy().into_owned())
+    }
+
+    /// `false` also if the command has no such flag.
+    pub fn flag(&self, id: &str) -> bool {
+        matches!(self.innermost().try_get_one(id), Ok(Some(&true)))
+    }
+
+    pub fn port(&self) -> Option<u16> {
+        self.innermost().get_one("port").copied()
+    }
+
+    pub fn format(&self) -> Option<Format> {
+        self.innermost().try_get_one::<bool>("json").ok()??;
+        Format::from_arg_matches(self.innermost()).ok()
+    }
+
+    /// Whether the command runs until it is terminated.
+    pub fn is_endless(&self) -> bool {
+        self.flag("follow") || self.flag("watch")
+    }
+
+    fn innermost(&self) -> &ArgMatches {
+        let last = levels(&self.matches).last();
+        last.map_or(&self.matches, |(_, matches)| matches)
+    }
+}
+
+fn levels(matches: &ArgMatches) -> impl Iterator<Item = (&str, &ArgMatches)> {
+    std::iter::successors(matches.subcommand(), |(_, matches)| matches.subcommand())
+}
+
+fn values<'a>(matches: &'a ArgMatches, id: &str) -> impl Iterator<Item = &'a OsStr> + use<'a> {
+    matches.get_raw(id).into_iter().flatten()
+}
+
+fn command() -> Command {
+    let commands = OfNode::augment_subcommands(Command::new(PROGRAM)).mut_subcommands(adapt);
+    Options::augment_args(OfPlugin::augment_subcommands(commands))
+        .bin_name("kubectl heddle")
+        .about("Diagnose the Heddle network of a Kubernetes cluster through its API server")
+        .version(env!("CARGO_PKG_VERSION"))
+        .max_term_width(100)
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .mut_subcommands(|command| command.display_order(0))
+}
+
+/// Changes what differs from the command on a node.
+fn adapt(command: Command) -> Command {
+    let command =
+        command
+            .mut_subcommands(adapt)
+            .mut_args(|argument| match argument.get_id().as_str() {
+                "from" | "to" if argument.is_positional() => argument.help(END),
+
+                _ => argument,
+            });
+    let privileged = Arg::new("privileged")
+        .long("privileged")
+        .action(ArgAction::SetTrue)
+        .help("Run in a privileged pod, which can also check the pods and the node's files");
+    match command.get_name() {
+        "doctor" => command.arg(privileged),
+        "policy" => command.mut_subcommand("trace", |trace| {
+            trace.about(
+                "Show which policies allow or refuse a connection, on the nodes of both ends; exit code 0 if it is allowed",
+            )
+        }),
+        _ => command,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str) -> Call {
+        let words = [PROGRAM].into_iter().chain(line.split(' '));
+        Call::parse(words.map(Into::into)).unwrap()
+    }
+
+    #[test]
+    fn definition_is_consistent_and_has_all_commands() {
+        command().debug_assert();
+        assert_eq!(command().get_subcommands().count(), 11);
+        let help = command().try_get_matches_from([PROGRAM, "policy", "trace", "--help"]);
+        let help = help.unwrap_err().to_string();
+        assert!(
+            help.contains("Usage: kubectl heddle policy trace"),
+            "{help}"
+        );
+    }
+
+    #[test]
+    fn only_the_given_options_of_the_command_are_passed_on() {
+        for (line, expected) in [
+            ("--context c status --node n1 -n shop", "status"),
+            ("status --wait -o json", "status --wait=60 --output=json"),
+            ("doctor --privileged --fix", "doctor --fix"),
+            ("trace a b --live --port 80", "trace --port=80 --live"),
+            (
+                "check --to 192.0.2.1:1 --to [::1]:2",
+                "check --to=192.0.2.1:1 --to=[::1]:2",
+            ),
+            ("-n shop flows", "flows --namespace=shop"),
+            ("flows -n shop", "flows --namespace=shop"),
+            ("policy -o wide trace a b", "policy --output=wide trace"),
+            ("policy suggest", "policy suggest"),
+        ] {
+            assert_eq!(parse(line).arguments(&[]).join(" "), expected);
+        }
+        let call = parse("policy trace a b --port 80 --proto udp -n shop");
+        assert_eq!(
+            call.arguments(&["port"]),
+            ["policy", "trace", "--proto=udp"]
+        );
+        assert_eq!(call.options.namespace.as_deref(), Some("shop"));
+        assert_eq!(
+            (call.port(), call.text("to").unwrap()),
+            (Some(80), "b".into())
+        );
+    }
+
+    #[test]
+    fn streams_are_recognised() {
+        assert!(parse("flows --follow").is_endless());
+        assert!(parse("status --watch").is_endless());
+        assert!(!parse("doctor").is_endless());
+    }
+}

@@ -1,0 +1,36 @@
+//! The signals that cancel a command.
+
+use std::{io, process};
+
+use tokio::sync::watch;
+
+/// As a shell reports SIGINT.
+pub const EXIT_INTERRUPTED: u8 = 130;
+
+/// Becomes true with the first signal. The second one ends the process.
+pub fn catch() -> io::Result<watch::Receiver<bool>> {
+    #[cfg(unix)]
+    let signals = {
+        use tokio::signal::unix::{SignalKind, signal};
+        [
+            SignalKind::interrupt(),
+            SignalKind::terminate(),
+            SignalKind::hangup(),
+        ]
+        .map(signal)
+    };
+    #[cfg(windows)]
+    let signals = [tokio::signal::windows::ctrl_c()];
+    let (sender, receiver) = watch::channel(false);
+    for signal in signals {
+        let (mut signal, sender) = (signal?, sender.clone());
+        tokio::spawn(async move {
+            while signal.recv().await.is_some() {
+                if sender.send_replace(true) {
+                    process::exit(EXIT_INTERRUPTED.into());
+                }
+            }
+        });
+    }
+    Ok(receiver)
+}

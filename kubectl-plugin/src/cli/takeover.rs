@@ -1,0 +1,95 @@
+//! `heddle check-takeover`, also in the plugin for kubectl.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use frontend::output::{Failure, Format, Result, exit_code, label, wrapped};
+use k8s_access::Login;
+use problem::Severity;
+use services::Settings;
+
+use crate::cluster::Api;
+use crate::takeover::{self, KubeProxy, Report};
+
+const DEFAULT_NAMESPACE: &str = "heddle";
+
+/// The options of `check-takeover`.
+#[derive(Debug, Args)]
+pub struct CheckTakeover {
+    /// A KubeProxyConfiguration [default: the ConfigMap or the DaemonSet kube-system/kube-proxy]
+    #[arg(long, value_name = "FILE")]
+    proxy_config: Option<PathBuf>,
+    #[command(flatten)]
+    format: Format,
+}
+
+impl CheckTakeover {
+    /// With the configuration of this host, if it has one.
+    pub async fn run(&self, config: Option<Settings>, kubeconfig: Option<PathBuf>) -> Result {
+        let login = Login {
+            kubeconfig,
+            ..Login::default()
+        };
+        let api = Api::new(login.client().await.map_err(Failure::configuration)?);
+        self.check(&api, None, config).await
+    }
+
+    pub(super) async fn check(
+        &self,
+        api: &Api,
+        namespace: Option<&str>,
+        config: Option<Settings>,
+    ) -> Result {
+        let report = takeover::check(
+            api,
+            namespace.unwrap_or(DEFAULT_NAMESPACE),
+            config,
+            self.proxy()?,
+        )
+        .await;
+        self.format.print(&report, text)?;
+        if !report.unknown.is_empty() {
+            return Err(Failure::unavailable("the check is incomplete"));
+        }
+        Ok(exit_code(
+            report
+                .differences
+                .iter()
+                .all(|difference| difference.severity != Severity::Error),
+        ))
+    }
+
+    fn proxy(&self) -> Result<Option<KubeProxy>> {
+        let Some(path) = &self.proxy_config else {
+            return Ok(None);
+        };
+        let text = k8s_access::documents::load(path).map_err(|error| {
+            Failure::invalid_input(format!("--proxy-config {}: {error}", path.display()))
+        })?;
+        KubeProxy::parse(&text)
+            .map(Some)
+            .map_err(Failure::invalid_input)
+    }
+}
+
+fn text(report: &Report, columns: usize) -> String {
+    let line = |head: &str, text: &str| wrapped(columns, &format!("{head:9}"), text);
+    let mut lines = Vec::new();
+    for difference in &report.differences {
+        lines.push(line(
+            label(difference.severity),
+            &format!("{}: {}", difference.subject, difference.effect),
+        ));
+        lines.push(line("", &format!("remedy: {}", difference.remedy)));
+    }
+    lines.extend(
+        report
+            .unknown
+            .iter()
+            .map(|problem| line("unknown", problem)),
+    );
+    if lines.is_empty() {
+        lines.push("no setting of kube-proxy and no Service needs a change".into());
+    }
+    lines.join("\n")
+}

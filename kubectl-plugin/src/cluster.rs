@@ -1,0 +1,30 @@
+//! `kubectl heddle`: runs the commands of `heddle` on nodes, through the API server.
+//!
+//! # Layout
+//! - `api`, `objects`, `error`: requests, and the fields of the objects that are used
+//! - `daemons`: the pods of the DaemonSet
+//! - `ends`: pods, Services and addresses on the command line, with their nodes
+//! - `questions`: the nodes that decide about a connection
+//! - `process`: a command in a container
+//! - `host_pod`: the privileged pod for commands that enter the network namespaces of pods
+//! - `ui`, `tunnel`: the status page on a loopback port
+
+mod api;
+mod daemons;
+mod ends;
+mod error;
+mod host_pod;
+mod objects;
+mod process;
+mod questions;
+mod tunnel;
+mod ui;
+
+pub use self::api::Api;
+pub use self::daemons::{Daemon, Daemons};
+pub use self::ends::{Host, Resolver};
+pub use self::error::Error;
+pub use self::host_pod::HostPod;
+pub use self::process::{Output, Process};
+pub use self::questions::{Port, policy_questions, trace_operands};
+pub use self::ui::Ui;

@@ -1,0 +1,40 @@
+//! A line of the result.
+
+use problem::Severity;
+use serde::Serialize;
+
+/// One change of behaviour.
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct Difference {
+    /// `error` if a value or a change of the Service corrects it, otherwise `warning`.
+    pub severity: Severity,
+    /// A setting of kube-proxy, or a Service.
+    pub subject: String,
+    /// What changes.
+    pub effect: String,
+    /// The option for Helm that corrects it, or what else to do.
+    pub remedy: String,
+}
+
+impl Difference {
+    pub(super) fn error(
+        subject: impl Into<String>,
+        effect: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        Self {
+            severity: Severity::Error,
+            subject: subject.into(),
+            effect: effect.into(),
+            remedy: remedy.into(),
+        }
+    }
+
+    pub(super) fn warning(subject: &str, effect: &str, remedy: &str) -> Self {
+        Self {
+            severity: Severity::Warning,
+            ..Self::error(subject, effect, remedy)
+        }
+    }
+}

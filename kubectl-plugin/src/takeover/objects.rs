@@ -1,0 +1,167 @@
+//! Compiles the cluster's Services as a daemon would.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use hyper::Uri;
+use ipnetwork::IpNetwork;
+use itertools::Itertools;
+use serde::Deserialize;
+use services::Settings;
+use services::api::{ApiService, ApiServiceCidr, ApiSlice};
+use services::{Compiler, Service, ServiceProblem};
+
+use super::difference::Difference;
+use crate::cluster::{Api, Error};
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Objects {
+    services: Vec<ApiService>,
+    slices: Vec<ApiSlice>,
+    ranges: Vec<ApiServiceCidr>,
+    nodes: Vec<Node>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Node {
+    #[serde(default)]
+    status: NodeStatus,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct NodeStatus {
+    addresses: Vec<NodeAddress>,
+}
+
+#[derive(Debug, Deserialize)]
+struct NodeAddress {
+    r#type: String,
+    address: String,
+}
+
+impl Node {
+    fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let entries = self
+            .status
+            .addresses
+            .iter()
+            .filter(|entry| ::services::api::is_ip_type(&entry.r#type));
+        entries.filter_map(|entry| entry.address.parse().ok())
+    }
+}
+
+impl Objects {
+    pub async fn read(api: &Api) -> Result<Self, Error> {
+        Ok(Self {
+            services: api.list("/api/v1/services", &[]).await?,
+            slices: api
+                .list("/apis/discovery.k8s.io/v1/endpointslices", &[])
+                .await?,
+            ranges: match api
+                .list("/apis/networking.k8s.io/v1/servicecidrs", &[])
+                .await
+            {
+                Err(Error::NotFound(_)) => Vec::new(),
+                ranges => ranges?,
+            },
+            nodes: api.list("/api/v1/nodes", &[]).await?,
+        })
+    }
+
+    pub fn differences(self, config: &Settings) -> Vec<Difference> {
+        let compiler = self.compile(config);
+        // Once the key is set, it has to contain the `externalIPs` of all Services.
+        let allowed = config.external_ip_ranges.as_deref().unwrap_or_default();
+        let used = compiler
+            .services()
+            .values()
+            .flat_map(|service| &service.external_ips);
+        let missing = used
+            .filter(|address| !services::within(allowed, **address))
+            .map(|address| IpNetwork::from(*address));
+        let ranges = missing
+            .chain(allowed.iter().copied())
+            .sorted()
+            .dedup()
+            .join(",");
+        let mut differences = Vec::new();
+        for (key, service) in compiler.services() {
+            let subject = format!("Service {key}");
+            for problem in compiler.problems_of(key) {
+                let remedy = match problem {
+                    // kube-proxy ignores these too.
+                    ServiceProblem::MissingFamily(_) | ServiceProblem::ForeignSlice(_) => continue,
+                    ServiceProblem::NodeAddress(_) | ServiceProblem::OutsideRanges(_) => {
+                        format!("--set 'services.externalIPRanges={{{ranges}}}'")
+                    }
+                    _ => problem.remedy().into(),
+                };
+                differences.push(Difference::error(&subject, problem.to_string(), remedy));
+            }
+            differences.extend(closed_addresses(service).map(|address| {
+                let effect = format!("{address} accepts no client, because loadBalancerSourceRanges has no range of its family");
+                Difference::error(&subject, effect, "add one, such as 0.0.0.0/0 or ::/0")
+            }));
+        }
+        differences
+    }
+
+    fn compile(self, config: &Settings) -> Compiler {
+        let mut compiler = config.compiler();
+        for service in self.services {
+            compiler.set_service(service.metadata.key(), service.into_model().map(Arc::new));
+        }
+        for slice in self.slices {
+            compiler.set_slice(slice.metadata.key(), slice.into_model().map(Arc::new));
+        }
+        let api_servers = api_servers(&compiler, config);
+        let environment = compiler.next_environment_mut();
+        environment.api_servers = api_servers;
+        environment.service_cidrs = self
+            .ranges
+            .into_iter()
+            .flat_map(ApiServiceCidr::into_ranges)
+            .collect();
+        environment.all_node_addresses = self.nodes.iter().flat_map(Node::addresses).collect();
+        environment.node_addresses = self
+            .nodes
+            .iter()
+            .take(1)
+            .flat_map(Node::addresses)
+            .collect();
+        compiler.update();
+        compiler
+    }
+}
+
+/// Names in `api_servers` are left out: the nodes may resolve them differently.
+fn api_servers(compiler: &Compiler, config: &Settings) -> BTreeSet<SocketAddr> {
+    let configured = config.api_servers.iter().filter_map(|url| {
+        let url: Uri = url.parse().ok()?;
+        format!("{}:{}", url.host()?, url.port_u16().unwrap_or(443))
+            .parse()
+            .ok()
+    });
+    let slice = compiler.store().slices().get("default/kubernetes");
+    let endpoints = slice
+        .into_iter()
+        .flat_map(|slice| slice.endpoints.iter().cartesian_product(&slice.ports));
+    endpoints
+        .map(|(endpoint, port)| SocketAddr::new(endpoint.address, port.number))
+        .chain(configured)
+        .collect()
+}
+
+/// kube-proxy leaves such addresses open to all clients.
+fn closed_addresses(service: &Service) -> impl Iterator<Item = &IpAddr> {
+    service.load_balancer_ips.iter().filter(|address| {
+        service.source_ranges.as_ref().is_some_and(|ranges| {
+            ranges
+                .iter()
+                .all(|range| range.is_ipv4() != address.is_ipv4())
+        })
+    })
+}

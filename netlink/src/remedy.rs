@@ -1,0 +1,28 @@
+//! What the operator can do about an error.
+
+use nix::errno::Errno;
+use problem::Problem;
+
+use crate::Error;
+
+/// An error of the kernel with its remedy.
+pub fn netlink_problem(error: &Error) -> Problem {
+    let problem = Problem::new("kernel", error);
+    match error.errno() {
+        Some(Errno::EPERM | Errno::EACCES) => {
+            problem.with_remedy("run as root, or with CAP_NET_ADMIN")
+        }
+        Some(Errno::EOPNOTSUPP) => {
+            problem.with_remedy("the kernel lacks this feature; try `modprobe vxlan`")
+        }
+        Some(Errno::EEXIST) => problem
+            .with_remedy("another program created this object: remove it, or change its metric"),
+        _ => problem,
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Self {
+        netlink_problem(&error)
+    }
+}
