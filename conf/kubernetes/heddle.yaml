@@ -47,6 +47,17 @@ rules:
   - apiGroups: [""]
     resources: [services]
     verbs: [list, watch]
+  # Only while `heddle policy suggest` runs: the selectors of workloads, the ports behind Ingresses, and the addresses of the API servers.
+  - apiGroups: [apps]
+    resources: [deployments, statefulsets, daemonsets]
+    verbs: [list]
+  - apiGroups: [networking.k8s.io]
+    resources: [ingresses]
+    verbs: [list]
+  - apiGroups: [discovery.k8s.io]
+    resources: [endpointslices]
+    resourceNames: [kubernetes]
+    verbs: [get]
   # patch: set the annotations heddle.dev/* and the condition NetworkUnavailable of this node. This does not include taints and
   # the rest of the specification. RBAC cannot restrict it to one Node and to these fields: admission-policy.yaml does.
   - apiGroups: [""]

@@ -81,7 +81,7 @@ pub fn trace_names_each_cause_of_a_refusal() -> Result {
     )?;
 
     let block = json!({"ipBlock": {"cidr": "0.0.0.0/0", "except": ["192.0.2.0/25"]}});
-    let spec = json!({"podSelector": {"matchLabels": {"app": "server"}}, "policyTypes": ["Egress"], "egress": [{"to": [block]}]});
+    let spec = json!({"podSelector": {"matchLabels": {"app": "server"}}, "policyTypes": ["Egress"], "egress": [{"to": [block, {"podSelector": {}}]}]});
     testbed
         .objects
         .set("networkpolicies", policy("block", &spec));
