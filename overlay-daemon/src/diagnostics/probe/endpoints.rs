@@ -22,6 +22,8 @@ use super::{HEADER_LENGTH, SMALL_PAYLOAD, headers, payload, random_id};
 
 /// The number of times that datagrams are sent in a test.
 const ROUNDS: u32 = 3;
+/// The same for a peer that has never replied. A link that has just come up can lose the first two solicitations, a second apart.
+const FIRST_ROUNDS: u32 = 9;
 /// The time between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_millis(300);
 /// The maximum number of simultaneous tests, so that the failure of many peers does not cause a flood.
@@ -66,6 +68,8 @@ pub(super) enum Reason {
     OwnChange,
     /// An address of the peer may work no longer, or work again.
     PeerChange,
+    /// The peer has not replied yet.
+    NewPeer,
 }
 
 /// The tests of all peers.
@@ -99,7 +103,7 @@ impl EndpointTests {
     pub(super) fn start(&mut self, name: &str, addresses: Addresses, reason: Reason, now: Instant) {
         let limit = match reason {
             Reason::OwnChange => MAX_ANNOUNCEMENTS,
-            Reason::PeerChange => MAX_TESTS,
+            Reason::PeerChange | Reason::NewPeer => MAX_TESTS,
         };
         if self.tests.len() < limit && !self.tests.contains_key(name) {
             let test = Test {
@@ -129,7 +133,8 @@ impl EndpointTests {
             if test.next_round > now {
                 return true;
             }
-            if test.rounds == ROUNDS {
+            let is_patient = test.reason == Reason::NewPeer && !test.replied.is_empty();
+            if test.rounds == if is_patient { FIRST_ROUNDS } else { ROUNDS } {
                 unreachable.extend(test.silent_address());
                 return false;
             }
@@ -281,6 +286,16 @@ mod tests {
             other: Some(V6),
             is_other_used: true,
         };
+        let (mut tests, mut waited) = (EndpointTests::default(), Duration::ZERO);
+        tests.start("n3", addresses, Reason::NewPeer, Instant::now());
+        answer(&mut tests, |address| {
+            waited += ROUND_INTERVAL * u32::from(address == V6);
+            address != V6 || waited > Duration::from_secs(2)
+        });
+        assert!(
+            tests.unreachable().is_empty(),
+            "with a late neighbour entry"
+        );
         for missed in 0..3 * ROUNDS {
             let (mut tests, mut sent) = (EndpointTests::default(), 0);
             tests.start("n3", addresses, Reason::PeerChange, Instant::now());

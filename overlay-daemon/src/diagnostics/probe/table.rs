@@ -303,7 +303,7 @@ impl ProbeTable {
                     self.late.insert(id, name.clone());
                 }
                 if let Some(addresses) = probe.addresses.filter(|all| all.other.is_some()) {
-                    let reason = Reason::PeerChange;
+                    let reason = probe.rtt.map_or(Reason::NewPeer, |_| Reason::PeerChange);
                     self.endpoint_tests.start(&name, addresses, reason, now);
                 }
             }
