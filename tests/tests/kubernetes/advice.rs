@@ -72,7 +72,7 @@ pub fn suggested_policies_allow_only_what_was_observed() -> Result {
                 Ok(suggested)
             })?;
             ensure!(suggested.contains("# Deployment front"), "{suggested}");
-            heddle("preview -f -", &suggested)?;
+            heddle("preview -f - --min-period 0", &suggested)?;
             kubectl.apply(suggested.clone())?;
             Kubectl::retry(TIMEOUT, "refused connections", || {
                 for (from, to) in unobserved {

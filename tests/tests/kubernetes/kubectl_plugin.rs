@@ -106,16 +106,29 @@ pub fn further_commands_and_forms_work() -> Result {
 
         let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "forms"}, "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}});
         cluster.with_objects(&[service, closing_policy()], || {
-let pods = cluster.web_pods()?;
-operator.wait_for_refusal(&pods[0], &pods[2], 80)?;
-wait::until(TIMEOUT, "the policy in the trace", || contains(&operator.expect("trace ds/web svc/forms", 1)?, "refused by ingress default/closed"))?;
-for (line, part) in [("flows -A ds/web", "refused"), ("status", "[n1] "), ("doctor", "[n1] ")] {
-let script = format!("PATH={DIRECTORY}:$PATH script -qc 'stty rows 25 cols 70; kubectl heddle {line}' /dev/null");
-let text = cluster.kubectl().script(&script).output()?.stdout;
-ensure!(text.contains(part) && text.lines().all(|line| line.chars().count() <= 70), "{text}");
-}
-Ok(())
-})
+            let pods = cluster.web_pods()?;
+            operator.wait_for_refusal(&pods[0], &pods[2], 80)?;
+            wait::until(TIMEOUT, "the policy in the trace", || {
+                contains(
+                    &operator.expect("trace ds/web svc/forms", 1)?,
+                    "refused by ingress default/closed",
+                )
+            })?;
+            for (line, part) in [
+                ("flows -A ds/web", "refused"),
+                ("status", "[n1] "),
+                ("doctor", "[n1] "),
+            ] {
+                let command = format!("stty rows 25 cols 70; kubectl heddle {line}");
+                let script = format!("PATH={DIRECTORY}:$PATH script -qc '{command}' /dev/null");
+                let text = cluster.kubectl().script(&script).output()?.stdout;
+                ensure!(
+                    text.contains(part) && text.lines().all(|line| line.chars().count() <= 70),
+                    "{text}"
+                );
+            }
+            Ok(())
+        })
     })
 }
 
