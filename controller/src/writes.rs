@@ -2,7 +2,7 @@
 
 use itertools::Itertools;
 use jiff::Timestamp;
-use k8s_client::{ApiError, Client, Resource, ServiceEvent};
+use k8s_client::{ApiError, Client, ObjectEvent, Resource};
 use model::Severity;
 use serde_json::{Value, json};
 use services::api::ApiService;
@@ -88,8 +88,8 @@ impl Write {
         reason: &str,
         message: &str,
     ) -> Result<(), ApiError> {
-        let event = ServiceEvent {
-            service: &self.decision.key,
+        let event = ObjectEvent {
+            object: &self.decision.key,
             uid: &self.uid,
             id: Timestamp::now().as_nanosecond() as u64,
             severity,

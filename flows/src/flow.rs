@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::end::End;
+use crate::lookup::Lookup;
 
 /// All connections with the same client, server, port and verdict.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +26,9 @@ pub struct Flow {
     pub port: Option<u16>,
     /// The destination that the client has used last, if it was translated.
     pub service: Option<Service>,
+    /// The names of a server outside of the cluster, if the client's node has seen them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dns: Option<Arc<Lookup>>,
     /// What has happened to the connections.
     pub verdict: Verdict,
     /// Whether they are allowed attempts of TCP, none of which the server has accepted.
@@ -43,6 +47,11 @@ pub struct Flow {
 }
 
 impl Flow {
+    /// The last name under which the client has resolved the server.
+    pub fn domain(&self) -> Option<&Arc<str>> {
+        self.dns.as_ref()?.names.first()
+    }
+
     /// Whether the client is the node of the server, as for the probes of kubelet.
     pub(crate) fn is_from_own_node(&self) -> bool {
         self.client.is_node

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use crate::end::{End, Pod};
 use crate::filter::Filter;
 use crate::flow::{Flow, Reason, Verdict};
+use crate::lookup::Lookup;
 
 /// The estimated bytes of all flows and their pods. A listing copies the flows, which takes less than this again.
 const MAX_SIZE: usize = 7 << 20;
@@ -62,14 +63,15 @@ impl History {
         if let Some(stored) = self.flows.get_mut(&key) {
             flow.count = flow.count.saturating_add(stored.count);
             flow.unanswered &= stored.unanswered;
+            Lookup::add_earlier(&mut flow.dns, stored.dns.as_deref());
             flow.first = flow.first.min(stored.first);
             flow.last = flow.last.max(stored.last);
             // The policy was changed between the refusal and its evaluation.
             if flow.verdict == Verdict::Refused && flow.reason == Reason::default() {
                 flow.reason.clone_from(&stored.reason);
             }
-            if (&flow.client, &flow.server, &flow.reason)
-                == (&stored.client, &stored.server, &stored.reason)
+            if (&flow.client, &flow.server, &flow.reason, &flow.dns)
+                == (&stored.client, &stored.server, &stored.reason, &stored.dns)
             {
                 let stored = Arc::make_mut(stored);
                 (stored.count, stored.first, stored.last) = (flow.count, flow.first, flow.last);
@@ -238,6 +240,16 @@ fn flow_size(flow: &Flow) -> usize {
         + 2 * size_of::<(Key, Arc<Flow>)>()
         + list(&flow.reason.egress)
         + list(&flow.reason.ingress)
+        + flow.dns.as_deref().map_or(0, lookup_size)
+}
+
+fn lookup_size(lookup: &Lookup) -> usize {
+    let names = lookup.names.iter().chain(&lookup.aliases);
+    size_of::<Lookup>()
+        + 3 * OVERHEAD
+        + names
+            .map(|name| name.len() + size_of_val(name) + OVERHEAD)
+            .sum::<usize>()
 }
 
 fn pod_size(pod: &Pod) -> usize {

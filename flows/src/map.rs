@@ -102,11 +102,11 @@ impl Map {
         let mut positions = HashMap::new();
         let mut groups: Vec<(usize, usize, Vec<&Flow>)> = Vec::new();
         for flow in flows {
-            let client = vertices.index(&flow.client);
+            let client = vertices.index(Group::of(&flow.client), &flow.client);
             let server = if api_servers.contains(&endpoint(flow)) {
                 vertices.api_server()
             } else {
-                vertices.index(&flow.server)
+                vertices.index(Group::of_server(flow), &flow.server)
             };
             let position = *positions
                 .entry((client, server, flow.verdict))
@@ -149,8 +149,7 @@ struct Vertices<'a> {
 }
 
 impl<'a> Vertices<'a> {
-    fn index(&mut self, end: &'a End) -> usize {
-        let group = Group::of(end);
+    fn index(&mut self, group: Group, end: &'a End) -> usize {
         let known = self.indices.get(&group).copied();
         let index = known.unwrap_or_else(|| self.add(group));
         if let Some(pod) = &end.pod
@@ -207,6 +206,7 @@ impl Vertex {
                 kind: Some(Arc::clone(&workload.kind)),
                 ..named(Role::Pods, Arc::clone(&workload.name))
             },
+            Group::Domain(name) => named(Role::Outside, Arc::clone(name)),
             Group::Node(name) => named(Role::Node, Arc::clone(name)),
             Group::UnknownPod(address) => named(Role::Unnamed, address.to_string().into()),
             Group::Outside(address) => named(Role::Outside, address.to_string().into()),
@@ -334,6 +334,7 @@ mod tests {
             service: None,
             masqueraded_by: None,
             unanswered: false,
+            dns: None,
             verdict,
             reason: Reason {
                 ingress: vec![second.to_string().into()],

@@ -71,9 +71,18 @@ impl<'a> Replay<'a> {
 
     fn decide_from(&self, source: &End, flow: &Flow) -> Decision {
         let protocol = Protocol::from_number(flow.protocol);
-        self.compiler
-            .rules()
-            .decide(source.address, flow.server.address, protocol, flow.port)
+        let names = flow
+            .dns
+            .as_ref()
+            .map(|dns| dns.all_names())
+            .unwrap_or_default();
+        self.compiler.rules().decide_named(
+            source.address,
+            flow.server.address,
+            &names,
+            protocol,
+            flow.port,
+        )
     }
 
     fn set_owner(&mut self, address: IpAddr, pod: Option<&'a Pod>) {

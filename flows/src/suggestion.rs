@@ -5,6 +5,7 @@
 
 mod blocks;
 mod catalog;
+mod domains;
 mod hosts;
 mod labels;
 mod needs;
@@ -13,6 +14,8 @@ mod selector;
 mod writer;
 
 use std::sync::Arc;
+
+use policy::ClusterNetworkPolicy;
 
 use self::catalog::Catalog;
 use self::hosts::Hosts;
@@ -30,6 +33,8 @@ use crate::wording::count;
 /// The policies for one namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Suggestion {
+    /// For the flows that have domain names. They are to be created first.
+    pub cluster_policies: Vec<SuggestedPolicy<ClusterNetworkPolicy>>,
     /// In the order in which they are to be created.
     pub policies: Vec<SuggestedPolicy>,
     /// The number of allowed flows of the namespace.
@@ -98,9 +103,10 @@ impl Suggestion {
                 .first()
                 .map(|first| (first.name.clone(), first.kind.clone()))
         });
-        for (selector, needs) in needs {
-            writer.add_workload(selector.to_api(), needs);
-        }
+        let cluster_policies = needs
+            .into_iter()
+            .flat_map(|(selector, needs)| writer.add_workload(selector.to_api(), needs))
+            .collect();
         let policies = writer.finish();
         if !known().any(|pod| is_dns_server(pod)) {
             let (key, value) = DNS_LABEL;
@@ -117,6 +123,7 @@ impl Suggestion {
         let mut basis = Basis::new(objects, listing, MIN_PERIOD);
         basis.problems.extend_from_slice(&surroundings.problems);
         Self {
+            cluster_policies,
             policies,
             flows: allowed.len(),
             notes,

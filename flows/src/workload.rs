@@ -7,6 +7,7 @@ use std::sync::Arc;
 use policy::Labels;
 
 use crate::end::{End, Pod, Workload};
+use crate::flow::Flow;
 
 /// A CronJob names a Job after its scheduled time, in minutes since 1970. That number has eight digits until the year 2160.
 const SCHEDULE_DIGITS: usize = 8;
@@ -27,9 +28,18 @@ pub enum Group {
     UnknownPod(IpAddr),
     /// A host outside of the cluster.
     Outside(IpAddr),
+    /// Those with one name.
+    Domain(Arc<str>),
 }
 
 impl Group {
+    /// The group of the server of a flow.
+    pub fn of_server(flow: &Flow) -> Self {
+        flow.domain()
+            .cloned()
+            .map_or_else(|| Self::of(&flow.server), Self::Domain)
+    }
+
     /// The group of an end.
     pub fn of(end: &End) -> Self {
         match (&end.pod, &end.node) {
@@ -52,6 +62,7 @@ impl fmt::Display for Group {
                 workload,
             } => write!(f, "{} {namespace}/{}", workload.kind, workload.name),
             Self::Workload { workload, .. } => write!(f, "{} {}", workload.kind, workload.name),
+            Self::Domain(name) => name.fmt(f),
             Self::Node(name) => write!(f, "Node {name}"),
             Self::UnknownPod(address) | Self::Outside(address) => address.fmt(f),
         }

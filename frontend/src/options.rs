@@ -91,7 +91,7 @@ pub enum PolicyCommand {
     Trace {
         /// A pod of this node as NAMESPACE/NAME, or any address
         from: String,
-        /// The same for the destination; the address of a Service stands for its endpoints
+        /// The same for the destination, or a domain name; the address of a Service stands for its endpoints
         to: String,
         /// The destination port [default: all ports of a Service, otherwise protocols without ports]
         #[arg(long)]
@@ -167,6 +167,9 @@ pub struct Suggest {
     /// The namespace of the pods
     #[arg(short, long)]
     pub namespace: Option<String>,
+    /// Allow hosts outside of the cluster by their names, in ClusterNetworkPolicies
+    #[arg(long)]
+    pub domains: bool,
     /// Each namespace that has connections
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,

@@ -14,7 +14,7 @@ use model::config::Config;
 use serde::Serialize;
 use serde_json::Value;
 
-pub use self::events::ServiceEvent;
+pub use self::events::ObjectEvent;
 use super::error::Action;
 use super::journal::Journal;
 use super::kubeconfig::Failover;

@@ -32,7 +32,7 @@ mod transport;
 mod turn;
 
 pub use backoff::Backoff;
-pub use client::{Client, ServiceEvent};
+pub use client::{Client, ObjectEvent};
 pub use endpoints::Endpoints;
 pub use error::{ApiError, ErrorKind, Failure};
 pub use journal::stored_objects;

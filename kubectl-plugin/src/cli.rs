@@ -261,7 +261,27 @@ impl Session<'_> {
         let [from, to, protocol] =
             ["from", "to", "proto"].map(|id| call.text(id).unwrap_or_default());
         let source = self.resolver.host(&from).await.map_err(failure)?;
-        let destination = self.resolver.end(&to).await.map_err(failure)?;
+        let destination = match (self.resolver.end(&to).await, &source.node) {
+            // A domain name, which only the node of the source knows.
+            (Err(Error::UnknownEnd { .. } | Error::InvalidEnd(_)), Some(node))
+                if to.contains('.') && !to.contains('/') =>
+            {
+                let daemon = &self.daemons.on(node).await.map_err(failure)?;
+                let mut arguments = call.arguments(&[]);
+                arguments.extend(
+                    source
+                        .addresses
+                        .first()
+                        .map(ToString::to_string)
+                        .into_iter()
+                        .chain([to]),
+                );
+                return Runner::in_daemon(self.daemons)
+                    .gather(vec![Job { daemon, arguments }], None)
+                    .await;
+            }
+            (found, _) => found.map_err(failure)?,
+        };
         let port = Port {
             number: call.port(),
             protocol: protocol.to_lowercase(),

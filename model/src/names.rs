@@ -36,6 +36,13 @@ pub const POLICY_TABLE: Table = Table {
     family: Family::Inet,
     name: "heddle_policy",
 };
+/// Our nftables table that passes DNS answers to the daemon.
+pub const DOMAINS_TABLE: Table = Table {
+    family: Family::Inet,
+    name: "heddle_domains",
+};
+/// The interface with the addresses of NodeLocal DNSCache.
+pub const DNS_CACHE_INTERFACE: &str = "nodelocaldns";
 /// The prefix of the packets that [`POLICY_TABLE`] logs.
 pub const POLICY_LOG_PREFIX: &str = "policy";
 /// Our nftables table with the rules of networks. A table of the family `bridge` has the same name.

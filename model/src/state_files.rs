@@ -56,6 +56,8 @@ catalog! {
     NETWORK_POLICIES = file("networkpolicies.jsonl", "0.2.0");
     /// With `network_policy`: the journal of the ClusterNetworkPolicies.
     CLUSTER_POLICIES = file("clusternetworkpolicies.jsonl", "0.2.0");
+    /// With `domainNames`: the addresses of the DNS Service, for a start while the API server is unreachable.
+    RESOLVERS = file("resolvers.json", "0.2.0");
     /// With `services` or announced addresses of Services: the journal of the Services.
     SERVICES = file("services.jsonl", "0.2.0");
     /// With `services` or announced addresses of Services: the journal of the EndpointSlices.

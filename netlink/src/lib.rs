@@ -14,7 +14,7 @@
 //! - [`tc`]: queueing disciplines and redirection
 //! - [`nft`]: tables, chains, rules, sets and transactions
 //! - [`ruleset`]: the rules of other programs, and what they do with a packet
-//! - [`nflog`]: packets that rules log
+//! - [`nflog`]: packets that rules log; [`nfqueue`]: those that they hold
 //! - [`conntrack`]: conntrack entries
 //! - [`wireguard`]: keys and peers of WireGuard devices
 //! - [`ethtool`]: the offloads of links
@@ -44,6 +44,7 @@ mod neighbour;
 pub mod netns;
 mod nexthop;
 pub mod nflog;
+pub mod nfqueue;
 pub mod nft;
 mod remedy;
 mod request;

@@ -41,6 +41,8 @@ pub struct Packet<'a> {
     pub time: Option<Duration>,
     /// Its addresses and ports at the hook of the rule.
     pub headers: Headers,
+    /// The copied part, from the IP header on.
+    pub bytes: &'a [u8],
 }
 
 impl Listener {
@@ -49,6 +51,20 @@ impl Listener {
     /// # Errors
     /// `EPERM` if the group has a listener, `EINVAL` without the module `nfnetlink_log`.
     pub fn bind(group: u16) -> Result<Self> {
+        Self::bind_with(group, COPIED_BYTES, FLUSH_TIMEOUT)
+    }
+
+    /// The same for whole packets, which arrive at once.
+    ///
+    /// # Errors
+    /// As [`Self::bind`].
+    pub fn bind_for_content(group: u16) -> Result<Self> {
+        let mut listener = Self::bind_with(group, u16::MAX.into(), 0)?;
+        listener.socket.expect_whole_packets();
+        Ok(listener)
+    }
+
+    fn bind_with(group: u16, copied_bytes: u32, flush_timeout: u32) -> Result<Self> {
         /// `NFULA_CFG_CMD` with `NFULNL_CFG_CMD_BIND`, `NFULA_CFG_MODE` with `NFULNL_COPY_PACKET`, `NFULA_CFG_TIMEOUT`, and
         /// `NFULA_CFG_FLAGS` with `NFULNL_CFG_F_SEQ`.
         const COMMAND: u16 = 1;
@@ -64,9 +80,9 @@ impl Listener {
             (COMMAND, vec![BIND]),
             (
                 MODE,
-                [&COPIED_BYTES.to_be_bytes()[..], &[COPY_PACKET, 0]].concat(),
+                [&copied_bytes.to_be_bytes()[..], &[COPY_PACKET, 0]].concat(),
             ),
-            (TIMEOUT, FLUSH_TIMEOUT.to_be_bytes().to_vec()),
+            (TIMEOUT, flush_timeout.to_be_bytes().to_vec()),
             (FLAGS, NUMBERED.to_be_bytes().to_vec()),
         ] {
             message.extend(emit(&DefaultNla::new(kind, value)));
@@ -141,17 +157,18 @@ pub(crate) fn parse(payload: &[u8]) -> (Option<u32>, Option<Packet<'_>>) {
     const PAYLOAD: u16 = 9;
     const PREFIX: u16 = 10;
     const SEQUENCE: u16 = 12;
-    let (mut sequence, mut time, mut headers, mut prefix) = (None, None, None, &[][..]);
+    let (mut sequence, mut time, mut bytes, mut prefix) = (None, None, &[][..], &[][..]);
     for (kind, value) in each_attribute(body(payload)) {
         match kind {
             TIMESTAMP => time = timestamp(value),
-            PAYLOAD => headers = Headers::parse(value),
+            PAYLOAD => bytes = value,
             PREFIX => prefix = value.strip_suffix(&[0]).unwrap_or(value),
             SEQUENCE => sequence = value.try_into().ok().map(u32::from_be_bytes),
             _ => {}
         }
     }
-    let packet = headers.map(|headers| Packet {
+    let packet = Headers::parse(bytes).map(|headers| Packet {
+        bytes,
         prefix,
         time,
         headers,

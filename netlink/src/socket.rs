@@ -12,7 +12,6 @@ use nix::sys::socket::sockopt::{RcvBuf, RcvBufForce, SndBufForce};
 
 use self::wire::{HEADER, NLMSG_DONE, NLMSG_ERROR, NLMSG_OVERRUN, malformed, split};
 pub(crate) use self::wire::{Incoming, push, refusal};
-
 use crate::error::{Error, Result};
 use crate::request::Request;
 
@@ -303,6 +302,18 @@ impl Socket {
         self.socket
             .add_membership(group)
             .map_err(Error::io("subscribe to kernel events"))
+    }
+
+    /// After a reported overrun, the next request would discard the unread messages.
+    pub(crate) fn ignore_overruns(&self) -> Result<()> {
+        self.socket
+            .set_no_enobufs(true)
+            .map_err(Error::io("configure a netlink socket"))
+    }
+
+    /// Prepares for messages that contain an IP packet of the maximum length.
+    pub(crate) fn expect_whole_packets(&mut self) {
+        self.read_size = 2 * RECEIVE_BUFFER;
     }
 
     /// Sets the size of the receive queue in bytes. In a user namespace, `net.core.rmem_max` limits it.

@@ -298,6 +298,9 @@ impl UsedChain {
                 // It precedes the sets, because the address of a listed pod can belong to a newer one that is still missing.
                 rules.extend(pending);
                 if let Some(ports) = &ports {
+                    let domains = rule.domains.clone().map(Peer::Domains);
+                    rules
+                        .extend(domains.map(|peer| new_rule(peer, ports.clone(), verdict.clone())));
                     for peer in &rule.peers {
                         let peer = peer.as_ref().map(|peer| peer_of(peer, &mut acquire));
                         rules.push(new_rule(

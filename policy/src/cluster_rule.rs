@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::cluster_spec::{ClusterPeer, ClusterProtocol, ClusterRule, DestinationPort, PodPeer};
 use crate::definition::Definition;
 use crate::direction::Direction;
+use crate::domains::Domains;
 use crate::object::Protocol;
 use crate::problem::Reason;
 use crate::rule::{self, Action, Invalid, PolicyRule};
@@ -14,6 +15,7 @@ use crate::spec::{IpBlock, PolicyPeer, PolicyPort, PortValue};
 /// The rules for a direction. Those with an impossible part fail closed, as the API requires.
 pub fn rules(
     direction: Direction,
+    is_admin: bool,
     rules: &[ClusterRule],
     invalid: &mut Vec<Invalid>,
 ) -> Vec<PolicyRule> {
@@ -30,7 +32,7 @@ pub fn rules(
             other => Err(Reason::Action(other.to_owned())),
         };
         let is_accepting = action == Ok(Action::Accept);
-        match action.and_then(|action| convert(direction, rule, action)) {
+        match action.and_then(|action| convert(direction, is_admin, rule, action)) {
             Ok(rule) => valid.push(rule),
             Err(reason) => {
                 invalid.push(Invalid::new(field, reason));
@@ -41,22 +43,67 @@ pub fn rules(
     valid
 }
 
-fn convert(direction: Direction, rule: &ClusterRule, action: Action) -> Result<PolicyRule, Reason> {
+fn convert(
+    direction: Direction,
+    is_admin: bool,
+    rule: &ClusterRule,
+    action: Action,
+) -> Result<PolicyRule, Reason> {
     let peers = match direction {
         Direction::Ingress => &rule.from,
         Direction::Egress => &rule.to,
     };
-    let peers = definitions(direction, peers.as_deref().unwrap_or_default())?;
+    let (named, peers): (Vec<_>, Vec<_>) = peers
+        .iter()
+        .flatten()
+        .partition(|peer| peer.domain_names.is_some());
+    let domains = (!named.is_empty()).then(|| domains(&named)).transpose()?;
+    let has_named_port = rule
+        .protocols
+        .iter()
+        .flatten()
+        .any(|protocol| protocol.destination_named_port.is_some());
+    if domains.is_some()
+        && (!is_admin
+            || has_named_port
+            || (direction, action) != (Direction::Egress, Action::Accept))
+    {
+        return Err(Reason::MisplacedDomainNames);
+    }
+    let peers = if peers.is_empty() && domains.is_some() {
+        Vec::new()
+    } else {
+        definitions(direction, &peers)?
+    };
     let ports = rule.protocols.iter().flatten().map(ports_of);
     let ports = ports.collect::<Result<Vec<_>, _>>()?.concat();
     let rule = PolicyRule::with_definitions(direction, peers, &ports);
     let rule = rule.map_err(|error| error.reason)?;
-    Ok(PolicyRule { action, ..rule })
+    Ok(PolicyRule {
+        action,
+        domains,
+        ..rule
+    })
+}
+
+fn domains(peers: &[&ClusterPeer]) -> Result<Arc<Domains>, Reason> {
+    if peers.iter().any(|peer| {
+        peer.pods != PodPeer::default() || peer.networks.is_some() || peer.nodes.is_some()
+    }) {
+        return Err(Reason::EmptyClusterPeer);
+    }
+    Domains::new(
+        peers
+            .iter()
+            .flat_map(|peer| peer.domain_names.iter().flatten())
+            .map(String::as_str),
+    )
+    .map(Arc::new)
 }
 
 fn definitions(
     direction: Direction,
-    peers: &[ClusterPeer],
+    peers: &[&ClusterPeer],
 ) -> Result<Vec<Option<Arc<Definition>>>, Reason> {
     let (mut nodes, mut others) = (Vec::new(), Vec::new());
     for peer in peers {

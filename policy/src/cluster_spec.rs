@@ -18,6 +18,16 @@ pub struct ClusterNetworkPolicy {
 }
 
 impl ClusterNetworkPolicy {
+    /// Whether an egress rule has `domainNames`.
+    pub fn has_domain_names(&self) -> bool {
+        self.spec
+            .egress
+            .iter()
+            .flatten()
+            .flat_map(|rule| rule.to.iter().flatten())
+            .any(|peer| peer.domain_names.is_some())
+    }
+
     /// Whether a rule has a `nodes` peer.
     pub fn selects_nodes(&self) -> bool {
         let rules = self.spec.ingress.iter().chain(&self.spec.egress).flatten();
@@ -121,6 +131,9 @@ pub struct ClusterPeer {
     /// Selects nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nodes: Option<LabelSelector>,
+    /// Names and wildcards whose addresses the pod has resolved.
+    #[serde(rename = "domainNames", skip_serializing_if = "Option::is_none")]
+    pub domain_names: Option<Vec<String>>,
 }
 
 /// `ClusterNetworkPolicyProtocol`. Exactly one field is present.

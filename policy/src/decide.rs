@@ -63,6 +63,18 @@ impl RuleSet {
         protocol: Option<Protocol>,
         port: Option<u16>,
     ) -> Decision {
+        self.decide_named(source, destination, &[], protocol, port)
+    }
+
+    /// The same if the source has resolved these names to the destination.
+    pub fn decide_named(
+        &self,
+        source: IpAddr,
+        destination: IpAddr,
+        names: &[Arc<str>],
+        protocol: Option<Protocol>,
+        port: Option<u16>,
+    ) -> Decision {
         let mut allowed_by = [None, None];
         let ends = [
             (Direction::Egress, &self.egress, source, destination),
@@ -70,7 +82,7 @@ impl RuleSet {
         ];
         for (allowed_by, (direction, chains, pod, peer)) in allowed_by.iter_mut().zip(ends) {
             let matches = |rule: &&Rule| {
-                self.matches_peer(&rule.peer, peer)
+                self.matches_peer(&rule.peer, peer, names)
                     && self.matches_ports(&rule.ports, destination, protocol, port)
             };
             let mut next = chains.get(&pod);
@@ -101,9 +113,10 @@ impl RuleSet {
         Decision::Allowed { egress, ingress }
     }
 
-    fn matches_peer(&self, peer: &Peer, address: IpAddr) -> bool {
+    fn matches_peer(&self, peer: &Peer, address: IpAddr, names: &[Arc<str>]) -> bool {
         match peer {
             Peer::Any => true,
+            Peer::Domains(domains) => domains.match_any(names),
             Peer::Set(base) => self.contains(base, address),
             Peer::Blocks {
                 networks,

@@ -27,10 +27,10 @@
 //! - `unlisted`: [`UnlistedPods`]
 //! - `policy`, `cluster_rule`, `rule`: validation of policies; `definition`: what a set contains
 //! - `selector`, `network`: selectors of pods and of addresses
-//! - `problem`: [`Problem`], the result of a failed validation
 //! - `cluster_spec`, `spec`: [`ClusterNetworkPolicy`] and [`NetworkPolicy`], as the API server sends them
 //! - `decide`: evaluates a [`RuleSet`] for a connection
-//! - `rules`, `elements`, `names`: the rule set
+//! - `rules`, `domains`, `elements`, `names`: the rule set
+//! - `problem`: [`Problem`], the result of a failed validation
 //! - `ports`, `object`, `family`, `direction`: types that the others share
 
 mod chains;
@@ -42,6 +42,7 @@ mod compiler;
 mod decide;
 mod definition;
 mod direction;
+mod domains;
 mod elements;
 mod index;
 pub mod isolation;
@@ -67,6 +68,7 @@ pub use cluster_spec::{
 pub use compiler::Compiler;
 pub use decide::Decision;
 pub use direction::Direction;
+pub use domains::{Domains, domain_name};
 pub use elements::{Elements, Service};
 pub use names::{ChainName, SetBase, SetName};
 pub use object::{

@@ -93,7 +93,12 @@ impl Policy {
         // Without a rule, the policy does not affect a direction.
         let mut rules = |direction, rules: &Option<Vec<ClusterRule>>| {
             let rules = rules.as_ref().filter(|rules| !rules.is_empty())?;
-            Some(cluster_rule::rules(direction, rules, &mut invalid))
+            Some(cluster_rule::rules(
+                direction,
+                tier == Some(Tier::Admin),
+                rules,
+                &mut invalid,
+            ))
         };
         let ingress = rules(Direction::Ingress, &spec.ingress);
         let egress = rules(Direction::Egress, &spec.egress);

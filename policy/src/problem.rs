@@ -55,7 +55,7 @@ pub enum Reason {
     MixedPeer,
     /// A subject or peer of a ClusterNetworkPolicy without exactly one known field, or a list without any peer.
     #[error(
-        "a peer must have one of the supported fields \"namespaces\", \"pods\", \"nodes\" and \"networks\""
+        "a peer must have one of the supported fields \"namespaces\", \"pods\", \"nodes\", \"networks\" and \"domainNames\""
     )]
     EmptyClusterPeer,
     /// An element of `protocols` without any known field.
@@ -63,6 +63,14 @@ pub enum Reason {
         "a protocol must be \"tcp\", \"udp\" or \"sctp\" with a number or range, or \"destinationNamedPort\""
     )]
     EmptyProtocol,
+    /// A malformed element of `domainNames`.
+    #[error("{0:?} is not a domain name such as \"example.com\" or \"*.example.com\"")]
+    DomainName(String),
+    /// `domainNames` where NPEP-133 does not allow them.
+    #[error(
+        "domainNames require an egress rule with the action \"Accept\" in the tier \"Admin\", and no named port"
+    )]
+    MisplacedDomainNames,
     /// An unknown action of a ClusterNetworkPolicy.
     #[error("unknown action {0:?}; use \"Accept\", \"Deny\" or \"Pass\"")]
     Action(String),

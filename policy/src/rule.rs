@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::definition::{Definition, NamespaceSelector, PodSelector};
 use crate::direction::Direction;
+use crate::domains::Domains;
 use crate::network;
 use crate::object::Protocol;
 use crate::ports::{self, PortName, PortRange};
@@ -26,6 +27,8 @@ pub struct PolicyRule {
     pub action: Action,
     /// `None` stands for each address.
     pub peers: Vec<Option<Arc<Definition>>>,
+    /// Further peers.
+    pub domains: Option<Arc<Domains>>,
     /// `None` if the rule matches all ports.
     pub ports: Option<PolicyPorts>,
 }
@@ -88,6 +91,7 @@ impl PolicyRule {
         };
         Ok(Self {
             action: Action::Accept,
+            domains: None,
             peers,
             ports,
         })
@@ -107,6 +111,7 @@ impl PolicyRule {
     pub fn deny_all() -> Self {
         Self {
             action: Action::Deny,
+            domains: None,
             peers: vec![None],
             ports: None,
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::domains::Domains;
 use crate::elements::Elements;
 use crate::names::{ChainName, SetBase, SetName};
 use crate::ports::PortRange;
@@ -24,6 +25,25 @@ pub struct RuleSet {
     pub chains: BTreeMap<ChainName, Chain>,
     /// All sets that a rule uses. Policies share a set if they contain the same selector.
     pub sets: BTreeMap<SetName, Elements>,
+}
+
+impl RuleSet {
+    /// The names in the egress rules of a local pod. Only the tier `Admin` has any, whose chain is the first and refuses nothing.
+    pub fn domains_of(&self, pod: IpAddr) -> Vec<Arc<Domains>> {
+        let chain = self
+            .egress
+            .get(&pod)
+            .and_then(|name| self.chains.get(name))
+            .filter(|chain| chain.otherwise != Verdict::Refuse);
+        chain
+            .iter()
+            .flat_map(|chain| &chain.rules)
+            .filter_map(|rule| match &rule.peer {
+                Peer::Domains(domains) => Some(Arc::clone(domains)),
+                _ => None,
+            })
+            .collect()
+    }
 }
 
 /// What the policies of a class of pods decide in one direction.
@@ -75,6 +95,8 @@ pub enum Peer {
     Any,
     /// The addresses in the sets.
     Set(SetBase),
+    /// The addresses that the pod has received for these names.
+    Domains(Arc<Domains>),
     /// Blocks of addresses.
     Blocks {
         /// The blocks. They do not apply to the addresses in `all_nodes`.

@@ -203,7 +203,8 @@ fn values_reach_the_objects() -> Result {
     let options = "--set image=example.org/heddle:1 --set clusterCidrs={10.5.0.0/16,fd05::/48} --set networkPolicy=false \
                    --set fastPath=false --set http.address=0.0.0.0 --set http.port=9000 --set config.vni=7 \
                    --set resources.limits.memory=64Mi --set nodeSelector.pool=a --set tolerations=null \
-                   --set apiServers={https://[fd05::1]:6443} --set flows.history=true --set flows.logGroup=9";
+                   --set apiServers={https://[fd05::1]:6443} --set flows.history=true --set flows.logGroup=9 \
+                   --set trustedResolvers={10.96.0.10,fd96::10}";
     let objects = rendered(options)?;
     let shown = checked_configuration(&objects)?;
     for line in [
@@ -212,6 +213,7 @@ fn values_reach_the_objects() -> Result {
         "fast_path = false\n",
         "flow_history = true\n",
         "flow_log_group = 9\n",
+        "trusted_resolvers = [\"10.96.0.10\", \"fd96::10\"]\n",
         "http = \"0.0.0.0:9000\"\n",
         "vni = 7\n",
         "api_servers = [\"https://[fd05::1]:6443\"]\n",

@@ -16,6 +16,7 @@ mod delete_matrix;
 mod differential;
 mod dns;
 mod docker;
+mod domain_names;
 mod electors;
 mod encryption;
 mod environments;
@@ -80,6 +81,7 @@ fn main() -> ExitCode {
         ("etcd", etcd::cases()),
         ("examples", examples::cases()),
         ("fast_path", fast_path::cases()),
+        ("domain_names", domain_names::cases()),
         ("cluster_flows", cluster_flows::cases()),
         ("faults", faults::cases()),
         ("firewall", firewall::cases()),

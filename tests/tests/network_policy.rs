@@ -6,7 +6,7 @@ mod advice;
 mod answers;
 pub mod attempt;
 mod blind_spots;
-mod cluster_policies;
+pub mod cluster_policies;
 pub mod flows;
 mod ipvs;
 mod kube_proxy;

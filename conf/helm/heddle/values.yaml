@@ -17,6 +17,8 @@ directories:
 
 # Enforce NetworkPolicies.
 networkPolicy: true
+# The addresses of the resolvers whose answers count for domainNames. Empty: the cluster's DNS Service and NodeLocal DNSCache.
+trustedResolvers: []
 
 # `heddle flows` always shows refused connections: docs/operate/flows.md.
 flows:

@@ -31,7 +31,11 @@ rules:
     resources: [customresourcedefinitions]
     resourceNames: [clusternetworkpolicies.policy.networking.k8s.io]
     verbs: [watch]
-  # The names of Services in `heddle flows`. Without it, flows have only their addresses.
+  # The problems of a ClusterNetworkPolicy.
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create]
+  # The names of Services in `heddle flows`, and the address of the DNS Service for domainNames.
   - apiGroups: [""]
     resources: [services]
     verbs: [list, watch]

@@ -43,6 +43,7 @@ fn flow(client: End, server: End, port: u16, verdict: Verdict, second: u32) -> F
         service: None,
         masqueraded_by: None,
         unanswered: false,
+        dns: None,
         verdict,
         reason: Reason::default(),
         count: 1,

@@ -352,6 +352,7 @@ fn sight(connection: &Connection, node: u8, recorder: &Recorder) -> Option<Flow>
         server: end(server),
         masqueraded_by: None,
         unanswered: false,
+        dns: None,
         protocol: 6,
         port: Some(connection.port),
         service: (connection.is_masqueraded && has_client).then_some(service),

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use policy::{Direction, Protocol};
+use policy::{Direction, Protocol, domain_name};
 
 use super::catalog::Catalog;
+use super::domains::Names;
 use super::hosts::Hosts;
 use super::permissions::{Peer, Permissions, Ports};
 use super::selector::Selector;
@@ -28,6 +29,7 @@ pub struct Needs {
     pub ingress: Permissions,
     /// Without the cluster's DNS server.
     pub egress: Permissions,
+    pub domains: Names,
 }
 
 #[derive(Debug)]
@@ -86,6 +88,17 @@ impl<'a> Learner<'a> {
             let Some(pod) = self.pods.of(own).filter(|pod| self.is_own(pod)) else {
                 continue;
             };
+            if let Some(dns) = flow.dns.as_ref().filter(|dns| {
+                !dns.names.is_empty() && dns.names.iter().all(|name| domain_name(name).is_some())
+            }) {
+                let port = Protocol::from_number(flow.protocol).zip(flow.port);
+                self.needs_of(pod)
+                    .domains
+                    .entry(port)
+                    .or_default()
+                    .extend(dns.names.iter().cloned());
+                continue;
+            }
             for peer in self.peers(flow, direction, pod, other) {
                 if ports == Ports::All {
                     self.without_ports

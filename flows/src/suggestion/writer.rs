@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use policy::{EgressRule, IngressRule, LabelSelector, NetworkPolicy, PolicySpec};
+use policy::{
+    ClusterNetworkPolicy, EgressRule, IngressRule, LabelSelector, NetworkPolicy, PolicySpec,
+};
 
 use super::blocks::MAX_PUBLIC;
+use super::domains;
 use super::needs::Needs;
 use super::permissions::Permissions;
 use crate::end::Workload;
@@ -14,16 +17,16 @@ use crate::wording::list;
 /// Keeps the names apart from those of policies that people have written, which applying would replace.
 const PREFIX: &str = "observed";
 const DEFAULT_DENY: &str = "observed-default-deny";
-/// Leaves room for the prefix and a number within the 253 characters of a name.
-const MAX_NAME: usize = 200;
+/// Leaves room for the prefix, a namespace and numbers within the 253 characters of a name.
+const MAX_NAME: usize = 160;
 
 /// A policy and its purpose.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SuggestedPolicy {
+pub struct SuggestedPolicy<T = NetworkPolicy> {
     /// The pods for which it is.
     pub subject: String,
     /// The policy.
-    pub policy: NetworkPolicy,
+    pub policy: T,
 }
 
 pub struct Writer<'a> {
@@ -54,11 +57,17 @@ impl<'a> Writer<'a> {
         }
     }
 
-    pub fn add_workload(&mut self, selector: LabelSelector, needs: Needs) {
+    /// Returns its policies for domain names.
+    pub fn add_workload(
+        &mut self,
+        selector: LabelSelector,
+        needs: Needs,
+    ) -> Vec<SuggestedPolicy<ClusterNetworkPolicy>> {
         let Needs {
             workloads,
             ingress,
             mut egress,
+            domains,
         } = needs;
         if !egress.is_empty() {
             egress.extend(&self.dns);
@@ -69,8 +78,22 @@ impl<'a> Writer<'a> {
                 .iter()
                 .map(|Workload { kind, name }| format!("{kind} {name}")),
         );
-        let spec = self.spec(&name, selector, &ingress, &egress);
-        self.add(subject, name, spec);
+        let for_domains = domains::specs(self.namespace, &selector, &domains)
+            .into_iter()
+            .zip(1..)
+            .map(|(spec, number)| SuggestedPolicy {
+                subject: format!("{subject}: domain names"),
+                policy: ClusterNetworkPolicy {
+                    name: format!("{name}.{}.{number}", self.namespace),
+                    spec,
+                },
+            })
+            .collect();
+        if !ingress.is_empty() || !egress.is_empty() {
+            let spec = self.spec(&name, selector, &ingress, &egress);
+            self.add(subject, name, spec);
+        }
+        for_domains
     }
 
     /// Adds the policy for all other pods.

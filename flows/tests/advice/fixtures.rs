@@ -100,6 +100,7 @@ pub fn flow(client: &End, server: &End, port: Port) -> Flow {
         server: server.clone(),
         masqueraded_by: None,
         unanswered: false,
+        dns: None,
         protocol: port.map_or(ICMP, |(protocol, _)| protocol.number()),
         port: port.map(|(_, number)| number),
         service: None,

@@ -122,13 +122,7 @@ const EGRESS_PEER: Shape = OneOf(&[
     ("pods", PODS),
     ("nodes", SELECTOR),
     ("networks", List(&TEXT, 1, MAX_ITEMS)),
-    (
-        "domainNames",
-        Tested(
-            |_| false,
-            "Heddle does not enforce domain names, so use networks",
-        ),
-    ),
+    ("domainNames", List(&TEXT, 1, MAX_ITEMS)),
 ]);
 const PODS: Shape = Object(&[("namespaceSelector", SELECTOR), ("podSelector", SELECTOR)]);
 const PROTOCOLS: Shape = List(

@@ -156,6 +156,7 @@ proptest! {
         let policy = json!({"metadata": {"namespace": text, "name": text}, "spec": {"podSelector": selector}});
         let policy: NetworkPolicy = serde_json::from_value(policy).unwrap();
         let suggestion = Suggestion {
+            cluster_policies: Vec::new(),
             policies: vec![SuggestedPolicy { subject: text.clone(), policy: policy.clone() }],
             flows: 1,
             notes: vec![text.clone()],

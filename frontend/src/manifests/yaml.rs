@@ -9,13 +9,17 @@ use itertools::Itertools;
 use problem::escape;
 use serde_json::Value;
 
-use super::NAMESPACED;
+use super::{NAMESPACED, OF_CLUSTER};
 
 /// The fields that precede the others, which are sorted by name.
-const ORDER: [&str; 12] = [
+const ORDER: [&str; 16] = [
     "apiVersion",
     "kind",
     "metadata",
+    "tier",
+    "priority",
+    "subject",
+    "action",
     "namespaceSelector",
     "podSelector",
     "policyTypes",
@@ -38,6 +42,7 @@ const COMMENT_COLUMNS: usize = 120;
 /// If a policy cannot be represented as JSON.
 pub fn write(namespace: &str, suggestion: &Suggestion) -> serde_json::Result<String> {
     let Suggestion {
+        cluster_policies,
         policies,
         flows,
         notes,
@@ -63,10 +68,16 @@ pub fn write(namespace: &str, suggestion: &Suggestion) -> serde_json::Result<Str
                 .map(|text| comment(&format!("{label}: {text}"))),
         );
     }
-    for suggested in policies {
-        let mut object = serde_json::to_value(&suggested.policy)?;
-        (object["kind"], object["apiVersion"]) = (NAMESPACED.0.into(), NAMESPACED.1.into());
-        lines.extend(["---".to_owned(), comment(&suggested.subject)]);
+    let of_cluster = cluster_policies
+        .iter()
+        .map(|one| (OF_CLUSTER, &one.subject, serde_json::to_value(&one.policy)));
+    let namespaced = policies
+        .iter()
+        .map(|one| (NAMESPACED, &one.subject, serde_json::to_value(&one.policy)));
+    for ((kind, version), subject, object) in of_cluster.chain(namespaced) {
+        let mut object = object?;
+        (object["kind"], object["apiVersion"]) = (kind.into(), version.into());
+        lines.extend(["---".to_owned(), comment(subject)]);
         lines.extend(block(&object));
     }
     Ok(lines.join("\n"))

@@ -1,4 +1,4 @@
-//! Events on Services, which `kubectl describe` shows.
+//! Events on Services and ClusterNetworkPolicies, which `kubectl describe` shows.
 
 use jiff::Timestamp;
 use model::Severity;
@@ -9,12 +9,12 @@ use crate::{ApiError, ErrorKind, Kind};
 
 const EVENTS: Kind = Kind::new("/api/v1/events");
 
-/// A `v1.Event` about a Service.
+/// A `v1.Event`.
 #[derive(Clone, Copy, Debug)]
-pub struct ServiceEvent<'a> {
-    /// `NAMESPACE/NAME` of the Service.
-    pub service: &'a str,
-    /// The UID of the Service.
+pub struct ObjectEvent<'a> {
+    /// `NAMESPACE/NAME` of a Service, or the name of a ClusterNetworkPolicy.
+    pub object: &'a str,
+    /// The UID of the object.
     pub uid: &'a str,
     /// Of several Events with the same id, the server keeps the first.
     pub id: u64,
@@ -22,7 +22,7 @@ pub struct ServiceEvent<'a> {
     pub severity: Severity,
     /// One word, such as `AllocationFailed`.
     pub reason: &'a str,
-    /// The text for the owner of the Service.
+    /// The text for the owner of the object.
     pub message: &'a str,
     /// The reporting program.
     pub component: &'a str,
@@ -33,8 +33,18 @@ impl Client {
     ///
     /// # Errors
     /// The server is unreachable, or refuses the Event.
-    pub async fn record(&self, event: ServiceEvent<'_>) -> Result<(), ApiError> {
-        let (namespace, name) = event.service.split_once('/').unwrap_or_default();
+    pub async fn record(&self, event: ObjectEvent<'_>) -> Result<(), ApiError> {
+        // The Events of objects without a namespace are in `default`.
+        let (version, object_kind, own_namespace, name) = match event.object.split_once('/') {
+            Some((namespace, name)) => ("v1", "Service", Some(namespace), name),
+            None => (
+                "policy.networking.k8s.io/v1alpha2",
+                "ClusterNetworkPolicy",
+                None,
+                event.object,
+            ),
+        };
+        let namespace = own_namespace.unwrap_or("default");
         let time = format!("{:.0}", Timestamp::now());
         let kind = if event.severity == Severity::Ok {
             "Normal"
@@ -44,7 +54,7 @@ impl Client {
         let object = json!({
             "metadata": {"name": format!("{name}.{:x}", event.id), "namespace": namespace},
             "involvedObject": {
-                "apiVersion": "v1", "kind": "Service", "namespace": namespace, "name": name, "uid": event.uid,
+                "apiVersion": version, "kind": object_kind, "namespace": own_namespace, "name": name, "uid": event.uid,
             },
             "type": kind, "reason": event.reason, "message": event.message,
             "source": {"component": event.component}, "reportingComponent": event.component,

@@ -22,7 +22,7 @@ mod source_check;
 mod text;
 mod validate;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -168,6 +168,12 @@ pub struct Config {
     pub chained_plugins: Vec<ChainedPlugin>,
     /// `kubernetes`: whether NetworkPolicies are enforced.
     pub network_policy: bool,
+    /// `network_policy`: the resolvers whose answers count for `domainNames`, by the addresses that pods use. Default: the cluster's DNS Service and NodeLocal DNSCache.
+    pub trusted_resolvers: Option<Vec<IpAddr>>,
+    /// `network_policy`: the minimum time for which such an answer allows new connections, because clients keep answers beyond their TTL.
+    pub domain_min_seconds: u32,
+    /// `network_policy`: the netfilter queue and the nflog group for DNS answers. No other program on the node may use them.
+    pub domain_queue: u16,
     /// Whether allowed connections are recorded as well as refused ones, and both are stored in `state_dir`.
     pub flow_history: bool,
     /// The nflog group by which the kernel reports connections. No other program on the node may use it.
@@ -326,6 +332,9 @@ impl Default for Config {
             network_policy: false,
             flow_history: false,
             flow_log_group: 4839,
+            trusted_resolvers: None,
+            domain_min_seconds: 60,
+            domain_queue: 48353,
             services: false,
             external_ip_ranges: None,
             node_port_addresses: Vec::new(),

@@ -67,6 +67,12 @@ pub struct PolicyState {
     pub pods_without_labels: Vec<String>,
     /// Parts of policies that cannot be enforced.
     pub invalid: Vec<String>,
+    /// The ClusterNetworkPolicies with `domainNames`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub domain_policies: Vec<String>,
+    /// Why their rules allow no new address on this node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub domain_problem: Option<String>,
     /// Why changes of policies, namespaces or pods do not arrive. The last known ones are in force.
     #[serde(default)]
     pub outdated: Option<String>,

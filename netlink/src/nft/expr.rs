@@ -82,6 +82,8 @@ impl Step {
             b"masq" => Some("nft_masq"),
             b"match" => Some("nft_compat xt_conntrack"),
             b"nat" => Some("nft_nat"),
+            b"queue" => Some("nft_queue"),
+            b"target" => Some("nft_compat xt_NFQUEUE"),
             b"numgen" => Some("nft_numgen"),
             _ => None,
         }
@@ -286,6 +288,17 @@ impl Expr {
             attribute(PREFIX, &[prefix.as_bytes(), &[0]].concat()),
         ];
         Self(vec![Step::new("log", fields.concat())])
+    }
+
+    /// `queue flags bypass to NUMBER`: holds the packet for the reader of the queue, if it has one.
+    pub fn queue(number: u16) -> Self {
+        /// `NFTA_QUEUE_NUM`, `NFTA_QUEUE_TOTAL`, and `NFTA_QUEUE_FLAGS`, in which 1 is `NFT_QUEUE_FLAG_BYPASS`.
+        const FIELDS: [u16; 3] = [1, 2, 3];
+        let fields = FIELDS
+            .into_iter()
+            .zip([number, 1, 1])
+            .flat_map(|(kind, value)| attribute(kind, &value.to_be_bytes()));
+        Self(vec![Step::new("queue", fields.collect())])
     }
 
     /// `masquerade`.

@@ -140,7 +140,7 @@ pub(super) fn name(attributes: &[u8], kind: u16) -> &str {
 }
 
 /// The value of the first attribute of a type; empty if there is none.
-pub(super) fn attribute(attributes: &[u8], wanted: u16) -> &[u8] {
+pub(crate) fn attribute(attributes: &[u8], wanted: u16) -> &[u8] {
     let found = each_attribute(attributes).find(|(kind, _)| *kind == wanted);
     found.map(|(_, value)| value).unwrap_or_default()
 }

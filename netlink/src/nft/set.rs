@@ -50,6 +50,12 @@ pub enum Type {
     Ipv4Pair,
     /// `ipv6_addr . ipv6_addr`.
     Ipv6Pair,
+    /// `ipv4_addr . ipv4_addr . mark . mark`.
+    Ipv4PairNumbered,
+    /// `ipv6_addr . ipv6_addr . mark . mark`.
+    Ipv6PairNumbered,
+    /// `mark`.
+    Number,
     /// `ipv4_addr . mark`.
     Ipv4Numbered,
     /// `ipv6_addr . mark`.
@@ -146,6 +152,9 @@ impl Type {
             Self::Ipv6AddressPort => (8 << 6) | 13,
             Self::Ipv4Pair => (7 << 6) | 7,
             Self::Ipv6Pair => (8 << 6) | 8,
+            Self::Ipv4PairNumbered => (Self::Ipv4Pair.number() << 12) | (MARK << 6) | MARK,
+            Self::Ipv6PairNumbered => (Self::Ipv6Pair.number() << 12) | (MARK << 6) | MARK,
+            Self::Number => MARK,
             Self::Ipv4Numbered => (7 << 6) | MARK,
             Self::Ipv6Numbered => (8 << 6) | MARK,
             Self::Ipv4ServiceNumbered | Self::Ipv4ServiceSlot => (7 << 18) | (SERVICE << 6) | MARK,
@@ -161,7 +170,7 @@ impl Type {
     /// in libnftnl), four bytes, 1 for host order and 2 for network order. A `typeof` follows.
     fn user_data(self) -> Vec<u8> {
         let order: u32 = match self {
-            Self::InterfaceName => 1,
+            Self::InterfaceName | Self::Number => 1,
             _ => 2,
         };
         let mut bytes = vec![0, 4];
@@ -177,8 +186,8 @@ impl Type {
     pub(super) fn length(self) -> u32 {
         match self {
             Self::Port => 2,
-            Self::Ipv4Address => 4,
-            Self::Ipv6Address | Self::InterfaceName => 16,
+            Self::Ipv4Address | Self::Number => 4,
+            Self::Ipv6Address | Self::InterfaceName | Self::Ipv4PairNumbered => 16,
             Self::Service | Self::Ipv4AddressPort | Self::Ipv4Pair | Self::Ipv4Numbered => 8,
             Self::Ipv4Service => 12,
             Self::Ipv4ServiceNumbered | Self::Ipv4ServiceSlot | Self::Ipv4ServiceClient => 16,
@@ -189,7 +198,10 @@ impl Type {
             | Self::Ipv6ServiceNumbered
             | Self::Ipv6ServiceSlot => 28,
             Self::Ipv6Pair => 32,
-            Self::Ipv6ServiceInterface | Self::InterfaceMacIpv6 | Self::Ipv6ServiceClient => 40,
+            Self::Ipv6ServiceInterface
+            | Self::InterfaceMacIpv6
+            | Self::Ipv6ServiceClient
+            | Self::Ipv6PairNumbered => 40,
             Self::Ipv6ServiceClientNumbered => 44,
         }
     }
@@ -322,6 +334,12 @@ impl Key {
     pub fn numbered(mut self, number: u32) -> Self {
         self.0.extend(number.to_ne_bytes());
         self
+    }
+
+    /// Reverts [`Key::numbered`].
+    pub fn split_number(&self) -> Option<(Self, u32)> {
+        let (key, number) = self.0.split_last_chunk()?;
+        Some((Self(key.to_vec()), u32::from_ne_bytes(*number)))
     }
 
     /// Appends an address to the key.

@@ -11,6 +11,7 @@
 mod activity;
 mod connections;
 mod correction;
+mod dns_clients;
 mod links;
 mod maps;
 mod obstacles;
@@ -27,6 +28,7 @@ use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use self::connections::Connections;
+pub use self::dns_clients::DnsClients;
 use self::links::Links;
 pub use self::maps::RecordedPaths;
 use self::obstacles::Obstacles;
@@ -35,7 +37,7 @@ use crate::core::produces;
 use crate::core::{Context, Error, Feature, Metrics, State};
 use crate::overlay::{Report, RouteCache};
 
-produces!(FastPathFeature: Availability, RecordedPaths, Option<FastPathState>);
+produces!(FastPathFeature: Availability, DnsClients, RecordedPaths, Option<FastPathState>);
 
 /// The entry point. Its outputs are the [`Availability`] and the [`RecordedPaths`].
 #[derive(Debug)]
@@ -125,7 +127,7 @@ fn start(config: &Config, state: &State) -> Result<Availability, Problem> {
     let links = Links::new(config, state.watch(), programs, publisher.clone())
         .map_err(|error| failed(&error))?;
     let own_tables = state.tables().map(|table| table.name).collect();
-    let connections = Obstacles::new(config, own_tables)
+    let connections = Obstacles::new(config, own_tables, state.shared())
         .and_then(|obstacles| Connections::new(config, obstacles, reports, paths, publisher))
         .map_err(|error| failed(&error))?;
     let named = |name: &str| thread::Builder::new().name(name.into());

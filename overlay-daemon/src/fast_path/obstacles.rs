@@ -10,6 +10,7 @@ use netlink::{Handle, nft};
 use nix::net::if_::if_indextoname;
 use nix::time::ClockId;
 
+use super::dns_clients::DnsClients;
 use super::maps::{End, Ends, Shortcuts};
 use super::shortcuts::Bypasses;
 use crate::system::ebpf::{TcxHook, tcx_programs};
@@ -35,6 +36,8 @@ pub enum Obstacle {
     Program(String),
     #[error("IPVS counts their packets")]
     Ipvs,
+    #[error("a rule with domainNames needs their DNS answers")]
+    DomainNames,
     #[error("the guard overlay_ports reads each datagram to port {0}")]
     Guard(u16),
     #[error("the timeout policy {0:?} of nftables may apply to their conntrack entries")]
@@ -58,6 +61,7 @@ pub struct Obstacles {
     bypasses: Bypasses,
     /// Unlike our other rules, those for these UDP ports depend on the content of a packet.
     guarded_ports: Vec<u16>,
+    dns_clients: DnsClients,
     /// The generation of nftables when the rules were read.
     generation: Option<u32>,
     next_read: Instant,
@@ -80,7 +84,11 @@ pub struct Clearance {
 
 impl Obstacles {
     /// `own_tables` are not evaluated.
-    pub fn new(config: &Config, own_tables: Vec<&'static str>) -> netlink::Result<Self> {
+    pub fn new(
+        config: &Config,
+        own_tables: Vec<&'static str>,
+        dns_clients: DnsClients,
+    ) -> netlink::Result<Self> {
         Ok(Self {
             route: Handle::new()?,
             nft: nft::Handle::new()?,
@@ -95,6 +103,7 @@ impl Obstacles {
                 .into_iter()
                 .map(|(_, port)| port)
                 .collect(),
+            dns_clients,
             generation: None,
             next_read: Instant::now(),
             next_poll: Instant::now(),
@@ -160,6 +169,11 @@ impl Obstacles {
         (entry.is_counted.then_some(Obstacle::Accounting))
             .or_else(|| entry.helper.clone().map(Obstacle::Helper))
             .or_else(|| is_of_ipvs.then_some(Obstacle::Ipvs))
+            .or_else(|| {
+                self.dns_clients
+                    .send(&original)
+                    .then_some(Obstacle::DomainNames)
+            })
             .or_else(|| {
                 ports
                     .filter(|_| protocol == UDP)

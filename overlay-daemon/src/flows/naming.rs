@@ -112,6 +112,7 @@ impl Naming {
             client,
             server,
             mut reason,
+            dns,
             ..
         } = explanation;
         let verdict = match sighting.outcome {
@@ -122,9 +123,11 @@ impl Naming {
                 Verdict::Refused
             }
         };
+        let server = self.end(sighting.server, sighting.time, server);
         Flow {
             client: self.end(sighting.client, sighting.time, client),
-            server: self.end(sighting.server, sighting.time, server),
+            dns: dns.filter(|_| server.node.is_none()),
+            server,
             protocol: sighting.protocol,
             port: sighting.port,
             service: sighting.original.map(|original| Service {

@@ -3,8 +3,8 @@
 mod api_servers;
 pub mod external_addresses;
 pub mod former_copy;
+pub mod notices;
 pub mod progress;
-pub mod service_events;
 pub mod service_store;
 
 use std::sync::Arc;

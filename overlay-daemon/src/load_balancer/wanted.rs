@@ -16,8 +16,8 @@ use crate::core::cache::Cache;
 use crate::core::{State, publish};
 use crate::kube;
 use crate::kube::external_addresses::{ExternalAddress, ExternalAddresses, Ranges};
+use crate::kube::notices::{self, Notice};
 use crate::kube::progress::Origin;
-use crate::kube::service_events::{self, Notice};
 use crate::kube::service_store::ServiceStore;
 use crate::membership::{Membership, NodeFacts};
 
@@ -58,7 +58,7 @@ pub(super) async fn run(state: State, config: Config, pools: Vec<IpNetwork>) -> 
     let reader = state.shared::<ServiceStore>().reader(&client, &config);
     let mut external = ExternalAddresses::new(reader, &config, ranges.clone());
     let notices = watch::Sender::default();
-    tokio::spawn(service_events::run(client, notices.subscribe()));
+    tokio::spawn(notices::run(client, notices.subscribe()));
     let (mut nodes, mut report) = (state.watch::<NodeFacts>(), state.watch::<Report>());
     let mut membership = state.watch::<Membership>();
     let ignores_label = config
@@ -131,7 +131,7 @@ fn notices_of<'a>(
     let notice = |external: &ExternalAddress| {
         let fault = report.faults.get(&external.address)?;
         (nodes.is_reporter || report.probed.contains(&external.address)).then(|| Notice {
-            service: external.key.clone(),
+            object: external.key.clone(),
             uid: external.service.uid.clone(),
             reason: fault.reason(),
             message: format!("{} {}: {}", fault.text(), external.address, fault.remedy()),

@@ -267,6 +267,7 @@ fn peer_matches(peer: &Peer, direction: Direction) -> Vec<Expr> {
     };
     match peer {
         Peer::Any => vec![Expr::default()],
+        Peer::Domains(domains) => super::grants::matches(domains),
         Peer::Set(sets) => names(sets)
             .map(|set| match sets.number {
                 Some(number) => in_set(set).numbered(numbered_address(set.family()), number),

@@ -17,6 +17,7 @@ pub(crate) mod compiled;
 pub mod destinations;
 #[cfg(test)]
 pub mod fake;
+pub(crate) mod grants;
 pub mod log_limit;
 mod monitor;
 mod table;

@@ -73,6 +73,16 @@ impl Monitor {
         Ok(table)
     }
 
+    /// Opens a managed table for a second thread.
+    ///
+    /// # Errors
+    /// If no socket can be opened.
+    pub fn share(&self, table: &KernelTable) -> netlink::Result<KernelTable> {
+        let table = table.with_another_socket()?;
+        self.lock().ignore_sender(table.port_id()?)?;
+        Ok(table)
+    }
+
     /// Calls `on_change` when a chain of another program's table, or one of its rules, may have changed.
     ///
     /// # Errors

@@ -43,6 +43,13 @@ impl KernelTable {
         })
     }
 
+    pub(super) fn with_another_socket(&self) -> netlink::Result<Self> {
+        Ok(Self {
+            handle: Handle::new()?,
+            expected: self.expectation(),
+        })
+    }
+
     pub(super) fn expectation(&self) -> Arc<Expectation> {
         Arc::clone(&self.expected)
     }

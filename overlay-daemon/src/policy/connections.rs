@@ -20,6 +20,7 @@ use netlink::conntrack::{Connection, Handle, Tuple};
 use policy::{Changes, Protocol, RuleSet};
 use tracing::warn;
 
+use super::book::SharedBook;
 use crate::fast_path::RecordedPaths;
 
 /// The minimum time between two lists, so that many changes do not occupy the CPU.
@@ -28,6 +29,7 @@ const LIST_INTERVAL: Duration = Duration::from_millis(500);
 pub struct Connections {
     paths: RecordedPaths,
     conntrack: Handle,
+    book: SharedBook,
     /// Requests a list of the UDP connections.
     requests: SyncSender<()>,
     /// Addresses whose pods have ended since the last list.
@@ -52,7 +54,13 @@ impl Connections {
             conntrack,
             requests,
             ended: BTreeSet::new(),
+            book: SharedBook::default(),
         })
+    }
+
+    /// For rules with domain names.
+    pub(super) fn with_names(self, book: SharedBook) -> Self {
+        Self { book, ..self }
     }
 
     /// Must be called after each committed change of the rules; `changes` is `None` if the whole table was replaced.
@@ -81,7 +89,13 @@ impl Connections {
                 has_ended(source)
                     || has_ended(destination)
                     || rules
-                        .decide(source, destination, Some(Protocol::Udp), port)
+                        .decide_named(
+                            source,
+                            destination,
+                            &self.book.lock().names(source, destination),
+                            Some(Protocol::Udp),
+                            port,
+                        )
                         .is_refused()
             })
             .copied()
@@ -102,16 +116,28 @@ impl Connections {
             let Some(protocol) = Protocol::from_number(protocol) else {
                 return false;
             };
-            is_refused(conntrack, rules, protocol, packet)
+            is_refused(conntrack, rules, &self.book, protocol, packet)
         });
     }
 }
 
 /// Whether a packet belongs to a connection that is refused. Only conntrack knows whether the packet is a reply.
-fn is_refused(conntrack: &mut Handle, rules: &RuleSet, protocol: Protocol, packet: &Tuple) -> bool {
+fn is_refused(
+    conntrack: &mut Handle,
+    rules: &RuleSet,
+    book: &SharedBook,
+    protocol: Protocol,
+    packet: &Tuple,
+) -> bool {
     let refuses = |source, destination, port| {
         rules
-            .decide(source, destination, Some(protocol), Some(port))
+            .decide_named(
+                source,
+                destination,
+                &book.lock().names(source, destination),
+                Some(protocol),
+                Some(port),
+            )
             .is_refused()
     };
     let as_original = refuses(packet.source, packet.destination, packet.destination_port);

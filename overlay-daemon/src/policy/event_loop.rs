@@ -25,6 +25,7 @@ use tracing::warn;
 
 use super::admission::Admissions;
 use super::admitted::AdmittedPods;
+use super::book::SharedBook;
 use super::explanation::ExplanationRequest;
 use super::host::Host;
 use super::input::{Input, WatchEvent};
@@ -48,6 +49,9 @@ pub(super) struct EventLoop<T, H> {
     admissions: Admissions,
     writer: TableWriter<T>,
     host: H,
+    book: SharedBook,
+    /// See [`PolicyState::domain_problem`].
+    domain_problem: Option<String>,
     daemon: State,
     /// The path of `policy.json`.
     former_copy: PathBuf,
@@ -76,6 +80,8 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             admissions: Admissions::default(),
             writer: TableWriter::new(table, config),
             host,
+            book: state.shared(),
+            domain_problem: None,
             daemon: state.clone(),
             former_copy: model::state_files::POLICY.path(&config.state_dir),
             in_force: Versions::default(),
@@ -137,6 +143,9 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             Input::Nodes(nodes) => self.inventory.set_nodes(&nodes),
             Input::LabeledNodes(nodes) => self.inventory.set_labeled_nodes(nodes),
             Input::Admit { request, admitted } => {
+                for address in &request.pod.addresses {
+                    self.book.lock().forget_pod(*address);
+                }
                 self.admissions
                     .request(request, admitted, &mut self.inventory);
             }
@@ -207,7 +216,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
 
     fn maintain(&mut self) {
         self.inventory.remove_ended_pods();
-        self.unprotected_pods = self.host.update_ports();
+        self.unprotected_pods = self.host.maintain();
     }
 
     fn use_stored(&mut self, source: Source, scope: PodScope) {
@@ -234,7 +243,23 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         let scope = self.progress.pod_scope();
         let changes = self.inventory.compile(scope, self.writer.pod_cidrs());
         let (rules, others) = (self.inventory.rules(), self.inventory.admitted.others());
-        match self.writer.write(rules, &changes, others)? {
+        let mut book = self.book.lock();
+        // Without any such rule, the book has only the names for flows.
+        let needs_names = self.needs_all_pods || !self.inventory.domain_policies().is_empty();
+        book.set_pods(
+            needs_names
+                .then(|| self.inventory.local_addresses())
+                .into_iter()
+                .flatten(),
+            |pod| rules.domains_of(pod),
+        );
+        let (written, selected) = (
+            self.writer.write(rules, &changes, &mut book, others)?,
+            book.selected(),
+        );
+        drop(book);
+        self.domain_problem = self.host.hold_answers(selected);
+        match written {
             Written::Nothing => {}
             Written::Patch => self.host.end_refused(Some(&changes), rules),
             Written::Table => self.host.end_refused(None, rules),
@@ -256,6 +281,8 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             unprotected_pods: self.unprotected_pods,
             pods_without_labels: self.inventory.pods_without_labels(),
             invalid: self.inventory.invalid_rules(),
+            domain_policies: self.inventory.domain_policies(),
+            domain_problem: self.domain_problem.clone(),
             outdated: self.progress.lasting_failure().map(str::to_owned),
             provisional: self.can_write() && self.is_provisional(),
             problem: self.problem(),
@@ -297,7 +324,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             PodScope::Node
         };
         for ExplanationRequest { sightings, reply } in self.explanation_requests.drain(..) {
-            let explain = |sighting| self.inventory.explain(sighting, scope);
+            let explain = |sighting| self.inventory.explain(sighting, scope, &self.book.lock());
             let _ = reply.send(sightings.iter().map(explain).collect());
         }
     }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use flows::{Outcome, Reason, Sighting};
+use flows::{Lookup, Outcome, Reason, Sighting};
 use policy::{Protocol, RuleSet};
 use tokio::sync::oneshot;
 
@@ -22,6 +22,8 @@ pub struct Explanation {
     pub server: Owner,
     /// Empty if no policy applies, or if the rules contradict the outcome because they have changed since.
     pub reason: Reason,
+    /// What the client has resolved.
+    pub dns: Option<Arc<Lookup>>,
     /// Whether the client and the server are admitted pods or containers of this node.
     pub are_admitted: [bool; 2],
 }
@@ -38,9 +40,15 @@ pub enum Owner {
     Unknown,
 }
 
-pub(super) fn reason(rules: &RuleSet, sighting: &Sighting) -> Reason {
+pub(super) fn reason(rules: &RuleSet, sighting: &Sighting, names: &[Arc<str>]) -> Reason {
     let protocol = Protocol::from_number(sighting.protocol);
-    let decision = rules.decide(sighting.client, sighting.server, protocol, sighting.port);
+    let decision = rules.decide_named(
+        sighting.client,
+        sighting.server,
+        names,
+        protocol,
+        sighting.port,
+    );
     let is_confirmed = match sighting.outcome {
         Outcome::Allowed => decision.is_allowed(),
         Outcome::Policy => !decision.is_allowed(),

@@ -1,9 +1,13 @@
 //! What the policy thread changes in the kernel besides its table.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
 use netlink::conntrack::Connection;
 use policy::{Changes, RuleSet};
 use tracing::warn;
 
+use super::answers::Answers;
 use super::connections::Connections;
 use super::ports::BridgePorts;
 
@@ -15,12 +19,16 @@ pub(super) trait Host {
     /// See [`Connections::end_refused_udp`].
     fn end_refused_udp(&mut self, connections: &[Connection], rules: &RuleSet);
 
-    /// Updates the isolation of the bridge ports. Returns the number of pods that bypass the policies.
-    fn update_ports(&mut self) -> usize;
+    /// See [`Answers::hold`].
+    fn hold_answers(&mut self, pods: BTreeSet<IpAddr>) -> Option<String>;
+
+    /// Updates the isolation of the bridge ports, and repeats what has failed. Returns the number of pods that bypass the policies.
+    fn maintain(&mut self) -> usize;
 }
 
 pub(super) struct KernelHost {
     pub connections: Connections,
+    pub answers: Answers,
     pub ports: BridgePorts,
 }
 
@@ -33,7 +41,12 @@ impl Host for KernelHost {
         self.connections.end_refused_udp(connections, rules);
     }
 
-    fn update_ports(&mut self) -> usize {
+    fn hold_answers(&mut self, pods: BTreeSet<IpAddr>) -> Option<String> {
+        self.answers.hold(pods)
+    }
+
+    fn maintain(&mut self) -> usize {
+        self.answers.retry();
         if let Err(error) = self.ports.update() {
             warn!(%error, "cannot change the isolation of the ports of pods");
         }

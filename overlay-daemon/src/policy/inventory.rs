@@ -330,6 +330,27 @@ impl Inventory {
         }
     }
 
+    /// The ClusterNetworkPolicies that have domain names.
+    pub fn domain_policies(&self) -> Vec<String> {
+        self.store
+            .cluster_policies
+            .values()
+            .filter(|policy| policy.has_domain_names())
+            .map(|policy| policy.name.clone())
+            .collect()
+    }
+
+    /// The addresses of each local pod that has not ended.
+    pub fn local_addresses(&self) -> impl Iterator<Item = &[IpAddr]> {
+        // The status of a pod that has not been admitted can have the address of another one, so the admitted pods are last.
+        let mut pods: Vec<_> = self
+            .local_pods()
+            .filter(|(pod, _)| !pod.has_ended)
+            .collect();
+        pods.sort_by_key(|(pod, _)| self.admitted.pods.contains_key(&*pod.uid));
+        pods.into_iter().map(|(_, addresses)| addresses)
+    }
+
     /// The number of local pods that a policy isolates.
     pub fn isolated_pods(&self) -> usize {
         let rules = self.rules();

@@ -11,9 +11,12 @@
 //! ```
 //!
 //! The crate `policy` compiles the objects to rules. This module writes them to the kernel, in one transaction for each batch of changes.
+//! [`answers`] adds the addresses of domain names.
 
 mod admission;
 mod admitted;
+mod answers;
+mod book;
 mod connections;
 mod enforcer;
 mod event_loop;
@@ -23,6 +26,7 @@ mod host;
 mod input;
 mod inventory;
 mod new_pod;
+mod notices;
 mod notifier;
 mod objects;
 mod ports;
@@ -40,17 +44,21 @@ mod watch;
 mod writer;
 
 use std::fmt::Display;
+use std::sync::Arc;
 
 use axum::Router;
 use model::Problem;
 use model::config::Config;
-use model::names::POLICY_TABLE;
+use model::names::{DOMAINS_TABLE, POLICY_TABLE};
 use model::status::About;
 use model::status::{PolicyState, Status};
 use netlink::nft::Table;
 use tasks::ticks;
 use tokio::sync::mpsc;
 
+use self::answers::Answers;
+use self::answers::learner::Learner;
+use self::book::SharedBook;
 pub use self::connections::Connections;
 use self::enforcer::Enforcer;
 use self::event_loop::{EventLoop, MAINTENANCE_INTERVAL};
@@ -73,7 +81,7 @@ use crate::peers::{Channel, Sockets};
 /// The subject of this feature's warnings.
 const ABOUT: About = About::new("policy");
 
-produces!(Policy: Option<Enforcer>, Option<PolicyState>);
+produces!(Policy: Option<Enforcer>, Option<PolicyState>, SharedBook);
 
 /// The length of the notifier's queues in both directions. If one is full, peers learn the addresses from the API server.
 const MAX_QUEUED_NOTIFICATIONS: usize = 256;
@@ -85,7 +93,9 @@ pub struct Policy;
 impl Feature for Policy {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         if !context.config.network_policy {
-            nft::delete_table(POLICY_TABLE).map_err(cannot_start)?;
+            for table in self.tables() {
+                nft::delete_table(*table).map_err(cannot_start)?;
+            }
             return Ok(());
         }
         let (config, state) = (context.config.clone(), context.state.clone());
@@ -99,7 +109,7 @@ impl Feature for Policy {
         state.output().send_replace(Some(enforcer.clone()));
         context.track::<Option<PolicyState>>();
 
-        let event_loop = kernel_loop(&config, &state, &enforcer)?;
+        let (event_loop, learner) = kernel_loop(&config, &state, &enforcer)?;
         let scopes = ScopeSelector::new(event_loop.needed_scope());
         context.spawn_thread("policy", async move {
             event_loop
@@ -114,13 +124,17 @@ impl Feature for Policy {
         ));
         context.spawn(async move {
             let client = kube::client(&state, &config).await?;
-            match watch::run(&client, &config, &enforcer, scopes).await {}
+            tokio::select! {
+                never = watch::run(&client, &config, &enforcer, scopes) => match never {},
+                never = learner.resolvers.discover(&client, state.watch()) => match never {},
+                never = notices::run(&client, state.watch()) => match never {},
+            }
         });
         Ok(())
     }
 
     fn tables(&self) -> &'static [Table] {
-        &[POLICY_TABLE]
+        &[POLICY_TABLE, DOMAINS_TABLE]
     }
 
     fn conditions(&self, state: &State, conditions: &mut Conditions) {
@@ -147,8 +161,12 @@ impl Feature for Policy {
     }
 
     fn cleanup(&self, _: &Config, cleanup: &mut Cleanup) {
-        let table = format!("nftables table inet {}", POLICY_TABLE.name);
-        cleanup.record(table, nft::delete_table(POLICY_TABLE));
+        for table in self.tables() {
+            cleanup.record(
+                format!("nftables table inet {}", table.name),
+                nft::delete_table(*table),
+            );
+        }
     }
 }
 
@@ -157,18 +175,35 @@ fn kernel_loop(
     config: &Config,
     state: &State,
     enforcer: &Enforcer,
-) -> Result<EventLoop<KernelTable, KernelHost>, Problem> {
-    let (on_drift, on_dump) = (enforcer.clone(), enforcer.clone());
-    let table = state
-        .shared::<nft::Monitor>()
-        .manage(POLICY_TABLE, move || on_drift.send(Input::Drift))
-        .map_err(cannot_start)?;
+) -> Result<(EventLoop<KernelTable, KernelHost>, Arc<Learner>), Problem> {
+    let (monitor, on_dump) = (state.shared::<nft::Monitor>(), enforcer.clone());
+    let manage = |table| {
+        let on_drift = enforcer.clone();
+        monitor
+            .manage(table, move || on_drift.send(Input::Drift))
+            .map_err(cannot_start)
+    };
+    let table = manage(POLICY_TABLE)?;
+    let learner = Arc::new(Learner::new(
+        config,
+        state,
+        monitor.share(&table).map_err(cannot_start)?,
+        enforcer.clone(),
+    ));
     let report = move |connections| on_dump.send(Input::UdpConnections(connections));
     let host = KernelHost {
-        connections: Connections::start(state.shared(), report).map_err(cannot_start)?,
+        connections: Connections::start(state.shared(), report)
+            .map_err(cannot_start)?
+            .with_names(state.shared()),
+        answers: Answers::new(
+            config,
+            Arc::clone(&learner),
+            manage(DOMAINS_TABLE)?,
+            state.shared(),
+        ),
         ports: BridgePorts::new(config),
     };
-    Ok(EventLoop::new(config, state, table, host))
+    Ok((EventLoop::new(config, state, table, host), learner))
 }
 
 /// Without a key, this node only receives notifications.

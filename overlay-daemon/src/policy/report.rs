@@ -40,6 +40,12 @@ fn warnings(state: &PolicyState) -> Vec<Warning> {
             "correct the policy; until then, this rule allows nothing",
         );
     }
+    if let Some(cause) = &state.domain_problem {
+        warn(
+            format!("rules with domainNames allow nothing new: {cause}"),
+            "they need the modules nfnetlink_queue and nft_queue, a \"domain_queue\" that no other program uses, and a DNS Service or \"trusted_resolvers\"",
+        );
+    }
     if let Some(cause) = &state.outdated {
         let effect = if state.provisional {
             "new connections that depend on the labels of pods of other nodes are dropped, because these pods have not been listed"

@@ -1,14 +1,16 @@
 //! The HTTP routes: `POST /pods` for the plugin, and those below `/policy` for `heddle policy` and the status page.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router, extract};
-use flows::{Objects, Pod};
+use flows::{Lookups, Objects, Pod};
 use k8s_client::Resource;
 use model::socket::policy::Description;
 
+use super::book::SharedBook;
 use super::enforcer::Enforcer;
 use super::input::Input;
 use super::new_pod::AdmissionRequest;
@@ -25,6 +27,7 @@ pub(super) fn router() -> Router<State> {
     Router::new()
         .route("/pods", post(admit))
         .route("/policy", get(describe))
+        .route("/policy/lookups/{pod}", get(lookups))
         .route("/policy/objects", get(objects))
         .route("/policy/pods", get(pods))
 }
@@ -50,6 +53,13 @@ async fn describe(
     let enforcer = enforcer(&state).ok_or(StatusCode::NOT_FOUND)?;
     let description = enforcer.describe().await;
     description.map(Json).ok_or(StatusCode::SERVICE_UNAVAILABLE)
+}
+
+async fn lookups(
+    extract::State(state): extract::State<State>,
+    extract::Path(pod): extract::Path<IpAddr>,
+) -> Json<Lookups> {
+    Json(state.shared::<SharedBook>().lock().lookups(pod))
 }
 
 async fn objects(extract::State(state): extract::State<State>) -> Result<Json<Objects>, Rejection> {

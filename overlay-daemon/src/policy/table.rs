@@ -9,7 +9,7 @@ use netlink::nft::{Chain, Element, Expr, Hook, IpFamily, Key, Op, Set, Transacti
 use policy::RuleSet;
 
 use crate::nft::compiled::{self, DENY, Operation, REFUSE, change};
-use crate::nft::{destinations, log_limit};
+use crate::nft::{destinations, grants, log_limit};
 
 const FORWARD: &str = "forward";
 const INPUT: &str = "input";
@@ -103,6 +103,7 @@ pub(super) fn fill(
     ] {
         transaction.add_chain(&Chain { name, hook });
     }
+    grants::add_sets(transaction);
     compiled::add(transaction, rules);
     for (chain, rule) in fixed_rules(network) {
         transaction.add_rule(chain, rule, None);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use domains::{Book, GrantChanges};
 use ipnetwork::IpNetwork;
 use model::config::Config;
 use nix::errno::Errno;
@@ -11,7 +12,7 @@ use tracing::debug;
 
 use super::table::{self, LocalNetwork, ServiceReset};
 use crate::nft::compiled::{self, Operation};
-use crate::nft::{ManagedTable, lacks_feature};
+use crate::nft::{ManagedTable, grants, lacks_feature};
 
 pub(super) struct TableWriter<T> {
     table: T,
@@ -66,13 +67,15 @@ impl<T: ManagedTable> TableWriter<T> {
         &mut self,
         rules: &RuleSet,
         changes: &Changes,
+        book: &mut Book,
         others: impl Iterator<Item = &'a IpAddr> + Clone,
     ) -> netlink::Result<Written> {
         if let Some(written) = &self.others
             && written.iter().eq(others.clone())
             && self.table.is_intact()
         {
-            if changes.is_empty() {
+            let grants = book.take_changes();
+            if changes.is_empty() && grants == GrantChanges::default() {
                 return Ok(Written::Nothing);
             }
             let patched = self.table.patch(|transaction| {
@@ -83,6 +86,7 @@ impl<T: ManagedTable> TableWriter<T> {
                     table::change_known(transaction, operation, known.difference(written));
                 }
                 compiled::update(transaction, changes, rules);
+                grants::change(transaction, &grants);
             });
             match patched {
                 Ok(()) => return Ok(Written::Patch),
@@ -90,16 +94,24 @@ impl<T: ManagedTable> TableWriter<T> {
             }
         }
         let known = &rules.known | &*self.others.insert(others.copied().collect());
-        self.replace(&known, rules)?;
+        self.replace(&known, rules, &book.take_all())?;
         Ok(Written::Table)
     }
 
     /// Leaves out what the kernel does not allow, as far as the policies do not need it.
-    fn replace(&mut self, known: &BTreeSet<IpAddr>, rules: &RuleSet) -> netlink::Result<()> {
+    fn replace(
+        &mut self,
+        known: &BTreeSet<IpAddr>,
+        rules: &RuleSet,
+        grants: &GrantChanges,
+    ) -> netlink::Result<()> {
         let network = &mut self.network;
         (network.reset, network.log_group) = (ServiceReset::Rewritten, Some(self.log_group));
         loop {
-            let fill = |transaction: &mut _| table::fill(transaction, network, known, rules);
+            let fill = |transaction: &mut _| {
+                table::fill(transaction, network, known, rules);
+                grants::change(transaction, grants);
+            };
             match self.table.replace(fill) {
                 Err(error)
                     if error.errno() == Some(Errno::EPERM)

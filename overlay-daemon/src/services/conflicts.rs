@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::core::cache::Cache;
 use crate::core::{State, publish};
-use crate::kube::service_events::Notice;
+use crate::kube::notices::Notice;
 use crate::membership::NodeFacts;
 
 /// A review reads all frontends, so it covers the changes of this time.
@@ -71,7 +71,7 @@ impl Conflicts {
                 .take(MAX_EVENTS_PER_SERVICE);
             problems.filter_map(move |problem| {
                 Some(Notice {
-                    service: key.clone(),
+                    object: key.clone(),
                     uid: compiler.services().get(key)?.uid.clone(),
                     reason: reason(&problem),
                     message: format!("{problem}: {}", problem.remedy()),

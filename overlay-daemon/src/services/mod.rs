@@ -90,7 +90,7 @@ impl Feature for Services {
             let client = kube::client(&state, &config).await?;
             // The thread ends only with the daemon.
             let _ = sender.send(Inputs::new(config, state, &client));
-            match kube::service_events::run(client, notices).await {}
+            match kube::notices::run(client, notices).await {}
         });
         Ok(())
     }

@@ -150,6 +150,10 @@ impl FakeObjects {
             )
             .route("/apis/apiextensions.k8s.io/v1/{plural}", get(list_or_watch))
             .route("/api/v1/namespaces/{namespace}/events", post(create_event))
+            .route(
+                "/api/v1/namespaces/kube-system/services",
+                get(system_services),
+            )
             .with_state(self.clone())
     }
 
@@ -242,6 +246,14 @@ impl Inner {
         }
         json!({"kind": "List", "apiVersion": "v1", "metadata": metadata, "items": items})
     }
+}
+
+async fn system_services(State(objects): State<FakeObjects>) -> Json<Value> {
+    let mut items = objects.all("services");
+    items.retain(|service| service["metadata"]["namespace"] == "kube-system");
+    Json(
+        json!({"metadata": {"resourceVersion": objects.version("services").to_string()}, "items": items}),
+    )
 }
 
 async fn create_event(State(objects): State<FakeObjects>, Json(event): Json<Value>) -> StatusCode {

@@ -104,6 +104,15 @@ pub struct Server {
 impl Server {
     /// Listens on port 53 of an address, which has brackets for IPv6.
     pub fn start(space: &Space, address: &str, answer: Ipv4Addr) -> Result<Server> {
+        Self::start_with(space, address, move || answer)
+    }
+
+    /// The same with a function that returns the address for each answer.
+    pub fn start_with(
+        space: &Space,
+        address: &str,
+        answer: impl Fn() -> Ipv4Addr + Copy + Send + 'static,
+    ) -> Result<Server> {
         let address: SocketAddr = format!("{address}:{PORT}").parse()?;
         let (socket, listener) = space.run(|| -> Result<_> {
             Ok((UdpSocket::bind(address)?, TcpListener::bind(address)?))
@@ -115,12 +124,12 @@ impl Server {
             stop: Arc::default(),
             threads: Vec::new(),
         };
-        server.repeat(move || answer_datagram(&socket, answer));
+        server.repeat(move || answer_datagram(&socket, answer()));
         server.repeat(move || {
             let (connection, _) = listener
                 .accept()
                 .inspect_err(|_| thread::sleep(STOP_INTERVAL))?;
-            write_framed(&connection, &respond(&read_framed(&connection)?, answer)?)
+            write_framed(&connection, &respond(&read_framed(&connection)?, answer())?)
         });
         Ok(server)
     }

@@ -18,6 +18,7 @@ mod conformance;
 mod connectivity;
 mod diagnosis;
 mod dns;
+mod domain_names;
 mod fixture;
 mod flannel;
 mod helm;
@@ -134,6 +135,11 @@ fn groups() -> Vec<Group> {
             name: "adoption",
             start: Some(|| SharedCluster::start(Setup::Default)),
             cases: cases![NEEDS; adoption::suggestions_for_a_running_cluster_break_nothing: COREDNS],
+        },
+        Group {
+            name: "domains",
+            start: Some(|| SharedCluster::start(Setup::Services)),
+            cases: cases![NEEDS; domain_names::no_connection_after_an_answer_is_refused: domain_names::NEEDS],
         },
         Group {
             name: "maintenance",

@@ -7,7 +7,7 @@ use lab::find::workspace;
 use crate::{expect_none, modules, tokens, tree};
 
 /// The crates of the product, with the crates of this workspace that each may use.
-const CRATES: [(&str, &str); 23] = [
+const CRATES: [(&str, &str); 24] = [
     ("inet", ""),
     ("problem", ""),
     ("dbus", ""),
@@ -20,6 +20,7 @@ const CRATES: [(&str, &str); 23] = [
     ("installer", "cni netlink"),
     ("policy", "inet"),
     ("flows", "policy"),
+    ("domains", "flows policy"),
     ("services", "inet"),
     ("bgp", "inet"),
     (
@@ -37,7 +38,7 @@ const CRATES: [(&str, &str); 23] = [
     ("controller", "inet k8s-client model services tasks"),
     (
         "overlay-daemon",
-        "bgp cni dbus flows gossip inet ipam k8s-client model names netlink policy services tasks",
+        "bgp cni dbus domains flows gossip inet ipam k8s-client model names netlink policy services tasks",
     ),
     (
         "heddle",

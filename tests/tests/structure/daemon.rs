@@ -12,7 +12,7 @@ const SHARED: [&str; 5] = ["system", "core", "nft", "kube", "peers"];
 const ENTRY_POINTS: [&str; 4] = ["commands", "fuzzing", "inspect", "testing"];
 
 /// The modules with the outputs of a feature and their types, which other features may use.
-const PUBLISHED: [&str; 21] = [
+const PUBLISHED: [&str; 22] = [
     "diagnostics::peers",
     "names::directory",
     "names::members",
@@ -31,6 +31,7 @@ const PUBLISHED: [&str; 21] = [
     "overlay::plan::peers",
     "overlay::underlay",
     "fast_path",
+    "fast_path::dns_clients",
     "fast_path::maps",
     "cni",
     "cni::conflist",

@@ -18,6 +18,7 @@
 {{- if and $flows.history (not (hasKey $keys "flow_history")) }}{{ $text = printf "%sflow_history = true\n" $text }}{{ end }}
 {{- $group := int (dig "logGroup" 4839 $flows) }}
 {{- if and (ne $group 4839) (not (hasKey $keys "flow_log_group")) }}{{ $text = printf "%sflow_log_group = %d\n" $text $group }}{{ end }}
+{{- if and .Values.trustedResolvers (not (hasKey $keys "trusted_resolvers")) }}{{ $text = printf "%strusted_resolvers = %s\n" $text (toJson .Values.trustedResolvers) }}{{ end }}
 {{- with .Values.apiServers }}{{ $text = printf "%sapi_servers = %s\n" $text (toJson .) }}{{ end }}
 {{- $services := .Values.services | default dict }}
 {{- $serviceKeys := dict }}

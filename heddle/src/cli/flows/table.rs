@@ -64,6 +64,8 @@ fn row(flow: &Flow, is_wide: bool) -> [String; 8] {
     let details = [
         Some(flow.reason.to_string()).filter(|reason| !reason.is_empty()),
         flow.unanswered.then(|| "unanswered".into()),
+        flow.domain().map(|_| format!("at {}", flow.server.address)),
+        flow.dns.as_ref().and_then(|dns| dns.remark()),
         service,
         flow.masqueraded_by
             .as_ref()
@@ -87,7 +89,8 @@ fn row(flow: &Flow, is_wide: bool) -> [String; 8] {
         flow.count.to_string(),
         flow.verdict.to_string(),
         flow.client.to_string(),
-        flow.server.to_string(),
+        flow.domain()
+            .map_or_else(|| flow.server.to_string(), ToString::to_string),
         flow.destination(),
         details.iter().flatten().join("; "),
     ];

@@ -1,24 +1,26 @@
 //! `heddle policy trace`: what the policies of this node decide about a connection. They see it after the endpoint of a Service is chosen.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use flows::{Lookup, Lookups};
 use frontend::output::{Failure, Result, exit_code, print, print_error};
-use heddle::services;
 use heddle::trace::service::{self, Client, ClientPort};
+use heddle::{client, services};
 use itertools::Itertools;
 use model::config::Config;
 use model::escape;
+use model::names::DNS_CACHE_INTERFACE;
 use model::socket::policy::Description;
 use model::socket::services::ServiceNames;
 use overlay_daemon::inspect::Origin;
-use policy::{Decision, Direction, Protocol, Rule};
+use policy::{Decision, Direction, Protocol, Rule, domain_name};
 
 use super::request;
 
 /// In its mode `ipvs`, kube-proxy adds the addresses of all Services to this interface.
 const IPVS_INTERFACE: &str = "kube-ipvs0";
 /// NodeLocal DNSCache exempts this port of its addresses from NAT. One of them can be the cluster IP of the DNS Service.
-const DNS_CACHE_INTERFACE: &str = "nodelocaldns";
 const DNS_PORT: u16 = 53;
 
 pub async fn trace(
@@ -30,26 +32,49 @@ pub async fn trace(
     let protocol = Protocol::from_keyword(protocol)
         .ok_or_else(|| Failure::new(format!("{protocol} is no protocol: use tcp, udp or sctp")))?;
     let description = request(config).await?;
-    let (source, destination) = (addresses(&description, from)?, addresses(&description, to)?);
-    let pairs = source.into_iter().cartesian_product(destination);
-    let pairs: Vec<_> = pairs
-        .filter(|(source, destination)| source.is_ipv4() == destination.is_ipv4())
-        .collect();
-    if pairs.is_empty() {
-        let message = format!("{from} and {to} have no address of the same family");
-        return Err(Failure::new(message));
+    let (sources, port) = (
+        addresses(&description, from)?,
+        port.map(|port| (protocol, port)),
+    );
+    let mut lookups = BTreeMap::new();
+    for source in &sources {
+        let (_, body) = client::request(
+            &config.run_dir,
+            hyper::Method::GET,
+            &format!("/policy/lookups/{source}"),
+        )
+        .await
+        .map_err(Failure::unavailable)?;
+        // A daemon of an earlier release lacks the route.
+        lookups.insert(*source, serde_json::from_slice(&body).unwrap_or_default());
     }
     let (addresses, dns_cache) = local_addresses()?;
     let node = Node {
         config,
         description,
         addresses,
+        lookups,
         dns_cache,
         names: services::names(config, to).await,
     };
-    let mut is_allowed = true;
+    let domain = domain_name(to).filter(|name| !name.ends_with(|last: char| last.is_ascii_digit()));
+    let destinations = match &domain {
+        Some(name) => node.resolve(name, port)?,
+        None => self::addresses(&node.description, to)?,
+    };
+    let pairs: Vec<_> = sources
+        .into_iter()
+        .cartesian_product(destinations)
+        .filter(|(source, destination)| source.is_ipv4() == destination.is_ipv4())
+        .collect();
+    if pairs.is_empty() && domain.is_none() {
+        return Err(Failure::new(format!(
+            "{from} and {to} have no address of the same family"
+        )));
+    }
+    let mut is_allowed = !pairs.is_empty();
     for (source, destination) in pairs {
-        is_allowed &= node.trace(source, destination, port.map(|port| (protocol, port)))?;
+        is_allowed &= node.trace(source, destination, port)?;
     }
     Ok(exit_code(is_allowed))
 }
@@ -60,6 +85,8 @@ struct Node<'a> {
     addresses: Vec<IpAddr>,
     dns_cache: Vec<IpAddr>,
     names: ServiceNames,
+    /// By the address of the source.
+    lookups: BTreeMap<IpAddr, Lookups>,
 }
 
 /// Each method that prints verdicts returns whether all of them allow the connection.
@@ -103,6 +130,50 @@ impl Node<'_> {
             is_allowed &= self.trace_service(source, destination, port)?;
         }
         Ok(is_allowed)
+    }
+
+    /// The addresses that the source has received for a name. If there are none, it prints what an answer would change.
+    fn resolve(&self, name: &str, port: Option<(Protocol, u16)>) -> Result<Vec<IpAddr>> {
+        let rules = &self.description.rules;
+        let Some((source, lookups)) = self
+            .lookups
+            .iter()
+            .find(|(source, _)| rules.known.contains(source))
+        else {
+            return Err(Failure::new(format!(
+                "only the node of a pod knows its addresses for {name}: run the command there"
+            )));
+        };
+        let all = self.lookups.values().flat_map(|lookups| &lookups.addresses);
+        let (valid, expired): (Vec<_>, Vec<_>) = all
+            .filter(|(_, lookup)| lookup.all_names().contains(&name.into()))
+            .partition(|(_, lookup)| !lookup.is_expired);
+        if valid.is_empty() {
+            let (protocol, port) = port.unzip();
+            // The addresses for documentation stand for any host.
+            let host = if source.is_ipv4() {
+                IpAddr::from([203, 0, 113, 0])
+            } else {
+                IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 0])
+            };
+            let verdict =
+                explain(&rules.decide_named(*source, host, &[name.into()], protocol, port));
+            let remark = Lookup {
+                is_expired: !expired.is_empty(),
+                untrusted_resolver: lookups.untrusted_resolver,
+                ..Lookup::default()
+            }
+            .remark();
+            let cause = remark
+                .as_deref()
+                .unwrap_or("this node has read no answer with an address outside of the cluster");
+            print(&format!(
+                "{name} is not resolved: {cause}\nafter an answer, unless a rule for its address or an alias decides: {verdict}"
+            ))?;
+        } else {
+            print(&format!("{name} is resolved"))?;
+        }
+        Ok(valid.into_iter().map(|(address, _)| *address).collect())
     }
 
     fn service_ports(&self, source: IpAddr, address: IpAddr) -> Vec<ClientPort> {
@@ -166,8 +237,28 @@ impl Node<'_> {
         }
         let (protocol, port) = port.unzip();
         let rules = &self.description.rules;
-        let decision = rules.decide(source, destination, protocol, port);
-        (decision.is_allowed(), explain(&decision))
+        let lookup = self
+            .lookups
+            .get(&source)
+            .map(|all| {
+                all.addresses
+                    .get(&destination)
+                    .cloned()
+                    .unwrap_or_else(|| Lookup {
+                        untrusted_resolver: all.untrusted_resolver,
+                        ..Lookup::default()
+                    })
+            })
+            .unwrap_or_default();
+        let decision =
+            rules.decide_named(source, destination, &lookup.valid_names(), protocol, port);
+        let remark = lookup
+            .remark()
+            .filter(|_| decision.is_refused() && !self.is_pod(destination));
+        (
+            decision.is_allowed(),
+            [explain(&decision)].into_iter().chain(remark).join("; "),
+        )
     }
 
     fn place(&self, address: IpAddr) -> &str {

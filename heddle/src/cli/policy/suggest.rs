@@ -21,10 +21,13 @@ pub async fn suggest(options: Suggest, config: &Config) -> Result {
             "there is no namespace {namespace:?}: kubectl get namespaces shows the names"
         )));
     }
-    let ((pods, listing), mut surroundings) = tokio::try_join!(
+    let ((pods, mut listing), mut surroundings) = tokio::try_join!(
         records::traffic(config, options.period),
         records::surroundings(config)
     )?;
+    if !options.domains {
+        listing.flows.iter_mut().for_each(|flow| flow.dns = None);
+    }
     (_, surroundings.dns_caches) = local_addresses()?;
     surroundings
         .dns_caches

@@ -100,7 +100,7 @@ impl Concatenation {
         )
     }
 
-    /// The same with any value of at most 20 bytes.
+    /// The same with any value of at most 20 bytes, or with none for a set.
     pub fn record(&self, map: &str, parts: &[KeyPart], timeout: Duration) -> Expr {
         /// `NFTA_DYNSET_SET_NAME`, `_OP`, `_SREG_KEY`, `_SREG_DATA`, `_TIMEOUT`; `NFT_DYNSET_OP_UPDATE`.
         const FIELDS: [u16; 5] = [1, 3, 4, 5, 6];
@@ -112,7 +112,11 @@ impl Concatenation {
             attribute(FIELDS[0], &[map.as_bytes(), &[0]].concat()),
             attribute(FIELDS[1], &UPDATE.to_be_bytes()),
             attribute(FIELDS[2], &u32::from(Register::Reg1).to_be_bytes()),
-            attribute(FIELDS[3], &value.register().to_be_bytes()),
+            if parts.is_empty() {
+                Vec::new()
+            } else {
+                attribute(FIELDS[3], &value.register().to_be_bytes())
+            },
             attribute(FIELDS[4], &milliseconds.to_be_bytes()),
         ];
         rule.then(Expr(vec![Step::new("dynset", fields.concat())]))

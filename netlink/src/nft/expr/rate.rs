@@ -57,6 +57,15 @@ impl Expr {
 
     /// `update @SET { ip saddr limit rate over RATE/second burst BURST packets }`, with the address family of `family`.
     pub fn source_over_rate(set: &str, family: IpAddr, rate: u32, burst: u32) -> Self {
+        Self::address_over_rate(Field::Source, set, family, rate, burst)
+    }
+
+    /// The same with `ip daddr`.
+    pub fn destination_over_rate(set: &str, family: IpAddr, rate: u32, burst: u32) -> Self {
+        Self::address_over_rate(Field::Destination, set, family, rate, burst)
+    }
+
+    fn address_over_rate(field: Field, set: &str, family: IpAddr, rate: u32, burst: u32) -> Self {
         /// `NFTA_EXPR_NAME`, `NFTA_EXPR_DATA`.
         const NAME: u16 = 1;
         const DATA: u16 = 2;
@@ -77,7 +86,7 @@ impl Expr {
             attribute(EXPRESSION | NLA_F_NESTED, &limit.concat()),
         ];
         Self::family(family.is_ipv6()).then(Self(vec![
-            Field::Source.load(family),
+            field.load(family),
             Step::new("dynset", fields.concat()),
         ]))
     }

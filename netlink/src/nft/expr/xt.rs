@@ -39,25 +39,37 @@ impl Expr {
         let mut info = vec![0; LENGTH];
         info[MATCH_FLAGS..MATCH_FLAGS + 2].copy_from_slice(&BY_STATE.to_ne_bytes());
         info[STATE_MASK..STATE_MASK + 2].copy_from_slice(&states.to_ne_bytes());
-        Self::iptables_match(c"conntrack", REVISION, info)
+        Self::extension("match", c"conntrack", REVISION, info)
     }
 
     /// `-m connmark --mark BITS/BITS`.
     pub fn iptables_connmark(bits: u32) -> Self {
         // `struct xt_connmark_mtinfo1`: the mark, the mask, and the inversion, padded to a multiple of eight bytes.
-        Self::iptables_match(
+        Self::extension(
+            "match",
             c"connmark",
             1,
             [bits, bits, 0, 0].map(u32::to_ne_bytes).concat(),
         )
     }
 
-    fn iptables_match(name: &std::ffi::CStr, revision: u32, info: Vec<u8>) -> Self {
-        // NFTA_MATCH_NAME, NFTA_MATCH_REV, NFTA_MATCH_INFO.
+    /// `-j NFQUEUE --queue-num NUMBER --queue-bypass`, for kernels without [`Expr::queue`].
+    pub fn iptables_queue(number: u16) -> Self {
+        // `struct xt_NFQ_info_v3`: the first queue, the number of queues and the flags, padded to eight bytes.
+        Self::extension(
+            "target",
+            c"NFQUEUE",
+            3,
+            [number, 1, 1, 0].map(u16::to_ne_bytes).concat(),
+        )
+    }
+
+    fn extension(kind: &str, name: &std::ffi::CStr, revision: u32, info: Vec<u8>) -> Self {
+        // NFTA_MATCH_NAME, NFTA_MATCH_REV, NFTA_MATCH_INFO, or the same of a target.
         let mut data = emit(&DefaultNla::new(1, name.to_bytes_with_nul().to_vec()));
         data.extend(emit(&DefaultNla::new(2, revision.to_be_bytes().to_vec())));
         data.extend(emit(&DefaultNla::new(3, info)));
-        Self(vec![Step::new("match", data)])
+        Self(vec![Step::new(kind, data)])
     }
 
     fn iptables_address(field: Field, network: IpNetwork) -> Self {

@@ -184,6 +184,7 @@ mod tests {
             source_port: None,
         };
         Packet {
+            bytes: &[],
             prefix: prefix.as_bytes(),
             time: seconds.map(Duration::from_secs),
             headers,

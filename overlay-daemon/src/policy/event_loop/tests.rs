@@ -1,6 +1,7 @@
 //! The loop with a fake table and a paused clock.
 #![allow(clippy::unwrap_used)]
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Mutex;
 
@@ -38,7 +39,11 @@ impl Host for FakeHost {
 
     fn end_refused_udp(&mut self, _: &[Connection], _: &RuleSet) {}
 
-    fn update_ports(&mut self) -> usize {
+    fn hold_answers(&mut self, _: BTreeSet<IpAddr>) -> Option<String> {
+        None
+    }
+
+    fn maintain(&mut self) -> usize {
         0
     }
 }

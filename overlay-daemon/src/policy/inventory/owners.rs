@@ -9,7 +9,8 @@ use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use flows::{Sighting, Workload};
+use domains::Book;
+use flows::{Lookup, Outcome, Sighting, Workload};
 use itertools::Itertools;
 use jiff::{SignedDuration, Timestamp};
 use model::socket::policy::PodScope;
@@ -40,11 +41,19 @@ struct Handover {
 
 impl Inventory {
     /// `scope` is that in which the pods are up to date.
-    pub fn explain(&self, sighting: &Sighting, scope: PodScope) -> Explanation {
+    pub fn explain(&self, sighting: &Sighting, scope: PodScope, book: &Book) -> Explanation {
+        let mut lookup = book.lookup(sighting.client, sighting.server);
+        let names = if sighting.outcome == Outcome::Policy {
+            lookup.valid_names()
+        } else {
+            lookup.untrusted_resolver = None;
+            book.names(sighting.client, sighting.server)
+        };
         Explanation {
             client: self.owner(sighting.client, sighting.time, scope),
             server: self.owner(sighting.server, sighting.time, scope),
-            reason: explanation::reason(self.rules(), sighting),
+            reason: explanation::reason(self.rules(), sighting, &names),
+            dns: (lookup != Lookup::default()).then(|| lookup.into()),
             are_admitted: [sighting.client, sighting.server].map(|address| {
                 self.rules().known.contains(&address) || self.admitted.others().contains(&address)
             }),

@@ -55,7 +55,7 @@ use crate::side::Side;
 type Section = fn(&[Side]) -> Result<Findings>;
 
 /// The sections, in the order of the table.
-const SECTIONS: [(&str, Section); 27] = [
+const SECTIONS: [(&str, Section); 28] = [
     ("start", start::run),
     ("pod", pod::run),
     ("leases", leases::run),
@@ -80,6 +80,7 @@ const SECTIONS: [(&str, Section); 27] = [
     ("service_limits", |_| services::limits::run()),
     ("failover", |_| services::failover::run()),
     ("names", |_| names::run()),
+    ("domains", |_| policy::domains::run()),
     ("networks", |_| packet::networks::run()),
     ("repair", |_| repair::run()),
     ("release", |_| release::run()),

@@ -157,6 +157,7 @@ fn flow(client: End, server: End, verdict: Verdict) -> Flow {
         }),
         masqueraded_by: None,
         unanswered: false,
+        dns: None,
         verdict,
         reason: Reason {
             egress: vec!["ClusterNetworkPolicy/out".into()],

@@ -1,4 +1,4 @@
-//! Tells the owners of Services about their problems, by Kubernetes Events.
+//! Tells the owners of Services and ClusterNetworkPolicies about their problems, by Kubernetes Events.
 //!
 //! The name of an Event follows from its content and the half hour, so the nodes that report the same problem create only one.
 
@@ -8,7 +8,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_client::{Client, ServiceEvent};
+use k8s_client::{Client, ObjectEvent};
 use model::Severity;
 use services::{Key, namespace_of};
 use tokio::sync::watch;
@@ -20,10 +20,11 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(30 * 60);
 const PAUSE: Duration = Duration::from_millis(200);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
-/// A current problem of a Service.
+/// A current problem of an object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Notice {
-    pub service: Key,
+    /// See [`ObjectEvent::object`].
+    pub object: Key,
     pub uid: Box<str>,
     pub reason: &'static str,
     /// The cause and the remedy.
@@ -42,12 +43,12 @@ pub async fn run(client: Client, mut notices: watch::Receiver<BTreeSet<Notice>>)
                 sleep(PAUSE).await;
                 continue;
             };
-            previous = notice.service.clone();
+            previous = notice.object.clone();
             let error = client.record(event(&notice)).await.err();
             if let Some(error) = &error
                 && !std::mem::replace(&mut has_warned, true)
             {
-                warn!("Service {previous}: {error}");
+                warn!("Event for {previous}: {error}");
             }
             if error.is_some_and(|error| !error.is_rejection()) {
                 sleep(PAUSE_AFTER_FAILURE).await;
@@ -62,16 +63,16 @@ pub async fn run(client: Client, mut notices: watch::Receiver<BTreeSet<Notice>>)
 fn next(current: &BTreeSet<Notice>, sent: &mut BTreeSet<Notice>, previous: &str) -> Option<Notice> {
     sent.retain(|notice| current.contains(notice));
     let next = current.difference(sent).min_by_key(|notice| {
-        let namespace = namespace_of(&notice.service);
+        let namespace = namespace_of(&notice.object);
         (namespace <= namespace_of(previous), namespace)
     });
     next.cloned()
 }
 
-fn event(notice: &Notice) -> ServiceEvent<'_> {
+fn event(notice: &Notice) -> ObjectEvent<'_> {
     let period = Timestamp::now().as_second().unsigned_abs() / REMINDER_INTERVAL.as_secs();
-    ServiceEvent {
-        service: &notice.service,
+    ObjectEvent {
+        object: &notice.object,
         uid: &notice.uid,
         id: BuildHasherDefault::<DefaultHasher>::default().hash_one((notice, period)),
         severity: Severity::Warning,
@@ -91,7 +92,7 @@ mod tests {
     async fn namespaces_take_turns_and_lasting_problems_are_repeated() {
         let (mut server, client) = Server::http2();
         let notice = |service: &str| Notice {
-            service: service.into(),
+            object: service.into(),
             uid: "u".into(),
             reason: "NotServed",
             message: String::new(),

@@ -1,0 +1,47 @@
+//! The permission of a pod to reach an address.
+
+use std::net::IpAddr;
+
+/// The maximum length of the comment of an element in nftables.
+const MAX_COMMENT: usize = 127;
+
+/// An element of the kernel's set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Grant {
+    /// The source.
+    pub pod: IpAddr,
+    /// The destination.
+    pub address: IpAddr,
+    /// See [`policy::Domains::number`].
+    pub number: u64,
+    /// The TTL and the matching name, from which the next daemon continues. Empty in a removed grant.
+    pub comment: String,
+}
+
+/// What the kernel does not have yet.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct GrantChanges {
+    /// New grants.
+    pub added: Vec<Grant>,
+    /// Those that have ended.
+    pub removed: Vec<Grant>,
+}
+
+/// A long name begins with the label `_` instead, which only a wildcard matches.
+pub(crate) fn comment(ttl: u32, name: &str) -> String {
+    let shortened = name
+        .match_indices('.')
+        .map(|(dot, _)| format!("{ttl} _{}", &name[dot..]));
+    [format!("{ttl} {name}")]
+        .into_iter()
+        .chain(shortened)
+        .find(|text| text.len() <= MAX_COMMENT)
+        .unwrap_or_default()
+}
+
+impl Grant {
+    pub(crate) fn ttl_and_name(&self) -> Option<(u32, &str)> {
+        let (ttl, name) = self.comment.split_once(' ')?;
+        Some((ttl.parse().ok()?, name))
+    }
+}

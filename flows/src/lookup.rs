@@ -1,0 +1,78 @@
+//! What a client has learned from DNS about its server.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+/// The length of each list, so that an address with countless names does not fill the history.
+const MAX_NAMES: usize = 16;
+
+/// The names under which a pod knows an address outside of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct Lookup {
+    /// Those that it has asked a trusted resolver for, the latest first.
+    pub names: Vec<Arc<str>>,
+    /// The other names of their CNAME chains.
+    pub aliases: Vec<Arc<str>>,
+    /// Whether all answers had expired, so that they allowed no new connection.
+    pub is_expired: bool,
+    /// For a refusal: a resolver that has recently answered the pod, and that `trusted_resolvers` lacks.
+    pub untrusted_resolver: Option<IpAddr>,
+}
+
+/// The response to `GET /policy/lookups/ADDRESS`: what a pod has resolved.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Lookups {
+    /// By the address in the answer.
+    pub addresses: BTreeMap<IpAddr, Lookup>,
+    /// See [`Lookup::untrusted_resolver`].
+    pub untrusted_resolver: Option<IpAddr>,
+}
+
+impl Lookup {
+    /// Those that rules are compared with.
+    pub fn all_names(&self) -> Vec<Arc<str>> {
+        [&self.names[..], &self.aliases].concat()
+    }
+
+    /// The same for a new connection.
+    pub fn valid_names(&self) -> Vec<Arc<str>> {
+        if self.is_expired {
+            Vec::new()
+        } else {
+            self.all_names()
+        }
+    }
+
+    /// Why a rule with domain names may not have allowed the connection.
+    pub fn remark(&self) -> Option<String> {
+        let untrusted = self.untrusted_resolver.map(|address| {
+            format!("the pod has used the resolver {address}, which is not in trusted_resolvers")
+        });
+        untrusted.or_else(|| {
+            self.is_expired
+                .then(|| "the DNS answer has expired".to_owned())
+        })
+    }
+
+    /// Adds the names of earlier connections.
+    pub(crate) fn add_earlier(later: &mut Option<Arc<Self>>, earlier: Option<&Self>) {
+        let Some(earlier) = earlier.filter(|earlier| !earlier.names.is_empty()) else {
+            return;
+        };
+        let own = Arc::make_mut(later.get_or_insert_default());
+        for (own, earlier) in [
+            (&mut own.names, &earlier.names),
+            (&mut own.aliases, &earlier.aliases),
+        ] {
+            for name in earlier {
+                if own.len() < MAX_NAMES && !own.contains(name) {
+                    own.push(Arc::clone(name));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! ClusterNetworkPolicies for the names under which a workload has reached other hosts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use policy::{
+    ClusterPeer, ClusterPolicySpec, ClusterProtocol, ClusterRule, DestinationPort, LabelSelector,
+    NamespacedPods, PodPeer, Protocol, ProtocolMatch,
+};
+
+use super::selector::Selector;
+use crate::replay::NAMESPACE_NAME;
+
+/// The maximum length of each list in such a policy.
+const MAX_ITEMS: usize = 25;
+/// The lowest precedence, so that the administrator's own rules come first.
+const PRIORITY: i64 = 1000;
+
+/// The names by port. `None` stands for a protocol without ports.
+pub type Names = BTreeMap<Option<(Protocol, u16)>, BTreeSet<Arc<str>>>;
+
+pub fn specs(namespace: &str, pods: &LabelSelector, names: &Names) -> Vec<ClusterPolicySpec> {
+    let mut rules = Vec::new();
+    for (port, names) in names {
+        let names: Vec<String> = names.iter().map(ToString::to_string).collect();
+        let peers: Vec<_> = names
+            .chunks(MAX_ITEMS)
+            .map(|names| ClusterPeer {
+                domain_names: Some(names.to_vec()),
+                ..ClusterPeer::default()
+            })
+            .collect();
+        rules.extend(peers.chunks(MAX_ITEMS).map(|peers| ClusterRule {
+            action: "Accept".into(),
+            from: None,
+            to: Some(peers.to_vec()),
+            protocols: port.map(|port| vec![protocol(port)]),
+        }));
+    }
+    let pods = NamespacedPods {
+        namespace_selector: Selector::of_label(NAMESPACE_NAME, namespace).to_api(),
+        pod_selector: pods.clone(),
+    };
+    rules
+        .chunks(MAX_ITEMS)
+        .map(|rules| ClusterPolicySpec {
+            tier: "Admin".into(),
+            priority: PRIORITY,
+            subject: PodPeer {
+                namespaces: None,
+                pods: Some(pods.clone()),
+            },
+            ingress: None,
+            egress: Some(rules.to_vec()),
+        })
+        .collect()
+}
+
+fn protocol((protocol, port): (Protocol, u16)) -> ClusterProtocol {
+    let of = |own| {
+        (protocol == own).then(|| ProtocolMatch {
+            destination_port: Some(DestinationPort {
+                number: Some(port.into()),
+                range: None,
+            }),
+        })
+    };
+    ClusterProtocol {
+        tcp: of(Protocol::Tcp),
+        udp: of(Protocol::Udp),
+        sctp: of(Protocol::Sctp),
+        destination_named_port: None,
+    }
+}

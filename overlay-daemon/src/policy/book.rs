@@ -1,0 +1,15 @@
+//! The [`Book`] of this node. A thread that takes its changes keeps the lock until the kernel has them.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use domains::Book;
+
+/// Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct SharedBook(Arc<Mutex<Book>>);
+
+impl SharedBook {
+    pub fn lock(&self) -> MutexGuard<'_, Book> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

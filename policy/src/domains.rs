@@ -1,0 +1,121 @@
+//! The `domainNames` of an egress rule.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::names::StableHash;
+use crate::problem::Reason;
+
+/// RFC 1035, section 2.3.4.
+const MAX_NAME: usize = 253;
+const MAX_LABEL: usize = 63;
+
+/// Names and wildcards.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Domains {
+    /// An even number that stands for the list in the kernel.
+    #[serde(skip)]
+    number: u64,
+    names: BTreeSet<String>,
+    /// The wildcards without their `*.`.
+    below: BTreeSet<String>,
+}
+
+impl Domains {
+    /// Ignores case and a final dot.
+    ///
+    /// # Errors
+    /// If a pattern is not one that the API allows.
+    pub fn new<'a>(patterns: impl IntoIterator<Item = &'a str>) -> Result<Self, Reason> {
+        let (mut names, mut below, mut hash) =
+            (BTreeSet::new(), BTreeSet::new(), StableHash::new("d"));
+        for pattern in patterns {
+            let (list, name) = pattern
+                .strip_prefix("*.")
+                .map_or((&mut names, pattern), |name| (&mut below, name));
+            list.insert(domain_name(name).ok_or_else(|| Reason::DomainName(pattern.to_owned()))?);
+            hash.add(pattern);
+        }
+        Ok(Self {
+            number: hash.finish() << 1,
+            names,
+            below,
+        })
+    }
+
+    /// Whether one of the names matches. They are in lower case, without a final dot.
+    pub fn match_any(&self, names: &[Arc<str>]) -> bool {
+        names.iter().any(|name| {
+            self.names.contains(&**name)
+                || name
+                    .match_indices('.')
+                    .any(|(dot, _)| self.below.contains(&name[dot + 1..]))
+        })
+    }
+
+    /// The number with which the kernel knows an address of these names. After its answer has expired, only open connections may use it.
+    pub fn number(&self, is_expired: bool) -> u64 {
+        self.number | u64::from(is_expired)
+    }
+
+    /// Whether a [number](Self::number) is that for an expired answer.
+    pub fn is_expired(number: u64) -> bool {
+        number & 1 == 1
+    }
+}
+
+/// The text in lower case and without a final dot, if a rule can have it as a name.
+pub fn domain_name(text: &str) -> Option<String> {
+    let name = text.strip_suffix('.').unwrap_or(text);
+    let is_label = |label: &str| {
+        (1..=MAX_LABEL).contains(&label.len())
+            && label.trim_matches(['-', '_']) == label
+            && label
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    (name.len() <= MAX_NAME && name.contains('.') && name.split('.').all(is_label))
+        .then(|| name.to_ascii_lowercase())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_stands_for_whole_labels() -> Result<(), Reason> {
+        let domains = Domains::new(["*.Git.test.", "a_b.example.test"])?;
+        for (name, matches) in [
+            ("a.git.test", true),
+            ("_a.b.git.test", true),
+            ("a_b.example.test", true),
+            ("git.test", false),
+            ("digit.test", false),
+            ("a.git.test.org", false),
+            ("c.a_b.example.test", false),
+        ] {
+            assert_eq!(domains.match_any(&[name.into()]), matches, "{name}");
+        }
+        for pattern in [
+            "",
+            "*",
+            "*.com",
+            "com",
+            "a.*.com",
+            "*a.b.com",
+            "a..com",
+            "-a.com",
+            "a.com..",
+            "bücher.test",
+            "https://a.com",
+        ] {
+            assert_eq!(
+                Domains::new([pattern]),
+                Err(Reason::DomainName(pattern.into()))
+            );
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,24 @@
+//! Egress rules with `domainNames`: dnsmasq behind a translated address, and a fake API server. `tests/kubernetes` has CoreDNS.
+#![allow(clippy::unwrap_used)]
+
+mod commands;
+mod outages;
+mod rules;
+mod site;
+
+use lab::overlay::NEEDS;
+use lab::{Case, Need, cases};
+
+pub fn cases() -> Vec<Case> {
+    cases![
+        NEEDS.into_iter().chain(["dnsmasq", "dig"].map(Need::Program));
+        rules::answers_open_their_addresses_for_the_pod_that_asked,
+        rules::only_trusted_resolvers_open_anything,
+        rules::connections_outlive_the_ttl_but_not_the_name,
+        rules::ten_thousand_addresses_displace_no_open_connection,
+        outages::dns_and_learned_addresses_do_not_need_the_daemon,
+        outages::twenty_restarts_lose_no_query,
+        commands::unusable_rules_allow_nothing_and_get_events,
+        commands::observed_names_become_rules,
+    ]
+}

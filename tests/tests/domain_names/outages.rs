@@ -1,0 +1,86 @@
+//! A daemon that hangs, is killed or restarts, and a flushed ruleset.
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::ensure;
+use lab::inspect::sh;
+use lab::wait::TIMEOUT;
+use lab::{Result, repeat_during, wait};
+
+use super::site::{Site, expect, host};
+use crate::network_policy::attempt::Outcome::{Connected, Refused};
+
+/// 100 queries per second.
+const INTERVAL: Duration = Duration::from_millis(10);
+
+pub fn dns_and_learned_addresses_do_not_need_the_daemon() -> Result {
+    let mut site = Site::new(1, "domain_min_seconds = 600")?;
+    site.allow(&["*.git.test"])?;
+    let (dns, held) = (site.dns()?, site.dns()?);
+    let learned = dns.resolve(&host(1))?;
+    let without_daemon = |site: &Site, number| {
+        expect(&site.client, &dns.resolve(&host(number))?, Refused)
+            .and_then(|()| expect(&site.client, &learned, Connected))
+    };
+
+    site.node().pause(true)?;
+    for _ in 0..200 {
+        held.send("exact.test")?;
+        sleep(INTERVAL);
+    }
+    without_daemon(&site, 2)?;
+    site.node().pause(false)?;
+    for _ in 0..200 {
+        held.receive()?;
+    }
+    wait::until(TIMEOUT, "a new lease", || site.open(&host(3)))?;
+
+    site.testbed.members[0].stop(true)?;
+    without_daemon(&site, 4)?;
+    site.testbed.members[0].start()?;
+    site.testbed.wait_in_force()?;
+    expect(&site.client, &learned, Connected)?;
+    wait::until(TIMEOUT, "the resolver", || site.open(&host(5)))?;
+    ensure!(
+        !site.node().log().contains("another program"),
+        "{}",
+        site.node().log()
+    );
+
+    // The listing of the policies can be loaded again.
+    let node = site.node().node.space();
+    sh(
+        node,
+        "nft list table inet heddle_policy | sed s/heddle_policy/copy/ | nft -c -f -; nft 'flush set inet heddle_policy resolved4; delete table inet heddle_domains'",
+    )?;
+    wait::until(TIMEOUT, "both tables", || {
+        sh(node, "nft list table inet heddle_domains")?;
+        expect(&site.client, &learned, Connected)
+    })?;
+    wait::until(TIMEOUT, "a new lease", || site.open(&host(6)).map(drop))
+}
+
+pub fn twenty_restarts_lose_no_query() -> Result {
+    let mut site = Site::new(1, "domain_min_seconds = 600")?;
+    site.allow(&["*.git.test"])?;
+    let (dns, mut number) = (site.dns()?, 0);
+    let learned = dns.resolve("www.git.test")?;
+    let Site {
+        client, testbed, ..
+    } = &mut site;
+    let ask = || {
+        number = (number + 1) % 1000;
+        sleep(INTERVAL);
+        dns.resolve(&host(number))?;
+        expect(client, &learned, Connected)
+    };
+    repeat_during(ask, || {
+        for _ in 0..20 {
+            testbed.members[0].stop(false)?;
+            testbed.members[0].start()?;
+            testbed.members[0].wait_ready(1)?;
+            testbed.wait_in_force()?;
+        }
+        Ok(())
+    })
+}
