@@ -24,6 +24,8 @@ const SHARE: usize = 512 << 10;
 const SMALL_SHARE: usize = 64 << 10;
 /// With this multiple of its share, a pod learns no further address. That happens if open connections use them all.
 const MAX_SHARES: usize = 4;
+/// The time in which a pod connects after an answer.
+const MIN_AGE: Duration = Duration::from_secs(1);
 /// How long a refusal mentions an untrusted resolver.
 const UNTRUSTED_PERIOD: Duration = Duration::from_secs(300);
 
@@ -199,8 +201,9 @@ impl Book {
         self.pods_with(|pod| pod.size > pod.share())
     }
 
-    /// Frees a quarter of a pod's share: first what allows no new connection, then the oldest. Addresses with open connections stay.
-    pub fn evict(&mut self, own: IpAddr, is_open: impl Fn(IpAddr) -> bool) {
+    /// Frees a quarter of a pod's share: first what allows no new connection, then the oldest. Addresses with open connections stay,
+    /// and so do those that the pod is about to use.
+    pub fn evict(&mut self, own: IpAddr, now: Instant, is_open: impl Fn(IpAddr) -> bool) {
         let Some(pod) = self.pods.get_mut(&own) else {
             return;
         };
@@ -217,7 +220,11 @@ impl Book {
             )
         });
         for (address, entry) in unused {
-            if pod.size > target {
+            let is_new = entry
+                .resolutions
+                .last()
+                .is_some_and(|last| now < last.received + MIN_AGE);
+            if pod.size > target && !is_new {
                 pod.size -= entry.size();
                 entry.resolutions.clear();
                 self.changed.insert((own, *address));

@@ -56,8 +56,9 @@ fn a_full_pod_keeps_its_open_connections_and_leaves_others_their_room() {
         book.learn(POD, &answer("a.git.test", 0, 9), now)
             && book.learn(OTHER, &answer("a.git.test", 1, 9), now)
     );
+    book.evict(POD, now, |_| false);
     assert_eq!(book.overfull(), [POD].into());
-    book.evict(POD, |address| address == host(0));
+    book.evict(POD, now + MIN_AGE, |address| address == host(0));
     let grants = book.take_changes().added;
     assert!(
         book.overfull().is_empty()

@@ -133,7 +133,7 @@ impl Learner {
             let start = Instant::now();
             self.book.lock().expire(start);
             if start >= next_dump {
-                if let Err(error) = self.evict() {
+                if let Err(error) = self.evict(start) {
                     warn!(%error, "cannot list the connections, so resolved addresses stay in memory");
                 }
                 next_dump = start + start.elapsed() * DUMP_PAUSE;
@@ -142,7 +142,7 @@ impl Learner {
         }
     }
 
-    fn evict(&self) -> netlink::Result<()> {
+    fn evict(&self, now: Instant) -> netlink::Result<()> {
         let overfull = self.book.lock().overfull();
         let (with_rules, mut open) = (&overfull & &self.book.lock().selected(), HashSet::new());
         if !with_rules.is_empty() {
@@ -154,7 +154,7 @@ impl Learner {
         for pod in overfull {
             self.book
                 .lock()
-                .evict(pod, |address| open.contains(&(pod, address)));
+                .evict(pod, now, |address| open.contains(&(pod, address)));
         }
         Ok(())
     }
