@@ -1,5 +1,5 @@
 //! An isolated client, its resolver, and hosts outside of the cluster.
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{IpAddr, TcpStream};
 
 use anyhow::{Context, ensure};
@@ -137,6 +137,8 @@ impl Site {
             .run(|| TcpStream::connect((address, PORT)))
             .context(name.to_owned())?;
         connection.set_read_timeout(Some(TIMEOUT))?;
+        // `echo` would take the greeting for an answer.
+        BufReader::new(&connection).skip_until(b'\n')?;
         Ok(connection)
     }
 

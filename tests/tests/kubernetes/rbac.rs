@@ -21,6 +21,8 @@ pub fn missing_permissions_are_logged() -> Result {
         permissions.retain(|(resource, _)| resource != "services");
         // Without it, the daemon asks for the kind itself at intervals.
         permissions.retain(|(resource, _)| resource != "customresourcedefinitions");
+        // Only a policy with a problem causes one.
+        permissions.retain(|(resource, _)| resource != "events");
         // `heddle policy suggest` reports these itself.
         permissions.retain(|(resource, _)| {
             ![
