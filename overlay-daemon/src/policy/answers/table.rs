@@ -169,13 +169,16 @@ impl AnswerTable {
         ];
         for family in IpFamily::ALL {
             let any = family.choose(IpAddr::from([0_u8; 4]), IpAddr::from([0_u8; 16]));
-            rules.push((
-                ANSWERS,
-                Expr::destination_over_rate(rates(family), any, RATE, BURST).then(Expr::accept()),
-            ));
-            let held = Concatenation::new(family, &[KeyPart::Destination])
-                .in_set(selected(family))
-                .then(lease(family).in_set(LEASE));
+            let to_selected =
+                || Concatenation::new(family, &[KeyPart::Destination]).in_set(selected(family));
+            let read = if self.has_history {
+                Expr::default()
+            } else {
+                to_selected()
+            };
+            let flood = read.then(Expr::destination_over_rate(rates(family), any, RATE, BURST));
+            rules.push((ANSWERS, flood.then(Expr::accept())));
+            let held = to_selected().then(lease(family).in_set(LEASE));
             rules.extend(queue.map(|queue| (ANSWERS, held.then(queue.clone()))));
         }
         rules.extend(

@@ -44,11 +44,10 @@ pub fn run() -> Result<Findings> {
         .into_iter()
         .map(Contender::new)
         .collect::<Result<_>>()?;
-    for _ in 0..QUERIES {
-        for ((space, resolver), times) in all
-            .iter_mut()
-            .flat_map(|one| one.clients.iter().zip(&mut one.times))
-        {
+    // One kind after the other, or a query would share the processors with the end of the previous one's transaction.
+    for kind in (0..3).flat_map(|kind| [kind; QUERIES]) {
+        for one in &mut all {
+            let ((space, resolver), times) = (&one.clients[kind], &mut one.times[kind]);
             let client = Client::new(space, *resolver)?;
             sleep(PAUSE);
             let start = Instant::now();
