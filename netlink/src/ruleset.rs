@@ -3,6 +3,7 @@
 //! | question | answer | module |
 //! |---|---|---|
 //! | Must a rule see each packet of a connection? | [`Ruleset::packet_rule`] | `per_packet` |
+//! | Must a frame for the host pass its bridge? | [`Ruleset::frame_chain`] | `frames` |
 //! | Does a chain refuse a new connection? | [`refusing_chains`], [`LegacyTable::refusal`] | `refusal` |
 //! | Where are connections translated to? | [`nat_rules`], [`LegacyTable::nat_rules`] | `nat` |
 //! | Which packets are exempt from source NAT? | [`nat_exemptions`] | `exemptions` |
@@ -17,6 +18,7 @@ mod evaluate;
 mod exemptions;
 mod extension;
 mod first_packet;
+mod frames;
 mod harmless;
 pub(crate) mod legacy;
 mod nat;
@@ -99,6 +101,8 @@ pub struct Ruleset {
     chains: HashMap<(u8, String, String), Arc<[Rule]>>,
     /// Likewise, whether the elements of a set have statements.
     sets: HashMap<(u8, String, String), bool>,
+    /// Read on demand.
+    frame_chains: Option<Vec<String>>,
     timeout_policies: Vec<String>,
     legacy: Vec<LegacyTable>,
 }
@@ -115,6 +119,7 @@ impl Ruleset {
             base_chains: Vec::new(),
             chains: HashMap::new(),
             sets: HashMap::new(),
+            frame_chains: None,
             timeout_policies: Vec::new(),
             legacy: Vec::new(),
         })
@@ -130,6 +135,7 @@ impl Ruleset {
             .retain(|base| !&self.own_tables.contains(&base.table.as_str()));
         self.chains.clear();
         self.sets.clear();
+        self.frame_chains = None;
         self.timeout_policies = nftables::timeout_policies(&mut self.socket)?;
         Ok(())
     }

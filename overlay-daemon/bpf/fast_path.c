@@ -3,9 +3,12 @@
 //
 // `replay_*` sees each packet that arrives, and `learn_*` sees it again when it leaves after the slow path. `learn_*` reports busy
 // flows to the daemon. If neither connection tracking nor a rule of the host needs their packets, the daemon adds both directions to
-// `ways`. `learn_*` then records what the slow path did with a packet: output link, Ethernet header, mark and priority, and from the
-// next one what the VXLAN device adds. For one second, `replay_*` does the same with equal packets of the flow, including NAT. Then one
-// takes the slow path again, so that changed routes and rules apply, and the conntrack entry does not expire.
+// `ways`. `learn_*` then records what the slow path did with a packet: output link, Ethernet header, mark and priority. For one second,
+// `replay_*` does the same with equal packets of the flow, including NAT. Then one takes the slow path again, so that changed routes and
+// rules apply, and the conntrack entry does not expire.
+//
+// With the daemon's `permit`, packets of all connections bypass the bridge (bridge.h) and the VXLAN devices (tunnel.h), by records of
+// the same lifetime for each pod and each peer.
 //
 // Packets are equal if they arrive on the same link (other pods can forge the addresses) with the same DSCP, hop limit, mark and
 // priority, and are not longer than the recorded one (the path MTU may be smaller). Fragments, packets with IP options, TCP packets with
@@ -13,10 +16,11 @@
 //
 // The programs that are attached to links only call these, through a map that the kernel empties when the daemon ends. Then all
 // packets take the slow path. Attaching by tcx would do the same, but for each link the kernel would wait for an RCU grace period
-// and change no other link meanwhile, and it requires Linux 6.6. Only the uplink and the VXLAN devices use it.
+// and change no other link meanwhile, and it requires Linux 6.6. Only the uplink, the bridge and the VXLAN devices use it.
 //
 // The daemon lacks CAP_PERFMON, so the verifier forbids comparing and subtracting pointers (`allow_ptr_leaks` in kernel/bpf/verifier.c).
-// Direct packet access needs that, hence the helpers that copy headers. The code assumes a little-endian machine.
+// Direct packet access needs that, hence the helpers that copy headers. The verifier also follows mispredicted branches, so a
+// pointer may only be used after its first comparison with null. The code assumes a little-endian machine.
 //
 // `make fast-path` compiles this file. The object is committed, so that building Heddle does not require a BPF compiler.
 #include <linux/bpf.h>
@@ -32,18 +36,38 @@
 
 #include "fast_path/maps.h"
 #include "fast_path/packet.h"
+#include "fast_path/queues.h"
+#include "fast_path/bridge.h"
 #include "fast_path/tunnel.h"
 #include "fast_path/learn.h"
 #include "fast_path/replay.h"
 
 SEC("classifier") int learn_outbound(struct __sk_buff *skb)
 {
-	return learn(skb, 0);
+	__u32 bits = skb->tc_index & OWN_BITS;
+	if (!bits && !may_skip_device(skb->ifindex))
+		return TC_ACT_UNSPEC;
+	struct scratch *scratch = own_scratch();
+	if (!scratch)
+		return TC_ACT_UNSPEC;
+	change_bits(skb, OWN_BITS, 0);
+	if (bits & TICKET)
+		learn(skb, scratch, bits & TICKET, 0);
+	if (may_skip_device(skb->ifindex))
+		return send_to_peer(skb, scratch);
+	if (bits == IS_ON_TRIAL)
+		record_peer(skb, scratch);
+	return TC_ACT_UNSPEC;
 }
 
 SEC("classifier") int learn_inbound(struct __sk_buff *skb)
 {
-	return learn(skb, 1);
+	__u32 ticket = skb->tc_index & TICKET;
+	struct scratch *scratch = own_scratch();
+	change_bits(skb, OWN_BITS, 0);
+	if (scratch && ticket)
+		learn(skb, scratch, ticket, 1);
+	return TC_ACT_UNSPEC;
 }
 
 SEC("classifier") int replay_outbound(struct __sk_buff *skb)
@@ -73,8 +97,21 @@ struct {
 	}
 
 ATTACHED(heddle_from_pod, 0, 1)
-ATTACHED(heddle_to_pod, 1, skb->tc_index & TICKET)
+ATTACHED(heddle_to_pod, 1, skb->tc_index & OWN_BITS)
 ATTACHED(heddle_from_peer, 2, 1)
-ATTACHED(heddle_to_peer, 3, skb->tc_index & TICKET)
+ATTACHED(heddle_to_peer, 3, skb->tc_index & OWN_BITS)
+
+SEC("classifier") int heddle_bridged(struct __sk_buff *skb)
+{
+	struct scratch *scratch = own_scratch();
+	if (!scratch)
+		return TC_ACT_UNSPEC;
+	__u32 bits = leave_queue(skb, scratch);
+	if (!(bits & IS_DONE))
+		change_bits(skb, 0, bits & TICKET);
+	if (bits & IS_ON_TRIAL)
+		record_source(skb, scratch);
+	return TC_ACT_UNSPEC;
+}
 
 char _license[] SEC("license") = "Apache-2.0";

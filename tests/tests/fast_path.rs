@@ -7,6 +7,7 @@ mod forwarding;
 mod history;
 mod host_rules;
 mod loading;
+mod new_connections;
 mod observers;
 mod order;
 mod tracking;
@@ -52,6 +53,9 @@ pub fn cases() -> Vec<Case> {
         tunnel::pods_receive_packets_as_through_their_link,
         tunnel::packets_of_strangers_are_not_decapsulated,
         order::bursts_keep_their_order_behind_a_slow_packet,
+        order::shortcuts_of_new_connections_keep_it,
+        new_connections::ip_rules_and_the_source_check_see_each_one,
+        new_connections::rules_for_frames_and_ports_bring_the_bridge_back: [Need::Tcx, Need::BridgeNetfilter, Need::Program("iptables-legacy")],
         translation::translated_connections_use_the_fast_path: ETHTOOL,
         translation::unusual_datagrams_are_translated: ETHTOOL,
         translation::deleted_entries_move_flows_to_the_new_endpoint: [Need::Program("conntrack")],

@@ -52,8 +52,8 @@ pub(super) fn condition(name: &str, revision: u32, info: &[u8]) -> Vec<Step> {
     let steps = match name {
         "comment" => Some(vec![Step::Comment(text(info))]),
         // `source` in `struct xt_addrtype_info_v1`.
-        "addrtype" if half(info, 0) != Some(0) => Some(origin()),
-        "physdev" => Some(origin()),
+        "addrtype" if half(info, 0) != Some(0) => Some(test(Field::Origin)),
+        "physdev" => Some(test(Field::Port)),
         "mark" => mark(info),
         "sctp" => sctp(info),
         "conntrack" => conntrack(revision, info),
@@ -89,8 +89,8 @@ fn destination(revision: u32, info: &[u8], family: u8) -> Option<SocketAddr> {
     Some((ip(info.get(address)?)?, u16::from_be(port)).into())
 }
 
-fn origin() -> Vec<Step> {
-    vec![Step::Load(0, Field::Origin), Step::Test(0)]
+fn test(field: Field) -> Vec<Step> {
+    vec![Step::Load(0, field), Step::Test(0)]
 }
 
 /// `struct xt_mark_mtinfo1`.

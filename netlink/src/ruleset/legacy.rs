@@ -43,7 +43,7 @@ pub struct LegacyTable {
     pub(super) program: &'static str,
     family: u8,
     pub(super) base_chains: Vec<BaseChain>,
-    chains: BTreeMap<String, Arc<[Rule]>>,
+    pub(super) chains: BTreeMap<String, Arc<[Rule]>>,
 }
 
 impl LegacyTable {

@@ -20,8 +20,8 @@ pub(super) const INPUT: u32 = 1;
 pub(super) const FORWARD: u32 = 2;
 const OUTPUT: u32 = 3;
 const POSTROUTING: u32 = 4;
-const INET_INGRESS: u32 = 5;
-const INGRESS: u32 = 0;
+pub(super) const INET_INGRESS: u32 = 5;
+pub(super) const INGRESS: u32 = 0;
 const EGRESS: u32 = 1;
 /// `NF_CT_STATE_BIT(IP_CT_ESTABLISHED)`, `NF_CT_STATE_UNTRACKED_BIT`.
 const ESTABLISHED: u32 = 0b10;
@@ -186,7 +186,11 @@ impl<'a> Passage<'a> {
             ]
             .concat(),
             Header::Transport => {
-                let mut bytes = unless_tunnel(&source_port.to_be_bytes());
+                let mut bytes = if self.role == Role::Tunnel {
+                    varying(2)
+                } else {
+                    known(&source_port.to_be_bytes())
+                };
                 bytes.extend(known(&destination_port.to_be_bytes()));
                 if self.protocol == TCP {
                     bytes.extend(varying(9));
@@ -251,7 +255,9 @@ impl Packets for View<'_> {
                 STATUS_SET,
                 !(STATUS_SET | STATUS_NAT | STATUS_CLEAR) | if_translated(STATUS_NAT),
             ),
-            Field::Mark | Field::Origin | Field::Constant => vec![Byte::CONSTANT; NAME_LENGTH],
+            Field::Mark | Field::Origin | Field::Port | Field::Constant => {
+                vec![Byte::CONSTANT; NAME_LENGTH]
+            }
             Field::Varying => vec![Byte::VARYING; NAME_LENGTH],
         }
     }

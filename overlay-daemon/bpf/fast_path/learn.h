@@ -1,18 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // Looks at packets that leave after the slow path: reports busy flows, observes TCP, and records ways.
 
-#define SECOND 1000000000ULL
-// How long a recorded way is valid.
-#define LIFETIME SECOND
 // Connection tracking extends the timeout of a UDP flow at the first packet after two seconds (`stream_ts` in
 // net/netfilter/nf_conntrack_proto_udp.c). Until then it sees packets at shorter intervals, so that it does not miss that one. With NAT
 // it always does: a proxy deletes the entry when the endpoint is removed.
 #define YOUTH (2 * SECOND)
 #define SHORT_LIFETIME (SECOND / 16)
-// The bits of `skb->tc_index` by which `learn` recognises the packet that `replay` saw. Unlike the mark, neither rules nor routes can
-// depend on it. The queueing discipline GRED uses the other four bits.
-#define TICKET 0xfff0
-#define TICKET_STEP 0x10
 // As in overlay-daemon/src/fast_path/correction.rs.
 #define MAX_RETRANSMISSIONS 3
 
@@ -74,7 +67,6 @@ static __always_inline void record(struct __sk_buff *skb, struct scratch *scratc
 	if (hops > 1 || packet->dscp != last->arrival.dscp)
 		return;
 	way->expires = 0;
-	way->tunnel.longest = way->tunnel.longest_watched = 0;
 	way->arrival = last->arrival;
 	// A bridge copies a frame to all ports if the FDB entry has expired, so the link must be that on which the pod's packets arrive.
 	if (is_to_pod && opposite->arrival.link != skb->ifindex)
@@ -118,36 +110,22 @@ static __always_inline void report_busy(struct __sk_buff *skb, struct scratch *s
 	bpf_ringbuf_output(&reports, report, sizeof(*report), 0);
 }
 
-static __always_inline int learn(struct __sk_buff *skb, __u8 is_to_pod)
+static __always_inline void learn(struct __sk_buff *skb, struct scratch *scratch, __u32 ticket, __u8 is_to_pod)
 {
-	struct scratch *scratch = own_scratch();
-	if (!scratch)
-		return TC_ACT_UNSPEC;
 	struct packet *packet = &scratch->packet;
 	struct last_packet *last = &scratch->last;
-	int is_last = last->ticket == (skb->tc_index & TICKET) && (is_to_pod || last->arrival.is_from_pod);
-	if (!is_to_pod && is_last && last->purpose == TO_RECORD_TUNNEL) {
-		struct way *way = bpf_map_lookup_elem(&ways, &last->flow);
-		// This is the VXLAN device. The packet keeps its ticket for the uplink.
-		if (way && way->link == skb->ifindex)
-			return TC_ACT_UNSPEC;
-		skb->tc_index &= ~TICKET;
-		if (way && way->tunnel.hash == last->hash && parse(skb, ETH_HLEN, skb->protocol, packet))
-			record_tunnel(skb, scratch, way);
-		return TC_ACT_UNSPEC;
-	}
-	skb->tc_index &= ~TICKET;
-	if (is_last && last->purpose == TO_REPORT)
+	int is_last = last->ticket == ticket && (is_to_pod || last->arrival.is_from_pod);
+	if (is_last && last->is_busy)
 		report_busy(skb, scratch, is_to_pod);
 	if (!parse(skb, ETH_HLEN, skb->protocol, packet))
-		return TC_ACT_UNSPEC;
+		return;
 	// Only the way of the replies can be found by the flow after NAT.
 	struct way *opposite = way_of_replies(scratch, &packet->flow);
 	if (!opposite)
-		return TC_ACT_UNSPEC;
+		return;
 	struct way *way = way_of_replies(scratch, &opposite->leaving);
 	if (!way)
-		return TC_ACT_UNSPEC;
+		return;
 	if (observe(packet, way, opposite)) {
 		scratch->report.flow = scratch->key;
 		scratch->report.reason = HAS_CHANGED;
@@ -156,5 +134,4 @@ static __always_inline int learn(struct __sk_buff *skb, __u8 is_to_pod)
 	} else if (way->is_permitted && is_last && is_same_flow(&scratch->key, &last->flow)) {
 		record(skb, scratch, way, opposite, is_to_pod);
 	}
-	return TC_ACT_UNSPEC;
 }

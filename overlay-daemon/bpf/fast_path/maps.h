@@ -1,10 +1,24 @@
 // SPDX-License-Identifier: Apache-2.0
 // What the programs share with each other and with the daemon. overlay-daemon/src/fast_path/maps.rs mirrors the structures.
 
+#define SECOND 1000000000ULL
+// How long a record of the slow path is valid.
+#define LIFETIME SECOND
 #define RATES 8192
 
 // The port of the peers' VXLAN devices in network byte order. The daemon sets it.
 const volatile __be16 vxlan_port = 0;
+
+// What all packets may bypass. The daemon writes it. It is the only variable in the section `.bss`.
+struct {
+	__u64 until;
+	// Interface indexes; 0 for a link that must see all packets.
+	__u32 bridge;
+	__u32 devices[2];
+	// The range of source ports for VXLAN packets, without its last port.
+	__u16 first_port, ports;
+	__u64 bridge_mac;
+} permit;
 
 struct flow {
 	// IPv4 addresses are in the last four bytes.
@@ -75,20 +89,45 @@ struct frame {
 	union headers headers;
 };
 
-// What the VXLAN device and the outer IP stack did with a packet of the connection that left the node.
-struct tunnel {
-	// The uplink; 0 if nothing is recorded.
-	__u32 link;
+// What a VXLAN device and the outer IP stack did with a packet to a peer.
+struct peer {
+	// The headers are added until the first time, and removed until the second one.
+	__u64 expires;
+	__u64 accepted_until;
+	// Mark and priority of the inner packet.
+	__u64 class;
+	__u32 device;
+	__u32 uplink;
 	__u32 mark;
 	__u32 priority;
-	// The kernel derives the source port from `skb->hash`, which TCP changes after a timeout.
-	__u32 hash;
-	// Length of the longest inner packet that left in one piece, and of the longest one that was watched.
-	__u16 longest;
-	__u16 longest_watched;
+	// Length of the longest inner packet that left in one piece.
+	__u32 longest;
 	__u32 is_ipv4;
 	struct frame frame;
 };
+
+// By the MAC of the peer's device.
+struct {
+	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(max_entries, 2048);
+	__type(key, __u64);
+	__type(value, struct peer);
+} peers SEC(".maps");
+
+struct source {
+	__u64 address[2];
+	__u64 mac;
+	__u32 is_ipv4;
+	__u32 port;
+};
+
+// The sources whose frames the bridge has passed to the node, each with the time at which that expires.
+struct {
+	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(max_entries, 2048);
+	__type(key, struct source);
+	__type(value, __u64);
+} sources SEC(".maps");
 
 // One direction of a connection. Its key is the flow of the arriving packets.
 struct way {
@@ -127,16 +166,14 @@ struct way {
 	__u8 is_dormant;
 	// Whether a RST has passed that the receiver will ignore. The daemon clears it.
 	__u8 has_stray_reset;
-	// Set by the daemon: whether packets may bypass the VXLAN device, and the host end of the receiving pod's link.
-	__u8 may_skip_device;
+	// Set by the daemon: whether packets may bypass the host end of the receiving pod's link.
 	__u8 may_skip_port;
-	// Not zero while a packet may wait in a queue that these shortcuts bypass: see `take_turn`.
+	// Not zero while a packet may wait in the queue of that link: see `take_turn`.
 	__u8 missing_turns;
 	// Set by the daemon: the flow after NAT.
 	struct flow leaving;
 	// The number of packets in the other direction at the last turn.
 	__u64 answers;
-	struct tunnel tunnel;
 };
 
 // Only the daemon adds and deletes entries, so that it can correct the conntrack entry of each.
@@ -162,7 +199,7 @@ struct {
 	__type(value, struct rate);
 } rates SEC(".maps");
 
-enum reason { IS_BUSY, HAS_CHANGED };
+enum reason { IS_BUSY, HAS_CHANGED, NODE_IS_BUSY };
 
 struct report {
 	// Of the arriving packets.
@@ -178,7 +215,7 @@ struct {
 } reports SEC(".maps");
 
 struct packet {
-	union headers headers;
+	struct frame frame;
 	struct flow flow;
 	// Length of the IP packet, and of each of its segments if it has several (GSO).
 	__u32 total;
@@ -199,28 +236,45 @@ struct packet {
 	__u8 has_flow;
 };
 
-// Why `learn` has to look at a packet.
-enum purpose { TO_OBSERVE, TO_REPORT, TO_RECORD_TUNNEL };
-
-// The last packet that got a ticket on this CPU. The kernel forwards each packet completely before the next one, so this is the packet
-// that `learn` sees, unless that was delayed.
+// The last packet on this CPU that `learn` has to look at. It is the one that `learn` sees, unless that was delayed.
 struct last_packet {
 	struct flow flow;
 	struct arrival arrival;
 	__u32 ticket;
-	__u32 purpose;
-	__u32 hash;
+	// Whether `learn` reports it.
+	__u32 is_busy;
+};
+
+// The packets that wait in a queue of this CPU.
+struct queue {
+	// Each flow has one of the bits.
+	__u64 flows;
+	__u64 last_ticket;
 };
 
 // The variables of the programs. On the stack, the first write to each word would cost a barrier against speculative execution, and
 // Linux 6.1 would forbid writing a part of a word.
 struct scratch {
 	struct packet packet, outer;
-	struct frame frame;
+	struct peer peer;
+	struct source source;
 	struct report report;
 	struct flow key;
+	__u64 mac;
+	__u64 now;
+	// Of `packet.flow`.
+	__u32 hash;
 	__u32 position;
+	// These outlast a packet.
 	struct last_packet last;
+	struct queue backlog, device;
+	// The flows with a packet in the backlog that then enters the queue of the device.
+	__u64 twice_queued;
+	// All packets that a permit would serve.
+	struct rate load;
+	// The number of source ports that the VXLAN devices use; 0 until it is known.
+	__u32 ports;
+	__u32 ticket;
 };
 
 struct {
@@ -232,6 +286,16 @@ struct {
 
 static __always_inline struct scratch *own_scratch(void)
 {
-	__u64 first = 0;
+	static const __u32 first = 0;
 	return bpf_map_lookup_elem(&scratches, &first);
+}
+
+// True for one packet in each second that has at least `busy` of them.
+static __always_inline int reaches(struct rate *rate, __u64 now, __u32 busy)
+{
+	if (now - rate->since >= SECOND) {
+		rate->since = now;
+		rate->packets = 0;
+	}
+	return ++rate->packets == busy;
 }

@@ -19,6 +19,9 @@
 // Keeps the compiler from merging similar branches: the verifier forbids adding different offsets to a pointer in one instruction.
 #define END_OF_BRANCH(name) asm volatile("# " name ::: "memory")
 
+// Makes the compiler finish a value here. It would load all operands first and keep them on the stack, where each costs a barrier.
+#define FINISH(value) asm volatile("" : "+r"(value)::"memory")
+
 // `total` is the length that the IP header states.
 static __always_inline int parse_transport(struct __sk_buff *skb, __u32 start, __u32 network, __u32 total, union transport *transport,
 					   struct packet *packet)
@@ -28,7 +31,7 @@ static __always_inline int parse_transport(struct __sk_buff *skb, __u32 start, _
 	packet->total = skb->gso_size ? skb->len - start : total;
 	packet->is_plain = !skb->gso_size && total == skb->len - start;
 	if (packet->flow.protocol == IPPROTO_TCP) {
-		if (bpf_skb_load_bytes(skb, start + headers, &transport->acknowledgement, sizeof(*transport) - sizeof(struct udphdr)))
+		if (skb->len < start + network + sizeof(*transport))
 			return 0;
 		headers = network + (transport->length >> 4) * 4;
 		packet->unusual_flags = (transport->flags ^ ACK) & (FIN | SYN | RST | ACK | URG);
@@ -54,15 +57,23 @@ static __always_inline int find_ports(struct __sk_buff *skb, __u32 offset, struc
 	return 0;
 }
 
+static __always_inline int load_headers(struct __sk_buff *skb, __u32 start, __u32 network, struct packet *packet)
+{
+	if (skb->len >= start + network + sizeof(union transport))
+		return !bpf_skb_load_bytes(skb, start - ETH_HLEN, packet->frame.ethernet, ETH_HLEN + network + sizeof(union transport));
+	return !bpf_skb_load_bytes(skb, start - ETH_HLEN, packet->frame.ethernet, ETH_HLEN + network + sizeof(struct udphdr));
+}
+
 // Reads the IP packet at `start`. Returns 0 unless it is TCP or UDP, and can be forwarded without looking further.
 static __always_inline int parse(struct __sk_buff *skb, __u32 start, __be16 ether_type, struct packet *packet)
 {
 	struct flow *flow = &packet->flow;
+	packet->has_flow = 0;
 	if (skb->vlan_present)
 		return 0;
 	if (ether_type == bpf_htons(ETH_P_IP)) {
-		struct iphdr *ip = &packet->headers.v4.ip;
-		if (bpf_skb_load_bytes(skb, start, ip, sizeof(*ip) + sizeof(struct udphdr)))
+		struct iphdr *ip = &packet->frame.headers.v4.ip;
+		if (!load_headers(skb, start, sizeof(*ip), packet))
 			return 0;
 		if (ip->version != 4 || ip->frag_off & bpf_htons(FRAGMENT_OFFSET))
 			return 0;
@@ -76,10 +87,10 @@ static __always_inline int parse(struct __sk_buff *skb, __u32 start, __be16 ethe
 		flow->is_ipv4 = 1;
 		if (ip->ihl != 5 || ip->frag_off & bpf_htons(MORE_FRAGMENTS))
 			return find_ports(skb, start + ip->ihl * 4, packet);
-		return parse_transport(skb, start, sizeof(*ip), bpf_ntohs(ip->tot_len), &packet->headers.v4.transport, packet);
+		return parse_transport(skb, start, sizeof(*ip), bpf_ntohs(ip->tot_len), &packet->frame.headers.v4.transport, packet);
 	}
-	struct ipv6hdr *ip = &packet->headers.v6.ip;
-	if (ether_type != bpf_htons(ETH_P_IPV6) || bpf_skb_load_bytes(skb, start, ip, sizeof(*ip) + sizeof(struct udphdr)))
+	struct ipv6hdr *ip = &packet->frame.headers.v6.ip;
+	if (ether_type != bpf_htons(ETH_P_IPV6) || !load_headers(skb, start, sizeof(*ip), packet))
 		return 0;
 	if (ip->version != 6)
 		return 0;
@@ -91,11 +102,11 @@ static __always_inline int parse(struct __sk_buff *skb, __u32 start, __be16 ethe
 	flow->is_ipv4 = 0;
 	if (ip->nexthdr == IPPROTO_HOPOPTS || ip->nexthdr == IPPROTO_ROUTING || ip->nexthdr == IPPROTO_FRAGMENT || ip->nexthdr == IPPROTO_DSTOPTS) {
 		// The header of a fragment has a zero in place of the length. Later fragments have other bytes than the ports.
-		struct ipv6_opt_hdr *extension = (void *)&packet->headers.v6.transport;
+		struct ipv6_opt_hdr *extension = (void *)&packet->frame.headers.v6.transport;
 		flow->protocol = extension->nexthdr;
 		return find_ports(skb, start + sizeof(*ip) + 8 * (1 + extension->hdrlen), packet);
 	}
-	return parse_transport(skb, start, sizeof(*ip), sizeof(*ip) + bpf_ntohs(ip->payload_len), &packet->headers.v6.transport, packet);
+	return parse_transport(skb, start, sizeof(*ip), sizeof(*ip) + bpf_ntohs(ip->payload_len), &packet->frame.headers.v6.transport, packet);
 }
 
 static __always_inline __u32 network_length(__u32 is_ipv4)
@@ -103,12 +114,33 @@ static __always_inline __u32 network_length(__u32 is_ipv4)
 	return is_ipv4 ? sizeof(struct iphdr) : sizeof(struct ipv6hdr);
 }
 
+static __always_inline __u64 mac_at(const void *bytes)
+{
+	const __u16 *halves = bytes;
+	return halves[0] | (__u64)halves[1] << 16 | (__u64)halves[2] << 32;
+}
+
+static __always_inline __u32 hash_of(struct flow *flow)
+{
+	__u64 sum = 0;
+#pragma unroll
+	for (int i = 0; i < FLOW_WORDS; i++) {
+		// Fibonacci hashing.
+		sum = (sum ^ ((__u64 *)flow)[i]) * 0x9e3779b97f4a7c15ULL;
+		sum ^= sum >> 32;
+		FINISH(sum);
+	}
+	return sum;
+}
+
 static __always_inline int is_same_flow(struct flow *one, struct flow *other)
 {
 	__u64 difference = 0;
 #pragma unroll
-	for (int i = 0; i < FLOW_WORDS; i++)
+	for (int i = 0; i < FLOW_WORDS; i++) {
 		difference |= ((__u64 *)one)[i] ^ ((__u64 *)other)[i];
+		FINISH(difference);
+	}
 	return !difference;
 }
 
@@ -132,8 +164,10 @@ static __always_inline __u64 sum_of(const void *words, int bytes)
 {
 	__u64 sum = 0;
 #pragma unroll
-	for (int i = 0; i < LONGEST_SUM / 4; i++)
+	for (int i = 0; i < LONGEST_SUM / 4; i++) {
 		sum += i < bytes / 4 ? ((const __u32 *)words)[i] : 0;
+		FINISH(sum);
+	}
 	return sum;
 }
 
@@ -162,7 +196,7 @@ static __always_inline int translate_transport(struct __sk_buff *skb, struct flo
 	       bpf_skb_store_bytes(skb, start, &new->ports, sizeof(new->ports), 0);
 }
 
-// Does what routing and NAT do, to the packet and to `packet->headers`. Fails only without memory for a copy of the headers.
+// Does what routing and NAT do, to the packet and to `packet->frame.headers`. Fails only without memory for a copy of the headers.
 static __always_inline int rewrite(struct __sk_buff *skb, struct packet *packet, struct way *way)
 {
 	struct flow *old = &packet->flow, *new = &way->leaving;
@@ -175,7 +209,7 @@ static __always_inline int rewrite(struct __sk_buff *skb, struct packet *packet,
 		return 0;
 	}
 	if (old->is_ipv4) {
-		struct iphdr *ip = &packet->headers.v4.ip;
+		struct iphdr *ip = &packet->frame.headers.v4.ip;
 		// RFC 1624, equation 3. The sum of the header stays the same.
 		ip->check = negated((__u16)~ip->check + difference + (__u16)~(way->is_routed * bpf_htons(0x0100)));
 		ip->ttl -= way->is_routed;
@@ -183,7 +217,7 @@ static __always_inline int rewrite(struct __sk_buff *skb, struct packet *packet,
 		ip->daddr = new->destination[1] >> 32;
 		return bpf_skb_store_bytes(skb, ETH_HLEN, ip, sizeof(*ip), 0);
 	}
-	struct ipv6hdr *ip = &packet->headers.v6.ip;
+	struct ipv6hdr *ip = &packet->frame.headers.v6.ip;
 	ip->hop_limit -= way->is_routed;
 	__builtin_memcpy((__u64 *)&ip->saddr, new, offsetof(struct flow, ports));
 	return bpf_skb_store_bytes(skb, ETH_HLEN, ip, sizeof(*ip), BPF_F_RECOMPUTE_CSUM);

@@ -3,34 +3,36 @@
 
 // The packets of one direction within a second from which the gain exceeds the daemon's work.
 #define BUSY 16
+// Likewise for a permit, with all packets on one CPU.
+#define NODE_BUSY 256
 #define TURNS 4
 
 // True for one packet of a busy flow in each second.
 static __always_inline int count(struct scratch *scratch, __u32 busy)
 {
-	__u64 sum = 0;
-#pragma unroll
-	for (int i = 0; i < FLOW_WORDS; i++) {
-		// Fibonacci hashing.
-		sum = (sum ^ ((__u64 *)&scratch->packet.flow)[i]) * 0x9e3779b97f4a7c15ULL;
-		sum ^= sum >> 32;
-	}
-	__u32 hash = sum;
-	scratch->position = hash % RATES;
+	if (scratch->packet.unusual_flags)
+		return 0;
+	scratch->position = scratch->hash % RATES;
 	struct rate *rate = bpf_map_lookup_elem(&rates, &scratch->position);
 	if (!rate)
 		return 0;
-	__u64 now = bpf_ktime_get_coarse_ns();
-	if (rate->hash != hash || now - rate->since >= SECOND) {
-		rate->since = now;
-		rate->hash = hash;
-		rate->packets = 0;
+	if (rate->hash != scratch->hash) {
+		rate->hash = scratch->hash;
+		rate->since = 0;
 	}
-	return ++rate->packets == busy;
+	return reaches(rate, scratch->now, busy);
 }
 
-// Makes `learn` look at the packet. Those of short connections get no ticket.
-static __always_inline void issue_ticket(struct __sk_buff *skb, struct scratch *scratch, enum purpose purpose, __u8 is_from_pod)
+static __always_inline void ask_for_permit(struct scratch *scratch)
+{
+	if (!reaches(&scratch->load, scratch->now, NODE_BUSY))
+		return;
+	scratch->report.reason = NODE_IS_BUSY;
+	bpf_ringbuf_output(&reports, &scratch->report, sizeof(scratch->report), 0);
+}
+
+// Makes `learn` look at the packet. It never sees those of short connections.
+static __always_inline void watch(struct __sk_buff *skb, struct scratch *scratch, int is_busy, __u8 is_from_pod)
 {
 	struct last_packet *last = &scratch->last;
 	last->flow = scratch->packet.flow;
@@ -40,14 +42,12 @@ static __always_inline void issue_ticket(struct __sk_buff *skb, struct scratch *
 	last->arrival.dscp = scratch->packet.dscp;
 	last->arrival.hop_limit = scratch->packet.hop_limit;
 	last->arrival.is_from_pod = is_from_pod;
-	last->purpose = purpose;
-	last->hash = skb->hash;
-	last->ticket = last->ticket < TICKET ? last->ticket + TICKET_STEP : TICKET_STEP;
-	skb->tc_index |= last->ticket;
+	last->is_busy = is_busy;
+	last->ticket = issue_ticket(skb, scratch);
 }
 
-// Without the queues of the VXLAN device and of the pod's link, a packet would overtake those that are still in them. They count as
-// empty when the pod has answered each of the last packets before the next one came. Bursts therefore stay in the queues.
+// Without the queue of the pod's link, a packet would overtake those that are still in it. It counts as empty when the pod has answered
+// each of the last packets before the next one came. Bursts therefore stay in the queue.
 static __always_inline void take_turn(struct scratch *scratch, struct way *way)
 {
 	if (!way->missing_turns)
@@ -60,16 +60,14 @@ static __always_inline void take_turn(struct scratch *scratch, struct way *way)
 	way->answers = answers;
 }
 
-// Whether the packets of the way can be decapsulated at the uplink, where they then take their turns.
-static __always_inline int has_inbound_tunnel(struct way *way)
+// `link` is that on which the packet arrives.
+static __always_inline int is_like_recorded(struct __sk_buff *skb, struct scratch *scratch, struct way *way, __u32 link)
 {
-	return way->may_skip_device && way->is_to_pod && way->tunnel.link;
-}
-
-static __always_inline int is_like_recorded(struct packet *packet, struct way *way)
-{
-	return !packet->unusual_flags && packet->length <= way->longest && packet->dscp == way->arrival.dscp &&
-	       packet->hop_limit == way->arrival.hop_limit && bpf_ktime_get_coarse_ns() < way->expires;
+	struct packet *packet = &scratch->packet;
+	struct arrival *arrival = &way->arrival;
+	return scratch->now < way->expires && !packet->unusual_flags && packet->length <= way->longest && link == arrival->link &&
+	       packet->dscp == arrival->dscp && packet->hop_limit == arrival->hop_limit && skb->mark == arrival->mark &&
+	       skb->priority == arrival->priority;
 }
 
 // The slow path takes a packet from its socket (`skb_orphan` in `ip_rcv_core`), so a shaper's queue does not fill the send buffer. No helper
@@ -85,31 +83,19 @@ static __always_inline int transmit(struct __sk_buff *skb, struct way *way, __u3
 static __always_inline int forward(struct __sk_buff *skb, struct scratch *scratch, struct way *way, __u8 is_from_pod)
 {
 	struct packet *packet = &scratch->packet;
-	struct tunnel *tunnel = &way->tunnel;
+	if (way->may_skip_port)
+		take_turn(scratch, way);
 	if (rewrite(skb, packet, way))
 		return TC_ACT_SHOT;
 	way->fast_packets++;
 	if (packet->flow.protocol == IPPROTO_TCP)
 		note_progress(packet, way);
-	if (is_from_pod && way->may_skip_device && packet->is_plain) {
-		if (tunnel->hash != skb->hash) {
-			tunnel->longest = tunnel->longest_watched = 0;
-			tunnel->hash = skb->hash;
-		}
-		if (packet->length <= tunnel->longest) {
-			int outcome = encapsulate(skb, scratch, tunnel);
-			if (outcome < 0)
-				return TC_ACT_SHOT;
-			if (outcome) {
-				skb->mark = tunnel->mark;
-				skb->priority = tunnel->priority;
-				return transmit(skb, way, tunnel->link);
-			}
-		} else if (packet->length > tunnel->longest_watched) {
-			__u32 always_fits = MIN_PATH_MTU - sizeof(struct iphdr) - ENVELOPE;
-			tunnel->longest_watched = packet->length > always_fits ? packet->length : always_fits;
-			issue_ticket(skb, scratch, TO_RECORD_TUNNEL, is_from_pod);
-		}
+	skb->mark = way->mark;
+	skb->priority = way->priority;
+	if (is_from_pod && may_skip_device(way->link) && scratch->now < permit.until && packet->is_plain) {
+		int uplink = skip_device(skb, scratch, way->link, way->ethernet);
+		if (uplink)
+			return uplink < 0 ? TC_ACT_SHOT : transmit(skb, way, uplink);
 	}
 	if (bpf_skb_store_bytes(skb, 0, way->ethernet, ETH_HLEN, 0))
 		return TC_ACT_SHOT;
@@ -120,29 +106,52 @@ static __always_inline int forward(struct __sk_buff *skb, struct scratch *scratc
 			bpf_skb_change_type(skb, PACKET_HOST);
 		return bpf_redirect_peer(way->link, 0);
 	}
-	skb->mark = way->mark;
-	skb->priority = way->priority;
 	return transmit(skb, way, way->link);
 }
 
-// A packet that is left to the VXLAN device meets `replay` again there.
-static __always_inline int replay_tunnelled(struct __sk_buff *skb, struct scratch *scratch)
+static __always_inline int leave_to_device(struct __sk_buff *skb, struct scratch *scratch, __u64 flows, int has_waited)
 {
-	int is_ordinary = parse_inner(skb, scratch);
-	if (!is_ordinary && !scratch->packet.has_flow)
-		return TC_ACT_UNSPEC;
-	struct way *way = bpf_map_lookup_elem(&ways, &scratch->packet.flow);
-	if (!way || !has_inbound_tunnel(way))
-		return TC_ACT_UNSPEC;
-	if (is_ordinary && may_decapsulate(skb, scratch, &way->tunnel) && is_like_recorded(&scratch->packet, way)) {
-		take_turn(scratch, way);
-		if (way->missing_turns)
-			return TC_ACT_UNSPEC;
-		if (decapsulate(skb, scratch))
-			return forward(skb, scratch, way, 0);
+	if (scratch->backlog.flows & flows && !has_waited) {
+		scratch->twice_queued |= flows;
+		return arrive_on(skb, scratch, skb->ifindex, flows);
 	}
-	way->missing_turns = TURNS;
+	enter(skb, scratch, &scratch->device, flows);
 	return TC_ACT_UNSPEC;
+}
+
+// Unless it is forwarded, the packet meets `replay` again on the VXLAN device.
+static __always_inline int replay_tunnelled(struct __sk_buff *skb, struct scratch *scratch, int has_waited)
+{
+	struct packet *packet = &scratch->packet;
+	if (scratch->now >= permit.until && !scratch->backlog.flows)
+		return TC_ACT_UNSPEC;
+	int is_ordinary = parse_inner(skb, scratch);
+	// It may be the last fragment of any flow, and then waits for the first one.
+	if (!is_ordinary && !packet->has_flow)
+		return leave_to_device(skb, scratch, ALL_FLOWS, 1);
+	scratch->hash = hash_of(&packet->flow);
+	if (!is_ordinary || scratch->now >= permit.until)
+		goto device;
+	struct peer *peer = find_peer(scratch, packet->frame.ethernet + ETH_ALEN);
+	if (!peer || !may_skip_device(peer->device) || !may_decapsulate(skb, scratch, peer))
+		goto device;
+	if (scratch->now >= peer->accepted_until) {
+		change_bits(skb, 0, IS_ON_TRIAL);
+		goto device;
+	}
+	if (has_waited || (scratch->device.flows | scratch->twice_queued) & flow_bit(scratch) || !decapsulate(skb, scratch))
+		goto device;
+	struct way *way = bpf_map_lookup_elem(&ways, &packet->flow);
+	if (way && !(scratch->backlog.flows & flow_bit(scratch)) && is_like_recorded(skb, scratch, way, peer->device))
+		return forward(skb, scratch, way, 0);
+	if (bpf_skb_store_bytes(skb, 0, packet->frame.ethernet, ETH_HLEN, 0))
+		return TC_ACT_SHOT;
+	// The device's program counts the packet again, and so reaches BUSY.
+	if (!way && !count(scratch, BUSY - 1))
+		change_bits(skb, 0, IS_DONE);
+	return arrive_on(skb, scratch, peer->device, flow_bit(scratch));
+device:
+	return leave_to_device(skb, scratch, flow_bit(scratch), has_waited);
 }
 
 // A slow packet waits for the rest of its batch (`__netif_receive_skb_list_core` in net/core/dev.c), which must not overtake it.
@@ -157,33 +166,38 @@ static __always_inline void hold_back(struct __sk_buff *skb, struct way *way)
 static __always_inline int replay(struct __sk_buff *skb, __u8 is_from_pod)
 {
 	struct scratch *scratch = own_scratch();
-	skb->tc_index &= ~TICKET;
+	if (!scratch)
+		return TC_ACT_UNSPEC;
+	// On the uplink and on a pod's link, only a packet that arrives for the second time has any.
+	__u32 bits = leave_queue(skb, scratch);
 	// An uplink also receives frames for other hosts. Those of pods are for the bridge or another pod.
-	if (!scratch || (!is_from_pod && skb->pkt_type != PACKET_HOST))
+	if (!is_from_pod && (bits & IS_DONE || skb->pkt_type != PACKET_HOST))
 		return TC_ACT_UNSPEC;
 	struct packet *packet = &scratch->packet;
-	packet->has_flow = 0;
-	if (!parse(skb, ETH_HLEN, skb->protocol, packet)) {
-		struct way *way = packet->has_flow ? bpf_map_lookup_elem(&ways, &packet->flow) : 0;
-		if (way)
-			hold_back(skb, way);
+	int is_ordinary = parse(skb, ETH_HLEN, skb->protocol, packet);
+	if (!is_ordinary && !packet->has_flow)
 		return TC_ACT_UNSPEC;
-	}
+	scratch->now = bpf_ktime_get_coarse_ns();
+	if (is_from_pod || is_vxlan(packet))
+		ask_for_permit(scratch);
 	if (!is_from_pod && is_vxlan(packet))
-		return replay_tunnelled(skb, scratch);
+		return is_ordinary ? replay_tunnelled(skb, scratch, bits) : leave_to_device(skb, scratch, ALL_FLOWS, bits);
+	if (!is_from_pod && bits & IS_ON_TRIAL)
+		accept_peer(skb, scratch);
 	struct way *way = bpf_map_lookup_elem(&ways, &packet->flow);
+	// Zero for a connection that is admitted.
+	__u32 busy = BUSY;
 	if (way) {
-		if (skb->ifindex == way->arrival.link && skb->mark == way->arrival.mark && skb->priority == way->arrival.priority &&
-		    is_like_recorded(packet, way)) {
-			if (way->may_skip_port && !has_inbound_tunnel(way))
-				take_turn(scratch, way);
+		if (is_ordinary && is_like_recorded(skb, scratch, way, skb->ifindex))
 			return forward(skb, scratch, way, is_from_pod);
-		}
 		hold_back(skb, way);
+		busy = way->is_permitted ? 0 : BUSY << way->doublings;
 	}
-	if ((!way || !way->is_permitted) && !packet->unusual_flags && count(scratch, way ? BUSY << way->doublings : BUSY))
-		issue_ticket(skb, scratch, TO_REPORT, is_from_pod);
-	else if (way)
-		issue_ticket(skb, scratch, TO_OBSERVE, is_from_pod);
-	return TC_ACT_UNSPEC;
+	scratch->hash = hash_of(&packet->flow);
+	int is_busy = is_ordinary && busy && count(scratch, busy);
+	if (is_ordinary && (is_busy || way))
+		watch(skb, scratch, is_busy, is_from_pod);
+	if (!is_from_pod || bits || !is_for_gateway(packet))
+		return TC_ACT_UNSPEC;
+	return skip_bridge(skb, scratch, is_ordinary, is_busy || !busy);
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Adds and removes the headers of VXLAN, as the device did for an earlier packet of the connection.
+// Adds and removes the headers of VXLAN, as the device did for an earlier packet of the same peer.
 //
 // Packets with several segments are left to the device, whose cost they share. A program cannot request outer checksums for the
 // segments (SKB_GSO_UDP_TUNNEL_CSUM), and the kernel would still segment a decapsulated packet as one of a tunnel.
@@ -7,6 +7,8 @@
 // Since Linux 6.3. The uplink has the programs since 6.6.
 #define DECAPSULATES_IPV4 (1ULL << 7)
 #define DECAPSULATES_IPV6 (1ULL << 8)
+// POD_SOURCE_PORTS in overlay-daemon/src/overlay/firewall/overlay_ports.rs.
+#define LAST_POD_PORT 1023
 // RFC 3168, section 5.
 #define NOT_ECT 0
 #define ECT_0 2
@@ -23,35 +25,57 @@ static __always_inline __u8 outer_ecn(__u8 inner)
 static __always_inline __u64 outer_sum(const void *addresses, int bytes, struct envelope *envelope, struct packet *inner)
 {
 	__u64 sum = sum_of(addresses, bytes) + bpf_htons(IPPROTO_UDP) + envelope->udp.len + sum_of(envelope, sizeof(*envelope));
-	sum += inner->flow.is_ipv4 ? sum_of(&inner->headers, offsetof(struct iphdr, saddr)) :
-				     sum_of(&inner->headers, offsetof(struct ipv6hdr, saddr));
+	sum += inner->flow.is_ipv4 ? sum_of(&inner->frame.headers, offsetof(struct iphdr, saddr)) :
+				     sum_of(&inner->frame.headers, offsetof(struct ipv6hdr, saddr));
 	__u16 segment = inner->total - network_length(inner->flow.is_ipv4);
 	return sum + negated(bpf_htons(inner->flow.protocol) + bpf_htons(segment));
 }
 
-static __always_inline void complete_envelope(const void *addresses, int bytes, struct envelope *envelope, struct packet *inner)
+// As udp_flow_src_port() in include/net/udp.h.
+static __always_inline __be16 port_among(__u32 hash, __u32 ports)
 {
+	return bpf_htons(permit.first_port + ((__u64)(hash ^ hash << 16) * ports >> 32));
+}
+
+// Only some kernels use the last port of the range. Returns 0 if that matters, and no packet of the device has shown it yet.
+static __always_inline __be16 source_port(struct __sk_buff *skb, struct scratch *scratch)
+{
+	__u32 hash = bpf_get_hash_recalc(skb);
+	if (scratch->ports - permit.ports <= 1)
+		return port_among(hash, scratch->ports);
+	__be16 port = port_among(hash, permit.ports);
+	return port == port_among(hash, permit.ports + 1) ? port : 0;
+}
+
+static __always_inline void complete_envelope(struct __sk_buff *skb, __be16 port, const void *addresses, int bytes,
+					      struct envelope *envelope, struct packet *inner)
+{
+	envelope->protocol = skb->protocol;
+	envelope->udp.source = port;
 	envelope->udp.len = bpf_htons(ENVELOPE + inner->total);
 	envelope->udp.check = 0;
 	envelope->udp.check = negated(outer_sum(addresses, bytes, envelope, inner)) ?: 0xffff;
 }
 
 // Returns 0 if the packet is unchanged, for example because it is one of the pod's own tunnel, and a negative number if it is lost.
-static __always_inline int encapsulate(struct __sk_buff *skb, struct scratch *scratch, struct tunnel *tunnel)
+static __always_inline int encapsulate(struct __sk_buff *skb, struct scratch *scratch, struct peer *peer)
 {
 	const __u64 flags = BPF_F_ADJ_ROOM_ENCAP_L4_UDP | BPF_F_ADJ_ROOM_ENCAP_L2_ETH | BPF_F_ADJ_ROOM_ENCAP_L2(ETH_HLEN);
 	struct packet *inner = &scratch->packet;
-	struct frame *frame = &scratch->frame;
-	*frame = tunnel->frame;
-	if (tunnel->is_ipv4) {
+	struct frame *frame = &scratch->peer.frame;
+	__be16 port = source_port(skb, scratch);
+	if (!port)
+		return 0;
+	*frame = peer->frame;
+	if (peer->is_ipv4) {
 		struct iphdr *ip = &frame->headers.v4.ip;
 		ip->tos = (ip->tos & ~3) | outer_ecn(inner->ecn);
 		ip->tot_len = bpf_htons(sizeof(*ip) + ENVELOPE + inner->total);
-		// Routers may fragment the packet. A counter of this connection would run in step with those of others.
+		// Routers may fragment the packet. A counter could run in step with the kernel's.
 		ip->id = bpf_get_prandom_u32();
 		ip->check = 0;
 		ip->check = negated(sum_of(ip, sizeof(*ip)));
-		complete_envelope(&ip->saddr, 2 * sizeof(ip->saddr), &frame->headers.v4.envelope, inner);
+		complete_envelope(skb, port, &ip->saddr, 2 * sizeof(ip->saddr), &frame->headers.v4.envelope, inner);
 		if (bpf_skb_adjust_room(skb, sizeof(*ip) + ENVELOPE, BPF_ADJ_ROOM_MAC, flags | BPF_F_ADJ_ROOM_ENCAP_L3_IPV4))
 			return 0;
 		return bpf_skb_store_bytes(skb, 0, frame->ethernet, ETH_HLEN + sizeof(*ip) + ENVELOPE, 0) ?: 1;
@@ -59,10 +83,60 @@ static __always_inline int encapsulate(struct __sk_buff *skb, struct scratch *sc
 	struct ipv6hdr *ip = &frame->headers.v6.ip;
 	ip->flow_lbl[0] = (ip->flow_lbl[0] & ~0x30) | outer_ecn(inner->ecn) << 4;
 	ip->payload_len = bpf_htons(ENVELOPE + inner->total);
-	complete_envelope(&ip->saddr, 2 * sizeof(ip->saddr), &frame->headers.v6.envelope, inner);
+	complete_envelope(skb, port, &ip->saddr, 2 * sizeof(ip->saddr), &frame->headers.v6.envelope, inner);
 	if (bpf_skb_adjust_room(skb, sizeof(*ip) + ENVELOPE, BPF_ADJ_ROOM_MAC, flags | BPF_F_ADJ_ROOM_ENCAP_L3_IPV6))
 		return 0;
 	return bpf_skb_store_bytes(skb, 0, frame->ethernet, ETH_HLEN + sizeof(*ip) + ENVELOPE, 0) ?: 1;
+}
+
+static __always_inline int may_skip_device(__u32 link)
+{
+	return link == permit.devices[0] || link == permit.devices[1];
+}
+
+static __always_inline struct peer *find_peer(struct scratch *scratch, const void *mac)
+{
+	scratch->mac = mac_at(mac);
+	return bpf_map_lookup_elem(&peers, &scratch->mac);
+}
+
+// The rules and routes for outer packets can depend on the mark and the priority, which they get from the inner one.
+static __always_inline __u64 class_of(struct __sk_buff *skb)
+{
+	return (__u64)skb->mark << 32 | skb->priority;
+}
+
+// Turns a packet that leaves on `device` into one for the uplink, and returns its index. Other results are those of `encapsulate`.
+static __always_inline int skip_device(struct __sk_buff *skb, struct scratch *scratch, __u32 device, const void *ethernet)
+{
+	struct peer *peer = find_peer(scratch, ethernet);
+	if (!peer || peer->device != device || peer->class != class_of(skb) || scratch->now >= peer->expires ||
+	    scratch->packet.length > peer->longest)
+		return 0;
+	int outcome = encapsulate(skb, scratch, peer);
+	if (outcome <= 0)
+		return outcome;
+	skb->mark = peer->mark;
+	skb->priority = peer->priority;
+	return peer->uplink;
+}
+
+// For a packet that leaves on a VXLAN device. Those of the node itself still belong to their sockets.
+static __always_inline int send_to_peer(struct __sk_buff *skb, struct scratch *scratch)
+{
+	scratch->now = bpf_ktime_get_coarse_ns();
+	if (!skb->ingress_ifindex || skb->gso_size || scratch->now >= permit.until)
+		return TC_ACT_UNSPEC;
+	if (!parse(skb, ETH_HLEN, skb->protocol, &scratch->packet) || !scratch->packet.is_plain)
+		return TC_ACT_UNSPEC;
+	int uplink = skip_device(skb, scratch, skb->ifindex, scratch->packet.frame.ethernet);
+	if (uplink)
+		return uplink < 0 ? TC_ACT_SHOT : bpf_redirect(uplink, 0);
+	change_bits(skb, 0, IS_ON_TRIAL);
+	scratch->peer.device = skb->ifindex;
+	scratch->peer.class = class_of(skb);
+	scratch->hash = bpf_get_hash_recalc(skb);
+	return TC_ACT_UNSPEC;
 }
 
 static __always_inline int is_vxlan(struct packet *packet)
@@ -78,57 +152,77 @@ static __always_inline int parse_inner(struct __sk_buff *skb, struct scratch *sc
 	__u32 start = ETH_HLEN + network_length(outer->flow.is_ipv4);
 	__be16 ether_type;
 	if (outer->flow.is_ipv4) {
-		if (bpf_skb_load_bytes(skb, start, &outer->headers.v4.envelope, ENVELOPE))
+		if (bpf_skb_load_bytes(skb, start, &outer->frame.headers.v4.envelope, ENVELOPE))
 			return 0;
-		outer->headers.v4.envelope.padding = 0;
-		ether_type = outer->headers.v4.envelope.protocol;
+		outer->frame.headers.v4.envelope.padding = 0;
+		ether_type = outer->frame.headers.v4.envelope.protocol;
 		END_OF_BRANCH("IPv4");
 	} else {
-		if (bpf_skb_load_bytes(skb, start, &outer->headers.v6.envelope, ENVELOPE))
+		if (bpf_skb_load_bytes(skb, start, &outer->frame.headers.v6.envelope, ENVELOPE))
 			return 0;
-		ether_type = outer->headers.v6.envelope.protocol;
+		ether_type = outer->frame.headers.v6.envelope.protocol;
 		END_OF_BRANCH("IPv6");
 	}
 	return parse(skb, start + ENVELOPE, ether_type, &scratch->packet);
 }
 
-// For the packet in `scratch->packet`, which the VXLAN device has made of the last one of `way`.
-static __always_inline void record_tunnel(struct __sk_buff *skb, struct scratch *scratch, struct way *way)
+// For a packet that leaves on the uplink. `scratch` still has what `send_to_peer` wrote, unless it was delayed.
+static __always_inline void record_peer(struct __sk_buff *skb, struct scratch *scratch)
 {
-	struct tunnel *tunnel = &way->tunnel;
-	if (!is_vxlan(&scratch->packet) || !parse_inner(skb, scratch) || !is_same_flow(&scratch->packet.flow, &way->leaving))
+	struct packet *packet = &scratch->packet, *outer = &scratch->outer;
+	struct peer *new = &scratch->peer;
+	if (!parse(skb, ETH_HLEN, skb->protocol, packet) || !is_vxlan(packet) || !parse_inner(skb, scratch))
 		return;
-	struct way *opposite = way_of_replies(scratch, &way->leaving);
-	if (!opposite || bpf_skb_load_bytes(skb, 0, scratch->frame.ethernet, ETH_HLEN))
+	__be16 port = outer->flow.ports, without_last = port_among(scratch->hash, permit.ports);
+	__be16 with_last = port_among(scratch->hash, permit.ports + 1);
+	if (mac_at(packet->frame.ethernet) != scratch->mac || (port != without_last && port != with_last))
 		return;
-	scratch->frame.headers = scratch->outer.headers;
-	tunnel->frame = scratch->frame;
-	tunnel->is_ipv4 = scratch->outer.flow.is_ipv4;
-	tunnel->link = skb->ifindex;
-	tunnel->mark = skb->mark;
-	tunnel->priority = skb->priority;
-	tunnel->longest = tunnel->longest_watched;
-	opposite->tunnel = *tunnel;
+	if (without_last != with_last)
+		scratch->ports = permit.ports + (port == with_last);
+	const __u32 always_fits = MIN_PATH_MTU - sizeof(struct iphdr) - ENVELOPE;
+	new->expires = bpf_ktime_get_coarse_ns() + LIFETIME;
+	new->accepted_until = 0;
+	new->uplink = skb->ifindex;
+	new->mark = skb->mark;
+	new->priority = skb->priority;
+	new->longest = packet->length > always_fits ? packet->length : always_fits;
+	new->is_ipv4 = outer->flow.is_ipv4;
+	new->frame = outer->frame;
+	// The map would give a replaced entry to another peer while other CPUs read it.
+	struct peer *old = bpf_map_lookup_elem(&peers, &scratch->mac);
+	if (!old)
+		bpf_map_update_elem(&peers, &scratch->mac, new, BPF_NOEXIST);
+	else if (old->class == new->class || scratch->now >= old->expires)
+		*old = *new;
+}
+
+// For a packet that arrives on a VXLAN device, and has so passed the guards and the host's rules.
+static __always_inline void accept_peer(struct __sk_buff *skb, struct scratch *scratch)
+{
+	struct peer *peer = find_peer(scratch, scratch->packet.frame.ethernet + ETH_ALEN);
+	if (peer && peer->device == skb->ifindex && !class_of(skb))
+		peer->accepted_until = scratch->now + LIFETIME;
 }
 
 static __always_inline int is_answer_to(struct envelope *sent, struct envelope *received, struct packet *inner)
 {
 	__u32 difference = (sent->vxlan[0] ^ received->vxlan[0]) | (sent->vxlan[1] ^ received->vxlan[1]);
 #pragma unroll
-	for (int i = 0; i < 3; i++)
+	for (int i = 0; i < 3; i++) {
 		difference |= (sent->source[i] ^ received->destination[i]) | (sent->destination[i] ^ received->source[i]);
-	return !difference && received->udp.len == bpf_htons(ENVELOPE + inner->total);
+		FINISH(difference);
+	}
+	return !difference && bpf_ntohs(received->udp.source) > LAST_POD_PORT && received->udp.len == bpf_htons(ENVELOPE + inner->total);
 }
 
-// Whether the device would accept the packet in `scratch->outer`, and leave its content as it is. That is certain if it comes from the
-// peer and the uplink to which the replies go. After a packet from elsewhere, the record may be outdated, so it is dropped.
-static __always_inline int may_decapsulate(struct __sk_buff *skb, struct scratch *scratch, struct tunnel *tunnel)
+// Whether the device treats the packet in `scratch->outer` like the others of this peer, and leaves its content as it is.
+static __always_inline int may_decapsulate(struct __sk_buff *skb, struct scratch *scratch, struct peer *peer)
 {
 	struct packet *outer = &scratch->outer, *inner = &scratch->packet;
-	union headers *sent = &tunnel->frame.headers, *received = &outer->headers;
+	union headers *sent = &peer->frame.headers, *received = &outer->frame.headers;
 	if (!outer->is_plain || !inner->is_plain || (outer->ecn != NOT_ECT && outer->ecn != outer_ecn(inner->ecn)))
 		return 0;
-	if (tunnel->link == skb->ifindex && tunnel->is_ipv4 == outer->flow.is_ipv4) {
+	if (peer->uplink == skb->ifindex && peer->is_ipv4 == outer->flow.is_ipv4) {
 		if (outer->flow.is_ipv4) {
 			struct iphdr *ip = &received->v4.ip;
 			if (ip->saddr == sent->v4.ip.daddr && ip->daddr == sent->v4.ip.saddr)
@@ -141,7 +235,6 @@ static __always_inline int may_decapsulate(struct __sk_buff *skb, struct scratch
 				       !negated(outer_sum(one, 2 * sizeof(struct in6_addr), &received->v6.envelope, inner));
 		}
 	}
-	tunnel->link = 0;
 	return 0;
 }
 

@@ -29,6 +29,7 @@ use super::activity::{Activity, Packets};
 use super::correction::{Course, correct};
 use super::maps::{Ends, Flow, MAX_CONNECTIONS, Mode, RecordedPaths, Report};
 use super::obstacles::{Clearance, Obstacle, Obstacles};
+use super::permit::PermitMap;
 
 /// The time until the check that follows an admission or a report.
 const FIRST_CHECK: Duration = Duration::from_millis(50);
@@ -62,6 +63,7 @@ struct Followed {
 
 pub struct Connections {
     reports: RingBuf<MapData>,
+    permit: PermitMap,
     paths: RecordedPaths,
     conntrack: conntrack::Handle,
     obstacles: Obstacles,
@@ -86,11 +88,13 @@ impl Connections {
         config: &Config,
         obstacles: Obstacles,
         reports: RingBuf<MapData>,
+        permit: PermitMap,
         paths: RecordedPaths,
         state: Publisher,
     ) -> netlink::Result<Self> {
         Ok(Self {
             reports,
+            permit,
             paths,
             conntrack: conntrack::Handle::new()?,
             obstacles,
@@ -113,8 +117,15 @@ impl Connections {
         }
         loop {
             self.wait();
-            let candidates = self.read_reports();
+            let (candidates, is_node_busy) = self.read_reports();
             let has_current_rules = self.obstacles.refresh();
+            if is_node_busy
+                && has_current_rules
+                && let Some(permit) = self.obstacles.permit()
+                && let Err(error) = self.permit.write(&permit)
+            {
+                debug!(%error, "cannot permit the shortcuts of the fast path");
+            }
             for (flow, ends) in candidates.into_iter().filter(|_| has_current_rules) {
                 if let Err(error) = self.admit(&flow, ends) {
                     debug!(%error, packets = ?flow.packets(), "cannot admit a connection to the fast path");
@@ -170,9 +181,9 @@ impl Connections {
         );
     }
 
-    /// Schedules checks for the connections that have changed, and returns the busy flows.
-    fn read_reports(&mut self) -> Vec<(Flow, Ends)> {
-        let mut candidates = Vec::new();
+    /// Schedules checks for the connections that have changed, and returns the busy flows, and whether the node is busy.
+    fn read_reports(&mut self) -> (Vec<(Flow, Ends)>, bool) {
+        let (mut candidates, mut is_node_busy) = (Vec::new(), false);
         if self.allowance.0 <= Instant::now() {
             self.allowance = (Instant::now() + CHECK_INTERVAL, MAX_CANDIDATES);
         }
@@ -186,11 +197,12 @@ impl Connections {
                     candidates.push((flow, ends))
                 }
                 Report::Busy(..) => {}
+                Report::NodeIsBusy => is_node_busy = true,
                 Report::Changed(flow) => self.check_soon(&self.original(&flow)),
             }
         }
         self.allowance.1 -= candidates.len();
-        candidates
+        (candidates, is_node_busy)
     }
 
     /// The flow of the original direction, if `flow` is that of the replies of a followed connection.

@@ -97,6 +97,8 @@ pub enum Report {
     Busy(Flow, Ends),
     /// A dormant connection has stalled or is closing, or a connection was reset.
     Changed(Flow),
+    /// Many packets of any flows have passed within a second.
+    NodeIsBusy,
 }
 
 impl Report {
@@ -114,7 +116,8 @@ impl Report {
                     to: end(44, 50),
                 },
             ),
-            _ => Self::Changed(flow),
+            [1, 0, 0, 0] => Self::Changed(flow),
+            _ => Self::NodeIsBusy,
         }
     }
 }
@@ -122,8 +125,6 @@ impl Report {
 /// What the packets of one direction may bypass, besides the bridge, netfilter and routing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shortcuts {
-    /// The VXLAN device and the outer IP stack.
-    pub skips_device: bool,
     /// The host end of the receiving pod's link.
     pub skips_port: bool,
     /// The step in which a packet leaves the send buffer of its socket. Only a pod's own packets are in one.
@@ -152,7 +153,7 @@ impl Mode {
 pub struct Way([u8; Self::SIZE]);
 
 impl Way {
-    const SIZE: usize = 264;
+    const SIZE: usize = 152;
     /// `expires` and `learned`.
     const TIMES: usize = 16;
     const FAST_PACKETS: usize = 24;
@@ -168,8 +169,7 @@ impl Way {
     const IS_PERMITTED: usize = 98;
     const IS_DORMANT: usize = 99;
     const HAS_STRAY_RESET: usize = 100;
-    const MAY_SKIP_DEVICE: usize = 101;
-    const MAY_SKIP_PORT: usize = 102;
+    const MAY_SKIP_PORT: usize = 101;
     const LEAVING: usize = 104;
 
     /// A way without a record, of packets that are answered by `replies`.
@@ -229,7 +229,6 @@ impl Way {
         let mut way = self.expired();
         way.0[Self::IS_PERMITTED] = mode.is_fast().into();
         if let Mode::Fast(shortcuts) = mode {
-            way.0[Self::MAY_SKIP_DEVICE] = shortcuts[direction].skips_device.into();
             way.0[Self::MAY_SKIP_PORT] = shortcuts[direction].skips_port.into();
             way.0[Self::MUST_LEAVE_SOCKET] = (!shortcuts[direction].keeps_socket).into();
         }

@@ -7,6 +7,7 @@
 //!   `correction` to their conntrack entries
 //! - `activity`: when a connection has become calm
 //! - `shortcuts`: what else these packets may bypass
+//! - `permit`: what the packets of all connections may bypass
 
 mod activity;
 mod connections;
@@ -15,9 +16,11 @@ mod dns_clients;
 mod links;
 mod maps;
 mod obstacles;
+mod permit;
 mod programs;
 mod shortcuts;
 
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use model::Problem;
@@ -104,7 +107,7 @@ pub enum PluginChain {
 /// Loads the programs and starts the threads.
 fn start(config: &Config, state: &State) -> Result<Availability, Problem> {
     let (paths, publisher) = (state.shared::<RecordedPaths>(), Publisher(state.output()));
-    let (programs, reports) = match Programs::load(config.vxlan_port, &paths) {
+    let (programs, maps) = match Programs::load(config.vxlan_port, &paths) {
         Ok(loaded) => loaded,
         Err(problem) => {
             match config.fast_path {
@@ -115,10 +118,11 @@ fn start(config: &Config, state: &State) -> Result<Availability, Problem> {
             return Ok(Availability::Off);
         }
     };
-    let recorded = paths.clone();
-    state
-        .shared::<RouteCache>()
-        .register(move || recorded.remove(|_, _| true));
+    let (recorded, peers) = (paths.clone(), Mutex::new(maps.peers));
+    state.shared::<RouteCache>().register(move || {
+        recorded.remove(|_, _| true);
+        peers.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    });
     let failed = |cause: &dyn std::fmt::Display| {
         Problem::new("fast path", format!("cannot start: {cause}"))
             .with_remedy("set \"fast_path\" to false")
@@ -128,7 +132,16 @@ fn start(config: &Config, state: &State) -> Result<Availability, Problem> {
         .map_err(|error| failed(&error))?;
     let own_tables = state.tables().map(|table| table.name).collect();
     let connections = Obstacles::new(config, own_tables, state.shared())
-        .and_then(|obstacles| Connections::new(config, obstacles, reports, paths, publisher))
+        .and_then(|obstacles| {
+            Connections::new(
+                config,
+                obstacles,
+                maps.reports,
+                maps.permit,
+                paths,
+                publisher,
+            )
+        })
         .map_err(|error| failed(&error))?;
     let named = |name: &str| thread::Builder::new().name(name.into());
     named("fast-path")

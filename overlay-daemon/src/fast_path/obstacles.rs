@@ -9,9 +9,11 @@ use netlink::ruleset::{Interface, PacketRule, Passage, Role, Ruleset, UDP};
 use netlink::{Handle, nft};
 use nix::net::if_::if_indextoname;
 use nix::time::ClockId;
+use tracing::debug;
 
 use super::dns_clients::DnsClients;
 use super::maps::{End, Ends, Shortcuts};
+use super::permit::Permit;
 use super::shortcuts::Bypasses;
 use crate::system::ebpf::{TcxHook, tcx_programs};
 
@@ -20,6 +22,7 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After a read, the next one waits for this multiple of its CPU time, so that large rulesets do not occupy the CPU.
 const POLL_PAUSE: u32 = 200;
 const NFTABLES_PAUSE: u32 = 20;
+const MIN_PERMIT_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Why a connection stays on the slow path.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -59,6 +62,7 @@ pub struct Obstacles {
     rules: Ruleset,
     bridge: Interface,
     bypasses: Bypasses,
+    vxlan_port: u16,
     /// Unlike our other rules, those for these UDP ports depend on the content of a packet.
     guarded_ports: Vec<u16>,
     dns_clients: DnsClients,
@@ -66,6 +70,7 @@ pub struct Obstacles {
     generation: Option<u32>,
     next_read: Instant,
     next_poll: Instant,
+    next_permit: Instant,
     /// Increases with each change of the rules.
     revision: u64,
     /// Why the last read of nftables has failed. It keeps all connections on the slow path, as does `from_poll`.
@@ -97,7 +102,8 @@ impl Obstacles {
                 name: config.bridge.clone(),
                 ..Interface::default()
             },
-            bypasses: Bypasses::new(config.vxlan_port),
+            bypasses: Bypasses::new(),
+            vxlan_port: config.vxlan_port,
             guarded_ports: config
                 .guarded_ports()
                 .into_iter()
@@ -107,6 +113,7 @@ impl Obstacles {
             generation: None,
             next_read: Instant::now(),
             next_poll: Instant::now(),
+            next_permit: Instant::now(),
             revision: 0,
             from_read: None,
             from_poll: None,
@@ -146,13 +153,37 @@ impl Obstacles {
         if self.bypasses.has_qdisc(self.bridge.index) {
             return Err(Obstacle::BridgeQueue(self.bridge.name.clone()));
         }
-        if [TcxHook::Ingress, TcxHook::Egress]
-            .into_iter()
-            .any(|hook| tcx_programs(self.bridge.index, hook) > 0)
+        // One program at the ingress is ours.
+        if tcx_programs(self.bridge.index, TcxHook::Ingress) > 1
+            || tcx_programs(self.bridge.index, TcxHook::Egress) > 0
         {
             return Err(Obstacle::Program(self.bridge.name.clone()));
         }
         Ok(())
+    }
+
+    /// What all connections may bypass; `None` if it is too early for another examination.
+    pub fn permit(&mut self) -> Option<Permit> {
+        let (now, start) = (Instant::now(), cpu_time());
+        if now < self.next_permit {
+            return None;
+        }
+        if self.from_read.is_some() || self.from_poll.is_some() {
+            return Some(Permit::default());
+        }
+        let permit = Permit::examine(
+            &mut self.route,
+            &mut self.rules,
+            &self.bypasses,
+            &self.bridge.name,
+            self.vxlan_port,
+        );
+        self.next_permit = now + MIN_PERMIT_INTERVAL.max((cpu_time() - start) * NFTABLES_PAUSE);
+        Some(
+            permit
+                .inspect_err(|error| debug!(%error, "cannot examine the links for shortcuts"))
+                .unwrap_or_default(),
+        )
     }
 
     fn of_entry(&self, entry: &Tracked) -> Option<Obstacle> {
@@ -212,10 +243,9 @@ impl Obstacles {
         let clearance = Clearance {
             revision: self.revision,
             ends,
-            shortcuts: links.each_ref().map(|(from, to)| {
-                self.bypasses
-                    .shortcuts(&mut self.route, &mut self.rules, from, to)
-            }),
+            shortcuts: links
+                .each_ref()
+                .map(|(from, to)| self.bypasses.shortcuts(&mut self.route, from, to)),
         };
         if earlier == Some(clearance) {
             return Ok(clearance);

@@ -12,6 +12,7 @@ use nix::errno::Errno;
 use tracing::debug;
 
 use super::maps::RecordedPaths;
+use super::permit::{PermitMap, RecordedPeers};
 use crate::system::ebpf;
 
 /// `make fast-path` compiles it from `bpf/fast_path.c`.
@@ -21,6 +22,11 @@ static OBJECT: &[u8] = include_bytes_aligned!("../../bpf/fast_path.o");
 const WAYS: &str = "ways";
 /// The ring buffer through which the programs report flows.
 const REPORTS: &str = "reports";
+/// The maps for the shortcuts of all connections.
+const PERMIT: &str = ".bss";
+const PEERS: &str = "peers";
+/// The program at the ingress of the bridge.
+const ON_BRIDGE: &str = "heddle_bridged";
 /// The map through which the attached programs call the others.
 const CALLED: &str = "programs";
 /// The attached programs, and the programs that they call.
@@ -44,6 +50,8 @@ pub enum LinkKind {
     Pod,
     /// The link with the address of the VXLAN device.
     Uplink,
+    /// The bridge of the pods.
+    Bridge,
 }
 
 /// How programs are attached.
@@ -65,18 +73,22 @@ pub struct Programs {
 /// The programs on a link. Dropping it detaches them.
 #[derive(Debug)]
 pub struct AttachedPrograms {
-    _filters: [SchedClassifierLink; 2],
+    _filters: Vec<SchedClassifierLink>,
+}
+
+/// What the daemon shares with the programs, besides the recorded paths.
+pub struct Maps {
+    pub reports: RingBuf<MapData>,
+    pub permit: PermitMap,
+    pub peers: RecordedPeers,
 }
 
 impl Programs {
-    /// Loads the programs into the kernel. They record paths in `paths`, and report to the returned buffer.
+    /// Loads the programs into the kernel. They record paths in `paths`.
     ///
     /// # Errors
     /// If the kernel does not support them, or a capability is missing.
-    pub fn load(
-        vxlan_port: u16,
-        paths: &RecordedPaths,
-    ) -> Result<(Self, RingBuf<MapData>), Problem> {
+    pub fn load(vxlan_port: u16, paths: &RecordedPaths) -> Result<(Self, Maps), Problem> {
         let vxlan_port = vxlan_port.to_be();
         let mut loader: EbpfLoader = ebpf::loader();
         let loaded = loader
@@ -89,7 +101,11 @@ impl Programs {
         }
         let mut map = |name| loaded.take_map(name).ok_or_else(|| missing("map", name));
         let (ways, called, reports) = (map(WAYS)?, map(CALLED)?, map(REPORTS)?);
-        let reports = RingBuf::try_from(reports).map_err(|error| problem(&error))?;
+        let maps = Maps {
+            reports: RingBuf::try_from(reports).map_err(|error| problem(&error))?,
+            permit: PermitMap::new(map(PERMIT)?).map_err(|error| problem(&error))?,
+            peers: RecordedPeers::new(map(PEERS)?).map_err(|error| problem(&error))?,
+        };
         paths.set(ways).map_err(|error| problem(&error))?;
         let mut called = ProgramArray::try_from(called).map_err(|error| problem(&error))?;
         for (position, (_, name)) in (0..).zip(PROGRAMS) {
@@ -103,7 +119,7 @@ impl Programs {
             loaded,
             _called: called,
         };
-        Ok((programs, reports))
+        Ok((programs, maps))
     }
 
     /// Attaches the programs for this kind of link. Filters require the queueing discipline that [`prepare`] adds.
@@ -117,17 +133,21 @@ impl Programs {
         hook: Hook,
     ) -> Result<AttachedPrograms, Problem> {
         let [from_pod, to_pod, from_peer, to_peer] = PROGRAMS;
-        let ((caller, called), (egress, _)) = match kind {
-            LinkKind::Pod => (from_pod, to_pod),
-            LinkKind::Vxlan | LinkKind::Uplink => (from_peer, to_peer),
+        let programs: &[_] = match kind {
+            LinkKind::Pod => &[from_pod, to_pod],
+            LinkKind::Vxlan | LinkKind::Uplink => &[from_peer, to_peer],
+            LinkKind::Bridge => &[(ON_BRIDGE, ON_BRIDGE)],
         };
-        // At the ingress, the only purpose of the caller is to have no effect after the end of the daemon.
-        let ingress = if hook == Hook::Tcx { called } else { caller };
-        let ingress = self.attach_one(ingress, link, hook, TcAttachType::Ingress)?;
-        let egress = self.attach_one(egress, link, hook, TcAttachType::Egress)?;
-        Ok(AttachedPrograms {
-            _filters: [ingress, egress],
-        })
+        let mut _filters = Vec::new();
+        for ((caller, called), direction) in programs
+            .iter()
+            .zip([TcAttachType::Ingress, TcAttachType::Egress])
+        {
+            // The purpose of the caller is to have no effect after the end of the daemon.
+            let name = if hook == Hook::Tcx { called } else { caller };
+            _filters.push(self.attach_one(name, link, hook, direction)?);
+        }
+        Ok(AttachedPrograms { _filters })
     }
 
     fn attach_one(

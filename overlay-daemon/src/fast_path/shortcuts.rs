@@ -1,23 +1,16 @@
-//! Decides whether packets of the fast path may also bypass the VXLAN device, and the host end of a pod's link.
+//! Decides whether packets of the fast path may also bypass the host end of a pod's link.
 
 use std::collections::{HashMap, HashSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use aya::util::KernelVersion;
-use model::names::DEVICES;
-use netlink::conntrack::Tuple;
-use netlink::ruleset::{Interface, Passage, Role, Ruleset};
-use netlink::{Handle, ethtool};
-use nix::libc::IPPROTO_UDP;
-use tracing::debug;
+use netlink::Handle;
+use netlink::ruleset::Interface;
 
-use super::links::find_uplink;
 use super::maps::Shortcuts;
 use super::programs::PRIORITY;
 use crate::system::ebpf::{TcxHook, tcx_programs};
 
 pub struct Bypasses {
-    vxlan_port: u16,
     /// Before Linux 6.7, the counters of the pod's interface would miss the packets of `bpf_redirect_peer`.
     may_skip_ports: bool,
     /// The index of each link with a queueing discipline, and whether that is one for filters.
@@ -29,9 +22,8 @@ pub struct Bypasses {
 }
 
 impl Bypasses {
-    pub fn new(vxlan_port: u16) -> Self {
+    pub fn new() -> Self {
         Self {
-            vxlan_port,
             may_skip_ports: KernelVersion::current()
                 .is_ok_and(|version| version >= KernelVersion::new(6, 7, 0)),
             qdiscs: HashSet::new(),
@@ -40,7 +32,7 @@ impl Bypasses {
         }
     }
 
-    /// Reads the queueing disciplines, and forgets what it has found out about filters and rules.
+    /// Reads the queueing disciplines, and forgets what it has found out about filters.
     pub fn refresh(&mut self, route: &mut Handle) -> netlink::Result<()> {
         self.is_bare.clear();
         let all = route.qdiscs()?;
@@ -63,27 +55,16 @@ impl Bypasses {
         self.qdiscs.contains(&(link, is_for_filters))
     }
 
-    pub fn shortcuts(
-        &mut self,
-        route: &mut Handle,
-        rules: &mut Ruleset,
-        from: &Interface,
-        to: &Interface,
-    ) -> Shortcuts {
+    pub fn shortcuts(&mut self, route: &mut Handle, from: &Interface, to: &Interface) -> Shortcuts {
         let mut is_bare = |link: &Interface| {
             if let Some(is_bare) = self.is_bare.get(&link.index) {
                 return *is_bare;
             }
-            let is_bare = if link.is_port {
-                self.is_bare_port(route, link)
-            } else {
-                self.is_bare_device(route, rules, link)
-            };
+            let is_bare = self.is_bare_port(route, link);
             self.is_bare.insert(link.index, is_bare);
             is_bare
         };
         Shortcuts {
-            skips_device: [from, to].iter().any(|link| !link.is_port && is_bare(link)),
             skips_port: to.is_port && is_bare(to),
             keeps_socket: !(from.is_port && self.has_shaper),
         }
@@ -97,45 +78,5 @@ impl Bypasses {
                 .egress_filters(port.index)
                 .is_ok_and(|filters| filters.iter().all(|priority| *priority == PRIORITY))
             && tcx_programs(port.index, TcxHook::Egress) == 0
-    }
-
-    /// Whether the link is one of our VXLAN devices without filters and queues, and no rule must see each of its outer packets.
-    fn is_bare_device(&self, route: &mut Handle, rules: &mut Ruleset, device: &Interface) -> bool {
-        if !DEVICES.contains(&&*device.name) || self.has_qdisc(device.index) {
-            return false;
-        }
-        // One program on each hook is ours.
-        let shares_uplink = find_uplink(route)
-            .map(|uplink| uplink.is_some_and(|index| tcx_programs(index, TcxHook::Ingress) > 1));
-        if shares_uplink.unwrap_or(true) || tcx_programs(device.index, TcxHook::Egress) > 1 {
-            return false;
-        }
-        // Operators switch this off for network cards that compute wrong checksums in tunnels. Then the device has to compute them.
-        let features = ethtool::active_features(device.index);
-        if features.is_ok_and(|names| !names.iter().any(|name| name == "tx-checksum-ip-generic")) {
-            return false;
-        }
-        let families: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
-        families.into_iter().all(|any| {
-            let passage = Passage {
-                protocol: IPPROTO_UDP as u8,
-                packets: Tuple {
-                    source: any,
-                    source_port: 0,
-                    destination: any,
-                    destination_port: self.vxlan_port,
-                },
-                is_reply: false,
-                role: Role::Tunnel,
-                from: device,
-                to: device,
-                bridge: device,
-            };
-            let rule = rules.packet_rule(&passage);
-            if let Ok(Some(rule)) = &rule {
-                debug!(%rule, "the fast path uses the VXLAN device");
-            }
-            matches!(rule, Ok(None))
-        })
     }
 }

@@ -251,7 +251,14 @@ pub fn flooded_frames_are_not_recorded() -> Result {
     )?;
     let echo = UdpEcho::start(server.pod.space(), (server.addresses[0], 0).into())?;
     let flow = Flow::new(&pods[0].pod, echo.address())?;
-    flow.wait_until_fast(&member.node)?;
+    wait::until(TIMEOUT, "replies on the fast path", || {
+        (0..ROUND_TRIPS).for_each(|_| flow.round_trip(&[7; 64]).unwrap());
+        ensure!(
+            member.status()?["fast_path"]["packets"].as_u64() > Some(ROUND_TRIPS),
+            "too few"
+        );
+        Ok(())
+    })?;
     (0..ROUND_TRIPS).try_for_each(|_| flow.round_trip(&[7; 64]))
 }
 

@@ -1,11 +1,11 @@
 //! The shortcuts bypass queues, but no packet overtakes an earlier one of its connection.
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::NODES;
 use lab::probe::uninterrupted;
-use lab::{Result, Space};
+use lab::{Pod, Result, Space};
 use nix::sched::{CpuSet, sched_getcpu, sched_setaffinity};
 use nix::unistd::Pid;
 
@@ -27,19 +27,57 @@ pub fn bursts_keep_their_order_behind_a_slow_packet() -> Result {
             behind: SocketAddr::new(underlay[0].parse()?, 9),
         };
         for address in &pods[receiver].addresses {
-            let server = pods[receiver].pod.run(|| UdpSocket::bind((*address, 0)))?;
-            server.set_read_timeout(Some(TIMEOUT))?;
-            let client = Flow::new(&pods[0].pod, server.local_addr()?)?;
-            server.connect(client.0.local_addr()?)?;
-            let pair = Pair(client, server);
+            let pair = Pair::new(&pods[0].pod, &pods[receiver].pod, *address)?;
             for longest in [400, 800, 1200, 2000] {
                 pair.wait_until_seen(node, &first_port(node)?, [true, !skips_ports()?])?;
-                gate.close()?;
-                pods[0].pod.run(|| pair.send_burst(longest))?;
-                gate.open()?;
-                let numbers = (0..BURST).map(|_| Ok(receive(&pair.1)?[0]));
-                let numbers = numbers.collect::<Result<Vec<_>>>()?;
-                ensure!(numbers.is_sorted(), "to {address}: {numbers:?}");
+                pair.check_burst(&pods[0].pod, &gate, 0, longest)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A counter keeps the connection from the fast path. The long datagram in the middle of a burst is fragmented, by the pod or as a VXLAN
+/// packet by the router, so it needs the bridge or the device.
+pub fn shortcuts_of_new_connections_keep_it() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let [sender, receiver] = [0, 2].map(|number| &cluster.members[number].node);
+    let (client, router, (_, underlay, _)) = (&pods[0].pod, cluster.fabric.space(), NODES[2]);
+    for node in [sender, receiver] {
+        sh(
+            node.space(),
+            "nft 'table inet t { chain c { type filter hook forward priority 0; counter; }; }'",
+        )?;
+    }
+    sh(
+        router,
+        &format!("ip route add {} dev sw2 mtu 1400", underlay[0]),
+    )?;
+    let behind = SocketAddr::new(underlay[0].parse()?, 9);
+    let gates = [
+        (
+            sender,
+            Gate {
+                router: client.space(),
+                link: "eth0",
+                behind,
+            },
+        ),
+        (
+            receiver,
+            Gate {
+                router,
+                link: receiver.name(),
+                behind,
+            },
+        ),
+    ];
+    for address in &pods[2].addresses {
+        let pair = Pair::new(client, &pods[2].pod, *address)?;
+        for (node, gate) in &gates {
+            for longest in [1350, 2000] {
+                pair.wait_for_shortcuts(node)?;
+                pair.check_burst(client, gate, BURST / 2, longest)?;
             }
         }
     }
@@ -77,7 +115,7 @@ impl Gate<'_> {
 
     fn send(&self) -> Result {
         let socket = self.router.run(|| UdpSocket::bind("0.0.0.0:0"))?;
-        socket.send_to(&[0; 1400], self.behind)?;
+        socket.send_to(&[0; 1300], self.behind)?;
         Ok(())
     }
 }
@@ -86,13 +124,38 @@ impl Gate<'_> {
 struct Pair(Flow, UdpSocket);
 
 impl Pair {
+    fn new(client: &Pod, server: &Pod, address: IpAddr) -> Result<Self> {
+        let server = server.run(|| UdpSocket::bind((address, 0)))?;
+        server.set_read_timeout(Some(TIMEOUT))?;
+        let client = Flow::new(client, server.local_addr()?)?;
+        server.connect(client.0.local_addr()?)?;
+        Ok(Self(client, server))
+    }
+
+    /// The datagram at `position` has the length `longest`.
+    fn check_burst(&self, client: &Pod, gate: &Gate<'_>, position: u8, longest: usize) -> Result {
+        gate.close()?;
+        client.run(|| self.send_burst(position, longest))?;
+        gate.open()?;
+        let numbers = (0..BURST)
+            .map(|_| Ok(receive(&self.1)?[0]))
+            .collect::<Result<Vec<_>>>()?;
+        ensure!(
+            numbers.is_sorted(),
+            "{longest} bytes to {:?} behind {}: {numbers:?}",
+            self.1,
+            gate.link
+        );
+        Ok(())
+    }
+
     /// Binds the calling thread to its processor: each has its own queue for the packets of a veth pair.
-    fn send_burst(&self, longest: usize) -> Result {
+    fn send_burst(&self, position: u8, longest: usize) -> Result {
         let mut processor = CpuSet::new();
         processor.set(sched_getcpu()?)?;
         sched_setaffinity(Pid::from_raw(0), &processor)?;
         for number in 0..BURST {
-            let length = if number == 0 { longest } else { 64 };
+            let length = if number == position { longest } else { 64 };
             self.0.0.send(&vec![number; length])?;
         }
         Ok(())

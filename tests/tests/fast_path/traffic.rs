@@ -5,13 +5,14 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use lab::inspect::{ip, ip_one, sh};
+use lab::inspect::{has_tcx, ip, ip_one, sh};
 use lab::overlay::{Cluster, Member, Placed};
 use lab::probe::uninterrupted;
 use lab::{Node, Pod, Result, Space, wait};
 use nix::libc::linger;
 use nix::sys::socket::{setsockopt, sockopt};
 
+pub const DEVICE: &str = "vxlan.heddle";
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 /// The round trips by which a path is determined.
 pub const ROUND_TRIPS: u64 = 200;
@@ -46,9 +47,13 @@ pub trait RoundTrips {
     /// Sends the bytes and receives their echo.
     fn round_trip(&self, bytes: &[u8]) -> Result;
 
-    /// The number of frames that the bridge of `node` receives from pods during [`ROUND_TRIPS`] round trips.
+    /// How many of [`ROUND_TRIPS`] round trips take the slow path on `node`. Their packets can reach the IP stack past the bridge.
     fn bridged_frames(&self, node: &Node) -> Result<u64> {
-        Ok(self.counted_frames(node, "cbr0")?[0])
+        let before = routed_packets(node)?;
+        let [received, sent] = self.counted_frames(node, "cbr0")?;
+        Ok(((routed_packets(node)? - before) / 2)
+            .max(received)
+            .max(sent))
     }
 
     /// The numbers of frames that a link of `node` receives and sends during [`ROUND_TRIPS`] round trips.
@@ -92,6 +97,12 @@ pub trait RoundTrips {
                 outcome => Ok(outcome.map(drop)),
             }
         })?
+    }
+
+    /// Uses the connection until its packets pass the IP stack of `node`, but bypass the bridge and the VXLAN device if the kernel allows it.
+    fn wait_for_shortcuts(&self, node: &Node) -> Result {
+        self.wait_until_seen(node, "cbr0", [!has_tcx()?, true])?;
+        self.wait_until_seen(node, DEVICE, [!has_tcx()?; 2])
     }
 
     /// Waits until the packets are bridged, and the latest obstacle is `reason`.
@@ -143,6 +154,15 @@ impl RoundTrips for Flow {
         let length = uninterrupted(|| self.0.recv(&mut echo)).context("no echo")?;
         ensure!(echo[..length] == *bytes, "the echo differs");
         Ok(())
+    }
+}
+
+/// A client that uses a new port for each datagram to an echo server.
+pub struct NewFlows<'a>(pub &'a Pod, pub SocketAddr);
+
+impl RoundTrips for NewFlows<'_> {
+    fn round_trip(&self, bytes: &[u8]) -> Result {
+        Flow::new(self.0, self.1)?.round_trip(bytes)
     }
 }
 
@@ -217,6 +237,21 @@ impl RoundTrips for Streams {
     fn round_trip(&self, bytes: &[u8]) -> Result {
         (0..2).try_for_each(|sender| self.transfer(sender, bytes, 1))
     }
+}
+
+fn routed_packets(node: &Node) -> Result<u64> {
+    let read =
+        |name: &str| node.run(|| std::fs::read_to_string(format!("/proc/thread-self/net/{name}")));
+    let (ipv4, ipv6) = (read("snmp")?, read("snmp6")?);
+    // `ForwDatagrams`.
+    let ipv4 = ipv4.lines().nth(1).and_then(|line| line.split(' ').nth(6));
+    let ipv6 = ipv6
+        .lines()
+        .find_map(|line| line.strip_prefix("Ip6OutForwDatagrams"));
+    [ipv4, ipv6]
+        .into_iter()
+        .map(|count| Ok(count.context("no counter")?.trim().parse::<u64>()?))
+        .sum()
 }
 
 fn counters(node: &Node, link: &str) -> Result<[u64; 2]> {

@@ -13,11 +13,10 @@ use lab::{Result, Space, wait};
 use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::fast_path::traffic::{
-    Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, first_port, skips_ports, start_cluster,
-    with_pods,
+    DEVICE, Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, first_port, skips_ports,
+    start_cluster, with_pods,
 };
 
-const DEVICE: &str = "vxlan.heddle";
 const PORT: u16 = 7000;
 /// DSCP 10 with each code point of ECN, of which the last one is CE.
 const CLASSES: [i32; 4] = [40, 41, 42, 43];
@@ -196,6 +195,7 @@ pub fn rules_for_outer_packets_keep_their_effect() -> Result {
         (table("input", "ct state established accept; udp dport 8472 counter"), true),
         ("nft 'table netdev t { chain c { type filter hook egress device eth0 priority 0; udp dport 8472 counter; }; }'".into(), true),
         (table("output", "udp dport 53 counter"), is_slow),
+        (table("input", "udp dport 8472 udp sport 2000-3000 drop"), true),
         (table("postrouting", "oifname eth0 limit rate over 100000/second drop"), true),
     ] {
         sh(node.space(), &script)?;
