@@ -54,6 +54,7 @@ pub fn cases() -> Vec<Case> {
         tunnel::packets_of_strangers_are_not_decapsulated,
         order::bursts_keep_their_order_behind_a_slow_packet,
         order::shortcuts_of_new_connections_keep_it,
+        new_connections::live_traces_find_no_loss,
         new_connections::ip_rules_and_the_source_check_see_each_one,
         new_connections::rules_for_frames_and_ports_bring_the_bridge_back: [Need::Tcx, Need::BridgeNetfilter, Need::Program("iptables-legacy")],
         translation::translated_connections_use_the_fast_path: ETHTOOL,

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
+use model::names::DEVICE;
 use netlink::netns::Netns;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{
@@ -127,9 +128,15 @@ fn random_mark() -> [u8; 26] {
 /// Records the captures in the hops. If the trace itself found no cause, the first interface without a capture gets a problem.
 fn record(trace: &mut Trace, seen: &BTreeSet<(LinkNetns, u32)>) {
     let mut last = "the sender".to_owned();
-    for hop in &mut trace.hops {
+    let furthest = trace
+        .hops
+        .iter()
+        .rposition(|hop| hop.link.is_some_and(|link| seen.contains(&link)));
+    for (position, hop) in trace.hops.iter_mut().enumerate() {
         let Some(link) = hop.link else { continue };
-        let is_seen = seen.contains(&link);
+        // On a busy node, the fast path takes packets from the VXLAN device before they are captured.
+        let is_seen =
+            seen.contains(&link) || (hop.object.contains(DEVICE) && Some(position) < furthest);
         hop.seen = Some(is_seen);
         if is_seen {
             last.clone_from(&hop.object);

@@ -35,6 +35,7 @@ pub use self::dns_clients::DnsClients;
 use self::links::Links;
 pub use self::maps::RecordedPaths;
 use self::obstacles::Obstacles;
+use self::permit::{PermitMap, RecordedPeers};
 use self::programs::Programs;
 use crate::core::produces;
 use crate::core::{Context, Error, Feature, Metrics, State};
@@ -118,29 +119,24 @@ fn start(config: &Config, state: &State) -> Result<Availability, Problem> {
             return Ok(Availability::Off);
         }
     };
-    let (recorded, peers) = (paths.clone(), Mutex::new(maps.peers));
-    state.shared::<RouteCache>().register(move || {
-        recorded.remove(|_, _| true);
-        peers.lock().unwrap_or_else(PoisonError::into_inner).clear();
-    });
     let failed = |cause: &dyn std::fmt::Display| {
         Problem::new("fast path", format!("cannot start: {cause}"))
             .with_remedy("set \"fast_path\" to false")
     };
+    let permit = PermitMap::new(maps.permit).map_err(|error| failed(&error))?;
+    let peers = RecordedPeers::new(maps.peers).map_err(|error| failed(&error))?;
+    let (recorded, peers) = (paths.clone(), Mutex::new(peers));
+    state.shared::<RouteCache>().register(move || {
+        recorded.remove(|_, _| true);
+        peers.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    });
     publisher.0.send_replace(Some(FastPathState::default()));
     let links = Links::new(config, state.watch(), programs, publisher.clone())
         .map_err(|error| failed(&error))?;
     let own_tables = state.tables().map(|table| table.name).collect();
     let connections = Obstacles::new(config, own_tables, state.shared())
         .and_then(|obstacles| {
-            Connections::new(
-                config,
-                obstacles,
-                maps.reports,
-                maps.permit,
-                paths,
-                publisher,
-            )
+            Connections::new(config, obstacles, maps.reports, permit, paths, publisher)
         })
         .map_err(|error| failed(&error))?;
     let named = |name: &str| thread::Builder::new().name(name.into());

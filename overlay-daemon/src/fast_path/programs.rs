@@ -1,6 +1,6 @@
 //! The eBPF programs: loaded once, and attached to links as `tc` filters.
 
-use aya::maps::{MapData, ProgramArray, RingBuf};
+use aya::maps::{Map, MapData, ProgramArray, RingBuf};
 use aya::programs::tc::{
     NlOptions, SchedClassifier, SchedClassifierLink, SchedClassifierLinkId, TcAttachOptions,
     TcAttachType, TcError, TcHandle, qdisc_add_clsact, qdisc_detach_program,
@@ -12,7 +12,6 @@ use nix::errno::Errno;
 use tracing::debug;
 
 use super::maps::RecordedPaths;
-use super::permit::{PermitMap, RecordedPeers};
 use crate::system::ebpf;
 
 /// `make fast-path` compiles it from `bpf/fast_path.c`.
@@ -79,8 +78,8 @@ pub struct AttachedPrograms {
 /// What the daemon shares with the programs, besides the recorded paths.
 pub struct Maps {
     pub reports: RingBuf<MapData>,
-    pub permit: PermitMap,
-    pub peers: RecordedPeers,
+    pub permit: Map,
+    pub peers: Map,
 }
 
 impl Programs {
@@ -103,8 +102,8 @@ impl Programs {
         let (ways, called, reports) = (map(WAYS)?, map(CALLED)?, map(REPORTS)?);
         let maps = Maps {
             reports: RingBuf::try_from(reports).map_err(|error| problem(&error))?,
-            permit: PermitMap::new(map(PERMIT)?).map_err(|error| problem(&error))?,
-            peers: RecordedPeers::new(map(PEERS)?).map_err(|error| problem(&error))?,
+            permit: map(PERMIT)?,
+            peers: map(PEERS)?,
         };
         paths.set(ways).map_err(|error| problem(&error))?;
         let mut called = ProgramArray::try_from(called).map_err(|error| problem(&error))?;

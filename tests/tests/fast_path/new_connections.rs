@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use lab::Result;
 use lab::failure::{Failure, ensure_fails};
 use lab::inspect::{conntrack, sh};
-use lab::probe::{UdpEcho, uninterrupted};
+use lab::probe::{LossMeter, UdpEcho, uninterrupted};
 
 use crate::fast_path::traffic::{Flow, NewFlows, RoundTrips, TIMEOUT, first_port, start_cluster};
 
@@ -57,6 +57,28 @@ pub fn ip_rules_and_the_source_check_see_each_one() -> Result {
         }
     }
     Ok(())
+}
+
+/// The port is open but silent, so no reply passes the VXLAN device.
+pub fn live_traces_find_no_loss() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let (member, address) = (&cluster.members[0], pods[2].addresses[0]);
+    let echo = UdpEcho::start(pods[2].pod.space(), (address, 7000).into())?;
+    let _silent = pods[2].pod.run(|| UdpSocket::bind((address, 33_434)))?;
+    let load = LossMeter::start(pods[0].pod.space(), echo.address())?;
+    NewFlows(&pods[0].pod, echo.address()).wait_for_shortcuts(&member.node)?;
+    let trace = member
+        .heddle(&format!(
+            "trace {} {address} --live --json",
+            pods[0].addresses[0]
+        ))
+        .output()?
+        .stdout;
+    ensure!(
+        trace.contains("\"seen\": true") && !trace.contains("but not here"),
+        "{trace}"
+    );
+    load.stop().map(drop)
 }
 
 pub fn rules_for_frames_and_ports_bring_the_bridge_back() -> Result {
