@@ -1,7 +1,7 @@
 # Heddle's everyday commands. `make demo` and `make test` require root (or sudo) to create namespaces.
 .DEFAULT_GOAL := build
 .PHONY: build kubectl-plugin portability other-architecture sbom release packages image demo programs test test-all test-part test-docs try fresh test-package test-systemd \
-        test-runtimes test-kernels test-relays test-lacking kubernetes test-k8s conformance policy-conformance soak bench bench-encryption bench-peers \
+        test-runtimes test-kernels test-relays test-lacking kubernetes test-k8s conformance policy-conformance soak bench bench-encryption bench-virtio bench-peers \
         fast-path lint compiler test-deps deps lint-deps machine-deps kernel-deps previous-release oldest-release previous-dist cargo-install install clean
 
 # The directory of the built programs.
@@ -256,6 +256,10 @@ bench: kubernetes previous-dist ## Heddle, the reference plugins and the kernel'
 bench-encryption: kernel-deps build test-deps ## WireGuard with Heddle and with flanneld, in virtual machines with Debian's kernels (KERNEL=6.12: only that; BENCH=relay: relays)
 	cargo build --locked --quiet --release -p lab --features bench --bin bench
 	@KERNEL="$(KERNEL)" SUITES= tests/kernels/run.sh env $(SHIPPED) BENCH=$(or $(BENCH),encryption) $(AS_ROOT) tests/kernels/boot.sh $(OUTPUT)/release/bench
+
+bench-virtio: kernel-deps kubernetes ## The workloads between two virtual machines with Linux 6.12, in instructions
+	cargo build --locked --quiet --release -p lab --features bench --bin bench
+	@KERNEL=6.12 SUITES= tests/kernels/run.sh env $(SHIPPED) HEDDLE_K8S_BIN="$(K8S_BIN)" BENCH=virtio $(AS_ROOT) tests/kernels/pair.sh $(OUTPUT)/release/bench
 
 bench-peers: ## The latest reference plugins, and flannel, for `make bench` and the migration from flannel (requires Go and a C compiler)
 	GOBIN=$(PEERS) go install $(addprefix $(PLUGINS)/plugins/,$(PEER_PLUGINS:%=%@latest))

@@ -30,7 +30,8 @@ done
 # are then those of a slow but real machine, whatever the load on this one. Vector instructions take longer to emulate than the code
 # that they replace. (The module kvm_pvm only runs kernels that were built for it.)
 processor="-accel tcg -icount shift=0 -cpu qemu64,+rdrand"
-if [ -w /dev/kvm ] && { [ -d /sys/module/kvm_intel ] || [ -d /sys/module/kvm_amd ]; }; then processor="-accel kvm -cpu host -smp 2"; fi
+# The machines of pair.sh always count instructions.
+if [ -z "${HEDDLE_MACHINE:-}" ] && [ -w /dev/kvm ] && { [ -d /sys/module/kvm_intel ] || [ -d /sys/module/kvm_amd ]; }; then processor="-accel kvm -cpu host -smp 2"; fi
 # With fixed addresses, QEMU translates each program only once.
 parameters="norandmaps mitigations=off init_on_alloc=0 cryptomgr.notests no_timer_check"
 case "$*" in
@@ -42,7 +43,7 @@ esac
 qemu-system-x86_64 -nodefaults -no-user-config -no-reboot -display none -serial stdio \
     -machine q35,memory-backend=memory $processor -m "$memory" \
     -object "memory-backend-memfd,id=memory,size=$memory,share=on" \
-    -chardev "socket,id=files,path=$kernel/socket" -device vhost-user-fs-pci,chardev=files,tag=files \
+    -chardev "socket,id=files,path=$kernel/socket" -device vhost-user-fs-pci,chardev=files,tag=files ${HEDDLE_DEVICES:-} \
     -kernel "$kernel"/files/boot/vmlinuz-* -initrd "$kernel/initramfs" \
     -append "console=ttyS0 quiet loglevel=3 panic=-1 $parameters HEDDLE_KERNEL=$kernel" </dev/null
 if ! [ -s "$kernel/status" ]; then

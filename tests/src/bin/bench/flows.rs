@@ -9,7 +9,7 @@ use lab::overlay::Member;
 use lab::{Result, wait};
 use serde_json::{Value, json};
 
-use crate::packet::TestPath;
+use crate::packet::{TestPath, cpu_time};
 use crate::peers::TIMEOUT;
 use crate::policy::pair::{Pair, add_pod};
 use crate::progress;
@@ -63,7 +63,7 @@ fn history(id: &str, path: &str, config: &str) -> Result<Vec<Row>> {
     for (name, title, measure) in measures {
         progress(&format!("flows: {title}{path}"));
         let mut times = [Times::default(), Times::default()];
-        let before = [cpu(&pairs[0].members)?, cpu(&pairs[1].members)?];
+        let before = [cpu_time(&pairs[0].members)?, cpu_time(&pairs[1].members)?];
         for round in 0..ROUNDS {
             for side in [round % 2, 1 - round % 2] {
                 measure(&pairs[side].path, &mut times[side])?;
@@ -74,7 +74,7 @@ fn history(id: &str, path: &str, config: &str) -> Result<Vec<Row>> {
         rows.push(row.floor(times[1].micros(MEDIAN)).runs(ROUNDS));
         if name == "crr" {
             let each = |side: usize| -> Result<f64> {
-                let used = cpu(&pairs[side].members)?.saturating_sub(before[side]);
+                let used = cpu_time(&pairs[side].members)?.saturating_sub(before[side]);
                 Ok(used.as_secs_f64() * 1e6 / times[side].len() as f64)
             };
             let what = format!("CPU time of both daemons for such a connection{path}");
@@ -195,11 +195,4 @@ fn listing(member: &Member, port: u16) -> Result<Value> {
         .heddle(&format!("flows --port {port} -o json"))
         .ok()?;
     Ok(serde_json::from_str(&text)?)
-}
-
-fn cpu(members: &[Member]) -> Result<Duration> {
-    members
-        .iter()
-        .map(|member| Ok(member.running()?.work()?.cpu))
-        .sum()
 }

@@ -1,7 +1,7 @@
 //! `make bench`: compares Heddle with the reference plugins, with flanneld, and with the minimum that the kernel needs.
 //!
-//! `BENCH=pod,chain` selects sections, `BENCH=quick` the most important ones with fewer rounds. A complete run is written to
-//! `docs/develop/benchmarks`, sections only with `KEEP=1`. With `PEER=release`, the only peer of `pod` and `packet` is the release in the
+//! `BENCH=pod,chain` selects sections, `BENCH=quick` the most important ones with fewer rounds. Only a complete run is written to
+//! `docs/develop/benchmarks`. With `PEER=release`, the only peer of `pod` and `packet` is the release in the
 //! directory `HEDDLE_BEFORE`.
 //!
 //! # Layout
@@ -46,7 +46,7 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 use std::time::Instant;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use lab::{Result, find};
 
 use crate::row::Findings;
@@ -55,7 +55,7 @@ use crate::side::Side;
 type Section = fn(&[Side]) -> Result<Findings>;
 
 /// The sections, in the order of the table.
-const SECTIONS: [(&str, Section); 28] = [
+const SECTIONS: [(&str, Section); 30] = [
     ("start", start::run),
     ("pod", pod::run),
     ("leases", leases::run),
@@ -70,6 +70,8 @@ const SECTIONS: [(&str, Section); 28] = [
     ("api", |_| api::run()),
     ("api_load", |_| api::load::run()),
     ("packet", |_| packet::run()),
+    ("workloads", |_| packet::workloads::run()),
+    ("virtio", |_| packet::workloads::virtio::run()),
     ("busy_pod", |_| packet::busy_pod::run()),
     ("checks", |_| packet::checks::run()),
     ("encryption", |_| packet::encrypted::run()),
@@ -87,7 +89,7 @@ const SECTIONS: [(&str, Section); 28] = [
 ];
 
 /// This section repeats measurements of other sections, and the stored results have each figure once.
-const PRINTED_ONLY: &str = "release";
+const ON_REQUEST: &str = "release";
 
 /// The value of `BENCH` for a run of less than three minutes.
 const QUICK: &str = "quick";
@@ -117,10 +119,9 @@ fn bench() -> Result {
             known.join(", ")
         );
     }
-    let keeps = picked.is_empty() || std::env::var_os("KEEP").is_some();
     ensure!(
-        !(keeps && release::is_only_peer()),
-        "PEER=release: the results cannot be kept: select sections with BENCH, and unset KEEP"
+        !(picked.is_empty() && release::is_only_peer()),
+        "PEER=release: the results cannot be kept: select sections with BENCH"
     );
     let plugins = tempfile::tempdir_in(find::workspace().join("target"))?;
     let (sides, missing) = Side::all(plugins.path())?;
@@ -128,15 +129,21 @@ fn bench() -> Result {
         skipped: missing,
         ..Findings::default()
     };
+    let mut failed = Vec::new();
     for (name, section) in SECTIONS {
-        if picked.is_empty() || picked.contains(&name) {
-            let mut found = section(&sides).with_context(|| name)?;
+        if picked.contains(&name) || (picked.is_empty() && name != ON_REQUEST) {
+            // A complete run takes too long to lose it.
+            let found = section(&sides).unwrap_or_else(|error| {
+                eprintln!("{name}: {error:#}");
+                failed.push(name);
+                Findings {
+                    skipped: vec![format!("{name}: the section has failed")],
+                    ..Findings::default()
+                }
+            });
             println!("{}", output::table(&found));
             if release::is_only_peer() {
                 println!("{name}: {}", release::summary(&found.rows));
-            }
-            if name == PRINTED_ONLY {
-                found.rows.clear();
             }
             findings.extend(found);
         }
@@ -146,9 +153,8 @@ fn bench() -> Result {
     }
     if picked.is_empty() {
         output::keep(&findings)?;
-    } else if keeps {
-        output::keep_sections(&picked, &findings)?;
     }
+    ensure!(failed.is_empty(), "failed sections: {}", failed.join(", "));
     Ok(())
 }
 

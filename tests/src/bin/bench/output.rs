@@ -3,17 +3,17 @@ use std::fmt::Write;
 use std::fs;
 use std::path::Path;
 
-use anyhow::Context;
 use lab::report::Table;
 use lab::{Result, find, headline};
 
 use crate::plot;
-use crate::row::{Findings, Plot, Row};
+use crate::row::{Findings, Row};
 use crate::side::command_output;
 
 const DIRECTORY: &str = "docs/develop/benchmarks";
-const FIGURES: &str = "\n## Figures\n";
-const PLOTS: &str = "\n## Plots\n";
+const CHART: &str = "headline.svg";
+/// Smaller ratios are printed as 0.99 or less.
+const BEHIND: f64 = 0.995;
 const HEADER: [&str; 9] = [
     "what",
     "unit",
@@ -64,76 +64,33 @@ fn figure(value: f64) -> String {
 
 /// Writes all files in `docs/develop/benchmarks`, and the headline figures in README.
 pub fn keep(findings: &Findings) -> Result {
-    write(&findings.rows, &findings.plots, page(findings)?)
-}
-
-/// The same for some sections. The other figures stay, and the page names the commit of each part.
-pub fn keep_sections(sections: &[&str], findings: &Findings) -> Result {
-    let read = |name: &str| fs::read_to_string(find::workspace().join(DIRECTORY).join(name));
-    let mut rows: Vec<Row> = serde_json::from_str(&read("latest.json")?)?;
-    let mut next = rows.len();
-    for row in &findings.rows {
-        if let Some(index) = rows.iter().position(|old| old.id == row.id) {
-            rows.remove(index);
-            next = index;
-        }
-        rows.insert(next, row.clone());
-        next += 1;
-    }
-    let page = read("README.md")?;
-    let (head, rest) = page.split_once(FIGURES).context("no figures")?;
-    let (_, plots) = rest.split_once(PLOTS).context("no plots")?;
-    let is_named = |(what, _): &(&str, String)| ["date", "processor", "heddle"].contains(what);
-    let versions = machine().into_iter().filter(is_named);
-    let versions: Vec<String> = versions.map(|(_, value)| value).collect();
-    let lines = head.split_inclusive('\n');
-    let head: String = lines.map(|line| without(line, sections)).collect();
-    let sections = sections.join(", ");
-    let line = format!("| sections {sections} | {} |\n", versions.join("; "));
-    let (table, notes) = head.rsplit_once("|\n").context("no machine")?;
-    let page = format!("{table}|\n{line}{notes}{}{PLOTS}{plots}", figures(&rows));
-    write(&rows, &findings.plots, page)
-}
-
-/// A line of the table of versions without these sections; empty if it names no other section.
-fn without(line: &str, sections: &[&str]) -> String {
-    let cells = line.strip_prefix("| sections ");
-    let Some((names, versions)) = cells.and_then(|cells| cells.split_once(" | ")) else {
-        return line.to_owned();
-    };
-    let is_kept = |name: &&str| !sections.contains(name);
-    let names: Vec<&str> = names.split(", ").filter(is_kept).collect();
-    if names.is_empty() {
-        return String::new();
-    }
-    format!("| sections {} | {versions}", names.join(", "))
-}
-
-fn write(rows: &[Row], plots: &[Plot], page: String) -> Result {
     let dir = find::workspace().join(DIRECTORY);
     fs::create_dir_all(&dir)?;
-    let json = serde_json::to_string_pretty(rows)? + "\n";
+    let json = serde_json::to_string_pretty(&findings.rows)? + "\n";
     fs::write(dir.join("latest.json"), &json)?;
-    for plot in plots {
+    plot::draw_ratios(&headline::figures(&json)?, &dir.join(CHART))?;
+    for plot in &findings.plots {
         plot::draw(plot, &dir.join(format!("{}.svg", plot.file)))?;
     }
-    fs::write(dir.join("README.md"), page)?;
+    fs::write(dir.join("README.md"), page(findings)?)?;
     let readme = find::workspace().join("README.md");
     let text = headline::insert(&fs::read_to_string(&readme)?, &json)?;
     Ok(fs::write(readme, text)?)
 }
 
-fn figures(rows: &[Row]) -> String {
+fn figures(title: &str, rows: Vec<&Row>) -> String {
     let (header, rule) = (HEADER.join(" | "), "---|".repeat(HEADER.len()));
     let line = |row| format!("| {} |\n", cells(row).join(" | "));
-    let lines: String = rows.iter().map(line).collect();
-    format!("{FIGURES}\n| {header} |\n|{rule}\n{lines}")
+    let lines: String = rows.into_iter().map(line).collect();
+    format!("\n## {title}\n\n| {header} |\n|{rule}\n{lines}")
 }
 
 fn page(findings: &Findings) -> Result<String> {
-    let mut page = "# Benchmarks\n\nWritten by `make bench`; the figures are also in [latest.json](latest.json), and \
-        [performance.md](../performance.md)\ndescribes the method.\n\n## Machine and versions\n\n| | |\n|---|---|\n"
-        .to_owned();
+    let mut page = format!(
+        "# Benchmarks\n\n![How many times better Heddle is than its peers]({CHART})\n\n\
+         Written by one run of `make bench`; the figures are also in [latest.json](latest.json), and \
+         [performance.md](../performance.md)\ndescribes the method.\n\n## Machine and versions\n\n| | |\n|---|---|\n"
+    );
     for (what, value) in machine() {
         writeln!(page, "| {what} | {value} |")?;
     }
@@ -143,8 +100,13 @@ fn page(findings: &Findings) -> Result<String> {
             writeln!(page, "- {skipped}")?;
         }
     }
-    page += &figures(&findings.rows);
-    page += PLOTS;
+    let (behind, others) = findings
+        .rows
+        .iter()
+        .partition(|row| row.ratio_peer.is_some_and(|ratio| ratio < BEHIND));
+    page += &figures("Where Heddle is behind", behind);
+    page += &figures("Other figures", others);
+    page += "\n## Plots\n";
     for plot in &findings.plots {
         writeln!(page, "\n![{}]({}.svg)", plot.title, plot.file)?;
     }

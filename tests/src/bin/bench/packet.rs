@@ -10,6 +10,7 @@ mod paths;
 pub mod relayed;
 mod services;
 mod streams;
+pub mod workloads;
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -17,6 +18,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use lab::overlay::Member;
 use lab::{Result, Space, find};
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::unistd::Pid;
@@ -40,6 +42,7 @@ const STREAMS: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A path between two namespaces.
+#[derive(Clone)]
 pub struct TestPath {
     pub name: &'static str,
     pub from: Space,
@@ -333,6 +336,14 @@ pub fn pin() -> std::io::Result<()> {
     let mut set = CpuSet::new();
     set.set(count - 1)?;
     Ok(sched_setaffinity(Pid::from_raw(0), &set)?)
+}
+
+/// The CPU time of the daemons.
+pub fn cpu_time(members: &[Member]) -> Result<Duration> {
+    members
+        .iter()
+        .map(|member| Ok(member.running()?.work()?.cpu))
+        .sum()
 }
 
 fn connect(address: SocketAddr) -> Result<TcpStream> {

@@ -1,10 +1,12 @@
-//! Draws a plot with logarithmic axes as an SVG file.
+//! Draws plots with logarithmic axes as SVG files.
 use std::error::Error;
 use std::path::Path;
 
 use anyhow::anyhow;
 use lab::Result;
+use lab::headline::Figure;
 use plotters::prelude::*;
+use plotters::style::text_anchor::{HPos, Pos, VPos};
 
 use crate::row::Plot;
 
@@ -63,4 +65,59 @@ fn fill(plot: &Plot, file: &Path) -> std::result::Result<(), Box<dyn Error>> {
         .draw()?;
     root.present()?;
     Ok(())
+}
+
+/// Draws a bar for each figure, from the ratio 1 to the right if Heddle is better.
+pub fn draw_ratios(figures: &[Figure], file: &Path) -> Result {
+    const ROW: i32 = 36;
+    const TEXT_END: i32 = 340;
+    const EQUAL: i32 = 400;
+    const PIXELS_PER_DOUBLING: f64 = 64.0;
+    let height = ROW * (figures.len() as i32 + 1);
+    let root = SVGBackend::new(file, (SIZE.0, height as u32)).into_drawing_area();
+    let write = |text: &str, size: u32, side, place| {
+        root.draw_text(
+            text,
+            &TextStyle::from(("sans-serif", size)).pos(Pos::new(side, VPos::Center)),
+            place,
+        )
+    };
+    root.fill(&WHITE)?;
+    write(
+        "× better than the peer (logarithmic)",
+        16,
+        HPos::Left,
+        (EQUAL, ROW / 2),
+    )?;
+    for (figure, row) in figures.iter().zip(1..) {
+        let (end, middle) = (
+            EQUAL + (figure.ratio.log2() * PIXELS_PER_DOUBLING) as i32,
+            row * ROW + ROW / 2,
+        );
+        let colour = COLOURS[usize::from(figure.ratio < 1.0)];
+        root.draw(&Rectangle::new(
+            [(EQUAL, middle - 10), (end, middle + 10)],
+            colour.filled(),
+        ))?;
+        write(
+            &figure.what.replace('`', ""),
+            16,
+            HPos::Right,
+            (TEXT_END, middle - 7),
+        )?;
+        write(
+            &format!("peer: {}", figure.peer),
+            12,
+            HPos::Right,
+            (TEXT_END, middle + 8),
+        )?;
+        write(
+            &format!("{:.2}", figure.ratio),
+            16,
+            HPos::Left,
+            (end.max(EQUAL) + 6, middle),
+        )?;
+    }
+    root.draw(&PathElement::new([(EQUAL, ROW), (EQUAL, height)], BLACK))?;
+    Ok(root.present()?)
 }

@@ -12,8 +12,13 @@ pub fn run() -> Result<Findings> {
     let mut sides = Vec::new();
     for programs in [Programs::built()?, Programs::released()?] {
         let mut own = OwnPaths::new(Some(&programs))?;
+        let nodes = services::add_paths(
+            Some(&programs),
+            &[services::OWN, services::OWN_SLOW],
+            &mut own.all,
+        )?;
         own.clusters
-            .extend(services::add_own_paths(Some(&programs), &mut own.all)?);
+            .extend(nodes.into_iter().flat_map(|side| side.cluster));
         sides.push(own);
     }
     let paths = sides[0].all.iter().zip(&sides[1].all);

@@ -2,20 +2,22 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::kubernetes::{ApiResponse, FakeApiServer};
 use lab::overlay::{Cluster, Member, gossip_config};
-use lab::{Fabric, Node, Pod, Result, Space, wait};
+use lab::{Fabric, Node, Pod, Result, Space, find, wait};
 use netlink::link::{self, Veth};
 use netlink::netns::Netns;
 use netlink::{Handle, Mac, sysctl, tc};
 use serde_json::Value;
 
 use super::TestPath;
-use super::services::ServiceNodes;
+use super::services::{self, ServicePath};
+use super::workloads::virtio;
 use crate::flanneld::{self, Backend, Flanneld};
 use crate::peers::TIMEOUT;
 use crate::release::Programs;
@@ -45,7 +47,7 @@ pub struct Paths {
     clusters: Vec<Cluster>,
     by_hand: [[(Node, Pod); 2]; 2],
     _near: Pod,
-    services: ServiceNodes,
+    services: Vec<ServicePath>,
 }
 
 impl Paths {
@@ -68,7 +70,11 @@ impl Paths {
         });
         let own = OwnPaths::new(None)?;
         all.extend(own.all);
-        let services = ServiceNodes::add_paths(&mut all)?;
+        let mut names = vec![services::OWN, services::OWN_SLOW];
+        if find::kubernetes().is_ok() {
+            names.extend([services::KUBE_PROXY, services::FLANNEL]);
+        }
+        let services = services::add_paths(None, &names, &mut all)?;
         Ok(Paths {
             all,
             clusters: own.clusters,
@@ -101,7 +107,7 @@ impl Paths {
         let mut members = self
             .clusters
             .iter_mut()
-            .chain(&mut self.services.clusters)
+            .chain(self.services.iter_mut().flat_map(|side| &mut side.cluster))
             .flat_map(|cluster| &mut cluster.members);
         members.try_for_each(|member| member.stop(false))
     }
@@ -182,15 +188,37 @@ pub fn cable(fabric: &Fabric, nodes: [&Node; 2]) -> Result {
     for node in nodes {
         sh(node.space(), "ip link delete eth0")?;
     }
-    let netns = format!(
-        "/proc/{}/fd/{}",
-        std::process::id(),
-        nodes[1].space().net().as_raw_fd()
-    );
-    sh(
-        nodes[0].space(),
-        &format!("ip link add eth0 type veth peer name eth0 netns {netns}"),
-    )?;
+    let netns = |node: &Node| {
+        format!(
+            "/proc/{}/fd/{}",
+            std::process::id(),
+            node.space().net().as_raw_fd()
+        )
+    };
+    if let Some(own) = virtio::machine() {
+        let mut machine = Handle::new()?;
+        let card = machine
+            .link(&virtio::next_card())?
+            .context("no network card is left")?;
+        machine.execute(vec![link::move_to_netns(
+            card.index,
+            &Netns::open(Path::new(&netns(nodes[own])))?,
+            "eth0",
+            "",
+        )])?;
+        sh(
+            nodes[1 - own].space(),
+            "ip link add nowhere up type veth peer name eth0",
+        )?;
+    } else {
+        sh(
+            nodes[0].space(),
+            &format!(
+                "ip link add eth0 type veth peer name eth0 netns {}",
+                netns(nodes[1])
+            ),
+        )?;
+    }
     for (node, host) in nodes.into_iter().zip([11, 12]) {
         fabric.address(node, 1, host)?;
     }

@@ -2,6 +2,7 @@
 //! rules for Services.
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::time::Duration;
 
 use anyhow::Context;
 use lab::inspect::sh;
@@ -10,7 +11,7 @@ use lab::overlay::{CLUSTER, Cluster, NODES};
 use lab::{Daemon, Node, Pod, Result, find, wait};
 use serde_json::json;
 
-use super::{TestPath, paths};
+use super::{TestPath, cpu_time, paths};
 use crate::release::Programs;
 
 pub const OWN: &str = "Heddle's Services";
@@ -23,73 +24,104 @@ pub const TARGET_PORT: u16 = 8080;
 const CLUSTER_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 80));
 const VXLAN: &str = "routing = \"vxlan\"";
 const KUBECONFIG: &str = "/run/kubeconfig";
-/// On the first node.
-const SERVER_OF_HEDDLE: SocketAddr =
-    SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::new(192, 0, 1, 11), 8000));
 /// On each node.
+const SERVER_OF_HEDDLE: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 8000));
 const SERVER_OF_KUBE_PROXY: SocketAddr =
     SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 8002));
 
-/// The nodes of these paths.
-pub struct ServiceNodes {
-    pub clusters: Vec<Cluster>,
+/// A path, and its nodes.
+pub struct ServicePath {
+    pub path: TestPath,
+    pub cluster: Option<Cluster>,
     _flannel: Option<[(Node, Pod); 2]>,
 }
 
-impl ServiceNodes {
-    /// Creates the nodes and appends their paths; those with kube-proxy only if it is installed.
-    pub fn add_paths(all: &mut Vec<TestPath>) -> Result<Self> {
-        let (mut clusters, mut _flannel) = (add_own_paths(None, all)?, None);
-        if find::kubernetes().is_ok() {
-            let cluster = paths::heddle(VXLAN)?;
-            let path = paths::between_pods(KUBE_PROXY, &cluster)?;
-            let nodes = [0, 1].map(|index: usize| &cluster.members[index].node);
-            all.push(with_kube_proxy(path, nodes, CLUSTER[0])?);
-            clusters.push(cluster);
-
-            let pair = _flannel.insert(paths::flannel()?);
-            let path = paths::between_pair(FLANNEL, pair);
-            let nodes = [&pair[0].0, &pair[1].0];
-            all.push(with_kube_proxy(path, nodes, "10.99.0.0/16")?);
+impl ServicePath {
+    /// `name` is one of the constants above. `programs` replace those of this build.
+    pub fn new(programs: Option<&Programs>, name: &'static str) -> Result<Self> {
+        if name == FLANNEL {
+            let pair = paths::flannel()?;
+            let path = with_kube_proxy(
+                paths::between_pair(name, &pair),
+                [&pair[0].0, &pair[1].0],
+                "10.99.0.0/16",
+            )?;
+            return Ok(Self {
+                path,
+                cluster: None,
+                _flannel: Some(pair),
+            });
         }
-        Ok(Self { clusters, _flannel })
+        let (cluster, path) = with_heddle(programs, name).context(name)?;
+        Ok(Self {
+            path,
+            cluster: Some(cluster),
+            _flannel: None,
+        })
+    }
+
+    /// The CPU time of Heddle's daemons. flanneld and kube-proxy have ended.
+    pub fn daemons_time(&self) -> Result<Duration> {
+        cpu_time(
+            self.cluster
+                .as_ref()
+                .map_or(&[], |cluster| &cluster.members),
+        )
     }
 }
 
-/// Appends the paths through Heddle's Services, and returns their clusters. `programs` replace those of this build.
-pub fn add_own_paths(programs: Option<&Programs>, all: &mut Vec<TestPath>) -> Result<Vec<Cluster>> {
-    let mut clusters = Vec::new();
-    for (name, config) in [(OWN, ""), (OWN_SLOW, "fast_path = false")] {
-        let (cluster, path) = with_own_services(programs, name, config).context(name)?;
-        clusters.push(cluster);
-        all.push(path);
-    }
-    Ok(clusters)
-}
-
-fn with_own_services(
+/// Appends paths, and returns their nodes.
+pub fn add_paths(
     programs: Option<&Programs>,
-    name: &'static str,
-    config: &str,
-) -> Result<(Cluster, TestPath)> {
+    names: &[&'static str],
+    all: &mut Vec<TestPath>,
+) -> Result<Vec<ServicePath>> {
+    let sides = names
+        .iter()
+        .map(|name| ServicePath::new(programs, name))
+        .collect::<Result<Vec<_>>>()?;
+    all.extend(sides.iter().map(|side| side.path.clone()));
+    Ok(sides)
+}
+
+fn with_heddle(programs: Option<&Programs>, name: &'static str) -> Result<(Cluster, TestPath)> {
+    let config = match name {
+        KUBE_PROXY => "",
+        OWN_SLOW => "services = true\nfast_path = false",
+        _ => "services = true",
+    };
     let mut cluster = paths::not_started(
         programs,
-        &format!(
-            "membership = \"kubernetes\"\nkubeconfig = \"{KUBECONFIG}\"\nservices = true\n{VXLAN}\n{config}"
-        ),
+        &format!("membership = \"kubernetes\"\nkubeconfig = \"{KUBECONFIG}\"\n{VXLAN}\n{config}"),
     )?;
-    let nodes = NODES[..2]
-        .iter()
-        .map(|(name, endpoints, number)| kubernetes::new_node(name, &endpoints.join(","), *number));
-    let (first, objects) = (cluster.members[0].node.space(), FakeObjects::default());
-    FakeApiServer::start_with(first, SERVER_OF_HEDDLE, nodes.collect(), &objects)?;
+    let objects = FakeObjects::default();
     for member in &cluster.members {
+        let nodes = NODES[..2].iter().map(|(name, endpoints, number)| {
+            let (name, mut node) = kubernetes::new_node(name, &endpoints.join(","), *number);
+            // The peer writes it only to its own server.
+            node["metadata"]["annotations"] = json!({"heddle.dev/endpoints": endpoints.join(",")});
+            (name, node)
+        });
+        FakeApiServer::start_with(
+            member.node.space(),
+            SERVER_OF_HEDDLE,
+            nodes.collect(),
+            &objects,
+        )?;
         write_kubeconfig(&member.node, SERVER_OF_HEDDLE)?;
     }
     cluster.start()?;
-    cluster.ready()?;
+    // In a pair of virtual machines, one of the nodes reaches no peer.
+    for member in &cluster.members {
+        member.wait_for("readiness", |status| status["ready"] == true)?;
+    }
     let path = paths::between_pods(name, &cluster)?;
-    let path = add_service(&objects, path, &cluster.members[1].node);
+    let nodes = [0, 1].map(|index: usize| &cluster.members[index].node);
+    if name == KUBE_PROXY {
+        let path = with_kube_proxy(path, nodes, CLUSTER[0])?;
+        return Ok((cluster, path));
+    }
+    let path = add_service(&objects, path, nodes[1]);
     for member in &cluster.members {
         member.wait_for("the Service", |status| {
             let services = &status["services"];

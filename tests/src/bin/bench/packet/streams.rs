@@ -51,7 +51,7 @@ impl Transfer {
 impl TestPath {
     /// Runs `count` concurrent streams.
     pub(super) fn streams(&self, count: usize) -> Result<Transfer> {
-        let clocks = cpu_clocks()?;
+        let clocks = Clocks::new()?;
         let listener = self.to.run(|| TcpListener::bind(self.listening()))?;
         let address = self.destination(listener.local_addr()?);
         let progress = Arc::new(Progress::default());
@@ -76,17 +76,29 @@ impl TestPath {
 }
 
 /// The clocks of this process, and of the threads to which the kernel defers packets under load.
-fn cpu_clocks() -> Result<Vec<ClockId>> {
-    let mut clocks = vec![ClockId::CLOCK_PROCESS_CPUTIME_ID];
-    for entry in fs::read_dir("/proc")? {
-        let entry = entry?;
-        let name = fs::read_to_string(entry.path().join("comm")).unwrap_or_default();
-        if name.starts_with("ksoftirqd/") {
-            let pid = entry.file_name().to_string_lossy().parse()?;
-            clocks.push(clock_getcpuclockid(Pid::from_raw(pid))?);
+pub struct Clocks(Vec<ClockId>);
+
+impl Clocks {
+    pub fn new() -> Result<Self> {
+        let mut clocks = vec![ClockId::CLOCK_PROCESS_CPUTIME_ID];
+        for entry in fs::read_dir("/proc")? {
+            let entry = entry?;
+            let name = fs::read_to_string(entry.path().join("comm")).unwrap_or_default();
+            if name.starts_with("ksoftirqd/") {
+                let pid = entry.file_name().to_string_lossy().parse()?;
+                clocks.push(clock_getcpuclockid(Pid::from_raw(pid))?);
+            }
         }
+        Ok(Self(clocks))
     }
-    Ok(clocks)
+
+    /// Their sum.
+    pub fn now(&self) -> nix::Result<Duration> {
+        self.0
+            .iter()
+            .map(|clock| clock.now().map(Duration::from))
+            .sum()
+    }
 }
 
 /// Sends until the other end closes the connection.
@@ -110,16 +122,13 @@ fn receive(mut stream: TcpStream, progress: &Progress) -> std::io::Result<()> {
 }
 
 /// One interval for all streams: in intervals of their own, the first and the last ones would have the CPU for themselves.
-fn observe(progress: &Progress, clocks: &[ClockId]) -> Result<Transfer> {
-    let cpu = || -> nix::Result<Duration> {
-        let times = clocks.iter().map(|clock| clock.now().map(Duration::from));
-        times.sum()
-    };
+fn observe(progress: &Progress, clocks: &Clocks) -> Result<Transfer> {
     sleep(DURATION);
-    let (cpu_before, bytes_before, start) = (cpu()?, progress.bytes.load(Relaxed), Instant::now());
+    let (cpu_before, bytes_before, start) =
+        (clocks.now()?, progress.bytes.load(Relaxed), Instant::now());
     sleep(DURATION);
     Ok(Transfer {
-        cpu: cpu()?.saturating_sub(cpu_before),
+        cpu: clocks.now()?.saturating_sub(cpu_before),
         bytes: progress.bytes.load(Relaxed) - bytes_before,
         elapsed: start.elapsed(),
     })
