@@ -119,7 +119,7 @@ impl Connections {
             self.wait();
             let (candidates, is_node_busy) = self.read_reports();
             let has_current_rules = self.obstacles.refresh();
-            if is_node_busy
+            if (is_node_busy || self.fast_connections > 0)
                 && has_current_rules
                 && let Some(permit) = self.obstacles.permit()
                 && let Err(error) = self.permit.write(&permit)

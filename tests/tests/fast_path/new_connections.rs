@@ -6,12 +6,20 @@ use anyhow::{Context, ensure};
 use lab::Result;
 use lab::failure::{Failure, ensure_fails};
 use lab::inspect::{conntrack, sh};
+use lab::overlay::Placed;
 use lab::probe::{LossMeter, UdpEcho, uninterrupted};
 
 use crate::fast_path::traffic::{Flow, NewFlows, RoundTrips, TIMEOUT, first_port, start_cluster};
 
+/// An admitted connection between n1 and n3. On a loaded machine, new flows alone can be too few for the shortcuts.
+fn keep_busy(pods: &[Placed]) -> Result<(LossMeter, UdpEcho)> {
+    let echo = UdpEcho::start(pods[2].pod.space(), (pods[2].addresses[0], 7001).into())?;
+    Ok((LossMeter::start(pods[0].pod.space(), echo.address())?, echo))
+}
+
 pub fn ip_rules_and_the_source_check_see_each_one() -> Result {
     let (cluster, pods) = start_cluster()?;
+    let _load = keep_busy(&pods)?;
     let (client, server) = (&pods[0].pod, &pods[2].pod);
     for (address, forged) in pods[2]
         .addresses
@@ -62,10 +70,10 @@ pub fn ip_rules_and_the_source_check_see_each_one() -> Result {
 /// The port is open but silent, so no reply passes the VXLAN device.
 pub fn live_traces_find_no_loss() -> Result {
     let (cluster, pods) = start_cluster()?;
+    let _load = keep_busy(&pods)?;
     let (member, address) = (&cluster.members[0], pods[2].addresses[0]);
     let echo = UdpEcho::start(pods[2].pod.space(), (address, 7000).into())?;
     let _silent = pods[2].pod.run(|| UdpSocket::bind((address, 33_434)))?;
-    let load = LossMeter::start(pods[0].pod.space(), echo.address())?;
     NewFlows(&pods[0].pod, echo.address()).wait_for_shortcuts(&member.node)?;
     let trace = member
         .heddle(&format!(
@@ -78,11 +86,12 @@ pub fn live_traces_find_no_loss() -> Result {
         trace.contains("\"seen\": true") && !trace.contains("but not here"),
         "{trace}"
     );
-    load.stop().map(drop)
+    Ok(())
 }
 
 pub fn rules_for_frames_and_ports_bring_the_bridge_back() -> Result {
     let (cluster, pods) = start_cluster()?;
+    let _load = keep_busy(&pods)?;
     let node = &cluster.members[0].node;
     let echo = UdpEcho::start(pods[2].pod.space(), (pods[2].addresses[0], 7000).into())?;
     let (flows, port) = (NewFlows(&pods[0].pod, echo.address()), first_port(node)?);
