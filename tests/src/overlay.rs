@@ -188,13 +188,23 @@ impl Member {
         })
     }
 
-    /// Adds a pod with the conflist that the daemon wrote.
+    /// Waits for a conflist, as a container runtime does, and adds a pod. The daemon writes the file after it has connected its peers.
     pub fn add_pod(&self, name: &str) -> Result<Placed> {
         self.add_pod_with_args(name, "")
     }
 
     /// Like [`Member::add_pod`], with this value of `CNI_ARGS`.
     pub fn add_pod_with_args(&self, name: &str, args: &str) -> Result<Placed> {
+        wait::until(wait::TIMEOUT, "conflist", || {
+            let mut files = self.node.run(|| fs::read_dir("/etc/cni/net.d"))?.flatten();
+            ensure!(
+                files.any(|file| file.path().extension() == Some("conflist".as_ref())),
+                "{}: {}",
+                self.node.name(),
+                tail(&self.log())
+            );
+            Ok(())
+        })?;
         let pod = self.node.pod(name)?;
         let addresses = self.attach(&pod, args)?;
         Ok(Placed { pod, addresses })

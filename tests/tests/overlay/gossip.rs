@@ -100,7 +100,7 @@ pub fn claim_survives_an_outage_of_the_elector() -> Result {
     })?;
     ensure!(status["pod_cidrs"] == cidrs, "{status:#}");
     ensure_fails_with(
-        cluster.members[2].add_pod("rejected"),
+        cluster.members[2].attach(&cluster.members[2].node.pod("rejected")?, ""),
         "no net configurations found",
     )
     .context("a node with an unconfirmed claim added a pod")?;
