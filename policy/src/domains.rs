@@ -71,7 +71,9 @@ pub fn domain_name(text: &str) -> Option<String> {
     let name = text.strip_suffix('.').unwrap_or(text);
     let is_label = |label: &str| {
         (1..=MAX_LABEL).contains(&label.len())
-            && label.trim_matches(['-', '_']) == label
+            // The standard's pattern has the range `A-z` for the first character, which includes `_`.
+            && !label.starts_with('-')
+ && !label.ends_with(['-', '_'])
             && label
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
@@ -86,15 +88,15 @@ mod tests {
 
     #[test]
     fn a_wildcard_stands_for_whole_labels() -> Result<(), Reason> {
-        let domains = Domains::new(["*.Git.test.", "a_b.example.test"])?;
+        let domains = Domains::new(["*.Git.test.", "_a_b.example.test"])?;
         for (name, matches) in [
             ("a.git.test", true),
             ("_a.b.git.test", true),
-            ("a_b.example.test", true),
+            ("_a_b.example.test", true),
             ("git.test", false),
             ("digit.test", false),
             ("a.git.test.org", false),
-            ("c.a_b.example.test", false),
+            ("c._a_b.example.test", false),
         ] {
             assert_eq!(domains.match_any(&[name.into()]), matches, "{name}");
         }

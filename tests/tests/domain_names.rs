@@ -15,6 +15,7 @@ pub fn cases() -> Vec<Case> {
         rules::answers_open_their_addresses_for_the_pod_that_asked,
         rules::only_trusted_resolvers_open_anything,
         rules::connections_outlive_the_ttl_but_not_the_name,
+        rules::address_stays_open_while_any_rule_allows_it,
         rules::ten_thousand_addresses_displace_no_open_connection,
         outages::dns_and_learned_addresses_do_not_need_the_daemon,
         outages::twenty_restarts_lose_no_query,

@@ -7,9 +7,10 @@ use lab::probe::dns::query;
 use lab::probe::{TcpEcho, uninterrupted};
 use lab::wait::TIMEOUT;
 use lab::{Result, wait};
+use serde_json::json;
 
-use super::site::{PORT, RESOLVERS, Site, dnsmasq, echo, expect, host};
-use crate::network_policy::attempt::Outcome::{Connected, Refused};
+use super::site::{PORT, RESOLVERS, Site, dnsmasq, echo, expect, host, rule};
+use crate::network_policy::attempt::Outcome::{Connected, Refused, TimedOut};
 
 pub fn answers_open_their_addresses_for_the_pod_that_asked() -> Result {
     let site = Site::new(1, "")?;
@@ -190,6 +191,33 @@ pub fn connections_outlive_the_ttl_but_not_the_name() -> Result {
         "{rules}"
     );
     Ok(())
+}
+
+/// Two names and a network have the same address, and the last rule denies all others.
+pub fn address_stays_open_while_any_rule_allows_it() -> Result {
+    let site = Site::new(1, "domain_min_seconds = 600")?;
+    let network = |action, cidr: &str| {
+        let mut rule = rule(action, &[]);
+        rule["to"] = json!([{"networks": [cidr]}]);
+        rule
+    };
+    let rules = [
+        network("Accept", "198.19.0.0/24"),
+        rule("Accept", &["*.git.test"]),
+        rule("Accept", &["_a_b.cdn.test"]),
+        network("Deny", "0.0.0.0/0"),
+    ];
+    site.set_rules(&rules)?;
+    site.wait_for_resolver(RESOLVERS[0])?;
+    let open = site.open("www.git.test")?;
+    let address = site.dig(RESOLVERS[0], "_a_b.cdn.test")?;
+    for first in [1, 2] {
+        site.set_rules(&rules[first..])?;
+        assert_eq!(echo(&open), Connected, "from rule {first}");
+        expect(&site.client, &address, Connected).context(first)?;
+    }
+    site.set_rules(&rules[3..])?;
+    expect(&site.client, &address, TimedOut)
 }
 
 pub fn ten_thousand_addresses_displace_no_open_connection() -> Result {

@@ -22,7 +22,7 @@ pub const PORT: u16 = 443;
 const DNSMASQ: &str = "dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --local-ttl=1 --edns-packet-max=4096 \
     --synth-domain=git.test,0.0.0.0,255.255.255.255 --synth-domain=v6.git.test,2001:db8::/64 --synth-domain=other.test,198.18.0.0/15 \
     --host-record=edge.cdn.test,198.19.0.1,2001:db8::1:1 --cname=www.git.test,alias.cdn.test --cname=alias.cdn.test,edge.cdn.test \
-    --host-record=git.test,198.19.0.2 --host-record=exact.test,198.19.0.3 --cname=exact.test.default.svc.cluster.local,exact.test";
+    --host-record=_a_b.cdn.test,198.19.0.1 --host-record=git.test,198.19.0.2 --host-record=exact.test,198.19.0.3 --cname=exact.test.default.svc.cluster.local,exact.test";
 
 pub struct Site {
     pub client: Placed,
