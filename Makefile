@@ -79,7 +79,7 @@ FOR_TEST := ip:iproute2 nft:nftables iptables:iptables conntrack:conntrack sysct
 RUNTIME  := containerd:containerd runc:runc etcd:etcd-server
 FOR_ALL  := $(RUNTIME) git:git podman:podman dockerd:docker.io etcdctl:etcd-client chromium:chromium prometheus:prometheus bird:bird2 \
             /usr/lib/frr/bgpd:frr gobgpd:gobgpd valgrind:valgrind dnsmasq:dnsmasq-base \
-            curl:curl dig:bind9-dnsutils musl-gcc:musl-tools nc:netcat-openbsd ipvsadm:ipvsadm ethtool:ethtool tshark:tshark \
+            curl:curl dig:bind9-dnsutils musl-gcc:musl-tools nc:netcat-openbsd ipset:ipset ipvsadm:ipvsadm ethtool:ethtool tshark:tshark \
             /usr/share/doc/libsystemd-shared:libsystemd-shared
 FOR_LINT := clang:clang llvm-strip:llvm /usr/include/bpf/bpf_helpers.h:libbpf-dev shellcheck:shellcheck
 

@@ -52,6 +52,7 @@ fn payload(bytes: &[u8]) {
     let _ = route::reject::parse(bytes);
     let _ = rule::parse(bytes);
     let _ = conntrack::state::parse(bytes);
+    let _ = ruleset::ipset::parse(bytes);
     let _ = ruleset::nftables::parse_chain(bytes);
     let elements = ruleset::nftables::parse_elements(bytes);
     if let Ok(rule) = ruleset::nftables::parse_rule(bytes, &mut |_| Ok(elements.clone())) {

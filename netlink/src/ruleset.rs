@@ -10,6 +10,7 @@
 //!
 //! - `nftables`, `legacy`, `extension`: decode the kernel's rules into the `steps` that both have in common
 //! - `harmless`: what `nftables` may decode as something without an effect
+//! - `sets`, `ipset`: which sets limit or count packets
 //! - `passage`, `first_packet`, `bits`: what is known about the packets
 //! - `evaluate`: evaluates a rule with this knowledge
 
@@ -20,16 +21,17 @@ mod extension;
 mod first_packet;
 mod frames;
 mod harmless;
+pub(crate) mod ipset;
 pub(crate) mod legacy;
 mod nat;
 pub(crate) mod nftables;
 mod passage;
 mod per_packet;
 mod refusal;
+mod sets;
 mod steps;
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 use std::fmt;
 use std::sync::Arc;
 
@@ -41,6 +43,7 @@ use self::passage::BaseChain;
 pub use self::passage::{Interface, Passage, Role};
 use self::per_packet::Evaluation;
 pub use self::refusal::{FilterHook, Refusal, RefusingChain, refusing_chains};
+use self::sets::StatefulSets;
 use self::steps::Rule;
 use crate::error::Result;
 use crate::socket::Socket;
@@ -99,8 +102,7 @@ pub struct Ruleset {
     base_chains: Vec<BaseChain>,
     /// By family, table and chain. A chain is read when a packet can reach it: kube-proxy has thousands that none can.
     chains: HashMap<(u8, String, String), Arc<[Rule]>>,
-    /// Likewise, whether the elements of a set have statements.
-    sets: HashMap<(u8, String, String), bool>,
+    sets: StatefulSets,
     /// Read on demand.
     frame_chains: Option<Vec<String>>,
     timeout_policies: Vec<String>,
@@ -118,7 +120,7 @@ impl Ruleset {
             own_tables,
             base_chains: Vec::new(),
             chains: HashMap::new(),
-            sets: HashMap::new(),
+            sets: StatefulSets::default(),
             frame_chains: None,
             timeout_policies: Vec::new(),
             legacy: Vec::new(),
@@ -134,13 +136,13 @@ impl Ruleset {
         self.base_chains
             .retain(|base| !&self.own_tables.contains(&base.table.as_str()));
         self.chains.clear();
-        self.sets.clear();
+        self.sets.forget_nftables();
         self.frame_chains = None;
         self.timeout_policies = nftables::timeout_policies(&mut self.socket)?;
         Ok(())
     }
 
-    /// Reads iptables-legacy, which does not report changes. Returns whether its rules have changed.
+    /// Reads iptables-legacy and ipset, which do not report changes. Returns whether they have changed.
     ///
     /// # Errors
     /// The kernel's error.
@@ -149,7 +151,7 @@ impl Ruleset {
         for layout in &legacy::LAYOUTS {
             tables.extend(layout.tables(|name| name != "nat")?);
         }
-        let has_changed = tables != self.legacy;
+        let has_changed = self.sets.poll_ipset(&mut self.socket)? || tables != self.legacy;
         self.legacy = tables;
         Ok(has_changed)
     }
@@ -175,23 +177,12 @@ impl Ruleset {
                 Ok(rules)
             };
             let mut lookups = Vec::new();
-            let mut found = Evaluation::run(base, passage, &mut rules, &mut lookups)?;
-            for lookup in lookups {
-                if let (None, Need::Elements(set)) = (&found, &lookup.need) {
-                    let has_statements =
-                        match self
-                            .sets
-                            .entry((base.family, base.table.clone(), set.clone()))
-                        {
-                            Entry::Occupied(known) => *known.get(),
-                            Entry::Vacant(new) => {
-                                *new.insert(nftables::has_statements(&mut self.socket, base, set)?)
-                            }
-                        };
-                    found = has_statements.then_some(lookup);
-                }
-            }
-            if let Some(mut found) = found {
+            let found = Evaluation::run(base, passage, &mut rules, &mut lookups)?;
+            if let Some(mut found) = self
+                .sets
+                .first_rule(&mut self.socket, base, lookups)?
+                .or(found)
+            {
                 let family = nftables::family_name(base.family);
                 found.chain = format!("{family} {} {}", base.table, found.chain);
                 return Ok(Some(found));
@@ -200,8 +191,12 @@ impl Ruleset {
         for table in &self.legacy {
             let mut rules = |chain: &str| Ok(table.rules(chain));
             for base in &table.base_chains {
-                if let Some(mut found) =
-                    Evaluation::run(base, passage, &mut rules, &mut Vec::new())?
+                let mut lookups = Vec::new();
+                let found = Evaluation::run(base, passage, &mut rules, &mut lookups)?;
+                if let Some(mut found) = self
+                    .sets
+                    .first_rule(&mut self.socket, base, lookups)?
+                    .or(found)
                 {
                     found.chain = format!("{} ({} -t {})", found.chain, table.program, base.table);
                     return Ok(Some(found));

@@ -5,11 +5,11 @@ use std::ops::RangeInclusive;
 
 use super::bits::Truth;
 use super::passage::IPV6;
-use super::steps::{Field, Header, Step, Verdict, masked};
+use super::steps::{Field, Header, SetId, Step, Verdict, masked};
 use crate::attributes::{ip, text};
 
 /// Matches without a state whose result is the same for all packets of a direction, or changes only with the time of day.
-const CONSTANT: [&str; 25] = [
+const CONSTANT: [&str; 24] = [
     "addrtype",
     "ah",
     "cgroup",
@@ -31,7 +31,6 @@ const CONSTANT: [&str; 25] = [
     "policy",
     "rpfilter",
     "rt",
-    "set",
     "time",
     "tos",
     "ttl",
@@ -54,6 +53,13 @@ pub(super) fn condition(name: &str, revision: u32, info: &[u8]) -> Vec<Step> {
         // `source` in `struct xt_addrtype_info_v1`.
         "addrtype" if half(info, 0) != Some(0) => Some(test(Field::Origin)),
         "physdev" => Some(test(Field::Port)),
+        // `index` in `struct xt_set_info`.
+        "set" => half(info, 0).map(|index| {
+            vec![
+                Step::Condition(Truth::Constant),
+                Step::Set(SetId::Ipset(index)),
+            ]
+        }),
         "mark" => mark(info),
         "sctp" => sctp(info),
         "conntrack" => conntrack(revision, info),

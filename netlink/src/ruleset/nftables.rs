@@ -8,7 +8,7 @@ use super::evaluate::REGISTERS;
 use super::extension;
 use super::harmless::{is_harmless, is_harmless_in_element};
 use super::passage::{BRIDGE, BaseChain, INET, IPV4, IPV6};
-use super::steps::{Field, Header, Register, Rule, Step, Verdict};
+use super::steps::{Field, Header, Register, Rule, SetId, Step, Verdict};
 use crate::attributes::{ip, text};
 use crate::error::Result;
 use crate::nft::message::{
@@ -213,7 +213,7 @@ pub(crate) fn parse_rule(payload: &[u8], elements: Elements<'_>) -> Result<Rule>
             "lookup" => {
                 last_set = data.text(1);
                 rule.push(lookup(data, elements)?.unwrap_or(Step::Effect(name)));
-                rule.push(Step::Set(last_set.clone()));
+                rule.push(Step::Set(SetId::Nftables(last_set.clone())));
                 continue;
             }
             _ => step(&name, data),
@@ -392,28 +392,28 @@ fn verdict(data: Attributes<'_>) -> Option<Verdict> {
 
 /// The value of an attribute, read as a list of attributes.
 #[derive(Clone, Copy, Default)]
-struct Attributes<'a>(&'a [u8]);
+pub(super) struct Attributes<'a>(pub &'a [u8]);
 
 impl<'a> Attributes<'a> {
     fn all(self) -> impl Iterator<Item = (u16, Attributes<'a>)> {
         each_attribute(self.0).map(|(kind, value)| (kind, Self(value)))
     }
 
-    fn get(self, kind: u16) -> Option<Self> {
+    pub fn get(self, kind: u16) -> Option<Self> {
         self.all()
             .find(|(found, _)| *found == kind)
             .map(|(_, value)| value)
     }
 
-    fn nested(self, kind: u16) -> Self {
+    pub fn nested(self, kind: u16) -> Self {
         self.get(kind).unwrap_or_default()
     }
 
-    fn text(self, kind: u16) -> String {
+    pub fn text(self, kind: u16) -> String {
         text(self.nested(kind).0)
     }
 
-    fn number(self, kind: u16) -> Option<u32> {
+    pub fn number(self, kind: u16) -> Option<u32> {
         self.get(kind)?.0.try_into().ok().map(u32::from_be_bytes)
     }
 

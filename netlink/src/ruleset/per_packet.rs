@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use super::bits::Truth;
 use super::evaluate::{Evaluator, MAX_DEPTH, Reader};
 use super::passage::{BaseChain, Passage, View};
-use super::steps::{Field, Header, Rule, Step, Verdict};
+use super::steps::{Field, Header, Rule, SetId, Step, Verdict};
 use super::{Need, PacketRule};
 use crate::error::Result;
 
@@ -22,8 +22,14 @@ pub(super) struct Evaluation<'a> {
     /// Each chain is evaluated once, so that the effort is bounded by the number of rules.
     visited: HashMap<String, Outcome>,
     depth: usize,
-    /// The rules that must see each packet if the elements of their set have statements.
-    lookups: &'a mut Vec<PacketRule>,
+    lookups: &'a mut Vec<Lookup>,
+}
+
+/// A rule that must see each packet if the elements of its set have statements.
+pub(super) struct Lookup {
+    pub chain: String,
+    pub position: usize,
+    pub set: SetId,
 }
 
 #[derive(Clone, Debug)]
@@ -40,7 +46,7 @@ impl Evaluation<'_> {
         base: &BaseChain,
         passage: &Passage<'_>,
         read: Reader<'_>,
-        lookups: &mut Vec<PacketRule>,
+        lookups: &mut Vec<Lookup>,
     ) -> Result<Option<PacketRule>> {
         for view in passage.views(base) {
             let mut evaluation = Evaluation {
@@ -72,11 +78,11 @@ impl Evaluation<'_> {
         let mut may_return = false;
         let (view, rules) = (self.view, (self.read)(chain)?);
         for (position, rule) in (1..).zip(rules.iter()) {
-            let mut looked_up = |set: &str| {
-                self.lookups.push(PacketRule {
+            let mut looked_up = |set: &SetId| {
+                self.lookups.push(Lookup {
                     chain: chain.to_owned(),
                     position,
-                    need: Need::Elements(set.to_owned()),
+                    set: set.clone(),
                 })
             };
             let verdicts = match verdicts(&view, rule, chain, &mut looked_up) {
@@ -128,7 +134,7 @@ fn verdicts<'a>(
     view: &'a View<'_>,
     rule: &'a Rule,
     chain: &str,
-    looked_up: &mut dyn FnMut(&str),
+    looked_up: &mut dyn FnMut(&SetId),
 ) -> std::result::Result<Vec<(Truth, &'a Verdict)>, Need> {
     let mut evaluator = Evaluator::new(view);
     let (mut has_statement, mut has_counter) = (false, false);

@@ -35,7 +35,7 @@ pub(crate) enum Step {
     /// Any other condition on a register.
     Test(Register),
     /// The previous step has looked up this set, whose elements can have statements of their own.
-    Set(String),
+    Set(SetId),
     /// A condition of iptables that is not evaluated.
     Condition(Truth),
     /// Sets a mark or the priority, to the value of a register or else to a constant.
@@ -50,6 +50,14 @@ pub(crate) enum Step {
     Verdict(Verdict),
     /// A verdict map. An element without a key is an interval or a default.
     Dispatch(Register, Vec<(Option<Vec<u8>>, Verdict)>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum SetId {
+    /// A name in the table of the rule.
+    Nftables(String),
+    /// An index, which `ipset swap` can give to another set.
+    Ipset(u16),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -205,6 +205,38 @@ pub fn stateful_objects_keep_their_effect() -> Result {
     Ok(())
 }
 
+/// `ipset swap` changes no rule, and the kernel does not report it.
+pub fn counters_of_ipset_see_each_packet() -> Result {
+    let testbed = Testbed::new()?;
+    let member = testbed.member();
+    let space = member.node.space();
+    sh(
+        space,
+        "ipset create plain hash:ip; ipset create counted hash:ip counters; ipset create list list:set; ipset add list counted",
+    )?;
+    for program in ["iptables-nft", "iptables-legacy"] {
+        for (conditions, expected) in [
+            ("-m set --match-set counted", Slow("set \"counted\"")),
+            ("-m set --match-set list", Slow("set \"list\"")),
+            ("-p udp -m set --match-set counted", Fast),
+        ] {
+            testbed.expect(
+                &format!("{program} -A FORWARD {conditions} dst -j ACCEPT"),
+                expected,
+                &format!("{program} -F FORWARD"),
+            )?;
+        }
+    }
+    sh(
+        space,
+        "iptables-nft -A FORWARD -m set --match-set plain dst -j ACCEPT",
+    )?;
+    let streams = testbed.open(testbed.next_address())?;
+    streams.wait_until_fast(&member.node)?;
+    sh(space, "ipset swap plain counted")?;
+    streams.wait_for_obstacle(member, "set \"plain\"")
+}
+
 pub fn rules_of_iptables_keep_their_effect() -> Result {
     try_rules("iptables-nft").map(drop)
 }

@@ -1,15 +1,29 @@
 //! The shortcuts for each pod and each peer, which serve a connection from its first packet.
 
-use std::net::UdpSocket;
+use std::net::{SocketAddr, UdpSocket};
 
-use anyhow::{Context, ensure};
-use lab::Result;
+use anyhow::{Context, bail, ensure};
 use lab::failure::{Failure, ensure_fails};
 use lab::inspect::{conntrack, sh};
 use lab::overlay::Placed;
-use lab::probe::{LossMeter, UdpEcho, uninterrupted};
+use lab::probe::{LossMeter, TcpEcho, UdpEcho, exchange, exchange_datagram, uninterrupted};
+use lab::{Node, Result, wait};
 
-use crate::fast_path::traffic::{Flow, NewFlows, RoundTrips, TIMEOUT, first_port, start_cluster};
+use crate::fast_path::traffic::{
+    Flow, NewFlows, ROUND_TRIPS, RoundTrips, TIMEOUT, first_port, start_cluster, wait_for_links,
+};
+
+/// For each family, its name in nftables and the address of a Service.
+const SERVICES: [(&str, &str); 2] = [("ip", "10.96.0.1:80"), ("ip6", "[fd96::1]:80")];
+
+/// Gives the Service one endpoint, and masquerades the connections of the endpoint to itself. Returns the address of the Service.
+fn translate(node: &Node, endpoint: SocketAddr) -> Result<SocketAddr> {
+    let ((family, service), address) = (SERVICES[usize::from(endpoint.is_ipv6())], endpoint.ip());
+    sh(node.space(), &format!("nft 'table {family} s {{
+        chain in {{ type nat hook prerouting priority dstnat; meta l4proto {{ tcp, udp }} th dport 80 dnat to {endpoint}; }}
+        chain out {{ type nat hook postrouting priority srcnat - 1; {family} saddr {address} {family} daddr {address} masquerade; }}; }}'"))?;
+    Ok(service.parse()?)
+}
 
 /// An admitted connection between n1 and n3. On a loaded machine, new flows alone can be too few for the shortcuts.
 fn keep_busy(pods: &[Placed]) -> Result<(LossMeter, UdpEcho)> {
@@ -120,6 +134,99 @@ pub fn rules_for_frames_and_ports_bring_the_bridge_back() -> Result {
             .wait_until_seen(node, "cbr0", [true; 2])
             .context(add)?;
         sh(node.space(), &delete)?;
+    }
+    Ok(())
+}
+
+/// The requests are routed, and the replies are bridged. The second client is the endpoint itself.
+pub fn translated_ones_reach_pods_of_the_same_node() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let _load = keep_busy(&pods)?;
+    let member = &cluster.members[0];
+    let server = member.add_pod("server")?;
+    wait_for_links(member, 2)?;
+    sh(
+        member.node.space(),
+        "sysctl -qw net.bridge.bridge-nf-call-iptables=1 net.bridge.bridge-nf-call-ip6tables=1",
+    )?;
+    for (address, far) in server.addresses.iter().zip(&pods[2].addresses) {
+        let far = UdpEcho::start(pods[2].pod.space(), (*far, 7000).into())?;
+        let echo = UdpEcho::start(server.pod.space(), (*address, 7000).into())?;
+        let _listener = TcpEcho::start(server.pod.space(), echo.address())?;
+        let service = translate(&member.node, echo.address())?;
+        for client in [&pods[0].pod, &server.pod] {
+            let flows = NewFlows(client, service);
+            wait::until(TIMEOUT, "routed requests", || {
+                // A pod has the shortcut for a second after the bridge has passed one of its frames to the node.
+                NewFlows(client, far.address()).round_trip(&[7; 64])?;
+                match flows.counted_frames(&member.node, "cbr0") {
+                    Ok([_, sent]) if sent < ROUND_TRIPS / 2 => bail!("{sent} frames"),
+                    outcome => Ok(outcome),
+                }
+            })??;
+            flows.round_trip(&[7; 4000])?;
+            exchange(client.space(), service, &[7; 4000])?;
+        }
+    }
+    Ok(())
+}
+
+/// The uplinks merge segments (GRO), and the kernel computes and verifies all checksums.
+pub fn packets_of_all_sizes_and_their_errors_arrive() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let [near, far] = [0, 2].map(|number| &cluster.members[number].node);
+    let (client, server) = (pods[0].pod.space(), pods[2].pod.space());
+    for space in [near.space(), far.space(), client, server] {
+        sh(space, "ethtool -K eth0 tx off rx off gro on")?;
+    }
+    let _load = keep_busy(&pods)?;
+    for (own, address) in pods[0].addresses.iter().zip(&pods[2].addresses) {
+        let echo = UdpEcho::start(server, (*address, 7000).into())?;
+        let _listener = TcpEcho::start(server, echo.address())?;
+        let flows = NewFlows(&pods[0].pod, translate(near, echo.address())?);
+        flows.wait_for_shortcuts(near)?;
+        flows.wait_for_shortcuts(far)?;
+        for length in (1340..1500).step_by(7).chain([1, 4000]) {
+            let bytes = vec![7; length];
+            flows.round_trip(&bytes).context(length)?;
+            exchange(client, flows.1, &bytes).context(length)?;
+            exchange(near.space(), echo.address(), &bytes).context(length)?;
+        }
+        // Only ICMP tells the server about this MTU.
+        sh(
+            near.space(),
+            &format!("ip route add {own} dev cbr0 mtu lock 1300"),
+        )?;
+        exchange(client, flows.1, &[7; 4000])?;
+        let route = sh(server, &format!("ip route get {own}"))?;
+        ensure!(route.contains("mtu 1300"), "{route}");
+        drop(echo);
+        ensure_fails(flows.round_trip(&[7; 64]), Failure::Refused)?;
+    }
+    Ok(())
+}
+
+pub fn changed_routes_and_hardware_addresses_apply() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let _load = keep_busy(&pods)?;
+    let (node, client) = (&cluster.members[0].node, pods[0].pod.space());
+    let echo = UdpEcho::start(pods[2].pod.space(), (pods[2].addresses[0], 7000).into())?;
+    let flows = NewFlows(&pods[0].pod, echo.address());
+    flows.wait_for_shortcuts(node)?;
+    sh(node.space(), "ip rule add priority 1 dport 7000 prohibit")?;
+    ensure_fails(flows.round_trip(&[7; 64]), Failure::Unreachable)?;
+    sh(node.space(), "ip rule delete priority 1")?;
+    for (number, link) in ["cbr0", "vxlan.heddle", "eth0"].into_iter().enumerate() {
+        sh(
+            node.space(),
+            &format!(
+                "sysctl -qw net.ipv4.conf.all.arp_notify=1; ip link set {link} address 02:00:00:00:07:0{number}"
+            ),
+        )?;
+        wait::until(TIMEOUT, link, || {
+            exchange_datagram(client, echo.address(), &[7; 64])
+        })?;
+        flows.wait_for_shortcuts(node).context(link)?;
     }
     Ok(())
 }
