@@ -141,6 +141,8 @@ pub fn is_reader_gone() -> bool {
 pub fn block_on(command: impl Future<Output = Result>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
+        // Most blocking jobs belong to the start. Their threads would idle for ten seconds.
+        .thread_keep_alive(std::time::Duration::from_secs(1))
         .build();
     let result = match runtime {
         Ok(runtime) => runtime.block_on(command),
