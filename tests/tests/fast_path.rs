@@ -34,6 +34,7 @@ pub fn cases() -> Vec<Case> {
         tracking::resets_close_entries_after_gigabytes,
         tracking::idle_connections_keep_their_timeout_across_a_restart,
         tracking::stray_resets_and_silent_peers_are_recognised,
+        tracking::short_bursts_are_not_admitted,
         tracking::calm_connections_leave_it_and_return,
         observers::later_tcx_programs_see_each_packet: [Need::Tcx],
         observers::guard_sees_each_datagram_to_its_port: [Need::Tcx],

@@ -142,8 +142,7 @@ struct way {
 	__u32 priority;
 	// Length of the longest IP packet that took the slow path.
 	__u16 longest;
-	// Set by the daemon: how often the rate is doubled from which a slow connection is reported as busy.
-	__u8 doublings;
+	__u8 unused;
 	// Set by the daemon: whether packets must not stay in the send buffer of their socket.
 	__u8 must_leave_socket;
 	__u32 slow_packets;
@@ -187,11 +186,12 @@ struct {
 
 struct rate {
 	__u64 since;
+	__u64 next_report;
 	__u32 hash;
 	__u32 packets;
 };
 
-// The packets on the slow path in the current second, by a hash of the flow. A collision only delays a report.
+// The recent packets on the slow path, by a hash of the flow. A collision only delays a report.
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, RATES);
@@ -288,14 +288,4 @@ static __always_inline struct scratch *own_scratch(void)
 {
 	static const __u32 first = 0;
 	return bpf_map_lookup_elem(&scratches, &first);
-}
-
-// True for one packet in each second that has at least `busy` of them.
-static __always_inline int reaches(struct rate *rate, __u64 now, __u32 busy)
-{
-	if (now - rate->since >= SECOND) {
-		rate->since = now;
-		rate->packets = 0;
-	}
-	return ++rate->packets == busy;
 }

@@ -1,14 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
 // Looks at packets that arrive, and forwards those with a recorded way.
 
-// The packets of one direction within a second from which the gain exceeds the daemon's work.
-#define BUSY 16
-// Likewise for a permit, with all packets on one CPU.
+// A flow is busy after so many slow packets within this time. An admission costs the daemon about what these packets and their answers
+// would have saved, and the rate pays for its checks.
+#define BUSY 128
+#define BUSY_WINDOW (8 * SECOND)
+// Likewise for a permit, with all packets of a second on one CPU.
 #define NODE_BUSY 256
 #define TURNS 4
 
-// True for one packet of a busy flow in each second.
-static __always_inline int count(struct scratch *scratch, __u32 busy)
+// Counts a packet, and returns its number in the current window.
+static __always_inline __u32 add_packet(struct rate *rate, __u64 now, __u64 window)
+{
+	if (now - rate->since >= window) {
+		rate->since = now;
+		rate->packets = 0;
+	}
+	return ++rate->packets;
+}
+
+// True if the flow is busy and has to be reported.
+static __always_inline int count(struct scratch *scratch, int will_report)
 {
 	if (scratch->packet.unusual_flags)
 		return 0;
@@ -18,14 +30,23 @@ static __always_inline int count(struct scratch *scratch, __u32 busy)
 		return 0;
 	if (rate->hash != scratch->hash) {
 		rate->hash = scratch->hash;
-		rate->since = 0;
+		rate->since = scratch->now;
+		rate->packets = 0;
+		rate->next_report = 0;
 	}
-	return reaches(rate, scratch->now, busy);
+	if (add_packet(rate, scratch->now, BUSY_WINDOW) < BUSY || scratch->now < rate->next_report)
+		return 0;
+	if (will_report) {
+		rate->since = scratch->now;
+		rate->packets = 0;
+		rate->next_report = scratch->now + SECOND;
+	}
+	return 1;
 }
 
 static __always_inline void ask_for_permit(struct scratch *scratch)
 {
-	if (!reaches(&scratch->load, scratch->now, NODE_BUSY))
+	if (add_packet(&scratch->load, scratch->now, SECOND) != NODE_BUSY)
 		return;
 	scratch->report.reason = NODE_IS_BUSY;
 	bpf_ringbuf_output(&reports, &scratch->report, sizeof(scratch->report), 0);
@@ -146,8 +167,8 @@ static __always_inline int replay_tunnelled(struct __sk_buff *skb, struct scratc
 		return forward(skb, scratch, way, 0);
 	if (bpf_skb_store_bytes(skb, 0, packet->frame.ethernet, ETH_HLEN, 0))
 		return TC_ACT_SHOT;
-	// The device's program counts the packet again, and so reaches BUSY.
-	if (!way && !count(scratch, BUSY - 1))
+	// The device's program reports a busy flow.
+	if (!way && !count(scratch, 0))
 		change_bits(skb, 0, IS_DONE);
 	return arrive_on(skb, scratch, peer->device, flow_bit(scratch));
 device:
@@ -185,19 +206,18 @@ static __always_inline int replay(struct __sk_buff *skb, __u8 is_from_pod)
 	if (!is_from_pod && bits & IS_ON_TRIAL)
 		accept_peer(skb, scratch);
 	struct way *way = bpf_map_lookup_elem(&ways, &packet->flow);
-	// Zero for a connection that is admitted.
-	__u32 busy = BUSY;
+	int is_admitted = 0;
 	if (way) {
 		if (is_ordinary && is_like_recorded(skb, scratch, way, skb->ifindex))
 			return forward(skb, scratch, way, is_from_pod);
 		hold_back(skb, way);
-		busy = way->is_permitted ? 0 : BUSY << way->doublings;
+		is_admitted = way->is_permitted;
 	}
 	scratch->hash = hash_of(&packet->flow);
-	int is_busy = is_ordinary && busy && count(scratch, busy);
+	int is_busy = is_ordinary && !is_admitted && count(scratch, 1);
 	if (is_ordinary && (is_busy || way))
 		watch(skb, scratch, is_busy, is_from_pod);
 	if (!is_from_pod || bits || !is_for_gateway(packet))
 		return TC_ACT_UNSPEC;
-	return skip_bridge(skb, scratch, is_ordinary, is_busy || !busy);
+	return skip_bridge(skb, scratch, is_ordinary, is_busy || is_admitted);
 }

@@ -4,12 +4,8 @@ use std::time::{Duration, Instant};
 
 /// The time over which packets are counted.
 const WINDOW: Duration = Duration::from_secs(1);
-/// The packets of both directions in a [`WINDOW`] that pay for one check: `BUSY` in `bpf/fast_path/replay.h`.
+/// The packets of both directions in a [`WINDOW`] that pay for one check.
 const BUSY: u64 = 16;
-/// The fast packets that pay for an admission and for the checks at the end.
-const WORTH_ADMISSION: u64 = 4 * BUSY;
-/// With this, a burst that causes an admission costs much more than the admission.
-const MAX_DOUBLINGS: u8 = 4;
 
 /// The packets of both directions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,9 +20,6 @@ pub struct Activity {
     /// At the last check.
     pub packets: Packets,
     window: (Instant, Packets),
-    fast_at_admission: u64,
-    /// The number of admissions in a row that have not paid. Each doubles the rate that the next one needs.
-    pub doublings: u8,
 }
 
 impl Activity {
@@ -34,13 +27,11 @@ impl Activity {
         Self {
             packets: Packets::default(),
             window: (now, Packets::default()),
-            fast_at_admission: 0,
-            doublings: 0,
         }
     }
 
     pub fn admit(&mut self, now: Instant) {
-        (self.window, self.fast_at_admission) = ((now, self.packets), self.packets.fast);
+        self.window = (now, self.packets);
     }
 
     /// For an admitted connection, after an update of `packets`.
@@ -50,19 +41,9 @@ impl Activity {
             return true;
         }
         self.window = (now, self.packets);
-        if self.packets.fast.saturating_sub(before.fast)
+        self.packets.fast.saturating_sub(before.fast)
             + u64::from(self.packets.slow.wrapping_sub(before.slow))
             >= BUSY
-        {
-            return true;
-        }
-        let has_paid = self.packets.fast >= self.fast_at_admission + WORTH_ADMISSION;
-        self.doublings = if has_paid {
-            0
-        } else {
-            MAX_DOUBLINGS.min(self.doublings + 1)
-        };
-        false
     }
 }
 
@@ -71,21 +52,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn admissions_that_do_not_pay_need_ever_longer_bursts() {
+    fn a_whole_window_with_few_packets_is_calm() {
         let mut now = Instant::now();
         let mut activity = Activity::new(now);
-        let stay = |rates: &[u64]| {
-            activity.admit(now);
-            assert!(activity.stays_busy(now));
-            for rate in rates {
-                (now, activity.packets.fast) = (now + WINDOW, activity.packets.fast + rate);
-                assert_eq!(activity.stays_busy(now), *rate >= BUSY);
-            }
-            activity.doublings
-        };
-        assert_eq!(
-            [&[4][..], &[20, 4], &[0], &[0], &[0], &[50, 50, 4]].map(stay),
-            [1, 2, 3, 4, 4, 0]
-        );
+        for (packets, is_busy) in [(100, true), (16, true), (15, false)] {
+            assert!(activity.stays_busy(now + WINDOW / 2));
+            (now, activity.packets.fast) = (now + WINDOW, activity.packets.fast + packets);
+            assert_eq!(activity.stays_busy(now), is_busy);
+        }
     }
 }

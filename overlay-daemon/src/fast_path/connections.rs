@@ -380,11 +380,7 @@ impl Connections {
             return Ok(());
         };
         if let Some(ways) = self.paths.lock().as_mut() {
-            ways.set_mode(
-                &Flow::of(&followed.connection),
-                mode,
-                followed.activity.doublings,
-            )?;
+            ways.set_mode(&Flow::of(&followed.connection), mode)?;
         }
         self.fast_connections += usize::from(mode.is_fast());
         self.fast_connections -= usize::from(followed.mode.is_fast());

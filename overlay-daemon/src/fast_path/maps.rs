@@ -160,7 +160,6 @@ impl Way {
     const FROM: usize = 32;
     const IS_FROM_POD: usize = 46;
     const TO: usize = 48;
-    const DOUBLINGS: usize = 62;
     const MUST_LEAVE_SOCKET: usize = 63;
     const SLOW_PACKETS: usize = 64;
     const IS_TO_POD: usize = 95;
@@ -225,7 +224,7 @@ impl Way {
         self
     }
 
-    fn in_mode(self, mode: Mode, doublings: u8, direction: usize) -> Self {
+    fn in_mode(self, mode: Mode, direction: usize) -> Self {
         let mut way = self.expired();
         way.0[Self::IS_PERMITTED] = mode.is_fast().into();
         if let Mode::Fast(shortcuts) = mode {
@@ -234,7 +233,6 @@ impl Way {
         }
         way.0[Self::IS_DORMANT] = (mode == Mode::Dormant).into();
         way.0[Self::HAS_STRAY_RESET] = 0;
-        way.0[Self::DOUBLINGS] = doublings;
         way
     }
 }
@@ -256,17 +254,11 @@ impl Ways {
         ])
     }
 
-    /// `doublings` raises the rate from which the connection is reported as busy.
-    pub fn set_mode(
-        &mut self,
-        flows: &[Flow; 2],
-        mode: Mode,
-        doublings: u8,
-    ) -> Result<(), MapError> {
+    pub fn set_mode(&mut self, flows: &[Flow; 2], mode: Mode) -> Result<(), MapError> {
         let ways = self.get(flows)?;
         self.set(
             flows,
-            [0, 1].map(|direction| ways[direction].in_mode(mode, doublings, direction)),
+            [0, 1].map(|direction| ways[direction].in_mode(mode, direction)),
         )
     }
 

@@ -77,7 +77,7 @@ impl History {
         if random.below(8) > 0 {
             steps.extend([
                 Step::RoundTrips {
-                    count: 40,
+                    count: 150,
                     bytes: 1,
                 },
                 Step::Pause(Duration::from_millis(300)),

@@ -87,6 +87,25 @@ pub fn stray_resets_and_silent_peers_are_recognised() -> Result {
     wait_for_entry(node, PORT, "ESTABLISHED", "established")
 }
 
+/// The daemon handles reports in order, so it would admit the short connection before the busy one.
+pub fn short_bursts_are_not_admitted() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let member = &cluster.members[0];
+    let open = |port| {
+        let address = SocketAddr::new(pods[2].addresses[0], port);
+        Streams::open(&pods[0].pod, address, &pods[2].pod, address)
+    };
+    let (short, busy) = (open(PORT)?, open(PORT + 1)?);
+    (0..40).try_for_each(|_| short.round_trip(b"short"))?;
+    busy.wait_until_fast(&member.node)?;
+    let state = &member.status()?["fast_path"];
+    ensure!(
+        matches!(state["connections"].as_u64(), Some(0 | 1)),
+        "{state}"
+    );
+    Ok(())
+}
+
 pub fn calm_connections_leave_it_and_return() -> Result {
     let (cluster, pods) = start_cluster()?;
     let (member, streams) = (&cluster.members[0], open_fast(&cluster, &pods, PORT)?);

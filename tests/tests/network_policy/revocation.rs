@@ -15,7 +15,7 @@ use crate::network_policy::TIMEOUT;
 use crate::network_policy::testbed::{Testbed, policy};
 
 /// Round trips that make a connection busy enough for the fast path.
-const ROUND_TRIPS: usize = 40;
+const ROUND_TRIPS: usize = 160;
 /// The time without a datagram after which a server is considered cut off. It sends every millisecond.
 const SILENCE: Duration = Duration::from_millis(300);
 

@@ -48,7 +48,7 @@ pub fn disconnecting_ends_busy_connections() -> Result {
     }
     // The bridge forwards the local ones as fast.
     wait::until(wait::TIMEOUT, "the fast path", || {
-        for [client, server] in streams.iter().cycle().take(200) {
+        for [client, server] in streams.iter().cycle().take(1000) {
             pass_byte(client, server)?;
             pass_byte(server, client)?;
         }

@@ -24,8 +24,8 @@ const PORT: u16 = 80;
 const SERVICE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 96, 0, 7));
 /// Every connection sends a byte at this interval, so the times are accurate to a millisecond.
 const INTERVAL: Duration = Duration::from_millis(1);
-/// How long the connections are used before each change. The fast path needs a few packets.
-const USE: Duration = Duration::from_millis(50);
+/// How long the connections are used before each change. The fast path needs 128 packets.
+const USE: Duration = Duration::from_millis(250);
 /// An echo that takes longer is not waited for.
 const ECHO_TIMEOUT: Duration = Duration::from_millis(5);
 /// A forbidden connection without an echo for this time has ended.

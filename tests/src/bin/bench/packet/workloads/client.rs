@@ -7,10 +7,11 @@ use anyhow::ensure;
 use lab::Result;
 
 use super::server::{END, HTTP_BODY, HTTP_REQUEST, MEGABYTE, MESSAGE, POOL, STREAM, TIME};
+use super::virtio;
 use crate::packet::{TIMEOUT, TestPath, connect};
 
 /// With these requests, as in a login, each connection of a pool has been busy once.
-const FIRST_REQUESTS: usize = 20;
+const FIRST_REQUESTS: usize = 140;
 /// So many connections of a pool have an open request.
 const CONCURRENCY: usize = 100;
 const DNS_QUERY: &[u8] =
@@ -68,8 +69,8 @@ pub const WORKLOADS: [Workload; 5] = [
 impl Workload {
     /// Long enough for a daemon to notice that connections are busy, or calm again.
     pub fn warm_up_ticks(&self) -> u32 {
-        if matches!(self.kind, Kind::Pool(connections) if connections > self.per_tick) {
-            40
+        if matches!(self.kind, Kind::Pool(_)) {
+            50
         } else {
             10
         }
@@ -92,10 +93,15 @@ impl<'a> Client<'a> {
             Kind::Stream => (1, STREAM, MEGABYTE),
         };
         let request = vec![1; length];
+        let first_requests = if virtio::machine().is_some() {
+            0
+        } else {
+            FIRST_REQUESTS
+        };
         let open = |_| {
             let mut stream = send(path, &[purpose])?;
             stream.read_exact(&mut [0; MESSAGE])?;
-            (0..FIRST_REQUESTS)
+            (0..first_requests)
                 .try_for_each(|_| exchange(std::slice::from_ref(&stream), &request))?;
             Ok(stream)
         };
