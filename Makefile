@@ -250,8 +250,9 @@ previous-dist: compiler
 
 bench: kubernetes previous-dist ## Heddle, the reference plugins and the kernel's minimum, into docs/develop/benchmarks (BENCH=pod,chain: only those; BENCH=quick: 3 minutes)
 	-@scripts/unpack-deb.sh $(TOOLS) aardvark-dns /usr/lib/podman/aardvark-dns
+	-@$(CURRENT_DOCKER)
 	cargo build --locked --quiet --release -p lab --features bench --bin bench
-	@$(SHIPPED) HEDDLE_BEFORE="$(BEFORE_DIST)" HEDDLE_K8S_BIN="$(K8S_BIN)" $(AS_ROOT) $(OUTPUT)/release/bench
+	@$(SHIPPED) HEDDLE_BEFORE="$(BEFORE_DIST)" HEDDLE_K8S_BIN="$(K8S_BIN)" $(AS_ROOT) $(WITH_TOOLS) RUST_LIB_BACKTRACE=0 $(OUTPUT)/release/bench
 
 bench-encryption: kernel-deps build test-deps ## WireGuard with Heddle and with flanneld, in virtual machines with Debian's kernels (KERNEL=6.12: only that; BENCH=relay: relays)
 	cargo build --locked --quiet --release -p lab --features bench --bin bench
