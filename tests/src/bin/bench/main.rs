@@ -48,6 +48,7 @@ use std::time::Instant;
 
 use anyhow::{bail, ensure};
 use lab::{Result, find};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::row::Findings;
 use crate::side::Side;
@@ -123,6 +124,9 @@ fn bench() -> Result {
         !(picked.is_empty() && release::is_only_peer()),
         "PEER=release: the results cannot be kept: select sections with BENCH"
     );
+    // The workloads have more connections than the usual soft limit allows.
+    let (_, open_files) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(Resource::RLIMIT_NOFILE, open_files, open_files)?;
     let plugins = tempfile::tempdir_in(find::workspace().join("target"))?;
     let (sides, missing) = Side::all(plugins.path())?;
     let mut findings = Findings {

@@ -65,6 +65,8 @@ fn figure(value: f64) -> String {
 /// Writes all files in `docs/develop/benchmarks`, and the headline figures in README.
 pub fn keep(findings: &Findings) -> Result {
     let dir = find::workspace().join(DIRECTORY);
+    // The page says whether the checkout has changes, so no file is written before.
+    let page = page(findings)?;
     fs::create_dir_all(&dir)?;
     let json = serde_json::to_string_pretty(&findings.rows)? + "\n";
     fs::write(dir.join("latest.json"), &json)?;
@@ -72,7 +74,7 @@ pub fn keep(findings: &Findings) -> Result {
     for plot in &findings.plots {
         plot::draw(plot, &dir.join(format!("{}.svg", plot.file)))?;
     }
-    fs::write(dir.join("README.md"), page(findings)?)?;
+    fs::write(dir.join("README.md"), page)?;
     let readme = find::workspace().join("README.md");
     let text = headline::insert(&fs::read_to_string(&readme)?, &json)?;
     Ok(fs::write(readme, text)?)
