@@ -50,7 +50,7 @@ run_suites() {
 
 # The newest package of each series, such as 6.1 and 6.12. Names with fewer than two dots are those of metapackages.
 packages() {
-    apt-cache search --names-only "^linux-image-${KERNEL:-[0-9]}.*-cloud-amd64\$" | cut -d' ' -f1 | grep '\..*\.' | sort -V |
+    apt-cache search --names-only "^linux-image-${KERNEL:-[0-9]}[^0-9].*-cloud-amd64\$" | cut -d' ' -f1 | grep '\..*\.' | sort -V |
         awk -F'[-.]' '{ newest[$3 "." $4] = $0 } END { for (series in newest) print newest[series] }' | sort -V
 }
 
