@@ -19,7 +19,7 @@ pub const NEEDS: [Need; 3] = [Need::HeddleCni, Need::Heddle, Need::Link("vxlan")
 /// The cluster CIDRs of the lab.
 pub const CLUSTER: [&str; 2] = ["10.32.0.0/16", "fd32::/48"];
 /// The path of `heddle` on a node.
-const PROGRAM: &str = "/opt/cni/heddle";
+pub const PROGRAM: &str = "/opt/cni/heddle";
 /// The time for a repair that an event of the kernel causes. The periodic resync, 30 s after the previous one, is too late for it.
 pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause between two commands in a virtual machine, which leaves its only processor to the daemons.

@@ -1,6 +1,7 @@
 //! The eBPF fast path: which packets use it, and that it changes nothing but their speed.
 #![allow(clippy::unwrap_used)]
 
+mod collisions;
 mod differential;
 mod entries;
 mod forwarding;
@@ -34,6 +35,7 @@ pub fn cases() -> Vec<Case> {
         tracking::resets_close_entries_after_gigabytes,
         tracking::idle_connections_keep_their_timeout_across_a_restart,
         tracking::stray_resets_and_silent_peers_are_recognised,
+        collisions::connection_whose_directions_collide_is_admitted,
         tracking::short_bursts_are_not_admitted,
         tracking::calm_connections_leave_it_and_return,
         observers::later_tcx_programs_see_each_packet: [Need::Tcx],

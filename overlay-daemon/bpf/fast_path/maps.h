@@ -187,11 +187,13 @@ struct {
 struct rate {
 	__u64 since;
 	__u64 next_report;
+	// Until then, no other flow takes the entry.
+	__u64 reserved_until;
 	__u32 hash;
 	__u32 packets;
 };
 
-// The recent packets on the slow path, by a hash of the flow. A collision only delays a report.
+// The recent packets on the slow path, by a hash of the flow. Busy flows with the same entry use it one after the other.
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, RATES);

@@ -29,16 +29,19 @@ static __always_inline int count(struct scratch *scratch, int will_report)
 	if (!rate)
 		return 0;
 	if (rate->hash != scratch->hash) {
+		if (scratch->now < rate->reserved_until)
+			return 0;
 		rate->hash = scratch->hash;
 		rate->since = scratch->now;
 		rate->packets = 0;
-		rate->next_report = 0;
 	}
+	rate->reserved_until = scratch->now + BUSY_WINDOW / BUSY;
 	if (add_packet(rate, scratch->now, BUSY_WINDOW) < BUSY || scratch->now < rate->next_report)
 		return 0;
 	if (will_report) {
 		rate->since = scratch->now;
 		rate->packets = 0;
+		rate->reserved_until = 0;
 		rate->next_report = scratch->now + SECOND;
 	}
 	return 1;

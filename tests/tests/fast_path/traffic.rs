@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use lab::inspect::{has_tcx, ip, ip_one, sh};
-use lab::overlay::{Cluster, Member, Placed};
+use lab::overlay::{Cluster, Member, PROGRAM, Placed};
 use lab::probe::uninterrupted;
 use lab::{Node, Pod, Result, Space, wait};
 use nix::libc::linger;
@@ -96,7 +96,8 @@ pub trait RoundTrips {
                 // A lost packet is not tried again.
                 outcome => Ok(outcome.map(drop)),
             }
-        })?
+        })
+        .with_context(|| format!("{:?}", node.command(PROGRAM).arg("status").output()))?
     }
 
     /// Uses the connection until its packets pass the IP stack of `node`, but bypass the bridge and the VXLAN device if the kernel allows it.
@@ -140,7 +141,10 @@ impl Flow {
         } else {
             [0; 16].into()
         };
-        let socket = space.run(|| UdpSocket::bind((any, 0)))?;
+        Self::connect(space.run(|| UdpSocket::bind((any, 0)))?, to)
+    }
+
+    pub fn connect(socket: UdpSocket, to: SocketAddr) -> Result<Flow> {
         socket.connect(to)?;
         socket.set_read_timeout(Some(TIMEOUT))?;
         Ok(Flow(socket))
