@@ -20,6 +20,8 @@ use super::{FastPathState, PluginChain, Publisher};
 const PLUGINS_TIME: Duration = Duration::from_secs(5);
 /// The minimum time between two updates, so that a burst of events causes one update. An RCU grace period is usually shorter.
 const MIN_UPDATE_GAP: Duration = Duration::from_millis(50);
+/// After a failed read, all links are read: no further event may name those that have changed.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub struct Links {
     bridge: String,
@@ -74,8 +76,9 @@ impl Links {
         // `None`: all links.
         let mut changed = None;
         loop {
-            if let Err(error) = self.find_links(changed) {
+            while let Err(error) = self.find_links(changed.take()) {
                 warn!(%error, "cannot read the links for the fast path");
+                thread::sleep(RETRY_DELAY);
             }
             self.attach();
             self.state.update(|state| self.describe(state));

@@ -5,6 +5,7 @@
 //! - `links`: a thread that attaches them
 //! - `connections`: a thread that admits connections, unless `obstacles` finds something that must see their packets, and applies the
 //!   `correction` to their conntrack entries
+//! - `pace`: how often `obstacles` reads the rules and links
 //! - `activity`: when a connection has become calm
 //! - `shortcuts`: what else these packets may bypass
 //! - `permit`: what the packets of all connections may bypass
@@ -16,6 +17,7 @@ mod dns_clients;
 mod links;
 mod maps;
 mod obstacles;
+mod pace;
 mod permit;
 mod programs;
 mod shortcuts;

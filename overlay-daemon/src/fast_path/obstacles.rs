@@ -1,6 +1,6 @@
 //! Decides whether something on this node must see each packet of a connection.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use itertools::Itertools;
 use model::config::Config;
@@ -8,11 +8,11 @@ use netlink::conntrack::{Connection, Tracked};
 use netlink::ruleset::{Interface, PacketRule, Passage, Role, Ruleset, UDP};
 use netlink::{Handle, nft};
 use nix::net::if_::if_indextoname;
-use nix::time::ClockId;
 use tracing::debug;
 
 use super::dns_clients::DnsClients;
 use super::maps::{End, Ends, Shortcuts};
+use super::pace::Pace;
 use super::permit::Permit;
 use super::shortcuts::Bypasses;
 use crate::system::ebpf::{TcxHook, tcx_programs};
@@ -68,9 +68,9 @@ pub struct Obstacles {
     dns_clients: DnsClients,
     /// The generation of nftables when the rules were read.
     generation: Option<u32>,
-    next_read: Instant,
-    next_poll: Instant,
-    next_permit: Instant,
+    reads: Pace,
+    polls: Pace,
+    permits: Pace,
     /// Increases with each change of the rules.
     revision: u64,
     /// Why the last read of nftables has failed. It keeps all connections on the slow path, as does `from_poll`.
@@ -111,9 +111,9 @@ impl Obstacles {
                 .collect(),
             dns_clients,
             generation: None,
-            next_read: Instant::now(),
-            next_poll: Instant::now(),
-            next_permit: Instant::now(),
+            reads: Pace::new(Duration::ZERO, NFTABLES_PAUSE),
+            polls: Pace::new(MIN_POLL_INTERVAL, POLL_PAUSE),
+            permits: Pace::new(MIN_PERMIT_INTERVAL, NFTABLES_PAUSE),
             revision: 0,
             from_read: None,
             from_poll: None,
@@ -122,24 +122,21 @@ impl Obstacles {
 
     /// Reads what has changed. Returns false if nftables has changed, but must not be read again yet.
     pub fn refresh(&mut self) -> bool {
-        let now = Instant::now();
-        if now >= self.next_poll {
-            let start = cpu_time();
+        if let Some(start) = self.polls.start() {
             self.from_poll = self.poll().err();
-            self.next_poll = now + MIN_POLL_INTERVAL.max((cpu_time() - start) * POLL_PAUSE);
+            self.polls.finish(start);
         }
         let generation = self.nft.generation().ok();
         if generation.is_some() && generation == self.generation {
             return true;
         }
-        if now < self.next_read {
+        let Some(start) = self.reads.start() else {
             return false;
-        }
-        let start = cpu_time();
+        };
         self.from_read = self.rules.read_nftables().err().map(Obstacle::from);
         self.generation = generation.filter(|_| self.from_read.is_none());
         self.revision += 1;
-        self.next_read = now + (cpu_time() - start) * NFTABLES_PAUSE;
+        self.reads.finish(start);
         true
     }
 
@@ -164,10 +161,7 @@ impl Obstacles {
 
     /// What all connections may bypass; `None` if it is too early for another examination.
     pub fn permit(&mut self) -> Option<Permit> {
-        let (now, start) = (Instant::now(), cpu_time());
-        if now < self.next_permit {
-            return None;
-        }
+        let start = self.permits.start()?;
         if self.from_read.is_some() || self.from_poll.is_some() {
             return Some(Permit::default());
         }
@@ -178,7 +172,7 @@ impl Obstacles {
             &self.bridge.name,
             self.vxlan_port,
         );
-        self.next_permit = now + MIN_PERMIT_INTERVAL.max((cpu_time() - start) * NFTABLES_PAUSE);
+        self.permits.finish(start);
         Some(
             permit
                 .inspect_err(|error| debug!(%error, "cannot examine the links for shortcuts"))
@@ -295,11 +289,4 @@ fn interface(end: End) -> Interface {
         name: name.to_string_lossy().into_owned(),
         is_port: end.is_pod,
     }
-}
-
-fn cpu_time() -> Duration {
-    ClockId::CLOCK_THREAD_CPUTIME_ID
-        .now()
-        .map(Duration::from)
-        .unwrap_or_default()
 }
