@@ -164,7 +164,8 @@ impl NodeWatcher<'_> {
         if self.is_listing {
             return false;
         }
-        let result = self.discovery.update(&self.nodes).await;
+        let changed = self.evaluation.is_some().then_some(&self.changed[..]);
+        let result = self.discovery.update(&self.nodes, changed).await;
         self.discovery_problem = result.clone().err();
         result == Ok(true)
     }

@@ -36,6 +36,8 @@ pub(super) struct Discovery<'a> {
     client: &'a Client,
     /// The ranges in the ConfigMaps, once they have been read.
     declared: Option<Vec<IpNetwork>>,
+    /// Whether the ranges in use contained all pod CIDRs at the last update.
+    is_covered: bool,
 }
 
 /// What the Nodes tell about the ranges.
@@ -51,14 +53,32 @@ impl<'a> Discovery<'a> {
             config,
             client,
             declared: None,
+            is_covered: false,
         }
     }
 
     /// Stores the ranges for a complete set of Nodes, if they differ from those in use. Returns whether it has.
-    pub async fn update(&mut self, nodes: &NodeSet) -> Result<bool, Problem> {
+    /// `changed` has the names of the Nodes that differ from the last update; `None` after a list.
+    pub async fn update(
+        &mut self,
+        nodes: &NodeSet,
+        changed: Option<&[String]>,
+    ) -> Result<bool, Problem> {
         let config = self.config;
         let own_cidrs = nodes.pod_cidrs_of(&config.node_name);
         if own_cidrs.iter().all(|cidr| is_configured(config, *cidr)) {
+            return Ok(false);
+        }
+        let stays_covered = |name: &String| {
+            let is_in_range = |cidr: &IpNetwork| {
+                config
+                    .cluster_cidrs
+                    .iter()
+                    .any(|range| contains(*range, *cidr))
+            };
+            *name != config.node_name && nodes.pod_cidrs_of(name).iter().all(is_in_range)
+        };
+        if self.is_covered && changed.is_some_and(|names| names.iter().all(stays_covered)) {
             return Ok(false);
         }
         let evidence = Evidence {
@@ -66,7 +86,8 @@ impl<'a> Discovery<'a> {
             own_addresses: &nodes.addresses_of(&config.node_name).iter().collect_vec(),
             all_cidrs: &nodes.pod_cidrs().collect_vec(),
         };
-        if evidence.is_covered(config) {
+        self.is_covered = evidence.is_covered(config);
+        if self.is_covered {
             return Ok(false);
         }
         if self.declared.is_none() {
