@@ -22,6 +22,9 @@ const CONFIGURE: u16 = 0x0401;
 const COPIED_BYTES: u32 = 128;
 /// The kernel collects packets for at most this many hundredths of a second.
 const FLUSH_TIMEOUT: u32 = 1;
+/// `NFULA_CFG_TIMEOUT` and `NFULA_CFG_QTHRESH`: the limits of a batch, in time and in packets.
+const TIMEOUT: u16 = 4;
+const THRESHOLD: u16 = 5;
 /// These bytes hold about 40,000 packets, and are allocated only while in use.
 const QUEUE_SIZE: usize = 4 << 20;
 
@@ -51,27 +54,26 @@ impl Listener {
     /// # Errors
     /// `EPERM` if the group has a listener, `EINVAL` without the module `nfnetlink_log`.
     pub fn bind(group: u16) -> Result<Self> {
-        Self::bind_with(group, COPIED_BYTES, FLUSH_TIMEOUT)
+        Self::bind_with(group, COPIED_BYTES, (TIMEOUT, FLUSH_TIMEOUT))
     }
 
-    /// The same for whole packets, which arrive at once.
+    /// The same for whole packets. Each copy is pending before the packet goes on.
     ///
     /// # Errors
     /// As [`Self::bind`].
     pub fn bind_for_content(group: u16) -> Result<Self> {
-        let mut listener = Self::bind_with(group, u16::MAX.into(), 0)?;
+        let mut listener = Self::bind_with(group, u16::MAX.into(), (THRESHOLD, 1))?;
         listener.socket.expect_whole_packets();
         Ok(listener)
     }
 
-    fn bind_with(group: u16, copied_bytes: u32, flush_timeout: u32) -> Result<Self> {
-        /// `NFULA_CFG_CMD` with `NFULNL_CFG_CMD_BIND`, `NFULA_CFG_MODE` with `NFULNL_COPY_PACKET`, `NFULA_CFG_TIMEOUT`, and
+    fn bind_with(group: u16, copied_bytes: u32, (limit, amount): (u16, u32)) -> Result<Self> {
+        /// `NFULA_CFG_CMD` with `NFULNL_CFG_CMD_BIND`, `NFULA_CFG_MODE` with `NFULNL_COPY_PACKET`, and
         /// `NFULA_CFG_FLAGS` with `NFULNL_CFG_F_SEQ`.
         const COMMAND: u16 = 1;
         const BIND: u8 = 1;
         const MODE: u16 = 2;
         const COPY_PACKET: u8 = 2;
-        const TIMEOUT: u16 = 4;
         const FLAGS: u16 = 6;
         const NUMBERED: u16 = 1;
         // `struct nfgenmsg` for all address families.
@@ -82,7 +84,7 @@ impl Listener {
                 MODE,
                 [&copied_bytes.to_be_bytes()[..], &[COPY_PACKET, 0]].concat(),
             ),
-            (TIMEOUT, flush_timeout.to_be_bytes().to_vec()),
+            (limit, amount.to_be_bytes().to_vec()),
             (FLAGS, NUMBERED.to_be_bytes().to_vec()),
         ] {
             message.extend(emit(&DefaultNla::new(kind, value)));

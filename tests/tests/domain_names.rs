@@ -20,6 +20,7 @@ pub fn cases() -> Vec<Case> {
         outages::dns_and_learned_addresses_do_not_need_the_daemon,
         outages::twenty_restarts_lose_no_query,
         commands::unusable_rules_allow_nothing_and_get_events,
+        commands::flows_wait_for_the_answers_before_them,
         commands::observed_names_become_rules,
     ]
 }

@@ -2,13 +2,14 @@
 //!
 //! ```text
 //! resolver ─▶ table ─▶ queue ─▶ reader ─▶ learner ─▶ book ─▶ inet heddle_policy ─▶ then the answer passes
-//!               └────▶ nflog ─▶ reader ─────▲  ▲
+//!               └────▶ nflog ─▶ observer ───▲  ▲
 //!                                      resolvers
 //! ```
 //!
 //! Without such rules and without `flow_history`, neither the table nor the threads exist.
 
 pub(super) mod learner;
+mod observer;
 mod reader;
 pub(super) mod resolvers;
 mod table;
@@ -19,11 +20,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use model::config::Config;
-use netlink::nflog::Listener;
 use netlink::nfqueue::Queue;
 use tracing::warn;
 
 use self::learner::Learner;
+use self::observer::Observer;
 use self::table::{AnswerTable, Lease};
 use self::worker::Worker;
 use crate::fast_path::DnsClients;
@@ -37,7 +38,7 @@ pub(super) struct Answers {
     number: u16,
     has_history: bool,
     holder: Option<Worker>,
-    observer: Option<Worker>,
+    observer: Option<Observer>,
     sweeper: Option<Worker>,
     /// The pods of the last attempt, and why it has failed.
     attempt: Option<(BTreeSet<IpAddr>, Option<String>)>,
@@ -77,6 +78,13 @@ impl Answers {
         problem.clone().or_else(|| self.learner.resolvers.problem())
     }
 
+    /// Learns the answers that pods have already received: a connection can be logged before the copy of its answer is read.
+    pub fn catch_up(&self) {
+        if let Some(observer) = &self.observer {
+            observer.catch_up();
+        }
+    }
+
     /// Makes the next call of [`Self::hold`] repeat a failed attempt.
     pub fn retry(&mut self) {
         self.attempt
@@ -97,13 +105,7 @@ impl Answers {
         }
         self.table.write(pods)?;
         if self.has_history && self.observer.is_none() {
-            let learner = Arc::clone(&self.learner);
-            self.observer = Listener::bind_for_content(self.number)
-                .and_then(|listener| {
-                    Worker::start("dns-names", move |end| {
-                        reader::observe(listener, &learner, end)
-                    })
-                })
+            self.observer = Observer::start(self.number, Arc::clone(&self.learner))
                 .inspect_err(|error| warn!(%error, "flows lack domain names: see \"domain_queue\""))
                 .ok();
         }

@@ -324,6 +324,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             PodScope::Node
         };
         for ExplanationRequest { sightings, reply } in self.explanation_requests.drain(..) {
+            self.host.read_answers();
             let explain = |sighting| self.inventory.explain(sighting, scope, &self.book.lock());
             let _ = reply.send(sightings.iter().map(explain).collect());
         }

@@ -22,6 +22,9 @@ pub(super) trait Host {
     /// See [`Answers::hold`].
     fn hold_answers(&mut self, pods: BTreeSet<IpAddr>) -> Option<String>;
 
+    /// See [`Answers::catch_up`].
+    fn read_answers(&self);
+
     /// Updates the isolation of the bridge ports, and repeats what has failed. Returns the number of pods that bypass the policies.
     fn maintain(&mut self) -> usize;
 }
@@ -43,6 +46,10 @@ impl Host for KernelHost {
 
     fn hold_answers(&mut self, pods: BTreeSet<IpAddr>) -> Option<String> {
         self.answers.hold(pods)
+    }
+
+    fn read_answers(&self) {
+        self.answers.catch_up();
     }
 
     fn maintain(&mut self) -> usize {

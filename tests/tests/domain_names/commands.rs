@@ -61,6 +61,20 @@ pub fn unusable_rules_allow_nothing_and_get_events() -> Result {
     expect(&site.client, &[learned], TimedOut)
 }
 
+/// When the daemon continues, it finds one connection, and many answers that precede the one for this connection.
+pub fn flows_wait_for_the_answers_before_them() -> Result {
+    let site = Site::new(1, "flow_history = true")?;
+    site.wait_for_resolver(RESOLVERS[0])?;
+    let dns = site.dns()?;
+    site.node().pause(true)?;
+    (0..200).try_for_each(|number| dns.resolve(&host(number)).map(drop))?;
+    let _open = site.open("www.git.test")?;
+    site.node().pause(false)?;
+    wait::until(TIMEOUT, "flow", || site.expect_output("flows", "443/TCP"))?;
+    site.expect_output("flows", "www.git.test 443/TCP")
+        .map(drop)
+}
+
 pub fn observed_names_become_rules() -> Result {
     const PREVIEW: &str = "policy preview -f /run/p.yaml --min-period 0";
     let site = Site::new(1, "flow_history = true")?;

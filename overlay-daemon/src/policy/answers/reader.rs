@@ -1,4 +1,4 @@
-//! The loops that receive answers. Pods take turns, and a pod that learns new addresses without a pause waits for itself alone.
+//! The loop that holds answers. Pods take turns, and a pod that learns new addresses without a pause waits for itself alone.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -7,7 +7,6 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use domains::{Reply, Streams};
-use netlink::nflog::Listener;
 use netlink::nfqueue::Queue;
 use tracing::warn;
 
@@ -61,24 +60,6 @@ pub fn hold(mut queue: Queue, lease: &Lease, learner: &Learner, end: &End) {
         }
         Ok(())
     }));
-}
-
-/// Reads copies of the answers to all other pods.
-pub fn observe(mut listener: Listener, learner: &Learner, end: &End) {
-    const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
-    let (mut streams, mut cleanup) = (BTreeMap::<IpAddr, Streams>::new(), Instant::now());
-    while end.wait(Some(listener.as_fd()), cleanup) {
-        let read = listener.drain(|packet| {
-            if let Some(reply) = Reply::parse(packet.bytes) {
-                learner.read(&reply, streams.entry(reply.pod).or_default());
-            }
-        });
-        pause_after_error(read.map(drop));
-        if Instant::now() >= cleanup {
-            streams.retain(|pod, _| learner.knows(*pod));
-            cleanup = Instant::now() + CLEANUP_INTERVAL;
-        }
-    }
 }
 
 /// Gives each pod a turn. Returns whether there was any packet.
@@ -140,7 +121,7 @@ impl Client {
     }
 }
 
-fn pause_after_error(result: netlink::Result<()>) {
+pub fn pause_after_error(result: netlink::Result<()>) {
     if let Err(error) = result {
         warn!(%error, "cannot read the DNS answers to pods");
         sleep(Lease::INTERVAL);

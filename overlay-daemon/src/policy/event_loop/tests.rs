@@ -43,6 +43,8 @@ impl Host for FakeHost {
         None
     }
 
+    fn read_answers(&self) {}
+
     fn maintain(&mut self) -> usize {
         0
     }
