@@ -57,7 +57,7 @@ fn has_no_proxy() -> bool {
 }
 
 /// `HEDDLE_CONFORMANCE=1` runs all tests, another value those that it matches. The logs, which can be followed, and the reports
-/// are in `target/conformance`. `HEDDLE_PROXY_MODE` is the mode of kube-proxy, `iptables` by default, or `none`.
+/// are in `target/conformance/MODE`. `HEDDLE_PROXY_MODE` is the mode of kube-proxy, `iptables` by default, or `none`.
 pub fn network_tests_pass() -> Result {
     let focus = env::var("HEDDLE_CONFORMANCE");
     let focus = match focus.as_deref() {
@@ -88,7 +88,9 @@ pub fn expect_passed(cluster: &SharedCluster, focus: &str) -> Result {
 
 fn run_tests(node: &Node, focus: &str) -> Result {
     println!("excluded:\n{}", exclusions());
-    let results = find::workspace().canonicalize()?.join("target/conformance");
+    let mode = env::var(PROXY_MODE).unwrap_or_else(|_| "iptables".to_owned());
+    let results = find::workspace().canonicalize()?;
+    let results = results.join("target/conformance").join(mode);
     fs::remove_dir_all(&results).ok();
     fs::create_dir_all(&results)?;
     let tests = matching_tests(node, &results, focus)?;
