@@ -178,6 +178,8 @@ impl SessionTask {
             local
         });
         publish(&self.local, local);
+        // A NOTIFICATION must not wait for the acknowledgement of an earlier message: none reaches a lost address.
+        let _ = stream.set_nodelay(true);
         self.session.connected(now());
         self.follow_addresses(stream, false)
     }

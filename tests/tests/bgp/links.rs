@@ -73,7 +73,11 @@ pub fn next_hops_and_the_session_follow_the_addresses_of_the_link() -> Result {
         router,
         "ip address add 198.51.100.1/24 dev swp1; ip address add fd00:3::1/64 dev swp1 nodad",
     )?;
-    sh(node, "ip address add 198.51.100.11/24 dev eth1")?;
+    // After a retransmission, TCP sends nothing new until it gets an acknowledgement.
+    sh(
+        node,
+        "ip address add 198.51.100.11/24 dev eth1; ip route add 198.51.100.1 dev eth1 rto_min 60s",
+    )?;
     let config = format!(
         "log stderr all; router id 192.0.1.1; protocol device {{}}\n{KERNEL}protocol bgp {{ local as {ROUTER_ASN};\n\
          neighbor range 198.51.100.0/24 as {ASN}; ipv4 {{ import all; export none; }}; ipv6 {{ import all; export none; }}; }}"
@@ -82,6 +86,15 @@ pub fn next_hops_and_the_session_follow_the_addresses_of_the_link() -> Result {
     wait_for_warning(
         member,
         "gets no route to fd32:0:0:1::/64: this node has no IPv6 address on the link",
+    )?;
+    wait_for_next_hop(&cluster, "10.32.1.0/24", "via 198.51.100.11")?;
+    // The next UPDATE is never acknowledged. The NOTIFICATION must neither wait for that nor for the end of the connection.
+    sh(
+        router,
+        "nft 'table ip loss {
+            chain out { type filter hook output priority 0; ip daddr 198.51.100.11 drop; }
+            chain in { type filter hook input priority 0; ip saddr 198.51.100.11 tcp flags fin drop; }
+        }'",
     )?;
     sh(node, "ip address add fd00:3::11/64 dev eth1 nodad")?;
     wait_for_next_hop(&cluster, "fd32:0:0:1::/64", "via fd00:3::11")?;
