@@ -2,6 +2,9 @@
 //! The packet crate does not support token buckets, so the messages are encoded here
 //! (include/uapi/linux/{rtnetlink,pkt_sched,pkt_cls}.h).
 
+use std::thread::sleep;
+use std::time::Duration;
+
 use netlink_packet_core::{
     DefaultNla, NLA_F_NESTED, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, NlasIterator,
 };
@@ -191,13 +194,26 @@ pub(crate) fn delete_qdiscs(socket: &mut Socket, index: u32) -> Result<()> {
         message.extend(kind(name));
         let object = format!("the {name} queue of link {index}");
         let request = Request::new(RTM_DELQDISC, 0, &Bytes(message), "delete", object);
-        match socket.execute(&[request]) {
+        match delete_when_unused(socket, &[request]) {
             // EINVAL: the queueing discipline is of another kind.
             Err(error) if error.is_not_found() || error.errno() == Some(Errno::EINVAL) => {}
             outcome => outcome?,
         }
     }
     Ok(())
+}
+
+/// The kernel refuses to delete an ingress queue while another program changes its filters (`qdisc_graft`, net/sched/sch_api.c).
+fn delete_when_unused(socket: &mut Socket, deletion: &[Request]) -> Result<()> {
+    const RETRIES: u32 = 200;
+    const PAUSE: Duration = Duration::from_millis(10);
+    for _ in 0..RETRIES {
+        match socket.execute(deletion) {
+            Err(error) if error.errno() == Some(Errno::EBUSY) => sleep(PAUSE),
+            outcome => return outcome,
+        }
+    }
+    socket.execute(deletion)
 }
 
 /// The root queueing discipline of a link if it is a token bucket.

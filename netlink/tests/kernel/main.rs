@@ -12,6 +12,7 @@ mod neighbours;
 mod nexthops;
 mod paths;
 mod ports;
+mod queues;
 mod routes;
 mod rules;
 #[path = "../common/sandbox.rs"]
@@ -82,6 +83,7 @@ fn main() -> ExitCode {
             a_thousand_are_listed,
             reject_routes_are_listed_separately
         ),
+        cases!(queues, ingress_queue_is_deleted_while_its_filters_change),
         cases!(rules, rules_are_created_listed_and_deleted),
         cases!(
             paths,
