@@ -36,7 +36,7 @@ pub enum ApiResponse {
 /// The requests since the last [`FakeApiServer::respond_with`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RequestCounts {
-    /// Lists, each counted once however many pages it has.
+    /// Lists, each counted once however many pages it has. A request for one object only reads the version and does not count.
     pub lists: usize,
     /// Pages of lists.
     pub pages: usize,
@@ -364,7 +364,7 @@ impl Inner {
     fn list(&mut self, query: &HashMap<String, String>) -> Option<Response> {
         let number = |key: &str| query.get(key).and_then(|text| text.parse::<usize>().ok());
         let first = number("continue");
-        self.counts.lists += usize::from(first.is_none());
+        self.counts.lists += usize::from(first.is_none() && number("limit") != Some(1));
         self.counts.pages += 1;
         let ApiResponse::Nodes(nodes) = &self.response else {
             return self.fixed_response();

@@ -37,7 +37,7 @@ pub fn invalid_responses_remove_no_route() -> Result {
     for (name, response, keeps_all) in invalid_responses(NODES) {
         api_server.respond_with(response);
         wait::until(TIMEOUT, "list request", || {
-            ensure!(api_server.request_counts().lists > 0, "{name}");
+            ensure!(api_server.request_counts().pages > 0, "{name}");
             Ok(())
         })?;
         for _ in 0..4 {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use lab::failure::{Failure, ensure_fails};
 use lab::inspect::sh;
-use lab::overlay::{Cluster, Placed, REPAIR_TIMEOUT, gossip_config};
+use lab::overlay::{CLUSTER, Cluster, Placed, REPAIR_TIMEOUT, gossip_config};
 use lab::probe::{Capture, LossMeter, UdpEcho, exchange_datagram, ping_within};
 use lab::{Result, wait};
 use model::names::ENCRYPTION_TABLE;
@@ -272,10 +272,9 @@ fn wait_for_datagrams(traffic: &[(UdpEcho, LossMeter)]) -> Result {
 pub fn expect_repair(pods: &[Placed], what: &str) -> Result {
     let node = pods[0].pod.node();
     wait::until(REPAIR_TIMEOUT, what, || {
-        ensure!(
-            node.space().netlink()?.reject_routes()?.len() == 2,
-            "no routes"
-        );
+        let routes = node.space().netlink()?.reject_routes()?;
+        let is_rejected = |cidr: &&str| routes.iter().any(|route| route.dst.to_string() == *cidr);
+        ensure!(CLUSTER.iter().all(is_rejected), "{routes:?}");
         let rules = node.run(|| netlink::nft::Handle::new()?.rules(ENCRYPTION_TABLE))?;
         ensure!(!rules.is_empty(), "no rules");
         ping_others(pods)
