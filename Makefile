@@ -25,6 +25,8 @@ OTHER_TARGET := $(OTHER)-unknown-linux-musl
 OTHER_CC := $(OTHER)-linux-gnu-gcc
 export CC_$(subst -,_,$(OTHER_TARGET)) ?= $(OTHER_CC)
 export CARGO_TARGET_$(shell echo $(OTHER_TARGET) | tr a-z- A-Z_)_LINKER ?= $(OTHER_CC)
+# The kubectl plugin also runs on these systems.
+PLUGIN_TARGETS := aarch64-apple-darwin x86_64-pc-windows-gnu
 # Paths of the build machine do not become part of the programs: the same commit results in the same bytes.
 BUILD_FLAGS = $(RUSTFLAGS) $(STATIC) --remap-path-prefix=$(CURDIR)=. --remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)=cargo
 OUTPUT   = $(or $(CARGO_TARGET_DIR),target)
@@ -96,11 +98,10 @@ kubectl-plugin: ## The plugin as a small program, in dist/kubectl (TARGET=aarch6
 
 # A check links nothing, so `true` stands for the C compilers of these systems, which the TLS library would need.
 portability: compiler ## The plugin compiles for macOS and Windows
-	@for target in aarch64-apple-darwin x86_64-pc-windows-gnu; do \
+	@for target in $(PLUGIN_TARGETS); do \
 	 if rustup target list --installed 2>/dev/null | grep -qx $$target || rustup target add $$target >/dev/null 2>&1; then \
 	 TARGET_CC=true TARGET_AR=true cargo check --locked --target $$target -p kubectl-heddle || exit 1; \
-	 else echo "skipped: compiling for $$target: its standard library cannot be installed, so only the dependencies are checked"; \
-	 crates=$$(cargo tree --locked --target $$target -p kubectl-heddle -e normal --prefix none) && ! echo "$$crates" | grep -E '^(aya|cni|model|netlink|procfs)' || exit 1; fi; done
+	 else echo "skipped: compiling for $$target: its standard library cannot be installed"; fi; done
 
 other-architecture: # The programs for $(OTHER), in dist/$(OTHER).
 	@rm -rf dist/$(OTHER)
@@ -283,6 +284,8 @@ fast-path: ## The committed objects of the eBPF programs (requires clang and llv
 lint: compiler ## What a change must pass besides the tests; `make lint-deps` installs the programs for all steps
 	cargo fmt --all --check
 	CUSTOM_LIBFUZZER_PATH=/dev/null cargo clippy --locked --workspace --all-targets --all-features -- -D warnings
+	@crates=$$(cargo tree --locked $(PLUGIN_TARGETS:%=--target %) -p kubectl-heddle -e normal --prefix none) && \
+	 if echo "$$crates" | grep -E '^(aya|cni|model|netlink|procfs)'; then echo "the kubectl plugin depends on these crates for Linux"; exit 1; fi
 	@if clang --version 2>/dev/null | grep -q 'version 14'; then \
 	 $(MAKE) fast-path FAST_PATH_OBJECT=$(OUTPUT)/fast_path.o SEND_FRAME_OBJECT=$(OUTPUT)/send_frame.o && \
 	 cmp $(OUTPUT)/fast_path.o $(FAST_PATH).o && cmp $(OUTPUT)/send_frame.o $(SEND_FRAME).o; \

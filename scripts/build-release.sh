@@ -15,7 +15,8 @@ tar --extract --touch --file "$work/source.tar" --directory "$work"
 # the release other file names than those of this checkout, which may have the same version.
 CARGO_BUILD_BUILD_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}") RUSTC_WORKSPACE_WRAPPER=$(command -v env) \
     CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
-    cargo build --locked --manifest-path "$work/Cargo.toml" --target-dir "$work/target" --workspace --bin heddle --bin heddle-cni --examples
+    cargo build --locked --manifest-path "$work/Cargo.toml" --target-dir "$work/target" --workspace --bin heddle --bin heddle-cni --examples \
+    --config profile.dev.package.gossip.opt-level=0
 
 # An interrupted copy must not count as a program.
 mkdir -p "$directory"
