@@ -68,7 +68,10 @@ fn apply_routes(route: &mut Handle, config: &Config) -> netlink::Result<bool> {
     } else {
         Vec::new()
     };
-    cidrs.extend(config.relayed_ports().map(|_| transit::PREFIX));
+    // A kernel without IPv6 refuses this route, and cannot send to transit addresses either.
+    if std::fs::exists("/proc/sys/net/ipv6").unwrap_or(true) {
+        cidrs.extend(config.relayed_ports().map(|_| transit::PREFIX));
+    }
     Ok(reject_routes::replace(route, &cidrs, BARRIER_METRIC)? > 0)
 }
 
