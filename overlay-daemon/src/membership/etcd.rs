@@ -33,7 +33,6 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use model::Problem;
 use model::config::Config;
 use model::host::identity::{Identity, is_copied};
@@ -250,12 +249,7 @@ impl Driver {
             if let Some(delay) = (published + PUBLISH_INTERVAL).checked_sub(boot_time()) {
                 sleep(delay).await;
             }
-            for _ in 0..MAX_MESSAGES {
-                let Some(message) = next_message(&mut self.watch).now_or_never() else {
-                    break;
-                };
-                self.receive(message);
-            }
+            self.receive_backlog().await;
             if boot_time() >= self.retry_at {
                 let result = self.advance().await;
                 self.finish(result);
@@ -285,6 +279,16 @@ impl Driver {
     fn ownership_interval(&self) -> Duration {
         let sixth = Duration::from_secs(self.config.quarantine_seconds) / 6;
         sixth.min(MAX_OWNERSHIP_INTERVAL)
+    }
+
+    async fn receive_backlog(&mut self) {
+        for _ in 0..MAX_MESSAGES {
+            let Some(watch) = &mut self.watch else { return };
+            let Some(message) = watch.next_if_received().await else {
+                return;
+            };
+            self.receive(message);
+        }
     }
 
     fn receive(&mut self, message: Result<Changes, Error>) {

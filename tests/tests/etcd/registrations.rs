@@ -1,4 +1,5 @@
 //! Nodes that only register in etcd: the membership source of the daemon without the rest of it, many in one process.
+//! Each has a thread and a runtime, so that it does not wait for the computations of the others.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -71,21 +72,21 @@ impl Registrations {
             self.memberships.push(state.watch());
             nodes.push((config, [198, 18, network, host], state));
         }
-        let owners = Arc::clone(&self.owners);
-        let (thread, stopped) = oneshot::channel();
-        self.threads.push(thread);
-        self.host.spawn(move || -> Result {
-            let runtime = Builder::new_current_thread().enable_all().build()?;
-            LocalSet::new().block_on(&runtime, async {
-                for (config, address, state) in nodes {
+        for (config, address, state) in nodes {
+            let owners = Arc::clone(&self.owners);
+            let (thread, stopped) = oneshot::channel();
+            self.threads.push(thread);
+            self.host.spawn(move || -> Result {
+                let runtime = Builder::new_current_thread().enable_all().build()?;
+                LocalSet::new().block_on(&runtime, async {
                     let owner = (config.node_name.clone(), state.watch());
-                    spawn_local(record_owner(owner, Arc::clone(&owners)));
+                    spawn_local(record_owner(owner, owners));
                     spawn_local(run(config, address, state));
-                }
-                stopped.await.ok();
+                    stopped.await.ok();
+                });
+                Ok(())
             });
-            Ok(())
-        });
+        }
         Ok(())
     }
 

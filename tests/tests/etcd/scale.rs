@@ -16,6 +16,8 @@ use crate::etcd::store::Store;
 
 /// A node lists and watches the keys, creates two leases, and registers. It repeats the claim if another node was faster.
 const MAX_REQUESTS_TO_JOIN: f64 = 30.0;
+/// A node renews its presence this often, also while it waits for the others.
+const RENEWALS_PER_SECOND: f64 = 0.1;
 /// etcd accepts up to 128 operations in a transaction.
 const KEYS_PER_TRANSACTION: usize = 120;
 
@@ -94,7 +96,7 @@ pub fn simultaneous_registrations_need_few_requests() -> Result {
     let requests = (store.requests()? - before) / count as f64;
     println!("{count} nodes: registered after {duration:.1} s with {requests:.1} requests each");
     ensure!(
-        requests < MAX_REQUESTS_TO_JOIN,
+        requests < MAX_REQUESTS_TO_JOIN + duration * RENEWALS_PER_SECOND,
         "{requests} requests per node"
     );
     if soak::is_on() {

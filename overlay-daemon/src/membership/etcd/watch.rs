@@ -1,8 +1,10 @@
 //! A watch: a response without an end, with one message per line.
 
+use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use model::error_chain;
+use tokio::task::yield_now;
 
 use super::error::Error;
 use super::http::in_time;
@@ -74,6 +76,13 @@ impl Watch {
             revision: changed.max().unwrap_or(response.header.revision.0),
             keys: response.events.into_iter().filter_map(change).collect(),
         })
+    }
+
+    /// As [`Watch::next`], but `None` instead of waiting for etcd.
+    pub async fn next_if_received(&mut self) -> Option<Result<Changes, Error>> {
+        // etcd sends each message as an HTTP chunk, and hyper's task for the connection passes on one chunk each time that it runs.
+        yield_now().await;
+        self.next().now_or_never()
     }
 
     async fn response(&mut self) -> Result<WatchResponse, Error> {

@@ -43,7 +43,7 @@ struct Server {
 }
 
 impl Server {
-    /// Sends the responses in order, and repeats the last one.
+    /// Sends the responses in order, and repeats the last one. As with etcd, each line is a chunk.
     fn new(responses: Vec<Response>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -53,9 +53,11 @@ impl Server {
                 let mut connection = BufReader::new(connection.unwrap());
                 log.send(read_request(&mut connection)).unwrap();
                 let (status, body) = &responses[index.min(responses.len() - 1)];
-                let length = body.len();
+                let chunks = body.split_inclusive('\n').chain([""]);
+                let chunks = chunks.map(|line| format!("{:x}\r\n{line}\r\n", line.len()));
                 let response = format!(
-                    "HTTP/1.1 {status} X\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
+                    "HTTP/1.1 {status} X\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n{}",
+                    chunks.collect::<String>()
                 );
                 connection.get_mut().write_all(response.as_bytes()).unwrap();
             }
@@ -263,6 +265,20 @@ async fn next_endpoint_is_used_if_the_member_is_the_cause() {
         ];
         let error = client(&servers.each_ref()).list(PREFIX).await.unwrap_err();
         assert_eq!(error.refusal(), Some(Refusal::NoQuorum));
+    }
+}
+
+#[tokio::test]
+async fn backlog_of_a_watch_is_read_without_waiting() {
+    let message = |revision| format!(r#"{{"result":{{"header":{{"revision":"{revision}"}}}}}}"#);
+    let created = r#"{"result":{"created":true}}"#.to_owned();
+    let lines: Vec<_> = [created].into_iter().chain((1..=50).map(message)).collect();
+    let server = Server::always(&(lines.join("\n") + "\n"));
+    let mut client = client(&[&server]);
+    let mut watch = client.watch(PREFIX, 1).await.unwrap();
+    for revision in 1..=50 {
+        let changes = watch.next_if_received().await.unwrap().unwrap();
+        assert_eq!(changes.revision, revision);
     }
 }
 
