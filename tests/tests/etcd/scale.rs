@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::etcd::config;
 use crate::etcd::registrations::Registrations;
-use crate::etcd::store::Store;
+use crate::etcd::store::{Options, Store};
 
 /// A node lists and watches the keys, creates two leases, and registers. It repeats the claim if another node was faster.
 const MAX_REQUESTS_TO_JOIN: f64 = 30.0;
@@ -87,7 +87,12 @@ pub fn simultaneous_registrations_need_few_requests() -> Result {
     };
     let fabric = Fabric::new()?;
     fabric.switch(1)?;
-    let mut store = Store::new(&fabric, 3, None)?;
+    // Hundreds of busy threads would delay the heartbeats of etcd, which then elects no leader. Real members have their own processors.
+    let options = Options {
+        niceness: -20,
+        ..Options::default()
+    };
+    let mut store = Store::with(&fabric, 3, &options)?;
     let mut registrations = Registrations::new(&fabric, count + count / 4)?;
     let (start, before) = (Instant::now(), store.requests()?);
     registrations.start(&store.endpoints(), count)?;

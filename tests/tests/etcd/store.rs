@@ -29,6 +29,7 @@ pub struct Member {
     pub node: Node,
     address: String,
     has_slow_disk: bool,
+    niceness: i8,
     flags: Vec<String>,
     daemon: Option<Daemon>,
 }
@@ -40,6 +41,8 @@ pub struct Options<'a> {
     pub certificates: Option<Certificates>,
     /// Each write to the disk takes [`DISK_DELAY`] longer.
     pub has_slow_disk: bool,
+    /// The scheduling priority, as for `nice`.
+    pub niceness: i8,
     pub flags: &'a [&'a str],
 }
 
@@ -95,6 +98,7 @@ impl Store {
                 node,
                 address,
                 has_slow_disk: options.has_slow_disk,
+                niceness: options.niceness,
                 flags: options.flags.iter().map(|&flag| flag.to_owned()).collect(),
                 daemon: None,
             })
@@ -258,8 +262,10 @@ impl Member {
             true => slow_disk(),
             false => vec!["etcd".to_owned(), "--unsafe-no-fsync".to_owned()],
         };
-        let words = program
+        let nice = ["nice".to_owned(), format!("-n{}", self.niceness)];
+        let words = nice
             .iter()
+            .chain(&program)
             .chain(&flags)
             .chain(&self.flags)
             .map(String::as_str);
