@@ -200,7 +200,8 @@ test-relays: machine-deps packages previous-release ## Hosts behind NAT on Linux
 test-lacking: test-deps programs ## The cases for which this machine's kernel lacks a feature, and which `make test-kernels` leaves out, on Linux 6.12
 	@lacking=$$(HEDDLE_LACKING=1 $(CARGO_TEST) --quiet --test suites -- --list) && lacking=$$(echo "$$lacking" | sed -n 's/: test$$//p') && \
 	 cases=$$({ echo "$$lacking" | grep -v $(KERNEL_SUITES:%=-e ^%::) -e ^relays:: -e ^systemd::; echo "$$lacking" | grep $(SLOW_CASES:%=-e %); } | sort -u | xargs) && \
-	 if [ -n "$$cases" ]; then $(MAKE) test-kernels KERNEL=$(or $(KERNEL),6.12) SUITES="$$cases"; else echo "no such case"; fi
+	 if [ -n "$$cases" ]; then $(MAKE) test-kernels KERNEL=$(or $(KERNEL),6.12) SUITES="$$cases"; \
+	 else echo "nothing to run: test-kernels and test-relays have all $$(echo "$$lacking" | grep -c .) cases that this kernel cannot run"; fi
 
 fresh: machine-deps ## README's first commands in a bare Debian 12; SUITES= runs all of `make test` there
 	@$(AS_ROOT) tests/fresh.sh

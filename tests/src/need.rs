@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::{env, fs};
 
 use anyhow::ensure;
+use netlink::features::has_limited_log;
 use netlink::link::Bridge;
 use netlink::tap::Tap;
 use netlink::tc::TokenBucket;
@@ -60,6 +61,8 @@ pub enum Need {
     Ipvs,
     /// SCTP sockets.
     Sctp,
+    /// The nftables statements `log` and `limit`.
+    LimitedLog,
     /// A kernel that was started with `ipv6.disable=1`.
     NoIpv6,
     /// Time namespaces for a child process of `unshare` (time_namespaces(7), Linux 6.3).
@@ -92,6 +95,7 @@ impl Need {
             Need::Tcx => Some("tcx".into()),
             Need::Ipvs => Some("IPVS".into()),
             Need::Sctp => Some("SCTP sockets".into()),
+            Need::LimitedLog => Some("nftables statements log and limit".into()),
             Need::NoIpv6 => Some("parameter ipv6.disable=1".into()),
             Need::TimeNamespace => Some("time namespaces for child processes".into()),
             _ => None,
@@ -169,6 +173,10 @@ impl Need {
                 self.probe(|space| sh(space, "ipvsadm -A -t '[fd96::1]:80' -s rr").map(drop))
             }),
             Need::Sctp => self.probe(|space| Ok(space.run(|| sctp_socket(true)).map(drop)?)),
+            Need::LimitedLog => self.probe(|space| {
+                ensure!(space.run(has_limited_log)?, "unknown statement");
+                Ok(())
+            }),
             Need::NoIpv6 => self.probe(|_| {
                 ensure!(!has_ipv6(), "it has IPv6");
                 Ok(())

@@ -159,11 +159,18 @@ fn run_cases(mut cases: Vec<Case>, arguments: &Arguments, fixture: Fixture) -> E
     if env::var_os(LACKING).is_some() {
         cases.retain(Case::lacks_kernel_feature);
     }
-    let needs_feature = env::var_os(FEATURES).is_some();
+    if env::var_os(FEATURES).is_some() {
+        cases.retain(Case::depends_on_kernel);
+        if cases.is_empty() {
+            eprintln!(
+                "no selected case needs a kernel feature: add a `Need`, or remove the suite from KERNEL_SUITES"
+            );
+            return ExitCode::FAILURE;
+        }
+    }
     let times = Times::default();
     let trials = cases
         .into_iter()
-        .filter(|case| !needs_feature || case.depends_on_kernel())
         .map(|case| trial(case, fixture, times.clone()));
     let conclusion = run(arguments, trials.collect());
     times.print_slowest();

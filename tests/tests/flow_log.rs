@@ -9,7 +9,7 @@ use flows::{Flow, Listing, Verdict};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, NEEDS, Placed};
 use lab::wait::TIMEOUT;
-use lab::{Case, Result, Space, cases, wait};
+use lab::{Case, Need, Result, Space, cases, wait};
 use model::config::Config;
 use netlink::nflog::Listener;
 use serde_json::json;
@@ -19,7 +19,7 @@ use crate::network_policy::testbed::{Testbed, connect, policy};
 
 pub fn cases() -> Vec<Case> {
     cases![
-        NEEDS;
+        NEEDS.into_iter().chain([Need::LimitedLog]);
         floods_are_counted_and_hide_no_other_pod,
         each_attempt_has_one_verdict_and_its_original_destination,
         guards_are_recorded_once_the_group_is_free,

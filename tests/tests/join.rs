@@ -20,7 +20,7 @@ pub fn cases() -> Vec<Case> {
         wrong_tokens_and_hosts_change_nothing: [Need::Program("ip")],
         node_that_leaves_releases_its_cidr: [Need::Program("ip")],
         cluster_from_files_admits_nodes_with_its_settings,
-        encryption_is_required_or_refused,
+        encryption_is_passed_on: [Need::Link("wireguard")],
     ]
 }
 
@@ -248,13 +248,8 @@ fn cluster_from_files_admits_nodes_with_its_settings() -> Result {
     n1.wait_ready(1).map(drop)
 }
 
-/// The daemon would not start without WireGuard. With it, a new node gets the setting, and names spread through the tunnel.
-fn encryption_is_required_or_refused() -> Result {
-    const INIT: &str = "init --no-install --node-name n1 --encrypt";
-    if Need::Link("wireguard").missing().is_some() {
-        let cluster = unconfigured()?;
-        return expect_refusal(&cluster.members[0], INIT, "this kernel has no WireGuard");
-    }
+/// A new node gets the setting, and names spread through the tunnel.
+fn encryption_is_passed_on() -> Result {
     let mut cluster = initialised("--encrypt")?;
     let [n1, _, n3] = &mut cluster.members[..] else {
         unreachable!()

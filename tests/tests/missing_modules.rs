@@ -10,6 +10,7 @@ use lab::overlay::Cluster;
 use lab::{Case, Need, Node, Plugins, Result, cases, conf, wait, with_prev};
 use serde_json::{Value, json};
 
+use crate::join::expect_refusal;
 use crate::network_policy::attempt::Outcome;
 use crate::network_policy::flows::listing;
 use crate::network_policy::testbed::{Testbed, policy};
@@ -52,18 +53,23 @@ fn errors_name_the_modules_of_rules() -> Result {
     add_after_loading_modules(&conf::plugin("firewall", json!({})))
 }
 
-/// The daemon does not start, but the node is closed.
+/// The daemon does not start, but the node is closed. `heddle init` refuses to write such a configuration.
 fn required_encryption_names_its_module() -> Result {
     fs::write("/proc/sys/kernel/modprobe", "\n")?;
     sh(
         Node::new("modules")?.space(),
-        "modprobe -a veth bridge nft_ct",
+        "modprobe -a veth bridge nft_ct nft_fib_inet",
     )?;
     let cluster = Cluster::new("membership = \"static\"\nencryption = \"required\"")?;
     let member = &cluster.members[0];
     let output = member.heddle("daemon").output()?;
     ensure!(output.stderr.contains("modprobe wireguard"), "{output:?}");
-    sh(member.node.space(), "nft list table inet heddle_encryption").map(drop)
+    sh(member.node.space(), "nft list table inet heddle_encryption")?;
+
+    let host = &cluster.members[1];
+    host.node.run(|| fs::remove_dir_all("/etc/heddle"))?;
+    let init = "init --no-install --node-name n2 --encrypt";
+    expect_refusal(host, init, "this kernel has no WireGuard")
 }
 
 /// The daemon's tables need the first one, and `portmap` both.

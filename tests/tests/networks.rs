@@ -17,20 +17,20 @@ use crate::etcd::store::Store;
 
 pub fn cases() -> Vec<Case> {
     cases![
-            NEEDS.into_iter().chain(["ip", "nft"].map(Need::Program));
-            random_memberships_have_no_wrong_cell,
-    many_changes_have_no_wrong_cell,
-            etcd_cluster_is_isolated: [Need::Program("etcd"), Need::Program("etcdctl")],
-            older_node_has_only_the_default_network: [Need::Variable(BEFORE)],
-            boundaries::hosts_and_published_ports_are_open_except_to_internal_networks,
-            boundaries::no_frame_bypasses_the_rules,
-            changes::disconnecting_ends_busy_connections,
-            changes::rules_hold_without_the_daemon_and_after_a_boot,
-            changes::addresses_reused_during_a_partition_inherit_nothing,
-            commands::names_belong_to_networks: [Need::Program("dig")],
-            commands::refusals_are_explained,
-            commands::mistakes_leave_nothing,
-        ]
+        NEEDS.into_iter().chain(["ip", "nft"].map(Need::Program));
+        random_memberships_have_no_wrong_cell,
+        many_changes_have_no_wrong_cell,
+        etcd_cluster_is_isolated: [Need::Program("etcd"), Need::Program("etcdctl")],
+        older_node_has_only_the_default_network: [Need::Variable(BEFORE)],
+        boundaries::hosts_and_published_ports_are_open_except_to_internal_networks: [Need::BridgeNetfilter],
+        boundaries::no_frame_bypasses_the_rules: [Need::BridgeNetfilter],
+        changes::disconnecting_ends_busy_connections,
+        changes::rules_hold_without_the_daemon_and_after_a_boot,
+        changes::addresses_reused_during_a_partition_inherit_nothing,
+        commands::names_belong_to_networks: [Need::Program("dig")],
+        commands::refusals_are_explained,
+        commands::mistakes_leave_nothing,
+    ]
 }
 
 fn cluster(config: &str) -> Result<Cluster> {
