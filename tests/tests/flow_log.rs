@@ -30,7 +30,8 @@ pub fn cases() -> Vec<Case> {
 fn floods_are_counted_and_hide_no_other_pod() -> Result {
     const FLOOD: u16 = 10_000;
     const FORGED: u32 = 5000;
-    const ATTEMPTS: u16 = 300;
+    // They must fit into the queue for an unresolved neighbour (`unres_qlen_bytes`), which holds 277 datagrams on Linux 6.1.
+    const ATTEMPTS: u16 = 200;
     let bed = Testbed::new()?;
     let [noisy, quiet, server] =
         ["noisy", "quiet", "server"].map(|name| bed.add(0, name, "app=any").unwrap());
