@@ -18,6 +18,6 @@ pub use interruption::uninterrupted;
 pub use loss::{Loss, LossMeter};
 pub use packet::{Packet, Vxlan};
 pub use sctp::{SctpServer, exchange_sctp, sctp_socket};
-pub use tcp::{Exchange, TcpEcho, exchange};
+pub use tcp::{Exchange, TcpEcho, echo_byte, exchange, open_echo};
 pub use throughput::transfer;
 pub use udp::{UdpEcho, exchange_datagram};

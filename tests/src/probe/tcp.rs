@@ -69,6 +69,22 @@ fn echo(mut stream: TcpStream) -> std::io::Result<()> {
     stream.shutdown(Shutdown::Both)
 }
 
+/// A connection from a namespace to a [`TcpEcho`] that stays open, for [`echo_byte`].
+pub fn open_echo(space: &Space, to: SocketAddr) -> Result<TcpStream> {
+    let stream = space
+        .run(|| TcpStream::connect_timeout(&to, STEP_TIMEOUT))
+        .with_context(|| format!("{} cannot connect to {to}", space.name()))?;
+    stream.set_read_timeout(Some(STEP_TIMEOUT))?;
+    BufReader::new(&stream).skip_until(b'\n')?;
+    Ok(stream)
+}
+
+/// Sends a byte, and waits for its echo.
+pub fn echo_byte(mut stream: &TcpStream) -> std::io::Result<()> {
+    stream.write_all(b"x")?;
+    stream.read_exact(&mut [0])
+}
+
 /// The result of an exchange.
 #[derive(Clone, Copy, Debug)]
 pub struct Exchange {

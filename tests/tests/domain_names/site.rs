@@ -1,13 +1,12 @@
 //! An isolated client, its resolver, and hosts outside of the cluster.
-use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{IpAddr, TcpStream};
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::kubernetes::FakeObjects;
 use lab::overlay::{Member, Placed};
-use lab::probe::TcpEcho;
 use lab::probe::dns::Client;
+use lab::probe::{TcpEcho, echo_byte, open_echo};
 use lab::wait::TIMEOUT;
 use lab::{Daemon, Result, Space, wait};
 use serde_json::{Value, json};
@@ -130,16 +129,7 @@ impl Site {
 
     pub fn open(&self, name: &str) -> Result<TcpStream> {
         let address = self.dns()?.resolve(name)?[0];
-        let connection = self
-            .client
-            .pod
-            .space()
-            .run(|| TcpStream::connect((address, PORT)))
-            .context(name.to_owned())?;
-        connection.set_read_timeout(Some(TIMEOUT))?;
-        // `echo` would take the greeting for an answer.
-        BufReader::new(&connection).skip_until(b'\n')?;
-        Ok(connection)
+        open_echo(self.client.pod.space(), (address, PORT).into()).context(name.to_owned())
     }
 
     /// Returns the exit code.
@@ -193,11 +183,8 @@ pub fn expect(pod: &Placed, addresses: &[IpAddr], expected: Outcome) -> Result {
     Ok(())
 }
 
-pub fn echo(mut connection: &TcpStream) -> Outcome {
-    connection
-        .write_all(b"x")
-        .and_then(|()| connection.read_exact(&mut [0]))
-        .into()
+pub fn echo(connection: &TcpStream) -> Outcome {
+    echo_byte(connection).into()
 }
 
 /// A name for each number.

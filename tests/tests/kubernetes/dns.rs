@@ -14,7 +14,7 @@ use crate::shared_cluster::{SharedCluster, TIMEOUT, pod_spec, single_pod};
 /// The image exists only on the node of the server.
 const IMAGE: &str = "localhost/coredns:lab";
 /// `clusterDNS` of kubelet.
-const SERVER: &str = "10.96.0.10";
+pub const SERVER: &str = "10.96.0.10";
 const PORT: u16 = 53;
 /// `large.test` has this number of TXT records with [`TEXT_LENGTH`] bytes: their response has 4,000 bytes.
 const RECORDS: usize = 15;

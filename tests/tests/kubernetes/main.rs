@@ -139,7 +139,12 @@ fn groups() -> Vec<Group> {
         Group {
             name: "domains",
             start: Some(|| SharedCluster::start(Setup::Services)),
-            cases: cases![NEEDS; domain_names::no_connection_after_an_answer_is_refused: domain_names::NEEDS],
+            cases: cases![
+                NEEDS.into_iter().chain(domain_names::NEEDS);
+                domain_names::no_connection_after_an_answer_is_refused,
+                domain_names::answers::of_every_form_open_their_addresses: [Need::Program("dig")],
+                domain_names::changes::spare_what_is_still_allowed,
+            ],
         },
         Group {
             name: "maintenance",
