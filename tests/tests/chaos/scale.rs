@@ -38,7 +38,8 @@ pub fn thousands_of_peers_are_restored() -> Result {
         after_device.as_secs_f64(),
         member.peak_memory()?,
     );
-    let peers = member.status()?["peers"]
+    // The command gives up after two seconds, which a daemon that is built for debugging can need on a busy machine.
+    let peers = wait::until(wait::TIMEOUT, "the status", || member.status())?["peers"]
         .as_object()
         .map_or(0, serde_json::Map::len);
     ensure!(peers == count, "the status has {peers} of {count} peers");
