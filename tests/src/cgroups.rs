@@ -60,7 +60,12 @@ impl Cgroups {
     /// A PID namespace on `node` whose processes see these cgroups as the roots of the hierarchies, also in
     /// `/sys/fs/cgroup`.
     pub fn processes(&self, node: &Node) -> Result<Processes> {
-        let processes = Processes::in_cgroups(node, self.list())?;
+        let mut processes = Processes::in_cgroups(node, self.list())?;
+        if let [dir] = &self.dirs[..]
+            && dir.parent() == Some(Path::new(ROOT))
+        {
+            delegate(dir, &mut processes).with_context(|| dir.display().to_string())?;
+        }
         processes.sh("mkdir /run/cgroup\nmount -t tmpfs lab /run/cgroup")?;
         for dir in &self.dirs {
             let hierarchy = dir.parent().unwrap_or(dir);
@@ -80,6 +85,25 @@ impl Drop for Cgroups {
     fn drop(&mut self) {
         self.dirs.iter().for_each(|dir| remove_recursively(dir));
     }
+}
+
+/// Gives the containers below `dir` the controllers of cgroup v2. A cgroup that does this cannot contain processes itself.
+fn delegate(dir: &Path, processes: &mut Processes) -> Result {
+    let leaf = dir.join("init");
+    fs::create_dir_all(&leaf)?;
+    processes.move_to(&leaf)?;
+    for parent in [Path::new(ROOT), dir] {
+        for controller in fs::read_to_string(parent.join("cgroup.controllers"))?.split_whitespace()
+        {
+            // The runtime names a missing controller if it needs one.
+            fs::write(
+                parent.join("cgroup.subtree_control"),
+                format!("+{controller}"),
+            )
+            .ok();
+        }
+    }
+    Ok(())
 }
 
 /// The mounted hierarchies: the unified one of cgroup v2, or all of cgroup v1.

@@ -1,5 +1,6 @@
 //! A PID namespace on a node, so that processes which a runtime leaves running are killed at the end.
 use std::ffi::OsStr;
+use std::path::Path;
 
 use anyhow::Context;
 use nix::sys::signal::{Signal, kill};
@@ -67,6 +68,15 @@ impl Processes {
             first,
             cgroups,
         })
+    }
+
+    /// Moves the init process into this cgroup of version 2, in which all later programs start too.
+    pub(crate) fn move_to(&mut self, cgroup: &Path) -> Result {
+        for pid in [&self.init.pid().to_string(), &self.first] {
+            std::fs::write(cgroup.join("cgroup.procs"), pid)?;
+        }
+        self.cgroups = cgroup.display().to_string();
+        Ok(())
     }
 
     /// The path by which the test can open a file that processes in the namespace see as `inside`.
