@@ -1,7 +1,7 @@
 # Heddle's everyday commands. `make demo` and `make test` require root (or sudo) to create namespaces.
 .DEFAULT_GOAL := build
 .PHONY: build kubectl-plugin portability other-architecture sbom release packages image demo programs test test-all test-part test-docs try fresh test-package test-systemd \
-        test-runtimes test-kernels test-relays test-lacking kubernetes test-k8s conformance policy-conformance soak bench bench-encryption bench-virtio bench-peers \
+        test-runtimes test-kernels test-relays test-lacking kubernetes test-k8s test-k8s-kernel conformance policy-conformance soak bench bench-encryption bench-virtio bench-peers \
         fast-path lint compiler test-deps deps lint-deps machine-deps kernel-deps previous-release oldest-release previous-dist cargo-install install clean
 
 # The directory of the built programs.
@@ -219,6 +219,11 @@ endif
 
 test-k8s: kubernetes ## The Kubernetes suite (CASE=name: one group or case; HEDDLE_K8S_BIN=dir: with these programs of Kubernetes)
 	$(SHIPPED) HEDDLE_K8S_BIN="$(K8S_BIN)" $(CARGO_TEST) --test kubernetes -- $(CASE)
+
+test-k8s-kernel: RUNNER = $(AS_ROOT) $(CURDIR)/tests/kernels/boot.sh
+test-k8s-kernel: kernel-deps kubernetes ## The same in a virtual machine with 8 GB and a kernel of Debian (KERNEL=6.1)
+	@KERNEL="$(KERNEL)" SUITES= tests/kernels/run.sh \
+	$(WITH_TOOLS) $(SHIPPED) $(LONG) HEDDLE_MEMORY=8G HEDDLE_K8S_BIN="$(K8S_BIN)" $(CARGO_TEST) --test kubernetes -- $(CASE)
 
 conformance: kubernetes ## The network tests of Kubernetes, with reports in target/conformance (FOCUS=regex: only those; PROXY=nftables or none)
 	$(SHIPPED) $(LONG) HEDDLE_K8S_BIN="$(K8S_BIN)" HEDDLE_CONFORMANCE="$(or $(FOCUS),1)" $(PROXY:%=HEDDLE_PROXY_MODE=%) \

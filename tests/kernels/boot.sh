@@ -3,7 +3,7 @@
 # files, environment and current directory of this machine. The program can only change the files in $HEDDLE_KERNEL.
 set -eu
 kernel=$HEDDLE_KERNEL
-memory=2G
+memory=${HEDDLE_MEMORY:-2G}
 rm -f "$kernel/status" "$kernel/socket"
 
 # Quotes its arguments for a shell.
