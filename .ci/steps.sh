@@ -53,6 +53,11 @@ test_part() {
     make test-part PART="$1" "${@:2}"
 }
 
+# The same with the programs in dist.
+test_shipped_part() {
+    HEDDLE=$PWD/dist/heddle HEDDLE_CNI=$PWD/dist/heddle-cni test_part "$@"
+}
+
 # Usage: test_kubernetes GROUP [ARGUMENT...]
 test_kubernetes() {
     make_with_kubernetes test-k8s CASE="$1" "${@:2}"

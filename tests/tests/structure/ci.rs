@@ -12,7 +12,7 @@ fn each_part_of_the_slow_tests_has_a_step() {
         .lines()
         .filter_map(|line| line.strip_prefix('[')?.strip_suffix(']'));
     let parts = parts.filter(|part| !WITH_OWN_COMMANDS.contains(part));
-    expect_steps(parts, &["test_part", "--part"]);
+    expect_steps(parts, &["test_part", "test_shipped_part", "--part"]);
     let release = tree::read(".ci/release");
     for part in WITH_OWN_COMMANDS {
         assert!(release.contains(&format!("\nstep_{part}()")), "{part}");
