@@ -123,7 +123,7 @@ pub fn other_tables_cause_no_pass() -> Result {
         "nft add table ip filter; nft add chain ip filter KUBE-SERVICES; nft add rule ip filter KUBE-SERVICES counter\n\
          nft add chain ip filter FORWARD '{ type filter hook forward priority 0; }'\n\
          nft add table ip heddle; nft add table inet heddle2\n\
-         nft add element inet heddle blocked4 '{ 10.32.3.9 }'",
+         nft add element inet heddle blocked4 '{ 10.32.3.9 timeout 1h }'",
     )?;
     sleep(QUIET_TIME);
     ensure!(!member.log().contains("table verified"), "{}", member.log());

@@ -52,7 +52,7 @@ pub const FAULTS: [Fault; 37] = [
         StoppedNode,
         Doctor,
         [
-            "nft add element inet heddle blocked4 '{ 10.32.1.2 }'",
+            "nft add element inet heddle blocked4 '{ 10.32.1.2 timeout 1h }'",
             "nft flush set inet heddle blocked4",
         ],
         [
