@@ -12,10 +12,11 @@ use crate::request::{Bytes, Request, emit};
 use crate::socket::Socket;
 use crate::socket::wire::push;
 
-/// `NFQNL_MSG_PACKET`, `NFQNL_MSG_VERDICT` and `NFQNL_MSG_CONFIG` of `NFNL_SUBSYS_QUEUE`.
+/// `NFQNL_MSG_PACKET`, `NFQNL_MSG_VERDICT`, `NFQNL_MSG_CONFIG` and `NFQNL_MSG_VERDICT_BATCH` of `NFNL_SUBSYS_QUEUE`.
 const PACKET: u16 = 0x0300;
 const VERDICT: u16 = 0x0301;
 const CONFIGURE: u16 = 0x0302;
+const VERDICTS_UP_TO: u16 = 0x0303;
 /// `NFQA_CFG_QUEUE_MAXLEN`.
 const MAX_LENGTH: u16 = 3;
 /// Beyond these limits, packets pass without being held.
@@ -60,7 +61,7 @@ impl Queue {
         queue.socket.execute(&[request])?;
         queue.socket.set_non_blocking()?;
         queue.socket.ignore_overruns()?;
-        queue.send(CONFIGURE, (MAX_LENGTH, &MAX_PACKETS.to_be_bytes()))?;
+        queue.hold()?;
         Ok(queue)
     }
 
@@ -89,21 +90,35 @@ impl Queue {
     /// # Errors
     /// If writing to the socket fails.
     pub fn release(&mut self, id: u32) -> Result<()> {
+        self.accept(VERDICT, id)
+    }
+
+    /// Lets the held packets pass, and all further ones until [`Self::hold`].
+    ///
+    /// # Errors
+    /// If writing to the socket fails.
+    pub fn release_all(&mut self) -> Result<()> {
+        self.send(CONFIGURE, (MAX_LENGTH, &[0; 4]))?;
+        // Ids wrap around, and "up to" covers half of them. So one of these follows the last id, which may be unread.
+        (0..4).try_for_each(|quarter| self.accept(VERDICTS_UP_TO, quarter << 30))
+    }
+
+    /// Holds further packets, as after [`Self::bind`].
+    ///
+    /// # Errors
+    /// If writing to the socket fails.
+    pub fn hold(&mut self) -> Result<()> {
+        self.send(CONFIGURE, (MAX_LENGTH, &MAX_PACKETS.to_be_bytes()))
+    }
+
+    fn accept(&mut self, kind: u16, id: u32) -> Result<()> {
         /// `NFQA_VERDICT_HDR`, `NF_ACCEPT`.
         const HEADER: u16 = 2;
         const ACCEPT: u32 = 1;
         self.send(
-            VERDICT,
+            kind,
             (HEADER, [ACCEPT, id].map(u32::to_be_bytes).as_flattened()),
         )
-    }
-
-    /// Lets all further packets pass.
-    ///
-    /// # Errors
-    /// If writing to the socket fails.
-    pub fn stop_holding(&mut self) -> Result<()> {
-        self.send(CONFIGURE, (MAX_LENGTH, &[0; 4]))
     }
 
     fn send(&mut self, kind: u16, attribute: (u16, &[u8])) -> Result<()> {

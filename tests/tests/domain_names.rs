@@ -18,6 +18,7 @@ pub fn cases() -> Vec<Case> {
         rules::address_stays_open_while_any_rule_allows_it,
         rules::ten_thousand_addresses_displace_no_open_connection,
         outages::dns_and_learned_addresses_do_not_need_the_daemon,
+        outages::repairs_of_tables_lose_no_query,
         outages::twenty_restarts_lose_no_query,
         commands::unusable_rules_allow_nothing_and_get_events,
         commands::flows_wait_for_the_answers_before_them,

@@ -18,12 +18,15 @@ pub mod destinations;
 #[cfg(test)]
 pub mod fake;
 pub(crate) mod grants;
+mod held;
 pub mod log_limit;
 mod monitor;
 mod table;
 
 use netlink::nft::{Handle, Key, Table, Transaction};
 
+pub(crate) use self::held::HeldPackets;
+use self::held::without_held_packets;
 pub use self::monitor::Monitor;
 pub use self::table::KernelTable;
 
@@ -78,14 +81,15 @@ pub fn lacks_feature(error: &netlink::Error) -> bool {
 }
 
 fn delete_with(handle: &mut Handle, table: Table) -> netlink::Result<bool> {
-    // The kernel waits for an RCU grace period when it rejects a transaction.
-    handle.commit_with_retry(table, |handle, transaction| {
-        let exists = handle.has_table(table)?;
-        if exists {
-            transaction.delete_table();
-        }
-        Ok(exists)
-    })
+    // A transaction would make other programs read the ruleset again.
+    if !handle.has_table(table)? {
+        return Ok(false);
+    }
+    let mut transaction = Transaction::new(table);
+    // Another program may have deleted it in the meantime.
+    transaction.add_table();
+    transaction.delete_table();
+    without_held_packets(|| handle.commit(&transaction)).map(|_| true)
 }
 
 /// The transaction that replaces a table.

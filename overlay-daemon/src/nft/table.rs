@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use netlink::nft::{Fingerprint, Handle, Key, Table, Transaction};
 use tracing::debug;
 
-use super::{ManagedTable, delete_with, replacement};
+use super::{ManagedTable, delete_with, replacement, without_held_packets};
 
 /// The writer's side of a table. [`Monitor::manage`](super::Monitor::manage) returns one whose drift is reported.
 #[derive(Debug)]
@@ -68,7 +68,7 @@ impl ManagedTable for KernelTable {
         let transaction = replacement(self.expected.table, fill);
         let mut written = self.expected.lock();
         written.begin_write();
-        self.handle.commit(&transaction)?;
+        without_held_packets(|| self.handle.commit(&transaction))?;
         written
             .fingerprint
             .get_or_insert_default()

@@ -20,7 +20,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use model::config::Config;
-use netlink::nfqueue::Queue;
 use tracing::warn;
 
 use self::learner::Learner;
@@ -28,7 +27,7 @@ use self::observer::Observer;
 use self::table::{AnswerTable, Lease};
 use self::worker::Worker;
 use crate::fast_path::DnsClients;
-use crate::nft::KernelTable;
+use crate::nft::{HeldPackets, KernelTable};
 
 /// Belongs to the policy thread. When it is dropped, the held answers pass.
 pub(super) struct Answers {
@@ -111,7 +110,7 @@ impl Answers {
         }
         if !pods.is_empty() && self.holder.is_none() {
             // Not before the queue is ours: the answers would go to the program that has it.
-            let (queue, lease) = (Queue::bind(self.number)?, Lease::new()?);
+            let (queue, lease) = (HeldPackets::bind(self.number)?, Lease::new()?);
             lease.renew();
             let learner = Arc::clone(&self.learner);
             self.holder = Some(Worker::start("dns-answers", move |end| {

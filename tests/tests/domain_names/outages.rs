@@ -60,6 +60,31 @@ pub fn dns_and_learned_addresses_do_not_need_the_daemon() -> Result {
     wait::until(TIMEOUT, "a new lease", || site.open(&host(6)).map(drop))
 }
 
+/// The kernel drops the held answers when a table is replaced, which the daemon also does at its start.
+pub fn repairs_of_tables_lose_no_query() -> Result {
+    let site = Site::new(1, "")?;
+    site.allow(&["*.git.test"])?;
+    let (dns, node, mut number) = (site.dns()?, site.node().node.space(), 0_u16);
+    let ask = || {
+        number = number.wrapping_add(1);
+        dns.resolve(&host(number)).map(drop)
+    };
+    repeat_during(ask, || {
+        for table in ["heddle", "heddle_policy", "heddle_domains"].repeat(3) {
+            sh(node, &format!("nft add chain inet {table} foreign"))?;
+            wait::until(TIMEOUT, "the repair", || {
+                let chains = sh(node, "nft list chains inet")?;
+                ensure!(!chains.contains("foreign"), "{chains}");
+                Ok(())
+            })?;
+        }
+        Ok(())
+    })?;
+    wait::until(TIMEOUT, "a new lease", || {
+        site.open("www.git.test").map(drop)
+    })
+}
+
 pub fn twenty_restarts_lose_no_query() -> Result {
     let mut site = Site::new(1, "domain_min_seconds = 600")?;
     site.allow(&["*.git.test"])?;

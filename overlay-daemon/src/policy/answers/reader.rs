@@ -7,12 +7,12 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use domains::{Reply, Streams};
-use netlink::nfqueue::Queue;
 use tracing::warn;
 
 use super::learner::Learner;
 use super::table::Lease;
 use super::worker::End;
+use crate::nft::HeldPackets;
 
 /// The mean time between two transactions for one pod. Each one makes the plugins and iptables repeat a write that they are preparing.
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
@@ -33,7 +33,7 @@ struct Client {
 }
 
 /// Releases each answer when its addresses are open.
-pub fn hold(mut queue: Queue, lease: &Lease, learner: &Learner, end: &End) {
+pub fn hold(mut queue: HeldPackets, lease: &Lease, learner: &Learner, end: &End) {
     let (mut clients, mut renewal) = (BTreeMap::<IpAddr, Client>::new(), Instant::now());
     loop {
         let now = Instant::now();
@@ -50,24 +50,16 @@ pub fn hold(mut queue: Queue, lease: &Lease, learner: &Learner, end: &End) {
         if !end.wait(Some(queue.as_fd()), next) {
             break;
         }
-        pause_after_error(round(&mut queue, &mut clients, learner).map(drop));
+        pause_after_error(round(&mut queue, &mut clients, learner));
     }
-    pause_after_error(queue.stop_holding().and_then(|()| {
-        while round(&mut queue, &mut clients, learner)? {
-            clients
-                .values_mut()
-                .for_each(|client| client.used_until = None);
-        }
-        Ok(())
-    }));
 }
 
-/// Gives each pod a turn. Returns whether there was any packet.
+/// Gives each pod a turn.
 fn round(
-    queue: &mut Queue,
+    queue: &mut HeldPackets,
     clients: &mut BTreeMap<IpAddr, Client>,
     learner: &Learner,
-) -> netlink::Result<bool> {
+) -> netlink::Result<()> {
     let mut unread = Vec::new();
     queue.drain(|id, packet| {
         match Reply::parse(packet).map(|reply| clients.entry(reply.pod).or_default()) {
@@ -79,9 +71,8 @@ fn round(
         }
     })?;
     unread.iter().try_for_each(|id| queue.release(*id))?;
-    let (now, mut has_packets) = (Instant::now(), !unread.is_empty());
+    let now = Instant::now();
     for client in clients.values_mut() {
-        has_packets |= client.bytes > 0;
         if client.due_in(now) == Some(Duration::ZERO) {
             client
                 .take_turn(learner, now)
@@ -89,7 +80,7 @@ fn round(
                 .try_for_each(|id| queue.release(id))?;
         }
     }
-    Ok(has_packets)
+    Ok(())
 }
 
 impl Client {

@@ -1,0 +1,71 @@
+//! The netfilter queue of the daemon. When a base chain of any table is deleted, the kernel drops all held packets, so they pass first.
+
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use netlink::nfqueue::Queue;
+use tracing::warn;
+
+/// All writers of tables share it, as they share the kernel's hooks.
+static QUEUE: Mutex<Option<Queue>> = Mutex::new(None);
+
+/// The reader's side of the queue; there is at most one. When it is dropped, all packets pass.
+pub(crate) struct HeldPackets(OwnedFd);
+
+impl HeldPackets {
+    /// See [`Queue::bind`].
+    pub fn bind(number: u16) -> netlink::Result<Self> {
+        let mut shared = lock();
+        let queue = Queue::bind(number)?;
+        let socket = queue.as_fd().try_clone_to_owned();
+        let socket = socket.map_err(|source| netlink::Error::Io {
+            doing: format!("read netfilter queue {number}"),
+            source,
+        })?;
+        *shared = Some(queue);
+        Ok(Self(socket))
+    }
+
+    /// See [`Queue::drain`]. A packet may have passed already.
+    pub fn drain(&mut self, each: impl FnMut(u32, &[u8])) -> netlink::Result<()> {
+        lock().as_mut().map_or(Ok(()), |queue| queue.drain(each))
+    }
+
+    /// See [`Queue::release`].
+    pub fn release(&mut self, id: u32) -> netlink::Result<()> {
+        lock().as_mut().map_or(Ok(()), |queue| queue.release(id))
+    }
+}
+
+impl AsFd for HeldPackets {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
+
+impl Drop for HeldPackets {
+    fn drop(&mut self) {
+        let mut shared = lock();
+        control(&mut shared, Queue::release_all);
+        *shared = None;
+    }
+}
+
+/// Runs a transaction that deletes base chains. No packet is held meanwhile.
+pub(super) fn without_held_packets<T>(commit: impl FnOnce() -> T) -> T {
+    let mut shared = lock();
+    control(&mut shared, Queue::release_all);
+    let result = commit();
+    control(&mut shared, Queue::hold);
+    result
+}
+
+fn control(queue: &mut Option<Queue>, request: fn(&mut Queue) -> netlink::Result<()>) {
+    if let Some(Err(error)) = queue.as_mut().map(request) {
+        warn!(%error, "cannot control the netfilter queue");
+    }
+}
+
+fn lock() -> MutexGuard<'static, Option<Queue>> {
+    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+}
