@@ -19,6 +19,7 @@ pub fn cases() -> Vec<Case> {
         rules::ten_thousand_addresses_displace_no_open_connection,
         outages::dns_and_learned_addresses_do_not_need_the_daemon,
         outages::repairs_of_tables_lose_no_query,
+        outages::exit_with_a_busy_thread_loses_no_query: [Need::Program("strace")],
         outages::twenty_restarts_lose_no_query,
         commands::unusable_rules_allow_nothing_and_get_events,
         commands::flows_wait_for_the_answers_before_them,

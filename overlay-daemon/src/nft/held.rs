@@ -1,4 +1,5 @@
-//! The netfilter queue of the daemon. When a base chain of any table is deleted, the kernel drops all held packets, so they pass first.
+//! The netfilter queue of the daemon. The kernel drops all held packets when a base chain of any table is deleted, and when the process
+//! ends, so they pass before that.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -7,7 +8,15 @@ use netlink::nfqueue::Queue;
 use tracing::warn;
 
 /// All writers of tables share it, as they share the kernel's hooks.
-static QUEUE: Mutex<Option<Queue>> = Mutex::new(None);
+static SHARED: Mutex<Shared> = Mutex::new(Shared {
+    queue: None,
+    is_stopped: false,
+});
+
+struct Shared {
+    queue: Option<Queue>,
+    is_stopped: bool,
+}
 
 /// The reader's side of the queue; there is at most one. When it is dropped, all packets pass.
 pub(crate) struct HeldPackets(OwnedFd);
@@ -22,18 +31,34 @@ impl HeldPackets {
             doing: format!("read netfilter queue {number}"),
             source,
         })?;
-        *shared = Some(queue);
+        shared.queue = Some(queue);
+        if shared.is_stopped {
+            shared.send(Queue::release_all);
+        }
         Ok(Self(socket))
+    }
+
+    /// Lets all packets pass until the process ends, whatever the reader is doing.
+    pub fn stop() {
+        let mut shared = lock();
+        shared.is_stopped = true;
+        shared.send(Queue::release_all);
     }
 
     /// See [`Queue::drain`]. A packet may have passed already.
     pub fn drain(&mut self, each: impl FnMut(u32, &[u8])) -> netlink::Result<()> {
-        lock().as_mut().map_or(Ok(()), |queue| queue.drain(each))
+        lock()
+            .queue
+            .as_mut()
+            .map_or(Ok(()), |queue| queue.drain(each))
     }
 
     /// See [`Queue::release`].
     pub fn release(&mut self, id: u32) -> netlink::Result<()> {
-        lock().as_mut().map_or(Ok(()), |queue| queue.release(id))
+        lock()
+            .queue
+            .as_mut()
+            .map_or(Ok(()), |queue| queue.release(id))
     }
 }
 
@@ -46,26 +71,30 @@ impl AsFd for HeldPackets {
 impl Drop for HeldPackets {
     fn drop(&mut self) {
         let mut shared = lock();
-        control(&mut shared, Queue::release_all);
-        *shared = None;
+        shared.send(Queue::release_all);
+        shared.queue = None;
+    }
+}
+
+impl Shared {
+    fn send(&mut self, request: fn(&mut Queue) -> netlink::Result<()>) {
+        if let Some(Err(error)) = self.queue.as_mut().map(request) {
+            warn!(%error, "cannot control the netfilter queue");
+        }
     }
 }
 
 /// Runs a transaction that deletes base chains. No packet is held meanwhile.
 pub(super) fn without_held_packets<T>(commit: impl FnOnce() -> T) -> T {
     let mut shared = lock();
-    control(&mut shared, Queue::release_all);
+    shared.send(Queue::release_all);
     let result = commit();
-    control(&mut shared, Queue::hold);
+    if !shared.is_stopped {
+        shared.send(Queue::hold);
+    }
     result
 }
 
-fn control(queue: &mut Option<Queue>, request: fn(&mut Queue) -> netlink::Result<()>) {
-    if let Some(Err(error)) = queue.as_mut().map(request) {
-        warn!(%error, "cannot control the netfilter queue");
-    }
-}
-
-fn lock() -> MutexGuard<'static, Option<Queue>> {
-    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock() -> MutexGuard<'static, Shared> {
+    SHARED.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -116,6 +116,8 @@ impl Feature for Policy {
                 .run(receiver, ticks::every(MAINTENANCE_INTERVAL))
                 .await
         })?;
+        // The process does not wait long for that thread.
+        context.at_exit(async { _ = tokio::task::spawn_blocking(nft::HeldPackets::stop).await });
         start_notifier(context, &enforcer, admitted_pods)?;
         context.spawn_endless(topology::run(
             enforcer.clone(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use lab::inspect::sh;
 use lab::wait::TIMEOUT;
-use lab::{Result, repeat_during, wait};
+use lab::{Daemon, Result, repeat_during, wait};
 
 use super::site::{Site, expect, host};
 use crate::network_policy::attempt::Outcome::{Connected, Refused};
@@ -60,7 +60,7 @@ pub fn dns_and_learned_addresses_do_not_need_the_daemon() -> Result {
     wait::until(TIMEOUT, "a new lease", || site.open(&host(6)).map(drop))
 }
 
-/// The kernel drops the held answers when a table is replaced, which the daemon also does at its start.
+/// The kernel drops the held answers when a table is replaced, as after a drift.
 pub fn repairs_of_tables_lose_no_query() -> Result {
     let site = Site::new(1, "")?;
     site.allow(&["*.git.test"])?;
@@ -83,6 +83,34 @@ pub fn repairs_of_tables_lose_no_query() -> Result {
     wait::until(TIMEOUT, "a new lease", || {
         site.open("www.git.test").map(drop)
     })
+}
+
+pub fn exit_with_a_busy_thread_loses_no_query() -> Result {
+    let mut site = Site::new(1, "")?;
+    site.allow(&["*.git.test"])?;
+    let (dns, node) = (site.dns()?, site.node().node.space().clone());
+    let threads = format!("/proc/{}/task/*/comm", site.node().pid()?);
+    let reader = sh(
+        &node,
+        &format!("grep -lx dns-answers {threads} | cut -d/ -f5"),
+    )?;
+    let delay = format!(
+        "strace -p {} -e inject=?poll,?ppoll:delay_exit=5000000",
+        reader.trim()
+    );
+    let _tracer = Daemon::start(&node, &delay.split(' ').collect::<Vec<_>>())?;
+    let mut count = 0;
+    // The third column is the number of held packets. Each round of the reader renews the lease.
+    wait::until(TIMEOUT, "a held answer", || {
+        dns.send("exact.test")?;
+        count += 1;
+        sh(
+            &node,
+            "sleep 0.2; awk '{ exit $3 == 0 }' /proc/net/netfilter/nfnetlink_queue",
+        )
+    })?;
+    site.testbed.members[0].stop(false)?;
+    (0..count).try_for_each(|_| dns.receive().map(drop))
 }
 
 pub fn twenty_restarts_lose_no_query() -> Result {
