@@ -103,11 +103,12 @@ portability: compiler ## The plugin compiles for macOS and Windows
 	 TARGET_CC=true TARGET_AR=true cargo check --locked --target $$target -p kubectl-heddle || exit 1; \
 	 else echo "skipped: compiling for $$target: its standard library cannot be installed"; fi; done
 
+# Cargo locks a target directory while it builds, and tests that run at the same time must not wait for this build.
 other-architecture: # The programs for $(OTHER), in dist/$(OTHER).
 	@rm -rf dist/$(OTHER)
 	@if ! command -v $(OTHER_CC) >/dev/null; then \
 	 echo "skipped: the packages for $(OTHER): $(OTHER_CC) is not installed (apt-get install gcc-$(subst _,-,$(OTHER))-linux-gnu)"; \
-	 else rustup target add $(OTHER_TARGET) && $(MAKE) build kubectl-plugin TARGET=$(OTHER_TARGET) DIST=dist/$(OTHER); fi
+	 else rustup target add $(OTHER_TARGET) && $(MAKE) build kubectl-plugin TARGET=$(OTHER_TARGET) DIST=dist/$(OTHER) CARGO_TARGET_DIR=$(OUTPUT)/$(OTHER); fi
 
 sbom: ## The dependencies of the shipped programs in CycloneDX format, in dist/ (requires cargo-cyclonedx)
 	@rm -f dist/*.cdx.json

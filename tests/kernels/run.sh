@@ -14,11 +14,17 @@ main() {
     status=0
     tested=
     # Commands in the background ignore Ctrl-C.
-    trap 'kill 0' INT
+    trap 'rm -rf "$machines"; kill 0' INT
+    # Runs at the same time share the kernels, but not the sockets and results of their machines.
+    mkdir -p "$kernels"
+    machines=$(mktemp -d "$kernels/run.XXX")
+    trap 'rm -rf "$machines"' EXIT
     for package in $(packages); do
-        directory=$kernels/${package#linux-image-}
-        [ -e "$directory/initramfs" ] || prepare "$package"
-        rm -f "$directory/features" "$directory/passed"
+        unpacked=$kernels/${package#linux-image-}
+        (flock 9; [ -e "$unpacked/initramfs" ] || prepare "$package" "$unpacked") 9<"$kernels"
+        directory=$machines/$(cat "$unpacked/version")
+        mkdir "$directory"
+        ln -s "$unpacked/files" "$unpacked/initramfs" "$unpacked/version" "$directory"
         echo "=== Linux $(cat "$directory/version") ($package)"
         if [ -n "$features" ]; then export HEDDLE_FEATURES="$directory/features"; fi
         # An emulated machine uses one processor, so the kernels run at the same time.
@@ -54,8 +60,9 @@ packages() {
         awk -F'[-.]' '{ newest[$3 "." $4] = $0 } END { for (series in newest) print newest[series] }' | sort -V
 }
 
-# Unpacks a kernel, and makes an initramfs that can mount the files of this machine.
+# Usage: prepare PACKAGE DIRECTORY: unpacks a kernel, and makes an initramfs that can mount the files of this machine.
 prepare() {
+    directory=$2
     rm -rf "$directory"
     mkdir -p "$directory/package" "$directory/root/bin" "$directory/root/modules"
     (cd "$directory/package" && apt-get -qq -o APT::Sandbox::User=root download "$1")
@@ -82,8 +89,8 @@ prepare() {
 document() {
     for directory; do
         sed "s/^/$(cat "$directory/version")\t/" "$directory/features"
-    done | sort -t "$(printf '\t')" -k 2,2 -k 1,1V | awk -F '\t' -f tests/kernels/table.awk - docs/reference/kernels.md >"$kernels/document"
-    cat "$kernels/document" >docs/reference/kernels.md
+    done | sort -t "$(printf '\t')" -k 2,2 -k 1,1V | awk -F '\t' -f tests/kernels/table.awk - docs/reference/kernels.md >"$machines/document"
+    cat "$machines/document" >docs/reference/kernels.md
 }
 
 main "$@"
