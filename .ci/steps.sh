@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # What .ci/run and .ci/release share. A step is a function `step_NAME`, with `_` for each `-` in the name.
-# In $logs, a step leaves its output in NAME.log, the duration of each case in NAME.cases, and a line in `results`.
+# In $logs, a step leaves its output in NAME.log, the duration of each case in NAME.cases, and its result and commit in NAME.result.
 set -u
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 export CARGO_INCREMENTAL=0 # No code changes between the steps, and a build without this information is faster.
@@ -9,14 +9,18 @@ export RELEASES=${RELEASES:-${XDG_CACHE_HOME:-$HOME/.cache}/heddle/releases}
 # Usage: begin DIRECTORY: installs what every step needs. Earlier logs stay, unless their step runs again.
 begin() {
     logs=$PWD/$1
-    mkdir -p "$logs" && : >"$logs/results" && scripts/require.sh make:make xz:xz-utils git:git && make --silent compiler || exit
+    # The results of this run alone: other steps may run at the same time.
+    results=$(mktemp)
+    trap 'rm -f "$results"' EXIT
+    mkdir -p "$logs" && scripts/require.sh make:make xz:xz-utils git:git && make --silent compiler || exit
 }
 
 # Usage: step NAME: runs a step, and prints its output when it has ended. It fails at its first failed command, or if it skips
 # something that .ci/skips.txt does not allow.
 step() {
-    local name=$1 start=$SECONDS log=$logs/$1.log result=passed unlisted TIMEFORMAT='%0U + %0S'
-    rm -f "$logs/$name.cases"
+    local name=$1 start=$SECONDS log=$logs/$1.log result=passed commit unlisted TIMEFORMAT='%0U + %0S'
+    commit=$(git describe --always --dirty)
+    rm -f "$logs/$name".{cases,result}
     # Not in a condition, where bash would ignore `set -e`.
     { time HEDDLE_DURATIONS=$logs/$name.cases until_failure "step_${name//-/_}" >"$log" 2>&1 </dev/null; } 2>"$logs/$name.time"
     # shellcheck disable=SC2181
@@ -26,9 +30,10 @@ step() {
         result=FAILED
         printf 'not in .ci/skips.txt:\n%s\n' "$unlisted" >>"$log"
     fi
-    echo "$name: $result in $((SECONDS - start)) s, from $start to $SECONDS s; processor: $(tail -n 1 "$logs/$name.time") s" >>"$logs/results"
+    echo "$name: $result in $((SECONDS - start)) s, from $start to $SECONDS s; processor: $(tail -n 1 "$logs/$name.time") s" >>"$results"
+    echo "$result in $((SECONDS - start)) s with $commit" >"$logs/$name.result"
     rm "$logs/$name.time"
-    { echo "=== $name" && grep -vE '^ +(Compiling|Checking|Download(ed|ing)|Executable) ' "$log"; } | flock "$logs/results" cat
+    { echo "=== $name" && grep -vE '^ +(Compiling|Checking|Download(ed|ing)|Executable) ' "$log"; } | flock "$results" cat
     [ $result = passed ]
 }
 
@@ -41,11 +46,11 @@ until_failure() (
 finish() {
     local name
     echo "=== after $SECONDS s; the logs and the duration of each case are in $logs"
-    cat "$logs/results"
+    cat "$results"
     while IFS=: read -r name _; do
         grep -E '^([0-9.]+: )?test result: ' "$logs/$name.log"
-    done <"$logs/results"
-    ! grep FAILED "$logs/results"
+    done <"$results"
+    ! grep FAILED "$results"
 }
 
 # Usage: test_part NAME [ARGUMENT...]: one part of tests/slow.txt. The arguments are for make.
