@@ -97,10 +97,11 @@ fn create_cluster(cluster: &mut Cluster) -> Result {
         let output = member.heddle(&words).ok()?;
         println!("{name}# heddle {command}\n{}\n", output.trim_end());
         if index == 0 {
-            command = format!(
-                "join {}",
-                output.split_whitespace().last().context("no token")?
-            );
+            let token = output
+                .split_whitespace()
+                .find(|word| word.starts_with("heddle1_"))
+                .context("`heddle init` has printed no token")?;
+            command = format!("join {token}");
         }
     }
     Ok(())
