@@ -23,6 +23,9 @@ const ABOUT: &str = "a WireGuard device";
 /// Maximum number of changed peers in one request. The attribute that contains them is limited to 64 KiB, and a peer with two address
 /// families has about 200 bytes.
 const PEERS_PER_REQUEST: usize = 100;
+/// A temporary peer that takes addresses away from others. Replacing a peer's list would empty it for a moment, and only recent kernels
+/// can remove single addresses. No real key has the highest bit set (RFC 7748, section 5).
+const DISCARDED: PublicKey = [0xff; 32];
 
 /// A public key.
 pub type PublicKey = [u8; 32];
@@ -89,6 +92,8 @@ pub enum Change {
     SetKeepalive(PublicKey, u16),
     /// Adds allowed addresses to an existing peer, and drops no packet.
     AddAllowedIps(PublicKey, BTreeSet<IpNetwork>),
+    /// Removes allowed addresses from whichever peers have them, and drops no packet with other addresses.
+    RemoveAllowedIps(BTreeSet<IpNetwork>),
     /// Removes a peer.
     RemovePeer(PublicKey),
 }
@@ -149,6 +154,11 @@ impl Handle {
     /// The kernel's error for the first request that failed.
     pub fn change(&mut self, index: u32, changes: &[Change]) -> Result<()> {
         let mut requests = Vec::new();
+        let discard = changes
+            .iter()
+            .any(|change| matches!(change, Change::RemoveAllowedIps(_)))
+            .then_some(Change::RemovePeer(DISCARDED));
+        let changes: Vec<&Change> = changes.iter().chain(&discard).collect();
         for changes in changes.chunks(PEERS_PER_REQUEST) {
             let mut attributes = vec![WireguardAttribute::IfIndex(index)];
             let mut peers = Vec::new();
@@ -175,6 +185,10 @@ impl Handle {
                     Change::AddAllowedIps(key, networks) => {
                         peers.push(update(*key, allowed(networks)))
                     }
+                    Change::RemoveAllowedIps(networks) => peers.push(WireguardPeer(vec![
+                        WireguardPeerAttribute::PublicKey(DISCARDED),
+                        allowed(networks),
+                    ])),
                     Change::RemovePeer(key) => peers.push(WireguardPeer(vec![
                         WireguardPeerAttribute::PublicKey(*key),
                         WireguardPeerAttribute::Flags(WireguardPeerFlags::RemoveMe),

@@ -49,6 +49,8 @@ pub fn cases() -> Vec<Case> {
         faults::held_port_interrupts_nothing,
         faults::pods_cannot_send_to_the_ports,
         changes::encryption_is_enabled_without_loss,
+        changes::tunnel_outlasts_a_withdrawn_key,
+        changes::removed_addresses_interrupt_no_others,
         changes::keys_are_replaced_without_loss,
         changes::only_old_keys_are_replaced_automatically,
         restarts::booting_node_sends_no_clear_packets,

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use curve25519_dalek::MontgomeryPoint;
 use gossip::TunnelKeys;
@@ -19,6 +19,7 @@ use tracing::info;
 
 use crate::overlay::stale::StaleObjects;
 use crate::overlay::wireguard::first_handshakes::FirstHandshakes;
+use crate::overlay::wireguard::removals::Removals;
 use crate::overlay::wireguard::state::{Endpoint, RELAYED, TunnelPeer, TunnelState, key_of};
 use crate::system::port_holder::port_holder;
 
@@ -103,6 +104,8 @@ pub struct Tunnels {
     handle: wireguard::Handle,
     observed: [Option<ObservedTunnel>; 4],
     first_handshakes: [FirstHandshakes; 4],
+    removals: [Removals; 4],
+    removal_delay: Duration,
     /// Why each device does not use its port, if so.
     port_conflicts: [Option<String>; 4],
 }
@@ -115,15 +118,17 @@ struct ObservedTunnel {
 }
 
 impl Tunnels {
-    /// Opens the socket for WireGuard.
+    /// Opens the socket for WireGuard. Stale peers stay for `removal_delay`.
     ///
     /// # Errors
     /// If the kernel does not support WireGuard.
-    pub fn new() -> netlink::Result<Self> {
+    pub fn new(removal_delay: Duration) -> netlink::Result<Self> {
         Ok(Self {
             handle: wireguard::Handle::new()?,
             observed: Default::default(),
             first_handshakes: Default::default(),
+            removals: Default::default(),
+            removal_delay,
             port_conflicts: Default::default(),
         })
     }
@@ -165,6 +170,11 @@ impl Tunnels {
     /// Why devices do not use their configured ports.
     pub fn port_conflicts(&self) -> impl Iterator<Item = &String> {
         self.port_conflicts.iter().flatten()
+    }
+
+    /// When the next stale peer has to be removed.
+    pub fn next_removal(&self) -> Option<Instant> {
+        self.removals.iter().filter_map(Removals::deadline).min()
     }
 
     /// See [`TunnelState::established`], as of the last [`Self::refresh`]. The handshakes of a device whose key changes do not count.
@@ -220,6 +230,7 @@ impl Tunnels {
             let index = observed.link.index;
             let requests = link_changes(&observed, number, desired);
             let mut changes = changes(&observed.device, number, desired);
+            self.removals[number].postpone(&mut changes, Instant::now(), self.removal_delay);
             let handshakes = &mut self.first_handshakes[number];
             if changes.is_empty() {
                 changes = handshakes.repetitions(&observed.device, Instant::now());
@@ -369,10 +380,12 @@ fn changes(observed: &Device, number: usize, desired: &DesiredTunnels) -> Vec<Ch
         let stale = observed.peers.keys().filter(|key| !wanted.contains(*key));
         changes.extend(stale.map(|key| Change::RemovePeer(*key)));
     }
+    // An address may move to another peer, so its removal comes first.
+    changes.sort_by_key(|change| !matches!(change, Change::RemoveAllowedIps(_)));
     changes
 }
 
-/// A peer that carries packets loses none, unless it loses an address.
+/// A peer that carries packets loses none with the addresses that it keeps.
 fn peer_changes(key: PublicKey, found: Option<&Peer>, wanted: Peer) -> Vec<Change> {
     let Peer {
         endpoint,
@@ -380,10 +393,8 @@ fn peer_changes(key: PublicKey, found: Option<&Peer>, wanted: Peer) -> Vec<Chang
         keepalive,
         ..
     } = wanted;
-    let is_kept = |found: &&Peer| {
-        found.allowed_ips == allowed_ips
-            || found.last_handshake.is_some() && found.allowed_ips.is_subset(&allowed_ips)
-    };
+    let is_kept =
+        |found: &&Peer| found.allowed_ips == allowed_ips || found.last_handshake.is_some();
     let Some(found) = found.filter(is_kept) else {
         return vec![Change::SetPeer {
             key,
@@ -392,12 +403,40 @@ fn peer_changes(key: PublicKey, found: Option<&Peer>, wanted: Peer) -> Vec<Chang
             allowed_ips,
         }];
     };
+    let removed = &found.allowed_ips - &allowed_ips;
+    let added = &allowed_ips - &found.allowed_ips;
     let changes = [
         endpoint
             .filter(|_| endpoint != found.endpoint)
             .map(|endpoint| Change::SetEndpoint(key, endpoint)),
         (keepalive != found.keepalive).then_some(Change::SetKeepalive(key, keepalive)),
-        (allowed_ips != found.allowed_ips).then_some(Change::AddAllowedIps(key, allowed_ips)),
+        (!removed.is_empty()).then_some(Change::RemoveAllowedIps(removed)),
+        (!added.is_empty()).then_some(Change::AddAllowedIps(key, added)),
     ];
     changes.into_iter().flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_differences_of_a_connected_peer_are_written() {
+        let [kept, old, new] =
+            ["10.0.0.0/24", "fd00::1/128", "fd00::2/128"].map(|text| text.parse().unwrap());
+        let [found, wanted] = [old, new].map(|transit| Peer {
+            allowed_ips: [kept, transit].into(),
+            last_handshake: Some(Duration::from_secs(1)),
+            ..Peer::default()
+        });
+        let changes = peer_changes([1; 32], Some(&found), wanted);
+        let [
+            Change::RemoveAllowedIps(removed),
+            Change::AddAllowedIps(_, added),
+        ] = &changes[..]
+        else {
+            panic!("{changes:?}");
+        };
+        assert_eq!([removed, added], [&[old].into(), &[new].into()]);
+    }
 }

@@ -21,6 +21,8 @@ const MIN_HANDSHAKE_DELAY: Duration = Duration::from_millis(50);
 const MAX_HANDSHAKE_DELAY: Duration = Duration::from_secs(30);
 /// After encryption was disabled, peers use the devices until they have learned of it.
 const REMOVAL_DELAY: Duration = Duration::from_secs(20);
+/// How long a stale peer stays with `"preferred"`. Below [`REMOVAL_DELAY`], so that its session does not outlive its device.
+const PEER_REMOVAL_DELAY: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(in crate::overlay) struct Encryptor {
@@ -62,7 +64,11 @@ impl Encryptor {
     ) -> netlink::Result<Self> {
         let is_off = config.encryption == Encryption::Off;
         Ok(Self {
-            tunnels: (!is_off).then(Tunnels::new).transpose()?,
+            tunnels: match config.encryption {
+                Encryption::Off => None,
+                Encryption::Preferred => Some(Tunnels::new(PEER_REMOVAL_DELAY)?),
+                Encryption::Required => Some(Tunnels::new(Duration::ZERO)?),
+            },
             barriers: (config.encryption == Encryption::Required)
                 .then(|| monitor.manage(ENCRYPTION_TABLE, on_drift))
                 .transpose()?,
@@ -151,16 +157,21 @@ impl Encryptor {
         }
     }
 
-    /// The time until the next check for handshakes; `None` if none is missing.
-    pub fn handshake_delay(&self) -> Option<Duration> {
-        self.lacks_handshakes.then_some(self.handshake_delay)
+    /// The time until the next check of the devices; `None` without missing handshakes and stale peers.
+    pub fn check_delay(&self) -> Option<Duration> {
+        let removal = self.tunnels.as_ref().and_then(Tunnels::next_removal);
+        removal
+            .map(|due| MIN_HANDSHAKE_DELAY + due.saturating_duration_since(Instant::now()))
+            .into_iter()
+            .chain(self.lacks_handshakes.then_some(self.handshake_delay))
+            .min()
     }
 
     /// The same after a check, with exponential back-off.
-    pub fn next_handshake_delay(&mut self) -> Option<Duration> {
+    pub fn next_check_delay(&mut self) -> Option<Duration> {
         if self.lacks_handshakes {
             self.handshake_delay = MAX_HANDSHAKE_DELAY.min(self.handshake_delay * 2);
         }
-        self.handshake_delay()
+        self.check_delay()
     }
 }

@@ -6,6 +6,7 @@ pub(super) mod encryption;
 pub mod fail_closed;
 mod first_handshakes;
 pub mod keys;
+mod removals;
 pub mod state;
 
 use axum::http::StatusCode;

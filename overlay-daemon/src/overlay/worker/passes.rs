@@ -132,8 +132,8 @@ impl Host for KernelHost {
             return PassOutcome::Incomplete;
         }
         self.reporter.finish_pass(input, start);
-        let delay = self.encryptor.handshake_delay();
-        delay.map_or(PassOutcome::InSync, PassOutcome::AwaitsHandshakes)
+        let delay = self.encryptor.check_delay();
+        delay.map_or(PassOutcome::InSync, PassOutcome::AwaitsTunnels)
     }
 
     fn resync(&mut self, input: &ReconcilerInput, resync: Resync) -> PassOutcome {
@@ -164,8 +164,8 @@ impl Host for KernelHost {
         if problems > 0 {
             return PassOutcome::Incomplete;
         }
-        let delay = self.encryptor.next_handshake_delay();
-        delay.map_or(PassOutcome::InSync, PassOutcome::AwaitsHandshakes)
+        let delay = self.encryptor.next_check_delay();
+        delay.map_or(PassOutcome::InSync, PassOutcome::AwaitsTunnels)
     }
 
     fn repair_forward_rules(&mut self) {

@@ -51,15 +51,15 @@ pub(super) enum ResyncReason {
     Input,
     KernelEvent,
     Interval,
-    Handshakes,
+    Tunnels,
     Retry,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PassOutcome {
     InSync,
-    /// In sync, but handshakes of WireGuard are missing. They cause no event, so a resync follows after this delay.
-    AwaitsHandshakes(Duration),
+    /// In sync, but handshakes of WireGuard are missing or its stale peers remain. Neither causes an event, so a resync follows after this delay.
+    AwaitsTunnels(Duration),
     Incomplete,
     /// A new input has arrived.
     Preempted,
@@ -110,8 +110,8 @@ impl Schedule {
         self.earliest_apply = start + self.pass_gap;
         match outcome {
             PassOutcome::InSync => {}
-            PassOutcome::AwaitsHandshakes(delay) => {
-                self.advance_resync(start + delay, ResyncReason::Handshakes);
+            PassOutcome::AwaitsTunnels(delay) => {
+                self.advance_resync(start + delay, ResyncReason::Tunnels);
             }
             PassOutcome::Incomplete | PassOutcome::Preempted => {
                 (self.resync_at, self.resync.reason) = (start, ResyncReason::Input);
@@ -130,7 +130,7 @@ impl Schedule {
         let (delay, reason) = match outcome {
             PassOutcome::Preempted => return,
             PassOutcome::InSync => (RESYNC_INTERVAL, ResyncReason::Interval),
-            PassOutcome::AwaitsHandshakes(delay) => (delay, ResyncReason::Handshakes),
+            PassOutcome::AwaitsTunnels(delay) => (delay, ResyncReason::Tunnels),
             PassOutcome::Incomplete => (RETRY_DELAY, ResyncReason::Retry),
         };
         let gap = (time.end - time.start).clamp(self.pass_gap, MAX_RESYNC_GAP);
@@ -151,7 +151,7 @@ impl fmt::Display for ResyncReason {
             Self::Input => "the cached kernel state does not suffice for the input",
             Self::KernelEvent => "kernel event",
             Self::Interval => "interval",
-            Self::Handshakes => "handshakes are missing",
+            Self::Tunnels => "WireGuard lacks handshakes or has stale peers",
             Self::Retry => "the last resync was incomplete",
         })
     }

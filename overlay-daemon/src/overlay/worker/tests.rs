@@ -342,8 +342,8 @@ fn rejected_patch_is_followed_by_a_replacement_in_the_same_pass() {
 #[test]
 fn missing_handshakes_are_checked_after_their_delay() {
     let mut host = FakeHost::new(&FakeTable::new(TABLE), [(0, Stimulus::Peers(1))]);
-    host.success = PassOutcome::AwaitsHandshakes(ms(400));
-    let check = |time| (ms(time), Pass::Resync(ResyncReason::Handshakes));
+    host.success = PassOutcome::AwaitsTunnels(ms(400));
+    let check = |time| (ms(time), Pass::Resync(ResyncReason::Tunnels));
     assert_eq!(host.run(ms(1000)), [FIRST, check(400), check(800)]);
 }
 
