@@ -16,6 +16,8 @@ use crate::row::{Findings, Row};
 use crate::times::{MEDIAN, Times};
 
 const SIZES: [usize; 3] = [0, 10, 10_000];
+/// The turns of the [`SIZES`]. A query finds the caches as the previous one has left them, so each size follows both others equally often.
+const ORDERS: [[usize; 3]; 2] = [[0, 1, 2], [0, 2, 1]];
 const QUERIES: usize = 1500;
 const ROUNDS: usize = 15;
 /// Before each query, so that no pod reaches its rate of new addresses.
@@ -45,8 +47,10 @@ pub fn run() -> Result<Findings> {
         .map(Contender::new)
         .collect::<Result<_>>()?;
     // One kind after the other, or a query would share the processors with the end of the previous one's transaction.
-    for kind in (0..3).flat_map(|kind| [kind; QUERIES]) {
-        for one in &mut all {
+    let kinds = (0..3).flat_map(|kind| [kind; QUERIES]);
+    for (kind, order) in kinds.zip(ORDERS.into_iter().cycle()) {
+        for index in order {
+            let one = &mut all[index];
             let ((space, resolver), times) = (&one.clients[kind], &mut one.times[kind]);
             let client = Client::new(space, *resolver)?;
             sleep(PAUSE);
