@@ -1,9 +1,9 @@
 //! The `domainNames` of an egress rule.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::names::StableHash;
 use crate::problem::Reason;
@@ -12,15 +12,17 @@ use crate::problem::Reason;
 const MAX_NAME: usize = 253;
 const MAX_LABEL: usize = 63;
 
-/// Names and wildcards.
+/// Names and wildcards. A pod's answer waits for a search in each of its rules, and a tree would cost a cache miss for each comparison.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Domains {
     /// An even number that stands for the list in the kernel.
     #[serde(skip)]
     number: u64,
-    names: BTreeSet<String>,
+    #[serde(serialize_with = "sorted")]
+    names: HashSet<String>,
     /// The wildcards without their `*.`.
-    below: BTreeSet<String>,
+    #[serde(serialize_with = "sorted")]
+    below: HashSet<String>,
 }
 
 impl Domains {
@@ -30,7 +32,7 @@ impl Domains {
     /// If a pattern is not one that the API allows.
     pub fn new<'a>(patterns: impl IntoIterator<Item = &'a str>) -> Result<Self, Reason> {
         let (mut names, mut below, mut hash) =
-            (BTreeSet::new(), BTreeSet::new(), StableHash::new("d"));
+            (HashSet::new(), HashSet::new(), StableHash::new("d"));
         for pattern in patterns {
             let (list, name) = pattern
                 .strip_prefix("*.")
@@ -66,6 +68,10 @@ impl Domains {
     }
 }
 
+fn sorted<S: Serializer>(names: &HashSet<String>, serializer: S) -> Result<S::Ok, S::Error> {
+    BTreeSet::from_iter(names).serialize(serializer)
+}
+
 /// The text in lower case and without a final dot, if a rule can have it as a name.
 pub fn domain_name(text: &str) -> Option<String> {
     let name = text.strip_suffix('.').unwrap_or(text);
@@ -73,7 +79,7 @@ pub fn domain_name(text: &str) -> Option<String> {
         (1..=MAX_LABEL).contains(&label.len())
             // The standard's pattern has the range `A-z` for the first character, which includes `_`.
             && !label.starts_with('-')
- && !label.ends_with(['-', '_'])
+            && !label.ends_with(['-', '_'])
             && label
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
@@ -84,7 +90,18 @@ pub fn domain_name(text: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn json_has_the_names_in_order() -> Result<(), Reason> {
+        let names = Vec::from_iter(('a'..='z').map(|letter| format!("{letter}.test")));
+        let wildcards = Vec::from_iter(names.iter().map(|name| format!("*.{name}")));
+        let domains = Domains::new(names.iter().chain(&wildcards).rev().map(String::as_str))?;
+        assert_eq!(json!(domains), json!({"names": names, "below": names}));
+        Ok(())
+    }
 
     #[test]
     fn a_wildcard_stands_for_whole_labels() -> Result<(), Reason> {
