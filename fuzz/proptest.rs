@@ -8,8 +8,10 @@ use proptest::prelude::*;
 
 /// The initial inputs of a target.
 pub fn corpus(target: &str) -> Vec<Vec<u8>> {
-    let fuzz = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus");
-    let files = fs::read_dir(fuzz.join(target)).unwrap();
+    let parents = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    let mut candidates = parents.map(|parent| parent.join("fuzz/corpus"));
+    let corpora = candidates.find(|directory| directory.is_dir()).unwrap();
+    let files = fs::read_dir(corpora.join(target)).unwrap();
     let files = files.map(|file| fs::read(file.unwrap().path()).unwrap());
     files.collect()
 }

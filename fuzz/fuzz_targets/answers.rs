@@ -1,4 +1,4 @@
 //! DNS answers to a pod.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| domains::fuzzing::answer(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| domain_rules::fuzzing::answer(bytes));

@@ -10,9 +10,9 @@ use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use itertools::Itertools;
-use model::config::Config;
-use model::socket::services::ServiceNames;
-use model::status::Status;
+use node_api::config::Config;
+use node_api::socket::services::ServiceNames;
+use node_api::status::Status;
 use serde::Serialize;
 
 use self::echo::EchoServer;

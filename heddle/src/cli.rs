@@ -40,10 +40,10 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
-use frontend::options::{self, PolicyCommand};
-use frontend::output::{Failure, Format, Result, block_on, print_verbatim};
+use cli_common::options::{self, PolicyCommand};
+use cli_common::output::{Failure, Format, Result, block_on, print_verbatim};
 use heddle::trace::Packet;
-use model::config::Config;
+use node_api::config::Config;
 use serde::Serialize;
 
 /// The node daemon of the Heddle overlay network, and commands to operate it.

@@ -4,10 +4,10 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use frontend::http::{self, Connection};
+use cli_common::http::{self, Connection};
 use hyper::body::Bytes;
 use hyper::{Method, StatusCode};
-use model::config::SOCKET;
+use node_api::config::SOCKET;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::time::timeout;

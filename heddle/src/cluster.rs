@@ -7,9 +7,9 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use model::channel::summary::{MAX_LENGTH, Summary, query};
-use model::same_family;
-use model::status::{PeerState, Status};
+use node_api::channel::summary::{MAX_LENGTH, Summary, query};
+use node_api::same_family;
+use node_api::status::{PeerState, Status};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use serde::Serialize;

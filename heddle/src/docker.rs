@@ -29,9 +29,9 @@ use std::time::Duration;
 
 use cni::runtime::{Conflist, Runtime};
 use itertools::Itertools;
-use model::config::Config;
 use netlink::netns::Netns;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use node_api::config::Config;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 

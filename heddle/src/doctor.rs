@@ -29,10 +29,10 @@ mod services;
 mod source_validation;
 mod sysctls;
 
-use model::Severity;
-use model::config::Config;
-use model::status::Status;
 use netlink::sysctl::Tree;
+use node_api::Severity;
+use node_api::config::Config;
+use node_api::status::Status;
 use serde::Serialize;
 
 use self::context::Context;

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use cni::runtime::Conflist;
-use model::config::Config;
 use netlink::Handle;
+use node_api::config::Config;
 use serde::Serialize;
 
 use crate::inventory::{self, Inventory};

@@ -8,10 +8,10 @@ use std::time::{Duration, SystemTime};
 
 use cni::{Attachment, identity};
 use ipam::Lease;
-use model::config::Config;
-use model::host::leases::{directory, leases};
-use model::names::is_pod_port;
 use netlink::{Handle, Link};
+use node_api::config::Config;
+use node_api::host::leases::{directory, leases};
+use node_api::names::is_pod_port;
 
 /// ADD writes the lease of a pod before it creates the link. A younger lease without a link counts as used.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(60);

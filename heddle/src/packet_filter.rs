@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
-use model::config::Config;
-use model::names::{DEVICE, TABLE};
-use model::status::Status;
 use netlink::Handle;
 use netlink::nft::{self, Family, IpFamily};
 use netlink::ruleset::{self, FilterHook, FirstPacket, LegacyTable, Refusal, RefusingChain, TCP};
+use node_api::config::Config;
+use node_api::names::{DEVICE, TABLE};
+use node_api::status::Status;
 
 /// The number of peers whose routes are looked up to find the interfaces that lead to pods.
 const MAX_SAMPLED_PEERS: usize = 16;

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use cni::identity::host_link_name;
-use model::config::Config;
 use netlink::Handle;
+use node_api::config::Config;
 use serde::Serialize;
 
 use crate::inventory::{Error, Inventory};

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
+use base::Protocol;
 use cni::runtime::RuntimeConf;
-use inet::Protocol;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

@@ -10,10 +10,10 @@ use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use cni::files;
-use model::config::{Config, REDACTED};
-use model::escape;
-use model::socket::events::Event;
-use model::status::{ListedService, Status};
+use node_api::config::{Config, REDACTED};
+use node_api::escape;
+use node_api::socket::events::Event;
+use node_api::status::{ListedService, Status};
 use overlay_daemon::inspect::keys_in_force;
 use serde::Serialize;
 use tar::{Builder, Header};

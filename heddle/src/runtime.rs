@@ -3,7 +3,7 @@
 use std::env;
 
 use cni::runtime::{CACHE_DIR, Runtime, RuntimeConf};
-use model::host::pod_name::PodName;
+use node_api::host::pod_name::PodName;
 
 /// The plugin directories if `CNI_PATH` is not set.
 const PLUGIN_DIRS: &str = "/opt/cni/bin:/usr/lib/cni:/usr/libexec/cni";

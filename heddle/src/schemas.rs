@@ -4,8 +4,8 @@
 use std::fs;
 use std::path::Path;
 
-use model::socket::{electors, events, names, networks};
-use model::status;
+use node_api::socket::{electors, events, names, networks};
+use node_api::status;
 use schemars::{JsonSchema, schema_for};
 
 use crate::{check, cluster, doctor, gc, pods, trace};

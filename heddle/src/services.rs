@@ -3,11 +3,11 @@
 use std::net::IpAddr;
 
 use hyper::{Method, StatusCode};
-use model::config::Config;
-use model::names::SERVICES_TABLE;
-use model::socket::services::{Selection, ServiceNames};
-use model::status::{ListedService, ServicePage};
 use netlink::nft;
+use node_api::config::Config;
+use node_api::names::SERVICES_TABLE;
+use node_api::socket::services::{Selection, ServiceNames};
+use node_api::status::{ListedService, ServicePage};
 
 use crate::client;
 

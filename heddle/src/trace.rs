@@ -22,10 +22,10 @@ mod underlay;
 
 use std::net::{IpAddr, SocketAddr};
 
-use model::config::Config;
-use model::socket::services::ServiceNames;
-use model::status::Status;
 use netlink::{Handle, Link};
+use node_api::config::Config;
+use node_api::socket::services::ServiceNames;
+use node_api::status::Status;
 
 pub use self::live::live;
 use self::lookup::{NODE, Pod};

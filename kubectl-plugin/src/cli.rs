@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use frontend::output::{Failure, Result, block_on, is_reader_gone, print, print_error};
+use cli_common::output::{Failure, Result, block_on, is_reader_gone, print, print_error};
 
 use self::arguments::{Call, OfPlugin, PROGRAM};
 use self::runner::{Job, Runner};

@@ -12,7 +12,7 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
-use problem::Problem;
+use base::Problem;
 use serde::Serialize;
 use serde_json::Value;
 use services::Settings;

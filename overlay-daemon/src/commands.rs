@@ -1,7 +1,7 @@
 //! What commands do with the code of a feature, outside a running daemon.
 
-use model::Problem;
-use model::config::{Config, MembershipKind};
+use node_api::Problem;
+use node_api::config::{Config, MembershipKind};
 
 pub use crate::daemon::cleanup::{CleanupError, check_cleanup, cleanup};
 pub use crate::dns::keep_sockets;

@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use model::Problem;
-use model::config::Config;
 use netlink::Handle;
+use node_api::Problem;
+use node_api::config::Config;
 
 pub use crate::membership::gossip::keys_in_force;
 pub use crate::overlay::firewall::accepted_peers;

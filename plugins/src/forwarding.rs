@@ -11,7 +11,7 @@ use netlink::sysctl;
 use crate::error::{ipv6_sysctl, kernel};
 use crate::lock;
 
-/// One sysctl in each line, which was 0 before. `installer/src/node.rs` reads it.
+/// One sysctl in each line, which was 0 before. `commands/installer/src/node.rs` reads it.
 const RECORD: &str = "/run/heddle-cni/forwarding";
 
 /// Enables forwarding for the address families of `addresses`.

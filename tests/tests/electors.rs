@@ -1,4 +1,4 @@
-//! `heddle electors` and `heddle gossip-key` in a running cluster. The protocol under faults is tested in `gossip/tests/simulation`.
+//! `heddle electors` and `heddle gossip-key` in a running cluster. The protocol under faults is tested in `logic/gossip/tests/simulation`.
 use std::{env, fs, thread};
 
 use anyhow::{Context, ensure};

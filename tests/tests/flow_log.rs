@@ -10,8 +10,8 @@ use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, NEEDS, Placed};
 use lab::wait::TIMEOUT;
 use lab::{Case, Need, Result, Space, cases, wait};
-use model::config::Config;
 use netlink::nflog::Listener;
+use node_api::config::Config;
 use serde_json::json;
 
 use crate::network_policy::attempt::Outcome;

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use model::channel::Kind;
-use model::channel::probe::{self, payload};
+use node_api::channel::Kind;
+use node_api::channel::probe::{self, payload};
 
 /// Longer than the second after which ARP and neighbour discovery repeat a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_100);

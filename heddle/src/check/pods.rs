@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use cni::Attachment;
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
-use model::config::Config;
 use netlink::netns::Netns;
+use node_api::config::Config;
 
 use crate::runtime;
 

@@ -3,10 +3,10 @@
 use std::fmt::Write;
 use std::process::ExitCode;
 
-use frontend::output::{Format, Result, exit_code, table, wrapped};
+use cli_common::output::{Format, Result, exit_code, table, wrapped};
 use itertools::Itertools;
-use model::config::Config;
-use model::status::BgpSession;
+use node_api::config::Config;
+use node_api::status::BgpSession;
 
 use super::status::request;
 

@@ -3,10 +3,10 @@
 use std::fmt::Write;
 use std::net::SocketAddr;
 
-use frontend::output::{Failure, Format, Result, exit_code, wrapped};
+use cli_common::output::{Failure, Format, Result, exit_code, wrapped};
 use heddle::check::{self, Connection};
 use heddle::client;
-use model::config::Config;
+use node_api::config::Config;
 
 pub async fn run(config: &Config, targets: &[SocketAddr], format: Format) -> Result {
     let status = client::get(&config.run_dir, "/status").await;

@@ -2,10 +2,10 @@
 
 use std::fmt::Write;
 
-use frontend::output::{Format, Result, exit_code, table, wrapped};
+use cli_common::output::{Format, Result, exit_code, table, wrapped};
 use heddle::cluster::{Connectivity, Node, check as evaluate, nodes};
 use itertools::Itertools;
-use model::config::Config;
+use node_api::config::Config;
 
 use super::status::request;
 

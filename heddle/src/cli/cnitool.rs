@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use clap::Args;
-use frontend::output::{Failure, Result};
+use cli_common::output::{Failure, Result};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

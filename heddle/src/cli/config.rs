@@ -6,8 +6,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::ExitCode;
 
-use frontend::output::{Failure, Result, print, print_error};
-use model::config::{Config, new_configuration};
+use cli_common::output::{Failure, Result, print, print_error};
+use node_api::config::{Config, new_configuration};
 use overlay_daemon::commands::check_membership_files;
 
 pub fn check(config: &Config) -> Result {

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 
 use clap::Args;
-use frontend::output::{Failure, Result};
-use model::config::Config;
+use cli_common::output::{Failure, Result};
+use node_api::config::Config;
 
 use super::daemon::start_log;
 

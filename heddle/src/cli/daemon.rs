@@ -6,9 +6,9 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
-use frontend::output::{EscapedLog, Failure, Result};
-use model::config::{Config, LogFormat};
-use model::host::access;
+use cli_common::output::{EscapedLog, Failure, Result};
+use node_api::config::{Config, LogFormat};
+use node_api::host::access;
 use overlay_daemon::Exit;
 use tracing_subscriber::EnvFilter;
 

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use frontend::output::{Failure, Result, print};
+use cli_common::output::{Failure, Result, print};
 use heddle::docker;
 
 use super::Settings;

@@ -2,11 +2,11 @@
 
 use std::fmt::Write;
 
-use frontend::output::{Format, Result, exit_code, label, print, wrapped};
+use cli_common::output::{Format, Result, exit_code, label, print, wrapped};
 use heddle::client;
 use heddle::doctor::{self, Finding};
-use model::Severity;
-use model::config::Config;
+use node_api::Severity;
+use node_api::config::Config;
 
 pub async fn run(config: &Config, fix: bool, format: Format) -> Result {
     let status = client::get(&config.run_dir, "/status").await;

@@ -5,12 +5,14 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
-use frontend::output::{Failure, Format, Result, print, print_error, table, wrapped};
+use cli_common::output::{Failure, Format, Result, print, print_error, table, wrapped};
 use heddle::client;
 use hyper::Method;
 use itertools::Itertools;
-use model::config::{Config, MembershipKind};
-use model::socket::electors::{ChangeState, ElectorsStatus, RotationProgress, Verb, count_changes};
+use node_api::config::{Config, MembershipKind};
+use node_api::socket::electors::{
+    ChangeState, ElectorsStatus, RotationProgress, Verb, count_changes,
+};
 use overlay_daemon::inspect::keys_in_force;
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;

@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
-use frontend::output::{Failure, Result, print};
+use cli_common::output::{Failure, Result, print};
 use heddle::client;
 use hyper::{Method, StatusCode};
-use model::config::{Config, Encryption};
+use node_api::config::{Config, Encryption};
 use overlay_daemon::commands;
 
 pub async fn rotate_key(config: &Config) -> Result {

@@ -4,10 +4,10 @@ use std::fmt::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use frontend::output::{Failure, Format, Result, is_reader_gone, label, wrapped};
+use cli_common::output::{Failure, Format, Result, is_reader_gone, label, wrapped};
 use heddle::client;
-use model::config::Config;
-use model::socket::events::Event;
+use node_api::config::Config;
+use node_api::socket::events::Event;
 use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

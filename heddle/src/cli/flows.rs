@@ -7,13 +7,15 @@ use std::hash::Hash;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use cli_common::options::Flows;
+use cli_common::output::{
+    Failure, Format, Result, exit_code, is_reader_gone, print_error, wrapped,
+};
 use flows::{Coverage, End, Filter, Flow, Listing, Pod};
-use frontend::options::Flows;
-use frontend::output::{Failure, Format, Result, exit_code, is_reader_gone, print_error, wrapped};
 use heddle::client;
 use itertools::Itertools;
 use jiff::SignedDuration;
-use model::config::Config;
+use node_api::config::Config;
 use tokio::time::sleep;
 
 pub use self::table::table_of;

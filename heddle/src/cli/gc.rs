@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
-use frontend::output::{Format, Result, wrapped};
+use cli_common::output::{Format, Result, wrapped};
 use heddle::gc::{self, Leftover};
-use model::config::Config;
+use node_api::config::Config;
 
 pub fn run(config: &Config, dry_run: bool, format: Format) -> Result {
     let leftovers = gc::gc(config, dry_run)?;

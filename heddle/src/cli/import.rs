@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
-use frontend::output::{Failure, Format, Result, table};
+use cli_common::output::{Failure, Format, Result, table};
 use itertools::Itertools;
-use model::config::{Config, MembershipKind};
+use node_api::config::{Config, MembershipKind};
 use overlay_daemon::commands::{Imported, import_flannel};
 
 pub async fn flannel_etcd(config: &Config, flannel_prefix: &str, format: Format) -> Result {

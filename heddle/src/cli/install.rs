@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
+use cli_common::output::{Result, print};
 use daemon_files::daemon_files;
-use frontend::output::{Result, print};
 use heddle::docker;
 use installer::{Notice, Options};
-use model::escape;
+use node_api::escape;
 
 use super::Settings;
 use super::removal;

@@ -4,13 +4,13 @@ use std::net::IpAddr;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use frontend::output::{Failure, Format, Result, print, table};
+use cli_common::output::{Failure, Format, Result, print, table};
 use heddle::client;
 use hyper::Method;
 use hyper::body::Bytes;
 use itertools::Itertools;
-use model::config::Config;
-use model::socket::names::{ListedName, NameOrigin, NameState, PATH, Selection};
+use node_api::config::Config;
+use node_api::socket::names::{ListedName, NameOrigin, NameState, PATH, Selection};
 
 use super::Settings;
 

@@ -2,12 +2,12 @@
 
 use std::process::ExitCode;
 
-use frontend::output::{Format, Result, table};
+use cli_common::output::{Format, Result, table};
 use heddle::client;
 use hyper::Method;
 use itertools::Itertools;
-use model::config::Config;
-use model::socket::networks::{ListedNetwork, PATH};
+use node_api::config::Config;
+use node_api::socket::networks::{ListedNetwork, PATH};
 
 use super::names::request;
 

@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
-use frontend::output::{Format, Result, table};
+use cli_common::output::{Format, Result, table};
 use heddle::pods::{Pod, pods};
 use itertools::Itertools;
-use model::config::Config;
+use node_api::config::Config;
 
 /// Container ids are shortened to this length, which `heddle trace` accepts.
 const ID_LENGTH: usize = 12;

@@ -9,11 +9,11 @@ use std::fmt::Write;
 use std::net::IpAddr;
 use std::process::ExitCode;
 
-use frontend::output::{Failure, Format, Result, wrapped};
+use cli_common::output::{Failure, Format, Result, wrapped};
 use heddle::client;
 use itertools::Itertools;
-use model::config::Config;
-use model::socket::policy::Description;
+use node_api::config::Config;
+use node_api::socket::policy::Description;
 use policy::{ChainName, RuleSet, Verdict};
 
 pub use self::connection::trace;

@@ -11,9 +11,9 @@ use std::thread;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use frontend::output::{Failure, Result};
-use model::config::SOCKET;
+use cli_common::output::{Failure, Result};
 use nix::sched::{CloneFlags, setns};
+use node_api::config::SOCKET;
 
 use super::{Cli, Settings};
 

@@ -2,11 +2,11 @@
 
 use std::process::ExitCode;
 
-use frontend::output::{Failure, Result, print};
+use cli_common::output::{Failure, Result, print};
 use heddle::client;
 use hyper::{Method, StatusCode};
-use model::config::{Config, MembershipKind};
-use model::status::Status;
+use node_api::config::{Config, MembershipKind};
+use node_api::status::Status;
 
 pub async fn forget(config: &Config, node: &str, force: bool) -> Result {
     let status = client::get(&config.run_dir, "/status").await;
@@ -84,7 +84,7 @@ pub async fn clean_node(config: &Config, force: bool) -> Result<Vec<String>> {
 
 #[cfg(test)]
 mod tests {
-    use model::status::Peer;
+    use node_api::status::Peer;
 
     use super::*;
 

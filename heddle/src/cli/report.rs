@@ -4,10 +4,10 @@ use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
-use frontend::output::{Result, print};
+use cli_common::output::{Result, print};
 use heddle::report::{Responses, report};
 use heddle::{client, cluster, services};
-use model::config::Config;
+use node_api::config::Config;
 
 /// `has_all_nodes` adds the state of the other nodes.
 pub async fn run(config: &Config, directory: &Path, has_all_nodes: bool) -> Result {

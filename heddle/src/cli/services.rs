@@ -3,12 +3,12 @@
 use std::fmt::Write;
 use std::process::ExitCode;
 
-use frontend::output::{Failure, Format, Result, table, wrapped};
+use cli_common::output::{Failure, Format, Result, table, wrapped};
 use heddle::services;
 use itertools::Itertools;
-use model::config::Config;
-use model::escape;
-use model::status::{
+use node_api::config::Config;
+use node_api::escape;
+use node_api::status::{
     EndpointState, ExternalAddress, ListedEndpoint, ListedFrontend, ListedPort, ListedService,
 };
 

@@ -8,10 +8,10 @@ mod service;
 mod token;
 
 use clap::Subcommand;
-use frontend::output::{Failure, Result};
+use cli_common::output::{Failure, Result};
 use heddle::client;
 use hyper::{Method, StatusCode};
-use model::config::Config;
+use node_api::config::Config;
 use serde::de::DeserializeOwned;
 
 use super::Settings;

@@ -9,14 +9,14 @@ use heddle::cluster::{Node, check as check_cluster};
 use heddle::doctor::Finding;
 use heddle::gc::Leftover;
 use heddle::pods::Pod;
-use model::Severity;
-use model::channel::summary::Summary;
-use model::config::BgpPeer;
-use model::socket::events::{Event, EventDetails, EventKind};
-use model::status::BgpSession;
-use model::status::Received;
-use model::status::{About, Warning};
-use model::status::{ListedService, Peer, PeerPath, PeerState, Status};
+use node_api::Severity;
+use node_api::channel::summary::Summary;
+use node_api::config::BgpPeer;
+use node_api::socket::events::{Event, EventDetails, EventKind};
+use node_api::status::BgpSession;
+use node_api::status::Received;
+use node_api::status::{About, Warning};
+use node_api::status::{ListedService, Peer, PeerPath, PeerState, Status};
 use serde_json::json;
 
 use super::{bgp, check, cluster, doctor, events, gc, pods, services, status};
@@ -268,7 +268,7 @@ fn pods_of_a_node() {
         host_ip: None,
         host_port: 8080,
         container_port: 80,
-        protocol: inet::Protocol::Tcp,
+        protocol: base::Protocol::Tcp,
     });
     expect_documented("pods", &pods::text(&pods, TERMINAL_WIDTH));
 }

@@ -5,11 +5,11 @@ use std::fmt::{Display, Write};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use frontend::output::{Failure, Format, Result, exit_code, is_reader_gone, table, wrapped};
+use cli_common::output::{Failure, Format, Result, exit_code, is_reader_gone, table, wrapped};
 use heddle::client;
 use itertools::Itertools;
-use model::config::{Config, Encryption};
-use model::status::{Peer, PeerState, Status};
+use node_api::config::{Config, Encryption};
+use node_api::status::{Peer, PeerState, Status};
 use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -2,10 +2,10 @@
 
 use std::fmt::Write;
 
-use frontend::output::{Format, Result, exit_code, print_error, wrapped};
+use cli_common::output::{Format, Result, exit_code, print_error, wrapped};
 use heddle::trace::{self, Counters, Hop, Packet, Trace};
 use heddle::{client, services};
-use model::config::Config;
+use node_api::config::Config;
 
 pub async fn run(
     config: &Config,

@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
-use frontend::output::{Format, Result};
+use cli_common::output::{Format, Result};
 use heddle::client;
-use model::config::Config;
-use model::status::Status;
+use node_api::config::Config;
+use node_api::status::Status;
 use serde::Serialize;
 
 #[derive(Serialize)]

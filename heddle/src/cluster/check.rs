@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use inet::IpFamily;
+use base::IpFamily;
 use ipnetwork::IpNetwork;
-use model::channel::summary::{Losses, Summary};
-use model::status::Status;
+use node_api::channel::summary::{Losses, Summary};
+use node_api::status::Status;
 use serde::Serialize;
 
 use super::Node;

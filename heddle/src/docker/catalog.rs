@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use cni::files::{self, Durability, Limit};
 use cni::networks::Networks;
-use model::config::Config;
-use model::state_files::DOCKER_NETWORKS;
+use node_api::config::Config;
+use node_api::state_files::DOCKER_NETWORKS;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tracing::warn;

@@ -23,10 +23,10 @@ use cni::runtime::{Conflist, Runtime, RuntimeConf};
 use cni::{Attachment, identity};
 use ipam::NameStore;
 use ipnetwork::IpNetwork;
-use model::config::{Config, SOCKET};
-use model::host::leases;
 use netlink::netns::Netns;
 use netlink::{Handle, Mac, link};
+use node_api::config::{Config, SOCKET};
+use node_api::host::leases;
 use tracing::{debug, info, warn};
 
 use super::container::Container;

@@ -5,7 +5,7 @@
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use inet::Protocol;
+use base::Protocol;
 use nix::libc::IPPROTO_SCTP;
 use socket2::{Domain, Socket, Type};
 

@@ -19,10 +19,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::Path;
 
 use cni::files::{self, Durability};
-use model::host::resolver_files::{ChosenServers, DNS_PORT};
 use netlink::nft::{
     Chain, DNS_MARK, DNS_REPEAT_MARK, Expr, Family, Handle, Hook, Op, Table, Transaction,
 };
+use node_api::host::resolver_files::{ChosenServers, DNS_PORT};
 use overlay_daemon::nft::delete_table;
 
 use super::container::Container;

@@ -8,13 +8,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::IpFamily;
 use cni::{Code, files};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use inet::IpFamily;
 use ipnetwork::IpNetwork;
 use serde_json::{Value, json};
 use tokio::net::UnixListener;

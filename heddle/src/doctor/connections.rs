@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use model::host::leases;
+use node_api::host::leases;
 use overlay_daemon::inspect;
 
 use super::context::Context;

@@ -6,10 +6,10 @@ use std::net::IpAddr;
 use cni::networks::DEFAULT;
 use cni::runtime::Conflist;
 use itertools::Itertools;
-use model::config::Config;
-use model::socket::networks::ListedNetwork;
 use netlink::Handle;
 use netlink::netns::Netns;
+use node_api::config::Config;
+use node_api::socket::networks::ListedNetwork;
 use serde::de::DeserializeOwned;
 
 use super::context::wait_for;

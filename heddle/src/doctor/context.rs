@@ -3,10 +3,10 @@
 use std::time::Duration;
 use std::{io, thread};
 
-use model::config::Config;
-use model::status::Status;
 use netlink::sysctl::Tree;
 use netlink::{Handle, nft};
+use node_api::config::Config;
+use node_api::status::Status;
 use overlay_daemon::inspect;
 
 use crate::{client, services};

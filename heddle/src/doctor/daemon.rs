@@ -1,7 +1,7 @@
 //! What the daemon reports: its own problems, and those of the membership source and of the fast path.
 
-use model::config::MembershipKind;
-use model::status::{About, Warning};
+use node_api::config::MembershipKind;
+use node_api::status::{About, Warning};
 
 use super::context::Context;
 use super::problem::Problem;

@@ -1,10 +1,10 @@
 //! Packets that the kernel or a guard dropped recently, and a connection tracking table that is almost full.
 
 use itertools::Itertools;
-use model::Guard;
-use model::config::Config;
-use model::names::DEVICE;
-use model::status::drops::{CHECKSUM, CONNTRACK, REVERSE_PATH, VXLAN};
+use node_api::Guard;
+use node_api::config::Config;
+use node_api::names::DEVICE;
+use node_api::status::drops::{CHECKSUM, CONNTRACK, REVERSE_PATH, VXLAN};
 
 use super::context::Context;
 use super::problem::Problem;

@@ -1,9 +1,9 @@
 //! Encryption: unencrypted packets are dropped if it is required, and the peers to which packets are not encrypted.
 
 use itertools::Itertools;
-use model::config::{Encryption, MembershipKind};
-use model::names::{ENCRYPTION_TABLE, PROTOCOL};
-use model::status::PeerPath;
+use node_api::config::{Encryption, MembershipKind};
+use node_api::names::{ENCRYPTION_TABLE, PROTOCOL};
+use node_api::status::PeerPath;
 use overlay_daemon::inspect;
 use overlay_daemon::inspect::key_age_days;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use model::config::Config;
 use netlink::ruleset::{FilterHook, FirstPacket, RefusingChain, UDP};
+use node_api::config::Config;
 
 use super::context::Context;
 use super::problem::Problem;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use inet::IpFamily;
-use model::config::Announce;
-use model::ports::{HEARTBEAT, heartbeat_group};
+use base::IpFamily;
 use netlink::ruleset::{FilterHook, FirstPacket, LegacyTable, Refusal, UDP};
+use node_api::config::Announce;
+use node_api::ports::{HEARTBEAT, heartbeat_group};
 
 use super::context::Context;
 use super::problem::Problem;

@@ -1,8 +1,8 @@
 //! Addresses, routes and bridge ports of the node that other programs may have changed.
 
-use model::config::IngressPolicy;
-use model::names::{PROTOCOL, is_pod_port};
 use netlink::{Link, RouteFilter};
+use node_api::config::IngressPolicy;
+use node_api::names::{PROTOCOL, is_pod_port};
 
 use super::context::Context;
 use super::problem::Problem;

@@ -1,8 +1,8 @@
 //! The kernel features that the daemon and its conflist use with this configuration.
 
-use model::Severity;
-use model::config::{Config, Encryption, FastPath};
 use netlink::features::{self, Feature};
+use node_api::Severity;
+use node_api::config::{Config, Encryption, FastPath};
 
 use super::context::Context;
 use super::problem::Problem;

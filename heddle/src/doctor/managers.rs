@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use cni::files;
-use model::names::{DEVICE, DEVICES};
+use node_api::names::{DEVICE, DEVICES};
 
 use super::context::Context;
 use super::problem::Problem;

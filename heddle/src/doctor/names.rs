@@ -5,13 +5,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 use std::{fs, thread};
 
+use base::IpFamily;
 use cni::networks::DEFAULT;
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
-use inet::IpFamily;
-use model::host::resolver_files::{DNS_PORT, parse_servers};
-use model::socket::names::{ListedName, NameState, PATH};
-use model::socket::networks::{self, ListedNetwork};
+use node_api::host::resolver_files::{DNS_PORT, parse_servers};
+use node_api::socket::names::{ListedName, NameState, PATH};
+use node_api::socket::networks::{self, ListedNetwork};
 
 use super::containers::{Client, clients, fetch};
 use super::context::Context;

@@ -2,9 +2,9 @@
 
 use cni::networks::DEFAULT;
 use itertools::Itertools;
-use model::config::Config;
-use model::socket::networks::{ListedNetwork, PATH};
 use netlink::Handle;
+use node_api::config::Config;
+use node_api::socket::networks::{ListedNetwork, PATH};
 
 use super::containers::{Client, clients, fetch};
 use super::context::Context;

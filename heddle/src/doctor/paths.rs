@@ -7,9 +7,9 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use model::channel::Kind;
-use model::channel::probe::payload;
-use model::status::{Peer, PeerState, Relay, RelayCause, Status};
+use node_api::channel::Kind;
+use node_api::channel::probe::payload;
+use node_api::status::{Peer, PeerState, Relay, RelayCause, Status};
 
 use super::context::Context;
 use super::problem::Problem;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use model::Severity;
+use node_api::Severity;
 
 /// Something that is wrong on this node. It is printed as `SUBJECT: CAUSE`, with the remedy on the next line.
 #[derive(Clone, Debug, PartialEq, Eq)]

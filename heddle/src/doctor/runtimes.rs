@@ -1,7 +1,7 @@
 //! Docker and podman: their versions, and whether they have the network.
 
 use installer::Podman;
-use model::config::{Config, MembershipKind};
+use node_api::config::{Config, MembershipKind};
 
 use super::context::{Context, wait_for};
 use super::problem::Problem;

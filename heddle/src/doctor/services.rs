@@ -1,9 +1,9 @@
 //! The rules without which pods of this node cannot reach a Service: Heddle's with `services`, otherwise kube-proxy's.
 
 use ipnetwork::IpNetwork;
-use model::config::MembershipKind;
-use model::names::SERVICES_TABLE;
 use netlink::nft::Family;
+use node_api::config::MembershipKind;
+use node_api::names::SERVICES_TABLE;
 use overlay_daemon::inspect::InstalledTable;
 
 use super::context::Context;

@@ -2,11 +2,11 @@
 //!
 //! Rules of the kernel are looked up in its current ruleset. The daemon itself validates claims, so they are enforced while it runs.
 
-use model::Guard;
-use model::config::{Config, MembershipKind};
-use model::host::source_check;
-use model::names::TABLE;
 use netlink::nft::{Family, Table};
+use node_api::Guard;
+use node_api::config::{Config, MembershipKind};
+use node_api::host::source_check;
+use node_api::names::TABLE;
 
 use super::context::Context;
 use super::problem::Problem;

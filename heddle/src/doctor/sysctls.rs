@@ -3,9 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnetwork::IpNetwork;
-use model::host::forwarding::{disabled_by, global_key};
-use model::names::{DEVICES, TUNNELS};
 use netlink::nft::{Family, Table};
+use node_api::host::forwarding::{disabled_by, global_key};
+use node_api::names::{DEVICES, TUNNELS};
 
 use super::context::Context;
 use super::problem::Problem;

@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
-use model::names::TABLE;
-use model::{Guard, node_addresses};
 use netlink::nft;
 use netlink::ruleset::UDP;
+use node_api::names::TABLE;
+use node_api::{Guard, node_addresses};
 use overlay_daemon::inspect;
 
 use super::result::Hop;

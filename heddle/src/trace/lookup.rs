@@ -6,10 +6,10 @@ use std::path::Path;
 use cni::Attachment;
 use cni::runtime::RuntimeConf;
 use itertools::Itertools;
-use model::host::leases::leases;
-use model::host::pod_name::PodName;
 use netlink::Handle;
 use netlink::netns::Netns;
+use node_api::host::leases::leases;
+use node_api::host::pod_name::PodName;
 
 use crate::namespaces;
 use crate::runtime;

@@ -1,12 +1,12 @@
 //! The rules of networks, which the daemon evaluates.
 
-use model::config::Config;
-use model::gateway;
-use model::host::resolver_files::DNS_PORT;
-use model::names::NETWORKS_TABLE;
-use model::socket::networks::REFUSAL_PATH;
-use model::status::Status;
 use netlink::nft;
+use node_api::config::Config;
+use node_api::gateway;
+use node_api::host::resolver_files::DNS_PORT;
+use node_api::names::NETWORKS_TABLE;
+use node_api::socket::networks::REFUSAL_PATH;
+use node_api::status::Status;
 use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
 
 use super::result::{Hop, Packet, Trace};

@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
-use model::host::forwarding::{disabled_by, global_key};
-use model::names::PROTOCOL;
 use netlink::ruleset::FirstPacket;
 use netlink::{Route, RouteFilter, nft};
+use node_api::host::forwarding::{disabled_by, global_key};
+use node_api::names::PROTOCOL;
 
 use super::reject_route;
 use super::result::Hop;

@@ -5,10 +5,10 @@ mod query;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use model::channel::path_query::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
-use model::host::forwarding::global_key;
-use model::names::is_overlay_device;
-use model::status::{Peer, PeerState};
+use node_api::channel::path_query::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
+use node_api::host::forwarding::global_key;
+use node_api::names::is_overlay_device;
+use node_api::status::{Peer, PeerState};
 
 use self::query::{AddressPair, QueryResult};
 use super::result::Hop;

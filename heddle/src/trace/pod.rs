@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use model::host::leases::leases;
 use netlink::{Handle, Link, link};
+use node_api::host::leases::leases;
 
 use super::lookup::Pod;
 use super::reject_route;

@@ -3,9 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 
 use flows::{Answer, Question, Reason};
-use model::config::Config;
-use model::names::POLICY_TABLE;
 use netlink::nft;
+use node_api::config::Config;
+use node_api::names::POLICY_TABLE;
 use serde_json::json;
 
 use super::result::{Hop, Packet, Trace};

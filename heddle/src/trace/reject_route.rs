@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use model::names::{OWN_CIDR_METRIC, PROTOCOL};
 use netlink::{Handle, RejectRoute, RejectType};
+use node_api::names::{OWN_CIDR_METRIC, PROTOCOL};
 
 use super::result::Hop;
 

@@ -2,9 +2,9 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-pub use inet::Protocol;
-use model::names::is_overlay_device;
+pub use base::Protocol;
 use netlink::{Link, link};
+use node_api::names::is_overlay_device;
 use serde::Serialize;
 
 /// The port and protocol of the traced packet.

@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
 
-use model::socket::services::ServiceNames;
 use netlink::nft::{self, Family, IpFamily, Table};
 use netlink::ruleset::{LegacyTable, nat_rules};
+use node_api::socket::services::ServiceNames;
 use overlay_daemon::inspect::Origin;
 
 use self::chains::Chains;

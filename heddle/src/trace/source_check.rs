@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use model::host::source_check;
 use netlink::{Link, nft};
+use node_api::host::source_check;
 
 use super::result::Hop;
 use super::tracer::{Step, Tracer};

@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 use std::ops::ControlFlow;
 
-use model::config::Config;
-use model::socket::services::ServiceNames;
-use model::status::Status;
 use netlink::{Handle, Link};
+use node_api::config::Config;
+use node_api::socket::services::ServiceNames;
+use node_api::status::Status;
 
 use super::result::{Hop, Packet, Problem, Service};
 

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
 use ipnetwork::IpNetwork;
-use model::tunnel_keys::encode_key;
 use netlink::wireguard;
+use node_api::tunnel_keys::encode_key;
 
 use super::result::Hop;
 use super::tracer::{REPAIRED_BY_DAEMON, Step, Tracer};

@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use model::names::{DEVICES, PROTOCOL, TUNNELS};
-use model::status::Peer;
 use netlink::Link;
+use node_api::names::{DEVICES, PROTOCOL, TUNNELS};
+use node_api::status::Peer;
 
 use super::reject_route;
 use super::result::Hop;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, Subcommand};
-use frontend::options;
-use frontend::output::Format;
+use cli_common::options;
+use cli_common::output::Format;
 use k8s_access::Login;
 
 use crate::cli::takeover::CheckTakeover;

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use frontend::manifests::{self, read_each};
-use frontend::output::Result;
+use cli_common::manifests::{self, read_each};
+use cli_common::output::Result;
 use itertools::Itertools;
 
 use super::arguments::Call;

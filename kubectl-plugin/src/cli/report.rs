@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
-use frontend::output::{Failure, Result, print};
+use cli_common::output::{Failure, Result, print};
 use jiff::Timestamp;
 
 use super::failure;

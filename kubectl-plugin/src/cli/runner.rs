@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use frontend::output::{
+use base::escape;
+use cli_common::output::{
     Failure, Format, Result, is_reader_gone, print, print_error, terminal_columns,
 };
 use futures_util::{StreamExt, stream};
-use problem::escape;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, DuplexStream, duplex};
 use tokio::sync::watch;

@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
+use base::Severity;
 use clap::Args;
-use frontend::output::{Failure, Format, Result, exit_code, label, wrapped};
+use cli_common::output::{Failure, Format, Result, exit_code, label, wrapped};
 use k8s_access::Login;
-use problem::Severity;
 use services::Settings;
 
 use crate::cluster::Api;

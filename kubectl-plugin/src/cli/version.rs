@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use frontend::output::{Failure, Format, Result, print_error, wrapped};
+use cli_common::output::{Failure, Format, Result, print_error, wrapped};
 use futures_util::{StreamExt, stream};
 use itertools::Itertools;
 use serde::Serialize;

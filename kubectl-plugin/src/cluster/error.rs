@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use problem::error_chain;
+use base::error_chain;
 
 /// An error of `kubectl heddle` itself, as opposed to the failure of a remote command.
 #[derive(Debug, thiserror::Error)]

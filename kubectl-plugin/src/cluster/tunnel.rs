@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use frontend::http::{self, Connection};
+use base::error_chain;
+use cli_common::http::{self, Connection};
 use hyper::body::Bytes;
 use hyper::{Method, Response};
-use problem::error_chain;
 use tokio::io::{duplex, sink, split};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::timeout;

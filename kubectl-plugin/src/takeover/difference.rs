@@ -1,6 +1,6 @@
 //! A line of the result.
 
-use problem::Severity;
+use base::Severity;
 use serde::Serialize;
 
 /// One change of behaviour.

@@ -1,6 +1,6 @@
 //! The settings of kube-proxy.
 
-use problem::Problem;
+use base::Problem;
 use serde_json::{Value, json};
 
 use crate::cluster::Api;

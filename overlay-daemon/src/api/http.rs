@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use async_util::http_connections;
 use axum::extract::{Request, State};
 use axum::http::{Method, StatusCode, header};
 use axum::middleware::{Next, from_fn};
@@ -19,10 +20,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use itertools::Itertools;
-use model::Problem;
-use model::config::{Config, PAGE_SOCKET, SOCKET};
-use model::status::Status;
-use tasks::http_connections;
+use node_api::Problem;
+use node_api::config::{Config, PAGE_SOCKET, SOCKET};
+use node_api::status::Status;
 use tokio::net::{TcpListener, UnixListener};
 
 use self::host_header::for_this_host;
@@ -55,7 +55,7 @@ async fn serve_status_port(address: Option<SocketAddr>, state: &DaemonState) -> 
         return pending().await;
     };
     let port = Binding::new(
-        model::ports::HTTP,
+        node_api::ports::HTTP,
         address.port(),
         "there is no status page",
     );

@@ -6,14 +6,14 @@ use std::num::NonZeroU32;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
+use base::IpFamily;
 use bgp::{BfdSession, BfdState, bfd};
-use inet::IpFamily;
-use model::config::BgpPeer;
-use model::names::bfd_discriminator;
 use nix::libc::{c_int, in6_pktinfo};
 use nix::sys::socket::{
     ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, setsockopt, sockopt,
 };
+use node_api::config::BgpPeer;
+use node_api::names::bfd_discriminator;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use tokio::io::Interest;
@@ -30,7 +30,7 @@ use crate::system::sockets;
 
 /// A random number that the kernel chooses when it starts.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-const PORT: u16 = model::ports::BFD.fixed_number();
+const PORT: u16 = node_api::ports::BFD.fixed_number();
 /// The source port has to be at least this one, and differs for each session.
 const MIN_SOURCE_PORT: u16 = 49_152;
 const MAX_BIND_ATTEMPTS: u32 = 16;
@@ -72,7 +72,7 @@ impl Detector {
         let port = Binding {
             family: Some(self.family),
             ..Binding::new(
-                model::ports::BFD,
+                node_api::ports::BFD,
                 PORT,
                 "a lost connection to a BGP peer is detected after the hold time only",
             )

@@ -1,8 +1,8 @@
 //! Events of the sessions.
 
 use itertools::Itertools;
-use model::Severity;
-use model::status::{BgpSession, Status};
+use node_api::Severity;
+use node_api::status::{BgpSession, Status};
 
 use crate::core::events::{EventDetails, EventKind};
 

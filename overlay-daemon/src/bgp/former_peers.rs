@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use bgp::{Notification, Session};
-use model::config::Config;
+use node_api::config::Config;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};

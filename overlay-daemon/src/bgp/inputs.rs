@@ -3,7 +3,7 @@
 use std::future::pending;
 
 use ipnetwork::IpNetwork;
-use model::config::{Bgp, Config};
+use node_api::config::{Bgp, Config};
 use tokio::sync::watch;
 
 use super::announced::Announced;

@@ -4,8 +4,8 @@ use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 
-use inet::IpFamily;
-use model::config::BgpPeer;
+use base::IpFamily;
+use node_api::config::BgpPeer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tracing::debug;
@@ -48,7 +48,7 @@ impl Listener {
         let port = Binding {
             family: Some(self.family),
             ..Binding::new(
-                model::ports::BGP,
+                node_api::ports::BGP,
                 socket::PORT,
                 "the node connects to the peers with \"passive\" itself",
             )

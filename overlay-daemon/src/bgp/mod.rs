@@ -23,9 +23,9 @@ mod state;
 
 use std::sync::Arc;
 
-use model::config::Config;
-use model::status::About;
-use model::status::Status;
+use node_api::config::Config;
+use node_api::status::About;
+use node_api::status::Status;
 
 use self::announced::Announced;
 use self::inputs::Inputs;

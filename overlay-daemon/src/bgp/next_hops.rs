@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use base::IpFamily;
 use bgp::Routes;
-use inet::IpFamily;
 use ipnetwork::IpNetwork;
 use netlink::Address;
 

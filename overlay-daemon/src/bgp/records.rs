@@ -2,15 +2,15 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use model::config::{BgpPeer, Config, Secret};
-use model::state_files::StateFile;
+use node_api::config::{BgpPeer, Config, Secret};
+use node_api::state_files::StateFile;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::core::State;
 use crate::core::cache::Cache;
 
-const FILE: StateFile = model::state_files::BGP;
+const FILE: StateFile = node_api::state_files::BGP;
 const CONSEQUENCE: &str =
     "a BGP peer that is removed from the configuration keeps the routes for \"restart_seconds\"";
 

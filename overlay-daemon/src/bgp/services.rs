@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::IpAddr;
 
-use model::Problem;
-use model::config::{Bgp, Config};
+use node_api::Problem;
+use node_api::config::{Bgp, Config};
 use serde::{Deserialize, Serialize};
 use services::Served;
 use tokio::sync::watch;
@@ -44,7 +44,7 @@ pub(super) async fn run(
 ) -> Infallible {
     let cache = Cache::new(
         state,
-        model::state_files::BGP_SERVICES.path(&config.state_dir),
+        node_api::state_files::BGP_SERVICES.path(&config.state_dir),
         "after a restart, the addresses of Services are announced only when the API server is reachable",
     );
     match kube::client(state, config).await {

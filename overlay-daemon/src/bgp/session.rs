@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bgp::{BfdState, Failure, Notification, Session, Settings, State};
-use model::config::BgpPeer;
 use netlink::Address;
+use node_api::config::BgpPeer;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
@@ -38,7 +38,7 @@ pub(super) struct SessionTask {
     /// Connections that the peer has opened.
     pub incoming: mpsc::Receiver<TcpStream>,
     /// Whether peers can connect to this node, by IPv4 and IPv6.
-    pub listening: watch::Receiver<Vec<inet::IpFamily>>,
+    pub listening: watch::Receiver<Vec<base::IpFamily>>,
     /// The path to the peer; `None` without BFD.
     pub path: watch::Receiver<Option<BfdState>>,
     /// This node's end of the last connection, without the port.

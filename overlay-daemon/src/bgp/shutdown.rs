@@ -4,7 +4,7 @@ use std::env;
 use std::fs;
 use std::path::PathBuf;
 
-use model::config::Config;
+use node_api::config::Config;
 
 use crate::core::State;
 use crate::membership::Membership;

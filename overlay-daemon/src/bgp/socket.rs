@@ -5,17 +5,17 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use inet::IpFamily;
-use model::config::BgpPeer;
+use base::IpFamily;
 use nix::libc;
 use nix::net::if_::if_nametoindex;
 use nix::sys::socket::sockopt::{self, SetStruct};
 use nix::sys::socket::{SetSockOpt, setsockopt};
+use node_api::config::BgpPeer;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 /// The port of BGP.
-pub(super) const PORT: u16 = model::ports::BGP.fixed_number();
+pub(super) const PORT: u16 = node_api::ports::BGP.fixed_number();
 /// The delay after a connection could not be accepted.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

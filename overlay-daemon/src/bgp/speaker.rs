@@ -6,11 +6,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::IpFamily;
 use bgp::Session;
-use inet::IpFamily;
-use model::config::{Bgp, Config};
-use model::names::router_id_of;
-use model::status::BgpSession;
+use node_api::config::{Bgp, Config};
+use node_api::names::router_id_of;
+use node_api::status::BgpSession;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;

@@ -2,13 +2,13 @@
 
 use std::io::ErrorKind;
 
+use base::IpFamily;
 use bgp::{BfdState, Failure, Session, State};
-use inet::IpFamily;
 use ipnetwork::IpNetwork;
 use jiff::Timestamp;
-use model::config::BgpPeer;
-use model::status::{BgpSession, Warning};
-use model::{Problem, Severity};
+use node_api::config::BgpPeer;
+use node_api::status::{BgpSession, Warning};
+use node_api::{Problem, Severity};
 
 use super::ABOUT;
 

@@ -1,10 +1,10 @@
 //! Removes the conflist, and what the plugins have left for its network.
 
-use model::Problem;
-use model::config::Config;
-use model::host::leases;
-use model::names::{BRIDGE_ALIAS, is_pod_port};
 use netlink::{Handle, link};
+use node_api::Problem;
+use node_api::config::Config;
+use node_api::host::leases;
+use node_api::names::{BRIDGE_ALIAS, is_pod_port};
 
 use super::conflist::Conflist;
 use crate::core::Cleanup;

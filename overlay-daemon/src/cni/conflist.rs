@@ -8,10 +8,10 @@ use cni::files::{self, Durability};
 use cni::identity;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use model::config::{Config, FastPath, IngressPolicy, MembershipKind, SOCKET, SourceExemption};
-use model::names::is_pod_port;
-use model::{Problem, gateway, same_family};
 use netlink::{Handle, features, link};
+use node_api::config::{Config, FastPath, IngressPolicy, MembershipKind, SOCKET, SourceExemption};
+use node_api::names::is_pod_port;
+use node_api::{Problem, gateway, same_family};
 use serde_json::{Value, json};
 use tracing::warn;
 

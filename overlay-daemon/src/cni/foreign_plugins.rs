@@ -1,6 +1,6 @@
 //! Entries that other programs append to the conflist, such as the plugins of Istio and Linkerd.
 
-use model::config::MANAGED_PLUGINS;
+use node_api::config::MANAGED_PLUGINS;
 use serde_json::Value;
 
 /// A key of the conflist that repeats the entries from `chained_plugins`, so that a later daemon can tell them from foreign ones.

@@ -12,12 +12,12 @@ use std::net::IpAddr;
 
 use axum::routing::get;
 use axum::{Json, Router, extract};
-use model::Problem;
-use model::config::Config;
-use model::host::leases::leases;
-use model::host::source_check;
-use model::status::Status;
 use netlink::nft::Table;
+use node_api::Problem;
+use node_api::config::Config;
+use node_api::host::leases::leases;
+use node_api::host::source_check;
+use node_api::status::Status;
 
 use self::plugin_calls::CallDurations;
 use self::status_file::StatusFile;

@@ -8,13 +8,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::Duration;
 
+use async_util::ticks;
 use cni::files;
-use model::config::Config;
 use nix::fcntl::OFlag;
+use node_api::config::Config;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
-use tasks::ticks;
 use tracing::warn;
 
 const READ_INTERVAL: Duration = Duration::from_secs(5);

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use cni::files::{self, Durability};
-use model::Problem;
-use model::config::Config;
+use node_api::Problem;
+use node_api::config::Config;
 use serde_json::json;
 
 use crate::core::conditions::{Condition, Impact};

@@ -3,10 +3,10 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use async_util::ticks;
 use ipnetwork::IpNetwork;
-use model::config::{Config, FastPath};
-use model::{Problem, Severity};
-use tasks::ticks;
+use node_api::config::{Config, FastPath};
+use node_api::{Problem, Severity};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 

@@ -88,7 +88,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Cache<T> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use model::config::Config;
+    use node_api::config::Config;
 
     use super::*;
     use crate::core::{Context, Exit};

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::{fs, io};
 
-use model::Problem;
+use node_api::Problem;
 
 /// What has been removed, and what could not be.
 #[derive(Debug, Default)]

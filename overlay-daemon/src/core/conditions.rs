@@ -2,8 +2,8 @@
 //!
 //! A fault of another node, or one without an effect on new pods, is a warning.
 
-use model::Problem;
-use model::status::Warning;
+use node_api::Problem;
+use node_api::status::Warning;
 
 /// The effect of a problem. Each one includes the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

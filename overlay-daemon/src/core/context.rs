@@ -5,10 +5,10 @@ use std::future::pending;
 use std::thread;
 use std::time::Duration;
 
-use model::Problem;
-use model::config::Config;
-use model::status::Status;
-use tasks::ticks;
+use async_util::ticks;
+use node_api::Problem;
+use node_api::config::Config;
+use node_api::status::Status;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

@@ -6,8 +6,8 @@ mod conditions;
 use std::collections::{BTreeMap, VecDeque};
 
 use jiff::Timestamp;
-use model::Severity;
-pub use model::socket::events::{Event, EventDetails, EventKind};
+use node_api::Severity;
+pub use node_api::socket::events::{Event, EventDetails, EventKind};
 use tokio::sync::watch;
 use tracing::{info, warn};
 

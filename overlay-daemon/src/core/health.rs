@@ -109,7 +109,7 @@ fn delay(impact: Impact) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use model::Problem;
+    use node_api::Problem;
 
     use super::*;
 

@@ -16,13 +16,13 @@ pub mod sysctls;
 
 use std::any::Any;
 
+pub use async_util::publish;
 use axum::Router;
-pub use model::Fatal as Error;
-use model::Problem;
-use model::config::Config;
-use model::status::Status;
 use netlink::nft::Table;
-pub use tasks::publish;
+pub use node_api::Fatal as Error;
+use node_api::Problem;
+use node_api::config::Config;
+use node_api::status::Status;
 
 pub use self::cleanup::Cleanup;
 use self::conditions::Conditions;

@@ -6,11 +6,11 @@ use std::future::Future;
 use std::io;
 use std::time::Duration;
 
-use inet::IpFamily;
-use inet::Protocol;
-use model::Severity;
-use model::ports::{Number, Port};
-use model::status::{About, Warning};
+use base::IpFamily;
+use base::Protocol;
+use node_api::Severity;
+use node_api::ports::{Number, Port};
+use node_api::status::{About, Warning};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
@@ -134,7 +134,7 @@ mod tests {
     fn the_process_that_holds_the_port_is_named() {
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         let number = socket.local_addr().unwrap().port();
-        let port = Binding::new(model::ports::HTTP, number, "there is no status page");
+        let port = Binding::new(node_api::ports::HTTP, number, "there is no status page");
         let warning = warning(port, &io::ErrorKind::AddrInUse.into());
         let expected = format!(
             "(PID {}) holds it: there is no status page",

@@ -5,7 +5,7 @@
 
 use std::any::{Any, TypeId, type_name};
 
-use model::Problem;
+use node_api::Problem;
 
 use super::Feature;
 
@@ -49,7 +49,7 @@ fn missing(value: &str, producer: &str) -> Problem {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
-    use model::config::Config;
+    use node_api::config::Config;
 
     use super::*;
     use crate::core::{Context, Error, State};

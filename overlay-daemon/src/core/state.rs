@@ -5,10 +5,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use axum::Router;
-use model::Problem;
-use model::config::Config;
-use model::status::Status;
 use netlink::nft::Table;
+use node_api::Problem;
+use node_api::config::Config;
+use node_api::status::Status;
 use tokio::sync::{Notify, SetOnce, mpsc, watch};
 use tokio::time::Instant;
 

@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
 use cni::files::{self, Durability};
-use model::Problem;
-use model::config::Config;
-use model::names::{DEVICE, TUNNEL};
 use netlink::sysctl::Tree;
+use node_api::Problem;
+use node_api::config::Config;
+use node_api::names::{DEVICE, TUNNEL};
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
@@ -98,5 +98,5 @@ fn load(config: &Config) -> BTreeMap<String, SavedValue> {
 }
 
 fn file(config: &Config) -> PathBuf {
-    model::state_files::SYSCTLS.path(&config.state_dir)
+    node_api::state_files::SYSCTLS.path(&config.state_dir)
 }

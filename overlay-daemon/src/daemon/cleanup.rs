@@ -1,8 +1,8 @@
 //! `heddle cleanup`: removes everything that the daemon created on this node.
 
 use itertools::Itertools;
-use model::Problem;
-use model::config::Config;
+use node_api::Problem;
+use node_api::config::Config;
 
 use super::FEATURES;
 use crate::core::Cleanup;

@@ -2,9 +2,9 @@
 #![allow(clippy::unwrap_used)]
 
 use bgp::State;
-use model::config::{BgpPeer, Config};
-use model::status::{About, BgpSession, Peer, PeerPath, PeerState, Status, Warning};
-use model::{Problem, Severity};
+use node_api::config::{BgpPeer, Config};
+use node_api::status::{About, BgpSession, Peer, PeerPath, PeerState, Status, Warning};
+use node_api::{Problem, Severity};
 
 use super::FEATURES;
 use crate::core::events::{EventDetails, EventKind};

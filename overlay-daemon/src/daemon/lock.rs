@@ -3,9 +3,9 @@
 use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::OpenOptionsExt;
 
-use model::Problem;
-use model::config::Config;
 use nix::fcntl::OFlag;
+use node_api::Problem;
+use node_api::config::Config;
 
 /// Processes without privileges must not be able to open the file: flock(2) requires no write access, so they could keep the
 /// daemon from starting.

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use model::Severity;
-use model::config::{BgpPeer, Config, Encryption};
-use model::status::{
+use node_api::Severity;
+use node_api::config::{BgpPeer, Config, Encryption};
+use node_api::status::{
     BgpSession, EncryptionState, FastPathState, Peer, PolicyState, ServicesState, Status,
 };
 

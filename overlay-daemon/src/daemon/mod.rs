@@ -10,9 +10,9 @@ mod paths;
 mod reload;
 mod service_manager;
 
-use model::config::Config;
-use model::{Problem, Severity};
 use nix::sys::resource::{Resource, setrlimit};
+use node_api::config::Config;
+use node_api::{Problem, Severity};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::info;
 

@@ -3,9 +3,9 @@
 use std::fs;
 
 use cni::files;
-use model::Problem;
-use model::config::{Config, MembershipKind};
-use model::host::access;
+use node_api::Problem;
+use node_api::config::{Config, MembershipKind};
+use node_api::host::access;
 use tracing::warn;
 
 use crate::cni::conflist::Conflist;

@@ -1,8 +1,8 @@
 //! SIGHUP: decides whether the daemon can continue with a changed configuration.
 
-use model::Problem;
-use model::config::Config;
 use nix::sys::signal::{SigSet, Signal};
+use node_api::Problem;
+use node_api::config::Config;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 

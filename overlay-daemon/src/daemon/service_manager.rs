@@ -3,8 +3,8 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use model::escape;
 use nix::time::{ClockId, clock_gettime};
+use node_api::escape;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -49,7 +49,7 @@ fn status(verdict: &Verdict) -> String {
 
 #[cfg(test)]
 mod tests {
-    use model::Problem;
+    use node_api::Problem;
 
     use super::*;
     use crate::core::conditions::{Condition, Impact};

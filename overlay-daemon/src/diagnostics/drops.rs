@@ -8,12 +8,12 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use model::Guard;
-use model::host::source_check;
-use model::names::{DEVICES, TABLE};
-use model::status::drops::{CHECKSUM, CONNTRACK, REVERSE_PATH, SOURCE_CHECK, VXLAN};
+use async_util::ticks;
 use netlink::nft;
-use tasks::ticks;
+use node_api::Guard;
+use node_api::host::source_check;
+use node_api::names::{DEVICES, TABLE};
+use node_api::status::drops::{CHECKSUM, CONNTRACK, REVERSE_PATH, SOURCE_CHECK, VXLAN};
 
 /// The counters are read at this interval, and for each request unless the last reading is younger than [`MAX_AGE`].
 const READ_INTERVAL: Duration = Duration::from_secs(5);

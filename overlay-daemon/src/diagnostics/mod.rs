@@ -7,7 +7,7 @@ mod peers;
 mod probe;
 mod summaries;
 
-use model::status::Status;
+use node_api::status::Status;
 
 use self::drops::DropCounters;
 pub use self::peers::TroubledPeers;

@@ -5,9 +5,9 @@ mod lookup;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use model::channel::Kind;
-use model::channel::path_query::PathQuery;
-use model::config::Config;
+use node_api::channel::Kind;
+use node_api::channel::path_query::PathQuery;
+use node_api::config::Config;
 use tokio::sync::Semaphore;
 use tokio::task;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ipnetwork::IpNetwork;
-use model::status::{Peer, PeerPath, PeerState, Status};
+use node_api::status::{Peer, PeerPath, PeerState, Status};
 
 use super::probe::ProbeTable;
 use crate::core::{State, publish};

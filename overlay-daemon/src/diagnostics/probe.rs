@@ -13,13 +13,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use async_util::ticks;
 use ipnetwork::IpNetwork;
-use model::channel::probe::{self, headers, payload};
-use model::channel::{HEADER_LENGTH, Kind};
-use model::config::Config;
+use node_api::channel::probe::{self, headers, payload};
+use node_api::channel::{HEADER_LENGTH, Kind};
+use node_api::config::Config;
 use rand::TryRng;
 use rand::rngs::SysRng;
-use tasks::ticks;
 use tokio::sync::watch;
 
 pub use self::table::ProbeTable;

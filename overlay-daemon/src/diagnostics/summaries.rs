@@ -3,8 +3,8 @@
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use model::channel::Kind;
-use model::channel::summary::{self, Summary};
+use node_api::channel::Kind;
+use node_api::channel::summary::{self, Summary};
 
 use crate::core::State;
 use crate::peers::Channel;

@@ -7,11 +7,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::Protocol;
 use futures_util::FutureExt;
-use inet::Protocol;
 use itertools::Itertools;
-use model::config::Config;
-use model::{Problem, gateway};
+use node_api::config::Config;
+use node_api::{Problem, gateway};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -143,7 +143,11 @@ impl EventLoop {
             }
             let port = Binding {
                 protocol,
-                ..Binding::new(model::ports::DNS, number, "containers cannot resolve names")
+                ..Binding::new(
+                    node_api::ports::DNS,
+                    number,
+                    "containers cannot resolve names",
+                )
             };
             let ports = self.state.ports();
             let mut bind =

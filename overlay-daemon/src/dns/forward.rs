@@ -7,10 +7,10 @@ use std::pin::pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use base::Protocol;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hickory_proto::op::ResponseCode;
-use inet::Protocol;
 use nix::libc;
 use nix::sys::socket::{SockaddrIn, connect};
 use socket2::{Domain, SockRef, Socket, Type};

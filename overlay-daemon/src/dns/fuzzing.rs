@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use base::Protocol;
 use hickory_proto::op::Message;
-use inet::Protocol;
-use model::host::resolver_files::{ChosenServers, parse_servers};
 use names::{Entry, Origin, Record, Table};
+use node_api::host::resolver_files::{ChosenServers, parse_servers};
 
 use super::host_files::Hosts;
 use super::message::Query;

@@ -5,10 +5,10 @@
 
 use std::net::IpAddr;
 
+use base::Protocol;
 use hickory_proto::op::{self, Header, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
-use inet::Protocol;
 use netlink::nft::{DNS_MARK, DNS_REPEAT_MARK};
 
 /// The size limit of a query, also with TCP.

@@ -28,12 +28,12 @@ mod zone;
 
 use std::sync::Arc;
 
-use model::config::Config;
-use model::host::resolver_files::DNS_PORT;
-use model::status::{About, Status, Warning};
-use model::{Problem, Severity};
 use netlink::nft::Table;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use node_api::config::Config;
+use node_api::host::resolver_files::DNS_PORT;
+use node_api::status::{About, Status, Warning};
+use node_api::{Problem, Severity};
 use rand::SeedableRng;
 use rand::rngs::{StdRng, SysRng};
 use tokio::sync::oneshot;

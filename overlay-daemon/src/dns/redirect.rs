@@ -5,8 +5,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use base::Protocol;
 use cni::networks::NAME_SERVERS;
-use inet::Protocol;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::conntrack;

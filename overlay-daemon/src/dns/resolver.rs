@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use hickory_proto::op::ResponseCode;
 use ipnetwork::IpNetwork;
-use model::config::Config;
-use model::host::resolver_files::{ChosenServers, DNS_PORT, parse_servers};
-use model::{gateway, overlay_addresses};
+use node_api::config::Config;
+use node_api::host::resolver_files::{ChosenServers, DNS_PORT, parse_servers};
+use node_api::{gateway, overlay_addresses};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;

@@ -5,10 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::Protocol;
 use hickory_proto::op::ResponseCode;
-use inet::Protocol;
 use ipnetwork::IpNetwork;
-use model::config::Config;
+use node_api::config::Config;
 use socket2::{SockRef, Socket};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;

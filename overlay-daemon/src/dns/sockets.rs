@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, FromRawFd, RawFd};
 
-use inet::Protocol;
+use base::Protocol;
 use nix::fcntl::OFlag;
 use nix::sys::socket::{SockaddrStorage, getsockname, setsockopt, sockopt};
 use socket2::{Domain, Socket, Type};

@@ -1,9 +1,9 @@
 //! The decisions of the server that the lab's cases do not reach.
 
+use base::Protocol;
 use hickory_proto::op::{self, Message, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
-use inet::Protocol;
-use model::host::resolver_files::parse_servers;
+use node_api::host::resolver_files::parse_servers;
 
 use super::fuzzing::zone;
 use super::host_files::Hosts;

@@ -18,10 +18,10 @@ use std::time::{Duration, Instant};
 
 use aya::maps::{MapData, RingBuf};
 use ipnetwork::IpNetwork;
-use model::config::Config;
 use netlink::conntrack::{self, BE_LIBERAL, Connection, TcpChange, TcpState, Tracked};
 use netlink::sysctl::Tree;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use node_api::config::Config;
 use tracing::debug;
 
 use super::Publisher;

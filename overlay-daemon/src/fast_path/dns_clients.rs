@@ -16,6 +16,6 @@ impl DnsClients {
     }
 
     pub(super) fn send(&self, packets: &Tuple) -> bool {
-        packets.destination_port == domains::PORT && self.0.borrow().contains(&packets.source)
+        packets.destination_port == domain_rules::PORT && self.0.borrow().contains(&packets.source)
     }
 }

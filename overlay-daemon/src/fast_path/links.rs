@@ -5,10 +5,10 @@ use std::os::fd::AsFd;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use model::config::Config;
-use model::names::DEVICES;
 use netlink::{Event, Handle, Link, Monitor};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use node_api::config::Config;
+use node_api::names::DEVICES;
 use tokio::sync::watch;
 use tracing::warn;
 

@@ -25,9 +25,9 @@ mod shortcuts;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 
-use model::Problem;
-use model::config::{Config, Encryption, FastPath};
-use model::status::{FastPathState, Status};
+use node_api::Problem;
+use node_api::config::{Config, Encryption, FastPath};
+use node_api::status::{FastPathState, Status};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use itertools::Itertools;
-use model::config::Config;
 use netlink::conntrack::{Connection, Tracked};
 use netlink::ruleset::{Interface, PacketRule, Passage, Role, Ruleset, UDP};
 use netlink::{Handle, nft};
 use nix::net::if_::if_indextoname;
+use node_api::config::Config;
 use tracing::debug;
 
 use super::dns_clients::DnsClients;

@@ -4,12 +4,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use aya::maps::{Array, HashMap, Map, MapData, MapError};
-use model::host::source_check;
-use model::names::DEVICES;
 use netlink::conntrack::Tuple;
 use netlink::ruleset::{Interface, Passage, Role, Ruleset, UDP};
 use netlink::{Handle, Link, ethtool, sysctl};
 use nix::time::ClockId;
+use node_api::host::source_check;
+use node_api::names::DEVICES;
 use tracing::debug;
 
 use super::links::find_uplink;

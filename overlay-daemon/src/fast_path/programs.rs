@@ -7,8 +7,8 @@ use aya::programs::tc::{
 };
 use aya::programs::{LinkOrder, Program, ProgramError};
 use aya::{Ebpf, EbpfLoader, include_bytes_aligned};
-use model::{Problem, error_chain};
 use nix::errno::Errno;
+use node_api::{Problem, error_chain};
 use tracing::debug;
 
 use super::maps::RecordedPaths;

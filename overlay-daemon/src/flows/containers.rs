@@ -11,9 +11,9 @@ use cni::runtime::{CACHE_DIR, Runtime};
 use flows::Pod;
 use ipam::NameStore;
 use jiff::{SignedDuration, Timestamp};
-use model::config::{Config, MembershipKind};
-use model::host::leases;
-use model::host::pod_name::PodName;
+use node_api::config::{Config, MembershipKind};
+use node_api::host::leases;
+use node_api::host::pod_name::PodName;
 use policy::{Labels, unknown_labels};
 
 use crate::core::State;

@@ -15,10 +15,10 @@ mod table;
 use std::thread;
 
 use ::flows::Sighting;
-use model::status::Warning;
-use model::{Problem, Severity};
 use netlink::nft::Family;
 use netlink::nft::Table;
+use node_api::status::Warning;
+use node_api::{Problem, Severity};
 
 use self::reader::Reader;
 use super::ABOUT;

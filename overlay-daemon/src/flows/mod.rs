@@ -24,10 +24,10 @@ mod surroundings;
 mod turnover;
 
 use axum::Router;
-use model::config::{Config, MembershipKind};
-use model::status::About;
-use model::status::Status;
 use netlink::nft::Table;
+use node_api::config::{Config, MembershipKind};
+use node_api::status::About;
+use node_api::status::Status;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub use self::cluster::fuzzing::flow_report;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use flows::{End, Flow, Outcome, Service, Sighting, Verdict};
 use jiff::Timestamp;
-use model::config::Config;
+use node_api::config::Config;
 use policy::Protocol;
 use policy::isolation::NO_COMMON_NETWORK;
 use tokio::time::timeout;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use flows::End;
 use ipnetwork::IpNetwork;
-use model::{Interner, overlay_addresses};
+use node_api::{Interner, overlay_addresses};
 use tokio::sync::watch;
 
 use crate::core::State;

@@ -6,8 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use flows::{Flow, Outcome, Sighting};
 use ipnetwork::IpNetwork;
 use jiff::Timestamp;
-use model::node_addresses;
 use netlink::conntrack::{self, Addresses, OpenConnection};
+use node_api::node_addresses;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use flows::{End, Filter, Flow, Listing, Sighting, Tenancy};
 use jiff::Timestamp;
-use model::config::Config;
+use node_api::config::Config;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::sleep;
 

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flows::{Coverage, Departure, Filter, Flow, Gap, History, Verdict};
 use jiff::Timestamp;
-use model::Guard;
-use model::config::Config;
+use node_api::Guard;
+use node_api::config::Config;
 
 /// Further gaps are joined with the oldest one.
 const MAX_GAPS: usize = 32;

@@ -10,16 +10,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_util::ticks;
 use cni::files::{self, Limit};
 use flate2::Compression;
 use flate2::bufread::GzDecoder;
 use flate2::write::GzEncoder;
 use flows::{Coverage, Filter, Flow, History, Pod};
-use model::Interner;
-use model::config::Config;
+use node_api::Interner;
+use node_api::config::Config;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tasks::ticks;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tracing::warn;
@@ -58,7 +58,7 @@ enum Line {
 impl HistoryFile {
     pub fn new(config: &Config, records: SharedRecords) -> Self {
         Self {
-            path: model::state_files::FLOWS.path(&config.state_dir),
+            path: node_api::state_files::FLOWS.path(&config.state_dir),
             records,
             has_failed: Arc::default(),
         }

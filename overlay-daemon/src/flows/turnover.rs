@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::{Node, overlay_addresses};
+use node_api::{Node, overlay_addresses};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::records::SharedRecords;

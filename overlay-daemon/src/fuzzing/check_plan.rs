@@ -4,10 +4,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
-use model::Node;
-use model::config::Config;
-use model::names::vtep_mac;
-use model::view::View;
+use node_api::Node;
+use node_api::config::Config;
+use node_api::names::vtep_mac;
+use node_api::view::View;
 
 use crate::overlay::plan::plan;
 use crate::overlay::underlay::{Underlay, UplinkRoute};
@@ -64,7 +64,7 @@ pub fn check_plan<N: Into<Arc<Node>>>(nodes: Vec<N>) {
             |range: &IpNetwork| range.contains(route.ip()) && range.prefix() <= route.prefix();
         assert!(config.cluster_cidrs.iter().any(inside), "{route}");
         for other in routes[n + 1..].iter().chain(&own.pod_cidrs) {
-            assert!(!model::overlap(*route, *other), "{route} {other}");
+            assert!(!node_api::overlap(*route, *other), "{route} {other}");
         }
         assert!(
             desired

@@ -10,8 +10,8 @@ use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use model::channel::path_query::{PathQuery, PathReply};
-use model::config::Config;
+use node_api::channel::path_query::{PathQuery, PathReply};
+use node_api::config::Config;
 use serde_json::json;
 
 pub use self::check_plan::check_plan;

@@ -8,7 +8,7 @@ mod runner;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnetwork::IpNetwork;
-use model::Node;
+use node_api::Node;
 use proptest::prelude::*;
 
 use self::runner::{Change, changed, corpus, targets};

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use model::Problem;
-use model::config::Config;
+use node_api::Problem;
+use node_api::config::Config;
 
 use super::messages::{Admission, CLUSTER_KEYS, Connection};
 use crate::core::State;

@@ -4,13 +4,13 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
+use base::IpFamily;
 use futures_util::future::join_all;
-use inet::IpFamily;
 use itertools::Itertools;
-use model::Problem;
-use model::config::{Config, PublicAddress};
-use model::view::printable_name;
 use netlink::sysctl;
+use node_api::Problem;
+use node_api::config::{Config, PublicAddress};
+use node_api::view::printable_name;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use futures_util::FutureExt;
-use model::config::{Config, ConfigText};
+use node_api::config::{Config, ConfigText};
 
 use super::messages::{self, Answer, CLUSTER_KEYS, MAX_ANSWER, MAX_REQUEST, Request};
 use super::token::{self, Token};
@@ -31,7 +31,7 @@ pub fn exchange(bytes: &[u8]) {
     }
 }
 
-fn configure(settings: &toml::Table) -> Result<Config, model::Problem> {
+fn configure(settings: &toml::Table) -> Result<Config, node_api::Problem> {
     let mut text = ConfigText::example(Path::new("heddle.toml"))?;
     text.set(settings)?;
     text.parse()

@@ -7,12 +7,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use async_util::http_connections::Connections;
+use base::Protocol;
 use cni::files;
-use inet::Protocol;
-use model::Problem;
-use model::config::{Config, PublicAddress};
-use model::socket::tokens::ListedToken;
-use tasks::http_connections::Connections;
+use node_api::Problem;
+use node_api::config::{Config, PublicAddress};
+use node_api::socket::tokens::ListedToken;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
@@ -281,7 +281,7 @@ impl Issuer {
     }
 
     fn path(&self) -> PathBuf {
-        model::state_files::TOKENS.path(&self.config.state_dir)
+        node_api::state_files::TOKENS.path(&self.config.state_dir)
     }
 }
 

@@ -28,7 +28,7 @@ mod tls;
 mod token;
 
 use axum::Router;
-use model::config::MembershipKind;
+use node_api::config::MembershipKind;
 
 pub use self::client::request_admission;
 pub use self::dial_back::find_public_address;

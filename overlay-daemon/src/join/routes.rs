@@ -4,8 +4,8 @@ use axum::extract::{self, Path};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use model::Problem;
-use model::socket::tokens::ListedToken;
+use node_api::Problem;
+use node_api::socket::tokens::ListedToken;
 
 use super::issuer::{Command, Limits, ask};
 use crate::core::State;

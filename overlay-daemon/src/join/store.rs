@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use model::socket::tokens::ListedToken;
+use node_api::socket::tokens::ListedToken;
 use serde::{Deserialize, Serialize};
 
 use super::messages::Refusal;

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use model::config::PublicAddress;
+use node_api::config::PublicAddress;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 

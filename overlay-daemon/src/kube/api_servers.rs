@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use k8s_client::{Client, Endpoints};
-use model::config::Config;
+use node_api::config::Config;
 use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -50,7 +50,7 @@ pub(super) fn follow(
     let consequence = "after a reboot, only the configured API servers are known";
     let cache: Cache<Vec<SocketAddr>> = Cache::new(
         state,
-        model::state_files::API_SERVERS.path(&config.state_dir),
+        node_api::state_files::API_SERVERS.path(&config.state_dir),
         consequence,
     );
     let known = cache.load().unwrap_or_default();

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
-use model::config::Config;
+use node_api::config::Config;
 use services::{Key, Served, Service, Store, within};
 
 use super::progress::{Origin, Progress};

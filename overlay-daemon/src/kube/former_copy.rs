@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use model::config::Config;
+use node_api::config::Config;
 use serde::Deserialize;
 use services::{Environment, Key, Service, Slice};
 
@@ -20,6 +20,6 @@ pub struct FormerCopy {
 impl FormerCopy {
     /// Blocks.
     pub fn load(config: &Config) -> Option<Self> {
-        cache::load(&model::state_files::PROXY.path(&config.state_dir))
+        cache::load(&node_api::state_files::PROXY.path(&config.state_dir))
     }
 }

@@ -10,9 +10,9 @@ pub mod service_store;
 use std::sync::Arc;
 
 use k8s_client::{Client, Resource, Scope, Subscription};
-use model::Problem;
-use model::config::Config;
-use model::state_files::{self, StateFile};
+use node_api::Problem;
+use node_api::config::Config;
+use node_api::state_files::{self, StateFile};
 use serde::Serialize;
 use tokio::sync::OnceCell;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_client::{Client, ObjectEvent};
-use model::Severity;
+use node_api::Severity;
 use services::{Key, namespace_of};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};

@@ -1,7 +1,7 @@
 //! How much is known of a watched kind.
 
 use k8s_client::{Event, Key};
-use model::Problem;
+use node_api::Problem;
 
 /// Where the objects come from, in the order of increasing trust.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,8 +8,8 @@ use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use k8s_client::{Client, Subscription};
-use model::config::Config;
-use model::state_files;
+use node_api::config::Config;
+use node_api::state_files;
 use services::api::{ApiService, ApiSlice};
 use services::{Key, Service, Slice, Store};
 use tokio::sync::Notify;

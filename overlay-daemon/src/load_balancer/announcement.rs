@@ -8,8 +8,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use aya::programs::SchedClassifier;
 use aya::{Ebpf, TestRun, TestRunOptions, include_bytes_aligned};
-use model::{Problem, error_chain};
 use netlink::Mac;
+use node_api::{Problem, error_chain};
 use tracing::debug;
 
 use crate::system::ebpf;

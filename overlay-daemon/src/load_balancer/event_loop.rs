@@ -6,9 +6,9 @@ use std::mem::take;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
-use model::Problem;
-use model::config::Config;
 use netlink::{Handle, LeasedAddress, Monitor};
+use node_api::Problem;
+use node_api::config::Config;
 use tokio::sync::watch::Receiver;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 

@@ -7,7 +7,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::num::NonZeroU32;
 
-use inet::IpFamily;
+use base::IpFamily;
 use nix::sys::socket::{setsockopt, sockopt};
 use serde::{Deserialize, Serialize};
 use socket2::{Domain, Socket, Type};
@@ -16,7 +16,7 @@ use tracing::debug;
 use super::election::Claim;
 use super::standing::Handicap;
 
-pub(super) const PORT: u16 = model::ports::HEARTBEAT.fixed_number();
+pub(super) const PORT: u16 = node_api::ports::HEARTBEAT.fixed_number();
 /// Identifies the protocol and its version.
 const MAGIC: [u8; 4] = *b"hdL1";
 /// With the longest name of a node, a datagram fits the minimum MTU of IPv6.
@@ -47,7 +47,7 @@ pub(super) struct HeartbeatSocket {
 impl HeartbeatSocket {
     /// `own` is an address of the link.
     pub fn open(node: &str, link: u32, own: IpAddr) -> io::Result<Self> {
-        let group: SocketAddr = match model::ports::heartbeat_group(IpFamily::of(own)) {
+        let group: SocketAddr = match node_api::ports::heartbeat_group(IpFamily::of(own)) {
             IpAddr::V4(group) => (group, PORT).into(),
             IpAddr::V6(group) => SocketAddrV6::new(group, PORT, 0, link).into(),
         };

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use model::names::{DEVICE, PROTOCOL};
 use netlink::route::MAIN_TABLE;
 use netlink::{Handle, LeasedAddress, Mac, RouteFilter};
+use node_api::names::{DEVICE, PROTOCOL};
 
 /// One address family of a working Ethernet link.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ pub(super) fn read(
         if on_link
             .iter()
             .cartesian_product(pools)
-            .any(|(network, pool)| model::overlap(*network, *pool))
+            .any(|(network, pool)| node_api::overlap(*network, *pool))
         {
             let routers = routes.iter().filter_map(|route| route.gw).collect();
             interfaces.push(Interface {

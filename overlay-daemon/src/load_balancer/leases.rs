@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use model::names::PROTOCOL;
 use netlink::nft::{self, Chain, Expr, Family, Hook, Table, Transaction};
 use netlink::{Handle, LeasedAddress};
+use node_api::names::PROTOCOL;
 use tracing::warn;
 
 use crate::core::State;

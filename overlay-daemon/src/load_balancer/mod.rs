@@ -20,11 +20,11 @@ mod segment;
 mod standing;
 mod wanted;
 
-use model::Problem;
-use model::config::{Announce, Config};
-use model::status::About;
-use model::status::Status;
 use netlink::nft::Table;
+use node_api::Problem;
+use node_api::config::{Announce, Config};
+use node_api::status::About;
+use node_api::status::Status;
 
 use self::event_loop::EventLoop;
 use self::report::Report;

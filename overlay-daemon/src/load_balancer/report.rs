@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use itertools::Itertools;
-use model::config::Config;
-use model::status::Warning;
-use model::{Problem, Severity};
+use node_api::config::Config;
+use node_api::status::Warning;
+use node_api::{Problem, Severity};
 
 use super::ABOUT;
 use super::heartbeat::PORT;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::mem::take;
 use std::net::IpAddr;
 
-use model::Problem;
 use netlink::{Handle, Reachability, Solicitation};
+use node_api::Problem;
 use tracing::debug;
 
 use super::announcement::Announcer;

@@ -5,8 +5,8 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
-use model::Problem;
-use model::config::Config;
+use node_api::Problem;
+use node_api::config::Config;
 use serde::{Deserialize, Serialize};
 use services::{Served, TrafficPolicy};
 use tokio::sync::watch;
@@ -44,7 +44,7 @@ pub(super) struct Addresses {
 pub(super) async fn run(state: State, config: Config, pools: Vec<IpNetwork>) -> Infallible {
     let cache: Cache<Addresses> = Cache::new(
         &state,
-        model::state_files::ANNOUNCED.path(&config.state_dir),
+        node_api::state_files::ANNOUNCED.path(&config.state_dir),
         "after a restart, this node takes addresses of load balancers only when the API server is reachable",
     );
     let Ok(client) = kube::client(&state, &config).await else {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use ipnetwork::IpNetwork;
-use model::{KnownAddresses, Node};
+use node_api::{KnownAddresses, Node};
 use serde::{Deserialize, Serialize};
 
 use super::source::Membership;

@@ -33,9 +33,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use model::Problem;
-use model::config::Config;
-use model::host::identity::{Identity, is_copied};
+use node_api::Problem;
+use node_api::config::Config;
+use node_api::host::identity::{Identity, is_copied};
 use tokio::sync::{mpsc, watch as channel};
 use tokio::time::{sleep, timeout};
 
@@ -107,7 +107,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     let may_be_clone = identity.is_some_and(|it| it.is_elsewhere(&record.endpoints));
     let (cached, caching) = cache::open(
         &state,
-        model::state_files::ETCD_NODES.path(&config.state_dir),
+        node_api::state_files::ETCD_NODES.path(&config.state_dir),
     );
     let mut driver = Driver {
         record: NodeRecord {
@@ -152,7 +152,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
 
 /// Reads what this node owns. Waits while the file is damaged or inaccessible.
 async fn wait_for_ownership(config: &Config, out: &channel::Sender<Membership>) -> Ownership {
-    let path = model::state_files::ETCD.path(&config.state_dir);
+    let path = node_api::state_files::ETCD.path(&config.state_dir);
     let quarantine = Duration::from_secs(config.quarantine_seconds);
     let origin = if is_copied(&config.state_dir, &config.node_name) {
         Origin::OtherHost

@@ -13,16 +13,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use base::Protocol;
 use gossip::{
     Counters, Gossip, Input, Key, Keyring, Lane, NodeId, Output, PersistentState, Reach, Settings,
     Time,
 };
-use inet::Protocol;
 use ipnetwork::IpNetwork;
-use model::config::{Config, PublicAddress};
-use model::names::vtep_mac;
-use model::state_files::GOSSIP;
-use model::{Problem, TunnelKeys};
+use node_api::config::{Config, PublicAddress};
+use node_api::names::vtep_mac;
+use node_api::state_files::GOSSIP;
+use node_api::{Problem, TunnelKeys};
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 

@@ -3,9 +3,9 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use model::Problem;
-use model::config::{Config, MembershipKind};
-use model::host::identity::{Identity, listed_original};
+use node_api::Problem;
+use node_api::config::{Config, MembershipKind};
+use node_api::host::identity::{Identity, listed_original};
 
 use super::source::{Inputs, Membership, OwnNode, publish_problem};
 use crate::core::{State, state_files};

@@ -3,8 +3,8 @@
 use std::io::{self, ErrorKind};
 
 use gossip::PrivateKey;
-use model::Problem;
-use model::config::Config;
+use node_api::Problem;
+use node_api::config::Config;
 use rand::TryRng;
 use rand::rngs::SysRng;
 
@@ -15,7 +15,7 @@ use crate::core::state_files;
 /// # Errors
 /// If the file cannot be read or written.
 pub(super) fn load(config: &Config) -> Result<PrivateKey, Problem> {
-    let path = model::state_files::NODE_KEY.path(&config.state_dir);
+    let path = node_api::state_files::NODE_KEY.path(&config.state_dir);
     let failed = |error: io::Error| {
         let cause = format!("cannot read or write the key: {error}");
         Problem::new(path.display(), cause)

@@ -14,14 +14,14 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_util::ticks;
 use ipnetwork::IpNetwork;
 use jiff::Timestamp;
 use k8s_client::{ApiError, Event, Failure, Key, Subscription};
-use model::config::Config;
-use model::status::Warning;
-use model::view::validate_pod_cidr;
-use model::{Problem, Severity, node_lists};
-use tasks::ticks;
+use node_api::config::Config;
+use node_api::status::Warning;
+use node_api::view::validate_pod_cidr;
+use node_api::{Problem, Severity, node_lists};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -65,7 +65,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     let publishing = publish::run(&client, &state, &config, inputs, error_sender);
     let (cached, caching) = cache::open(
         &state,
-        model::state_files::KUBERNETES.path(&config.state_dir),
+        node_api::state_files::KUBERNETES.path(&config.state_dir),
     );
     let mut watcher = NodeWatcher {
         config: &config,
@@ -88,7 +88,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         published: published_sender,
         out,
     };
-    let nodes = kube::subscribe(&client, &config, model::state_files::NODES);
+    let nodes = kube::subscribe(&client, &config, node_api::state_files::NODES);
     tokio::select! {
         never = publishing => match never {},
         () = caching => Ok(()),

@@ -27,10 +27,10 @@ pub mod static_file;
 use axum::http::StatusCode;
 use axum::routing::post;
 use axum::{Router, extract};
-use model::Problem;
-use model::config::MembershipKind;
-use model::status::About;
-use model::status::Status;
+use node_api::Problem;
+use node_api::config::MembershipKind;
+use node_api::status::About;
+use node_api::status::Status;
 use tracing::warn;
 
 pub use self::request_counts::RequestCounts;

@@ -1,9 +1,9 @@
 //! Checks this node's own entry at a source that assigns its pod CIDRs: a file or Kubernetes.
 
-use model::config::{Config, Encryption};
-use model::status::{About, Warning};
-use model::view::InvalidNode;
-use model::{Problem, Severity, same_family};
+use node_api::config::{Config, Encryption};
+use node_api::status::{About, Warning};
+use node_api::view::InvalidNode;
+use node_api::{Problem, Severity, same_family};
 
 use super::source::Membership;
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use gossip::{Lane, NodeId, PrivateKey, PublicKey};
 use ipnetwork::IpNetwork;
-use model::config::{Config, Labels, PublicAddress};
-use model::status::Warning;
-use model::view::InvalidNode;
-use model::{KnownAddresses, Node, Problem, TunnelKeys};
+use node_api::config::{Config, Labels, PublicAddress};
+use node_api::status::Warning;
+use node_api::view::InvalidNode;
+use node_api::{KnownAddresses, Node, Problem, TunnelKeys};
 use policy::LabeledNodes;
 use tokio::sync::{mpsc, watch};
 

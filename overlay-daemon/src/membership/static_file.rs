@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use async_util::ticks;
 use cni::files::{self, Limit};
 use itertools::{EitherOrBoth, Itertools};
-use model::config::{Config, shorten};
-use model::host::access;
-use model::view::{validate_node, validate_pod_cidr};
-use model::{KnownAddresses, Node, Problem};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
-use tasks::ticks;
+use node_api::config::{Config, shorten};
+use node_api::host::access;
+use node_api::view::{validate_node, validate_pod_cidr};
+use node_api::{KnownAddresses, Node, Problem};
 use tokio::sync::Notify;
 
 use self::entries::{Entries, invalid};

@@ -1,8 +1,8 @@
 //! The table `bridge heddle_multicast`: only multicast of applications passes the port, in both directions. The bridges of all nodes stay
 //! separate links for unicast, broadcast, neighbour discovery and snooping.
 
-use model::names::MULTICAST_DEVICE;
 use netlink::nft::{Chain, Expr, Hook, IpFamily, Op, Transaction};
+use node_api::names::MULTICAST_DEVICE;
 
 const FRAMES: &str = "frames";
 const PACKETS: &str = "packets";

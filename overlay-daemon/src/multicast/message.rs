@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use model::channel::{Kind, MAX_MESSAGE};
+use node_api::channel::{Kind, MAX_MESSAGE};
 
 const HEADER: usize = 12;
 /// The bytes that all groups of a node may have together.

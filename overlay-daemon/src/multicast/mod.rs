@@ -14,14 +14,14 @@ mod port;
 mod report;
 mod worker;
 
-use model::channel::Kind;
-use model::config::{Config, Encryption};
-use model::names::MULTICAST_DEVICE;
-use model::status::About;
-use model::status::Status;
 use netlink::Handle;
 use netlink::nft::Family;
 use netlink::nft::Table;
+use node_api::channel::Kind;
+use node_api::config::{Config, Encryption};
+use node_api::names::MULTICAST_DEVICE;
+use node_api::status::About;
+use node_api::status::Status;
 use tracing::warn;
 
 #[cfg(any(test, feature = "fuzzing"))]

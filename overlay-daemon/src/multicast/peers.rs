@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
-use model::same_family;
+use node_api::same_family;
 
 use crate::membership::Membership;
 use crate::overlay::plan::Peers;

@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use model::config::Config;
-use model::names::{DEVICE, MULTICAST_DEVICE, MULTICAST_VNI_BIT, vtep_mac};
 use netlink::link::{self, QueryIntervals, Vxlan, VxlanInfo};
 use netlink::{Handle, Link, Mac, Request};
+use node_api::config::Config;
+use node_api::names::{DEVICE, MULTICAST_DEVICE, MULTICAST_VNI_BIT, vtep_mac};
 use tracing::info;
 
 use crate::core::sysctls;

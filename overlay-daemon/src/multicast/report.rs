@@ -1,8 +1,8 @@
 //! The output of the feature, and how the status shows it.
 
 use itertools::Itertools;
-use model::status::Warning;
-use model::{Problem, Severity};
+use node_api::status::Warning;
+use node_api::{Problem, Severity};
 
 use super::ABOUT;
 use super::forwarding::Delivery;

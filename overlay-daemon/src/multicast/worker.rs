@@ -8,10 +8,10 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::Problem;
-use model::config::Config;
+use async_util::ticks;
 use netlink::{Event, Handle};
-use tasks::ticks;
+use node_api::Problem;
+use node_api::config::Config;
 use tokio::net::UnixDatagram;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep};

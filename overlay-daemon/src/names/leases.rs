@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use cni::identity;
 use ipam::{LeaseDetails, NameStore};
-use model::host::leases;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use node_api::host::leases;
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
 use tokio::task::spawn_blocking;

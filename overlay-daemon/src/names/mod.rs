@@ -20,10 +20,10 @@ pub mod scope;
 mod stored;
 
 use axum::Router;
-use model::Severity;
-use model::channel::Kind;
-use model::status::{About, Status, Warning};
 use names::Counters;
+use node_api::Severity;
+use node_api::channel::Kind;
+use node_api::status::{About, Status, Warning};
 
 use self::directory::Directory;
 use self::own::{OwnNames, OwnReport};

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use model::Problem;
-use model::config::Config;
-use model::socket::names::{ListedName, NameState, Selection};
-use model::state_files::StateFile;
-use model::status::Warning;
 use names::{Entry, MAX_TABLE_SIZE, Origin, Record, Table, is_valid_name};
+use node_api::Problem;
+use node_api::config::Config;
+use node_api::socket::names::{ListedName, NameState, Selection};
+use node_api::state_files::StateFile;
+use node_api::status::Warning;
 use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
@@ -28,7 +28,7 @@ use crate::core::cache::Cache;
 use crate::core::{State, publish, state_files};
 use crate::membership::Membership;
 
-const MANUAL_FILE: StateFile = model::state_files::MANUAL_NAMES;
+const MANUAL_FILE: StateFile = node_api::state_files::MANUAL_NAMES;
 const MAX_QUEUED_COMMANDS: usize = 8;
 
 /// The output for the replication.

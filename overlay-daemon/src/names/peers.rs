@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
-use model::{Node, same_family};
+use node_api::{Node, same_family};
 
 use crate::membership::{Membership, PeerLiveness};
 use crate::overlay::Report;

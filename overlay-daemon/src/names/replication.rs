@@ -6,11 +6,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::Problem;
-use model::channel::Kind;
-use model::config::Config;
-use model::status::Warning;
 use names::{Counters, Entry, Output, PeerTable, Replica};
+use node_api::Problem;
+use node_api::channel::Kind;
+use node_api::config::Config;
+use node_api::status::Warning;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 

@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
 use cni::networks::DEFAULT;
-use model::socket::names::{ListedName, NameState, PATH, Selection};
+use node_api::socket::names::{ListedName, NameState, PATH, Selection};
 use tokio::sync::oneshot;
 
 use super::directory::Directory;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use ipnetwork::IpNetwork;
-use model::config::Config;
-use model::state_files::StateFile;
 use names::{Entry, Table};
+use node_api::config::Config;
+use node_api::state_files::StateFile;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -15,7 +15,7 @@ use super::directory::Directory;
 use crate::core::State;
 use crate::core::cache::Cache;
 
-const FILE: StateFile = model::state_files::NAMES;
+const FILE: StateFile = node_api::state_files::NAMES;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Snapshot {

@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use cni::admission::Admission;
-use model::config::Config;
-use model::names::NETWORKS_TABLE;
-use model::{Problem, overlay_addresses};
+use node_api::config::Config;
+use node_api::names::NETWORKS_TABLE;
+use node_api::{Problem, overlay_addresses};
 use policy::isolation::Topology;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};

@@ -1,11 +1,11 @@
 //! Writes both tables, and ends the connections that they no longer allow.
 
 use ipnetwork::IpNetwork;
-use model::Problem;
-use model::config::Config;
-use model::names::NETWORKS_TABLE;
 use netlink::conntrack::Connection;
 use netlink::nft::Transaction;
+use node_api::Problem;
+use node_api::config::Config;
+use node_api::names::NETWORKS_TABLE;
 use policy::isolation::Isolation;
 use policy::{Changes, RuleSet};
 use tokio::sync::mpsc;

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use cni::admission::{self, RuledAddresses};
 use cni::files::{self, Durability};
-use model::Problem;
-use model::config::{Config, SOCKET};
+use node_api::Problem;
+use node_api::config::{Config, SOCKET};
 
 use crate::names::members;
 use crate::names::outputs::{Acknowledged, LocalMember};

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use cni::admission::{Admission, UNAVAILABLE};
 use cni::networks::{InvalidNetworks, MAX_PER_CONTAINER};
-use model::Problem;
 use names::MAX_TABLE_SIZE;
+use node_api::Problem;
 
 use crate::names::directory::Content;
 use crate::names::outputs::LocalMember;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use cni::networks::Access;
-use model::socket::networks::{ListedContainer, ListedNetwork};
 use names::Origin;
+use node_api::socket::networks::{ListedContainer, ListedNetwork};
 
 use crate::names::directory::Content;
 use crate::names::members::{Member, Members};

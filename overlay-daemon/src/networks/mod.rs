@@ -21,11 +21,11 @@ mod table;
 use axum::Router;
 use cni::{admission, files};
 use ipam::NameStore;
-use model::Problem;
-use model::config::Config;
-use model::host::leases;
-use model::names::NETWORKS_TABLE;
 use netlink::nft::Table;
+use node_api::Problem;
+use node_api::config::Config;
+use node_api::host::leases;
+use node_api::names::NETWORKS_TABLE;
 
 use self::event_loop::{EventLoop, NetworkRequest, RulesProblem};
 use crate::core::conditions::{Conditions, Impact};

@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
 use cni::admission::Admission;
-use model::socket::networks::{ListedNetwork, PATH, REFUSAL_PATH};
+use node_api::socket::networks::{ListedNetwork, PATH, REFUSAL_PATH};
 use tokio::sync::oneshot;
 
 use super::event_loop::NetworkRequest;

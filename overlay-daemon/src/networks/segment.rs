@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnetwork::IpNetwork;
-use model::names::NETWORKS_TABLE;
 use netlink::nft::{
     Chain, Element, Expr, Family, FrameSource, Hook, Key, Set, Table, Transaction, Type, Value,
 };
+use node_api::names::NETWORKS_TABLE;
 use policy::isolation::{Isolation, NO_COMMON_NETWORK};
 
 use crate::nft::compiled::{Operation, change};

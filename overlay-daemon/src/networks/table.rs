@@ -5,13 +5,13 @@
 
 use std::net::Ipv6Addr;
 
+use base::Protocol;
 use cni::networks::NAME_SERVERS;
-use inet::Protocol;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use model::gateway;
-use model::host::resolver_files::DNS_PORT;
 use netlink::nft::{Chain, Expr, Hook, IpFamily, Op, Transaction};
+use node_api::gateway;
+use node_api::host::resolver_files::DNS_PORT;
 use policy::RuleSet;
 use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
 

@@ -1,6 +1,6 @@
 //! The sets with the addresses that pods have resolved, for the [`compiled`](super::compiled) rules with domain names.
 
-use domains::{Grant, GrantChanges};
+use domain_rules::{Grant, GrantChanges};
 use netlink::nft::{
     Concatenation, Element, Expr, Handle, IpFamily, Key, KeyPart, Op, Set, Table, Transaction, Type,
 };

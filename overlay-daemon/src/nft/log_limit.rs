@@ -6,12 +6,12 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use inet::Protocol;
+use base::Protocol;
 use ipnetwork::IpNetwork;
-use model::names::{DEVICE, TUNNEL};
 use netlink::nft::{
     Concatenation, DynamicSet, Expr, Handle, IpFamily, KeyPart, Op, Table, Transaction, Type,
 };
+use node_api::names::{DEVICE, TUNNEL};
 
 /// The chain for [`rules`].
 pub const CHAIN: &str = "report";

@@ -1,9 +1,9 @@
 //! Removes the kernel objects of the overlay, and restores the sysctls.
 
 use itertools::Itertools;
-use model::config::Config;
-use model::names::{OWN_CIDR_METRIC, TABLE};
 use netlink::{Handle, link, nft};
+use node_api::config::Config;
+use node_api::names::{OWN_CIDR_METRIC, TABLE};
 
 use super::firewall::forward;
 use super::observed::Observed;

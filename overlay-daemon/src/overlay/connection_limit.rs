@@ -9,14 +9,14 @@ use std::net::IpAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use async_util::ticks;
 use ipam::Owner;
 use ipnetwork::IpNetwork;
-use model::host::leases::leases;
-use model::names::TABLE;
-use model::{Problem, node_addresses};
 use netlink::nft::{self, Element, Key};
 use netlink::{conntrack, sysctl};
-use tasks::ticks;
+use node_api::host::leases::leases;
+use node_api::names::TABLE;
+use node_api::{Problem, node_addresses};
 use tracing::{debug, info, warn};
 
 use crate::core::Context;

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
-use model::Node;
-use model::config::Config;
-use model::names::vtep_mac;
-use model::view::View;
 use netlink::Link;
 use netlink::link::VxlanInfo;
+use node_api::Node;
+use node_api::config::Config;
+use node_api::names::vtep_mac;
+use node_api::view::View;
 use proptest::prelude::*;
 
 use crate::overlay::diff::{self, Change};

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use model::Node;
-use model::config::{Config, MembershipKind};
-use model::names::vtep_mac;
-use model::view::ViewTracker;
-use tasks::ticks;
+use async_util::ticks;
+use node_api::Node;
+use node_api::config::{Config, MembershipKind};
+use node_api::names::vtep_mac;
+use node_api::view::ViewTracker;
 use tokio::sync::watch;
 use tracing::debug;
 

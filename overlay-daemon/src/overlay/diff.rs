@@ -7,9 +7,9 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 use itertools::{Either, Itertools};
-use model::names::{DEVICES, PROTOCOL};
 use netlink::link::{self, Vxlan};
 use netlink::{Event, FdbEntry, Mac, Neighbour, Nexthop, Request, Route, address};
+use node_api::names::{DEVICES, PROTOCOL};
 
 use crate::overlay::observed::{Observed, ObservedDevice};
 use crate::overlay::plan::{AffectedKeys, Desired, Device, Interface, PeerNexthop, PeerRoute};

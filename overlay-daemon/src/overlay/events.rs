@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use itertools::{EitherOrBoth, Itertools};
-use model::Severity;
-use model::status::{Peer, PeerState, Status};
+use node_api::Severity;
+use node_api::status::{Peer, PeerState, Status};
 
 use crate::core::events::{EventDetails, EventKind};
 

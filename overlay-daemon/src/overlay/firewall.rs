@@ -22,11 +22,11 @@ use std::net::IpAddr;
 
 use gossip::transit;
 use ipnetwork::IpNetwork;
-use model::channel::Kind;
-use model::config::{Config, Encryption};
-use model::names::{MULTICAST_VNI_BIT, TABLE};
-use model::{Guard, Node};
 use netlink::nft::{Chain, Element, Expr, Handle, Hook, Key, Op, Set, Transaction, Type};
+use node_api::channel::Kind;
+use node_api::config::{Config, Encryption};
+use node_api::names::{MULTICAST_VNI_BIT, TABLE};
+use node_api::{Guard, Node};
 
 use self::rules::Rules;
 use crate::nft::log_limit;

@@ -35,10 +35,10 @@ pub mod wireguard;
 mod worker;
 
 use axum::Router;
-use model::config::Config;
-use model::names::TABLE;
-use model::status::Status;
 use netlink::nft::Table;
+use node_api::config::Config;
+use node_api::names::TABLE;
+use node_api::status::Status;
 
 use self::reconciler::Reconciler;
 pub use self::report::{ReconcilerInput, Report};

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
-use model::names::{DEVICES, PROTOCOL};
 use netlink::{FdbEntry, Handle, Link, Mac, Nexthop, Route, RouteFilter};
+use node_api::names::{DEVICES, PROTOCOL};
 
 /// Our kernel objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

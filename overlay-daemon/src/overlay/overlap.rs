@@ -1,10 +1,10 @@
 //! Rejects cluster CIDRs that overlap the networks of this host.
 
 use ipnetwork::IpNetwork;
-use model::Problem;
-use model::config::Config;
-use model::names::PROTOCOL;
 use netlink::Handle;
+use node_api::Problem;
+use node_api::config::Config;
+use node_api::names::PROTOCOL;
 
 use super::underlay::Underlay;
 use super::uplink::main_table;

@@ -4,9 +4,9 @@
 //! route would return each packet to the router until its TTL expires.
 
 use ipnetwork::IpNetwork;
-use model::config::{Config, Routing};
-use model::names::OWN_CIDR_METRIC;
 use netlink::Handle;
+use node_api::config::{Config, Routing};
+use node_api::names::OWN_CIDR_METRIC;
 
 use super::reject_routes;
 

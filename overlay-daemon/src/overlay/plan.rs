@@ -9,12 +9,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
-use model::config::{Config, Encryption, Routing};
-use model::names::{DEVICES, TUNNEL, nexthop_id, vtep_gateway, vtep_mac};
-use model::view::View;
-use model::{Node, overlap};
 use netlink::Mac;
 use netlink::link::VxlanInfo;
+use node_api::config::{Config, Encryption, Routing};
+use node_api::names::{DEVICES, TUNNEL, nexthop_id, vtep_gateway, vtep_mac};
+use node_api::view::View;
+use node_api::{Node, overlap};
 
 pub use self::affected::AffectedKeys;
 pub use self::incremental::Plan;

@@ -2,8 +2,8 @@
 
 use std::thread;
 
-use model::Problem;
-use model::config::Config;
+use node_api::Problem;
+use node_api::config::Config;
 
 use super::ReconcilerInput;
 use super::worker::{self, Inbox, KernelHost};

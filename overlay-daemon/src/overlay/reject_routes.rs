@@ -1,9 +1,9 @@
 //! Our unreachable routes. Their metric tells their purpose, and is higher than that of any route that forwards.
 
 use ipnetwork::IpNetwork;
-use model::names::PROTOCOL;
 use netlink::route::MAIN_TABLE;
 use netlink::{Handle, RejectRoute, RejectType};
+use node_api::names::PROTOCOL;
 
 /// Makes `cidrs` the destinations of our routes with this metric. Returns the number of changed routes.
 pub(super) fn replace(

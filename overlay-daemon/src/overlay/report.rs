@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
-use model::view::View;
-use model::{KnownAddresses, Node, Problem};
+use node_api::view::View;
+use node_api::{KnownAddresses, Node, Problem};
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::detours::Detours;

@@ -1,8 +1,8 @@
 //! What the operator learns about the overlay: conditions, status and metrics.
 
 use itertools::Itertools;
-use model::Severity;
-use model::status::{About, Peer, PeerPath, PeerState, Status, Warning};
+use node_api::Severity;
+use node_api::status::{About, Peer, PeerPath, PeerState, Status, Warning};
 
 use super::Report;
 use super::plan::{Path, PeerPaths};

@@ -1,10 +1,10 @@
 //! The sysctls that forwarding requires.
 
-use model::Problem;
-use model::config::Config;
-use model::host::forwarding;
-use model::names::{DEVICES, TUNNELS};
 use netlink::sysctl::Tree;
+use node_api::Problem;
+use node_api::config::Config;
+use node_api::host::forwarding;
+use node_api::names::{DEVICES, TUNNELS};
 
 use super::underlay::Underlay;
 use crate::core::sysctls::ensure;

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
-use model::config::{Config, Encryption, Routing};
-use model::names::{DEVICES, PROTOCOL, TUNNELS};
-use model::{KnownAddresses, Node, Problem};
 use netlink::sysctl::Tree;
 use netlink::{Handle, RouteFilter};
+use node_api::config::{Config, Encryption, Routing};
+use node_api::names::{DEVICES, PROTOCOL, TUNNELS};
+use node_api::{KnownAddresses, Node, Problem};
 
 use super::uplink;
 use super::wireguard::state::{RELAYED, TunnelState};

@@ -9,11 +9,11 @@
 use std::net::{IpAddr, SocketAddr};
 
 use ipnetwork::IpNetwork;
-use model::config::{Config, MembershipKind};
-use model::names::DEVICES;
-use model::{KnownAddresses, Problem};
 use netlink::address::Address;
 use netlink::{Handle, Link, Route, RouteFilter};
+use node_api::config::{Config, MembershipKind};
+use node_api::names::DEVICES;
+use node_api::{KnownAddresses, Problem};
 
 /// The kernel gives `lo` this index in every network namespace.
 const LOOPBACK_INDEX: u32 = 1;

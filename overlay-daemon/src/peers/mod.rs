@@ -19,7 +19,7 @@ use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use model::channel::{Kind, MAX_MESSAGE};
+use node_api::channel::{Kind, MAX_MESSAGE};
 use tokio::sync::{SetOnce, mpsc};
 use tokio::task::yield_now;
 
@@ -146,7 +146,7 @@ impl Channel {
 
     async fn run(self, number: u16, ports: UnavailablePorts) -> Infallible {
         let port = Binding::new(
-            model::ports::CHANNEL,
+            node_api::ports::CHANNEL,
             number,
             "peers are not probed, and report this node as unreachable",
         );

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use gossip::PrivateKey;
 use gossip::signature::{Purpose, Signature};
-use model::channel::Kind;
+use node_api::channel::Kind;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use cni::files::{self, Durability, Limit};
-use model::Problem;
-use model::host::leases::leases;
+use node_api::Problem;
+use node_api::host::leases::leases;
 use policy::Pod;
 use serde::{Deserialize, Serialize};
 use tracing::warn;

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use model::config::Config;
+use node_api::config::Config;
 use tracing::warn;
 
 use self::learner::Learner;

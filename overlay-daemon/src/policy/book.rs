@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use domains::Book;
+use domain_rules::Book;
 
 /// Clones share it.
 #[derive(Clone, Debug, Default)]

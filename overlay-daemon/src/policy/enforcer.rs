@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use model::Problem;
-use model::socket::policy::Description;
-use model::status::PolicyState;
+use node_api::Problem;
+use node_api::socket::policy::Description;
+use node_api::status::PolicyState;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 

@@ -15,10 +15,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::config::Config;
-use model::socket::policy::{Description, PodScope, Versions};
-use model::status::PolicyState;
-use tasks::ticks;
+use async_util::ticks;
+use node_api::config::Config;
+use node_api::socket::policy::{Description, PodScope, Versions};
+use node_api::status::PolicyState;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, Interval};
 use tracing::warn;
@@ -83,7 +83,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             book: state.shared(),
             domain_problem: None,
             daemon: state.clone(),
-            former_copy: model::state_files::POLICY.path(&config.state_dir),
+            former_copy: node_api::state_files::POLICY.path(&config.state_dir),
             in_force: Versions::default(),
             scope_in_force: PodScope::Cluster,
             write_error: None,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
-use model::socket::policy::{Description, PodScope};
 use netlink::conntrack::Connection;
+use node_api::socket::policy::{Description, PodScope};
 use tokio::sync::oneshot;
 
 use super::explanation::ExplanationRequest;

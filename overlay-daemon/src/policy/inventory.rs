@@ -7,10 +7,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use inet::IpFamily;
+use base::IpFamily;
 use ipnetwork::IpNetwork;
-use model::config::Config;
-use model::socket::policy::PodScope;
+use node_api::config::Config;
+use node_api::socket::policy::PodScope;
 use policy::{Changes, Compiler, Pod, RuleSet, UnlistedPods, unknown_labels};
 use tokio::time::Instant;
 

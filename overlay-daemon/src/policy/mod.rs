@@ -46,14 +46,14 @@ mod writer;
 use std::fmt::Display;
 use std::sync::Arc;
 
+use async_util::ticks;
 use axum::Router;
-use model::Problem;
-use model::config::Config;
-use model::names::{DOMAINS_TABLE, POLICY_TABLE};
-use model::status::About;
-use model::status::{PolicyState, Status};
 use netlink::nft::Table;
-use tasks::ticks;
+use node_api::Problem;
+use node_api::config::Config;
+use node_api::names::{DOMAINS_TABLE, POLICY_TABLE};
+use node_api::status::About;
+use node_api::status::{PolicyState, Status};
 use tokio::sync::mpsc;
 
 use self::answers::Answers;

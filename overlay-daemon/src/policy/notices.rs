@@ -6,7 +6,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use k8s_client::{Client, Resource};
-use model::status::PolicyState;
+use node_api::status::PolicyState;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::sleep;

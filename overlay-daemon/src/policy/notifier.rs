@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use gossip::PrivateKey;
 use gossip::signature::Purpose;
-use model::channel::Kind;
+use node_api::channel::Kind;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;

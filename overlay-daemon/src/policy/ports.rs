@@ -8,10 +8,10 @@
 use std::path::PathBuf;
 
 use cni::identity;
-use model::config::Config;
 use netlink::link::BridgePort;
 use netlink::sysctl::Tree;
 use netlink::{Handle, Link};
+use node_api::config::Config;
 
 /// Whether netfilter sees the packets that a bridge forwards between its ports.
 const BRIDGE_NETFILTER: &str = "net/bridge/bridge-nf-call-iptables";

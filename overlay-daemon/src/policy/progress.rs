@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use model::socket::policy::{PodScope, Versions};
+use node_api::socket::policy::{PodScope, Versions};
 
 use super::input::FailureKind;
 use super::store::Source;

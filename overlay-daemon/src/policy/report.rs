@@ -1,7 +1,7 @@
 //! What the operator learns about the policies: conditions and events.
 
-use model::status::{PolicyState, Warning};
-use model::{Problem, Severity};
+use node_api::status::{PolicyState, Warning};
+use node_api::{Problem, Severity};
 
 use super::ABOUT;
 use crate::core::State;

@@ -3,8 +3,8 @@
 use std::future::pending;
 use std::time::Duration;
 
-use model::socket::policy::PodScope;
-use tasks::ticks;
+use async_util::ticks;
+use node_api::socket::policy::PodScope;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use model::Interner;
+use node_api::Interner;
 use policy::{Labels, NamedPort, Pod};
 
 /// The parts of the stored pods.

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
-use model::names::POLICY_LOG_PREFIX;
 use netlink::nft::{Chain, Element, Expr, Hook, IpFamily, Key, Op, Set, Transaction, Type};
+use node_api::names::POLICY_LOG_PREFIX;
 use policy::RuleSet;
 
 use crate::nft::compiled::{self, DENY, Operation, REFUSE, change};

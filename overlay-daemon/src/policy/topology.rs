@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::future::pending;
 
-use model::{Node, overlay_addresses};
+use node_api::{Node, overlay_addresses};
 use tokio::sync::watch;
 
 use super::enforcer::Enforcer;

@@ -3,9 +3,9 @@
 use std::convert::Infallible;
 
 use k8s_client::{Client, ErrorKind, Event, Scope, Subscription};
-use model::config::Config;
-use model::socket::policy::PodScope;
-use model::state_files;
+use node_api::config::Config;
+use node_api::socket::policy::PodScope;
+use node_api::state_files;
 
 use super::enforcer::Enforcer;
 use super::input::{FailureKind, Input, WatchEvent};

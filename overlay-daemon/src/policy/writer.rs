@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use domains::{Book, GrantChanges};
+use domain_rules::{Book, GrantChanges};
 use ipnetwork::IpNetwork;
-use model::config::Config;
 use nix::errno::Errno;
+use node_api::config::Config;
 use policy::{Changes, RuleSet};
 use tracing::debug;
 

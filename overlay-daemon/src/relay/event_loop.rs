@@ -6,14 +6,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_util::ticks;
 use gossip::{Lane, NodeId, transit};
-use model::channel::Kind;
-use model::channel::probe::headers;
-use model::config::Config;
-use model::names::TUNNEL;
-use model::state_files::PATHS;
 use netlink::{Handle, wireguard};
-use tasks::ticks;
+use node_api::channel::Kind;
+use node_api::channel::probe::headers;
+use node_api::config::Config;
+use node_api::names::TUNNEL;
+use node_api::state_files::PATHS;
 use tokio::task::spawn_blocking;
 
 use super::message::{LENGTH, Message};

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use gossip::{Lane, NodeId, transit};
-use model::channel::Kind;
-use model::config::Config;
-use model::view::is_host;
+use node_api::channel::Kind;
+use node_api::config::Config;
+use node_api::view::is_host;
 
 use super::message::{LENGTH, Message};
 use super::pair::Size;

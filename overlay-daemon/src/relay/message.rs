@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use gossip::NodeId;
-use model::channel::{HEADER_LENGTH, Kind};
+use node_api::channel::{HEADER_LENGTH, Kind};
 use serde::{Deserialize, Serialize};
 
 use super::punch::{Candidates, Stage};

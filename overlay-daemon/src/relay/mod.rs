@@ -20,7 +20,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use model::status::Status;
+use node_api::status::Status;
 
 use self::event_loop::EventLoop;
 use self::status::Causes;

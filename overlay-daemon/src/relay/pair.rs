@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use gossip::{Lane, NodeId};
-use model::status::RelayCause;
+use node_api::status::RelayCause;
 use serde::{Deserialize, Serialize};
 
 use super::message::Message;

@@ -8,9 +8,9 @@ use gossip::transit::{self, is_private};
 use gossip::{Lane, NodeId};
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use model::config::Config;
-use model::status::RelayCause;
-use model::view::is_host;
+use node_api::config::Config;
+use node_api::status::RelayCause;
+use node_api::view::is_host;
 
 use super::message::Message;
 use super::pair::{Choice, Pair, Size};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use gossip::NodeId;
-use model::Severity;
-use model::status::{About, PeerState, Relay, RelayCause, Status, Warning};
+use node_api::Severity;
+use node_api::status::{About, PeerState, Relay, RelayCause, Status, Warning};
 
 use crate::core::State;
 use crate::overlay::Report;

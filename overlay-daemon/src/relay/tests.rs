@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use gossip::{Lane, NodeId};
-use model::config::Config;
-use model::status::RelayCause;
+use node_api::config::Config;
+use node_api::status::RelayCause;
 
 use super::pair::Size;
 use super::paths::{Choices, Paths, Probe};

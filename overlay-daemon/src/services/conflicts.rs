@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use model::config::Config;
+use node_api::config::Config;
 use services::{Compiler, Frontend, Key, ServiceProblem};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -31,7 +31,7 @@ impl Conflicts {
             "after a restart, an address that two Services claim can change its owner";
         let cache = Cache::new(
             state,
-            model::state_files::PROXY_OWNERS.path(&config.state_dir),
+            node_api::state_files::PROXY_OWNERS.path(&config.state_dir),
             consequence,
         );
         Self {

@@ -1,7 +1,7 @@
 //! The settings of connection tracking that kube-proxy would make.
 
-use model::config::Config;
 use netlink::sysctl::Tree;
+use node_api::config::Config;
 use procfs::{CpuInfo, Current};
 use tracing::info;
 

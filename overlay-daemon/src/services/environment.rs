@@ -2,7 +2,7 @@
 
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use model::config::Config;
+use node_api::config::Config;
 use services::{Environment, within};
 
 use crate::membership::NodeFacts;

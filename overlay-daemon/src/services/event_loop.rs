@@ -5,12 +5,12 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_util::ticks;
 use jiff::Timestamp;
-use model::config::Config;
-use model::names::SERVICES_TABLE;
-use model::{Problem, Severity, netlink_problem};
+use node_api::config::Config;
+use node_api::names::SERVICES_TABLE;
+use node_api::{Problem, Severity, netlink_problem};
 use services::{Changes, Compiler};
-use tasks::ticks;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 use tracing::{debug, warn};

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use async_util::http_connections::Connections;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -13,7 +14,6 @@ use jiff::Timestamp;
 use nix::errno::Errno;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::json;
-use tasks::http_connections::Connections;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -21,9 +21,9 @@ use tokio::time::sleep;
 use super::outputs::{BlockedPorts, HealthAnswers, Progress};
 use crate::core::{State, publish};
 
-const NODE_PORT: u16 = model::ports::PROXY_HEALTH.fixed_number();
+const NODE_PORT: u16 = node_api::ports::PROXY_HEALTH.fixed_number();
 /// kube-proxy's port for metrics, on the loopback interface.
-const MODE_PORT: u16 = model::ports::PROXY_MODE.fixed_number();
+const MODE_PORT: u16 = node_api::ports::PROXY_MODE.fixed_number();
 /// For all ports together, because any host can connect to them.
 const MAX_CONNECTIONS: usize = 512;
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -3,8 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use ipnetwork::IpNetwork;
-use model::names::SERVICES_TABLE;
 use netlink::nft::{self, IpFamily, Key, Value};
+use node_api::names::SERVICES_TABLE;
 use services::{Element, Frontend, Group};
 
 use super::rules::REQUIRED_CHAINS;

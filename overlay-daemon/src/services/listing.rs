@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Bound;
 
-use model::socket::services::Selection;
-use model::status::{
+use node_api::socket::services::Selection;
+use node_api::status::{
     BgpSession, EndpointState, ExternalAddress, ListedEndpoint, ListedFrontend, ListedPort,
     ListedProblem, ListedService, ServicePage,
 };

@@ -28,11 +28,11 @@ mod statistics;
 mod writer;
 
 use axum::Router;
-use model::config::Config;
-use model::names::SERVICES_TABLE;
-use model::status::{About, ServicesState, Status, Warning};
-use model::{Problem, Severity, state_files};
 use netlink::nft::Table;
+use node_api::config::Config;
+use node_api::names::SERVICES_TABLE;
+use node_api::status::{About, ServicesState, Status, Warning};
+use node_api::{Problem, Severity, state_files};
 use tokio::sync::{oneshot, watch};
 
 use self::conflicts::Conflicts;

@@ -4,9 +4,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_client::stored_objects;
-use model::config::Config;
-use model::socket::services::ServiceNames;
-use model::state_files;
+use node_api::config::Config;
+use node_api::socket::services::ServiceNames;
+use node_api::state_files;
 use services::api::{ApiService, ApiServiceCidr};
 use services::{Compiler, Frontend, FrontendKind, Service};
 

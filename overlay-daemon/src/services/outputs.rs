@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use itertools::Itertools;
 use jiff::Timestamp;
-use model::status::Warning;
-use model::{Problem, Severity};
 use nix::errno::Errno;
+use node_api::status::Warning;
+use node_api::{Problem, Severity};
 use services::{Compiler, HealthCheck};
 
 use super::ABOUT;

@@ -6,8 +6,8 @@ use axum::extract::{self, Path, RawQuery};
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
-use model::socket::services::{Selection, ServiceNames};
-use model::status::ServicePage;
+use node_api::socket::services::{Selection, ServiceNames};
+use node_api::status::ServicePage;
 use tokio::task::spawn_blocking;
 
 use super::listing::{self, Announcers};

@@ -8,12 +8,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnetwork::{IpNetwork, ip_mask_to_prefix};
-use model::names::TRANSLATED_MARK;
 use netlink::nft::KeyPart::{
     Destination, MaskedSource, Number, OriginalDestination, OriginalPort, OriginalSource, Port,
     Protocol, Random, Source,
 };
 use netlink::nft::{Chain, Concatenation, Expr, Hook, IpFamily, Op, Transaction};
+use node_api::names::TRANSLATED_MARK;
 use services::{Compiler, Group, MAX_ENDPOINTS, Parameter};
 
 use super::sets::Set;

@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use model::names::SERVICES_TABLE;
 use netlink::conntrack::{self, Connection};
 use netlink::nft::{self, IpFamily};
+use node_api::names::SERVICES_TABLE;
 use services::{Changes, Compiler, Frontend, FrontendKind, Protocol, Route};
 
 use super::sets::{self, Operation, Set};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use model::status::ServicesState;
+use node_api::status::ServicesState;
 use prometheus_client::metrics::histogram::Histogram;
 use services::{Changes, Compiler, FrontendKind};
 

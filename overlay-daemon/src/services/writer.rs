@@ -3,8 +3,8 @@
 
 use std::collections::HashMap;
 
-use model::names::SERVICES_TABLE;
 use netlink::nft::{Handle, IpFamily, Transaction};
+use node_api::names::SERVICES_TABLE;
 use services::{Changes, Compiler, Frontend};
 use tracing::debug;
 

@@ -5,8 +5,8 @@ use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
+use async_util::publish;
 use netlink::{Address, Handle, Monitor};
-use tasks::publish;
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
 use tokio::sync::watch;

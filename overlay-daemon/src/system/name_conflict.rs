@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use model::Problem;
+use node_api::Problem;
 
 /// The node has a copy of the state of the one at `original`.
 pub fn clone_of(name: &str, original: impl Display) -> Problem {

@@ -1,6 +1,6 @@
 //! Random bytes from the kernel.
 
-use model::Problem;
+use node_api::Problem;
 use rand::TryRng;
 use rand::rngs::SysRng;
 

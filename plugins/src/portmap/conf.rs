@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
+use base::Protocol;
 use cni::{Call, Error, Result};
-use inet::Protocol;
 use netlink::nft::Expr;
 use serde::Deserialize;
 

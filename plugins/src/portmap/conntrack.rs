@@ -5,8 +5,8 @@
 
 use std::net::IpAddr;
 
+use base::Protocol;
 use cni::Result;
-use inet::Protocol;
 use netlink::conntrack::{Connection, Handle};
 use netlink::nft::Key;
 

@@ -7,8 +7,8 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::{Result, wait};
-use model::config::{Config, Encryption};
-use model::tunnel_keys::encode_key;
+use node_api::config::{Config, Encryption};
+use node_api::tunnel_keys::encode_key;
 use overlay_daemon::testing::load_keys;
 use serde_json::Value;
 

@@ -8,8 +8,8 @@ use lab::inspect::sh;
 use lab::kubernetes::{FakeApiServer, FakeObjects, node};
 use lab::overlay::{GOSSIP_KEY, Member, Placed};
 use lab::{Fabric, Result};
-use model::names::vtep_mac;
 use netlink::Mac;
+use node_api::names::vtep_mac;
 use serde_json::{Value, json};
 
 use super::programs::Programs;

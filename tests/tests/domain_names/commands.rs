@@ -5,8 +5,8 @@ use anyhow::{Context, ensure};
 use flows::Map;
 use lab::wait::TIMEOUT;
 use lab::{Result, wait};
-use model::config::Config;
 use netlink::nfqueue::Queue;
+use node_api::config::Config;
 use serde_json::Value;
 
 use super::site::{RESOLVERS, Site, echo, expect, host, rule};

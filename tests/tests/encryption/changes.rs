@@ -8,9 +8,9 @@ use lab::inspect::sh;
 use lab::overlay::{Member, Placed};
 use lab::probe::{Capture, LossMeter, UdpEcho, ping};
 use lab::{Result, wait};
-use model::names::TUNNEL;
 use netlink::{Handle, wireguard};
 use nix::sys::signal::Signal;
+use node_api::names::TUNNEL;
 
 use crate::encryption::{
     KEY_FILE, ROTATED, ROTATION_STEPS, cluster, expect_encrypted, public_key, wait_for_log,

@@ -8,7 +8,7 @@ use anyhow::ensure;
 use ipnetwork::IpNetwork;
 use lab::overlay::CLUSTER;
 use lab::{Fabric, Node, Result, wait};
-use model::config::{Config, MembershipKind};
+use node_api::config::{Config, MembershipKind};
 use overlay_daemon::testing::State;
 use overlay_daemon::testing::{Inputs, Membership, OwnNode, run_membership};
 use tokio::runtime::Builder;

@@ -2,7 +2,7 @@
 use std::fs;
 
 use anyhow::ensure;
-use frontend::manifests::{read, read_each};
+use cli_common::manifests::{read, read_each};
 use lab::{Node, Result};
 
 use super::ENCODINGS;

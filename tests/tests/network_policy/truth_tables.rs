@@ -1,4 +1,4 @@
-//! The truth tables of the policy compiler (`policy/src/tests/truth_tables.rs`) with packets: nine pods on two nodes, TCP, UDP and SCTP,
+//! The truth tables of the policy compiler (`logic/policy/src/tests/truth_tables.rs`) with packets: nine pods on two nodes, TCP, UDP and SCTP,
 //! IPv4 and IPv6. `HEDDLE_POLICY_CASES` names another file in the same format. The flows of the nodes must show each attempt.
 mod oracle;
 mod records;
@@ -39,7 +39,7 @@ struct Step {
 pub fn truth_tables_hold_for_packets() -> Result {
     let file = std::env::var_os("HEDDLE_POLICY_CASES");
     let file = file.map_or_else(
-        || workspace().join("policy/src/tests/cases.jsonl"),
+        || workspace().join("logic/policy/src/tests/cases.jsonl"),
         Into::into,
     );
     let cases = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;

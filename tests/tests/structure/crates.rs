@@ -7,53 +7,58 @@ use lab::find::workspace;
 use crate::{expect_none, modules, tokens, tree};
 
 /// The crates of the product, with the crates of this workspace that each may use.
-const CRATES: [(&str, &str); 24] = [
-    ("inet", ""),
-    ("problem", ""),
-    ("dbus", ""),
-    ("cni", ""),
-    ("netlink", "inet problem"),
-    ("gossip", ""),
-    ("names", "gossip"),
+const CRATES: [(&str, &str); 23] = [
+    ("lib/base", ""),
+    ("lib/dbus", ""),
+    ("lib/cni", ""),
+    ("lib/netlink", "base"),
+    ("logic/gossip", ""),
+    ("logic/names", "gossip"),
     ("ipam", "cni"),
-    ("plugins", "cni dbus inet ipam netlink"),
-    ("installer", "cni netlink"),
-    ("policy", "inet"),
-    ("flows", "policy"),
-    ("domains", "flows policy"),
-    ("services", "inet"),
-    ("bgp", "inet"),
+    ("plugins", "base cni dbus ipam netlink"),
+    ("commands/installer", "cni netlink"),
+    ("logic/policy", "base"),
+    ("logic/flows", "policy"),
+    ("logic/domain-rules", "flows policy"),
+    ("logic/services", "base"),
+    ("logic/bgp", "base"),
     (
-        "model",
-        "bgp cni gossip inet ipam names netlink policy problem services",
+        "lib/node-api",
+        "base bgp cni gossip ipam names netlink policy services",
     ),
-    ("tasks", ""),
-    ("k8s-access", "problem"),
-    ("frontend", "flows inet k8s-access problem"),
+    ("lib/async-util", ""),
+    ("lib/k8s-access", "base"),
+    ("commands/cli-common", "base flows k8s-access"),
     (
         "kubectl-plugin",
-        "flows frontend k8s-access problem services",
+        "base cli-common flows k8s-access services",
     ),
-    ("k8s-client", "cni k8s-access model services tasks"),
-    ("controller", "inet k8s-client model services tasks"),
+    (
+        "lib/k8s-client",
+        "async-util cni k8s-access node-api services",
+    ),
+    (
+        "commands/lb-controller",
+        "async-util base k8s-client node-api services",
+    ),
     (
         "overlay-daemon",
-        "bgp cni dbus domains flows gossip inet ipam k8s-client model names netlink policy services tasks",
+        "async-util base bgp cni dbus domain-rules flows gossip ipam k8s-client names netlink node-api policy services",
     ),
     (
         "heddle",
-        "cni controller flows frontend inet installer ipam kubectl-heddle model netlink overlay-daemon policy services",
+        "base cli-common cni flows installer ipam kubectl-heddle lb-controller netlink node-api overlay-daemon policy services",
     ),
 ];
 
 /// The crates that may use the asynchronous runtime.
 const ASYNCHRONOUS: [&str; 8] = [
-    "frontend",
-    "k8s-access",
+    "commands/cli-common",
+    "lib/k8s-access",
     "kubectl-plugin",
-    "tasks",
-    "k8s-client",
-    "controller",
+    "lib/async-util",
+    "lib/k8s-client",
+    "commands/lb-controller",
     "overlay-daemon",
     "heddle",
 ];
@@ -70,7 +75,10 @@ fn modules_have_no_cycles() {
 
 #[test]
 fn crates_use_allowed_crates_only() {
-    let local: BTreeSet<&str> = CRATES.iter().map(|(name, _)| *name).collect();
+    let local: BTreeSet<&str> = CRATES
+        .iter()
+        .filter_map(|(folder, _)| folder.rsplit('/').next())
+        .collect();
     for (name, allowed) in CRATES {
         let manifest = fs::read_to_string(workspace().join(name).join("Cargo.toml")).unwrap();
         let manifest: toml::Table = manifest.parse().unwrap();

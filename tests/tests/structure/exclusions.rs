@@ -1,9 +1,9 @@
-//! The page of the exclusions, from `model::config::EXCLUSIONS`. The test keeps an exclusion from bypassing that table.
+//! The page of the exclusions, from `node_api::config::EXCLUSIONS`. The test keeps an exclusion from bypassing that table.
 use std::fmt::Write;
 use std::path::Path;
 
 use lab::Result;
-use model::config::{Config, EXCLUSIONS};
+use node_api::config::{Config, EXCLUSIONS};
 use serde_json::json;
 
 use crate::{expect_none, keys};
@@ -68,7 +68,7 @@ fn each_rejected_combination_is_in_the_table() -> Result {
                     && let Err(problem) = Config::parse(&text, Path::new("heddle.toml"), json!({}))
                 {
                     unlisted.push(format!(
-                        "{lines}add this to model/src/config/exclusions.rs: {problem}"
+                        "{lines}add this to lib/node-api/src/config/exclusions.rs: {problem}"
                     ));
                 }
             }

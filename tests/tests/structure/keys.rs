@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use anyhow::{Context, ensure};
 use lab::Result;
-use model::config::{Bgp, BgpPeer, Config, Conntrack, LoadBalancer, Pool, SourceExemption};
+use node_api::config::{Bgp, BgpPeer, Config, Conntrack, LoadBalancer, Pool, SourceExemption};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -19,7 +19,8 @@ struct Member<'a> {
 
 /// A section for each table of the configuration.
 pub fn sections() -> Result<String> {
-    let source = tree::read_all("model/src", "rs") + &tree::read("services/src/settings.rs");
+    let source =
+        tree::read_all("lib/node-api/src", "rs") + &tree::read("logic/services/src/settings.rs");
     let peer = json!({"address": "192.0.2.1", "asn": 1});
     let pool = json!({"name": "", "addresses": []});
     Ok([
@@ -36,7 +37,7 @@ pub fn sections() -> Result<String> {
 
 /// The top-level keys that are a boolean or an enum, with each of their values in TOML.
 pub fn choices() -> Result<Vec<(String, String)>> {
-    let source = tree::read_all("model/src", "rs");
+    let source = tree::read_all("lib/node-api/src", "rs");
     let mut choices = Vec::new();
     for field in members(&source, "pub struct Config {\n")? {
         let declaration = field.declaration.trim_start_matches("pub ");

@@ -33,10 +33,6 @@ fn is_missing(word: &str, sources: &[PathBuf]) -> bool {
     if !word.chars().all(is_literal) || parts.any(is_placeholder) || is_example(word) {
         return false;
     }
-    // A resource of Kubernetes, not the crate `services`.
-    if word == "services/status" {
-        return false;
-    }
     if word.ends_with(".rs") {
         return !sources.iter().any(|source| source.ends_with(word));
     }

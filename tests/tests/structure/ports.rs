@@ -1,10 +1,10 @@
-//! The page of the ports, from `model::ports` and the manifests. The tests keep a port from bypassing that list.
+//! The page of the ports, from `node_api::ports` and the manifests. The tests keep a port from bypassing that list.
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
 use lab::Result;
-use model::config::Config;
-use model::ports::{self, Number};
+use node_api::config::Config;
+use node_api::ports::{self, Number};
 
 use crate::manifests::{self, items, text};
 use crate::{expect_none, tree};
@@ -75,7 +75,7 @@ fn each_key_with_a_port_is_listed() -> Result {
     let unlisted = keys.filter(|key| key.ends_with("_port") && !is_listed(key));
     expect_none(
         unlisted
-            .map(|key| format!("add {key} to model/src/ports.rs"))
+            .map(|key| format!("add {key} to lib/node-api/src/ports.rs"))
             .collect(),
     );
     Ok(())
@@ -94,7 +94,7 @@ fn each_fixed_port_comes_from_the_list() {
                 && !OTHER_CONSTANTS.contains(&name)
             {
                 unlisted.push(format!(
-                    "{}: add {name} to model/src/ports.rs",
+                    "{}: add {name} to lib/node-api/src/ports.rs",
                     file.display()
                 ));
             }

@@ -1,9 +1,9 @@
-//! The page of the files in `state_dir`, from `model::state_files`. The test keeps a file from bypassing that list.
+//! The page of the files in `state_dir`, from `node_api::state_files`. The test keeps a file from bypassing that list.
 use std::fmt::Write;
 
 use lab::Result;
-use model::config::Config;
-use model::state_files;
+use node_api::config::Config;
+use node_api::state_files;
 
 use crate::{expect_none, tree};
 
@@ -24,11 +24,11 @@ fn each_path_in_the_state_directory_comes_from_the_list() {
     let mut sources = tree::daemon_sources();
     sources.retain(|(file, source)| {
         let compact: String = source.split_whitespace().collect();
-        compact.contains("state_dir.join(") && !file.ends_with("model/src/state_files.rs")
+        compact.contains("state_dir.join(") && !file.ends_with("lib/node-api/src/state_files.rs")
     });
     let message = |(file, _): &(std::path::PathBuf, _)| {
         format!(
-            "{}: add its file to model/src/state_files.rs",
+            "{}: add its file to lib/node-api/src/state_files.rs",
             file.display()
         )
     };

@@ -34,7 +34,11 @@ pub fn read_all(directory: &str, extension: &str) -> String {
 
 /// The source files of the daemon and of its model, each without its unit tests.
 pub fn daemon_sources() -> Vec<(PathBuf, String)> {
-    let mut all = [files("overlay-daemon/src", "rs"), files("model/src", "rs")].concat();
+    let mut all = [
+        files("overlay-daemon/src", "rs"),
+        files("lib/node-api/src", "rs"),
+    ]
+    .concat();
     all.retain(|path| !path.to_string_lossy().contains("tests"));
     let without_tests = |path: PathBuf| {
         let source = read(&path);

@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
+use cli_common::output::table;
 use flows::{End, Flow};
-use frontend::output::table;
 use itertools::Itertools;
 use jiff::{SignedDuration, Timestamp};
-use model::escape;
+use node_api::escape;
 
 const MIN_NAME: usize = 8;
 const HEADER: [&str; 8] = [

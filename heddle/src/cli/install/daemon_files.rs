@@ -4,9 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap_complete::Shell;
-use frontend::output::{Failure, Result};
+use cli_common::output::{Failure, Result};
 use installer::NewFile;
-use model::config::new_configuration;
+use node_api::config::new_configuration;
 
 use crate::cli::documents::{completion_script, manual_pages};
 

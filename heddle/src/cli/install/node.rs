@@ -3,7 +3,7 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
-use frontend::output::Result;
+use cli_common::output::Result;
 use installer::Options;
 
 use super::daemon_files::{CONFIG, daemon_files};

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use cli_common::output::{Failure, Result, exit_code, print, print_error};
 use flows::{Lookup, Lookups};
-use frontend::output::{Failure, Result, exit_code, print, print_error};
 use heddle::trace::service::{self, Client, ClientPort};
 use heddle::{client, services};
 use itertools::Itertools;
-use model::config::Config;
-use model::escape;
-use model::names::DNS_CACHE_INTERFACE;
-use model::socket::policy::Description;
-use model::socket::services::ServiceNames;
+use node_api::config::Config;
+use node_api::escape;
+use node_api::names::DNS_CACHE_INTERFACE;
+use node_api::socket::policy::Description;
+use node_api::socket::services::ServiceNames;
 use overlay_daemon::inspect::Origin;
 use policy::{Decision, Direction, Protocol, Rule, domain_name};
 

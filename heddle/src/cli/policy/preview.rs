@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use cli_common::manifests::{self, read_each};
+use cli_common::options;
+use cli_common::output::{Failure, Result, exit_code, print_error, wrapped};
 use flows::{Flow, MIN_PERIOD, Preview, Proposal};
-use frontend::manifests::{self, read_each};
-use frontend::options;
-use frontend::output::{Failure, Result, exit_code, print_error, wrapped};
 use itertools::Itertools;
-use model::config::Config;
+use node_api::config::Config;
 
 use super::records;
 use crate::cli::flows::table_of;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use cli_common::output::{Failure, Result};
+use cli_common::period::Period;
 use flows::{Filter, Listing, Objects, Pod, Surroundings};
-use frontend::output::{Failure, Result};
-use frontend::period::Period;
 use heddle::client;
-use model::config::Config;
+use node_api::config::Config;
 use serde::de::DeserializeOwned;
 
 pub async fn objects(config: &Config) -> Result<Objects> {

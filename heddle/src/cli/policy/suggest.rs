@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 use std::process::ExitCode;
 
+use cli_common::manifests;
+use cli_common::options::Suggest;
+use cli_common::output::{Failure, Result, print};
 use flows::Suggestion;
-use frontend::manifests;
-use frontend::options::Suggest;
-use frontend::output::{Failure, Result, print};
 use itertools::Itertools;
-use model::config::Config;
+use node_api::config::Config;
 
 use super::connection::local_addresses;
 use super::records;

@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
-use frontend::output::{Failure, Result};
-use model::Problem;
-use model::config::{Config, ConfigText, Encryption, PublicAddress};
-use model::host::identity::Identity;
+use cli_common::output::{Failure, Result};
 use netlink::{Handle, features};
+use node_api::Problem;
+use node_api::config::{Config, ConfigText, Encryption, PublicAddress};
+use node_api::host::identity::Identity;
 use overlay_daemon::inspect;
 use toml::Table;
 

@@ -4,13 +4,13 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::process::ExitCode;
 
 use clap::Args;
-use frontend::output::{Failure, Result, print};
+use cli_common::output::{Failure, Result, print};
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use model::config::{Config, ConfigText, Encryption, MembershipKind, PublicAddress};
-use model::names::PROTOCOL;
-use model::overlap;
 use netlink::{Handle, RouteFilter, sysctl};
+use node_api::config::{Config, ConfigText, Encryption, MembershipKind, PublicAddress};
+use node_api::names::PROTOCOL;
+use node_api::overlap;
 use overlay_daemon::commands::resolve_reach;
 use toml::Table;
 

@@ -5,9 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::process::ExitCode;
 
 use clap::Args;
-use frontend::output::{Failure, Result, print};
-use model::Problem;
-use model::config::{ConfigText, PublicAddress, Secret};
+use cli_common::output::{Failure, Result, print};
+use node_api::Problem;
+use node_api::config::{ConfigText, PublicAddress, Secret};
 use overlay_daemon::commands::{Token, find_public_address, request_admission, resolve_reach};
 use overlay_daemon::inspect::keys_in_force;
 

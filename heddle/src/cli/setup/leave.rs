@@ -4,11 +4,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use frontend::output::{Failure, Result, print, print_error};
+use cli_common::output::{Failure, Result, print, print_error};
 use hyper::Method;
-use model::config::{Config, ConfigText, MembershipKind};
-use model::host::identity::Identity;
-use model::status::PeerState;
+use node_api::config::{Config, ConfigText, MembershipKind};
+use node_api::host::identity::Identity;
+use node_api::status::PeerState;
 use overlay_daemon::commands::check_cleanup;
 use tokio::time::sleep;
 

@@ -5,14 +5,14 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use frontend::output::{Failure, Result, print, print_error};
+use cli_common::output::{Failure, Result, print, print_error};
 use heddle::client;
 use hyper::Method;
 use itertools::Itertools;
-use model::config::{Config, ConfigText, PublicAddress, SOCKET};
-use model::status::Status;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use node_api::config::{Config, ConfigText, PublicAddress, SOCKET};
+use node_api::status::Status;
 use tokio::net::UnixStream;
 use tokio::time::sleep;
 

@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use frontend::output::{Failure, Format, Result, print, table};
+use cli_common::output::{Failure, Format, Result, print, table};
 use hyper::Method;
-use model::config::Config;
-use model::socket::tokens::ListedToken;
+use node_api::config::Config;
+use node_api::socket::tokens::ListedToken;
 use overlay_daemon::commands::Token;
 
 use super::ask_daemon;

@@ -1,7 +1,7 @@
 //! Which reports of the nodes lead to which problems.
 
-use model::channel::summary::LossesByPeer;
-use model::status::Peer;
+use node_api::channel::summary::LossesByPeer;
+use node_api::status::Peer;
 
 use super::*;
 

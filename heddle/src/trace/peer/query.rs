@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
-use model::channel::path_query::{PathQuery, PathReply, QUERY_LENGTH};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use node_api::channel::path_query::{PathQuery, PathReply, QUERY_LENGTH};
 use rand::TryRng;
 use rand::rngs::SysRng;
 

@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use async_util::http_connections::{self, Listener};
 use axum::Router;
 use axum::extract::State;
 use axum::http::{HeaderValue, header};
@@ -16,7 +17,6 @@ use axum::middleware::map_response;
 use axum::response::Response;
 use axum::routing::get;
 use futures_util::future::join_all;
-use tasks::http_connections::{self, Listener};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
@@ -59,7 +59,7 @@ async fn serve_addresses(
     routes: &Router,
 ) -> Infallible {
     let port = Binding::new(
-        model::ports::METRICS,
+        node_api::ports::METRICS,
         number,
         "Prometheus gets no metrics of this node",
     );

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use model::Severity;
+use node_api::Severity;
 
 use super::{Event, EventDetails, EventKind};
 

@@ -1,7 +1,7 @@
 //! Events of the node's problems and its readiness.
 
-use model::status::{About, Status, Warning};
-use model::{Problem, Severity};
+use node_api::status::{About, Status, Warning};
+use node_api::{Problem, Severity};
 
 use super::{EventDetails, EventKind};
 

@@ -3,14 +3,14 @@
 use std::net::IpAddr;
 
 use cni::identity;
-use model::channel::path_query::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
-use model::config::Config;
-use model::host::forwarding;
-use model::host::leases::leases;
-use model::names::{DEVICES, PROTOCOL, TABLE, TUNNELS};
 use netlink::ruleset::{FilterHook, FirstPacket, TCP, refusing_chains};
 use netlink::sysctl::Tree;
 use netlink::{Handle, Link, Route, RouteFilter, nft};
+use node_api::channel::path_query::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
+use node_api::config::Config;
+use node_api::host::forwarding;
+use node_api::host::leases::leases;
+use node_api::names::{DEVICES, PROTOCOL, TABLE, TUNNELS};
 
 use crate::overlay::Report;
 

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use model::channel::Kind;
+use node_api::channel::Kind;
 
 use super::{HEADER_LENGTH, SMALL_PAYLOAD, headers, payload, random_id};
 

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ipnetwork::IpNetwork;
-use model::channel::Kind;
-use model::status::Received;
+use node_api::channel::Kind;
+use node_api::status::Received;
 
 use super::{MAX_PROBES_PER_SECOND, SMALL_PAYLOAD, headers, payload};
 use crate::overlay::plan::{PeerPaths, Peers, changed_peers};

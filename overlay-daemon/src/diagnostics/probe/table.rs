@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use model::channel::Kind;
-use model::status::Received;
+use node_api::channel::Kind;
+use node_api::status::Received;
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::direct_paths::DirectPaths;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ::flows::{Answer, NodeReport, Question};
 use gossip::{PrivateKey, PublicKey};
 use jiff::{SignedDuration, Timestamp};
-use model::{Node, same_family};
+use node_api::{Node, same_family};
 use tokio::io::BufStream;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use gossip::PublicKey;
-use model::view::InvalidNode;
+use node_api::view::InvalidNode;
 use rustls::AlertDescription;
 
 use crate::system::raw_keys::{is_other_key, tls_error};

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use ::flows::{CLOCK_TOLERANCE, Coverage, Filter, Flow, NodeReport, Question, Tenancy};
 use jiff::{SignedDuration, Timestamp};
-use model::Interner;
+use node_api::Interner;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ::flows::{Answer, Outcome, Question, Reason, Sighting};
 use jiff::Timestamp;
-use model::node_addresses;
+use node_api::node_addresses;
 
 use crate::core::State;
 use crate::membership::Membership;

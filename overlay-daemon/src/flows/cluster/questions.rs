@@ -6,7 +6,7 @@ use ::flows::{Answer, Question};
 use axum::Json;
 use axum::extract::{self, RawQuery};
 use axum::http::StatusCode;
-use model::node_addresses;
+use node_api::node_addresses;
 use tokio::time::timeout;
 
 use super::client::Client;
@@ -41,7 +41,7 @@ async fn of_peer(state: &State, mut question: Question) -> Option<(String, Answe
             .iter()
             .any(|cidr| cidr.contains(server) && !node_addresses(*cidr).contains(&server))
     })?;
-    if let Some(cidr) = model::same_family(&client.membership.own_cidrs, server.into())
+    if let Some(cidr) = node_api::same_family(&client.membership.own_cidrs, server.into())
         .filter(|_| question.is_masqueraded)
     {
         question.client = cidr.network();

@@ -7,9 +7,9 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use async_util::http_connections::Connections;
 use jiff::Timestamp;
-use model::Problem;
-use tasks::http_connections::Connections;
+use node_api::Problem;
 use tokio::io::BufStream;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -48,7 +48,7 @@ pub(super) async fn run(state: State, number: u16) -> Result<(), Problem> {
     let acceptor =
         tls::acceptor(&key, membership.clone()).map_err(|error| Problem::new("TLS", error))?;
     let port = Binding::new(
-        model::ports::FLOWS,
+        node_api::ports::FLOWS,
         number,
         "`heddle cluster flows` on other nodes lacks the flows of this one",
     );

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use ::flows::{Outcome, Sighting};
 use jiff::Timestamp;
-use model::Guard;
-use model::names::{POLICY_LOG_PREFIX, POLICY_TABLE};
 use netlink::nflog::{Headers, Packet};
 use netlink::nft::Table;
+use node_api::Guard;
+use node_api::names::{POLICY_LOG_PREFIX, POLICY_TABLE};
 use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
 
 use super::FLOWS_TABLE;

@@ -5,12 +5,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use model::config::Config;
-use model::names::{NETWORKS_TABLE, POLICY_TABLE, TABLE};
 use netlink::features;
 use netlink::nflog::Listener;
 use netlink::nft::{Handle, Table, Transaction};
 use nix::errno::Errno;
+use node_api::config::Config;
+use node_api::names::{NETWORKS_TABLE, POLICY_TABLE, TABLE};
 use tokio::sync::watch;
 use tracing::warn;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use model::config::Config;
+use node_api::config::Config;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

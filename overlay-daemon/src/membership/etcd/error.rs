@@ -1,6 +1,6 @@
 //! Why a request to etcd fails.
 
-use model::{Problem, error_chain};
+use node_api::{Problem, error_chain};
 
 use super::messages::Status;
 use super::refusal::Refusal;

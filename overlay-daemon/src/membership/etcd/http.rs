@@ -10,8 +10,8 @@ use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use model::Problem;
-use model::config::Config;
+use node_api::Problem;
+use node_api::config::Config;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::timeout;
 

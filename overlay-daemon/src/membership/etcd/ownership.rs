@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cni::files;
 use ipnetwork::IpNetwork;
-use model::Problem;
+use node_api::Problem;
 use serde::{Deserialize, Serialize};
 
 use crate::core::state_files;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnetwork::IpNetwork;
-use model::Node;
+use node_api::Node;
 
 use super::records::Records;
 use crate::membership::reachability::Reachability;

@@ -14,9 +14,9 @@ use std::sync::Arc;
 
 use gossip::PublicKey;
 use ipnetwork::IpNetwork;
-use model::Node;
-use model::names::vtep_mac;
-use model::view::{InvalidNode, printable_name};
+use node_api::Node;
+use node_api::names::vtep_mac;
+use node_api::view::{InvalidNode, printable_name};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

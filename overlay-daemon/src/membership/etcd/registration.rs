@@ -15,7 +15,7 @@ use std::net::IpAddr;
 
 use gossip::SlotOrder;
 use ipnetwork::IpNetwork;
-use model::config::Config;
+use node_api::config::Config;
 
 use super::client::Update;
 use super::records::{Claim, NodeRecord, Records, Stored};

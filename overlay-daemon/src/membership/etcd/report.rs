@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use model::status::Warning;
-use model::{Problem, Severity};
+use node_api::status::Warning;
+use node_api::{Problem, Severity};
 
 use super::Driver;
 use super::failure::Failure;

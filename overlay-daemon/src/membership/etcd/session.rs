@@ -4,8 +4,8 @@
 //! request succeeded.
 
 use hyper::body::{Bytes, Incoming};
-use model::Problem;
-use model::config::{Config, Secret};
+use node_api::Problem;
+use node_api::config::{Config, Secret};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use serde::Serialize;

@@ -7,11 +7,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnetwork::IpNetwork;
-use model::Severity;
-use model::config::Config;
-use model::host::leases::leases;
-use model::status::Warning;
-use model::view::printable_name;
+use node_api::Severity;
+use node_api::config::Config;
+use node_api::host::leases::leases;
+use node_api::status::Warning;
+use node_api::view::printable_name;
 use tokio::task::spawn_blocking;
 
 use super::records::Records;

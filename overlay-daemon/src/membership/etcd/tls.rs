@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cni::files;
-use model::Problem;
-use model::config::Config;
+use node_api::Problem;
+use node_api::config::Config;
 use rustls::ClientConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;

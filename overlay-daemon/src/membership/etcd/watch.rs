@@ -3,7 +3,7 @@
 use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use model::error_chain;
+use node_api::error_chain;
 use tokio::task::yield_now;
 
 use super::error::Error;

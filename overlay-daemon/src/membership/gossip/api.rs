@@ -7,8 +7,8 @@ use axum::http::{StatusCode, Uri};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use gossip::{AbsentNodes, RotationProgress};
-use model::Problem;
-use model::socket::electors::{ElectorsStatus, Verb};
+use node_api::Problem;
+use node_api::socket::electors::{ElectorsStatus, Verb};
 use tokio::sync::oneshot;
 
 use crate::core::State;

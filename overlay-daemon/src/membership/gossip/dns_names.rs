@@ -4,9 +4,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use gossip::Reach;
-use model::Problem;
-use model::config::{Config, PublicAddress};
-use model::view::is_host;
+use node_api::Problem;
+use node_api::config::{Config, PublicAddress};
+use node_api::view::is_host;
 use tokio::sync::watch;
 
 use crate::core::publish;

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use gossip::{Gossip, Reach, Time};
-use model::config::{Config, PublicAddress};
+use node_api::config::{Config, PublicAddress};
 
 use crate::membership::source::GossipInForce;
 

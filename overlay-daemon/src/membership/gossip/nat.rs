@@ -5,9 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use gossip::{Electors, Gossip, Lane, Member, NodeId, Reach, Time, transit};
 use itertools::Itertools;
-use model::Severity;
-use model::config::{Config, PublicAddress};
-use model::status::{About, Warning};
+use node_api::Severity;
+use node_api::config::{Config, PublicAddress};
+use node_api::status::{About, Warning};
 
 use crate::membership::sites::{Transit, TransitNode, from_other_site};
 use crate::membership::source::Membership;

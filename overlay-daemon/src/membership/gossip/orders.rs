@@ -3,8 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use gossip::{AbsentNodes, Electors, Gossip, Input, Key, Liveness, Member, Reach, Refusal, Time};
-use model::Problem;
-use model::socket::electors::{ChangeState, ElectorsStatus, ListedElector, Verb};
+use node_api::Problem;
+use node_api::socket::electors::{ChangeState, ElectorsStatus, ListedElector, Verb};
 
 use super::api::{Order, Responder};
 use crate::system::random::random;

@@ -8,10 +8,10 @@ use std::time::Duration;
 use gossip::keyring::Phase;
 use gossip::{ClaimState, Electors, Gossip, Liveness, Member, NameConflict, Reach, Time};
 use ipnetwork::IpNetwork;
-use model::config::Config;
-use model::status::Warning;
-use model::view::InvalidNode;
-use model::{Node, Problem, Severity};
+use node_api::config::Config;
+use node_api::status::Warning;
+use node_api::view::InvalidNode;
+use node_api::{Node, Problem, Severity};
 
 use super::nat;
 use super::state_file::StateFile;

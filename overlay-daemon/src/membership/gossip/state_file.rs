@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use cni::files::{self, Limit};
 use gossip::{PersistentState, StateWriter};
-use model::Problem;
+use node_api::Problem;
 use tokio::task::JoinHandle;
 
 use crate::core::state_files;

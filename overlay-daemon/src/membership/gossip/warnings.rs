@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use gossip::{Electors, Gossip, NameConflict, Time};
 use itertools::Itertools;
-use model::Severity;
-use model::config::Config;
-use model::status::Warning;
+use node_api::Severity;
+use node_api::config::Config;
+use node_api::status::Warning;
 
 use crate::membership::ABOUT_CLOCK;
 use crate::membership::ABOUT_GOSSIP;

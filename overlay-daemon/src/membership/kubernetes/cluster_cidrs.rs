@@ -12,8 +12,8 @@ use futures_util::future::join_all;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use k8s_client::Client;
-use model::config::{Config, Encryption};
-use model::{Problem, contains, same_family};
+use node_api::config::{Config, Encryption};
+use node_api::{Problem, contains, same_family};
 use tokio::time::timeout;
 use tracing::{debug, info};
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use k8s_client::{Key, stored_objects};
-use model::config::Config;
+use node_api::config::Config;
 
 use super::api::{ENDPOINTS, KubeNode};
 use super::node_set::pod_cidrs;
@@ -32,7 +32,7 @@ struct Summary {
 /// The facts according to the journal. Blocks.
 pub fn stored_node_facts(config: &Config) -> Option<NodeFacts> {
     let mut collector = FactCollector::new(config);
-    for (key, node) in stored_objects(&model::state_files::NODES.path(&config.state_dir))? {
+    for (key, node) in stored_objects(&node_api::state_files::NODES.path(&config.state_dir))? {
         collector.update(&key, Some(&node));
     }
     Some(collector.facts(Origin::Disk))

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use model::Node;
-use model::config::Config;
+use node_api::Node;
+use node_api::config::Config;
 
 use super::api::KubeNode;
 use super::cache::Cached;

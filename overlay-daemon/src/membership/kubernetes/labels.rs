@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use itertools::Itertools;
 use k8s_client::Key;
-use model::{Interner, overlay_addresses};
+use node_api::{Interner, overlay_addresses};
 use policy::{LabeledNode, LabeledNodes};
 
 use super::api::KubeNode;

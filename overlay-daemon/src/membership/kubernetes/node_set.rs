@@ -8,12 +8,12 @@ use std::sync::Arc;
 use gossip::PublicKey;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use model::config::{Config, PublicAddress};
-use model::names::vtep_mac;
-use model::tunnel_keys::decode_keys;
-use model::view::{InvalidNode, UniqueValue, validate_node};
-use model::{KnownAddresses, Node};
 use netlink::Mac;
+use node_api::config::{Config, PublicAddress};
+use node_api::names::vtep_mac;
+use node_api::tunnel_keys::decode_keys;
+use node_api::view::{InvalidNode, UniqueValue, validate_node};
+use node_api::{KnownAddresses, Node};
 
 use super::api::{
     Availability, CAPABILITIES, CONDITION, Condition, ENDPOINTS, KubeNode, PUBLIC_KEY, REGION,
@@ -244,7 +244,7 @@ impl NodeSet {
     }
 
     /// Determines the peers of the node to which `config` belongs. Each Node is validated alone. Conflicts between valid Nodes are left to
-    /// [`model::view::ViewTracker`], except that a Node that is gone is excluded if another one has its address or CIDR.
+    /// [`node_api::view::ViewTracker`], except that a Node that is gone is excluded if another one has its address or CIDR.
     pub fn evaluate(&self, config: &Config) -> Evaluation {
         let mut evaluation = Evaluation::default();
         let valid = self.0.values().filter(|entry| entry.invalid.is_none());

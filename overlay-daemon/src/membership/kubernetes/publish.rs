@@ -6,16 +6,16 @@ use std::future::pending;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use async_util::ticks;
 use gossip::PublicKey;
 use jiff::Timestamp;
 use k8s_client::{ApiError, Backoff, Client};
-use model::config::Config;
-use model::names::vtep_mac;
-use model::tunnel_keys::encode_keys;
-use model::{Problem, TunnelKeys};
 use netlink::Mac;
+use node_api::config::Config;
+use node_api::names::vtep_mac;
+use node_api::tunnel_keys::encode_keys;
+use node_api::{Problem, TunnelKeys};
 use serde_json::{Value, json};
-use tasks::ticks;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use gossip::PublicKey;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use model::config::{locate, plain_type, shorten};
-use model::names::vtep_mac;
-use model::tunnel_keys::decode_key;
-use model::view::printable_name;
-use model::{Node, Problem, TunnelKeys};
+use node_api::config::{locate, plain_type, shorten};
+use node_api::names::vtep_mac;
+use node_api::tunnel_keys::decode_key;
+use node_api::view::printable_name;
+use node_api::{Node, Problem, TunnelKeys};
 use serde::Deserialize;
 
 const KEYS: [&str; 5] = [

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use model::view::{Conflict, InvalidNode, UniqueValue, View};
-use model::{Node, Problem};
+use node_api::view::{Conflict, InvalidNode, UniqueValue, View};
+use node_api::{Node, Problem};
 
 use super::entries::{EXAMPLE, invalid_key};
 

@@ -1,7 +1,7 @@
 //! The chains in which the guards count, log and drop their packets.
 
-use model::Guard;
 use netlink::nft::{Expr, Op};
+use node_api::Guard;
 
 use super::rules::Rules;
 use super::{Extras, Firewall};

@@ -5,8 +5,8 @@
 //! again in between. Their comments identify them, also after `iptables-save` and `iptables-restore`.
 
 use ipnetwork::IpNetwork;
-use model::names::TRANSLATED_MARK;
 use netlink::nft::{Expr, Family, Handle, RuleHandle, Table};
+use node_api::names::TRANSLATED_MARK;
 use tracing::{info, warn};
 
 use super::Firewall;

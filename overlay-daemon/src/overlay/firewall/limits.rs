@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use model::Guard;
 use netlink::nft::{DynamicSet, Expr, Handle, Hook, Op, Transaction, Type};
+use node_api::Guard;
 
 use super::rules::Rules;
 use super::{Extras, Firewall, NEW_CONNECTIONS, OUTPUT, addresses_in};

@@ -1,7 +1,7 @@
 //! Source NAT for packets that leave the cluster, and for those of the host that enter the overlay.
 
-use model::names::{DEVICE, TUNNEL};
 use netlink::nft::{Expr, Hook, Op};
+use node_api::names::{DEVICE, TUNNEL};
 
 use super::Firewall;
 use super::rules::Rules;

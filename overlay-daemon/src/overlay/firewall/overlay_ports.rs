@@ -10,9 +10,9 @@ use std::ops::RangeInclusive;
 
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use model::names::{DEVICE, TUNNEL};
-use model::{Guard, node_addresses};
 use netlink::nft::{Expr, Hook, Op};
+use node_api::names::{DEVICE, TUNNEL};
+use node_api::{Guard, node_addresses};
 
 use super::rules::Rules;
 use super::{Firewall, NEW_CONNECTIONS, to_peers};

@@ -1,7 +1,7 @@
 //! A list of rules under construction.
 
-use model::Guard;
 use netlink::nft::Expr;
+use node_api::Guard;
 
 /// Rules with their chains, in order.
 pub(super) struct Rules<'a> {

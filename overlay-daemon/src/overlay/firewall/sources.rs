@@ -5,9 +5,9 @@
 
 use std::net::IpAddr;
 
-use model::Guard;
-use model::names::{DEVICE, TUNNEL};
 use netlink::nft::{Expr, Hook, Op};
+use node_api::Guard;
+use node_api::names::{DEVICE, TUNNEL};
 
 use super::overlay_ports::{FROM_PODS, POD_SOURCE_PORTS};
 use super::rules::Rules;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
-use model::Node;
-use model::names::vtep_gateway;
 use netlink::Mac;
+use node_api::Node;
+use node_api::names::vtep_gateway;
 
 use super::Desired;
 

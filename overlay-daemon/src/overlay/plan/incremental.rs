@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
-use model::Node;
-use model::config::Config;
-use model::view::View;
+use node_api::Node;
+use node_api::config::Config;
+use node_api::view::View;
 
 use super::{AffectedKeys, Desired, Interface, plan};
 use crate::overlay::underlay::Underlay;

@@ -197,7 +197,7 @@ fn path_with(
     uses_second: bool,
 ) -> Option<Interface> {
     let own = node(1, &[V4[0]]);
-    let keys = model::TunnelKeys {
+    let keys = node_api::TunnelKeys {
         keys: [[1; 32], [2; 32]],
         uses_second,
     };

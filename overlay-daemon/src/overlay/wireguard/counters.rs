@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use model::TunnelKeys;
-use model::config::Encryption;
-use model::names::TUNNELS;
-use model::status::{EncryptionState, Tunnel};
-use model::tunnel_keys::encode_key;
 use netlink::wireguard::{self, Peer, PublicKey};
 use netlink::{Handle, nft};
+use node_api::TunnelKeys;
+use node_api::config::Encryption;
+use node_api::names::TUNNELS;
+use node_api::status::{EncryptionState, Tunnel};
+use node_api::tunnel_keys::encode_key;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;

@@ -6,15 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use base::Protocol;
 use curve25519_dalek::MontgomeryPoint;
 use gossip::TunnelKeys;
-use inet::Protocol;
 use ipnetwork::IpNetwork;
-use model::names::TUNNELS;
 use netlink::link::{self, Wireguard};
 use netlink::wireguard::{self, Change, Device, Peer, PrivateKey, PublicKey};
 use netlink::{Handle, Link, address};
 use nix::errno::Errno;
+use node_api::names::TUNNELS;
 use tracing::info;
 
 use crate::overlay::stale::StaleObjects;

@@ -5,10 +5,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use model::TunnelKeys;
-use model::config::{Config, Encryption};
-use model::names::ENCRYPTION_TABLE;
 use netlink::Handle;
+use node_api::TunnelKeys;
+use node_api::config::{Config, Encryption};
+use node_api::names::ENCRYPTION_TABLE;
 
 use super::devices::{self, DesiredTunnels, Tunnels};
 use super::fail_closed;

@@ -7,10 +7,10 @@
 //! The table also confines the transit addresses to the tunnels, and to the ports of the nodes that need them.
 
 use gossip::transit;
-use model::config::{Config, Encryption};
-use model::names::{BARRIER_METRIC, ENCRYPTION_TABLE, TUNNEL};
 use netlink::Handle;
 use netlink::nft::{self, Chain, Expr, Hook, Op, Transaction};
+use node_api::config::{Config, Encryption};
+use node_api::names::{BARRIER_METRIC, ENCRYPTION_TABLE, TUNNEL};
 use tracing::info;
 
 use crate::nft::{KernelTable, ManagedTable};

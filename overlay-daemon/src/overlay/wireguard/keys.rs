@@ -14,12 +14,12 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use cni::files;
-use model::Problem;
-use model::config::{Config, Encryption, MembershipKind};
-use model::host::identity;
-use model::state_files::StateFile;
-use model::tunnel_keys::{decode_key, encode_key};
 use netlink::wireguard::PrivateKey;
+use node_api::Problem;
+use node_api::config::{Config, Encryption, MembershipKind};
+use node_api::host::identity;
+use node_api::state_files::StateFile;
+use node_api::tunnel_keys::{decode_key, encode_key};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use tokio::sync::{mpsc, watch};
@@ -31,7 +31,7 @@ use super::encryption::TunnelSummary;
 use crate::core::{State, state_files};
 use crate::membership::OwnNode;
 
-const FILE: StateFile = model::state_files::WIREGUARD_KEY;
+const FILE: StateFile = node_api::state_files::WIREGUARD_KEY;
 /// Peers that have not completed a handshake within this time are probably down.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time in which all peers learn that they should use the other device.

@@ -12,10 +12,10 @@ pub mod state;
 use axum::http::StatusCode;
 use axum::routing::post;
 use axum::{Router, extract};
-use model::Problem;
-use model::config::{Config, Encryption, MembershipKind};
-use model::status::Status;
 use netlink::Handle;
+use node_api::Problem;
+use node_api::config::{Config, Encryption, MembershipKind};
+use node_api::status::Status;
 use tokio::sync::mpsc::error::TrySendError;
 use tracing::warn;
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use gossip::{Lane, NodeId};
 use ipnetwork::IpNetwork;
-use model::TunnelKeys;
 use netlink::wireguard::PublicKey;
+use node_api::TunnelKeys;
 
 use crate::membership::sites::{Transit, TransitNode};
 use crate::overlay::detours::Detours;

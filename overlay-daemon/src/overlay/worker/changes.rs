@@ -1,8 +1,8 @@
 //! Sends changes of links, routes and neighbours to the kernel, and explains its errors.
 
-use model::{Problem, netlink_problem};
 use netlink::Handle;
 use nix::errno::Errno;
+use node_api::{Problem, netlink_problem};
 use tracing::info;
 
 use super::vxlan_port::VxlanPort;

@@ -6,9 +6,9 @@
 
 use std::os::fd::{AsFd, BorrowedFd};
 
-use model::config::Config;
-use model::names::PROTOCOL;
 use netlink::{Event, Monitor};
+use node_api::config::Config;
+use node_api::names::PROTOCOL;
 
 /// After more writes, a resync follows in any case.
 const MAX_EXPECTED: usize = 128;

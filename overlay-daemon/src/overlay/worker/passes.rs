@@ -8,11 +8,11 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Instant;
 
-use model::config::Config;
-use model::names::TABLE;
-use model::netlink_problem;
-use model::view::View;
 use netlink::Handle;
+use node_api::config::Config;
+use node_api::names::TABLE;
+use node_api::netlink_problem;
+use node_api::view::View;
 use tracing::{debug, debug_span, warn};
 
 use super::inbox::Inbox;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use model::Problem;
+use node_api::Problem;
 use tokio::sync::watch;
 
 use crate::core::State;

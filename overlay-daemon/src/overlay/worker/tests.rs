@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use model::Node;
-use model::config::Config;
-use model::names::{TABLE, vtep_mac};
-use model::view::View;
+use node_api::Node;
+use node_api::config::Config;
+use node_api::names::{TABLE, vtep_mac};
+use node_api::view::View;
 
 use super::schedule::{MAX_RESYNC_GAP, RESYNC_INTERVAL, RETRY_DELAY, ResyncReason};
 use super::*;
@@ -188,7 +188,7 @@ fn input(peers: u8) -> ReconcilerInput {
     ReconcilerInput {
         revision: 0,
         own: node(200),
-        known_addresses: model::KnownAddresses::default(),
+        known_addresses: node_api::KnownAddresses::default(),
         view: Some(Arc::new(View::new((1..=peers).map(node), &[]))),
         transit: None,
         detours: Arc::default(),

@@ -2,8 +2,8 @@
 //! peers do not notice it: nftables rewrites the port of received packets, and the FDB entries name that of the peers. Rewriting sent
 //! packets would leave them with a wrong checksum.
 
-use inet::Protocol;
-use model::Problem;
+use base::Protocol;
+use node_api::Problem;
 use tracing::warn;
 
 use crate::overlay::observed::Observed;

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use domains::{GrantChanges, Reply, Streams};
+use domain_rules::{GrantChanges, Reply, Streams};
 use ipnetwork::IpNetwork;
-use model::config::Config;
-use model::names::POLICY_TABLE;
 use netlink::conntrack;
+use node_api::config::Config;
+use node_api::names::POLICY_TABLE;
 use tokio::sync::watch;
 use tracing::{debug, warn};
 

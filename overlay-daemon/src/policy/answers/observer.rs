@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use domains::{Reply, Streams};
+use domain_rules::{Reply, Streams};
 use netlink::nflog::Listener;
 use tracing::debug;
 

@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use domains::{Reply, Streams};
+use domain_rules::{Reply, Streams};
 use tracing::warn;
 
 use super::learner::Learner;

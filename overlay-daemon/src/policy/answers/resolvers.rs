@@ -7,10 +7,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use k8s_client::{ApiError, Client, Kind};
-use model::config::Config;
-use model::names::DNS_CACHE_INTERFACE;
-use model::state_files;
-use model::status::PolicyState;
+use node_api::config::Config;
+use node_api::names::DNS_CACHE_INTERFACE;
+use node_api::state_files;
+use node_api::status::PolicyState;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::{Notify, watch};

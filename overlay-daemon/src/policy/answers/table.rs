@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
-use model::config::Config;
 use netlink::nft::{
     Chain, Concatenation, DynamicSet, Expr, Hook, IpFamily, Key, KeyPart, Op, Set, Transaction,
     Type,
 };
+use node_api::config::Config;
 
 use crate::nft::compiled::{Operation, change};
 use crate::nft::{KernelTable, ManagedTable, lacks_feature};
@@ -144,7 +144,7 @@ impl AnswerTable {
         let mut rules = vec![
             (
                 POSTROUTING,
-                Expr::source_port(domains::PORT, Op::Equal)
+                Expr::source_port(domain_rules::PORT, Op::Equal)
                     .then(Expr::output_interface(&self.bridge, Op::Equal))
                     .then(Expr::goto(TO_PODS)),
             ),

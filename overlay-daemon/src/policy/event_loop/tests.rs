@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Mutex;
 
-use model::names::POLICY_TABLE;
 use netlink::conntrack::Connection;
 use nix::errno::Errno;
+use node_api::names::POLICY_TABLE;
 use policy::{Changes, Decision, Protocol, RuleSet};
 use serde_json::{Value, json};
 use tempfile::TempDir;

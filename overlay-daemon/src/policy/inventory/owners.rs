@@ -9,11 +9,11 @@ use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use domains::Book;
+use domain_rules::Book;
 use flows::{Lookup, Outcome, Sighting, Workload};
 use itertools::Itertools;
 use jiff::{SignedDuration, Timestamp};
-use model::socket::policy::PodScope;
+use node_api::socket::policy::PodScope;
 use policy::Pod;
 
 use super::Inventory;

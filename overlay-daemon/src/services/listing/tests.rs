@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::config::BgpPeer;
+use node_api::config::BgpPeer;
 use serde_json::{Value, json};
 use services::api::{ApiService, ApiSlice};
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use model::config::MembershipKind;
+use node_api::config::MembershipKind;
 use proptest::prelude::*;
 
 use super::super::messages::KeyState;

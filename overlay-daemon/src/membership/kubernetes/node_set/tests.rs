@@ -3,9 +3,9 @@
 
 use std::net::IpAddr;
 
-use model::config::Config;
-use model::tunnel_keys::encode_key;
-use model::view::InvalidNode;
+use node_api::config::Config;
+use node_api::tunnel_keys::encode_key;
+use node_api::view::InvalidNode;
 use proptest::prelude::*;
 use serde_json::json;
 

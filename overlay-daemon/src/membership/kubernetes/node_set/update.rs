@@ -1,9 +1,9 @@
-//! Incremental evaluation after few changes, see [the module `view`](model::view).
+//! Incremental evaluation after few changes, see [the module `view`](node_api::view).
 
 use std::sync::Arc;
 
 use itertools::Either;
-use model::config::Config;
+use node_api::config::Config;
 
 use super::{Evaluation, NodeSet, different_settings};
 

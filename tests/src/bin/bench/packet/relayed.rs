@@ -11,8 +11,8 @@ use lab::nat::Nat;
 use lab::overlay::{Internet, Member, wait_for_route};
 use lab::probe::{LossMeter, UdpEcho};
 use lab::{Need, Result};
-use model::config::Config;
-use model::names::vtep_mac;
+use node_api::config::Config;
+use node_api::names::vtep_mac;
 
 use super::{TestPath, encrypted};
 use crate::progress;

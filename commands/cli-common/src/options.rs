@@ -1,0 +1,184 @@
+//! The options of the commands that the kubectl plugin runs on nodes.
+#![allow(missing_docs, reason = "clap would show the comments in the help")]
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use base::Protocol;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{ArgGroup, Args, Subcommand};
+use flows::Subject;
+use jiff::SignedDuration;
+
+use crate::output::Format;
+use crate::period::{Period, parse_duration};
+
+#[derive(Debug, Args)]
+pub struct Status {
+    /// Wait until the node is ready, for at most this number of seconds [default: 60]
+    #[arg(
+            long,
+            value_name = "SECONDS",
+            num_args = 0..=1,
+            require_equals = true,
+            default_missing_value = "60"
+        )]
+    pub wait: Option<u64>,
+    /// Then show the state again after each change, until the command is terminated
+    #[arg(long)]
+    pub watch: bool,
+    #[command(flatten)]
+    pub format: Format,
+}
+
+#[derive(Debug, Args)]
+pub struct Events {
+    /// Also show new events, until the command is terminated
+    #[arg(short, long)]
+    pub follow: bool,
+    #[command(flatten)]
+    pub format: Format,
+}
+
+#[derive(Debug, Args)]
+pub struct Doctor {
+    /// Correct sysctls, then check again
+    #[arg(long)]
+    pub fix: bool,
+    #[command(flatten)]
+    pub format: Format,
+}
+
+#[derive(Debug, Args)]
+pub struct Trace {
+    /// A pod of this node: its address, netns path, container id or namespace/name; or "node"
+    pub from: String,
+    /// Any address, also of a Service; or a pod of this node as above
+    pub to: String,
+    /// The destination port, for policies and Services [default: the first port of a Service]
+    #[arg(long)]
+    pub port: Option<u16>,
+    /// The protocol of the port
+    #[arg(long, value_parser = protocol_parser())]
+    pub proto: Option<Protocol>,
+    /// Also send marked UDP packets and capture them on each interface
+    #[arg(long)]
+    pub live: bool,
+    #[command(flatten)]
+    pub format: Format,
+}
+
+#[derive(Debug, Args)]
+pub struct Policy {
+    #[command(subcommand)]
+    pub command: Option<PolicyCommand>,
+    #[command(flatten)]
+    pub format: Format,
+}
+
+#[derive(Debug, Args)]
+pub struct Check {
+    /// A TCP destination outside of the cluster that pods must reach
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    pub to: Vec<SocketAddr>,
+    #[command(flatten)]
+    pub format: Format,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum PolicyCommand {
+    /// Show which policies of this node allow or refuse a connection; exit code 0 if it is allowed
+    Trace {
+        /// A pod of this node as NAMESPACE/NAME, or any address
+        from: String,
+        /// The same for the destination, or a domain name; the address of a Service stands for its endpoints
+        to: String,
+        /// The destination port [default: all ports of a Service, otherwise protocols without ports]
+        #[arg(long)]
+        port: Option<u16>,
+        /// The protocol of the port
+        #[arg(long, default_value = "tcp")]
+        proto: String,
+    },
+    /// Show the open and the recorded connections of all nodes that changed policies would newly refuse or allow; exit code 0 if none would be refused, 1 if some would, 69 if the records are incomplete
+    Preview(Preview),
+    /// Print NetworkPolicies that allow only the open and the recorded connections of a namespace, and DNS
+    Suggest(Suggest),
+}
+
+#[derive(Debug, Args)]
+pub struct Flows {
+    /// Only flows from or to this workload, pod or Service, such as deploy/web or sts/shop/db
+    #[arg(value_name = "TYPE/NAME")]
+    pub subject: Option<Subject>,
+    /// Only refused connections
+    #[arg(long)]
+    pub refused: bool,
+    /// Then show each flow that has new connections, until the command is terminated
+    #[arg(short, long, conflicts_with = "until")]
+    pub follow: bool,
+    /// Only flows whose client or server is in this namespace
+    #[arg(short, long)]
+    pub namespace: Option<String>,
+    /// Flows of all namespaces, also with --namespace
+    #[arg(short = 'A', long)]
+    pub all_namespaces: bool,
+    /// Only flows from or to this pod or container
+    #[arg(long, value_name = "[NAMESPACE/]NAME")]
+    pub pod: Option<String>,
+    /// Only flows to this port of a server or Service
+    #[arg(long)]
+    pub port: Option<u16>,
+    #[command(flatten)]
+    pub period: Period,
+    #[command(flatten)]
+    pub format: Format,
+}
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("changes").required(true).multiple(true)))]
+pub struct Preview {
+    /// A YAML or JSON file with policies to add or replace, or a directory; "-" is the standard input
+    #[arg(short, long, value_name = "FILE", group = "changes")]
+    pub filename: Vec<PathBuf>,
+    /// Such a file with policies to delete
+    #[arg(long, value_name = "FILE", group = "changes")]
+    pub delete: Vec<PathBuf>,
+    /// Also read the subdirectories
+    #[arg(short = 'R', long)]
+    pub recursive: bool,
+    /// A policy to delete, as [NAMESPACE/]NAME or ClusterNetworkPolicy/NAME
+    #[arg(long, value_name = "NAME", group = "changes")]
+    pub delete_policy: Vec<String>,
+    /// The namespace of policies that name none
+    #[arg(short, long, default_value = "default")]
+    pub namespace: String,
+    /// How long the nodes must have recorded without a gap for exit code 0 [default: 24h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub min_period: Option<SignedDuration>,
+    #[command(flatten)]
+    pub period: Period,
+    #[command(flatten)]
+    pub format: Format,
+}
+
+#[derive(Debug, Args)]
+pub struct Suggest {
+    /// The namespace of the pods
+    #[arg(short, long)]
+    pub namespace: Option<String>,
+    /// Allow hosts outside of the cluster by their names, in ClusterNetworkPolicies
+    #[arg(long)]
+    pub domains: bool,
+    /// Each namespace that has connections
+    #[arg(short = 'A', long)]
+    pub all_namespaces: bool,
+    #[command(flatten)]
+    pub period: Period,
+}
+
+/// Accepts the keywords, and lists them in the help.
+fn protocol_parser() -> impl TypedValueParser<Value = Protocol> {
+    PossibleValuesParser::new(Protocol::ALL.map(Protocol::keyword))
+        .map(|keyword| Protocol::from_keyword(&keyword).unwrap_or_default())
+}

@@ -1,0 +1,248 @@
+//! What the allocator knows of a Service and of a Node, read from the API's objects.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use base::IpFamily;
+use ipnetwork::IpNetwork;
+use k8s_client::{Kind, Resource};
+use serde::Deserialize;
+use services::api::{ApiService, Metadata, ServiceSpec};
+
+use super::problem::AllocationProblem;
+
+/// The finalizer of Kubernetes' own controller for load balancers.
+pub const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
+/// The annotation with the addresses that Heddle has assigned. It distinguishes them, and the finalizer, from those of other controllers.
+pub const RECORD: &str = "heddle.dev/load-balancer-addresses";
+/// The prefixes of MetalLB's annotations, in the order of their precedence.
+const METALLB_PREFIXES: [&str; 2] = ["metallb.io", "metallb.universe.tf"];
+/// Of a value in a message, in characters.
+const MAX_QUOTED_LENGTH: usize = 100;
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Service {
+    pub uid: String,
+    pub version: String,
+    /// In RFC 3339 and UTC, so that older ones sort first.
+    pub created: String,
+    pub class: Option<String>,
+    /// `None` if it is no LoadBalancer, or is being deleted.
+    pub request: Option<Request>,
+    /// The addresses in the status.
+    pub assigned: Vec<IpAddr>,
+    /// Whether the status has an entry without an address.
+    pub has_hostname: bool,
+    /// The addresses in [`RECORD`].
+    pub recorded: Option<Vec<IpAddr>>,
+    /// The addresses of writes that were sent for this version. They may have taken effect, or may still do so.
+    pub promised: Vec<IpAddr>,
+    /// Whether its terms of sharing have changed since its addresses were last found valid. It then yields to the others, whatever its age.
+    pub has_new_terms: bool,
+    pub has_finalizer: bool,
+    pub external_ips: Vec<IpAddr>,
+}
+
+impl Service {
+    pub fn sharing(&self) -> Option<&Sharing> {
+        self.request.as_ref()?.sharing.as_ref()
+    }
+}
+
+/// Which addresses a Service accepts.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Request {
+    pub namespace: String,
+    pub families: Vec<IpFamily>,
+    /// `ipFamilyPolicy: PreferDualStack`.
+    pub accepts_one_family: bool,
+    pub pool: Option<String>,
+    /// At most one of each of the `families`.
+    pub addresses: Result<Vec<IpAddr>, AllocationProblem>,
+    pub sharing: Option<Sharing>,
+}
+
+impl Request {
+    /// The requested address of a family.
+    pub fn address(&self, family: IpFamily) -> Option<IpAddr> {
+        let mut addresses = self.addresses.iter().flatten().copied();
+        addresses.find(|address| IpFamily::of(*address) == family)
+    }
+}
+
+/// The terms on which a Service shares its address.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Sharing {
+    pub key: String,
+    pub ports: BTreeSet<Port>,
+    /// The selector, with `externalTrafficPolicy: Local`: only a node with one of those pods can hold the address.
+    pub local_selector: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Port {
+    pub port: u16,
+    pub protocol: String,
+}
+
+impl Service {
+    /// `None` if the Service has nothing to do with external addresses.
+    pub fn of(object: ApiService) -> Option<Self> {
+        let ApiService {
+            metadata,
+            spec,
+            status,
+        } = object;
+        let ingress = status.load_balancer.ingress.unwrap_or_default();
+        let external_ips = addresses(spec.external_ips.iter().flatten().map(String::as_str));
+        let assigned = addresses(ingress.iter().map(|entry| entry.ip.as_str()));
+        let recorded = metadata
+            .annotations
+            .get(RECORD)
+            .map(|text| addresses(text.split(',').take(2)));
+        let is_wanted = spec.kind == "LoadBalancer" && metadata.deletion_timestamp.is_none();
+        if !is_wanted && ingress.is_empty() && recorded.is_none() && external_ips.is_empty() {
+            return None;
+        }
+        Some(Self {
+            request: is_wanted.then(|| request(&spec, &metadata)),
+            uid: metadata.uid,
+            version: metadata.resource_version,
+            created: metadata.creation_timestamp.unwrap_or_default(),
+            class: spec.load_balancer_class,
+            has_hostname: assigned.len() < ingress.len(),
+            assigned,
+            recorded,
+            promised: Vec::new(),
+            has_new_terms: false,
+            has_finalizer: metadata.finalizers.iter().any(|name| name == FINALIZER),
+            external_ips,
+        })
+    }
+}
+
+fn metallb_annotation<'a>(metadata: &'a Metadata, name: &str) -> Option<&'a str> {
+    METALLB_PREFIXES
+        .iter()
+        .find_map(|prefix| metadata.annotations.get(&format!("{prefix}/{name}")))
+        .map(|value| value.trim())
+        .filter(|value| !value.is_empty())
+}
+
+fn request(spec: &ServiceSpec, metadata: &Metadata) -> Request {
+    let sharing = |key: &str| Sharing {
+        key: key.to_owned(),
+        ports: spec
+            .ports
+            .iter()
+            .flatten()
+            .filter_map(|port| {
+                Some(Port {
+                    port: port.port?.try_into().ok()?,
+                    protocol: port.protocol.clone().unwrap_or_default(),
+                })
+            })
+            .collect(),
+        local_selector: (spec.external_traffic_policy.as_deref() == Some("Local"))
+            .then(|| spec.selector.clone()),
+    };
+    Request {
+        namespace: metadata.namespace.clone(),
+        families: spec.ip_families.clone(),
+        accepts_one_family: spec.ip_family_policy == "PreferDualStack",
+        pool: metallb_annotation(metadata, "address-pool").map(shortened),
+        addresses: requested_addresses(spec, metallb_annotation(metadata, "loadBalancerIPs")),
+        sharing: metallb_annotation(metadata, "allow-shared-ip").map(sharing),
+    }
+}
+
+fn requested_addresses(
+    spec: &ServiceSpec,
+    annotation: Option<&str>,
+) -> Result<Vec<IpAddr>, AllocationProblem> {
+    let field = Some(spec.load_balancer_ip.as_str()).filter(|text| !text.is_empty());
+    let mut requested: Vec<IpAddr> = Vec::new();
+    for text in annotation
+        .into_iter()
+        .flat_map(|list| list.split(','))
+        .chain(field)
+    {
+        let address = text
+            .trim()
+            .parse()
+            .map_err(|_| AllocationProblem::NotAnAddress(shortened(text)))?;
+        let family = IpFamily::of(address);
+        if !spec.ip_families.contains(&family) {
+            return Err(AllocationProblem::WrongFamily(address));
+        }
+        match requested
+            .iter()
+            .find(|other| IpFamily::of(**other) == family)
+        {
+            Some(other) if *other == address => {}
+            Some(other) => return Err(AllocationProblem::TwoOfOneFamily(*other, address)),
+            None => requested.push(address),
+        }
+    }
+    Ok(requested)
+}
+
+/// `v1.Node`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct ApiNode {
+    spec: NodeSpec,
+    status: NodeStatus,
+}
+
+impl Resource for ApiNode {
+    const KIND: Kind = Kind::new("/api/v1/nodes");
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct NodeSpec {
+    #[serde(rename = "podCIDRs")]
+    pod_cidrs: Vec<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct NodeStatus {
+    addresses: Vec<NodeAddress>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct NodeAddress {
+    r#type: String,
+    address: String,
+}
+
+impl ApiNode {
+    /// Its addresses and those of its pods.
+    pub fn networks(&self) -> Vec<IpNetwork> {
+        let entries = self
+            .status
+            .addresses
+            .iter()
+            .filter(|entry| ::services::api::is_ip_type(&entry.r#type));
+        let own = addresses(entries.map(|entry| entry.address.as_str()));
+        // A kubelet can register its Node with any pod CIDR.
+        let pods = self
+            .spec
+            .pod_cidrs
+            .iter()
+            .filter_map(|text| text.parse().ok())
+            .filter(|cidr: &IpNetwork| cidr.prefix() >= IpFamily::of(cidr.ip()).choose(16, 48));
+        own.into_iter().map(IpNetwork::from).chain(pods).collect()
+    }
+}
+
+fn addresses<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<IpAddr> {
+    texts.filter_map(|text| text.parse().ok()).collect()
+}
+
+fn shortened(text: &str) -> String {
+    text.chars().take(MAX_QUOTED_LENGTH).collect()
+}

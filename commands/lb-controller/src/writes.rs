@@ -1,0 +1,102 @@
+//! The requests that carry out a decision: a patch of the Service, and Events.
+
+use itertools::Itertools;
+use jiff::Timestamp;
+use k8s_client::{ApiError, Client, ObjectEvent, Resource};
+use node_api::Severity;
+use serde_json::{Value, json};
+use services::api::ApiService;
+use tracing::{info, warn};
+
+use super::allocator::{Change, Decision};
+use super::service::{FINALIZER, RECORD};
+
+const COMPONENT: &str = "heddle-controller";
+
+/// A decision for one version of a Service.
+pub struct Write {
+    pub decision: Decision,
+    pub uid: String,
+    pub version: String,
+}
+
+impl Write {
+    /// Fails with a conflict if the Service has another version.
+    pub async fn send(&self, client: &Client) -> Result<(), ApiError> {
+        let Decision {
+            key,
+            change,
+            problem,
+        } = &self.decision;
+        if let Some(change) = change {
+            let (namespace, name) = key.split_once('/').unwrap_or_default();
+            client
+                .patch_namespaced_status(ApiService::KIND, namespace, name, &self.patch(change))
+                .await?;
+        }
+        if let Some(problem) = problem {
+            warn!("Service {key}: {problem}");
+            self.record(
+                client,
+                Severity::Warning,
+                problem.reason(),
+                &problem.to_string(),
+            )
+            .await?;
+        }
+        match change {
+            Some(Change::Assign(addresses)) => {
+                let message = format!("assigned {}", addresses.iter().join(" and "));
+                info!("Service {key}: {message}");
+                self.record(client, Severity::Ok, "IPAllocated", &message)
+                    .await?;
+            }
+            Some(Change::Release) => info!("Service {key}: released its addresses"),
+            Some(Change::Disown) => {
+                info!("Service {key}: another controller has replaced its addresses")
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// The subresource `status` also accepts metadata, so one patch changes all atomically, without the right to change `spec`.
+    fn patch(&self, change: &Change) -> Value {
+        let mut patch =
+            json!({"metadata": {"resourceVersion": self.version, "annotations": {RECORD: null}}});
+        if let Change::Assign(addresses) = change {
+            let ingress = addresses
+                .iter()
+                .map(|address| json!({"ip": address}))
+                .collect_vec();
+            patch["metadata"]["annotations"][RECORD] = addresses.iter().join(",").into();
+            patch["metadata"]["finalizers"] = json!([FINALIZER]);
+            patch["status"] = json!({"loadBalancer": {"ingress": ingress}});
+        } else {
+            patch["metadata"]["$deleteFromPrimitiveList/finalizers"] = json!([FINALIZER]);
+        }
+        if *change == Change::Release {
+            patch["status"] = json!({"loadBalancer": {"ingress": null}});
+        }
+        patch
+    }
+
+    async fn record(
+        &self,
+        client: &Client,
+        severity: Severity,
+        reason: &str,
+        message: &str,
+    ) -> Result<(), ApiError> {
+        let event = ObjectEvent {
+            object: &self.decision.key,
+            uid: &self.uid,
+            id: Timestamp::now().as_nanosecond() as u64,
+            severity,
+            reason,
+            message,
+            component: COMPONENT,
+        };
+        client.record(event).await
+    }
+}

@@ -1,0 +1,14 @@
+//! Runs the fuzz target `netavark` with proptest.
+
+#![allow(clippy::unwrap_used)]
+
+#[path = "../../../../fuzz/proptest.rs"]
+mod runner;
+
+use proptest::prelude::*;
+
+use runner::{Change, changed, corpus, targets};
+
+targets! {
+    netavark crate::fuzzing::netavark, 2000;
+}

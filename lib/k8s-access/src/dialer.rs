@@ -1,0 +1,166 @@
+//! Opens streams to the API server: TCP, a proxy if there is one, and TLS.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::error_chain;
+use futures_util::TryFutureExt;
+use futures_util::future::BoxFuture;
+use hyper::Uri;
+use hyper::http::uri::Scheme;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
+use hyper_util::rt::TokioIo;
+use kube::client::ConfigExt;
+use rustls::pki_types::ServerName;
+use tokio_rustls::TlsConnector;
+use tower::{BoxError, ServiceExt, service_fn};
+
+use super::certificate;
+use super::link::{Dial, Link, Protocol, Stream};
+use super::proxy::{Proxy, ProxyProtocol, host, port};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const ALPN_HTTP2: &[u8] = b"h2";
+const ALPN_HTTP1: &[u8] = b"http/1.1";
+
+/// The way to the server of `config`. TLS is only set up if it is used, because that needs certificate authorities.
+pub fn new(config: &kube::Config, proxy: Option<Proxy>) -> Result<Dial, BoxError> {
+    offering(&[ALPN_HTTP2, ALPN_HTTP1], config, proxy)
+}
+
+/// As [`new`], without HTTP/2.
+pub(super) fn http1(config: &kube::Config, proxy: Option<Proxy>) -> Result<Dial, BoxError> {
+    offering(&[ALPN_HTTP1], config, proxy)
+}
+
+fn offering(
+    protocols: &[&[u8]],
+    config: &kube::Config,
+    proxy: Option<Proxy>,
+) -> Result<Dial, BoxError> {
+    let url = &config.cluster_url;
+    let server_tls = (url.scheme() == Some(&Scheme::HTTPS))
+        .then(|| {
+            let name = config.tls_server_name.as_deref().unwrap_or(host(url));
+            Tls::new(config, name, protocols)
+        })
+        .transpose()?;
+    let proxy_tls = proxy
+        .as_ref()
+        .filter(|proxy| proxy.protocol == ProxyProtocol::Https)
+        .map(|proxy| Tls::new(config, host(&proxy.address), &[ALPN_HTTP1]))
+        .transpose()?;
+    let dialer = Arc::new(Dialer {
+        server: format!("http://{}:{}", url.host().unwrap_or_default(), port(url)).parse()?,
+        server_tls,
+        proxy,
+        proxy_tls,
+    });
+    Ok(Box::new(move || Box::pin(Arc::clone(&dialer).dial())))
+}
+
+struct Dialer {
+    /// Host and port of the server.
+    server: Uri,
+    server_tls: Option<Tls>,
+    proxy: Option<Proxy>,
+    proxy_tls: Option<Tls>,
+}
+
+impl Dialer {
+    async fn dial(self: Arc<Self>) -> Result<Link, BoxError> {
+        let link = match &self.proxy {
+            Some(proxy) => self.through(proxy).await.map_err(|error| {
+                let address = proxy.address.authority().map_or("", |name| name.as_str());
+                format!("proxy {address}: {}", error_chain(&*error))
+            })?,
+            None => Link::new(connect(&self.server).await?, Protocol::Http1),
+        };
+        match &self.server_tls {
+            Some(tls) => tls.handshake(link.stream).await,
+            None => Ok(link),
+        }
+    }
+
+    async fn through(&self, proxy: &Proxy) -> Result<Link, BoxError> {
+        let mut stream = connect(&proxy.address).await?;
+        if let Some(tls) = &self.proxy_tls {
+            stream = tls.handshake(stream).await?.stream;
+        }
+        if proxy.protocol != ProxyProtocol::Socks5 && self.server_tls.is_none() {
+            let protocol = Protocol::Http1Proxy(proxy.authorization());
+            return Ok(Link::new(stream, protocol));
+        }
+        let stream = tunnel(proxy, stream, self.server.clone()).await?;
+        Ok(Link::new(stream.into_inner(), Protocol::Http1))
+    }
+}
+
+/// Asks the proxy at the other end of `stream` to connect it to `server`.
+fn tunnel(
+    proxy: &Proxy,
+    stream: Box<dyn Stream>,
+    server: Uri,
+) -> BoxFuture<'static, Result<TokioIo<Box<dyn Stream>>, BoxError>> {
+    let mut stream = Some(TokioIo::new(stream));
+    let connected = service_fn(move |_: Uri| {
+        std::future::ready(stream.take().ok_or("the connection is in use"))
+    });
+    if proxy.protocol == ProxyProtocol::Socks5 {
+        let mut socks = SocksV5::new(proxy.address.clone(), connected);
+        if let Some(credentials) = proxy.credentials.clone() {
+            socks = socks.with_auth(credentials.user, credentials.password);
+        }
+        Box::pin(socks.oneshot(server).err_into())
+    } else {
+        let mut tunnel = Tunnel::new(proxy.address.clone(), connected);
+        if let Some(value) = proxy.authorization() {
+            tunnel = tunnel.with_auth(value);
+        }
+        Box::pin(tunnel.oneshot(server).err_into())
+    }
+}
+
+async fn connect(address: &Uri) -> Result<Box<dyn Stream>, BoxError> {
+    let mut connector = HttpConnector::new();
+    connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
+    connector.set_nodelay(true);
+    let stream = connector.oneshot(address.clone()).await?;
+    Ok(Box::new(stream.into_inner()))
+}
+
+struct Tls {
+    connector: TlsConnector,
+    name: ServerName<'static>,
+}
+
+impl Tls {
+    /// As in client-go, an HTTPS proxy is verified with the certificate authorities of the cluster, too.
+    fn new(config: &kube::Config, name: &str, protocols: &[&[u8]]) -> Result<Self, BoxError> {
+        let mut anonymous = config.clone();
+        let user = std::mem::take(&mut anonymous.auth_info);
+        if config.accept_invalid_certs {
+            // The machine may have no certificate authorities.
+            anonymous.root_cert = Some(Vec::new());
+        }
+        let mut settings = anonymous.rustls_client_config()?;
+        certificate::present(&user, &mut settings)?;
+        settings.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
+        Ok(Self {
+            connector: Arc::new(settings).into(),
+            name: ServerName::try_from(name.to_owned())
+                .map_err(|_| format!("\"{name}\" is not a valid server name"))?,
+        })
+    }
+
+    async fn handshake(&self, stream: Box<dyn Stream>) -> Result<Link, BoxError> {
+        let stream = self.connector.connect(self.name.clone(), stream).await?;
+        let protocol = if stream.get_ref().1.alpn_protocol() == Some(ALPN_HTTP2) {
+            Protocol::Http2
+        } else {
+            Protocol::Http1
+        };
+        Ok(Link::new(Box::new(stream), protocol))
+    }
+}

@@ -1,0 +1,201 @@
+//! The client of the API server. A process has one.
+
+mod events;
+mod list;
+mod namespaced;
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use node_api::Problem;
+use node_api::config::Config;
+use serde::Serialize;
+use serde_json::Value;
+
+pub use self::events::ObjectEvent;
+use super::error::Action;
+use super::journal::Journal;
+use super::kubeconfig::Failover;
+use super::messages::Metadata;
+use super::reflector::{self, Signals};
+use super::subscription::Recorder;
+use super::transport::Transport;
+use super::{ApiError, Endpoints, Kind, Resource, Scope, Subscription, kubeconfig};
+
+/// Owner of the daemon's fields in `managedFields`.
+const FIELD_MANAGER: &str = "heddle";
+
+/// The client. Clones share the connection.
+#[derive(Clone, Debug)]
+pub struct Client {
+    transport: Transport,
+    server: Arc<str>,
+    /// Host and port of each configured server.
+    hosts: Arc<[(String, u16)]>,
+    signals: Signals,
+    journals: Arc<Mutex<Vec<Journal>>>,
+}
+
+impl Client {
+    /// A client for the servers and credentials of the configuration. It does not contact a server yet. Its tasks run on the caller's
+    /// runtime; a [`Subscription`] can be read on any thread.
+    ///
+    /// With `services`, it also returns the [`Endpoints`], for [`Self::follow_endpoints`].
+    ///
+    /// # Errors
+    /// `kubeconfig`, the service account or a proxy variable is invalid.
+    pub async fn load(config: &Config) -> Result<(Self, Option<Endpoints>), Problem> {
+        let failover = if config.services {
+            Failover::Endpoints
+        } else {
+            Failover::Configured
+        };
+        Self::load_with(config, failover).await
+    }
+
+    /// As [`Self::load`], for a process that can store nothing. With `api_servers`, it follows the endpoints, and has the ClusterIP as
+    /// its last resort.
+    ///
+    /// # Errors
+    /// As for [`Self::load`].
+    pub async fn load_stateless(config: &Config) -> Result<Self, Problem> {
+        let failover = if config.api_servers.is_empty() {
+            Failover::Configured
+        } else {
+            Failover::EndpointsAndClusterIp
+        };
+        let (client, endpoints) = Self::load_with(config, failover).await?;
+        if let Some(endpoints) = endpoints {
+            tokio::spawn(client.follow_endpoints(endpoints, Vec::new(), drop));
+        }
+        Ok(client)
+    }
+
+    async fn load_with(
+        config: &Config,
+        failover: Failover,
+    ) -> Result<(Self, Option<Endpoints>), Problem> {
+        let access = kubeconfig::load(config, failover).await?;
+        let client = Self {
+            hosts: access.hosts.into(),
+            ..Self::new(access.transport, &access.server)
+        };
+        Ok((client, access.endpoints))
+    }
+
+    /// Uses the `known` endpoints at once, and returns the task that follows the current ones. It passes each new list to `store`.
+    pub fn follow_endpoints<S: Fn(Vec<SocketAddr>)>(
+        &self,
+        endpoints: Endpoints,
+        known: Vec<SocketAddr>,
+        store: S,
+    ) -> impl Future<Output = Infallible> + use<S> {
+        endpoints.follow(self.subscribe_unscoped(), known, store)
+    }
+
+    pub(super) fn new(transport: Transport, server: &str) -> Self {
+        Self {
+            transport,
+            server: server.into(),
+            hosts: Arc::default(),
+            signals: Signals::default(),
+            journals: Arc::default(),
+        }
+    }
+
+    /// The URL of the API server.
+    pub fn server(&self) -> &str {
+        &self.server
+    }
+
+    /// Host and port of each configured server.
+    pub fn hosts(&self) -> &[(String, u16)] {
+        &self.hosts
+    }
+
+    /// Subscribes to all objects of a kind.
+    pub fn subscribe<T: Resource>(&self) -> Subscription<T> {
+        let mut subscription = self.subscribe_unscoped();
+        subscription.set_scope(Scope::All);
+        subscription
+    }
+
+    /// Subscribes to no objects, until [`Subscription::set_scope`] is called.
+    pub fn subscribe_unscoped<T: Resource>(&self) -> Subscription<T> {
+        self.start_watch(None)
+    }
+
+    /// As [`Self::subscribe_unscoped`], with a journal at `path`. It has the serialized models, which must deserialize to equal ones.
+    pub fn subscribe_stored<T: Resource + Serialize>(&self, path: &Path) -> Subscription<T> {
+        let journal = Journal::new(path);
+        self.journals
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(journal.clone());
+        self.start_watch(Some((journal, serde_json::to_vec::<T>)))
+    }
+
+    fn start_watch<T: Resource>(&self, recorder: Option<Recorder<T>>) -> Subscription<T> {
+        let journal = recorder.as_ref().map(|(journal, _)| journal.clone());
+        let reflector = reflector::spawn(
+            T::KIND,
+            self.transport.clone(),
+            self.signals.clone(),
+            journal,
+        );
+        Subscription::new(reflector, recorder)
+    }
+
+    /// Writes the pending changes of all journals.
+    pub async fn flush(&self) {
+        let journals = self
+            .journals
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+        futures_util::future::join_all(journals.iter().map(Journal::flush)).await;
+    }
+
+    /// Reads one key of a ConfigMap, without a watch. Returns `None` if it lacks the key.
+    ///
+    /// # Errors
+    /// The server is unreachable, has no such object, or refuses the request.
+    pub async fn config_map_value(
+        &self,
+        namespace: &str,
+        name: &str,
+        key: &str,
+    ) -> Result<Option<String>, ApiError> {
+        let kind = Kind::new("/api/v1/configmaps");
+        let object: Value = self.get(kind, namespace, name).await?;
+        Ok(object["data"][key].as_str().map(str::to_owned))
+    }
+
+    /// Sends a strategic merge patch for the status of a cluster-scoped object. Returns its new resource version, if the answer has
+    /// one.
+    ///
+    /// # Errors
+    /// The server is unreachable, or refuses the patch.
+    pub async fn patch_status<T: Resource>(
+        &self,
+        name: &str,
+        patch: &Value,
+    ) -> Result<Option<u64>, ApiError> {
+        let action = Action {
+            verb: "patch",
+            resource: &format!("{}/status", T::KIND.plural()),
+        };
+        let name: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
+        let target = format!(
+            "{}/{name}/status?fieldManager={FIELD_MANAGER}",
+            T::KIND.path
+        );
+        let object = self
+            .transport
+            .patch(action, &target, patch.to_string().into())
+            .await?;
+        Ok(Metadata::of(&object).and_then(|metadata| metadata.resource_version.parse().ok()))
+    }
+}

@@ -1,0 +1,188 @@
+//! Connections to the API server. All requests share one HTTP/2 connection, which pings supervise. HTTP/1.1 has no pings, so an idle
+//! connection could be dead unnoticed: each request gets a new one.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use http_body_util::Full;
+use hyper::body::{Bytes, Incoming};
+use hyper::client::conn::http2;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use k8s_access::link::{Link, Protocol, send_http1};
+use node_api::error_chain;
+use tokio::time::{Instant, timeout};
+use tower::BoxError;
+
+use super::servers::Target;
+use super::turn::Turn;
+
+/// The time limit for TCP, a proxy and TLS together.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// A dead connection is detected after the sum of these. client-go uses 30 and 15 seconds.
+const PING_INTERVAL: Duration = Duration::from_secs(15);
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
+/// The data that is buffered for a watch whose subscriber is busy.
+const STREAM_WINDOW: u32 = 512 << 10;
+/// Larger than the windows of all watches together, so that none of them blocks another.
+const CONNECTION_WINDOW: u32 = 32 * STREAM_WINDOW;
+
+/// The last connection.
+#[derive(Clone, Default)]
+struct Current {
+    /// Only with HTTP/2.
+    sender: Option<http2::SendRequest<Full<Bytes>>>,
+    turn: Option<Turn>,
+}
+
+impl Current {
+    fn is_over(&self) -> bool {
+        self.turn.as_ref().is_some_and(Turn::is_over)
+    }
+
+    fn is_open(&self) -> bool {
+        !self.is_over()
+            && self
+                .sender
+                .as_ref()
+                .is_some_and(|sender| !sender.is_closed())
+    }
+
+    fn fail(&self) {
+        if let Some(turn) = &self.turn {
+            turn.fail();
+        }
+    }
+
+    /// Uses `link` for HTTP/1.1, and otherwise the shared connection.
+    async fn send(
+        &mut self,
+        link: Option<Link>,
+        mut request: Request<Full<Bytes>>,
+    ) -> Result<Response<Incoming>, BoxError> {
+        if let Some(turn) = &self.turn {
+            turn.redirect(request.uri_mut());
+        }
+        let is_read = request.method() == Method::GET;
+        let response = match (link, &mut self.sender) {
+            (Some(link), _) => send_http1(link, request).await?,
+            (None, Some(sender)) => sender.send_request(request).await?,
+            (None, None) => return Err("no connection".into()),
+        };
+        // A write can fail because of an admission webhook, which all servers share.
+        if (is_read && response.status().is_server_error())
+            || response.status() == StatusCode::UNAUTHORIZED
+        {
+            self.fail();
+        }
+        Ok(response)
+    }
+}
+
+pub(super) struct Connections {
+    target: Target,
+    current: Mutex<Current>,
+    /// Held while dialling, so that concurrent requests share the connection or the error. It contains the last error.
+    dialling: tokio::sync::Mutex<Option<(Instant, String)>>,
+}
+
+impl std::fmt::Debug for Connections {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter
+            .debug_struct("Connections")
+            .finish_non_exhaustive()
+    }
+}
+
+impl Connections {
+    pub fn new(target: Target) -> Self {
+        Self {
+            target,
+            current: Mutex::default(),
+            dialling: tokio::sync::Mutex::default(),
+        }
+    }
+
+    pub fn is_multiplexed(&self) -> bool {
+        self.current().sender.is_some()
+    }
+
+    /// Makes the next request open a new connection, to another server if there is one. Otherwise, open watches stay on the old one.
+    pub fn discard(&self) {
+        std::mem::take(&mut *self.current()).fail();
+    }
+
+    /// `request` must be idempotent and have an absolute URI.
+    pub async fn send(
+        &self,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Incoming>, BoxError> {
+        if let Some(mut current) = self.open_connection() {
+            // A GOAWAY or a dead peer may only show now.
+            match current.send(None, request.clone()).await {
+                Ok(response) => return Ok(response),
+                // The rest of this request's time limit would count against the next server.
+                Err(error) if current.is_over() => return Err(error),
+                Err(_) if !current.is_open() => {}
+                Err(_) => self.current().sender = None,
+            }
+        }
+        let (mut current, link) = self.connect().await?;
+        current
+            .send(link, request)
+            .await
+            .inspect_err(|_| current.fail())
+    }
+
+    /// Also returns the link if it uses HTTP/1.1.
+    async fn connect(&self) -> Result<(Current, Option<Link>), BoxError> {
+        let start = Instant::now();
+        let mut last_error = self.dialling.lock().await;
+        if let Some((_, error)) = last_error.as_ref().filter(|(time, _)| *time > start) {
+            return Err(error.as_str().into());
+        }
+        if let Some(current) = self.open_connection() {
+            return Ok((current, None));
+        }
+        let (link, turn) = self.open_link().await.inspect_err(|error| {
+            *last_error = Some((Instant::now(), error_chain(&**error)));
+        })?;
+        let mut current = Current { sender: None, turn };
+        let link = if link.protocol == Protocol::Http2 {
+            current.sender = Some(start_http2(link).await.inspect_err(|_| current.fail())?);
+            None
+        } else {
+            Some(link)
+        };
+        *self.current() = current.clone();
+        Ok((current, link))
+    }
+
+    async fn open_link(&self) -> Result<(Link, Option<Turn>), BoxError> {
+        timeout(DIAL_TIMEOUT, self.target.connect())
+            .await
+            .map_err(|_| format!("no connection within {} seconds", DIAL_TIMEOUT.as_secs()))?
+    }
+
+    fn open_connection(&self) -> Option<Current> {
+        Some(self.current().clone()).filter(Current::is_open)
+    }
+
+    fn current(&self) -> MutexGuard<'_, Current> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn start_http2(link: Link) -> hyper::Result<http2::SendRequest<Full<Bytes>>> {
+    let (sender, connection) = http2::Builder::new(TokioExecutor::new())
+        .timer(TokioTimer::new())
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
+        .keep_alive_while_idle(true)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .handshake(TokioIo::new(link.stream))
+        .await?;
+    tokio::spawn(connection);
+    Ok(sender)
+}

@@ -1,0 +1,107 @@
+//! Failed requests, explained for the operator.
+
+use std::fmt;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use node_api::Problem;
+
+/// A watch that does not work.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    /// The error of the last attempt.
+    pub error: ApiError,
+    /// The time of the first error.
+    pub since: Timestamp,
+    /// The number of consecutive errors.
+    pub attempts: u32,
+}
+
+/// A failed request.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{problem}")]
+pub struct ApiError {
+    /// The request, the cause and the remedy.
+    pub problem: Problem,
+    /// The class of the cause.
+    pub kind: ErrorKind,
+    /// The server's `Retry-After`, or zero.
+    pub(super) retry_after: Duration,
+    /// The replacement for an expired `continue` token.
+    pub(super) next_token: Option<Box<str>>,
+}
+
+/// Why a request has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ErrorKind {
+    /// No connection, no answer, an invalid answer, status 408 or 429, or an error of the server.
+    Unreachable,
+    /// Status 401.
+    Unauthorized,
+    /// Status 403.
+    Forbidden,
+    /// Status 404.
+    NotFound,
+    /// Status 409: the object exists already, or has another resource version.
+    Conflict,
+    /// Status 410: the resource version or `continue` token is too old.
+    Expired,
+    /// Another status 4xx.
+    Invalid,
+}
+
+impl ApiError {
+    /// Whether the API server rejects the request until the operator changes something.
+    pub fn is_rejection(&self) -> bool {
+        !matches!(
+            self.kind,
+            ErrorKind::Unreachable | ErrorKind::Conflict | ErrorKind::Expired
+        )
+    }
+}
+
+/// A request in the terms of RBAC.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Action<'a> {
+    pub verb: &'static str,
+    pub resource: &'a str,
+}
+
+impl Action<'_> {
+    /// The server has not answered, or not as an API server does.
+    pub fn unreachable(self, cause: impl fmt::Display) -> ApiError {
+        let Self { verb, resource } = self;
+        ApiError {
+            problem: Problem::new("API server", format!("cannot {verb} {resource}: {cause}")),
+            kind: ErrorKind::Unreachable,
+            retry_after: Duration::ZERO,
+            next_token: None,
+        }
+    }
+
+    /// The server has answered with an error status.
+    pub fn refused(self, status: u16, message: &str) -> ApiError {
+        let Self { verb, resource } = self;
+        let mut error = self.unreachable(message);
+        error.kind = match status {
+            401 => ErrorKind::Unauthorized,
+            403 => ErrorKind::Forbidden,
+            404 => ErrorKind::NotFound,
+            409 => ErrorKind::Conflict,
+            410 => ErrorKind::Expired,
+            400..500 if ![408, 429].contains(&status) => ErrorKind::Invalid,
+            _ => ErrorKind::Unreachable,
+        };
+        error.problem.remedy = match error.kind {
+            ErrorKind::Unauthorized => Some(
+                "check that the service account's token, or that in \"kubeconfig\", is valid"
+                    .into(),
+            ),
+            ErrorKind::Forbidden => Some(format!(
+                "grant the verb \"{verb}\" on \"{resource}\" (conf/kubernetes/base/rbac.yaml)"
+            )),
+            _ => None,
+        };
+        error
+    }
+}

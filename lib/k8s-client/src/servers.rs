@@ -1,0 +1,185 @@
+//! The choice among several API servers.
+//!
+//! A connection goes to the server whose last failure is the oldest. If that takes too long, the next servers are tried in parallel, as in
+//! RFC 8305. A server that fails afterwards loses its [`Turn`].
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use hyper::Uri;
+use itertools::Itertools;
+use k8s_access::link::{Dial, Link};
+use k8s_access::proxy::{host, port};
+use node_api::error_chain;
+use tokio::time::sleep;
+use tower::BoxError;
+
+use super::turn::{Standing, Turn};
+
+/// The time after which the next server is tried, too.
+const HEAD_START: Duration = Duration::from_secs(1);
+/// All attempts begin within this time, so that they end before the time limit of the connection.
+const MAX_SPREAD: Duration = Duration::from_secs(4);
+
+const BOOTSTRAP_HINT: &str = "this ClusterIP works only with kube-proxy, so set \"api_servers\" (Helm: apiServers) to the URLs of the API servers";
+
+/// Where connections lead.
+pub(super) enum Target {
+    One(Dial),
+    Several(Arc<Servers>),
+}
+
+impl Target {
+    pub async fn connect(&self) -> Result<(Link, Option<Turn>), BoxError> {
+        match self {
+            Self::One(dial) => Ok((dial().await?, None)),
+            Self::Several(servers) => servers.connect().await,
+        }
+    }
+}
+
+/// One address of the API.
+pub(super) struct Server {
+    url: Uri,
+    dial: Dial,
+    standing: Standing,
+}
+
+impl Server {
+    pub fn new(url: Uri, dial: Dial) -> Arc<Self> {
+        let standing = Standing::default();
+        Arc::new(Self {
+            url,
+            dial,
+            standing,
+        })
+    }
+
+    fn address(&self) -> (&str, u16) {
+        (host(&self.url), port(&self.url))
+    }
+}
+
+/// All known servers.
+#[derive(Default)]
+pub(super) struct Servers {
+    /// From `api_servers` or `kubeconfig`.
+    configured: Vec<Arc<Server>>,
+    /// The endpoints of the Service `default/kubernetes`.
+    endpoints: Mutex<Vec<Arc<Server>>>,
+    /// The address of that Service, which is the last resort: the daemon itself may have to translate it.
+    cluster_ip: Option<Arc<Server>>,
+    is_on_cluster_ip: AtomicBool,
+}
+
+impl Servers {
+    pub fn new(configured: Vec<Arc<Server>>, cluster_ip: Option<Arc<Server>>) -> Arc<Self> {
+        Arc::new(Self {
+            configured,
+            cluster_ip,
+            ..Self::default()
+        })
+    }
+
+    /// Replaces the endpoints. Those that stay keep their standing.
+    pub fn set_endpoints(&self, new: impl IntoIterator<Item = Arc<Server>>) {
+        let mut endpoints = self.endpoints();
+        let keep = |new: Arc<Server>| {
+            endpoints
+                .iter()
+                .find(|old| old.url == new.url)
+                .cloned()
+                .unwrap_or(new)
+        };
+        *endpoints = new.into_iter().map(keep).collect();
+    }
+
+    /// Closes the connections to the ClusterIP if an endpoint is reachable.
+    pub async fn leave_cluster_ip(&self) {
+        if let Some(cluster_ip) = &self.cluster_ip
+            && self.is_on_cluster_ip.load(Ordering::Relaxed)
+            && race(&self.direct()).await.is_ok()
+        {
+            tracing::info!(
+                "connecting to the API server directly instead of through its ClusterIP"
+            );
+            self.is_on_cluster_ip.store(false, Ordering::Relaxed);
+            cluster_ip.standing.end_turn();
+        }
+    }
+
+    async fn connect(&self) -> Result<(Link, Option<Turn>), BoxError> {
+        let mut candidates = self.direct();
+        let direct = candidates.len();
+        candidates.extend(self.cluster_ip.clone());
+        let (index, mut link) = race(&candidates).await.map_err(|errors| {
+            if direct == 0 {
+                format!("{errors}; {BOOTSTRAP_HINT}").into()
+            } else {
+                errors
+            }
+        })?;
+        let (winner, is_direct) = (&candidates[index], index < direct);
+        if index > 0 {
+            tracing::info!(
+                "using the API server {}, because {} does not answer",
+                winner.url,
+                candidates[0].url
+            );
+        }
+        for loser in &candidates[..index] {
+            loser.standing.note_failure();
+        }
+        self.is_on_cluster_ip.store(!is_direct, Ordering::Relaxed);
+        let has_successor = direct > usize::from(is_direct);
+        let turn = Turn::begin(winner.url.clone(), &winner.standing, has_successor);
+        link.stream = Box::new(turn.limit(link.stream));
+        Ok((link, Some(turn)))
+    }
+
+    /// The servers that need no translation, the preferred one first.
+    fn direct(&self) -> Vec<Arc<Server>> {
+        let endpoints = self.endpoints();
+        let mut seen = BTreeSet::new();
+        self.configured
+            .iter()
+            .chain(endpoints.iter())
+            .filter(|server| seen.insert(server.address()))
+            .sorted_by_key(|server| server.standing.last_failure())
+            .cloned()
+            .collect()
+    }
+
+    fn endpoints(&self) -> MutexGuard<'_, Vec<Arc<Server>>> {
+        self.endpoints
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The first link that opens, with the index of its server; otherwise all errors.
+async fn race(servers: &[Arc<Server>]) -> Result<(usize, Link), BoxError> {
+    let head_start = HEAD_START.min(MAX_SPREAD.div_f64(servers.len().max(1) as f64));
+    let (mut attempts, mut errors) = (FuturesUnordered::new(), Vec::new());
+    for index in 0.. {
+        if let Some(server) = servers.get(index) {
+            let link = (server.dial)();
+            attempts.push(async move { (index, link.await) });
+        }
+        tokio::select! {
+            biased;
+            ended = attempts.next() => match ended {
+                Some((index, Ok(link))) => return Ok((index, link)),
+                Some((index, Err(error))) => errors.push(format!("{}: {}", servers[index].url, error_chain(&*error))),
+                None => break,
+            },
+            () = sleep(head_start), if index + 1 < servers.len() => {}
+        }
+    }
+    // In a fixed order, because only a changed message is logged.
+    Err(errors.iter().sorted().join("; ").into())
+}

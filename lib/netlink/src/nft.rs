@@ -1,0 +1,45 @@
+//! nftables over netlink: atomic [`Transaction`]s, and queries.
+//!
+//! ```no_run
+//! use netlink::nft::{Chain, Expr, Family, Handle, Hook, Op, Table, Transaction};
+//!
+//! let table = Table { family: Family::Inet, name: "example" };
+//! let mut batch = Transaction::new(table);
+//! batch.add_table();
+//! batch.add_chain(&Chain { name: "postrouting", hook: Some(Hook::SNAT_POSTROUTING) });
+//! batch.add_rule("postrouting", Expr::source("10.0.0.0/24".parse()?, Op::Equal).then(Expr::masquerade()), None);
+//! Handle::new()?.commit(&batch)?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! Kernel side: `net/netfilter/nf_tables_api.c`, `include/uapi/linux/netfilter/nf_tables.h`.
+
+pub(crate) mod chain;
+mod deferred_close;
+pub(crate) mod element;
+mod expr;
+mod fingerprint;
+mod handle;
+pub(crate) mod message;
+pub(crate) mod notifications;
+pub(crate) mod rule;
+mod set;
+mod set_typeof;
+mod transaction;
+
+pub use base::IpFamily;
+
+pub use self::chain::{Chain, ChainInfo, Hook};
+pub use self::element::{Element, Value};
+pub use self::expr::concatenation::{Concatenation, KeyPart};
+pub use self::expr::dns::{DNS_MARK, DNS_REPEAT_MARK};
+pub use self::expr::frame::FrameSource;
+pub use self::expr::service::ServiceKey;
+pub use self::expr::{Expr, Op};
+pub use self::fingerprint::Fingerprint;
+pub use self::handle::Handle;
+pub use self::message::{Family, Table};
+pub use self::notifications::{Notification, Notifications, TablePart};
+pub use self::rule::{RuleHandle, RuleInfo};
+pub use self::set::{DataMap, DynamicMap, DynamicSet, Key, NetworkSet, Set, Type};
+pub use self::transaction::{SetChange, Transaction};

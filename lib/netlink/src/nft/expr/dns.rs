@@ -1,0 +1,117 @@
+//! Expressions that mark DNS queries by UDP, and translate the marked ones.
+//!
+//! The mark is the reserved bit Z of the header (RFC 1035, section 4.1.1). Unlike the mark of a packet, it passes through a forwarder.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+
+use base::IpFamily;
+use netlink_packet_netfilter::nftables::{Bitwise, DataAttribute, Expressions, Register};
+
+use super::rewrite::{HeaderField, IPV4_DESTINATION, IPV4_SOURCE, UDP_DESTINATION, UDP_SOURCE};
+use super::{Expr, Step, TRANSPORT_HEADER, bytes, compare, load, mask, payload, untyped};
+
+const PORT: u16 = 53;
+const FLAGS: HeaderField = HeaderField {
+    header: TRANSPORT_HEADER,
+    offset: 8 + 2,
+    length: 2,
+    checksum: Some(6),
+};
+/// `NFT_NAT_SNAT`, `NFT_NAT_DNAT`.
+const SOURCE_NAT: u32 = 0;
+const DESTINATION_NAT: u32 = 1;
+
+/// The mark in the 16 bits of flags of a DNS message.
+pub const DNS_MARK: u16 = 0x0040;
+/// A second mark, the bit AA, which has no meaning in a query. It asks for SERVFAIL, so that [`Expr::repeat_failed_dns_query`] applies.
+pub const DNS_REPEAT_MARK: u16 = 0x0400;
+/// The bit QR and the response code, and their values for SERVFAIL.
+const OUTCOME: u16 = 0x800f;
+const SERVER_FAILURE: u16 = 0x8002;
+const RECURSION_DESIRED: u16 = 0x0100;
+
+impl Expr {
+    /// `udp dport 53 @th,80,16 set @th,80,16 | MARKS`. Recent kernels reject it in user namespaces.
+    pub fn mark_dns_query(marks: u16) -> Self {
+        let set_bit = Expressions::Bitwise(vec![
+            Bitwise::SourceRegister(Register::Reg1),
+            Bitwise::DestinationRegister(Register::Reg1),
+            Bitwise::Length(FLAGS.length),
+            Bitwise::Mask(DataAttribute::Value((!marks).to_be_bytes().into())),
+            Bitwise::Xor(DataAttribute::Value(marks.to_be_bytes().into())),
+        ]);
+        Self::udp_destination_port(PORT).then(Self(vec![
+            load_flags(),
+            set_bit.into(),
+            FLAGS.store(),
+        ]))
+    }
+
+    /// `udp dport PORT @th,80,16 & 0x40 == 0x40`.
+    pub fn marked_dns_query(port: u16) -> Self {
+        let mark = || DNS_MARK.to_be_bytes().to_vec();
+        Self::udp_destination_port(port).then(Self(vec![
+            load_flags(),
+            mask(mark()),
+            compare(mark()),
+        ]))
+    }
+
+    /// Turns an IPv4 response with SERVFAIL into a marked query to `server`, from `source` and the port of the client. It has the id and the
+    /// question of the client's query.
+    pub fn repeat_failed_dns_query(source: Ipv4Addr, server: SocketAddrV4) -> Self {
+        Self::udp()
+            .then(Self(vec![
+                load_flags(),
+                mask(OUTCOME.to_be_bytes().into()),
+                compare(SERVER_FAILURE.to_be_bytes().into()),
+                payload(
+                    TRANSPORT_HEADER,
+                    UDP_DESTINATION.offset,
+                    UDP_DESTINATION.length,
+                ),
+                UDP_SOURCE.store(),
+            ]))
+            .then(Self::set_udp_destination_port(server.port()))
+            .then(FLAGS.set(&(RECURSION_DESIRED | DNS_MARK).to_be_bytes()))
+            .then(IPV4_SOURCE.set(&source.octets()))
+            .then(IPV4_DESTINATION.set(&server.ip().octets()))
+    }
+
+    /// `udp sport set 53 ip saddr set RESOLVER ip daddr set 127.0.0.1`: makes an IPv4 response that of a resolver on a loopback address.
+    pub fn respond_as_dns_resolver(resolver: Ipv4Addr) -> Self {
+        UDP_SOURCE
+            .set(&PORT.to_be_bytes())
+            .then(IPV4_SOURCE.set(&resolver.octets()))
+            .then(IPV4_DESTINATION.set(&Ipv4Addr::LOCALHOST.octets()))
+    }
+
+    /// `meta nfproto FAMILY dnat to ADDRESS:PORT`.
+    pub fn dnat_to(target: SocketAddr) -> Self {
+        Self::translate(DESTINATION_NAT, target.ip(), Some(target.port()))
+    }
+
+    /// `meta nfproto FAMILY snat to ADDRESS`.
+    pub fn snat_to(address: IpAddr) -> Self {
+        Self::translate(SOURCE_NAT, address, None)
+    }
+
+    fn translate(kind: u32, address: IpAddr, port: Option<u16>) -> Self {
+        /// `NFTA_NAT_TYPE`, `_FAMILY`, `_REG_ADDR_MIN`, `_REG_PROTO_MIN`.
+        const FIELDS: [u16; 4] = [1, 2, 3, 5];
+        let family = IpFamily::of(address).choose(2, 10);
+        let values = [kind, family, Register::Reg1.into()].into_iter();
+        let values = values.chain(port.map(|_| Register::Reg2.into()));
+        let mut steps = vec![load(Register::Reg1, bytes(address))];
+        steps.extend(port.map(|port| load(Register::Reg2, port.to_be_bytes().into())));
+        steps.push(untyped(
+            "nat",
+            &Vec::from_iter(FIELDS.into_iter().zip(values)),
+        ));
+        Self::family(address.is_ipv6()).then(Self(steps))
+    }
+}
+
+fn load_flags() -> Step {
+    payload(FLAGS.header, FLAGS.offset, FLAGS.length)
+}

@@ -1,0 +1,208 @@
+//! The rules of other programs: reads nftables, which includes iptables-nft, and iptables-legacy from the kernel, and evaluates them.
+//!
+//! | question | answer | module |
+//! |---|---|---|
+//! | Must a rule see each packet of a connection? | [`Ruleset::packet_rule`] | `per_packet` |
+//! | Must a frame for the host pass its bridge? | [`Ruleset::frame_chain`] | `frames` |
+//! | Does a chain refuse a new connection? | [`refusing_chains`], [`LegacyTable::refusal`] | `refusal` |
+//! | Where are connections translated to? | [`nat_rules`], [`LegacyTable::nat_rules`] | `nat` |
+//! | Which packets are exempt from source NAT? | [`nat_exemptions`] | `exemptions` |
+//!
+//! - `nftables`, `legacy`, `extension`: decode the kernel's rules into the `steps` that both have in common
+//! - `harmless`: what `nftables` may decode as something without an effect
+//! - `sets`, `ipset`: which sets limit or count packets
+//! - `passage`, `first_packet`, `bits`: what is known about the packets
+//! - `evaluate`: evaluates a rule with this knowledge
+
+mod bits;
+mod evaluate;
+mod exemptions;
+mod extension;
+mod first_packet;
+mod frames;
+mod harmless;
+pub(crate) mod ipset;
+pub(crate) mod legacy;
+mod nat;
+pub(crate) mod nftables;
+mod passage;
+mod per_packet;
+mod refusal;
+mod sets;
+mod steps;
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+
+pub use self::exemptions::{Exemption, nat_exemptions};
+pub use self::first_packet::FirstPacket;
+pub use self::legacy::LegacyTable;
+pub use self::nat::{NatRule, nat_rules};
+use self::passage::BaseChain;
+pub use self::passage::{Interface, Passage, Role};
+use self::per_packet::Evaluation;
+pub use self::refusal::{FilterHook, Refusal, RefusingChain, refusing_chains};
+use self::sets::StatefulSets;
+use self::steps::Rule;
+use crate::error::Result;
+use crate::socket::Socket;
+
+/// `IPPROTO_TCP`.
+pub const TCP: u8 = base::Protocol::Tcp.number();
+/// `IPPROTO_UDP`.
+pub const UDP: u8 = base::Protocol::Udp.number();
+
+/// A rule that must see each packet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PacketRule {
+    /// The chain as `nft` or `iptables-legacy` names it.
+    pub chain: String,
+    /// The position in the chain, from 1.
+    pub position: usize,
+    /// Why the rule must see each packet.
+    pub need: Need,
+}
+
+/// Why a rule must see each packet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// It has this statement or extension.
+    Effect(String),
+    /// It matches only some packets of a connection.
+    Condition,
+    /// Its purpose is to count packets.
+    Counter,
+    /// It looks up this set, whose elements have limits, quotas or counters.
+    Elements(String),
+}
+
+impl fmt::Display for PacketRule {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let chain = self.chain.escape_debug();
+        write!(to, "rule {} of the chain {chain} ", self.position)?;
+        match &self.need {
+            Need::Effect(name) => write!(to, "applies {name:?} to each packet"),
+            Need::Condition => to.write_str("distinguishes the packets of a connection"),
+            Need::Elements(set) => write!(
+                to,
+                "uses the set {set:?}, whose elements limit or count packets"
+            ),
+            Need::Counter => to.write_str("counts packets"),
+        }
+    }
+}
+
+/// The packet filters in the network namespace of the thread that created it.
+#[derive(Debug)]
+pub struct Ruleset {
+    socket: Socket,
+    /// The names of tables of nftables that are left out.
+    own_tables: Vec<&'static str>,
+    base_chains: Vec<BaseChain>,
+    /// By family, table and chain. A chain is read when a packet can reach it: kube-proxy has thousands that none can.
+    chains: HashMap<(u8, String, String), Arc<[Rule]>>,
+    sets: StatefulSets,
+    /// Read on demand.
+    frame_chains: Option<Vec<String>>,
+    timeout_policies: Vec<String>,
+    legacy: Vec<LegacyTable>,
+}
+
+impl Ruleset {
+    /// Knows no rules until it has read them. It leaves out the tables of nftables with the names `own_tables`.
+    ///
+    /// # Errors
+    /// If the kernel does not support netfilter netlink.
+    pub fn new(own_tables: Vec<&'static str>) -> Result<Self> {
+        Ok(Self {
+            socket: Socket::open(netlink_sys::protocols::NETLINK_NETFILTER)?,
+            own_tables,
+            base_chains: Vec::new(),
+            chains: HashMap::new(),
+            sets: StatefulSets::default(),
+            frame_chains: None,
+            timeout_policies: Vec::new(),
+            legacy: Vec::new(),
+        })
+    }
+
+    /// Reads nftables. It must be repeated when [`crate::nft::Handle::generation`] has changed.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn read_nftables(&mut self) -> Result<()> {
+        self.base_chains = nftables::base_chains(&mut self.socket)?;
+        self.base_chains
+            .retain(|base| !&self.own_tables.contains(&base.table.as_str()));
+        self.chains.clear();
+        self.sets.forget_nftables();
+        self.frame_chains = None;
+        self.timeout_policies = nftables::timeout_policies(&mut self.socket)?;
+        Ok(())
+    }
+
+    /// Reads iptables-legacy and ipset, which do not report changes. Returns whether they have changed.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn read_legacy(&mut self) -> Result<bool> {
+        let mut tables = Vec::new();
+        for layout in &legacy::LAYOUTS {
+            tables.extend(layout.tables(|name| name != "nat")?);
+        }
+        let has_changed = self.sets.poll_ipset(&mut self.socket)? || tables != self.legacy;
+        self.legacy = tables;
+        Ok(has_changed)
+    }
+
+    /// The name of an object `ct timeout`. A rule assigns it at the first packet, and the entry does not show it.
+    pub fn timeout_policy(&self) -> Option<&str> {
+        self.timeout_policies.first().map(String::as_str)
+    }
+
+    /// The first rule that must see each of these packets.
+    ///
+    /// # Errors
+    /// If a chain cannot be read.
+    pub fn packet_rule(&mut self, passage: &Passage<'_>) -> Result<Option<PacketRule>> {
+        for base in &self.base_chains {
+            let mut rules = |chain: &str| {
+                let key = (base.family, base.table.clone(), chain.to_owned());
+                if let Some(rules) = self.chains.get(&key) {
+                    return Ok(Arc::clone(rules));
+                }
+                let rules: Arc<[Rule]> = nftables::rules(&mut self.socket, base, chain)?.into();
+                self.chains.insert(key, Arc::clone(&rules));
+                Ok(rules)
+            };
+            let mut lookups = Vec::new();
+            let found = Evaluation::run(base, passage, &mut rules, &mut lookups)?;
+            if let Some(mut found) = self
+                .sets
+                .first_rule(&mut self.socket, base, lookups)?
+                .or(found)
+            {
+                let family = nftables::family_name(base.family);
+                found.chain = format!("{family} {} {}", base.table, found.chain);
+                return Ok(Some(found));
+            }
+        }
+        for table in &self.legacy {
+            let mut rules = |chain: &str| Ok(table.rules(chain));
+            for base in &table.base_chains {
+                let mut lookups = Vec::new();
+                let found = Evaluation::run(base, passage, &mut rules, &mut lookups)?;
+                if let Some(mut found) = self
+                    .sets
+                    .first_rule(&mut self.socket, base, lookups)?
+                    .or(found)
+                {
+                    found.chain = format!("{} ({} -t {})", found.chain, table.program, base.table);
+                    return Ok(Some(found));
+                }
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,326 @@
+//! Validation of the configuration: the range of each value, and dependencies between keys.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use base::IpFamily;
+use http::Uri;
+use ipnetwork::IpNetwork;
+use itertools::Itertools;
+
+use super::{Config, MembershipKind, Secret, host};
+use crate::{Problem, overlap};
+
+/// Maximum length of a label in DNS and of most host names.
+const MAX_NODE_NAME_LENGTH: usize = 63;
+/// Minimum length of a secret: 16 characters of base64 have 96 bits.
+const MIN_SECRET_LENGTH: usize = 16;
+/// Minimum number of different characters in a secret. Rejects repeated characters; random base64 of 16 characters has more.
+const MIN_DIFFERENT_CHARACTERS: usize = 8;
+/// The secret in conf/heddle.toml, which is public.
+pub(super) const EXAMPLE_SECRET: &str = "replace this secret by one of your own";
+/// Minimum quarantine: failure detection needs up to 20 seconds in large clusters.
+const MIN_QUARANTINE_SECONDS: u64 = 60;
+
+impl Config {
+    pub(super) fn validate(&self) -> Result<(), Problem> {
+        self.validate_names()?;
+        self.validate_cluster_cidrs()?;
+        self.validate_vxlan_and_ports()?;
+        self.validate_exclusions()?;
+        self.validate_public_address()?;
+        match self.membership {
+            MembershipKind::Gossip => {
+                self.validate_gossip()?;
+                self.validate_claims()?;
+            }
+            MembershipKind::Etcd => {
+                self.validate_etcd()?;
+                self.validate_claims()?;
+            }
+            MembershipKind::Static | MembershipKind::Kubernetes => {}
+        }
+        if let Some(bgp) = &self.bgp {
+            bgp.validate(&self.node_name)?;
+        }
+        self.validate_api_servers()?;
+        self.validate_services()?;
+        self.validate_load_balancer()?;
+        self.validate_name_server()?;
+        self.validate_chained_plugins()?;
+        self.validate_source_exemptions()
+    }
+
+    fn validate_names(&self) -> Result<(), Problem> {
+        let name = &self.node_name;
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+        if name.is_empty() || name.len() > MAX_NODE_NAME_LENGTH || !name.chars().all(is_allowed) {
+            let remedy = r#"use up to 63 letters, digits, "-", "." and "_""#;
+            return Err(invalid(
+                "node_name",
+                format!("{name:?} is not a valid node name"),
+                remedy,
+            ));
+        }
+        if !self
+            .network
+            .starts_with(|c: char| c.is_ascii_alphanumeric())
+            || !self.network.chars().all(is_allowed)
+        {
+            let cause = format!("{:?} is not a valid name of a CNI network", self.network);
+            let remedy =
+                r#"use letters, digits, "-", "." and "_", and begin with a letter or digit"#;
+            return Err(invalid("network", cause, remedy));
+        }
+        check_interface_name("bridge", &self.bridge)
+    }
+
+    fn validate_cluster_cidrs(&self) -> Result<(), Problem> {
+        for range in &self.cluster_cidrs {
+            if range.ip() != range.network() {
+                let remedy = format!("write {}/{}", range.network(), range.prefix());
+                return Err(invalid(
+                    "cluster_cidrs",
+                    format!("{range} has host bits"),
+                    remedy,
+                ));
+            }
+            let prefix = self.node_prefix(*range);
+            let (key, allowed) = match range {
+                IpNetwork::V4(_) => ("node_prefix_v4", 16..=30),
+                IpNetwork::V6(_) => ("node_prefix_v6", 48..=120),
+            };
+            if range.prefix() > *allowed.end() {
+                let cause = format!("{range} is too small for a node CIDR");
+                let remedy = "write a larger range, such as 10.32.0.0/12 or fd00:32::/48";
+                return Err(invalid("cluster_cidrs", cause, remedy));
+            }
+            if !allowed.contains(&prefix) || prefix < range.prefix() {
+                let cause = if prefix < range.prefix() {
+                    format!("a node CIDR of /{prefix} does not fit into {range}")
+                } else {
+                    format!("a node CIDR cannot be a /{prefix}")
+                };
+                let min = range.prefix().max(*allowed.start());
+                return Err(invalid(
+                    key,
+                    cause,
+                    format!("write {min} to {}", allowed.end()),
+                ));
+            }
+            // A node CIDR also has its network address, the gateway, and for IPv4 the broadcast address.
+            let size = 1_u128 << (IpFamily::of(range.ip()).bits() - prefix);
+            let available = size - 2 - u128::from(range.is_ipv4());
+            if u128::from(self.reserved_addresses) >= available {
+                let cause = format!(
+                    "{} leaves no other address in a node CIDR of /{prefix}",
+                    self.reserved_addresses
+                );
+                return Err(invalid(
+                    "reserved_addresses",
+                    cause,
+                    format!("write 0 to {}", available - 1),
+                ));
+            }
+        }
+        let count = |is_ipv6| {
+            let ranges = self.cluster_cidrs.iter();
+            ranges.filter(|range| range.is_ipv6() == is_ipv6).count()
+        };
+        if count(false) > 1 || count(true) > 1 {
+            let ranges = self.cluster_cidrs.iter().join(", ");
+            let cause = format!("{ranges} contains two ranges of the same address family");
+            return Err(invalid("cluster_cidrs", cause, "keep one range per family"));
+        }
+        Ok(())
+    }
+
+    fn validate_vxlan_and_ports(&self) -> Result<(), Problem> {
+        if !(1..1 << 24).contains(&self.vni) {
+            let cause = format!("{} is not a VXLAN network identifier", self.vni);
+            return Err(invalid("vni", cause, "write 1 to 16777215"));
+        }
+        let mut ports = vec![
+            ("vxlan_port", self.vxlan_port),
+            ("gossip_port", self.gossip_port),
+            ("probe_port", self.probe_port),
+        ];
+        // A feature that is off uses no port. Otherwise its default would invalidate configurations that are older than it.
+        if let [first, second] = self.wireguard_ports()[..] {
+            if second == 0 || ports.iter().any(|(_, port)| *port == second) {
+                let cause =
+                    format!("the port after {first} is used as well, but it is not available");
+                return Err(invalid("wireguard_port", cause, "write another port"));
+            }
+            ports.push(("wireguard_port", first));
+        }
+        for (index, (key, port)) in ports.iter().enumerate() {
+            if *port == 0 {
+                return Err(invalid(key, "0 is not a valid port", "write 1 to 65535"));
+            }
+            if let Some((other, _)) = ports[..index].iter().find(|(_, other)| other == port) {
+                let cause = format!("{port} is also the value of \"{other}\"");
+                return Err(invalid(key, cause, "choose different ports"));
+            }
+        }
+        self.validate_metrics_port()
+    }
+
+    fn validate_metrics_port(&self) -> Result<(), Problem> {
+        const KEY: &str = "metrics_port";
+        match self.metrics_port {
+            Some(0) => Err(invalid(KEY, "0 is not a valid port", "write 1 to 65535")),
+            Some(port) if self.http.is_some_and(|http| http.port() == port) => {
+                let cause = format!("{port} is also the port in \"http\"");
+                Err(invalid(KEY, cause, "choose different ports"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn validate_gossip(&self) -> Result<(), Problem> {
+        if !(1..=gossip::limits::MAX_ELECTORS).contains(&self.electors.len()) {
+            let cause = format!("there are {} electors", self.electors.len());
+            let remedy = "name 1, 3 or 5 nodes, the same on all nodes";
+            return Err(invalid("electors", cause, remedy));
+        }
+        for elector in &self.electors {
+            host::parse(elector).map_err(|error| {
+                let remedy = r#"write addresses or names, as in ["192.0.2.1", "[2001:db8::2]:7946", "node3"]"#;
+                invalid("electors", format!("{elector:?} {error}"), remedy)
+            })?;
+        }
+        if self.keys.is_empty() {
+            let remedy = "set at least one secret, the same on all nodes, for example from `head -c 32 /dev/urandom | base64`";
+            return Err(invalid("keys", "the list is empty", remedy));
+        }
+        let lengths = self.keys.iter().map(|key| key.reveal().len());
+        if let Some(length) = lengths.min().filter(|length| *length < MIN_SECRET_LENGTH) {
+            let cause = format!("a secret of {length} characters is too short");
+            return Err(invalid("keys", cause, "use at least 16 characters"));
+        }
+        const NEW_SECRET: &str = "create a new one with `head -c 32 /dev/urandom | base64`";
+        let mut secrets = self.keys.iter().map(Secret::reveal);
+        if secrets.clone().any(|secret| secret == EXAMPLE_SECRET) {
+            let cause = "the secret of the example configuration is public";
+            return Err(invalid("keys", cause, NEW_SECRET));
+        }
+        let different = |secret: &str| secret.chars().collect::<BTreeSet<_>>().len();
+        if secrets.any(|secret| different(secret) < MIN_DIFFERENT_CHARACTERS) {
+            let cause = "a secret has fewer than 8 different characters and can be guessed";
+            return Err(invalid("keys", cause, NEW_SECRET));
+        }
+        Ok(())
+    }
+
+    fn validate_etcd(&self) -> Result<(), Problem> {
+        const ENDPOINTS: &str = "etcd_endpoints";
+        const EXAMPLE: &str =
+            "write the client URLs of the members, for example [\"https://192.0.2.1:2379\"]";
+        if self.etcd_endpoints.is_empty() {
+            return Err(invalid(ENDPOINTS, "the list is empty", EXAMPLE));
+        }
+        for endpoint in &self.etcd_endpoints {
+            let uri = endpoint.parse::<Uri>().ok().filter(|uri| {
+                let has_path = uri.path_and_query().is_some_and(|path| path != "/");
+                uri.authority().is_some() && !has_path
+            });
+            match uri.as_ref().and_then(Uri::scheme_str) {
+                Some("http") => {}
+                Some("https") if self.etcd_ca.is_some() => {}
+                Some("https") => {
+                    let cause = format!("it is not set, but {endpoint} requires it");
+                    let remedy = "name the file with the certificate authority of etcd";
+                    return Err(invalid("etcd_ca", cause, remedy));
+                }
+                _ => {
+                    let cause = format!("{endpoint:?} is not a client URL");
+                    return Err(invalid(ENDPOINTS, cause, EXAMPLE));
+                }
+            }
+        }
+        let prefix = &self.etcd_prefix;
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._/".contains(c);
+        if prefix.is_empty() || prefix.ends_with('/') || !prefix.chars().all(is_allowed) {
+            let cause = format!("{prefix:?} is not a valid prefix");
+            let remedy = r#"use letters, digits, "-", ".", "_" and "/", without "/" at the end"#;
+            return Err(invalid("etcd_prefix", cause, remedy));
+        }
+        let pairs = [
+            (
+                ("etcd_certificate", self.etcd_certificate.is_some()),
+                ("etcd_key", self.etcd_key.is_some()),
+            ),
+            (
+                ("etcd_user", self.etcd_user.is_some()),
+                ("etcd_password", self.etcd_password.is_some()),
+            ),
+        ];
+        for ((first, has_first), (second, has_second)) in pairs {
+            if has_first != has_second {
+                let missing = if has_first { second } else { first };
+                let cause = format!("\"{first}\" and \"{second}\" belong together");
+                return Err(invalid(missing, cause, "set both or neither"));
+            }
+        }
+        Ok(())
+    }
+
+    /// What is necessary to claim node CIDRs.
+    fn validate_claims(&self) -> Result<(), Problem> {
+        if self.cluster_cidrs.is_empty() {
+            let remedy = "set the range for pod addresses, for example [\"10.32.0.0/12\"]";
+            return Err(invalid("cluster_cidrs", "the list is empty", remedy));
+        }
+        if self.quarantine_seconds < MIN_QUARANTINE_SECONDS {
+            let cause = format!(
+                "{} is too short to distinguish a failed node from a slow one",
+                self.quarantine_seconds
+            );
+            return Err(invalid("quarantine_seconds", cause, "write 60 or more"));
+        }
+        Ok(())
+    }
+
+    /// Checks that the cluster CIDR does not overlap networks that this host reaches by other means.
+    ///
+    /// # Errors
+    /// The first overlap with an underlay address or with a route that is not ours.
+    pub fn validate_for_host(
+        &self,
+        endpoints: &[IpAddr],
+        routes: &[IpNetwork],
+    ) -> Result<(), Problem> {
+        const REMEDY: &str = "choose another range";
+        for range in &self.cluster_cidrs {
+            if let Some(endpoint) = endpoints.iter().find(|endpoint| range.contains(**endpoint)) {
+                let cause = format!("{range} contains this node's underlay address {endpoint}");
+                return Err(invalid("cluster_cidrs", cause, REMEDY));
+            }
+            // A route to a larger network, such as 10.0.0.0/8, does not conflict: those to pods are more specific.
+            let inside = routes
+                .iter()
+                .find(|route| route.prefix() >= range.prefix() && overlap(*range, **route));
+            if let Some(route) = inside {
+                let cause = format!("{range} contains {route}, to which this host has a route");
+                return Err(invalid("cluster_cidrs", cause, REMEDY));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The kernel also reserves the names of two directories of sysctls, and replaces `%d` by a number.
+pub(super) fn check_interface_name(key: &str, name: &str) -> Result<(), Problem> {
+    let is_special = ["all", "default"].contains(&name) || name.contains(['%', '\0']);
+    if is_special || cni::check_interface_name(name).is_err() {
+        let cause = format!("{name:?} is not a valid interface name");
+        let remedy = r#"use 1 to 15 letters, digits, "-", "." and "_""#;
+        return Err(invalid(key, cause, remedy));
+    }
+    Ok(())
+}
+
+pub(super) fn invalid(key: &str, cause: impl ToString, remedy: impl Into<String>) -> Problem {
+    Problem::new(format!("\"{key}\""), cause).with_remedy(remedy)
+}

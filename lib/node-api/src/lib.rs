@@ -1,0 +1,35 @@
+//! What the daemon and the commands share. It knows no feature's code, and does no asynchronous I/O.
+//!
+//! - [`config`]: the configuration, its validation, and what follows from it
+//! - [`status`], [`socket`]: the documents and requests of the daemon's HTTP API
+//! - [`channel`]: the datagrams between nodes
+//! - [`ports`], [`state_files`]: the lists from which the manual is generated
+//! - [`host`]: readers of this host's files and settings
+//! - the other modules: nodes, and the names of kernel objects
+
+#[macro_use]
+mod catalog;
+pub mod channel;
+pub mod config;
+mod guard;
+pub mod host;
+mod interner;
+mod known_addresses;
+pub mod names;
+mod networks;
+pub mod node_lists;
+pub mod ports;
+pub mod socket;
+pub mod state_files;
+pub mod status;
+pub mod tunnel_keys;
+pub mod view;
+
+pub use gossip::{Node, TunnelKeys};
+
+pub use base::{Fatal, Problem, Severity, error_chain, escape};
+pub use guard::Guard;
+pub use interner::Interner;
+pub use known_addresses::KnownAddresses;
+pub use netlink::netlink_problem;
+pub use networks::{contains, gateway, node_addresses, overlap, overlay_addresses, same_family};

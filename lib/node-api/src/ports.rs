@@ -1,0 +1,184 @@
+//! The ports on which a node receives. `docs/reference/ports.md` is generated from this list.
+
+use std::net::{IpAddr, Ipv6Addr};
+
+use base::IpFamily;
+use base::Protocol;
+
+/// A port with one purpose.
+#[derive(Clone, Copy, Debug)]
+pub struct Port {
+    /// The key of the configuration that contains the number, or that enables the port.
+    pub key: &'static str,
+    /// Where the number comes from.
+    pub number: Number,
+    /// The transport protocols.
+    pub protocols: &'static [Protocol],
+    /// When the port is open.
+    pub used: &'static str,
+    /// Who has to reach it.
+    pub reached_by: &'static str,
+}
+
+/// Where the number of a port comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Number {
+    /// The key, which has the same value on all nodes.
+    SameOnAllNodes,
+    /// The key, whose value each node may choose.
+    OfNode,
+    /// An object of Kubernetes.
+    OfService,
+    /// A standard or another program defines it.
+    Fixed(u16),
+}
+
+impl Port {
+    /// The number of a port that is [`Number::Fixed`], for a constant.
+    ///
+    /// # Panics
+    /// For another port, so that the constant does not compile.
+    #[allow(clippy::panic, reason = "it is evaluated at compile time")]
+    pub const fn fixed_number(self) -> u16 {
+        match self.number {
+            Number::Fixed(number) => number,
+            _ => panic!("the port has no fixed number"),
+        }
+    }
+}
+
+const TCP: &[Protocol] = &[Protocol::Tcp];
+const UDP: &[Protocol] = &[Protocol::Udp];
+const BOTH: &[Protocol] = &[Protocol::Udp, Protocol::Tcp];
+
+/// The destination of the datagrams to [`HEARTBEAT`]: the group of all hosts.
+pub fn heartbeat_group(family: IpFamily) -> IpAddr {
+    family.choose(
+        [224, 0, 0, 1].into(),
+        Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1).into(),
+    )
+}
+
+catalog! {
+    Port;
+    /// VXLAN.
+    VXLAN = Port {
+        key: "vxlan_port",
+        number: Number::SameOnAllNodes,
+        protocols: UDP,
+        used: "always",
+        reached_by: "all nodes",
+    };
+    /// Probes, path queries, summaries, the addresses of new pods, names, and multicast groups.
+    CHANNEL = Port {
+        key: "probe_port",
+        number: Number::SameOnAllNodes,
+        protocols: UDP,
+        used: "always",
+        reached_by: "all nodes",
+    };
+    /// The flows of the cluster.
+    FLOWS = Port {
+        key: "probe_port",
+        number: Number::SameOnAllNodes,
+        protocols: TCP,
+        used: "while a peer has a key",
+        reached_by: "all nodes, through the overlay",
+    };
+    /// Gossip.
+    GOSSIP = Port {
+        key: "gossip_port",
+        number: Number::SameOnAllNodes,
+        protocols: UDP,
+        used: "with gossip",
+        reached_by: "all nodes",
+    };
+    /// Joining with a token.
+    JOIN = Port {
+        key: "gossip_port",
+        number: Number::SameOnAllNodes,
+        protocols: TCP,
+        used: "while the node has issued a valid token",
+        reached_by: "new nodes",
+    };
+    /// WireGuard, which also uses the next port. Relayed packets use two more, but only inside the tunnel.
+    WIREGUARD = Port {
+        key: "wireguard_port",
+        number: Number::SameOnAllNodes,
+        protocols: UDP,
+        used: "with `encryption`",
+        reached_by: "all nodes",
+    };
+    /// DNS on the gateway addresses. Their port 53 is redirected to it. A family without a gateway has it on the loopback address.
+    DNS = Port {
+        key: "names_port",
+        number: Number::OfNode,
+        protocols: BOTH,
+        used: "with `names`",
+        reached_by: "containers and nodes",
+    };
+    /// The status page and the health checks.
+    HTTP = Port {
+        key: "http",
+        number: Number::OfNode,
+        protocols: TCP,
+        used: "if set",
+        reached_by: "the node itself",
+    };
+    /// Metrics, on the underlay addresses.
+    METRICS = Port {
+        key: "metrics_port",
+        number: Number::OfNode,
+        protocols: TCP,
+        used: "if set",
+        reached_by: "Prometheus",
+    };
+    /// BGP. The node connects to this port of its peers, and listens on it if a peer is `passive`.
+    BGP = Port {
+        key: "bgp",
+        number: Number::Fixed(179),
+        protocols: TCP,
+        used: "with `[bgp]`",
+        reached_by: "routers",
+    };
+    /// BFD, from source ports above 49151.
+    BFD = Port {
+        key: "bfd_milliseconds",
+        number: Number::Fixed(3784),
+        protocols: UDP,
+        used: "with `bfd_milliseconds`",
+        reached_by: "routers",
+    };
+    /// Heartbeats of the nodes that hold addresses, to 224.0.0.1 and ff02::1. It is below the ports that masqueraded pods and RPC clients use.
+    HEARTBEAT = Port {
+        key: "load_balancer",
+        number: Number::Fixed(596),
+        protocols: UDP,
+        used: "with a `layer2` pool",
+        reached_by: "the nodes of the segment",
+    };
+    /// The health of the node's Services, as kube-proxy reports it.
+    PROXY_HEALTH = Port {
+        key: "services",
+        number: Number::Fixed(10_256),
+        protocols: TCP,
+        used: "with `services`",
+        reached_by: "external load balancers",
+    };
+    /// kube-proxy's `/proxyMode`, on 127.0.0.1.
+    PROXY_MODE = Port {
+        key: "services",
+        number: Number::Fixed(10_249),
+        protocols: TCP,
+        used: "with `services`",
+        reached_by: "the node itself",
+    };
+    /// The `healthCheckNodePort` of each Service.
+    SERVICE_HEALTH = Port {
+        key: "services",
+        number: Number::OfService,
+        protocols: TCP,
+        used: "with `services`",
+        reached_by: "external load balancers",
+    };
+}

@@ -1,0 +1,117 @@
+//! The header of messages (RFC 4271, section 4.1), and the messages KEEPALIVE, NOTIFICATION and ROUTE-REFRESH.
+
+use base::IpFamily;
+
+use crate::notification::Notification;
+use crate::wire::Reader;
+use crate::wire::family_with_ids;
+
+/// The length of the header in bytes.
+const HEADER_LENGTH: u16 = 19;
+/// The maximum length of a message in bytes. The speaker does not offer extended messages (RFC 8654).
+const MAX_LENGTH: u16 = 4096;
+const MARKER: [u8; 16] = [0xff; 16];
+
+/// The type of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// The first message of a session.
+    Open = 1,
+    /// Announced and withdrawn routes.
+    Update = 2,
+    /// An error that ends the session.
+    Notification = 3,
+    /// The session is alive.
+    Keepalive = 4,
+    /// A request for all routes of a family (RFC 2918).
+    RouteRefresh = 5,
+}
+
+impl Kind {
+    /// The lengths that a message of this type can have, with its header.
+    fn lengths(self) -> std::ops::RangeInclusive<u16> {
+        match self {
+            Self::Open => 29..=MAX_LENGTH,
+            Self::Update => 23..=MAX_LENGTH,
+            Self::Notification => 21..=MAX_LENGTH,
+            Self::Keepalive => HEADER_LENGTH..=HEADER_LENGTH,
+            Self::RouteRefresh => 23..=23,
+        }
+    }
+
+    fn from_number(number: u8) -> Option<Self> {
+        use Kind::{Keepalive, Notification, Open, RouteRefresh, Update};
+        let mut all = [Open, Update, Notification, Keepalive, RouteRefresh].into_iter();
+        all.find(|kind| *kind as u8 == number)
+    }
+}
+
+/// A received message.
+#[derive(Clone, Copy, Debug)]
+pub struct Message<'a> {
+    /// Its type.
+    pub kind: Kind,
+    /// The bytes after the header.
+    pub content: &'a [u8],
+    /// The number of bytes with the header.
+    pub length: usize,
+}
+
+/// The first message in `bytes`. `None` if it is incomplete.
+///
+/// # Errors
+/// If the header is invalid. The session has to end, because the start of the next message is unknown.
+pub fn first(bytes: &[u8]) -> Result<Option<Message<'_>>, Notification> {
+    let present = bytes.len().min(MARKER.len());
+    if bytes[..present] != MARKER[..present] {
+        return Err(Notification::CONNECTION_NOT_SYNCHRONIZED);
+    }
+    let mut header = Reader(&bytes[present..]);
+    let (Some(length), Some(number)) = (header.u16(), header.u8()) else {
+        return Ok(None);
+    };
+    let kind = Kind::from_number(number).ok_or_else(|| Notification::bad_type(number))?;
+    if !kind.lengths().contains(&length) {
+        return Err(Notification::bad_length(length));
+    }
+    let content = header.take((length - HEADER_LENGTH).into());
+    Ok(content.map(|content| Message {
+        kind,
+        content,
+        length: length.into(),
+    }))
+}
+
+/// Appends a message.
+pub(crate) fn put(out: &mut Vec<u8>, kind: Kind, content: &[u8]) {
+    let length = content.len() + usize::from(HEADER_LENGTH);
+    debug_assert!(length <= MAX_LENGTH.into());
+    out.extend(MARKER);
+    out.extend((length as u16).to_be_bytes());
+    out.push(kind as u8);
+    out.extend(content);
+}
+
+pub(crate) fn put_notification(out: &mut Vec<u8>, notification: &Notification) {
+    let mut content = vec![notification.code, notification.subcode];
+    content.extend(&notification.data);
+    put(out, Kind::Notification, &content);
+}
+
+/// The content of a NOTIFICATION message, which has at least two bytes.
+pub(crate) fn parse_notification(content: &[u8]) -> Notification {
+    let mut reader = Reader(content);
+    Notification {
+        code: reader.u8().unwrap_or_default(),
+        subcode: reader.u8().unwrap_or_default(),
+        data: reader.0.to_vec(),
+    }
+}
+
+/// The family whose routes a ROUTE-REFRESH message requests. `None` if the speaker has no routes of this family, or if the message is
+/// not a request (RFC 7313).
+pub(crate) fn parse_route_refresh(content: &[u8]) -> Option<IpFamily> {
+    let mut reader = Reader(content);
+    let (afi, subtype, safi) = (reader.u16()?, reader.u8()?, reader.u8()?);
+    family_with_ids(afi, safi).filter(|_| subtype == 0)
+}

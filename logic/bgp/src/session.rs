@@ -1,0 +1,542 @@
+//! The session with one peer (RFC 4271, section 8).
+//!
+//! ```text
+//!            ┌──────┐◀───────── any error, or the connection is lost ──────────────────────────────┐
+//!            │ IDLE │                                                                               │
+//!            └─┬──┬─┘                                                                               │
+//!  retry timer │  │ retry timer                                                                     │
+//!              │  │ if passive   ┌────────┐ the peer connects                                       │
+//!              │  └─────────────▶│ ACTIVE ├──────────────────┐                                      │
+//!              ▼                 └────────┘                  ▼                                      │
+//!         ┌─────────┐ connected: send OPEN             ┌──────────┐                                 │
+//!         │ CONNECT ├─────────────────────────────────▶│ OPENSENT ├─────────────────────────────────┤
+//!         └─────────┘                                  └────┬─────┘                                 │
+//!                                    OPEN: send KEEPALIVE   ▼                                       │
+//!                                                    ┌─────────────┐                                │
+//!                                                    │ OPENCONFIRM ├────────────────────────────────┤
+//!                                                    └──────┬──────┘                                │
+//!                      KEEPALIVE: send routes, End-of-RIB   ▼                                       │
+//!                                                    ┌─────────────┐                                │
+//!                                                    │ ESTABLISHED ├────────────────────────────────┘
+//!                                                    └─────────────┘
+//! ```
+//!
+//! In contrast to the RFC, there is only one connection at a time, so that connections cannot collide: a speaker either connects, or waits
+//! for the peer to do so. A new connection of the peer replaces the current one, because the peer has restarted (RFC 4724, section 5).
+//!
+//! While the peer keeps the routes of a lost connection, a passive speaker connects too: FRR does not connect during that time.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+
+use base::IpFamily;
+use ipnetwork::IpNetwork;
+use serde::{Deserialize, Serialize};
+
+use crate::community::Community;
+use crate::message::{self, Kind};
+use crate::notification::Notification;
+use crate::open::{OwnOpen, PeerOpen};
+use crate::update::{self, Attributes};
+
+/// How long the peer may take to send its OPEN message (RFC 4271, section 8.2.2: "a large value").
+const OPEN_TIMEOUT: Duration = Duration::from_secs(240);
+/// The time until the first new attempt after a failure. It is doubled after each further one.
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(8);
+
+/// The time until the first routes are sent. FRR 8.4 ends the session if they arrive before it has processed the
+/// KEEPALIVE message that establishes it.
+const FIRST_ROUTES_DELAY: Duration = Duration::from_millis(500);
+/// The time that the peer gets to process the first routes. FRR discards unprocessed messages when the connection ends.
+const SETTLING_TIME: Duration = Duration::from_millis(500);
+
+/// Routes to announce, with their next hops.
+pub type Routes = BTreeMap<IpNetwork, IpAddr>;
+
+/// The parameters of a session.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The AS number of this speaker.
+    pub asn: u32,
+    /// That of the peer. If it is the same, the session is internal (iBGP).
+    pub peer_asn: u32,
+    /// The identifier of this speaker, unique in its AS.
+    pub router_id: Ipv4Addr,
+    /// The time in seconds without a message after which the connection is lost; 0, or 3 and more. The shorter one of both speakers applies.
+    pub hold_time: u16,
+    /// For how many seconds the peer keeps the routes when the connection is lost, up to 4095.
+    pub restart_time: u16,
+    /// Whether the peer opens the connection.
+    pub is_passive: bool,
+    /// Whether to offer IPv6 next hops for IPv4 routes (RFC 8950).
+    pub has_extended_next_hop: bool,
+    /// Whether the first OPEN message has the extended format (RFC 9072). Later ones have that of the peer: FRR 8.4 accepts no other if it
+    /// is configured to use this one.
+    pub has_extended_parameters: bool,
+    /// LOCAL_PREF of routes to a peer in the same AS.
+    pub local_preference: u32,
+    /// MULTI_EXIT_DISC of all routes.
+    pub med: Option<u32>,
+    /// The communities of all routes, at most [`update::MAX_COMMUNITIES`].
+    pub communities: Vec<Community>,
+}
+
+impl Settings {
+    fn restart_period(&self) -> Duration {
+        Duration::from_secs(self.restart_time.into())
+    }
+}
+
+/// The state of a session. The connection of the driver has to match it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum State {
+    /// No connection: waits after a failure.
+    Idle,
+    /// No connection: the driver has to open one.
+    Connect,
+    /// No connection: the driver has to accept one.
+    Active,
+    /// Waits for the peer's OPEN message.
+    OpenSent,
+    /// Waits for the peer's confirmation.
+    OpenConfirm,
+    /// The peer has the routes.
+    Established,
+}
+
+impl State {
+    /// Whether there has to be a connection.
+    pub fn is_connected(self) -> bool {
+        matches!(self, Self::OpenSent | Self::OpenConfirm | Self::Established)
+    }
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Idle => "idle",
+            Self::Connect => "connect",
+            Self::Active => "active",
+            Self::OpenSent => "opensent",
+            Self::OpenConfirm => "openconfirm",
+            Self::Established => "established",
+        })
+    }
+}
+
+/// Why a session ended, or why it could not start.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum Failure {
+    /// There is no connection.
+    #[error("cannot connect: {0}")]
+    NotConnected(Arc<io::Error>),
+    /// The connection was lost.
+    #[error("connection lost: {0}")]
+    Lost(Arc<io::Error>),
+    /// The peer has closed the connection without a reason.
+    #[error("the peer closed the connection")]
+    Closed,
+    /// This host has lost the address that the connection used.
+    #[error("this node no longer has the address {0}")]
+    AddressRemoved(IpAddr),
+    /// The peer has ended the session.
+    #[error("the peer ended the session: {0}")]
+    Received(Notification),
+    /// This speaker has ended the session.
+    #[error("session ended: {0}")]
+    Sent(Notification),
+}
+
+/// A session.
+#[derive(Debug)]
+pub struct Session {
+    settings: Settings,
+    state: State,
+    /// Of the current connection.
+    connection: Connection,
+    routes: Routes,
+    /// Whether this speaker has restarted and the peer does not know it yet.
+    has_restarted: bool,
+    /// Until when the peer can have the routes of a lost connection.
+    stale_until: Option<Instant>,
+    retry_at: Option<Instant>,
+    retry_delay: Duration,
+    failure: Option<Failure>,
+}
+
+#[derive(Debug, Default)]
+struct Connection {
+    input: Vec<u8>,
+    output: Vec<u8>,
+    /// The peer's OPEN message.
+    peer: Option<PeerOpen>,
+    /// When the connection is lost without a further message.
+    hold_until: Option<Instant>,
+    /// The negotiated hold time; zero if there is no limit.
+    hold_time: Duration,
+    keepalive_at: Option<Instant>,
+    /// When the first routes are sent.
+    routes_at: Option<Instant>,
+    /// When the peer has processed them.
+    settles_at: Option<Instant>,
+    /// The routes that the peer has.
+    announced: Routes,
+    /// The number of routes that the peer has announced.
+    received: u64,
+}
+
+impl Session {
+    /// A session that can start at once. `has_restarted` means that an earlier process had a session with this peer.
+    pub fn new(settings: Settings, has_restarted: bool, now: Instant) -> Self {
+        Self {
+            stale_until: has_restarted.then(|| now + settings.restart_period()),
+            settings,
+            state: State::Idle,
+            connection: Connection::default(),
+            routes: Routes::new(),
+            has_restarted,
+            retry_at: Some(now),
+            retry_delay: MIN_RETRY_DELAY,
+            failure: None,
+        }
+    }
+
+    /// The state.
+    pub fn state(&self) -> State {
+        self.state
+    }
+
+    /// The last failure.
+    pub fn failure(&self) -> Option<&Failure> {
+        self.failure.as_ref()
+    }
+
+    /// The routes that were announced to the peer.
+    pub fn announced(&self) -> &Routes {
+        &self.connection.announced
+    }
+
+    /// Whether the session is established and has sent its first routes.
+    pub fn has_announced(&self) -> bool {
+        self.state == State::Established && self.connection.routes_at.is_none()
+    }
+
+    /// Whether the end of the connection would remove routes that the peer has kept from the previous one: it keeps them only once unless they
+    /// are announced again (RFC 4724, section 4.2).
+    pub fn is_settling(&self) -> bool {
+        self.state.is_connected() && (!self.has_announced() || self.connection.settles_at.is_some())
+    }
+
+    /// The identifier in the peer's OPEN message.
+    pub fn peer_router_id(&self) -> Option<Ipv4Addr> {
+        self.connection.peer.as_ref().map(|peer| peer.router_id)
+    }
+
+    /// Whether both speakers have offered IPv6 next hops for IPv4 routes.
+    pub fn has_extended_next_hop(&self) -> bool {
+        let peer = self.connection.peer.as_ref();
+        self.settings.has_extended_next_hop && peer.is_some_and(|peer| peer.has_extended_next_hop)
+    }
+
+    /// Whether the next OPEN message has the extended format.
+    pub fn has_extended_parameters(&self) -> bool {
+        self.settings.has_extended_parameters
+    }
+
+    /// The address families whose routes the peer accepts.
+    pub fn families(&self) -> Vec<IpFamily> {
+        let peer = self.connection.peer.as_ref();
+        let accepts = |family: &IpFamily| peer.is_some_and(|peer| peer.families.contains(family));
+        IpFamily::ALL.into_iter().filter(accepts).collect()
+    }
+
+    /// The number of routes that the peer has announced since the session was established.
+    pub fn received(&self) -> u64 {
+        self.connection.received
+    }
+
+    /// The bytes to send. After a failure, the driver sends them before it closes the connection.
+    pub fn output(&self) -> &[u8] {
+        &self.connection.output
+    }
+
+    /// The first bytes of [`Self::output`] were sent.
+    pub fn record_sent(&mut self, count: usize) {
+        self.connection.output.drain(..count);
+    }
+
+    /// When [`Self::advance`] is due.
+    pub fn next_timer(&self) -> Option<Instant> {
+        let connection = &self.connection;
+        let timers = [
+            self.retry_at,
+            connection.hold_until,
+            connection.keepalive_at,
+            connection.routes_at,
+            connection.settles_at,
+        ];
+        timers.into_iter().flatten().min()
+    }
+
+    /// Processes the timers that have expired.
+    pub fn advance(&mut self, now: Instant) {
+        let is_due = |timer: Option<Instant>| timer.is_some_and(|timer| timer <= now);
+        if is_due(self.retry_at) {
+            self.retry_at = None;
+            let is_awaited = self.stale_until.is_some_and(|end| now < end);
+            self.state = if self.settings.is_passive && !is_awaited {
+                State::Active
+            } else {
+                State::Connect
+            };
+        }
+        if is_due(self.connection.hold_until) {
+            self.end(Notification::HOLD_TIMER_EXPIRED, now);
+        }
+        if is_due(self.connection.keepalive_at) {
+            self.put_keepalive(now);
+        }
+        if is_due(self.connection.settles_at) {
+            self.connection.settles_at = None;
+        }
+        if is_due(self.connection.routes_at) {
+            self.connection.routes_at = None;
+            self.connection.settles_at = Some(now + SETTLING_TIME);
+            self.put_routes();
+            for family in self.families() {
+                update::put_withdrawals(&mut self.connection.output, family, &[]);
+            }
+        }
+    }
+
+    /// There is a new connection, which replaces the current one.
+    pub fn connected(&mut self, now: Instant) {
+        self.connection = Connection {
+            hold_until: Some(now + OPEN_TIMEOUT),
+            ..Connection::default()
+        };
+        self.retry_at = None;
+        let open = OwnOpen {
+            asn: self.settings.asn,
+            hold_time: self.settings.hold_time,
+            router_id: self.settings.router_id,
+            restart_time: self.settings.restart_time,
+            has_restarted: self.has_restarted,
+            has_extended_parameters: self.settings.has_extended_parameters,
+            has_extended_next_hop: self.settings.has_extended_next_hop,
+        };
+        message::put(&mut self.connection.output, Kind::Open, &open.content());
+        self.state = State::OpenSent;
+    }
+
+    /// The connection could not be opened, or was lost.
+    pub fn disconnected(&mut self, failure: Failure, now: Instant) {
+        self.connection = Connection::default();
+        self.fail(failure, now);
+    }
+
+    /// Ends the session with a reason for the peer, which then removes the routes.
+    pub fn end(&mut self, notification: Notification, now: Instant) {
+        let mut output = std::mem::take(&mut self.connection.output);
+        message::put_notification(&mut output, &notification);
+        self.connection = Connection {
+            output,
+            ..Connection::default()
+        };
+        self.fail(Failure::Sent(notification), now);
+    }
+
+    /// Ends the session because this host has lost the address of the connection.
+    pub fn lose_address(&mut self, address: IpAddr, now: Instant) {
+        self.end(Notification::CONFIGURATION_CHANGED, now);
+        self.failure = Some(Failure::AddressRemoved(address));
+    }
+
+    /// Processes bytes that the peer has sent.
+    pub fn receive(&mut self, bytes: &[u8], now: Instant) {
+        if !self.state.is_connected() {
+            return;
+        }
+        let mut input = std::mem::take(&mut self.connection.input);
+        input.extend(bytes);
+        let mut rest = &input[..];
+        while self.state.is_connected() {
+            match message::first(rest) {
+                Ok(Some(message)) => {
+                    if let Err(notification) = self.handle(message.kind, message.content, now) {
+                        self.end(notification, now);
+                    }
+                    rest = &rest[message.length..];
+                }
+                Ok(None) => {
+                    self.connection.input = rest.to_vec();
+                    return;
+                }
+                Err(notification) => self.end(notification, now),
+            }
+        }
+    }
+
+    /// Replaces the routes.
+    pub fn set_routes(&mut self, routes: Routes) {
+        self.routes = routes;
+        if self.state == State::Established {
+            self.put_routes();
+        }
+    }
+
+    fn handle(&mut self, kind: Kind, content: &[u8], now: Instant) -> Result<(), Notification> {
+        match (self.state, kind) {
+            (_, Kind::Notification) => {
+                let notification = message::parse_notification(content);
+                // The peer has rejected the format without showing its own.
+                let errors = [
+                    Notification::MALFORMED_OPEN,
+                    Notification::UNSUPPORTED_PARAMETER,
+                ];
+                self.settings.has_extended_parameters ^=
+                    self.state == State::OpenSent && errors.contains(&notification);
+                self.disconnected(Failure::Received(notification), now);
+                return Ok(());
+            }
+            (State::OpenSent, Kind::Open) => {
+                self.accept(PeerOpen::parse(content)?)?;
+                self.put_keepalive(now);
+                self.state = State::OpenConfirm;
+            }
+            (State::OpenConfirm, Kind::Keepalive) => {
+                self.state = State::Established;
+                self.retry_delay = MIN_RETRY_DELAY;
+                self.has_restarted = false;
+                self.connection.routes_at = Some(now + FIRST_ROUTES_DELAY);
+            }
+            (State::Established, Kind::Keepalive) => {}
+            (State::Established, Kind::Update) => {
+                self.connection.received += update::count_routes(content)?;
+                // The peer has evidently established the session.
+                self.connection.routes_at = self.connection.routes_at.map(|_| now);
+            }
+            (State::Established, Kind::RouteRefresh) => {
+                if let Some(requested) = message::parse_route_refresh(content) {
+                    let announced = &mut self.connection.announced;
+                    announced.retain(|prefix, _| IpFamily::of(prefix.ip()) != requested);
+                    self.put_routes();
+                }
+            }
+            (state, kind) => {
+                let subcode = match state {
+                    State::OpenSent => 1,
+                    State::OpenConfirm => 2,
+                    _ => 3,
+                };
+                return Err(Notification::unexpected_message(subcode, kind as u8));
+            }
+        }
+        let hold_time = match self.connection.hold_time {
+            Duration::ZERO if self.state != State::Established => OPEN_TIMEOUT,
+            hold_time => hold_time,
+        };
+        self.connection.hold_until = (!hold_time.is_zero()).then(|| now + hold_time);
+        Ok(())
+    }
+
+    /// Checks the peer's OPEN message against the settings.
+    fn accept(&mut self, peer: PeerOpen) -> Result<(), Notification> {
+        let settings = &self.settings;
+        if peer.asn != settings.peer_asn {
+            return Err(Notification::BAD_PEER_AS);
+        }
+        let is_own_id = peer.asn == settings.asn && peer.router_id == settings.router_id;
+        if peer.router_id.is_unspecified() || is_own_id {
+            return Err(Notification::BAD_IDENTIFIER);
+        }
+        if matches!(peer.hold_time, 1 | 2) {
+            return Err(Notification::UNACCEPTABLE_HOLD_TIME);
+        }
+        let hold_time = peer.hold_time.min(settings.hold_time);
+        self.connection.hold_time = Duration::from_secs(hold_time.into());
+        self.settings.has_extended_parameters = peer.has_extended_parameters;
+        self.connection.peer = Some(peer);
+        Ok(())
+    }
+
+    fn put_keepalive(&mut self, now: Instant) {
+        message::put(&mut self.connection.output, Kind::Keepalive, &[]);
+        let hold_time = self.connection.hold_time;
+        self.connection.keepalive_at = (!hold_time.is_zero()).then(|| now + hold_time / 3);
+    }
+
+    /// Announces and withdraws routes, so that the peer has those that it can process.
+    fn put_routes(&mut self) {
+        if self.connection.routes_at.is_some() {
+            return;
+        }
+        let families = self.families();
+        let routes = self.routes.iter().filter(|(prefix, next_hop)| {
+            let is_extended = prefix.is_ipv4() && self.has_extended_next_hop();
+            (prefix.is_ipv4() == next_hop.is_ipv4() || is_extended)
+                && families.contains(&IpFamily::of(prefix.ip()))
+        });
+        let routes: Routes = routes
+            .map(|(prefix, next_hop)| (*prefix, *next_hop))
+            .collect();
+        let connection = &mut self.connection;
+        for family in families {
+            let announced = connection.announced.keys();
+            let withdrawn = announced.filter(|prefix| {
+                IpFamily::of(prefix.ip()) == family && !routes.contains_key(prefix)
+            });
+            let withdrawn: Vec<IpNetwork> = withdrawn.copied().collect();
+            if !withdrawn.is_empty() {
+                update::put_withdrawals(&mut connection.output, family, &withdrawn);
+            }
+        }
+        let mut by_next_hop = BTreeMap::<(IpFamily, IpAddr), Vec<IpNetwork>>::new();
+        for (prefix, next_hop) in &routes {
+            if connection.announced.get(prefix) != Some(next_hop) {
+                by_next_hop
+                    .entry((IpFamily::of(prefix.ip()), *next_hop))
+                    .or_default()
+                    .push(*prefix);
+            }
+        }
+        let settings = &self.settings;
+        let peer = connection.peer.as_ref();
+        let attributes = Attributes {
+            external_asn: (settings.asn != settings.peer_asn).then_some(settings.asn),
+            has_four_octet_asn: peer.is_some_and(|peer| peer.has_four_octet_asn),
+            local_preference: settings.local_preference,
+            med: settings.med,
+            communities: &settings.communities,
+        };
+        for ((family, next_hop), prefixes) in by_next_hop {
+            update::put_announcements(
+                &mut connection.output,
+                family,
+                &prefixes,
+                next_hop,
+                attributes,
+            );
+        }
+        connection.announced = routes;
+    }
+
+    fn fail(&mut self, failure: Failure, now: Instant) {
+        if self.state == State::Established {
+            let is_graceful = matches!(failure, Failure::Lost(_) | Failure::Closed);
+            self.stale_until = is_graceful.then(|| now + self.settings.restart_period());
+        }
+        self.state = State::Idle;
+        self.failure = Some(failure);
+        self.retry_at = Some(now + self.retry_delay);
+        self.retry_delay = MAX_RETRY_DELAY.min(self.retry_delay * 2);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,402 @@
+//! The used fields of the API's objects. Values are parsed one by one, so that an invalid one affects nothing else.
+//!
+//! The daemon stores the serialized form, which lacks the fields that only the controller and the commands read.
+#![allow(
+    missing_docs,
+    reason = "the API reference describes the types and fields"
+)]
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use base::IpFamily;
+use ipnetwork::IpNetwork;
+use serde::{Deserialize, Serialize};
+
+use crate::model::{
+    Endpoint, Key, Port, Protocol, Service, ServicePort, Slice, TrafficPolicy, is_host,
+};
+
+/// The default and the maximum of `sessionAffinityConfig.clientIP.timeoutSeconds`.
+const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
+const MAX_AFFINITY_SECONDS: u32 = 86_400;
+
+/// `v1.Service`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ApiService {
+    pub metadata: Metadata,
+    pub spec: ServiceSpec,
+    pub status: ServiceStatus,
+}
+
+/// Whether an element of a Node's `status.addresses` with this `type` is an IP address of the node. A name can look like one.
+pub fn is_ip_type(address_type: &str) -> bool {
+    matches!(address_type, "InternalIP" | "ExternalIP")
+}
+
+/// `discovery.k8s.io/v1.EndpointSlice`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ApiSlice {
+    pub metadata: Metadata,
+    address_type: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ports: Option<Vec<ApiPort>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    endpoints: Option<Vec<ApiEndpoint>>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Metadata {
+    pub namespace: String,
+    pub uid: String,
+    #[serde(skip_serializing)]
+    pub name: String,
+    #[serde(skip_serializing)]
+    pub resource_version: String,
+    #[serde(skip_serializing)]
+    pub deletion_timestamp: Option<String>,
+    #[serde(skip_serializing)]
+    pub annotations: BTreeMap<String, String>,
+    #[serde(skip_serializing)]
+    pub finalizers: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub creation_timestamp: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    labels: Option<Labels>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Labels {
+    #[serde(rename = "kubernetes.io/service-name")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    service_name: Option<String>,
+    #[serde(rename = "service.kubernetes.io/service-proxy-name")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    proxy_name: Option<String>,
+    #[serde(rename = "service.kubernetes.io/headless")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    headless: Option<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ServiceSpec {
+    #[serde(rename = "type")]
+    pub kind: String,
+    #[serde(rename = "clusterIP")]
+    cluster_ip: String,
+    #[serde(rename = "clusterIPs")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cluster_ips: Option<Vec<String>>,
+    #[serde(rename = "externalIPs")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub external_ips: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    load_balancer_source_ranges: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ports: Option<Vec<ApiPort>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    internal_traffic_policy: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub external_traffic_policy: Option<String>,
+    session_affinity: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    session_affinity_config: Option<AffinityConfig>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    health_check_node_port: Option<i64>,
+    #[serde(skip_serializing)]
+    pub load_balancer_class: Option<String>,
+    #[serde(rename = "loadBalancerIP", skip_serializing)]
+    pub load_balancer_ip: String,
+    #[serde(skip_serializing)]
+    pub ip_families: Vec<IpFamily>,
+    #[serde(skip_serializing)]
+    pub ip_family_policy: String,
+    #[serde(skip_serializing)]
+    pub selector: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct AffinityConfig {
+    #[serde(rename = "clientIP")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    client_ip: Option<ClientIpConfig>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ClientIpConfig {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    timeout_seconds: Option<i64>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ServiceStatus {
+    pub load_balancer: LoadBalancerStatus,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct LoadBalancerStatus {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ingress: Option<Vec<Ingress>>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Ingress {
+    pub ip: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ip_mode: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ApiPort {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protocol: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node_port: Option<i64>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ApiEndpoint {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    addresses: Option<Vec<String>>,
+    conditions: Conditions,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node_name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hints: Option<Hints>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Conditions {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ready: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    serving: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    terminating: Option<bool>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Hints {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    for_nodes: Option<Vec<Named>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    for_zones: Option<Vec<Named>>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Named {
+    name: Box<str>,
+}
+
+/// `networking.k8s.io/v1.ServiceCIDR`, since Kubernetes 1.33.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ApiServiceCidr {
+    spec: ServiceCidrSpec,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct ServiceCidrSpec {
+    cidrs: Vec<String>,
+}
+
+impl ApiServiceCidr {
+    pub fn into_ranges(self) -> Vec<IpNetwork> {
+        self.spec
+            .cidrs
+            .iter()
+            .filter_map(|text| network(text))
+            .collect()
+    }
+}
+
+impl Metadata {
+    pub fn key(&self) -> Key {
+        format!("{}/{}", self.namespace, self.name).into()
+    }
+}
+
+impl ApiService {
+    /// `None` if the Service is headless or an ExternalName.
+    pub fn into_model(self) -> Option<Service> {
+        Some(self.decode()).filter(|service| !service.cluster_ips.is_empty())
+    }
+
+    /// Also for a Service without a ClusterIP.
+    pub fn decode(self) -> Service {
+        let Self {
+            metadata,
+            spec,
+            status,
+        } = self;
+        let mut cluster_ips =
+            addresses(spec.cluster_ips.unwrap_or_else(|| vec![spec.cluster_ip])).into_vec();
+        cluster_ips.truncate(2);
+        cluster_ips.dedup_by_key(|address| address.is_ipv4());
+        if spec.kind == "ExternalName" {
+            cluster_ips.clear();
+        }
+        let ingress = status
+            .load_balancer
+            .ingress
+            .filter(|_| spec.kind == "LoadBalancer");
+        let (proxied, direct): (Vec<_>, Vec<_>) = ingress
+            .into_iter()
+            .flatten()
+            .partition(|ingress| ingress.ip_mode.as_deref() == Some("Proxy"));
+        let timeout = spec
+            .session_affinity_config
+            .and_then(|config| config.client_ip?.timeout_seconds);
+        let external_policy = policy(spec.external_traffic_policy.as_deref());
+        Service {
+            uid: metadata.uid.into(),
+            is_for_other_proxy: metadata
+                .labels
+                .is_some_and(|labels| labels.proxy_name.is_some()),
+            created: metadata.creation_timestamp.unwrap_or_default().into(),
+            cluster_ips: cluster_ips.into(),
+            external_ips: addresses(spec.external_ips.into_iter().flatten()),
+            load_balancer_ips: addresses(direct.into_iter().map(|ingress| ingress.ip)),
+            proxied_ips: addresses(proxied.into_iter().map(|ingress| ingress.ip)),
+            source_ranges: spec
+                .load_balancer_source_ranges
+                .filter(|ranges| !ranges.is_empty())
+                .map(|ranges| ranges.iter().filter_map(|range| network(range)).collect()),
+            ports: spec
+                .ports
+                .into_iter()
+                .flatten()
+                .filter_map(ApiPort::into_model)
+                .collect(),
+            internal_policy: policy(spec.internal_traffic_policy.as_deref()),
+            external_policy,
+            affinity: (spec.session_affinity == "ClientIP").then(|| {
+                let seconds = timeout.and_then(|seconds| u32::try_from(seconds).ok());
+                seconds
+                    .unwrap_or(DEFAULT_AFFINITY_SECONDS)
+                    .clamp(1, MAX_AFFINITY_SECONDS)
+            }),
+            health_check_port: port_number(spec.health_check_node_port)
+                .filter(|_| external_policy == TrafficPolicy::Local),
+        }
+    }
+}
+
+impl ApiSlice {
+    /// `None` if it has names instead of addresses, or belongs to no Service with a ClusterIP.
+    pub fn into_model(self) -> Option<Slice> {
+        if self.metadata.labels.as_ref()?.headless.is_some() {
+            return None;
+        }
+        self.decode()
+    }
+
+    /// Also for a slice of a headless Service.
+    pub fn decode(self) -> Option<Slice> {
+        let labels = self.metadata.labels?;
+        let is_of_family = match self.address_type.as_str() {
+            "IPv4" => IpAddr::is_ipv4,
+            "IPv6" => IpAddr::is_ipv6,
+            _ => return None,
+        };
+        let mut invalid = None;
+        let convert = |endpoint: ApiEndpoint| {
+            let text = endpoint.addresses?.into_iter().next()?;
+            let Some(address) = text
+                .parse()
+                .ok()
+                .filter(|ip| is_of_family(ip) && is_host(*ip))
+            else {
+                invalid.get_or_insert(text.into());
+                return None;
+            };
+            let hints = endpoint.hints.unwrap_or_default();
+            let names = |list: Option<Vec<Named>>| {
+                list.into_iter().flatten().map(|named| named.name).collect()
+            };
+            Some(Endpoint {
+                address,
+                is_ready: endpoint.conditions.ready.unwrap_or(true),
+                is_serving: endpoint.conditions.serving.unwrap_or(true),
+                is_terminating: endpoint.conditions.terminating.unwrap_or(false),
+                node: endpoint.node_name.map(Into::into),
+                for_nodes: names(hints.for_nodes),
+                for_zones: names(hints.for_zones),
+            })
+        };
+        let endpoints = self
+            .endpoints
+            .into_iter()
+            .flatten()
+            .filter_map(convert)
+            .collect();
+        let ports = self
+            .ports
+            .into_iter()
+            .flatten()
+            .filter_map(ApiPort::into_model);
+        Some(Slice {
+            service: format!("{}/{}", self.metadata.namespace, labels.service_name?).into(),
+            ports: ports.map(|port| port.port).collect(),
+            endpoints,
+            invalid,
+        })
+    }
+}
+
+impl ApiPort {
+    fn into_model(self) -> Option<ServicePort> {
+        let protocol = self
+            .protocol
+            .as_deref()
+            .map_or(Some(Protocol::Tcp), Protocol::from_name)?;
+        Some(ServicePort {
+            port: Port {
+                name: self.name.unwrap_or_default().into(),
+                protocol,
+                number: port_number(self.port)?,
+            },
+            node_port: port_number(self.node_port),
+        })
+    }
+}
+
+fn addresses(texts: impl IntoIterator<Item = String>) -> Box<[IpAddr]> {
+    texts
+        .into_iter()
+        .filter_map(|text| text.parse().ok())
+        .collect()
+}
+
+/// The API allows spaces around a range, and host bits.
+fn network(text: &str) -> Option<IpNetwork> {
+    let range: IpNetwork = text.trim().parse().ok()?;
+    IpNetwork::new(range.network(), range.prefix()).ok()
+}
+
+fn port_number(number: Option<i64>) -> Option<u16> {
+    u16::try_from(number?).ok().filter(|number| *number != 0)
+}
+
+fn policy(text: Option<&str>) -> TrafficPolicy {
+    if text == Some("Local") {
+        TrafficPolicy::Local
+    } else {
+        TrafficPolicy::Cluster
+    }
+}

@@ -1,0 +1,215 @@
+//! The inputs of the compiler. They can be read from the `proxy.json` of 8ead46c2.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+pub use base::Protocol;
+use ipnetwork::IpNetwork;
+use serde::{Deserialize, Serialize};
+
+/// `NAMESPACE/NAME`.
+pub type Key = Arc<str>;
+
+/// `internalTrafficPolicy` or `externalTrafficPolicy`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TrafficPolicy {
+    /// Endpoints on all nodes.
+    #[default]
+    Cluster,
+    /// Only endpoints on this node.
+    Local,
+}
+
+/// A port of a Service or of a slice. Name and protocol link the two.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct Port {
+    /// Empty if the Service has only one.
+    pub name: Box<str>,
+    /// Its protocol.
+    pub protocol: Protocol,
+    /// Its number.
+    pub number: u16,
+}
+
+/// An element of `spec.ports`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct ServicePort {
+    /// The port at the Service's addresses.
+    pub port: Port,
+    /// The port at the addresses of all nodes.
+    pub node_port: Option<u16>,
+}
+
+/// A Service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct Service {
+    /// `metadata.uid`, to which its Events refer.
+    pub uid: Box<str>,
+    /// Whether it has the label `service.kubernetes.io/service-proxy-name`.
+    pub is_for_other_proxy: bool,
+    /// `creationTimestamp`, whose text sorts by time.
+    pub created: Box<str>,
+    /// At most one of each family.
+    pub cluster_ips: Box<[IpAddr]>,
+    /// `externalIPs`.
+    pub external_ips: Box<[IpAddr]>,
+    /// The addresses in its status, except those with `ipMode: Proxy`.
+    pub load_balancer_ips: Box<[IpAddr]>,
+    /// The addresses with `ipMode: Proxy`, which nodes do not translate.
+    pub proxied_ips: Box<[IpAddr]>,
+    /// `loadBalancerSourceRanges` without host bits; `None` if all clients are allowed.
+    pub source_ranges: Option<Box<[IpNetwork]>>,
+    /// Its ports.
+    pub ports: Box<[ServicePort]>,
+    /// For ClusterIPs.
+    pub internal_policy: TrafficPolicy,
+    /// For all other frontends.
+    pub external_policy: TrafficPolicy,
+    /// The timeout of `sessionAffinity: ClientIP` in seconds.
+    pub affinity: Option<u32>,
+    /// `healthCheckNodePort`.
+    pub health_check_port: Option<u16>,
+}
+
+impl Service {
+    /// The addresses in the status.
+    pub fn assigned_ips(&self) -> impl Iterator<Item = IpAddr> + Clone {
+        self.load_balancer_ips
+            .iter()
+            .chain(&self.proxied_ips)
+            .copied()
+    }
+
+    /// The addresses of all kinds.
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> + Clone {
+        self.cluster_ips
+            .iter()
+            .chain(&self.external_ips)
+            .copied()
+            .chain(self.assigned_ips())
+    }
+}
+
+/// An EndpointSlice with IP addresses.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct Slice {
+    /// The Service to which it belongs.
+    pub service: Key,
+    /// The ports of all its endpoints.
+    pub ports: Box<[Port]>,
+    /// Its valid endpoints.
+    pub endpoints: Box<[Endpoint]>,
+    /// The first address that is malformed, not one of a host, or of another family than the slice.
+    pub invalid: Option<Box<str>>,
+}
+
+/// An endpoint of a slice.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct Endpoint {
+    /// The first of its addresses.
+    pub address: IpAddr,
+    /// `conditions.ready`.
+    pub is_ready: bool,
+    /// `conditions.serving`.
+    pub is_serving: bool,
+    /// `conditions.terminating`.
+    pub is_terminating: bool,
+    /// `nodeName`.
+    pub node: Option<Box<str>>,
+    /// `hints.forNodes`.
+    #[serde(default)]
+    pub for_nodes: Box<[Box<str>]>,
+    /// `hints.forZones`.
+    #[serde(default)]
+    pub for_zones: Box<[Box<str>]>,
+}
+
+impl Endpoint {
+    /// Whether it is terminating but serving. Such endpoints are used while none is ready.
+    pub fn is_draining(&self) -> bool {
+        self.is_serving && self.is_terminating
+    }
+}
+
+/// This node and its cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct Environment {
+    /// The name of this node.
+    pub node: String,
+    /// Its label `topology.kubernetes.io/zone`.
+    pub zone: Option<String>,
+    /// The first address of each type and family in its Node.
+    pub node_addresses: Vec<IpAddr>,
+    /// Its addresses at which NodePorts are served; `None` for `node_addresses`.
+    pub node_port_addresses: Option<Vec<IpAddr>>,
+    /// The subnets of its interfaces.
+    pub subnets: Vec<IpNetwork>,
+    /// Its pod CIDRs.
+    pub pod_cidrs: Vec<IpNetwork>,
+    /// The ranges of all pods.
+    pub cluster_cidrs: Vec<IpNetwork>,
+    /// The ranges of ClusterIPs.
+    pub service_cidrs: Vec<IpNetwork>,
+    /// The ranges of external addresses that the nodes announce by BGP.
+    pub announced: Vec<IpNetwork>,
+    /// The addresses of all nodes, which are `externalIPs` only if `external_ip_ranges` allows it.
+    pub all_node_addresses: BTreeSet<IpAddr>,
+    /// The allowed `externalIPs`; `None` for all.
+    pub external_ip_ranges: Option<Vec<IpNetwork>>,
+    /// The addresses at which this node reaches API servers. Only the Service `default/kubernetes` may translate them.
+    pub api_servers: BTreeSet<SocketAddr>,
+}
+
+impl Environment {
+    /// Whether an address is that of a node or an API server, or in a subnet of this node. A ServiceCIDR can cover such addresses by mistake.
+    pub fn may_be_host(&self, address: IpAddr) -> bool {
+        self.all_node_addresses.contains(&address)
+            || self.api_servers.iter().any(|server| server.ip() == address)
+            || within(&self.subnets, address)
+    }
+
+    /// The addresses at which the NodePorts of a Service are served.
+    pub(crate) fn node_port_addresses(&self, service: &Service) -> &[IpAddr] {
+        if service.ports.iter().all(|port| port.node_port.is_none()) {
+            return &[];
+        }
+        self.node_port_addresses
+            .as_ref()
+            .unwrap_or(&self.node_addresses)
+    }
+
+    /// Whether a client is a pod or this node, which use all endpoints despite `externalTrafficPolicy: Local`.
+    pub fn is_inside(&self, client: IpAddr) -> bool {
+        within(&self.cluster_cidrs, client) || self.node_addresses.contains(&client)
+    }
+}
+
+/// The part of a key before the slash.
+pub fn namespace_of(key: &str) -> &str {
+    key.split_once('/').unwrap_or_default().0
+}
+
+/// Inserts or removes a value, and returns the previous one.
+pub(crate) fn replace<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) -> Option<V> {
+    match value {
+        Some(value) => map.insert(key, value),
+        None => map.remove(&key),
+    }
+}
+
+/// Whether one of the ranges contains an address.
+pub fn within(ranges: &[IpNetwork], address: IpAddr) -> bool {
+    ranges.iter().any(|range| range.contains(address))
+}
+
+/// Whether packets can be sent to this address of another host.
+pub(crate) fn is_host(address: IpAddr) -> bool {
+    let is_special = match address {
+        IpAddr::V4(v4) => v4.is_broadcast(),
+        IpAddr::V6(v6) => v6.is_unicast_link_local() || v6.to_ipv4_mapped().is_some(),
+    };
+    !is_special && !address.is_unspecified() && !address.is_loopback() && !address.is_multicast()
+}
