@@ -1,6 +1,6 @@
 # Heddle's everyday commands. `make demo` and `make test` require root (or sudo) to create namespaces.
 .DEFAULT_GOAL := build
-.PHONY: build kubectl-plugin portability other-architecture sbom release packages image demo programs test test-all test-part test-docs try fresh test-package test-systemd \
+.PHONY: build portability demo programs test test-all test-part test-docs try fresh test-package test-systemd \
         test-runtimes test-kernels test-relays test-lacking kubernetes test-k8s test-k8s-kernel conformance policy-conformance soak bench bench-encryption bench-virtio bench-peers \
         fast-path lint compiler test-deps deps lint-deps machine-deps kernel-deps previous-release oldest-release previous-dist cargo-install install clean
 
@@ -19,12 +19,6 @@ PIE     ?=
 RELOCATION := $(if $(PIE),pic,static)
 # The C code of the TLS library uses no C library, so it needs no compiler for musl.
 export CC_$(subst -,_,$(MUSL)) ?= cc
-# `make release` also builds for this machine, with Debian's cross compiler.
-OTHER   := $(firstword $(filter-out $(shell uname -m),x86_64 aarch64))
-OTHER_TARGET := $(OTHER)-unknown-linux-musl
-OTHER_CC := $(OTHER)-linux-gnu-gcc
-export CC_$(subst -,_,$(OTHER_TARGET)) ?= $(OTHER_CC)
-export CARGO_TARGET_$(shell echo $(OTHER_TARGET) | tr a-z- A-Z_)_LINKER ?= $(OTHER_CC)
 # The kubectl plugin also runs on these systems.
 PLUGIN_TARGETS := aarch64-apple-darwin x86_64-pc-windows-gnu
 # Paths of the build machine do not become part of the programs: the same commit results in the same bytes.
@@ -91,10 +85,7 @@ build: compiler ## The static programs, in dist/
 	install -C -D -t $(DIST) $(OUTPUT)/$(TARGET)/dist/heddle-cni $(OUTPUT)/$(TARGET)/dist/heddle
 	@stat -c '%n: %s bytes, for $(TARGET)' $(DIST)/heddle-cni $(DIST)/heddle
 
-kubectl-plugin: ## The plugin as a small program, in dist/kubectl (TARGET=aarch64-apple-darwin on a Mac, TARGET=x86_64-pc-windows-gnu with MinGW)
-	RUSTFLAGS="$(BUILD_FLAGS)" cargo build --locked --profile dist --target $(TARGET) -p kubectl-heddle
-	mkdir -p dist/kubectl/$(TARGET)
-	cp $(OUTPUT)/$(TARGET)/dist/kubectl-heddle$(if $(findstring windows,$(TARGET)),.exe) dist/kubectl/$(TARGET)
+include packaging/release.mk
 
 # A check links nothing, so `true` stands for the C compilers of these systems, which the TLS library would need.
 portability: compiler ## The plugin compiles for macOS and Windows
@@ -102,30 +93,6 @@ portability: compiler ## The plugin compiles for macOS and Windows
 	 if rustup target list --installed 2>/dev/null | grep -qx $$target || rustup target add $$target >/dev/null 2>&1; then \
 	 TARGET_CC=true TARGET_AR=true cargo check --locked --target $$target -p kubectl-heddle || exit 1; \
 	 else echo "skipped: compiling for $$target: its standard library cannot be installed"; fi; done
-
-# Cargo locks a target directory while it builds, and tests that run at the same time must not wait for this build.
-other-architecture: # The programs for $(OTHER), in dist/$(OTHER).
-	@rm -rf dist/$(OTHER)
-	@if ! command -v $(OTHER_CC) >/dev/null; then \
-	 echo "skipped: the packages for $(OTHER): $(OTHER_CC) is not installed (apt-get install gcc-$(subst _,-,$(OTHER))-linux-gnu)"; \
-	 else rustup target add $(OTHER_TARGET) && $(MAKE) build kubectl-plugin TARGET=$(OTHER_TARGET) DIST=dist/$(OTHER) CARGO_TARGET_DIR=$(OUTPUT)/$(OTHER); fi
-
-sbom: ## The dependencies of the shipped programs in CycloneDX format, in dist/ (requires cargo-cyclonedx)
-	@rm -f dist/*.cdx.json
-	@if ! command -v cargo-cyclonedx >/dev/null; then \
-	 echo "skipped: the lists of dependencies: cargo-cyclonedx is not installed (cargo install cargo-cyclonedx)"; else \
-	 SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct) \
-	 cargo cyclonedx --quiet --format json --spec-version 1.5 --describe binaries --no-build-deps --target $(TARGET) && \
-	 install -d dist && \
-	 sed 's|path+file://$(CURDIR)/|path+file:///|' heddle/heddle_bin.cdx.json >dist/heddle.cdx.json && \
-	 sed 's|path+file://$(CURDIR)/|path+file:///|' plugins/heddle-cni_bin.cdx.json >dist/heddle-cni.cdx.json && \
-	 rm */*_bin.cdx.json; fi
-
-release: build kubectl-plugin other-architecture sbom ## Archives, packages and the container image for x86_64 and aarch64, the dependencies and SHA256SUMS, in dist/release
-	cargo xtask release
-
-packages: build # The archive and the packages for this machine, in dist/release.
-	cargo xtask packages
 
 test-package: machine-deps packages cargo-install ## Packs the programs, then installs and removes them in a bare Debian 12, in each documented way
 	@$(AS_ROOT) tests/fresh.sh package
@@ -141,9 +108,6 @@ test-runtimes: machine-deps programs packages ## Three machines with systemd: co
 	@scripts/conda-forge.sh $(TOOLS)/podman5/bin libseccomp netavark podman
 	@$(AS_ROOT) tests/fresh.sh runtimes
 	@$(call run_tests,,--part runtimes,HEDDLE_RUNTIMES="$(CURDIR)/target/fresh/runtimes" HEDDLE_COMPOSE="$(CURDIR)/target/fresh/compose" $(PACKAGES))
-
-image: build ## The container image for Kubernetes, dist/heddle-image.tar (`ctr image import`, `podman load`)
-	cargo xtask image
 
 demo: programs ## Three virtual nodes, their pods and the packets between them; nothing remains
 	@$(AS_ROOT) $(OUTPUT)/debug/demo
