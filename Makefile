@@ -133,7 +133,7 @@ test-docs: compiler # The examples in the documentation of the crates.
 	cargo test --locked --workspace --doc --quiet
 
 try: test-deps programs ## Cases of the lab, with their output: T=suite::case
-	@test -n "$(T)" || { echo 'usage: make try T=suite::case, for example T=isolation::files_of_a_node_are_private'; exit 2; }
+	@test -n "$(T)" || { echo 'usage: make try T=suite::case, for example T=lab::isolation::files_of_a_node_are_private'; exit 2; }
 	$(OF_RELEASES) $(CARGO_TEST) $(if $(filter structure%,$(T)),--test structure -- $(subst ::,,$(T:structure%=%)),--test suites -- $(T))
 
 previous-release: compiler # The programs of that release.
@@ -148,7 +148,7 @@ cargo-install: compiler # The programs of the last commit, as `cargo install` bu
 	--debug --root $(TOOLS)/user/.cargo --target-dir $(TOOLS)/cargo
 
 # The suites whose cases depend on features that some kernels lack.
-KERNEL_SUITES := bridge encryption fast_path flow_log join links missing_modules multicast network_policy networks overlay portmap without_ipv6
+KERNEL_SUITES := bridge doctor encryption fast_path flows join links missing_modules multicast network_policy networks overlay portmap trace without_ipv6
 # A complete run leaves out these cases. They take minutes in an emulated machine, and common kernels have their features.
 SLOW_CASES := gigabytes differential:: diagnosis:: rules_of_every_proxy_mode tap:: macvlan::add_is_undone macvlan::del_ macvlan::concurrent macvlan::check
 
@@ -206,7 +206,7 @@ policy-conformance: kubernetes ## The tests of network-policy-api for ClusterNet
 	$(CARGO_TEST) --test kubernetes -- upstream_policies
 
 # Tests that have a long version, and the minutes for each of those that have no end.
-SOAK    := crash power_loss faults churn chaos network_policy etcd
+SOAK    := plugins::crash:: plugins::power_loss:: plugins::faults:: plugins::churn:: chaos network_policy flows::command:: etcd
 MINUTES ?= 10
 
 soak: build deps ## The long versions of the tests in docs/develop/reliability.md, with figures; MINUTES=10 for each endless one

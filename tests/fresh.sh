@@ -9,7 +9,7 @@
 set -eu
 cd "$(dirname "$0")/.."
 
-: "${CARGO_HOME:=$HOME/.cargo}" "${RUSTUP_HOME:=$HOME/.rustup}" "${SUITES=isolation probes whole_chain}"
+: "${CARGO_HOME:=$HOME/.cargo}" "${RUSTUP_HOME:=$HOME/.rustup}" "${SUITES=lab plugins::whole_chain::}"
 cache=$PWD/target/fresh # bare: the result of debootstrap; archives: downloaded packages; root: the system under test; systemd: see below
 root=$cache/root
 

@@ -42,6 +42,15 @@ impl Case {
         self
     }
 
+    /// Puts the name of a module or suite before the names of its cases.
+    pub fn group(name: &str, cases: Vec<Case>) -> Vec<Case> {
+        let rename = |case: Case| Case {
+            name: format!("{name}::{}", case.name),
+            ..case
+        };
+        cases.into_iter().map(rename).collect()
+    }
+
     /// VXLAN does not count, because every case with a daemon needs it.
     fn depends_on_kernel(&self) -> bool {
         let mut needs = self.needs.iter();
@@ -146,13 +155,10 @@ pub fn main_in_order(
 
 /// The cases, with the name of their suite at the start of their own.
 fn named(suites: impl IntoIterator<Item = (&'static str, Vec<Case>)>) -> Vec<Case> {
-    let cases = suites.into_iter().flat_map(|(suite, cases)| {
-        cases.into_iter().map(move |case| Case {
-            name: format!("{suite}::{}", case.name),
-            ..case
-        })
-    });
-    cases.collect()
+    suites
+        .into_iter()
+        .flat_map(|(suite, cases)| Case::group(suite, cases))
+        .collect()
 }
 
 fn run_cases(mut cases: Vec<Case>, arguments: &Arguments, fixture: Fixture) -> ExitCode {

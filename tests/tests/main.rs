@@ -3,35 +3,29 @@ use std::process::ExitCode;
 
 mod aarch64;
 mod anywhere;
-mod bad_input;
 mod bandwidth;
 mod bgp;
 mod bridge;
 mod chaos;
-mod churn;
-mod cluster_flows;
 mod compatibility;
-mod crash;
-mod delete_matrix;
-mod differential;
 mod dns;
 mod docker;
+mod doctor;
 mod domain_names;
 mod electors;
 mod encryption;
-mod environments;
 mod etcd;
 mod examples;
 mod fast_path;
-mod faults;
 mod firewall;
-mod flow_log;
-mod gates;
+mod flows;
+mod footprint;
+mod foreign_rules;
 mod helm;
 mod install;
-mod isolation;
 mod join;
 mod kubectl;
+mod lab;
 mod links;
 mod load_balancer;
 mod migration;
@@ -43,81 +37,69 @@ mod network_policy;
 mod networks;
 mod nomad;
 mod overlay;
+mod plugins;
 mod podman;
 mod portmap;
-mod power_loss;
-mod probes;
-mod reference_defects;
 mod relays;
-mod replay;
-mod ruleset;
 mod runtimes;
 mod services;
+mod status_page;
 mod symlinks;
 mod systemd;
+mod trace;
 mod tuning;
-mod whole_chain;
 mod without_ipv6;
 
 fn main() -> ExitCode {
     let suites = [
         ("aarch64", aarch64::cases()),
         ("anywhere", anywhere::cases()),
-        ("bad_input", bad_input::cases()),
         ("bandwidth", bandwidth::cases()),
         ("bgp", bgp::cases()),
         ("bridge", bridge::cases()),
         ("chaos", chaos::cases()),
-        ("churn", churn::cases()),
         ("compatibility", compatibility::cases()),
-        ("crash", crash::cases()),
-        ("delete_matrix", delete_matrix::cases()),
-        ("differential", differential::cases()),
         ("dns", dns::cases()),
         ("docker", docker::cases()),
+        ("doctor", doctor::cases()),
+        ("domain_names", domain_names::cases()),
         ("electors", electors::cases()),
         ("encryption", encryption::cases()),
-        ("environments", environments::cases()),
         ("etcd", etcd::cases()),
         ("examples", examples::cases()),
         ("fast_path", fast_path::cases()),
-        ("domain_names", domain_names::cases()),
-        ("cluster_flows", cluster_flows::cases()),
-        ("faults", faults::cases()),
         ("firewall", firewall::cases()),
-        ("flow_log", flow_log::cases()),
-        ("gates", gates::cases()),
+        ("flows", flows::cases()),
+        ("footprint", footprint::cases()),
+        ("foreign_rules", foreign_rules::cases()),
         ("helm", helm::cases()),
         ("install", install::cases()),
-        ("isolation", isolation::cases()),
         ("join", join::cases()),
         ("kubectl", kubectl::cases()),
+        ("lab", lab::cases()),
         ("links", links::cases()),
         ("load_balancer", load_balancer::cases()),
         ("migration", migration::cases()),
         ("missing_modules", missing_modules::cases()),
         ("multicast", multicast::cases()),
         ("names", names::cases()),
-        ("networks", networks::cases()),
         ("netavark", netavark::cases()),
         ("network_policy", network_policy::cases()),
+        ("networks", networks::cases()),
         ("nomad", nomad::cases()),
         ("overlay", overlay::cases()),
+        ("plugins", plugins::cases()),
         ("podman", podman::cases()),
         ("portmap", portmap::cases()),
-        ("power_loss", power_loss::cases()),
-        ("probes", probes::cases()),
-        ("reference_defects", reference_defects::cases()),
         ("relays", relays::cases()),
-        ("replay", replay::cases()),
-        ("ruleset", ruleset::cases()),
         ("runtimes", runtimes::cases()),
         ("services", services::cases()),
+        ("status_page", status_page::cases()),
         ("symlinks", symlinks::cases()),
         ("systemd", systemd::cases()),
+        ("trace", trace::cases()),
         ("tuning", tuning::cases()),
-        ("whole_chain", whole_chain::cases()),
         ("without_ipv6", without_ipv6::cases()),
     ];
-    lab::main(suites)
+    ::lab::main(suites)
 }

@@ -10,9 +10,9 @@ use lab::overlay::Cluster;
 use lab::{Case, Need, Node, Plugins, Result, cases, conf, wait, with_prev};
 use serde_json::{Value, json};
 
+use crate::flows::command::listing;
 use crate::join::expect_refusal;
 use crate::network_policy::attempt::Outcome;
-use crate::network_policy::flows::listing;
 use crate::network_policy::testbed::{Testbed, policy};
 
 pub fn cases() -> Vec<Case> {

@@ -2,12 +2,9 @@
 //! suite.
 #![allow(clippy::unwrap_used)]
 
-mod advice;
 mod answers;
 pub mod attempt;
-mod blind_spots;
 pub mod cluster_policies;
-pub mod flows;
 mod ipvs;
 mod kube_proxy;
 mod lifecycle;
@@ -33,16 +30,8 @@ use lab::wait::TIMEOUT;
 use lab::{Case, Need, Result, repeat_during, wait};
 use serde_json::json;
 
-use self::advice::suggestions_and_previews_hold_for_packets;
 use self::attempt::Outcome;
 use self::cluster_policies::cluster_policies_decide_before_and_after_network_policies;
-use self::flows::{
-    containers_have_their_names_without_kubernetes,
-    history_survives_a_restart_unless_it_is_damaged_or_off,
-    refusals_name_workloads_services_and_nodes,
-    reused_addresses_are_not_attributed_to_their_previous_pods,
-    scanning_pods_displace_only_their_own_flows,
-};
 use self::ipvs::policies_apply_to_the_backends_of_ipvs;
 use self::lifecycle::{
     policies_that_are_not_in_force_keep_only_new_pods_away,
@@ -96,10 +85,6 @@ pub fn cases() -> Vec<Case> {
         rules_survive_a_restart_and_a_flush,
         existing_pods_stay_connected_when_policies_are_enabled: [Need::BridgeNetfilter],
         commands_explain_the_policies,
-        suggestions_and_previews_hold_for_packets,
-        blind_spots::preview_that_passes_cuts_no_older_connection,
-        blind_spots::what_is_unknown_changes_the_exit_code,
-        blind_spots::answers_through_ipvs_are_recorded: lab::ipvs::NEEDS,
         answers::trace_names_each_cause_of_a_refusal,
         answers::refused_client_of_another_node_has_its_name,
         rebooted_nodes_use_the_stored_policies,
@@ -117,11 +102,6 @@ pub fn cases() -> Vec<Case> {
         trace_resolves_services_to_their_endpoints: SERVICE_NEEDS,
         node_local_dns_is_allowed_by_its_address: SERVICE_NEEDS,
         truth_tables_hold_for_packets: [Need::Program("conntrack")],
-        refusals_name_workloads_services_and_nodes,
-        reused_addresses_are_not_attributed_to_their_previous_pods,
-        history_survives_a_restart_unless_it_is_damaged_or_off,
-        scanning_pods_displace_only_their_own_flows,
-        containers_have_their_names_without_kubernetes,
         cluster_policies_decide_before_and_after_network_policies,
         node_peers_follow_labels_and_survive_a_restart,
         selectors_that_share_a_set_have_their_own_results,

@@ -1,13 +1,10 @@
-//! The overlay daemon on three virtual nodes: connectivity, repair, restarts, gossip, diagnosis, and the status page.
+//! The overlay daemon on three virtual nodes: connectivity, repair, restarts, gossip, guards and monitoring.
 #![allow(clippy::unwrap_used)]
 
 mod address_families;
-mod check;
-mod cluster;
 mod connectivity;
-mod diagnosis;
-mod doctor;
 mod drift;
+mod environments;
 mod errors;
 mod events;
 mod forward;
@@ -20,22 +17,14 @@ pub mod observability;
 mod repair;
 mod restarts;
 mod source_validation;
-mod status_page;
-mod trace;
 mod underlay;
 
 use lab::overlay::NEEDS;
-use lab::{Case, Need};
-
-/// The name of a case is the path of its function.
-macro_rules! cases {
-    ($($body:path $(: $needs:expr)?),* $(,)?) => {
-        vec![$(Case::new(stringify!($body), $body).needs(NEEDS)$(.needs($needs))?),*]
-    };
-}
+use lab::{Case, Need, cases};
 
 pub fn cases() -> Vec<Case> {
-    cases![
+    let mut cases = cases![
+        NEEDS;
         connectivity::every_pod_reaches_every_pod,
         connectivity::only_routed_paths_use_vxlan,
         connectivity::egress_is_masqueraded_except_for_exclusions,
@@ -106,31 +95,6 @@ pub fn cases() -> Vec<Case> {
         identity::clone_does_not_use_the_entry_of_the_original,
         netem::gossip_works_on_an_unreliable_underlay: [Need::Qdisc("netem")],
         netem::probes_measure_delay_and_loss: [Need::Qdisc("netem")],
-        diagnosis::first_problem_is_the_injected_fault: [Need::BridgeNetfilter],
-        diagnosis::lines_fit_a_terminal: [Need::Program("script")],
-        diagnosis::gossip_faults_are_reported_first,
-        doctor::fix_applies_only_safe_remedies,
-        doctor::faults_outside_of_the_node_are_reported,
-        doctor::host_settings::forwarding_of_one_interface_is_repaired_or_named,
-        doctor::host_settings::nat_exemptions_of_iptables_nft_are_named: [Need::Program("iptables-nft")],
-        doctor::host_settings::nat_exemptions_of_iptables_legacy_are_named: [Need::Program("iptables-legacy")],
-        doctor::gc_removes_remains_of_deleted_pods,
-        doctor::gc_keeps_running_pods,
-        doctor::source_validation_is_shown,
-        doctor::removal_of_a_running_node_needs_force,
-        check::all_connections_are_tested_and_nothing_remains: [Need::BridgeNetfilter],
-        cluster::lost_packets_are_reported_with_direction_and_family,
-        cluster::contradictory_and_hostile_reports_are_limited,
-        trace::packets_are_traced_to_their_destination,
-        trace::lost_packets_are_traced_to_the_cause,
-        trace::remote::faults_on_the_destination_node_are_reported,
-        trace::remote::pods_get_no_response,
-        trace::remote::blocked_vxlan_and_stopped_daemon_are_distinguished,
-        trace::live::marked_packets_are_seen_up_to_their_loss,
-        trace::scale::trace_is_fast_with_1000_peers,
-        trace::services::rules_of_every_proxy_mode_are_followed:
-            [Need::Program("iptables-nft"), Need::Program("iptables-legacy"), Need::BridgeNetfilter],
-        trace::services::virtual_servers_of_ipvs_are_followed: lab::ipvs::NEEDS,
         events::changes_are_reported_with_object_and_remedy,
         observability::status_api_serves_socket_and_port,
         observability::output_has_the_requested_format_and_width: [Need::Program("script")],
@@ -142,18 +106,12 @@ pub fn cases() -> Vec<Case> {
         monitoring::metrics_port_serves_only_metrics,
         monitoring::clients_of_the_metrics_port_cause_little_work,
         monitoring::dashboard_and_alerts_work_with_prometheus: monitoring::NEEDS,
-        status_page::page_shows_the_peers_of_a_cluster: [Need::Program("chromium")],
-        status_page::page_with_200_nodes_interprets_no_name: [Need::Program("chromium")],
-        status_page::interaction::page_can_be_used_by_keyboard: [Need::Program("chromium")],
-        status_page::interaction::texts_are_legible_in_both_colour_schemes: [Need::Program("chromium")],
-        status_page::interaction::links_lead_to_the_pages_of_peers: [Need::Program("chromium")],
-        status_page::map::map_of_500_workloads_is_usable_and_interprets_no_name: [Need::Program("chromium")],
-        status_page::map::shop_is_grouped_and_has_no_probes_or_dns: [Need::Program("chromium")],
-        status_page::map::map_shows_real_connections_only_on_the_socket: [Need::Program("chromium")],
         errors::invalid_configuration_is_rejected,
         errors::missing_privileges_and_used_ports_are_reported,
         errors::daemon_continues_without_ports_that_another_process_holds,
         errors::pods_stay_connected_while_another_program_holds_the_vxlan_port,
         errors::partial_problems_are_reported_and_the_rest_works,
-    ]
+    ];
+    cases.extend(Case::group("environments", environments::cases()));
+    cases
 }

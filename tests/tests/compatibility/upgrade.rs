@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use super::older_pods::attachment_findings;
 use super::programs::{BEFORE, OLDEST, Programs, cnitool};
 use super::testbed::TIMEOUT;
-use crate::cluster_flows::{expect_cause, expect_nodes};
 use crate::electors::wait_for_list;
+use crate::flows::cluster::{expect_cause, expect_nodes};
 use crate::join::expect_refusal;
 
 const DATAGRAM_INTERVAL: Duration = Duration::from_millis(5);

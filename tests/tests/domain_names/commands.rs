@@ -10,9 +10,9 @@ use node_api::config::Config;
 use serde_json::Value;
 
 use super::site::{RESOLVERS, Site, echo, expect, host, rule};
+use crate::flows::command::listing;
 use crate::network_policy::attempt::Outcome::{Connected, Refused, TimedOut};
 use crate::network_policy::cluster_policies::KIND;
-use crate::network_policy::flows::listing;
 
 /// A queue that another program has bound stands for a kernel without one.
 pub fn unusable_rules_allow_nothing_and_get_events() -> Result {

@@ -5,8 +5,8 @@ use lab::overlay::{Cluster, Placed, gossip_config};
 use lab::probe::{Capture, TcpEcho, UdpEcho, exchange, exchange_datagram, ping};
 use lab::{Result, Space};
 
-use crate::cluster_flows::expect_nodes;
 use crate::encryption::{cluster, expect_encrypted, wait_for_path};
+use crate::flows::cluster::expect_nodes;
 
 const ETHERNET_HEADER: usize = 14;
 const UNDERLAY_MTU: usize = 1500;

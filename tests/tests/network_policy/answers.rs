@@ -7,8 +7,8 @@ use serde_json::json;
 
 use super::attempt::Outcome;
 use super::cluster_policies::{KIND, cluster_policy, define_kind};
-use super::flows::{listing, wait_for};
 use super::testbed::{Testbed, policy};
+use crate::flows::command::{listing, wait_for};
 use crate::overlay::observability::on_terminal;
 
 /// Each trace is compared with a real connection.

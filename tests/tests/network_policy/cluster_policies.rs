@@ -6,8 +6,8 @@ use lab::kubernetes::FakeObjects;
 use lab::{Result, wait};
 use serde_json::{Value, json};
 
+use crate::flows::command::wait_for;
 use crate::network_policy::attempt::Outcome::{Connected, Refused, TimedOut};
-use crate::network_policy::flows;
 use crate::network_policy::testbed::{Testbed, policy};
 
 /// The daemon looks for the definition every 20 seconds, plus a random delay after a failed request.
@@ -70,7 +70,7 @@ pub fn cluster_policies_decide_before_and_after_network_policies() -> Result {
         testbed.expect(client, &server, 80, TimedOut)?;
     }
     let denied = "refused default/near default/server 80/TCP ingress ClusterNetworkPolicy/admin-10";
-    flows::wait_for(&testbed.members[0], "", denied)?;
+    wait_for(&testbed.members[0], "", denied)?;
     testbed.expect(&other, &server, 80, Connected)?;
     let trace = "policy trace default/near default/server --port 80";
     let output = testbed.members[0].heddle(trace).output()?;

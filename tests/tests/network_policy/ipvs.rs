@@ -6,8 +6,8 @@ use lab::Result;
 use lab::ipvs::add_service;
 use serde_json::json;
 
+use crate::flows::command::wait_for;
 use crate::network_policy::attempt::Outcome;
-use crate::network_policy::flows::wait_for;
 use crate::network_policy::testbed::{Testbed, connect, policy};
 
 /// The address of a Service, and that of the first node.

@@ -377,7 +377,7 @@ pub fn report_is_complete_and_contains_no_secret() -> Result {
 }
 
 /// The files of a tar archive, by name without their directory.
-pub(super) fn unpack(archive: &[u8]) -> Result<BTreeMap<String, String>> {
+pub fn unpack(archive: &[u8]) -> Result<BTreeMap<String, String>> {
     let mut archive = tar::Archive::new(archive);
     let mut files = BTreeMap::new();
     for entry in archive.entries()? {

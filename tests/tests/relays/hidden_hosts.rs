@@ -13,7 +13,7 @@ use lab::probe::{Capture, TcpEcho, exchange, ping_within};
 
 use super::{Homes, address_on_tunnel, block, expect_output};
 use crate::anywhere::expect_connectivity;
-use crate::cluster_flows::expect_nodes;
+use crate::flows::cluster::expect_nodes;
 use crate::join::expect_refusal;
 
 pub fn relay_connects_them_and_reads_nothing() -> Result {

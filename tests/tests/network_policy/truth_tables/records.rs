@@ -2,8 +2,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 
-use ::flows::{End, Flow, Verdict};
 use anyhow::{Context, ensure};
+use flows::{End, Flow, Verdict};
 use jiff::Timestamp;
 use lab::overlay::Member;
 use lab::wait::{self, TIMEOUT};
@@ -12,8 +12,8 @@ use serde_json::Value;
 
 use super::key;
 use super::oracle::Oracle;
+use crate::flows::command::listing;
 use crate::network_policy::attempt::{Outcome, attempt};
-use crate::network_policy::flows::listing;
 use crate::network_policy::testbed::Testbed;
 
 #[derive(Debug)]
@@ -96,7 +96,7 @@ fn policies(flow: &Flow) -> [Vec<String>; 2] {
 }
 
 fn is_pod(end: &End, object: &Value) -> bool {
-    let has_uid = |pod: &::flows::Pod| object["metadata"]["uid"] == *pod.uid;
+    let has_uid = |pod: &flows::Pod| object["metadata"]["uid"] == *pod.uid;
     end.to_string() == key(object)
         && end.pod.as_deref().is_some_and(has_uid)
         && end.node.as_deref() == object["spec"]["nodeName"].as_str()

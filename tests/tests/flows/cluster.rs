@@ -1,5 +1,4 @@
 //! `heddle cluster flows`: each connection counts once, and only members get the flows of a node.
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::io::{Read, Write};

@@ -1,7 +1,8 @@
 //! The daemon's status page in a headless browser: its content, its reaction to keyboard and mouse, and that it never
 //! interprets the names of nodes as HTML or script.
-pub mod interaction;
-pub mod map;
+
+mod interaction;
+mod map;
 mod server;
 mod workloads;
 
@@ -12,9 +13,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use lab::overlay::{Cluster, Member};
+use lab::overlay::{Cluster, Member, NEEDS};
 use lab::probe::http_request;
-use lab::{Fabric, Node, Output, Result};
+use lab::{Case, Fabric, Need, Node, Output, Result, cases};
 use serde_json::{Value, json};
 
 use self::server::{forward, not_found, response, with_server};
@@ -32,7 +33,21 @@ const PEERS: usize = 200;
 /// Sends keyboard and mouse events to the page and writes the results into `<pre id="results">`.
 const DRIVER: &str = include_str!("status_page/driver.js");
 
-pub fn page_shows_the_peers_of_a_cluster() -> Result {
+pub fn cases() -> Vec<Case> {
+    cases![
+        NEEDS.into_iter().chain([Need::Program("chromium")]);
+        page_shows_the_peers_of_a_cluster,
+        page_with_200_nodes_interprets_no_name,
+        interaction::page_can_be_used_by_keyboard,
+        interaction::texts_are_legible_in_both_colour_schemes,
+        interaction::links_lead_to_the_pages_of_peers,
+        map::map_of_500_workloads_is_usable_and_interprets_no_name,
+        map::shop_is_grouped_and_has_no_probes_or_dns,
+        map::map_shows_real_connections_only_on_the_socket,
+    ]
+}
+
+fn page_shows_the_peers_of_a_cluster() -> Result {
     let cluster = Cluster::fixed(&format!("http = \"{DAEMON_ADDRESS}\""))?;
     let member = &cluster.members[0];
     let args = "IgnoreUnknown=1;K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web-0";
@@ -125,7 +140,7 @@ fn with_200_nodes(test: impl FnOnce(&Node, &str) -> Result) -> Result {
     with_server(&member.node, generated(page), |url| test(&member.node, url))
 }
 
-pub fn page_with_200_nodes_interprets_no_name() -> Result {
+fn page_with_200_nodes_interprets_no_name() -> Result {
     with_200_nodes(|node, url| {
         let dom = open(node, url, "page-200", "1280,2400")?;
         ensure!(dom.matches("role=\"button\"").count() == PEERS + 1, "{dom}");

@@ -1,5 +1,4 @@
 //! What the kernel reports about connections: rate limits, guards, translated destinations, and a listener that is missing or slow.
-#![allow(clippy::unwrap_used)]
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::ops::Range;

@@ -6,7 +6,7 @@ use lab::whole_chain::WholeChain;
 use lab::{Call, Pod, Result, conf};
 use serde_json::{Value, json};
 
-use crate::churn::stats::Stats;
+use crate::plugins::churn::stats::Stats;
 
 /// A pod that is added and deleted repeatedly. Every eighth pod has the whole chain, the others
 /// `bridge` only.

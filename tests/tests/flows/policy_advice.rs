@@ -9,8 +9,8 @@ use lab::wait::TIMEOUT;
 use lab::{Output, Result, wait};
 use serde_json::{Value, json};
 
-use super::attempt::Outcome;
-use super::testbed::{Testbed, connect, policy};
+use crate::network_policy::attempt::Outcome;
+use crate::network_policy::testbed::{Testbed, connect, policy};
 
 const PORTS: [u16; 2] = [80, 81];
 pub const WOULD_REFUSE: i32 = 1;

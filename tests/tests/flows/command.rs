@@ -2,8 +2,8 @@
 use std::net::{IpAddr, TcpStream, UdpSocket};
 use std::os::unix::net::UnixStream;
 
-use ::flows::{Flow, Listing};
 use anyhow::{Context, ensure};
+use flows::{Flow, Listing};
 use jiff::Timestamp;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, Placed, gossip_config};

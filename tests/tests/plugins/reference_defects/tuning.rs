@@ -3,7 +3,7 @@ use lab::inspect::{ip_one, sh};
 use lab::{Case, Need, Result, conf};
 use serde_json::{Value, json};
 
-use crate::reference_defects::{Testbed, defects};
+use crate::plugins::reference_defects::{Testbed, defects};
 
 pub fn cases() -> Vec<Case> {
     defects!(

@@ -11,7 +11,7 @@ use lab::wait::TIMEOUT;
 use lab::{Result, wait};
 use serde_json::{Value, json};
 
-use super::observability::unpack;
+use crate::overlay::observability::unpack;
 
 /// From n1 to n3 by both address families, from n2 to n3 by IPv6, and all packets of a node whose daemon is stopped.
 pub fn lost_packets_are_reported_with_direction_and_family() -> Result {

@@ -35,11 +35,11 @@ macro_rules! defects {
         vec![$(
             lab::Case::new(
                 concat!($kind, "_", stringify!($test)),
-                || crate::reference_defects::expect_correct($test),
+                || crate::plugins::reference_defects::expect_correct($test),
             ),
             lab::Case::new(
                 concat!("reference_lacks::", $kind, "_", stringify!($test)),
-                || crate::reference_defects::expect_defect($test),
+                || crate::plugins::reference_defects::expect_defect($test),
             )
             .needs([$need]),
         )*]

@@ -7,7 +7,7 @@ use lab::probe::{TcpEcho, exchange};
 use lab::{Case, Need, Result, Snapshot, conf};
 use serde_json::{Value, json};
 
-use crate::reference_defects::{Testbed, defects};
+use crate::plugins::reference_defects::{Testbed, defects};
 
 pub fn cases() -> Vec<Case> {
     defects!(

@@ -1,5 +1,4 @@
 //! The daemon on nodes that differ from the lab's: a second interface, unknown cluster CIDRs, other programs that edit the conflist.
-#![allow(clippy::unwrap_used)]
 
 mod chained_plugins;
 mod cluster_cidrs;

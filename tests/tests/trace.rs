@@ -1,20 +1,36 @@
 //! `heddle trace`: all hops of a packet that arrives, and the hop at which another is lost.
 
-pub mod live;
-pub mod remote;
-pub mod scale;
-pub mod services;
+mod live;
+mod remote;
+mod scale;
+mod services;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
-use lab::overlay::{Cluster, Member, Placed, REPAIR_TIMEOUT};
+use lab::overlay::{Cluster, Member, NEEDS, Placed, REPAIR_TIMEOUT};
 use lab::wait::TIMEOUT;
-use lab::{Result, wait};
+use lab::{Case, Need, Result, cases, wait};
 use serde_json::Value;
+
+pub fn cases() -> Vec<Case> {
+    cases![
+        NEEDS;
+        packets_are_traced_to_their_destination,
+        lost_packets_are_traced_to_the_cause,
+        remote::faults_on_the_destination_node_are_reported,
+        remote::pods_get_no_response,
+        remote::blocked_vxlan_and_stopped_daemon_are_distinguished,
+        live::marked_packets_are_seen_up_to_their_loss,
+        scale::trace_is_fast_with_1000_peers,
+        services::rules_of_every_proxy_mode_are_followed:
+            [Need::Program("iptables-nft"), Need::Program("iptables-legacy"), Need::BridgeNetfilter],
+        services::virtual_servers_of_ipvs_are_followed: lab::ipvs::NEEDS,
+    ]
+}
 
 /// Traces to pods on the same node, on a node of the same switch and on a node behind the router, to nodes, and to the
 /// outside. The ends can be given as addresses, network namespaces, pod names, and `node`.
-pub fn packets_are_traced_to_their_destination() -> Result {
+fn packets_are_traced_to_their_destination() -> Result {
     let cluster = Cluster::fixed("")?;
     let pods = cluster.pods()?;
     let member = &cluster.members[0];
@@ -179,7 +195,7 @@ struct Fault {
     revert: &'static str,
 }
 
-pub fn lost_packets_are_traced_to_the_cause() -> Result {
+fn lost_packets_are_traced_to_the_cause() -> Result {
     let cluster = Cluster::fixed("")?;
     let mut pods = cluster.pods()?;
     let member = &cluster.members[0];

@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use lab::{Call, Result};
 use serde_json::{Value, json};
 
-use crate::differential::node_pair::{NodePair, VERSIONS, for_pod};
+use crate::plugins::differential::node_pair::{NodePair, VERSIONS, for_pod};
 
 const TYPES: [&str; 4] = ["bridge", "host-local", "static", "loopback"];
 

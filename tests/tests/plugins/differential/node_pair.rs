@@ -4,7 +4,7 @@ use anyhow::{Context, bail, ensure};
 use lab::{Call, Node, Plugins, Pod, Reply, Result, Space, inspect, wait, with_prev};
 use serde_json::{Value, json};
 
-use crate::differential::normalize;
+use crate::plugins::differential::normalize;
 
 /// The cniVersions that Debian's plugins support.
 pub const VERSIONS: [&str; 6] = ["0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0", "1.0.0"];

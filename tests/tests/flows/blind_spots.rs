@@ -7,11 +7,11 @@ use lab::wait::TIMEOUT;
 use lab::{Random, Result, wait};
 use serde_json::{Value, json};
 
-use super::advice::{INCOMPLETE, WOULD_REFUSE, expect_failure, heddle};
-use super::attempt::Outcome;
-use super::flows::wait_for;
-use super::testbed::{Testbed, connect, policy};
+use super::command::wait_for;
+use super::policy_advice::{INCOMPLETE, WOULD_REFUSE, expect_failure, heddle};
 use crate::fast_path::traffic::{RoundTrips, Streams};
+use crate::network_policy::attempt::Outcome;
+use crate::network_policy::testbed::{Testbed, connect, policy};
 
 const PODS: usize = 6;
 const PROPOSALS: usize = 20;

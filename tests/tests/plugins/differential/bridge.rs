@@ -6,7 +6,7 @@ use lab::probe::{TcpEcho, exchange};
 use lab::{Result, conf};
 use serde_json::{Value, json};
 
-use crate::differential::node_pair::{NodePair, VERSIONS, for_pod, with_version};
+use crate::plugins::differential::node_pair::{NodePair, VERSIONS, for_pod, with_version};
 
 pub fn matches_with_gateway() -> Result {
     compare(json!({"isGateway": true}))

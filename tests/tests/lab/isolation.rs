@@ -1,5 +1,4 @@
-//! Tests of the lab: nodes are isolated from the host and from each other, and snapshots detect
-//! changes.
+//! Nodes are isolated from the host and from each other, and snapshots detect changes.
 use std::path::Path;
 
 use lab::{Case, Need, Node, Plugins, Result, Snapshot, cases};

@@ -3,7 +3,7 @@ use anyhow::{Context, ensure};
 use lab::Result;
 use serde_json::{Value, json};
 
-use crate::differential::node_pair::{NodePair, VERSIONS, for_pod};
+use crate::plugins::differential::node_pair::{NodePair, VERSIONS, for_pod};
 
 fn conf(version: &str, ipam: Value) -> Value {
     let mut ipam = ipam;

@@ -4,7 +4,7 @@ use lab::inspect::sh;
 use lab::{Case, Need, Result, conf};
 use serde_json::{Value, json};
 
-use crate::reference_defects::{Testbed, defects};
+use crate::plugins::reference_defects::{Testbed, defects};
 
 const RATE: u64 = 80_000_000;
 

@@ -3,7 +3,7 @@ use anyhow::Context;
 use lab::{Call, Result, with_prev};
 use serde_json::{Value, json};
 
-use crate::differential::node_pair::{NodePair, Replies, Results, VERSIONS, for_pod};
+use crate::plugins::differential::node_pair::{NodePair, Replies, Results, VERSIONS, for_pod};
 
 pub fn results_match() -> Result {
     for version in VERSIONS {

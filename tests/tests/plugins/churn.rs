@@ -13,8 +13,8 @@ use lab::overlay::Member;
 use lab::whole_chain::{NEEDS, WholeChain};
 use lab::{Case, Fabric, Need, Result, Snapshot, cases, conf, soak};
 
-use crate::churn::pods::ChurnedPod;
-use crate::churn::stats::Stats;
+use crate::plugins::churn::pods::ChurnedPod;
+use crate::plugins::churn::stats::Stats;
 
 /// The number of concurrent calls.
 const WORKERS: usize = 8;

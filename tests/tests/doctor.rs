@@ -1,17 +1,42 @@
-//! `heddle doctor --fix`, faults of other nodes, and `heddle gc`.
-pub mod host_settings;
+//! `heddle doctor` and its remedies, the checks of connections and of the cluster, and `heddle gc`.
+
+mod check;
+mod cluster;
+mod diagnosis;
+mod host_settings;
 
 use std::fs;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
-use lab::overlay::{Cluster, Member, gossip_config};
+use lab::overlay::{Cluster, Member, NEEDS, gossip_config};
 use lab::wait::TIMEOUT;
-use lab::{Result, wait};
+use lab::{Case, Need, Result, cases, wait};
 use serde_json::Value;
 
+pub fn cases() -> Vec<Case> {
+    cases![
+        NEEDS;
+        diagnosis::first_problem_is_the_injected_fault: [Need::BridgeNetfilter],
+        diagnosis::lines_fit_a_terminal: [Need::Program("script")],
+        diagnosis::gossip_faults_are_reported_first,
+        fix_applies_only_safe_remedies,
+        faults_outside_of_the_node_are_reported,
+        host_settings::forwarding_of_one_interface_is_repaired_or_named,
+        host_settings::nat_exemptions_of_iptables_nft_are_named: [Need::Program("iptables-nft")],
+        host_settings::nat_exemptions_of_iptables_legacy_are_named: [Need::Program("iptables-legacy")],
+        gc_removes_remains_of_deleted_pods,
+        gc_keeps_running_pods,
+        source_validation_is_shown,
+        removal_of_a_running_node_needs_force,
+        check::all_connections_are_tested_and_nothing_remains: [Need::BridgeNetfilter],
+        cluster::lost_packets_are_reported_with_direction_and_family,
+        cluster::contradictory_and_hostile_reports_are_limited,
+    ]
+}
+
 /// `--fix` repairs a sysctl, but does not remove a foreign network configuration.
-pub fn fix_applies_only_safe_remedies() -> Result {
+fn fix_applies_only_safe_remedies() -> Result {
     let cluster = Cluster::fixed("")?;
     let _pods = cluster.pods()?;
     let member = &cluster.members[0];
@@ -33,7 +58,7 @@ pub fn fix_applies_only_safe_remedies() -> Result {
 }
 
 /// VXLAN that the network blocks, and a daemon that does not run.
-pub fn faults_outside_of_the_node_are_reported() -> Result {
+fn faults_outside_of_the_node_are_reported() -> Result {
     let mut cluster = Cluster::fixed("")?;
     sh(
         cluster.fabric.space(),
@@ -78,7 +103,7 @@ fn doctor(member: &Member, args: &str) -> Result<(bool, Vec<Value>)> {
 }
 
 /// The table of source validation shows the state of the kernel: without the rules for VXLAN packets, their row changes.
-pub fn source_validation_is_shown() -> Result {
+fn source_validation_is_shown() -> Result {
     let cluster = Cluster::fixed("")?;
     let member = &cluster.members[0];
     let vxlan_row = || -> Result<String> {
@@ -116,7 +141,7 @@ fn problems(findings: &[Value]) -> impl Iterator<Item = &Value> {
 
 /// `heddle gc` removes leases and links of deleted pods. It keeps those of running pods, and leases younger than a minute,
 /// whose pods can still be in creation.
-pub fn gc_removes_remains_of_deleted_pods() -> Result {
+fn gc_removes_remains_of_deleted_pods() -> Result {
     let cluster = Cluster::fixed("")?;
     let pods = cluster.pods()?;
     let member = &cluster.members[0];
@@ -160,7 +185,7 @@ pub fn gc_removes_remains_of_deleted_pods() -> Result {
 
 /// `heddle-cni cnitool gc` removes the remains of a pod whose network namespace was deleted, and keeps running pods. `heddle gc` does
 /// the same without a configuration file.
-pub fn gc_keeps_running_pods() -> Result {
+fn gc_keeps_running_pods() -> Result {
     let cluster = Cluster::fixed("")?;
     let member = &cluster.members[0];
     let node = member.node.space();
@@ -200,7 +225,7 @@ pub fn gc_keeps_running_pods() -> Result {
 }
 
 /// `heddle cleanup` and `heddle forget` do not interrupt the traffic of a running node.
-pub fn removal_of_a_running_node_needs_force() -> Result {
+fn removal_of_a_running_node_needs_force() -> Result {
     let mut cluster = Cluster::new(&gossip_config(&["192.0.1.11"], ""))?;
     cluster.start()?;
     cluster.ready()?;
