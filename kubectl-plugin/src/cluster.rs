@@ -5,11 +5,12 @@
 //! - `daemons`: the pods of the DaemonSet
 //! - `ends`: pods, Services and addresses on the command line, with their nodes
 //! - `questions`: the nodes that decide about a connection
-//! - `process`: a command in a container
+//! - `process`, `channels`: a command in a container, and its WebSocket
 //! - `host_pod`: the privileged pod for commands that enter the network namespaces of pods
 //! - `ui`, `tunnel`: the status page on a loopback port
 
 mod api;
+mod channels;
 mod daemons;
 mod ends;
 mod error;

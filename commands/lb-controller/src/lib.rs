@@ -50,9 +50,7 @@ pub async fn run(config: &Config, namespace: &str, http: Option<SocketAddr>) -> 
         listen(SignalKind::terminate())?,
         listen(SignalKind::interrupt())?,
     );
-    let client = Client::load_stateless(config)
-        .await
-        .map_err(Fatal::Configuration)?;
+    let client = Client::load_stateless(config).map_err(Fatal::Configuration)?;
     let (problem, readiness) =
         watch::channel(Some(Problem::new("API server", "it has not answered yet")));
     if let Some(address) = http {

@@ -30,7 +30,7 @@ impl CheckTakeover {
             kubeconfig,
             ..Login::default()
         };
-        let api = Api::new(login.client().await.map_err(Failure::configuration)?);
+        let api = Api::new(login.client().map_err(Failure::configuration)?);
         self.check(&api, None, config).await
     }
 

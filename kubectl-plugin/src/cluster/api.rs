@@ -1,16 +1,18 @@
 //! Requests to the API server, each with a time limit.
 
-use std::fmt;
 use std::time::Duration;
 
+use http_body_util::{BodyExt, Full};
+use hyper::body::{Bytes, Incoming};
 use hyper::header::CONTENT_TYPE;
-use hyper::{Method, Request};
-use k8s_openapi::api::core::v1::Pod;
-use kube::api::{AttachParams, AttachedProcess};
+use hyper::http::request::Builder;
+use hyper::{Method, Request, Response};
+use k8s_access::Client;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
+use tower::ServiceExt;
 
 use super::error::Error;
 
@@ -19,8 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 const PAGE_SIZE: &str = "250";
 
 /// The API server, with the user's credentials.
-#[derive(Clone)]
-pub struct Api(kube::Client);
+#[derive(Clone, Debug)]
+pub struct Api(Client);
 
 #[derive(Deserialize)]
 struct Page<T> {
@@ -34,28 +36,22 @@ struct PageMetadata {
     next: String,
 }
 
-impl fmt::Debug for Api {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Api").finish_non_exhaustive()
-    }
-}
-
 impl Api {
     /// Sends no request.
-    pub fn new(client: kube::Client) -> Self {
+    pub fn new(client: Client) -> Self {
         Self(client)
     }
 
     /// The namespace of the context.
     pub fn namespace(&self) -> &str {
-        self.0.default_namespace()
+        &self.0.namespace
     }
 
     /// `None` if there is no such object.
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, Error> {
         match self.send(Method::GET, path, Vec::new()).await {
             Err(Error::NotFound(_)) => Ok(None),
-            result => Ok(Some(serde_json::from_str(&result?)?)),
+            result => Ok(Some(serde_json::from_slice(&result?)?)),
         }
     }
 
@@ -74,7 +70,7 @@ impl Api {
                 .finish();
             let target = format!("{path}?{target}");
             let text = self.send(Method::GET, &target, Vec::new()).await?;
-            let page: Page<T> = serde_json::from_str(&text)?;
+            let page: Page<T> = serde_json::from_slice(&text)?;
             let is_found = page.items.iter().flatten().any(wanted);
             items.extend(page.items.into_iter().flatten());
             next = page.metadata.next;
@@ -106,28 +102,42 @@ impl Api {
         }
     }
 
-    pub(super) async fn exec(
-        &self,
-        namespace: &str,
-        pod: &str,
-        command: Vec<String>,
-        parameters: &AttachParams,
-    ) -> Result<AttachedProcess, Error> {
-        let pods = kube::Api::<Pod>::namespaced(self.0.clone(), namespace);
-        let process = timeout(TIMEOUT, pods.exec(pod, command, parameters)).await;
-        Ok(process.map_err(|_| Error::Timeout(TIMEOUT))??)
+    /// The response to a request whose headers ask for another protocol.
+    pub(super) async fn upgrade(&self, request: Builder) -> Result<Response<Incoming>, Error> {
+        within_limit(self.respond(request, Vec::new())).await
     }
 
-    async fn send(&self, method: Method, target: &str, body: Vec<u8>) -> Result<String, Error> {
+    async fn send(&self, method: Method, target: &str, body: Vec<u8>) -> Result<Bytes, Error> {
         let request = Request::builder()
             .method(method)
             .uri(target)
-            .header(CONTENT_TYPE, "application/json")
-            .body(body)
-            .map_err(kube::Error::HttpError)?;
-        let response = timeout(TIMEOUT, self.0.request_text(request)).await;
-        Ok(response.map_err(|_| Error::Timeout(TIMEOUT))??)
+            .header(CONTENT_TYPE, "application/json");
+        within_limit(async { read_body(self.respond(request, body).await?).await }).await
     }
+
+    /// A response with an error status becomes the error.
+    async fn respond(&self, request: Builder, body: Vec<u8>) -> Result<Response<Incoming>, Error> {
+        let request = request
+            .body(Full::from(body))
+            .map_err(Error::of_transport)?;
+        let sender = self.0.sender.clone();
+        let response = sender.oneshot(request).await.map_err(Error::of_transport)?;
+        let status = response.status();
+        if status.is_client_error() || status.is_server_error() {
+            return Err(Error::of_response(status, &read_body(response).await?));
+        }
+        Ok(response)
+    }
+}
+
+async fn within_limit<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let result = timeout(TIMEOUT, request).await;
+    result.map_err(|_| Error::Timeout(TIMEOUT))?
+}
+
+async fn read_body(response: Response<Incoming>) -> Result<Bytes, Error> {
+    let body = response.into_body().collect().await;
+    Ok(body.map_err(Error::of_transport)?.to_bytes())
 }
 
 /// The path of the pods of a namespace.

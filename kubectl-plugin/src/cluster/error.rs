@@ -4,6 +4,9 @@ use std::io;
 use std::time::Duration;
 
 use base::error_chain;
+use hyper::StatusCode;
+use serde_json::Value;
+use tower::BoxError;
 
 /// An error of `kubectl heddle` itself, as opposed to the failure of a remote command.
 #[derive(Debug, thiserror::Error)]
@@ -86,17 +89,28 @@ pub enum Error {
     NoNode(String),
 }
 
-impl From<kube::Error> for Error {
-    fn from(error: kube::Error) -> Self {
-        match error {
-            kube::Error::Api(status) => match status.code {
-                401 => Self::Unauthorized,
-                403 => Self::Forbidden(status.message),
-                404 => Self::NotFound(status.message),
-                _ => Self::Request(status.message),
-            },
-            kube::Error::Service(error) => Self::Request(error_chain(&*error)),
-            error => Self::Request(error_chain(&error)),
+impl Error {
+    /// The error of a response that is no success. Its body is a Status, or the text of a proxy.
+    pub(super) fn of_response(status: StatusCode, body: &[u8]) -> Self {
+        let document = serde_json::from_slice::<Value>(body).ok();
+        let message = match document
+            .as_ref()
+            .and_then(|status| status["message"].as_str())
+        {
+            Some(message) => message.to_owned(),
+            None if body.trim_ascii().is_empty() => status.to_string(),
+            None => String::from_utf8_lossy(body.trim_ascii()).into_owned(),
+        };
+        match status {
+            StatusCode::UNAUTHORIZED => Self::Unauthorized,
+            StatusCode::FORBIDDEN => Self::Forbidden(message),
+            StatusCode::NOT_FOUND => Self::NotFound(message),
+            _ => Self::Request(message),
         }
+    }
+
+    /// The error of a request that got no complete response.
+    pub(super) fn of_transport(error: impl Into<BoxError>) -> Self {
+        Self::Request(error_chain(&*error.into()))
     }
 }

@@ -1,19 +1,15 @@
 //! A command of `heddle` in a container, by the subresource `exec`.
 
-use std::fmt;
-use std::future::pending;
+use serde_json::Value;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
-use kube::api::{AttachParams, AttachedProcess};
-use tokio::io::{self, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-
-use super::api::Api;
+use super::api::{Api, pods_path};
+use super::channels::{self, Incoming, Outgoing, Part};
 use super::error::Error;
 use super::objects::Pod;
 
 /// Its path in the image.
 pub(super) const PROGRAM: &str = "/heddle";
-const BUFFER_SIZE: usize = 64 << 10;
 /// The limit for each stream of a command whose output is kept in memory.
 const MAX_OUTPUT: u64 = 64 << 20;
 
@@ -21,7 +17,11 @@ type Reader<'a> = &'a mut (dyn AsyncRead + Send + Unpin);
 type Writer<'a> = &'a mut (dyn AsyncWrite + Send + Unpin);
 
 /// A running command.
-pub struct Process(AttachedProcess);
+#[derive(Debug)]
+pub struct Process {
+    outgoing: Outgoing,
+    incoming: Incoming,
+}
 
 /// The result of a command.
 #[derive(Debug, Default)]
@@ -34,12 +34,6 @@ pub struct Output {
     pub stderr: Vec<u8>,
 }
 
-impl fmt::Debug for Process {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Process").finish_non_exhaustive()
-    }
-}
-
 impl Process {
     pub(super) async fn start(
         api: &Api,
@@ -47,14 +41,15 @@ impl Process {
         pod: &str,
         arguments: &[String],
     ) -> Result<Self, Error> {
-        let parameters = AttachParams::default()
-            .container(Pod::CONTAINER)
-            .stdin(true)
-            .max_stdin_buf_size(BUFFER_SIZE)
-            .max_stdout_buf_size(BUFFER_SIZE);
-        let command = [&[PROGRAM.to_owned()], arguments].concat();
-        let process = api.exec(namespace, pod, command, &parameters).await?;
-        Ok(Self(process))
+        let query = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs([("stdin", "true"), ("stdout", "true"), ("stderr", "true")])
+            .append_pair("container", Pod::CONTAINER)
+            .append_pair("command", PROGRAM)
+            .extend_pairs(arguments.iter().map(|argument| ("command", argument)))
+            .finish();
+        let target = format!("{}/{pod}/exec?{query}", pods_path(namespace));
+        let (outgoing, incoming) = channels::open(api, &target).await?;
+        Ok(Self { outgoing, incoming })
     }
 
     /// Waits for the end of a command that reads no input.
@@ -82,55 +77,66 @@ impl Process {
     }
 
     async fn run(
-        mut self,
+        self,
         stdin: Option<Reader<'_>>,
         stdout: Writer<'_>,
         stderr: Writer<'_>,
         limit: u64,
     ) -> Result<u8, Error> {
-        let lost = || Error::Process("the connection was lost".into());
-        let mut input = self.0.stdin().ok_or_else(lost)?;
-        let mut output = self.0.stdout().ok_or_else(lost)?;
-        let mut errors = self.0.stderr().ok_or_else(lost)?;
-        let status = self.0.take_status().ok_or_else(lost)?;
-        let feed = async {
-            if let Some(stdin) = stdin {
-                io::copy(stdin, &mut input).await?;
-                input.shutdown().await?;
-            }
-            pending().await
-        };
-        // After a lost connection, `kube` does not close the streams: only the missing status shows it.
+        let mut incoming = self.incoming;
+        let mut stdout = Destination::new(stdout, limit);
+        let mut stderr = Destination::new(stderr, limit);
         let receive = async {
-            let (status, (), ()) = tokio::try_join!(
-                async { status.await.ok_or_else(lost) },
-                copy(&mut output, stdout, limit),
-                copy(&mut errors, stderr, limit),
-            )?;
-            exit_code(status)
+            loop {
+                match incoming.next().await? {
+                    Part::Stdout(data) => stdout.write(&data).await?,
+                    Part::Stderr(data) => stderr.write(&data).await?,
+                    Part::Status(json) => return exit_code(&serde_json::from_slice(&json)?),
+                }
+            }
         };
         tokio::select! {
             result = receive => result,
-            result = feed => result,
+            error = self.outgoing.feed(stdin) => Err(error),
         }
     }
 }
 
-async fn copy(from: Reader<'_>, to: Writer<'_>, limit: u64) -> Result<(), Error> {
-    if io::copy(&mut from.take(limit), to).await? == limit {
-        let message = format!("its output is longer than {} MiB", limit >> 20);
-        return Err(Error::Process(message));
-    }
-    Ok(())
+/// A writer for one stream of the command, with a limit for its length.
+struct Destination<'a> {
+    writer: Writer<'a>,
+    written: u64,
+    limit: u64,
 }
 
-fn exit_code(status: Status) -> Result<u8, Error> {
-    if status.status.as_deref() == Some("Success") {
+impl<'a> Destination<'a> {
+    fn new(writer: Writer<'a>, limit: u64) -> Self {
+        Self {
+            writer,
+            written: 0,
+            limit,
+        }
+    }
+
+    async fn write(&mut self, data: &[u8]) -> Result<(), Error> {
+        self.written += data.len() as u64;
+        if self.written > self.limit {
+            let message = format!("its output is longer than {} MiB", self.limit >> 20);
+            return Err(Error::Process(message));
+        }
+        self.writer.write_all(data).await?;
+        Ok(self.writer.flush().await?)
+    }
+}
+
+/// The exit code in a Status of Kubernetes.
+fn exit_code(status: &Value) -> Result<u8, Error> {
+    if status["status"] == "Success" {
         return Ok(0);
     }
-    let causes = status.details.and_then(|details| details.causes);
-    (causes.into_iter().flatten())
-        .find(|cause| cause.reason.as_deref() == Some("ExitCode"))
-        .and_then(|cause| cause.message?.parse().ok())
-        .ok_or_else(|| Error::Process(status.message.unwrap_or_default()))
+    let mut causes = status["details"]["causes"].as_array().into_iter().flatten();
+    let cause = causes.find(|cause| cause["reason"] == "ExitCode");
+    let code = cause.and_then(|cause| cause["message"].as_str()?.parse().ok());
+    let message = status["message"].as_str().unwrap_or_default();
+    code.ok_or_else(|| Error::Process(message.to_owned()))
 }

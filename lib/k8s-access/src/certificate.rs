@@ -1,24 +1,21 @@
-//! The client certificate. The crate `kube` would parse it, and refuse one of X.509 version 1, which the API server accepts.
+//! The client certificate. It is not parsed, because rustls refuses one of X.509 version 1, which the API server accepts.
 
 use std::sync::Arc;
 
 use base::Problem;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use kube::config::AuthInfo;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, InconsistentKeys};
 use secrecy::ExposeSecret;
 
-use crate::documents;
+use crate::kubeconfig::{User, data_or_file};
 
 const CERTIFICATE: &str = "client-certificate";
 const KEY: &str = "client-key";
 
-pub fn present(user: &AuthInfo, settings: &mut ClientConfig) -> Result<(), Problem> {
-    let Some(chain) = content(
+pub fn present(user: &User, settings: &mut ClientConfig) -> Result<(), Problem> {
+    let Some(chain) = data_or_file(
         CERTIFICATE,
         user.client_certificate_data.as_deref(),
         user.client_certificate.as_deref(),
@@ -33,7 +30,7 @@ pub fn present(user: &AuthInfo, settings: &mut ClientConfig) -> Result<(), Probl
         return Err(Problem::new(CERTIFICATE, "it contains no certificate")
             .with_remedy("use the format PEM"));
     }
-    let key = content(
+    let key = data_or_file(
         KEY,
         user.client_key_data
             .as_ref()
@@ -59,21 +56,4 @@ pub fn present(user: &AuthInfo, settings: &mut ClientConfig) -> Result<(), Probl
     }
     settings.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
     Ok(())
-}
-
-fn content(
-    field: &str,
-    data: Option<&str>,
-    file: Option<&str>,
-) -> Result<Option<Vec<u8>>, Problem> {
-    match (data, file) {
-        (Some(data), _) => STANDARD
-            .decode(data)
-            .map(Some)
-            .map_err(|_| Problem::new(format!("{field}-data"), "it is not base64")),
-        (None, Some(file)) => documents::load(file.as_ref())
-            .map(Some)
-            .map_err(|error| Problem::new(file, error)),
-        (None, None) => Ok(None),
-    }
 }

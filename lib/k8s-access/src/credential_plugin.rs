@@ -5,11 +5,11 @@ use std::process::{Command, Stdio};
 
 use base::Problem;
 use jiff::Timestamp;
-use kube::config::{ExecConfig, ExecInteractiveMode};
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::documents;
+use crate::kubeconfig::{CredentialPlugin, InteractiveMode};
 
 #[derive(Deserialize)]
 struct ExecCredential {
@@ -25,19 +25,31 @@ pub struct Issued {
     pub expiration_timestamp: Option<Timestamp>,
 }
 
-pub fn run(plugin: &ExecConfig) -> Result<Issued, Problem> {
+impl Issued {
+    /// A token without a certificate.
+    pub fn token(token: &str, expiry: Option<Timestamp>) -> Self {
+        Self {
+            token: Some(token.to_owned()),
+            client_certificate_data: None,
+            client_key_data: None,
+            expiration_timestamp: expiry,
+        }
+    }
+}
+
+pub fn run(plugin: &CredentialPlugin) -> Result<Issued, Problem> {
     let program = plugin.command.as_deref().unwrap_or_default();
     let failed = |cause: String| Problem::new(format!("the credential plugin {program:?}"), cause);
     let is_interactive =
-        plugin.interactive_mode != Some(ExecInteractiveMode::Never) && io::stdin().is_terminal();
+        plugin.interactive_mode != Some(InteractiveMode::Never) && io::stdin().is_terminal();
     let request = json!({"apiVersion": plugin.api_version, "kind": "ExecCredential", "spec": {"interactive": is_interactive, "cluster": plugin.cluster}});
     #[allow(clippy::disallowed_methods, reason = "the kubeconfig asks for it")]
     let output = Command::new(program)
         .args(plugin.args.iter().flatten())
         .envs(plugin.env.iter().flatten().filter_map(|variable| {
             Some((
-                variable.get("name")?,
-                variable.get("value").map_or("", String::as_str),
+                variable.name.as_ref()?,
+                variable.value.as_deref().unwrap_or_default(),
             ))
         }))
         .env("KUBERNETES_EXEC_INFO", request.to_string())

@@ -1,147 +1,106 @@
-//! The header `Authorization`. The crate `kube` panics for a token with a line break, and quotes the arguments of a credential plugin.
+//! The header `Authorization`, from a password, a token, a file, an `auth-provider` or a credential plugin.
 
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
 
 use base::Problem;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hyper::body::{Body, Incoming};
-use hyper::header::{AUTHORIZATION, HeaderValue};
-use hyper::{Request, Response};
+use hyper::header::HeaderValue;
 use jiff::{SignedDuration, Timestamp};
-use kube::client::{AuthError, ConfigExt};
-use kube::config::{AuthInfo, ExecConfig};
 use secrecy::ExposeSecret;
-use tokio::sync::Mutex;
-use tower::util::BoxCloneSyncService;
-use tower::{BoxError, ServiceBuilder};
+use tower::BoxError;
 
-use crate::{credential_plugin, documents};
+use crate::credential_plugin::{self, Issued};
+use crate::kubeconfig::{AuthProvider, CredentialPlugin, User};
+use crate::{auth_provider, documents};
 
 /// A token is replaced this long before it expires.
 const MARGIN: SignedDuration = SignedDuration::from_secs(10);
-
-/// Sends requests with the server's address and the user's credentials.
-pub type Sender<B> = BoxCloneSyncService<Request<B>, Response<Incoming>, BoxError>;
 
 /// A token, and its source.
 #[derive(Default)]
 #[allow(missing_debug_implementations, reason = "it contains secrets")]
 pub struct Credentials {
     header: Option<HeaderValue>,
-    /// It is read for each request, so that it can be rotated. While it is missing, the last token is used.
+    /// The file is read for each request, so that it can be rotated. While it is missing, the last token is used.
     file: Option<PathBuf>,
-    /// With the time at which its token expires.
-    plugin: Option<(ExecConfig, Timestamp)>,
+    /// The issuer of a token that expires, and the time at which it does.
+    renewal: Option<(Issuer, Timestamp)>,
+}
+
+#[derive(Clone)]
+enum Issuer {
+    Plugin(CredentialPlugin),
+    Provider(AuthProvider),
+}
+
+impl Issuer {
+    fn issue(&self) -> Result<Issued, Problem> {
+        match self {
+            Self::Plugin(plugin) => credential_plugin::run(plugin),
+            Self::Provider(provider) => auth_provider::issue(provider),
+        }
+    }
 }
 
 impl Credentials {
-    /// Takes the token from `user`, and runs its credential plugin. A certificate of the plugin becomes that of `user`.
-    pub fn take(user: &mut AuthInfo) -> Result<Self, Problem> {
-        let (mut token, plugin) = (
-            user.token
-                .take()
-                .map(|token| token.expose_secret().to_owned()),
-            user.exec.take(),
-        );
-        let mut credentials = Self {
-            file: user.token_file.take().map(Into::into),
-            ..Self::default()
-        };
-        if let Some(provider) = &user.auth_provider {
-            if let Some(own) = provider.config.get("id-token") {
-                (token, user.auth_provider) = (Some(own.clone()), None);
-            } else if provider.config.contains_key("cmd-path")
-                && !provider.config.contains_key("token-key")
-            {
-                return Err(failed_provider());
-            }
+    /// Reads the token of `user`, or runs its credential plugin. A certificate of the plugin becomes that of `user`.
+    pub fn take(user: &mut User) -> Result<Self, Problem> {
+        if let Some(provider) = user.auth_provider.take() {
+            return Self::issued_by(Issuer::Provider(provider), user);
         }
+        let mut credentials = Self::default();
+        if let Some((name, password)) = user.username.as_ref().zip(user.password.as_ref()) {
+            let pair = STANDARD.encode(format!("{name}:{}", password.expose_secret()));
+            credentials.header = authorization("Basic", &pair)?;
+            return Ok(credentials);
+        }
+        credentials.file = user.token_file.take().map(Into::into);
         let has_certificate = (user.client_certificate.is_some()
             || user.client_certificate_data.is_some())
             && (user.client_key.is_some() || user.client_key_data.is_some());
-        if let Some(token) = token {
-            credentials.header = bearer(&token)?;
+        let has_identity = user.username.is_some() || has_certificate;
+        if let Some(token) = user.token.take() {
+            credentials.header = bearer(token.expose_secret())?;
         } else if let Some(file) = &credentials.file {
-            let content =
-                documents::load(file).map_err(|error| Problem::new(file.display(), error))?;
-            credentials.header = bearer(&String::from_utf8_lossy(&content))?;
-        } else if let Some(plugin) = plugin.filter(|_| user.username.is_none() && !has_certificate)
-        {
-            let issued = credential_plugin::run(&plugin)?;
-            credentials.header = bearer(&issued.token.unwrap_or_default())?;
-            credentials.plugin = issued
-                .expiration_timestamp
-                .filter(|_| credentials.header.is_some())
-                .map(|time| (plugin, time));
-            if let Some((certificate, key)) = issued
-                .client_certificate_data
-                .filter(|text| !text.is_empty())
-                .zip(issued.client_key_data)
-            {
-                user.client_certificate_data = Some(STANDARD.encode(certificate));
-                user.client_key_data = Some(STANDARD.encode(key).into());
-            }
+            credentials.header = bearer_of_file(file)?;
+        } else if !has_identity && let Some(plugin) = user.exec.take() {
+            return Self::issued_by(Issuer::Plugin(plugin), user);
         }
         Ok(credentials)
     }
 
-    /// Completes each request, and passes it to `send`. The user of `config` must have passed [`Self::take`].
-    pub fn sender<B, F>(
-        self,
-        config: &kube::Config,
-        send: impl Fn(Request<B>) -> F + Clone + Send + Sync + 'static,
-    ) -> Result<Sender<B>, Problem>
-    where
-        B: Body + Send + 'static,
-        F: Future<Output = Result<Response<Incoming>, BoxError>> + Send + 'static,
-    {
-        let credentials = Arc::new(Mutex::new(self));
-        let service = ServiceBuilder::new()
-            .map_err(|error: BoxError| {
-                if error.is::<AuthError>() {
-                    failed_provider().into()
-                } else {
-                    error
-                }
-            })
-            .layer(config.base_uri_layer())
-            .option_layer(config.auth_layer().map_err(|_| failed_provider())?)
-            .layer(
-                config
-                    .extra_headers_layer()
-                    .map_err(|error| Problem::new("the impersonated user", error))?,
-            )
-            .service_fn(move |mut request: Request<B>| {
-                let (credentials, send) = (Arc::clone(&credentials), send.clone());
-                async move {
-                    let header = credentials.lock().await.current().await?;
-                    request
-                        .headers_mut()
-                        .extend(header.map(|value| (AUTHORIZATION, value)));
-                    send(request).await
-                }
-            });
-        Ok(BoxCloneSyncService::new(service))
+    fn issued_by(issuer: Issuer, user: &mut User) -> Result<Self, Problem> {
+        let issued = issuer.issue()?;
+        let header = bearer(&issued.token.unwrap_or_default())?;
+        let expiry = issued.expiration_timestamp.filter(|_| header.is_some());
+        if let Some((certificate, key)) = issued
+            .client_certificate_data
+            .filter(|text| !text.is_empty())
+            .zip(issued.client_key_data)
+        {
+            user.client_certificate_data = Some(STANDARD.encode(certificate));
+            user.client_key_data = Some(STANDARD.encode(key).into());
+        }
+        Ok(Self {
+            header,
+            file: None,
+            renewal: expiry.map(|time| (issuer, time)),
+        })
     }
 
-    async fn current(&mut self) -> Result<Option<HeaderValue>, BoxError> {
-        if let Some(content) = self
-            .file
-            .as_deref()
-            .filter(|file| file.is_file())
-            .and_then(|file| documents::load(file).ok())
-            && let Ok(Some(header)) = bearer(&String::from_utf8_lossy(&content))
+    /// The header for a request. Renews the token if it has been rotated, or is about to expire.
+    pub(crate) async fn refresh(&mut self) -> Result<Option<HeaderValue>, BoxError> {
+        if let Some(file) = self.file.as_deref().filter(|file| file.is_file())
+            && let Ok(Some(header)) = bearer_of_file(file)
         {
             self.header = Some(header);
         }
-        if let Some((plugin, expiry)) = &mut self.plugin
+        if let Some((issuer, expiry)) = &mut self.renewal
             && expiry.duration_since(Timestamp::now()) < MARGIN
         {
-            let plugin = plugin.clone();
-            let issued =
-                tokio::task::spawn_blocking(move || credential_plugin::run(&plugin)).await??;
+            let issuer = issuer.clone();
+            let issued = tokio::task::spawn_blocking(move || issuer.issue()).await??;
             self.header = bearer(&issued.token.unwrap_or_default())?;
             *expiry = issued.expiration_timestamp.unwrap_or(Timestamp::MAX);
         }
@@ -149,9 +108,18 @@ impl Credentials {
     }
 }
 
+fn bearer_of_file(file: &Path) -> Result<Option<HeaderValue>, Problem> {
+    let content = documents::load(file).map_err(|error| Problem::new(file.display(), error))?;
+    bearer(&String::from_utf8_lossy(&content))
+}
+
 fn bearer(token: &str) -> Result<Option<HeaderValue>, Problem> {
-    let token = token.trim_start_matches('\u{feff}').trim();
-    let mut value = HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| {
+    authorization("Bearer", token.trim_start_matches('\u{feff}').trim())
+}
+
+/// `None` for an empty token.
+fn authorization(scheme: &str, token: &str) -> Result<Option<HeaderValue>, Problem> {
+    let mut value = HeaderValue::try_from(format!("{scheme} {token}")).map_err(|_| {
         Problem::new(
             "the token",
             "it contains a line break or a control character",
@@ -160,9 +128,4 @@ fn bearer(token: &str) -> Result<Option<HeaderValue>, Problem> {
     })?;
     value.set_sensitive(true);
     Ok((!token.is_empty()).then_some(value))
-}
-
-fn failed_provider() -> Problem {
-    Problem::new("auth-provider", "it supplies no token")
-        .with_remedy("run any command of kubectl first, or use a credential plugin")
 }

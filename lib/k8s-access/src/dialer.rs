@@ -11,35 +11,31 @@ use hyper::http::uri::Scheme;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
 use hyper_util::rt::TokioIo;
-use kube::client::ConfigExt;
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 use tower::{BoxError, ServiceExt, service_fn};
 
-use super::certificate;
+use super::config::Config;
 use super::link::{Dial, Link, Protocol, Stream};
 use super::proxy::{Proxy, ProxyProtocol, host, port};
+use super::{certificate, trust};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ALPN_HTTP2: &[u8] = b"h2";
 const ALPN_HTTP1: &[u8] = b"http/1.1";
 
 /// The way to the server of `config`. TLS is only set up if it is used, because that needs certificate authorities.
-pub fn new(config: &kube::Config, proxy: Option<Proxy>) -> Result<Dial, BoxError> {
+pub fn new(config: &Config, proxy: Option<Proxy>) -> Result<Dial, BoxError> {
     offering(&[ALPN_HTTP2, ALPN_HTTP1], config, proxy)
 }
 
 /// As [`new`], without HTTP/2.
-pub(super) fn http1(config: &kube::Config, proxy: Option<Proxy>) -> Result<Dial, BoxError> {
+pub(super) fn http1(config: &Config, proxy: Option<Proxy>) -> Result<Dial, BoxError> {
     offering(&[ALPN_HTTP1], config, proxy)
 }
 
-fn offering(
-    protocols: &[&[u8]],
-    config: &kube::Config,
-    proxy: Option<Proxy>,
-) -> Result<Dial, BoxError> {
-    let url = &config.cluster_url;
+fn offering(protocols: &[&[u8]], config: &Config, proxy: Option<Proxy>) -> Result<Dial, BoxError> {
+    let url = &config.url;
     let server_tls = (url.scheme() == Some(&Scheme::HTTPS))
         .then(|| {
             let name = config.tls_server_name.as_deref().unwrap_or(host(url));
@@ -137,15 +133,9 @@ struct Tls {
 
 impl Tls {
     /// As in client-go, an HTTPS proxy is verified with the certificate authorities of the cluster, too.
-    fn new(config: &kube::Config, name: &str, protocols: &[&[u8]]) -> Result<Self, BoxError> {
-        let mut anonymous = config.clone();
-        let user = std::mem::take(&mut anonymous.auth_info);
-        if config.accept_invalid_certs {
-            // The machine may have no certificate authorities.
-            anonymous.root_cert = Some(Vec::new());
-        }
-        let mut settings = anonymous.rustls_client_config()?;
-        certificate::present(&user, &mut settings)?;
+    fn new(config: &Config, name: &str, protocols: &[&[u8]]) -> Result<Self, BoxError> {
+        let mut settings = trust::client_config(&config.trust)?;
+        certificate::present(&config.user, &mut settings)?;
         settings.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
         Ok(Self {
             connector: Arc::new(settings).into(),

@@ -1,73 +1,28 @@
-//! A kubeconfig, with the liberties of client-go (`tools/clientcmd`).
+//! Reads and merges kubeconfigs, with the liberties of client-go (`tools/clientcmd`).
+
+mod format;
+mod selection;
 
 use std::path::{Path, is_separator};
 
 use base::{Problem, error_chain};
-use kube::config::{
-    AuthInfo, Cluster, Context, KubeConfigOptions, Kubeconfig, NamedAuthInfo, NamedCluster,
-    NamedContext,
-};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use secrecy::ExposeSecret;
-use serde::Deserialize;
 use serde_json::Value;
 
+pub(crate) use self::format::{AuthProvider, CredentialPlugin, InteractiveMode};
+pub use self::format::{Kubeconfig, User};
 use crate::documents::{self, Error};
 
-/// The crate `kube` would reject the whole file for an unused context without a cluster.
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case")]
-struct Document {
-    clusters: Option<Vec<NamedCluster>>,
-    users: Option<Vec<NamedAuthInfo>>,
-    contexts: Option<Vec<NamedChoice>>,
-    current_context: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct NamedChoice {
-    name: Option<String>,
-    context: Option<Choice>,
-}
-
-#[derive(Deserialize)]
-struct Choice {
-    cluster: Option<String>,
-    user: Option<String>,
-    namespace: Option<String>,
-}
-
-impl From<Document> for Kubeconfig {
-    fn from(document: Document) -> Self {
-        let contexts =
-            document
-                .contexts
-                .into_iter()
-                .flatten()
-                .map(|NamedChoice { name, context }| NamedContext {
-                    name: name.unwrap_or_default(),
-                    context: context.map(|choice| Context {
-                        cluster: choice.cluster.unwrap_or_default(),
-                        user: choice.user,
-                        namespace: choice.namespace.filter(|name| !name.is_empty()),
-                        ..Context::default()
-                    }),
-                    ..NamedContext::default()
-                });
-        Self {
-            clusters: document.clusters.unwrap_or_default(),
-            auth_infos: document.users.unwrap_or_default(),
-            contexts: contexts.collect(),
-            current_context: document.current_context.filter(|name| !name.is_empty()),
-            ..Self::default()
-        }
-    }
-}
+/// The subject of problems with the content of a kubeconfig.
+pub(crate) const SUBJECT: &str = "kubeconfig";
 
 /// Reads a file. An empty text counts as absent, and paths are relative to the file.
 pub fn read(path: &Path) -> Result<Kubeconfig, Problem> {
     let parts = documents::load(path)
         .and_then(|bytes| {
-            documents::parse::<Document>(&bytes).or_else(|error| as_json(&bytes).ok_or(error))
+            documents::parse::<Kubeconfig>(&bytes).or_else(|error| as_json(&bytes).ok_or(error))
         })
         .map_err(|error| match error {
             Error::Syntax(line, _) => Problem::new(
@@ -77,10 +32,8 @@ pub fn read(path: &Path) -> Result<Kubeconfig, Problem> {
             .with_remedy("`kubectl config view` names the mistake"),
             error => Problem::new(path.display(), error),
         })?;
-    let (mut file, directory) = (
-        merge(parts.into_iter().map(Into::into).collect())?,
-        path.parent().unwrap_or(path),
-    );
+    let mut file = merge(parts);
+    let directory = path.parent().unwrap_or(path);
     for cluster in file
         .clusters
         .iter_mut()
@@ -96,9 +49,9 @@ pub fn read(path: &Path) -> Result<Kubeconfig, Problem> {
         }
     }
     for user in file
-        .auth_infos
+        .users
         .iter_mut()
-        .filter_map(|named| named.auth_info.as_mut())
+        .filter_map(|named| named.user.as_mut())
     {
         normalise_user(user, directory);
     }
@@ -106,7 +59,7 @@ pub fn read(path: &Path) -> Result<Kubeconfig, Problem> {
 }
 
 /// kubectl converts the file to JSON first, which leaves one of equal keys, and reads `null` as absent.
-fn as_json(bytes: &[u8]) -> Option<Vec<Document>> {
+fn as_json(bytes: &[u8]) -> Option<Vec<Kubeconfig>> {
     fn remove_nulls(value: &mut Value) {
         match value {
             Value::Object(fields) => {
@@ -123,14 +76,20 @@ fn as_json(bytes: &[u8]) -> Option<Vec<Document>> {
 }
 
 /// The first value of each name counts.
-pub(crate) fn merge(files: Vec<Kubeconfig>) -> Result<Kubeconfig, Problem> {
-    files
-        .into_iter()
-        .try_fold(Kubeconfig::default(), Kubeconfig::merge)
-        .map_err(|error| invalid(&error))
+pub(crate) fn merge(files: Vec<Kubeconfig>) -> Kubeconfig {
+    let mut merged = Kubeconfig::default();
+    for file in files {
+        merged.clusters.extend(file.clusters);
+        merged.users.extend(file.users);
+        merged.contexts.extend(file.contexts);
+        if merged.current_context.is_none() {
+            merged.current_context = file.current_context.filter(|name| !name.is_empty());
+        }
+    }
+    merged
 }
 
-fn normalise_user(user: &mut AuthInfo, directory: &Path) {
+fn normalise_user(user: &mut User, directory: &Path) {
     let program = user
         .exec
         .as_mut()
@@ -180,55 +139,24 @@ fn without_spaces(text: &str) -> Option<String> {
     Some(text.split_whitespace().collect::<String>()).filter(|text| !text.is_empty())
 }
 
-/// The settings of the current context, and its `proxy-url`.
-pub async fn select(mut file: Kubeconfig) -> Result<(kube::Config, Option<String>), Problem> {
-    let mut proxy_url = None;
-    if let Some(cluster) = current_cluster(&mut file) {
-        // Without a value, the crate `kube` would parse HTTPS_PROXY, and fail on it even if NO_PROXY excludes the server.
-        proxy_url = cluster.proxy_url.replace("unused".into());
-        if let Some(server) = cluster
-            .server
-            .as_mut()
-            .filter(|server| !server.contains("://"))
-        {
-            server.insert_str(0, "http://");
-            // kubectl sends no credentials to such a server.
-            file.auth_infos.clear();
-        }
+/// The content of a field that has the two forms `FIELD-data` and `FIELD`, which names a file.
+pub(crate) fn data_or_file(
+    field: &str,
+    data: Option<&str>,
+    file: Option<&str>,
+) -> Result<Option<Vec<u8>>, Problem> {
+    match (data, file) {
+        (Some(data), _) => STANDARD
+            .decode(data)
+            .map(Some)
+            .map_err(|_| Problem::new(format!("{field}-data"), "it is not base64")),
+        (None, Some(file)) => documents::load(file.as_ref())
+            .map(Some)
+            .map_err(|error| Problem::new(file, error)),
+        (None, None) => Ok(None),
     }
-    let mut config = kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default())
-        .await
-        .map_err(|error| invalid(&error))?;
-    if let Some(cluster) = config
-        .auth_info
-        .exec
-        .as_mut()
-        .and_then(|plugin| plugin.cluster.as_mut())
-    {
-        cluster.proxy_url.clone_from(&proxy_url);
-    }
-    Ok((config, proxy_url))
-}
-
-/// `None` if the file lacks it.
-pub fn current_context(file: &Kubeconfig) -> Option<&Context> {
-    file.contexts
-        .iter()
-        .find(|named| Some(&named.name) == file.current_context.as_ref())?
-        .context
-        .as_ref()
-}
-
-/// The cluster of the current context.
-pub fn current_cluster(file: &mut Kubeconfig) -> Option<&mut Cluster> {
-    let name = current_context(file)?.cluster.clone();
-    file.clusters
-        .iter_mut()
-        .find(|named| named.name == name)?
-        .cluster
-        .as_mut()
 }
 
 pub(crate) fn invalid(error: &dyn std::error::Error) -> Problem {
-    Problem::new("kubeconfig", error_chain(error))
+    Problem::new(SUBJECT, error_chain(error))
 }

@@ -2,11 +2,15 @@
 //!
 //! # Layout
 //! - `login`: the client of the plugin
-//! - [`dialer`], [`proxy`], [`link`]: TCP, proxies and TLS
-//! - `credentials`, `credential_plugin`, `certificate`: what a client presents
+//! - `sender`: completes each request
+//! - [`dialer`], [`proxy`], [`link`], `trust`: TCP, proxies and TLS
+//! - `credentials`, `credential_plugin`, `auth_provider`, `certificate`: what a client presents
+//! - `config`: the server and the user
 //! - [`kubeconfig`], [`documents`]: the files
 
+mod auth_provider;
 mod certificate;
+mod config;
 mod credential_plugin;
 mod credentials;
 pub mod dialer;
@@ -15,6 +19,10 @@ pub mod kubeconfig;
 pub mod link;
 mod login;
 pub mod proxy;
+mod sender;
+mod trust;
 
-pub use credentials::{Credentials, Sender};
-pub use login::Login;
+pub use config::{Config, Trust};
+pub use credentials::Credentials;
+pub use login::{Client, Login};
+pub use sender::{Sender, sender};

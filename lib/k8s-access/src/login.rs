@@ -6,20 +6,27 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use base::Problem;
-use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
+use http_body_util::Full;
+use hyper::body::{Bytes, Incoming};
 use hyper::{Request, Response};
-use kube::client::Body;
-use kube::config::AuthInfo;
 use tower::BoxError;
 
+use super::config::Config;
 use super::credentials::Credentials;
 use super::dialer;
-use super::kubeconfig::{self, invalid};
+use super::kubeconfig::{self, SUBJECT, User, invalid};
 use super::link::{Dial, send_http1};
 use super::proxy::Proxy;
+use super::sender::{Sender, sender};
 
-const SUBJECT: &str = "kubeconfig";
+/// Opens an HTTP/1.1 connection for each request, so that any of them can become a WebSocket.
+#[derive(Clone, Debug)]
+pub struct Client {
+    /// Sends the requests.
+    pub sender: Sender,
+    /// The namespace of the context.
+    pub namespace: String,
+}
 
 /// The options of kubectl that select the cluster and the user.
 #[derive(Clone, Debug, Default)]
@@ -33,63 +40,52 @@ pub struct Login {
 }
 
 impl Login {
-    /// A client that opens an HTTP/1.1 connection for each request, so that any of them can become a WebSocket.
+    /// The client of the selected user. Sends no request.
     ///
     /// # Errors
     /// If there is no valid kubeconfig, or its credential plugin fails.
-    pub async fn client(&self) -> Result<kube::Client, Problem> {
-        let (mut config, proxy_url) = self.config(env::var_os("KUBECONFIG")).await?;
+    pub fn client(&self) -> Result<Client, Problem> {
+        let mut config = self.config(env::var_os("KUBECONFIG"))?;
         if let Some(user) = &self.impersonate {
-            config.auth_info.impersonate = Some(user.clone());
+            config.user.impersonate = Some(user.clone());
         }
-        if config.cluster_url.scheme_str() != Some("https") {
+        if config.url.scheme_str() != Some("https") {
             // kubectl sends no credentials without TLS.
-            let user = config.auth_info;
-            config.auth_info = AuthInfo {
-                impersonate: user.impersonate,
-                impersonate_groups: user.impersonate_groups,
-                ..AuthInfo::default()
+            config.user = User {
+                impersonate: config.user.impersonate,
+                impersonate_groups: config.user.impersonate_groups,
+                ..User::default()
             };
         }
-        let credentials = Credentials::take(&mut config.auth_info)?;
+        let credentials = Credentials::take(&mut config.user)?;
         let variable = |name: &str| env::var(name).ok();
-        let proxy = Proxy::choose(&config.cluster_url, proxy_url.as_deref(), variable)?;
+        let proxy = Proxy::choose(&config.url, config.proxy_url.as_deref(), variable)?;
         let dial = Arc::new(dialer::http1(&config, proxy).map_err(|error| invalid(&*error))?);
-        let service =
-            credentials.sender(&config, move |request| send(Arc::clone(&dial), request))?;
-        Ok(kube::Client::new(service, config.default_namespace))
+        let send = move |request| send(Arc::clone(&dial), request);
+        Ok(Client {
+            sender: sender(&config, credentials, send)?,
+            namespace: config.namespace,
+        })
     }
 
-    /// The settings of the context, and its `proxy-url`. `list` is the value of `KUBECONFIG`.
-    async fn config(
-        &self,
-        list: Option<OsString>,
-    ) -> Result<(kube::Config, Option<String>), Problem> {
+    /// The settings of the context. `list` is the value of `KUBECONFIG`.
+    fn config(&self, list: Option<OsString>) -> Result<Config, Problem> {
         let paths = self.paths(list);
         if paths.is_empty() {
-            let config = kube::Config::incluster().map_err(|_| {
+            return Config::in_cluster().map_err(|_| {
                 Problem::new(SUBJECT, "there is no such file")
                     .with_remedy("use --kubeconfig, KUBECONFIG or ~/.kube/config")
-            })?;
-            return Ok((config, None));
+            });
         }
-        let mut merged = kubeconfig::merge(
-            paths
-                .iter()
-                .map(|path| kubeconfig::read(path))
-                .collect::<Result<_, _>>()?,
-        )?;
+        let files = paths.iter().map(|path| kubeconfig::read(path));
+        let mut merged = kubeconfig::merge(files.collect::<Result<_, _>>()?);
         merged.current_context = self.context.clone().or(merged.current_context);
-        let name = merged.current_context.as_deref().unwrap_or_default();
-        if merged.contexts.iter().all(|context| context.name != name) {
-            let cause = match name {
-                "" => "there is no current context".to_owned(),
-                name => format!("there is no context {name:?}"),
-            };
-            return Err(Problem::new(SUBJECT, cause)
+        if !merged.has_current_context() {
+            return Err(merged
+                .missing_context()
                 .with_remedy("use --context with one of `kubectl config get-contexts`"));
         }
-        kubeconfig::select(merged).await
+        Config::from_kubeconfig(&merged)
     }
 
     /// Only the file of `--kubeconfig` must exist.
@@ -105,11 +101,11 @@ impl Login {
     }
 }
 
-async fn send(dial: Arc<Dial>, request: Request<Body>) -> Result<Response<Incoming>, BoxError> {
-    let (head, body) = request.into_parts();
-    let body = Full::new(body.collect().await?.to_bytes());
-    let link = dial().await?;
-    send_http1(link, Request::from_parts(head, body)).await
+async fn send(
+    dial: Arc<Dial>,
+    request: Request<Full<Bytes>>,
+) -> Result<Response<Incoming>, BoxError> {
+    send_http1(dial().await?, request).await
 }
 
 #[cfg(test)]
@@ -125,8 +121,8 @@ mod tests {
         - {name: a, context: {cluster: a, namespace: shop}}\r\n\
         - {name: b, context: {cluster: b}}\r\n";
 
-    #[tokio::test]
-    async fn files_of_the_list_are_merged_and_options_override_them() {
+    #[test]
+    fn files_of_the_list_are_merged_and_options_override_them() {
         let directory = tempfile::tempdir().unwrap();
         let paths = ["clusters", "missing", "contexts"].map(|name| directory.path().join(name));
         fs::write(&paths[0], CLUSTERS).unwrap();
@@ -134,21 +130,22 @@ mod tests {
         let list = || env::join_paths(&paths).ok();
         let mut login = Login::default();
 
-        let (config, proxy) = login.config(list()).await.unwrap();
-        assert_eq!(config.cluster_url, "https://a.example");
-        assert_eq!((config.default_namespace.as_str(), proxy), ("shop", None));
+        let config = login.config(list()).unwrap();
+        assert_eq!(config.url, "https://a.example");
+        assert_eq!(config.namespace, "shop");
+        assert_eq!(config.proxy_url, None);
 
         login.context = Some("b".into());
-        let (config, proxy) = login.config(list()).await.unwrap();
-        assert_eq!(config.cluster_url, "https://b.example");
-        assert_eq!(proxy.unwrap(), "socks5://proxy.example");
+        let config = login.config(list()).unwrap();
+        assert_eq!(config.url, "https://b.example");
+        assert_eq!(config.proxy_url.unwrap(), "socks5://proxy.example");
 
         login.context = Some("c".into());
-        let problem = login.config(list()).await.unwrap_err().to_string();
+        let problem = login.config(list()).unwrap_err().to_string();
         assert!(problem.contains("no context \"c\""), "{problem}");
 
         login.kubeconfig = Some(paths[1].clone());
-        let problem = login.config(list()).await.unwrap_err().to_string();
+        let problem = login.config(list()).unwrap_err().to_string();
         assert!(problem.contains("missing"), "{problem}");
     }
 }

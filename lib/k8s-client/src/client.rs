@@ -46,13 +46,13 @@ impl Client {
     ///
     /// # Errors
     /// `kubeconfig`, the service account or a proxy variable is invalid.
-    pub async fn load(config: &Config) -> Result<(Self, Option<Endpoints>), Problem> {
+    pub fn load(config: &Config) -> Result<(Self, Option<Endpoints>), Problem> {
         let failover = if config.services {
             Failover::Endpoints
         } else {
             Failover::Configured
         };
-        Self::load_with(config, failover).await
+        Self::load_with(config, failover)
     }
 
     /// As [`Self::load`], for a process that can store nothing. With `api_servers`, it follows the endpoints, and has the ClusterIP as
@@ -60,24 +60,24 @@ impl Client {
     ///
     /// # Errors
     /// As for [`Self::load`].
-    pub async fn load_stateless(config: &Config) -> Result<Self, Problem> {
+    pub fn load_stateless(config: &Config) -> Result<Self, Problem> {
         let failover = if config.api_servers.is_empty() {
             Failover::Configured
         } else {
             Failover::EndpointsAndClusterIp
         };
-        let (client, endpoints) = Self::load_with(config, failover).await?;
+        let (client, endpoints) = Self::load_with(config, failover)?;
         if let Some(endpoints) = endpoints {
             tokio::spawn(client.follow_endpoints(endpoints, Vec::new(), drop));
         }
         Ok(client)
     }
 
-    async fn load_with(
+    fn load_with(
         config: &Config,
         failover: Failover,
     ) -> Result<(Self, Option<Endpoints>), Problem> {
-        let access = kubeconfig::load(config, failover).await?;
+        let access = kubeconfig::load(config, failover)?;
         let client = Self {
             hosts: access.hosts.into(),
             ..Self::new(access.transport, &access.server)

@@ -60,7 +60,7 @@ impl Slice {
 #[allow(missing_debug_implementations, reason = "it contains credentials")]
 pub struct Endpoints {
     pub(crate) servers: Arc<Servers>,
-    pub(crate) config: kube::Config,
+    pub(crate) config: k8s_access::Config,
     pub(crate) proxy: Option<Proxy>,
 }
 
@@ -111,13 +111,13 @@ impl Endpoints {
         config.tls_server_name = Some(TLS_NAME.to_owned());
         self.servers
             .set_endpoints(addresses.iter().filter_map(|address| {
-                config.cluster_url = format!("https://{address}").parse().ok()?;
+                config.url = format!("https://{address}").parse().ok()?;
                 let dial = dialer::new(&config, self.proxy.clone())
                     .inspect_err(|error| {
                         tracing::warn!("the API server {address} is not used: {error}")
                     })
                     .ok()?;
-                Some(Server::new(config.cluster_url.clone(), dial))
+                Some(Server::new(config.url.clone(), dial))
             }));
     }
 }

@@ -6,11 +6,9 @@ use std::path::Path;
 
 use cni::files;
 use hyper::Uri;
-use k8s_access::Credentials;
-use k8s_access::dialer;
-use k8s_access::kubeconfig::{self, current_cluster, current_context};
+use k8s_access::kubeconfig::{self, Kubeconfig};
 use k8s_access::proxy::{Proxy, host, port};
-use kube::config::{Cluster, Kubeconfig};
+use k8s_access::{Credentials, dialer};
 use node_api::config::Config;
 use node_api::host::access;
 use node_api::{Problem, error_chain};
@@ -42,21 +40,21 @@ pub(super) struct Access {
     pub endpoints: Option<Endpoints>,
 }
 
-pub(super) async fn load(keys: &Config, failover: Failover) -> Result<Access, Problem> {
+pub(super) fn load(keys: &Config, failover: Failover) -> Result<Access, Problem> {
     let Some(path) = keys.kubeconfig.as_deref() else {
-        let config = kube::Config::incluster().map_err(|error| {
-            Problem::new("service account", error_chain(&error))
+        let config = k8s_access::Config::in_cluster().map_err(|problem| {
+            Problem::new("service account", problem)
                 .with_remedy("run in a pod with a service account, or set \"kubeconfig\"")
         })?;
-        return access_by(config, None, keys, failover);
+        return access_by(config, keys, failover);
     };
     let file = read(path)?;
-    let unreadable = named_files(&file)
+    let unreadable = file
+        .named_files()
         .try_for_each(|path| access::check_readable(KEY, path))
         .err();
-    kubeconfig::select(file)
-        .await
-        .and_then(|(config, proxy_url)| access_by(config, proxy_url.as_deref(), keys, failover))
+    k8s_access::Config::from_kubeconfig(&file)
+        .and_then(|config| access_by(config, keys, failover))
         .map_err(|problem| unreadable.unwrap_or(problem))
 }
 
@@ -65,20 +63,14 @@ pub(super) async fn load(keys: &Config, failover: Failover) -> Result<Access, Pr
 /// # Errors
 /// If it is malformed or names no server, or if it or a file that it names is too large.
 pub fn check_kubeconfig(path: &Path) -> Result<(), Problem> {
-    match current_cluster(&mut read(path)?) {
-        Some(Cluster {
-            server: Some(_), ..
-        }) => Ok(()),
-        _ => Err(Problem::new(
-            KEY,
-            format!("{} has no current context with a server", path.display()),
-        )
-        .with_remedy("select one with `kubectl config use-context`")),
+    if read(path)?.has_server() {
+        return Ok(());
     }
+    let cause = format!("{} has no current context with a server", path.display());
+    Err(Problem::new(KEY, cause).with_remedy("select one with `kubectl config use-context`"))
 }
 
-/// The crate `kube` reads files without a limit and blocks on a FIFO, so they are tested first. It reports other errors itself, if it
-/// needs the file.
+/// A FIFO would block the daemon, so the files are tested first. Other errors are reported when a file is needed.
 fn read(path: &Path) -> Result<Kubeconfig, Problem> {
     let test = |path: &Path| match files::read(path) {
         Err(error)
@@ -96,41 +88,41 @@ fn read(path: &Path) -> Result<Kubeconfig, Problem> {
     };
     test(path)?;
     let file = kubeconfig::read(path).map_err(|problem| Problem::new(KEY, problem))?;
-    named_files(&file).try_for_each(test)?;
+    file.named_files().try_for_each(test)?;
     Ok(file)
 }
 
 fn access_by(
-    mut config: kube::Config,
-    proxy_url: Option<&str>,
+    mut config: k8s_access::Config,
     keys: &Config,
     failover: Failover,
 ) -> Result<Access, Problem> {
-    let credentials = Credentials::take(&mut config.auth_info)?;
-    let cluster_ip = keys
-        .kubeconfig
-        .is_none()
-        .then(|| config.cluster_url.clone());
+    let credentials = Credentials::take(&mut config.user)?;
+    let cluster_ip = keys.kubeconfig.is_none().then(|| config.url.clone());
     let mut urls: Vec<Uri> = keys
         .api_servers
         .iter()
         .filter_map(|url| url.parse().ok())
         .collect();
     match urls.first() {
-        Some(first) => config.cluster_url = first.clone(),
-        None => urls.push(config.cluster_url.clone()),
+        Some(first) => config.url = first.clone(),
+        None => urls.push(config.url.clone()),
     }
-    let url = &config.cluster_url;
+    let url = &config.url;
     if !matches!(url.scheme_str(), Some("http" | "https")) {
         return Err(
             Problem::new(KEY, format!("the server \"{url}\" is not an HTTP URL"))
                 .with_remedy("use https://HOST:PORT"),
         );
     }
-    let proxy_for = |url: &Uri| Proxy::choose(url, proxy_url, |name| std::env::var(name).ok());
+    let proxy_for = |url: &Uri| {
+        Proxy::choose(url, config.proxy_url.as_deref(), |name| {
+            std::env::var(name).ok()
+        })
+    };
     let dial_to = |url: &Uri| {
         let mut config = config.clone();
-        config.cluster_url = url.clone();
+        config.url = url.clone();
         dialer::new(&config, proxy_for(url)?).map_err(|error| invalid(&*error))
     };
     let server_at = |url: &Uri| Ok(Server::new(url.clone(), dial_to(url)?));
@@ -167,26 +159,6 @@ fn access_by(
         }),
         transport: Transport::new(&config, credentials, target)?,
     })
-}
-
-/// The certificates, the key and the token of the current context.
-fn named_files(file: &Kubeconfig) -> impl Iterator<Item = &Path> {
-    let context = current_context(file);
-    let cluster = context.map(|context| &context.cluster);
-    let user = context.and_then(|context| context.user.as_ref());
-    let authorities = file
-        .clusters
-        .iter()
-        .filter(move |named| Some(&named.name) == cluster)
-        .filter_map(|named| named.cluster.as_ref())
-        .map(|cluster| &cluster.certificate_authority);
-    let credentials = file
-        .auth_infos
-        .iter()
-        .filter(move |named| Some(&named.name) == user)
-        .filter_map(|named| named.auth_info.as_ref())
-        .flat_map(|user| [&user.client_certificate, &user.client_key, &user.token_file]);
-    authorities.chain(credentials).flatten().map(Path::new)
 }
 
 fn invalid(error: &dyn std::error::Error) -> Problem {

@@ -81,12 +81,12 @@ impl Server {
 
     pub(super) fn with_client(
         protocol: Protocol,
-        configure: impl FnOnce(&mut kube::Config),
+        configure: impl FnOnce(&mut k8s_access::Config),
     ) -> (Self, Client) {
         let (server, acceptor) = Self::new();
-        let mut config = kube::Config::new("http://api.test".parse().unwrap());
+        let mut config = k8s_access::Config::new("http://api.test".parse().unwrap());
         configure(&mut config);
-        let credentials = k8s_access::Credentials::take(&mut config.auth_info).unwrap();
+        let credentials = k8s_access::Credentials::take(&mut config.user).unwrap();
         let transport = Transport::new(
             &config,
             credentials,

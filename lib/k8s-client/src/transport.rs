@@ -41,14 +41,14 @@ const AGENT: &str = concat!("heddle/", env!("CARGO_PKG_VERSION"));
 /// Sends requests. Clones share the connection.
 #[derive(Clone, Debug)]
 pub(super) struct Transport {
-    service: Sender<Full<Bytes>>,
+    service: Sender,
     connections: Arc<Connections>,
     accepted_encoding: &'static str,
 }
 
 impl Transport {
     pub fn new(
-        config: &kube::Config,
+        config: &k8s_access::Config,
         credentials: Credentials,
         target: Target,
     ) -> Result<Self, Problem> {
@@ -59,7 +59,7 @@ impl Transport {
             async move { connections.send(request).await }
         };
         Ok(Self {
-            service: credentials.sender(config, send)?,
+            service: k8s_access::sender(config, credentials, send)?,
             connections,
             accepted_encoding: if config.disable_compression {
                 "identity"

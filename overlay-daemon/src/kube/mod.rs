@@ -54,7 +54,7 @@ pub fn forget(config: &Config, files: &[StateFile]) {
 /// `kubeconfig`, the service account or a proxy variable is invalid.
 pub async fn client(state: &State, config: &Config) -> Result<Client, Problem> {
     let create = async || {
-        let (client, endpoints) = Client::load(config).await?;
+        let (client, endpoints) = Client::load(config)?;
         if config.services {
             api_servers::follow(state, config, &client, endpoints);
         }

@@ -28,9 +28,7 @@ async fn client_for(cluster: &Value) -> Client {
         kubeconfig: Some(file.path().into()),
         ..Config::default()
     };
-    let access = kubeconfig::load(&config, kubeconfig::Failover::Configured)
-        .await
-        .unwrap();
+    let access = kubeconfig::load(&config, kubeconfig::Failover::Configured).unwrap();
     Client::new(access.transport, &access.server)
 }
 
@@ -119,8 +117,8 @@ async fn socks_proxy_gets_the_name_of_the_server() {
 async fn http_needs_no_certificate_authorities() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let mut config = kube::Config::new(format!("http://{address}").parse().unwrap());
-    config.root_cert = Some(vec![b"not a certificate".to_vec()]);
+    let mut config = k8s_access::Config::new(format!("http://{address}").parse().unwrap());
+    config.trust = k8s_access::Trust::File("/missing/ca.crt".into());
     let dial = k8s_access::dialer::new(&config, None).unwrap();
     assert_eq!(dial().await.unwrap().protocol, Protocol::Http1);
 }
@@ -131,7 +129,7 @@ async fn token_is_trimmed_and_can_be_rotated() {
     let file = directory.path().join("token");
     fs::write(&file, "first\n").unwrap();
     let (mut server, client) = Server::with_client(Protocol::Http1, |config| {
-        config.auth_info.token_file = Some(file.display().to_string());
+        config.user.token_file = Some(file.display().to_string());
     });
     let _pods = client.subscribe::<Pod>();
     let mut sent = async || server.list().await.head.headers["authorization"].clone();

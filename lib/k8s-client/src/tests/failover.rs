@@ -36,7 +36,7 @@ fn refusing(name: &str) -> Arc<Server> {
 }
 
 fn client_of(servers: &Arc<Servers>) -> Client {
-    let config = kube::Config::new("http://first".parse().unwrap());
+    let config = k8s_access::Config::new("http://first".parse().unwrap());
     Client::new(
         Transport::new(
             &config,
@@ -196,7 +196,7 @@ async fn the_last_endpoint_is_used_after_a_restart_with_the_name_of_the_service(
     };
     let (stored, mut changes) = watch::channel(Vec::new());
     let start = async || {
-        let (client, endpoints) = Client::load(&config).await.unwrap();
+        let (client, endpoints) = Client::load(&config).unwrap();
         let (known, stored) = (stored.borrow().clone(), stored.clone());
         let store = move |new| drop(stored.send_replace(new));
         let task = tokio::spawn(client.follow_endpoints(endpoints.unwrap(), known, store));

@@ -1,0 +1,93 @@
+//! The token of an `auth-provider`, which credential plugins have superseded. No message contains its settings, which can be secret.
+
+use std::process::Command;
+
+use base::Problem;
+use jiff::{SignedDuration, Timestamp};
+use serde_json::Value;
+
+use crate::credential_plugin::Issued;
+use crate::kubeconfig::AuthProvider;
+
+/// A stored token of the provider `gcp` is not used if it expires within this time.
+const MARGIN: SignedDuration = SignedDuration::from_secs(60);
+
+/// The token that kubectl has stored in the kubeconfig, or else that of the command of the provider `gcp`.
+pub fn issue(provider: &AuthProvider) -> Result<Issued, Problem> {
+    let issued = match provider.config.get("id-token") {
+        Some(token) => Some(Issued::token(token, None)),
+        None if provider.name == "gcp" => stored(provider).or_else(|| run_command(provider)),
+        None => None,
+    };
+    issued.ok_or_else(|| {
+        Problem::new("auth-provider", "it supplies no token")
+            .with_remedy("run any command of kubectl first, or use a credential plugin")
+    })
+}
+
+fn stored(provider: &AuthProvider) -> Option<Issued> {
+    let token = provider.config.get("access-token")?;
+    let expiry: Timestamp = provider.config.get("expiry")?.parse().ok()?;
+    let is_valid = expiry.duration_since(Timestamp::now()) > MARGIN;
+    is_valid.then(|| Issued::token(token, Some(expiry)))
+}
+
+fn run_command(provider: &AuthProvider) -> Option<Issued> {
+    let setting = |key: &str| provider.config.get(key).map(String::as_str);
+    let words = |key: &str| setting(key).unwrap_or_default().split_whitespace();
+    let token_key = setting("token-key")?;
+    #[allow(clippy::disallowed_methods, reason = "the kubeconfig asks for it")]
+    let mut command = Command::new(setting("cmd-path")?);
+    for variable in words("cmd-drop-env") {
+        command.env_remove(variable);
+    }
+    let output = command.args(words("cmd-args")).output().ok()?;
+    if !output.status.success() {
+        return None;
+    }
+    let document: Value = serde_json::from_slice(&output.stdout).ok()?;
+    let expiry = match setting("expiry-key") {
+        Some(key) => Some(text_at(&document, key)?.parse().ok()?),
+        None => None,
+    };
+    Some(Issued::token(text_at(&document, token_key)?, expiry))
+}
+
+/// The string at a JSONPath of keys and indexes, such as `{.credential.access_token}`.
+fn text_at<'a>(document: &'a Value, path: &str) -> Option<&'a str> {
+    let path = path.trim_matches(['"', '{', '}']).trim_start_matches('$');
+    let steps = path.split(['.', '[', ']', '\'']);
+    let pointer: String = steps
+        .filter(|step| !step.is_empty())
+        .flat_map(|step| ["/", step])
+        .collect();
+    document.pointer(&pointer)?.as_str()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn token_of(name: &str, config: Value) -> Option<String> {
+        let provider = serde_json::from_value(json!({"name": name, "config": config})).unwrap();
+        issue(&provider).ok()?.token
+    }
+
+    #[test]
+    fn stored_token_is_used_until_it_expires() {
+        let gcp = |expiry: &str| {
+            json!({
+                "access-token": "stored", "expiry": expiry, "cmd-path": "echo",
+                "cmd-args": r#"{"credential": {"tokens": ["new"]}}"#, "token-key": "{.credential.tokens[0]}",
+            })
+        };
+        let token = token_of("gcp", gcp("2999-01-01T00:00:00Z"));
+        assert_eq!(token.unwrap(), "stored");
+        let token = token_of("gcp", gcp("2000-01-01T00:00:00Z"));
+        assert_eq!(token.unwrap(), "new");
+        assert_eq!(token_of("azure", gcp("2999-01-01T00:00:00Z")), None);
+        assert_eq!(token_of("oidc", json!({"id-token": "id"})).unwrap(), "id");
+    }
+}

@@ -1,0 +1,135 @@
+//! The server, the trust in it, and the user: from a kubeconfig, or from the service account of a pod.
+
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+use base::Problem;
+use hyper::Uri;
+
+use crate::kubeconfig::{Kubeconfig, SUBJECT, User};
+
+const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const DEFAULT_NAMESPACE: &str = "default";
+
+/// How to reach an API server.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The server. A path is the prefix of all requests.
+    pub url: Uri,
+    /// The namespace of the context or of the pod.
+    pub namespace: String,
+    /// Which certificates of the server are accepted.
+    pub trust: Trust,
+    /// The name in the server's certificate, if it is not the host of the URL.
+    pub tls_server_name: Option<String>,
+    /// Replaces the proxy of the environment.
+    pub proxy_url: Option<String>,
+    /// Whether responses are requested without compression.
+    pub disable_compression: bool,
+    /// The credentials.
+    pub user: User,
+}
+
+/// Which certificates of a server are accepted.
+#[derive(Clone, Debug)]
+pub enum Trust {
+    /// Those of the operating system's certificate authorities.
+    System,
+    /// Those of the certificate authorities in this PEM text.
+    Authorities(Vec<u8>),
+    /// Those of the certificate authorities in a PEM file, which can be rotated.
+    File(PathBuf),
+    /// All: `insecure-skip-tls-verify`.
+    Anyone,
+}
+
+impl Config {
+    /// An anonymous user of a server.
+    pub fn new(url: Uri) -> Self {
+        Self {
+            url,
+            namespace: DEFAULT_NAMESPACE.to_owned(),
+            trust: Trust::System,
+            tls_server_name: None,
+            proxy_url: None,
+            disable_compression: false,
+            user: User::default(),
+        }
+    }
+
+    /// The settings of the current context.
+    ///
+    /// # Errors
+    /// If the context leads to no server, or its certificate authorities cannot be read.
+    pub fn from_kubeconfig(file: &Kubeconfig) -> Result<Self, Problem> {
+        let selection = file.select()?;
+        let url = selection.server.parse().map_err(|error| {
+            Problem::new(SUBJECT, format!("the server is no URL ({error})"))
+                .with_remedy("use https://HOST:PORT")
+        })?;
+        let trust = match selection.authorities {
+            _ if selection.skips_verification => Trust::Anyone,
+            Some(pem) => Trust::Authorities(pem),
+            None => Trust::System,
+        };
+        Ok(Self {
+            url,
+            namespace: selection.namespace.unwrap_or(DEFAULT_NAMESPACE.to_owned()),
+            trust,
+            tls_server_name: selection.tls_server_name,
+            proxy_url: selection.proxy_url,
+            disable_compression: selection.disable_compression,
+            user: selection.user,
+        })
+    }
+
+    /// The settings that the kubelet gives to a pod.
+    ///
+    /// # Errors
+    /// If this process is in no pod, or the pod has no service account.
+    pub fn in_cluster() -> Result<Self, Problem> {
+        let variable = |name: &str| env::var(name).map_err(|error| Problem::new(name, error));
+        let host = variable("KUBERNETES_SERVICE_HOST")?;
+        let port = variable("KUBERNETES_SERVICE_PORT")?;
+        let mut config = Self::new(service_url(&host, &port)?);
+        let directory = Path::new(SERVICE_ACCOUNT);
+        let namespace = directory.join("namespace");
+        config.namespace = fs::read_to_string(&namespace)
+            .map_err(|error| Problem::new(namespace.display(), error))?;
+        config.trust = Trust::File(directory.join("ca.crt"));
+        config.user.token_file = Some(format!("{SERVICE_ACCOUNT}/token"));
+        Ok(config)
+    }
+}
+
+/// The URL of the Service `default/kubernetes`. The default port is omitted.
+fn service_url(host: &str, port: &str) -> Result<Uri, Problem> {
+    let mut url = if host.contains(':') && !host.starts_with('[') {
+        format!("https://[{host}]")
+    } else {
+        format!("https://{host}")
+    };
+    let port: u16 = port
+        .parse()
+        .map_err(|_| Problem::new("KUBERNETES_SERVICE_PORT", format!("{port:?} is no port")))?;
+    if port != 443 {
+        url = format!("{url}:{port}");
+    }
+    url.parse()
+        .map_err(|_| Problem::new("KUBERNETES_SERVICE_HOST", format!("{host:?} is no host")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn url_of_the_service_has_brackets_and_no_default_port() {
+        let url = |host, port| service_url(host, port).map(|url| url.to_string());
+        assert_eq!(url("10.96.0.1", "443").unwrap(), "https://10.96.0.1/");
+        assert_eq!(url("fd00::1", "6443").unwrap(), "https://[fd00::1]:6443/");
+        assert_eq!(url("api.test", "6443").unwrap(), "https://api.test:6443/");
+        assert!(url("a b", "443").is_err());
+        assert!(url("api.test", "https").is_err());
+    }
+}

@@ -1,0 +1,122 @@
+//! The fields of a kubeconfig that select a server and a user. Other fields are ignored.
+
+use std::collections::BTreeMap;
+
+use secrecy::SecretString;
+use serde::Deserialize;
+use serde_json::Value;
+
+/// One file, or several merged ones. Of entries with the same name, the first one counts.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Kubeconfig {
+    pub(super) clusters: Vec<NamedCluster>,
+    pub(super) users: Vec<NamedUser>,
+    pub(super) contexts: Vec<NamedContext>,
+    pub(crate) current_context: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct NamedCluster {
+    pub name: String,
+    pub cluster: Option<Cluster>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct NamedUser {
+    pub name: String,
+    pub user: Option<User>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct NamedContext {
+    pub name: Option<String>,
+    pub context: Option<Context>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Context {
+    pub cluster: Option<String>,
+    pub user: Option<String>,
+    pub namespace: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) struct Cluster {
+    pub server: Option<String>,
+    pub insecure_skip_tls_verify: Option<bool>,
+    pub certificate_authority: Option<String>,
+    pub certificate_authority_data: Option<String>,
+    pub proxy_url: Option<String>,
+    pub disable_compression: Option<bool>,
+    pub tls_server_name: Option<String>,
+    pub extensions: Option<Vec<Extension>>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Extension {
+    pub name: String,
+    pub extension: Option<Value>,
+}
+
+/// The credentials of a user, and the user that it impersonates.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct User {
+    pub(crate) username: Option<String>,
+    pub(crate) password: Option<SecretString>,
+    pub(crate) token: Option<SecretString>,
+    /// The file with the bearer token.
+    #[serde(rename = "tokenFile")]
+    pub token_file: Option<String>,
+    pub(crate) client_certificate: Option<String>,
+    pub(crate) client_certificate_data: Option<String>,
+    pub(crate) client_key: Option<String>,
+    pub(crate) client_key_data: Option<SecretString>,
+    #[serde(rename = "as")]
+    pub(crate) impersonate: Option<String>,
+    #[serde(rename = "as-uid")]
+    pub(crate) impersonate_uid: Option<String>,
+    #[serde(rename = "as-groups")]
+    pub(crate) impersonate_groups: Option<Vec<String>>,
+    #[serde(rename = "as-user-extra")]
+    pub(crate) impersonate_extra: Option<BTreeMap<String, Vec<String>>>,
+    pub(crate) auth_provider: Option<AuthProvider>,
+    pub(crate) exec: Option<CredentialPlugin>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct AuthProvider {
+    pub name: String,
+    #[serde(default)]
+    pub config: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct CredentialPlugin {
+    pub api_version: Option<String>,
+    pub command: Option<String>,
+    pub args: Option<Vec<String>>,
+    pub env: Option<Vec<Variable>>,
+    pub install_hint: Option<String>,
+    pub interactive_mode: Option<InteractiveMode>,
+    pub provide_cluster_info: Option<bool>,
+    /// The field `spec.cluster` of the request to the plugin. It is not part of the file.
+    #[serde(skip)]
+    pub cluster: Option<Value>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct Variable {
+    pub name: Option<String>,
+    pub value: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
+pub(crate) enum InteractiveMode {
+    Never,
+    IfAvailable,
+    Always,
+}

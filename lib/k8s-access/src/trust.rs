@@ -1,0 +1,179 @@
+//! Verifies the certificate of a server according to a [`Trust`].
+
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use base::Problem;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{self, WebPkiSupportedAlgorithms};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls_platform_verifier::BuilderVerifierExt;
+
+use crate::config::Trust;
+use crate::documents;
+
+/// The TLS settings of a client without a certificate.
+pub fn client_config(trust: &Trust) -> Result<ClientConfig, Box<dyn Error + Send + Sync>> {
+    let provider = Arc::new(crypto::ring::default_provider());
+    let algorithms = provider.signature_verification_algorithms;
+    let builder =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let with_file = |file: Option<RotatedFile>| Arc::new(Verifier { file, algorithms });
+    let builder = match trust {
+        Trust::System => builder.with_platform_verifier()?,
+        Trust::Authorities(pem) => builder.with_root_certificates(parse(pem)?),
+        Trust::File(path) => builder
+            .dangerous()
+            .with_custom_certificate_verifier(with_file(Some(RotatedFile::open(path)?))),
+        Trust::Anyone => builder
+            .dangerous()
+            .with_custom_certificate_verifier(with_file(None)),
+    };
+    Ok(builder.with_no_client_auth())
+}
+
+fn parse(pem: &[u8]) -> Result<RootCertStore, Problem> {
+    let invalid = |error: &dyn Error| {
+        Problem::new("certificate-authority", error).with_remedy("use certificates in PEM")
+    };
+    let mut roots = RootCertStore::empty();
+    for certificate in CertificateDer::pem_slice_iter(pem) {
+        let certificate = certificate.map_err(|error| invalid(&error))?;
+        roots.add(certificate).map_err(|error| invalid(&error))?;
+    }
+    Ok(roots)
+}
+
+/// Certificate authorities that are read for each handshake.
+#[derive(Debug)]
+struct RotatedFile {
+    path: PathBuf,
+    /// The last valid content, which is used while the file is missing or invalid.
+    roots: Mutex<RootCertStore>,
+}
+
+impl RotatedFile {
+    fn open(path: &Path) -> Result<Self, Problem> {
+        Ok(Self {
+            roots: Mutex::new(Self::read(path)?),
+            path: path.to_owned(),
+        })
+    }
+
+    fn read(path: &Path) -> Result<RootCertStore, Problem> {
+        let pem = documents::load(path).map_err(|error| Problem::new(path.display(), error))?;
+        let roots = parse(&pem)?;
+        if roots.is_empty() {
+            return Err(Problem::new(path.display(), "it contains no certificate"));
+        }
+        Ok(roots)
+    }
+
+    fn reload(&self) -> RootCertStore {
+        let mut roots = self.roots.lock().unwrap_or_else(PoisonError::into_inner);
+        match Self::read(&self.path) {
+            Ok(current) => *roots = current,
+            Err(problem) => tracing::warn!("the former certificate authorities stay: {problem}"),
+        }
+        roots.clone()
+    }
+}
+
+#[derive(Debug)]
+struct Verifier {
+    /// Without a file, each certificate is accepted.
+    file: Option<RotatedFile>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        if let Some(file) = &self.file {
+            let leaf = ParsedCertificate::try_from(leaf)?;
+            let roots = file.reload();
+            let all = self.algorithms.all;
+            verify_server_cert_signed_by_trust_anchor(&leaf, &roots, intermediates, now, all)?;
+            verify_server_name(&leaf, name)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        // An unverified certificate proves nothing, and may be of X.509 version 1, which rustls cannot parse.
+        if self.file.is_none() {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        crypto::verify_tls12_signature(message, leaf, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        if self.file.is_none() {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        crypto::verify_tls13_signature(message, leaf, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn authorities_of_a_file_can_be_rotated() {
+        let issue = || rcgen::generate_simple_self_signed(["api.test".to_owned()]).unwrap();
+        let first = issue().cert;
+        let second = issue().cert;
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("ca.crt");
+        fs::write(&path, first.pem()).unwrap();
+        let verifier = Verifier {
+            file: Some(RotatedFile::open(&path).unwrap()),
+            algorithms: crypto::ring::default_provider().signature_verification_algorithms,
+        };
+        let accepts = |certificate: &rcgen::Certificate, name: &'static str| {
+            let name = name.try_into().unwrap();
+            verifier
+                .verify_server_cert(certificate.der(), &[], &name, &[], UnixTime::now())
+                .is_ok()
+        };
+        assert!(accepts(&first, "api.test"));
+        assert!(!accepts(&first, "other.test"));
+        assert!(!accepts(&second, "api.test"));
+
+        fs::write(&path, second.pem()).unwrap();
+        assert!(accepts(&second, "api.test"));
+        assert!(!accepts(&first, "api.test"));
+
+        fs::write(&path, "").unwrap();
+        assert!(accepts(&second, "api.test"));
+        assert!(!accepts(&first, "api.test"));
+    }
+}
