@@ -2,5 +2,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    netlink::fuzzing::datagram(bytes);
+    netlink::fuzzing::datagram(bytes, foreign_rules::fuzzing::payload);
 });

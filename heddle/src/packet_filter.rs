@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use foreign_rules::{FilterHook, FirstPacket, LegacyTable, Refusal, RefusingChain, TCP};
 use ipnetwork::IpNetwork;
 use netlink::Handle;
 use netlink::nft::{self, Family, IpFamily};
-use netlink::ruleset::{self, FilterHook, FirstPacket, LegacyTable, Refusal, RefusingChain, TCP};
 use node_api::config::Config;
 use node_api::names::{DEVICE, TABLE};
 use node_api::status::Status;
@@ -69,7 +69,7 @@ pub fn refusing_chains(
     hook: FilterHook,
     packet: &FirstPacket,
 ) -> Vec<RefusingChain> {
-    ruleset::refusing_chains(nft, hook, packet, TABLE.name).unwrap_or_default()
+    foreign_rules::refusing_chains(nft, hook, packet, TABLE.name).unwrap_or_default()
 }
 
 /// The tables of iptables-legacy in which kube-proxy has its chains.

@@ -2,12 +2,12 @@
 use std::net::IpAddr;
 
 use anyhow::{Context, ensure};
+use foreign_rules::{
+    FilterHook, FirstPacket, LegacyTable, NatRule, Refusal, TCP, UDP, nat_rules, refusing_chains,
+};
 use lab::inspect::sh;
 use lab::{Case, Need, Node, Result, cases};
 use netlink::nft::{Family, Handle, IpFamily, Table};
-use netlink::ruleset::{
-    FilterHook, FirstPacket, LegacyTable, NatRule, Refusal, TCP, UDP, nat_rules, refusing_chains,
-};
 
 pub fn cases() -> Vec<Case> {
     let iptables = ["iptables-legacy", "iptables-nft"].map(Need::Program);

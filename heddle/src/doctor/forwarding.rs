@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use netlink::ruleset::{FilterHook, FirstPacket, RefusingChain, UDP};
+use foreign_rules::{FilterHook, FirstPacket, RefusingChain, UDP};
 use node_api::config::Config;
 
 use super::context::Context;

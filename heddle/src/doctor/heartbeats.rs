@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use base::IpFamily;
-use netlink::ruleset::{FilterHook, FirstPacket, LegacyTable, Refusal, UDP};
+use foreign_rules::{FilterHook, FirstPacket, LegacyTable, Refusal, UDP};
 use node_api::config::Announce;
 use node_api::ports::{HEARTBEAT, heartbeat_group};
 

@@ -1,7 +1,7 @@
 //! Exemptions from NAT in iptables. They only end their own chain, so the daemon's table masquerades the packets anyway.
 
+use foreign_rules::{Exemption, nat_exemptions};
 use ipnetwork::IpNetwork;
-use netlink::ruleset::{Exemption, nat_exemptions};
 
 use super::context::Context;
 use super::problem::Problem;

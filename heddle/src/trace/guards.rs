@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
+use foreign_rules::UDP;
 use netlink::nft;
-use netlink::ruleset::UDP;
 use node_api::names::TABLE;
 use node_api::{Guard, node_addresses};
 use overlay_daemon::inspect;

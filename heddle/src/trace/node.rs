@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use netlink::ruleset::FirstPacket;
+use foreign_rules::FirstPacket;
 use netlink::{Route, RouteFilter, nft};
 use node_api::host::forwarding::{disabled_by, global_key};
 use node_api::names::PROTOCOL;

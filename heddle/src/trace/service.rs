@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
 
+use foreign_rules::{LegacyTable, nat_rules};
 use netlink::nft::{self, Family, IpFamily, Table};
-use netlink::ruleset::{LegacyTable, nat_rules};
 use node_api::socket::services::ServiceNames;
 use overlay_daemon::inspect::Origin;
 

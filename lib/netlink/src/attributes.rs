@@ -41,7 +41,7 @@ pub(crate) fn split<'a, const N: usize>(
 }
 
 /// Text that ends with a zero byte or with the attribute.
-pub(crate) fn text(value: &[u8]) -> String {
+pub fn text(value: &[u8]) -> String {
     let end = value.iter().position(|byte| *byte == 0);
     String::from_utf8_lossy(&value[..end.unwrap_or(value.len())]).into_owned()
 }
@@ -57,7 +57,7 @@ pub(crate) fn mac(value: &[u8]) -> Option<Mac> {
 }
 
 /// An IPv4 or IPv6 address; `None` for any other length.
-pub(crate) fn ip(value: &[u8]) -> Option<IpAddr> {
+pub fn ip(value: &[u8]) -> Option<IpAddr> {
     let v4 = || <[u8; 4]>::try_from(value).ok().map(IpAddr::from);
     v4().or_else(|| <[u8; 16]>::try_from(value).ok().map(IpAddr::from))
 }

@@ -120,7 +120,8 @@ impl Error {
         matches!(self, Self::NotNetns { .. })
     }
 
-    pub(crate) fn io(doing: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
+    /// Converts the error of a system call. `doing` completes "cannot …".
+    pub fn io(doing: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let doing = doing.into();
         move |source| Self::Io { doing, source }
     }

@@ -6,7 +6,7 @@ use netlink_packet_core::NlasIterator;
 use crate::nft::{Family, Table};
 use crate::socket::wire::split;
 use crate::{
-    address, conntrack, fdb, link, neighbour, nexthop, nflog, nft, route, rule, ruleset, socket, tc,
+    address, conntrack, fdb, link, neighbour, nexthop, nflog, nft, route, rule, socket, tc,
 };
 
 const TABLE: Table = Table {
@@ -14,12 +14,13 @@ const TABLE: Table = Table {
     name: "heddle_cni",
 };
 
-/// Parses all messages of a datagram and returns their number.
-pub fn datagram(bytes: &[u8]) -> usize {
+/// Parses all messages of a datagram and returns their number. `further` is the parser of a crate that uses [`crate::raw`].
+pub fn datagram(bytes: &[u8], further: fn(&[u8])) -> usize {
     let (mut rest, mut messages) = (bytes, 0);
     while let Ok((message, behind)) = split(rest) {
         let _ = socket::refusal(&message);
         payload(message.payload);
+        further(message.payload);
         messages += 1;
         rest = behind;
     }
@@ -52,17 +53,6 @@ fn payload(bytes: &[u8]) {
     let _ = route::reject::parse(bytes);
     let _ = rule::parse(bytes);
     let _ = conntrack::state::parse(bytes);
-    let _ = ruleset::ipset::parse(bytes);
-    let _ = ruleset::nftables::parse_chain(bytes);
-    let elements = ruleset::nftables::parse_elements(bytes);
-    if let Ok(rule) = ruleset::nftables::parse_rule(bytes, &mut |_| Ok(elements.clone())) {
-        for family in [Family::Ipv4, Family::Ipv6] {
-            let _ = ruleset::NatRule::of(family.number(), String::new(), &rule);
-        }
-    }
-    for layout in &ruleset::legacy::LAYOUTS {
-        let _ = layout.parse("filter", bytes, bytes);
-    }
     let _ = tc::parse(bytes);
     let _ = NlasIterator::new(bytes).count();
 }
@@ -71,8 +61,11 @@ fn payload(bytes: &[u8]) {
 mod tests {
     use proptest::prelude::*;
 
-    use super::*;
     use crate::socket::push;
+
+    fn datagram(bytes: &[u8]) -> usize {
+        super::datagram(bytes, foreign_rules::fuzzing::payload)
+    }
 
     /// Attributes similar to those of the kernel: small type numbers, often nested, sometimes truncated.
     fn attributes() -> impl Strategy<Value = Vec<u8>> {

@@ -13,7 +13,6 @@
 //! - [`link`], [`address`], [`route`], `rule`, `nexthop`, `neighbour`, `fdb`: objects of `ip` and `bridge`
 //! - [`tc`]: queueing disciplines and redirection
 //! - [`nft`]: tables, chains, rules, sets and transactions
-//! - [`ruleset`]: the rules of other programs, and what they do with a packet
 //! - [`nflog`]: packets that rules log; [`nfqueue`]: those that they hold
 //! - [`conntrack`]: conntrack entries
 //! - [`wireguard`]: keys and peers of WireGuard devices
@@ -22,6 +21,7 @@
 //! - `monitor`, `wait`: notifications about changes
 //! - [`netns`], [`sysctl`], [`tap`], [`device`]: what the kernel provides as files
 //! - `mac`, `error`: shared types
+//! - [`raw`]: dumps for the crate `foreign-rules`
 //! - `request`, `socket`, `generic`, `attributes`: encoding, transport and parsing of netlink messages
 
 pub mod address;
@@ -46,11 +46,11 @@ mod nexthop;
 pub mod nflog;
 pub mod nfqueue;
 pub mod nft;
+pub mod raw;
 mod remedy;
 mod request;
 pub mod route;
 mod rule;
-pub mod ruleset;
 mod socket;
 pub mod sysctl;
 pub mod tap;

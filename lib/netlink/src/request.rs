@@ -46,7 +46,7 @@ impl Emitable for Bytes {
 }
 
 /// Encodes a message.
-pub(crate) fn emit(message: &impl Emitable) -> Vec<u8> {
+pub fn emit(message: &impl Emitable) -> Vec<u8> {
     let mut payload = vec![0; message.buffer_len()];
     message.emit(&mut payload);
     payload

@@ -29,7 +29,7 @@ const MAX_DRAINED: usize = 256;
 
 /// A netlink socket in the network namespace in which it was opened.
 #[derive(Debug)]
-pub(crate) struct Socket {
+pub struct Socket {
     socket: netlink_sys::Socket,
     sequence: u32,
     buffer: Vec<u8>,
@@ -41,7 +41,7 @@ pub(crate) struct Socket {
 
 impl Socket {
     /// Opens a socket for `protocol` (`NETLINK_ROUTE`, `NETLINK_NETFILTER`) in the current namespace.
-    pub(crate) fn open(protocol: isize) -> Result<Self> {
+    pub fn open(protocol: isize) -> Result<Self> {
         let open = || -> io::Result<netlink_sys::Socket> {
             let socket = netlink_sys::Socket::new(protocol)?;
             socket.set_ext_ack(true)?;
@@ -166,7 +166,7 @@ impl Socket {
     }
 
     /// Lists all objects; starts again if they changed in the meantime (`NLM_F_DUMP_INTR`).
-    pub(crate) fn dump<T>(
+    pub fn dump<T>(
         &mut self,
         kind: u16,
         payload: &[u8],

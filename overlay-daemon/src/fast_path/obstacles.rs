@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use foreign_rules::{Interface, PacketRule, Passage, Role, Ruleset, UDP};
 use itertools::Itertools;
 use netlink::conntrack::{Connection, Tracked};
-use netlink::ruleset::{Interface, PacketRule, Passage, Role, Ruleset, UDP};
 use netlink::{Handle, nft};
 use nix::net::if_::if_indextoname;
 use node_api::config::Config;

@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use aya::maps::{Array, HashMap, Map, MapData, MapError};
+use foreign_rules::{Interface, Passage, Role, Ruleset, UDP};
 use netlink::conntrack::Tuple;
-use netlink::ruleset::{Interface, Passage, Role, Ruleset, UDP};
 use netlink::{Handle, Link, ethtool, sysctl};
 use nix::time::ClockId;
 use node_api::host::source_check;

@@ -3,8 +3,8 @@
 use std::collections::{HashMap, HashSet};
 
 use aya::util::KernelVersion;
+use foreign_rules::Interface;
 use netlink::Handle;
-use netlink::ruleset::Interface;
 
 use super::maps::Shortcuts;
 use super::programs::PRIORITY;

@@ -2,9 +2,9 @@
 use std::net::{IpAddr, SocketAddrV4, UdpSocket};
 
 use anyhow::{Context, bail};
+use foreign_rules::UDP;
 use lab::Result;
 use lab::probe::UdpEcho;
-use netlink::ruleset::UDP;
 
 use crate::fast_path::traffic::{Flow, RoundTrips, start_cluster};
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use foreign_rules::NatRule;
 use itertools::Itertools;
-use netlink::ruleset::NatRule;
 
 use super::rules::Backends;
 

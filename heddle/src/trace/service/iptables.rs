@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use netlink::ruleset::NatRule;
+use foreign_rules::NatRule;
 
 use super::chains::Chains;
 use super::rules::{Backends, CHAIN, Port, Rules};

@@ -1,7 +1,7 @@
 //! kube-proxy's table in its mode `nftables` (kubernetes: `pkg/proxy/nftables/proxier.go`).
 
+use foreign_rules::nat_rules;
 use netlink::nft::{Element, Handle, Table, Value};
-use netlink::ruleset::nat_rules;
 
 use super::chains::Chains;
 use super::rules::{Port, Rules};

@@ -41,7 +41,8 @@ impl Handle {
         netns.run(Self::new)?
     }
 
-    pub(crate) fn socket(&mut self) -> &mut Socket {
+    /// The socket, for dumps that this crate does not decode.
+    pub fn socket(&mut self) -> &mut Socket {
         &mut self.0
     }
 

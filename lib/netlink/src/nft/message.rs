@@ -11,20 +11,24 @@ pub(super) const NEW_TABLE: u16 = SUBSYSTEM;
 pub(super) const GET_TABLE: u16 = SUBSYSTEM | 1;
 pub(super) const DELETE_TABLE: u16 = SUBSYSTEM | 2;
 pub(super) const NEW_CHAIN: u16 = SUBSYSTEM | 3;
-pub(crate) const GET_CHAIN: u16 = SUBSYSTEM | 4;
+/// The message that requests chains.
+pub const GET_CHAIN: u16 = SUBSYSTEM | 4;
 pub(super) const DELETE_CHAIN: u16 = SUBSYSTEM | 5;
 pub(super) const NEW_RULE: u16 = SUBSYSTEM | 6;
-pub(crate) const GET_RULE: u16 = SUBSYSTEM | 7;
+/// The message that requests rules.
+pub const GET_RULE: u16 = SUBSYSTEM | 7;
 pub(super) const DELETE_RULE: u16 = SUBSYSTEM | 8;
 pub(super) const NEW_SET: u16 = SUBSYSTEM | 9;
 pub(super) const GET_SET: u16 = SUBSYSTEM | 10;
 pub(super) const DELETE_SET: u16 = SUBSYSTEM | 11;
 pub(super) const NEW_ELEMENT: u16 = SUBSYSTEM | 12;
-pub(crate) const GET_ELEMENT: u16 = SUBSYSTEM | 13;
+/// The message that requests elements of a set.
+pub const GET_ELEMENT: u16 = SUBSYSTEM | 13;
 pub(super) const DELETE_ELEMENT: u16 = SUBSYSTEM | 14;
 pub(super) const NEW_GENERATION: u16 = SUBSYSTEM | 15;
 pub(super) const GET_GENERATION: u16 = SUBSYSTEM | 16;
-pub(crate) const GET_OBJECT: u16 = SUBSYSTEM | 19;
+/// The message that requests stateful objects.
+pub const GET_OBJECT: u16 = SUBSYSTEM | 19;
 pub(super) const GET_FLOWTABLE: u16 = SUBSYSTEM | 23;
 const DESTROY_CHAIN: u16 = SUBSYSTEM | 27;
 const DESTROY_RULE: u16 = SUBSYSTEM | 28;
@@ -56,7 +60,7 @@ pub struct Table {
 
 impl Family {
     /// `NFPROTO_…`.
-    pub(crate) fn number(self) -> u8 {
+    pub fn number(self) -> u8 {
         self.protocol().into()
     }
 
@@ -91,7 +95,7 @@ pub(super) fn message(family: Family, attributes: &impl Emitable) -> Vec<u8> {
 }
 
 /// The attributes of a received message.
-pub(crate) fn body(payload: &[u8]) -> &[u8] {
+pub fn body(payload: &[u8]) -> &[u8] {
     payload.get(HEADER..).unwrap_or_default()
 }
 
@@ -146,7 +150,7 @@ pub(crate) fn attribute(attributes: &[u8], wanted: u16) -> &[u8] {
 }
 
 /// Types and values, up to the first malformed attribute. Unlike with `NlasIterator`, the values outlive the iterator.
-pub(crate) fn each_attribute(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+pub fn each_attribute(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let &[a, b, c, d] = rest.first_chunk()?;
         let length = usize::from(u16::from_ne_bytes([a, b]));
@@ -166,7 +170,7 @@ pub(super) fn comment(text: &str) -> Vec<u8> {
 }
 
 /// The comment in user data; `None` if there is none.
-pub(crate) fn read_comment(user_data: &[u8]) -> Option<String> {
+pub fn read_comment(user_data: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(find_user_data(user_data, 0)?);
     Some(text.trim_end_matches('\0').to_owned())
 }

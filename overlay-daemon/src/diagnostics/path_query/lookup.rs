@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use cni::identity;
-use netlink::ruleset::{FilterHook, FirstPacket, TCP, refusing_chains};
+use foreign_rules::{FilterHook, FirstPacket, TCP, refusing_chains};
 use netlink::sysctl::Tree;
 use netlink::{Handle, Link, Route, RouteFilter, nft};
 use node_api::channel::path_query::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};

@@ -2,11 +2,12 @@
 
 use std::net::IpAddr;
 
+use netlink::conntrack::Tuple;
+
 use super::TCP;
 use super::bits::{Byte, known};
 use super::evaluate::Packets;
 use super::steps::{Field, Header};
-use crate::conntrack::Tuple;
 
 /// `NFPROTO_*`, include/uapi/linux/netfilter.h.
 pub(super) const INET: u8 = 1;

@@ -20,11 +20,13 @@ mod exemptions;
 mod extension;
 mod first_packet;
 mod frames;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod harmless;
-pub(crate) mod ipset;
-pub(crate) mod legacy;
+mod ipset;
+mod legacy;
 mod nat;
-pub(crate) mod nftables;
+mod nftables;
 mod passage;
 mod per_packet;
 mod refusal;
@@ -34,6 +36,9 @@ mod steps;
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
+
+use netlink::Result;
+use netlink::raw::{NETLINK_NETFILTER, Socket};
 
 pub use self::exemptions::{Exemption, nat_exemptions};
 pub use self::first_packet::FirstPacket;
@@ -45,8 +50,6 @@ use self::per_packet::Evaluation;
 pub use self::refusal::{FilterHook, Refusal, RefusingChain, refusing_chains};
 use self::sets::StatefulSets;
 use self::steps::Rule;
-use crate::error::Result;
-use crate::socket::Socket;
 
 /// `IPPROTO_TCP`.
 pub const TCP: u8 = base::Protocol::Tcp.number();
@@ -116,7 +119,7 @@ impl Ruleset {
     /// If the kernel does not support netfilter netlink.
     pub fn new(own_tables: Vec<&'static str>) -> Result<Self> {
         Ok(Self {
-            socket: Socket::open(netlink_sys::protocols::NETLINK_NETFILTER)?,
+            socket: Socket::open(NETLINK_NETFILTER)?,
             own_tables,
             base_chains: Vec::new(),
             chains: HashMap::new(),
@@ -127,7 +130,7 @@ impl Ruleset {
         })
     }
 
-    /// Reads nftables. It must be repeated when [`crate::nft::Handle::generation`] has changed.
+    /// Reads nftables. It must be repeated when [`netlink::nft::Handle::generation`] has changed.
     ///
     /// # Errors
     /// The kernel's error.

@@ -2,14 +2,12 @@
 
 use std::collections::HashMap;
 
+use netlink::Result;
+use netlink::raw::{Socket, body, emit};
 use netlink_packet_core::DefaultNla;
 
 use super::extension::half;
 use super::nftables::Attributes;
-use crate::error::Result;
-use crate::nft::message::body;
-use crate::request::emit;
-use crate::socket::Socket;
 
 /// `NFNL_SUBSYS_IPSET` and `IPSET_CMD_LIST`.
 const LIST: u16 = 0x0607;

@@ -2,14 +2,15 @@
 
 use std::collections::HashMap;
 
+use netlink::Result;
+use netlink::nft::{Family, Handle, IpFamily};
+
 use super::bits::Truth;
 use super::evaluate::{MAX_DEPTH, Reader};
 use super::first_packet::FirstPacket;
 use super::nftables;
 use super::passage::{BaseChain, FORWARD, INPUT, PREROUTING};
 use super::steps::Verdict;
-use crate::error::Result;
-use crate::nft::{Family, Handle, IpFamily};
 
 /// A base chain that drops or rejects a packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -196,8 +197,8 @@ mod tests {
     use super::Truth::{Always as Yes, Constant as Maybe, Never as No};
     use super::Verdict::{Accept, Goto, Jump, Refuse, Return};
     use super::*;
-    use crate::ruleset::TCP;
-    use crate::ruleset::steps::Step;
+    use crate::TCP;
+    use crate::steps::Step;
 
     /// The chain that refuses the packet in a table with the base chain `a`, and whether there are exceptions.
     fn result(policy: &Verdict, all: &[(&str, Truth, Verdict)]) -> Option<(String, bool)> {

@@ -3,12 +3,13 @@
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
+use netlink::Result;
+use netlink::raw::Socket;
+
 use super::passage::BaseChain;
 use super::per_packet::Lookup;
 use super::steps::SetId;
 use super::{Need, PacketRule, ipset, nftables};
-use crate::error::Result;
-use crate::socket::Socket;
 
 #[derive(Debug, Default)]
 pub(super) struct StatefulSets {

@@ -6,12 +6,13 @@
 
 use std::collections::HashMap;
 
+use netlink::Result;
+
 use super::bits::Truth;
 use super::evaluate::{Evaluator, MAX_DEPTH, Reader};
 use super::passage::{BaseChain, Passage, View};
 use super::steps::{Field, Header, Rule, SetId, Step, Verdict};
 use super::{Need, PacketRule};
-use crate::error::Result;
 
 /// The chains of the CNI plugins `firewall`. They have rules for each address, whose counters nobody has asked for.
 const CNI_CHAINS: [&str; 2] = ["CNI-FORWARD", "HEDDLE-FORWARD"];

@@ -3,10 +3,11 @@
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
+use netlink::raw::{ip, text};
+
 use super::bits::Truth;
 use super::passage::IPV6;
 use super::steps::{Field, Header, SetId, Step, Verdict, masked};
-use crate::attributes::{ip, text};
 
 /// Matches without a state whose result is the same for all packets of a direction, or changes only with the time of day.
 const CONSTANT: [&str; 24] = [

@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use netlink::Result;
+
 use super::passage::{BRIDGE, INET, INET_INGRESS, INGRESS, INPUT, NETDEV, PREROUTING};
 use super::steps::{Field, Rule, Step};
 use super::{Ruleset, legacy, nftables};
-use crate::error::Result;
 
 impl Ruleset {
     /// Names a chain that sees such frames before the IP stack does, or that asks for their port. `harmless` is a table that is left out.

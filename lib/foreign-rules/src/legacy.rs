@@ -10,6 +10,9 @@ use std::fs;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
+use netlink::nft::IpFamily;
+use netlink::raw::text;
+use netlink::{Error, Result};
 use nix::errno::Errno;
 use nix::libc::{IPPROTO_IP, IPPROTO_IPV6};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType};
@@ -21,9 +24,6 @@ use super::nat::NatRule;
 use super::passage::{BaseChain, IPV4, IPV6};
 use super::refusal::{FilterHook, Refusal};
 use super::steps::{Field, Header, Rule, Step, Verdict, masked};
-use crate::attributes::text;
-use crate::error::{Error, Result};
-use crate::nft::IpFamily;
 
 /// `IPT_SO_GET_INFO` and `IPT_SO_GET_ENTRIES`.
 const GET_INFO: i32 = 64;

@@ -5,13 +5,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
+use netlink::Result;
+use netlink::nft::IpFamily;
+use netlink::raw::{NETLINK_NETFILTER, Socket};
 
 use super::passage::{BaseChain, IPV4, IPV6};
 use super::steps::{Field, Header, Rule, Step, Verdict, equalities};
 use super::{LegacyTable, nftables};
-use crate::error::Result;
-use crate::nft::IpFamily;
-use crate::socket::Socket;
 
 const TABLE: &str = "nat";
 const BASE_CHAIN: &str = "POSTROUTING";
@@ -43,7 +43,7 @@ pub fn nat_exemptions(sources: IpNetwork) -> Result<Vec<Exemption>> {
         table: TABLE.to_owned(),
         ..BaseChain::default()
     };
-    let mut socket = Socket::open(netlink_sys::protocols::NETLINK_NETFILTER)?;
+    let mut socket = Socket::open(NETLINK_NETFILTER)?;
     let mut found = search(program, sources, |chain| {
         Ok(nftables::rules(&mut socket, &base, chain)?.into())
     })?;

@@ -2,12 +2,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use netlink::Result;
+use netlink::nft::{Handle, Table};
+use netlink::raw::ip;
+
 use super::nftables;
 use super::passage::IPV6;
 use super::steps::{Field, Header, Rule, Step, Verdict, equalities};
-use crate::attributes::ip;
-use crate::error::Result;
-use crate::nft::{Handle, Table};
 
 /// The parts of a rule that decide where a connection is translated to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use netlink::Result;
+
 use super::bits::{Byte, Truth, is_in, uncertainty};
 use super::steps::{Field, Register, Rule, Step, Verdict};
-use crate::error::Result;
 
 /// The size of all registers: `NFT_REG32_NUM` words.
 pub(super) const REGISTERS: usize = 80;

@@ -2,6 +2,11 @@
 
 use std::net::SocketAddr;
 
+use netlink::Result;
+use netlink::raw::{
+    GET_CHAIN, GET_ELEMENT, GET_OBJECT, GET_RULE, Socket, body, each_attribute, emit, ip,
+    read_comment, text,
+};
 use netlink_packet_core::DefaultNla;
 
 use super::evaluate::REGISTERS;
@@ -9,13 +14,6 @@ use super::extension;
 use super::harmless::{is_harmless, is_harmless_in_element};
 use super::passage::{BRIDGE, BaseChain, INET, IPV4, IPV6};
 use super::steps::{Field, Header, Register, Rule, SetId, Step, Verdict};
-use crate::attributes::{ip, text};
-use crate::error::Result;
-use crate::nft::message::{
-    GET_CHAIN, GET_ELEMENT, GET_OBJECT, GET_RULE, body, each_attribute, read_comment,
-};
-use crate::request::emit;
-use crate::socket::Socket;
 
 /// The name that `nft` gives to a set in braces. Its elements cannot change.
 const ANONYMOUS_SET: &str = "__set";
