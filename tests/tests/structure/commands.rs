@@ -109,7 +109,7 @@ fn check_make(argument: &str) -> Result {
             .try_for_each(check_case),
         "BENCH" => values.try_for_each(|section| {
             let exists =
-                tree::read("tests/src/bin/bench/main.rs").contains(&format!("{section:?}"));
+                tree::read("tests/bench/src/main.rs").contains(&format!("{section:?}"));
             ensure!(exists, "the benchmark has no section {section}");
             Ok(())
         }),
