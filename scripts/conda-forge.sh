@@ -2,15 +2,17 @@
 # Usage: scripts/conda-forge.sh DIRECTORY PACKAGE...
 # Puts the programs of packages from conda-forge into a directory: those that Debian does not have. They need no conda and no library but
 # glibc. podman also needs those of Debian's podman, and searches netavark and a newer libseccomp in ../lib: its DIRECTORY must end with
-# /bin. CONDA_FORGE selects a mirror.
+# /bin, like that of go, whose other files go to ../go. CONDA_FORGE selects a mirror.
 set -eu
 : "${CONDA_FORGE:=https://conda.anaconda.org/conda-forge}"
 
 # The version, the build and the SHA-256 of a package.
 pin() {
     case $1 in
+    actionlint) echo 1.7.12-h8bc977c_0 1fff5ee0d83045ef90104ca83f52b4c44feb4ab2036fc7903fe9733f50721209 ;;
     cargo-deny) echo 0.19.0-hb17b654_0 2fde7b941f0dbffabd1bbf73bd28bc7f68b122b3aa096fb8da26feca76000ce8 ;;
     docker-compose) echo 5.5.1-hfc2019e_0 3e0d851dd1a79de75ae7b07d4821179dac2724d870a76b207a6832670bec1bc0 ;;
+    go) echo 1.26.3-h282a287_0 55e33ea26cb7d52150b3fa7f8cab54a114ba26171d81fd62740c90ca20a86c73 ;;
     kubernetes-client) echo 1.34.3-h6950dcc_0 1d64241b9bc5bd6513094543b98e19ce80918b9df392cee6e001aebaafadcc8e ;;
     kubernetes-helm) echo 3.19.0-h519d9b9_0 fe3c66055645592d83f85603ad03392cb1df5fa205786f6b3dd5e8548009a899 ;;
     kubernetes-node) echo 1.34.3-h6950dcc_0 d1f62e267993e810823d9feecd9937b0295115d285a703e345630a9df4131c16 ;;
@@ -26,6 +28,7 @@ pin() {
 # Extracts the necessary files of a package from standard input.
 extract() {
     case $1 in
+    go) set -- --directory "$directory/.." bin go ;;
     libseccomp) set -- --directory "$directory/.." --wildcards 'lib/libseccomp.so.*' ;;
     netavark) set -- --directory "$directory/.." lib/podman/netavark ;;
     podman) set -- --directory "$directory" --strip-components 1 bin/podman ;;
