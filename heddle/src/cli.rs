@@ -44,6 +44,7 @@ use cli_common::options::{self, PolicyCommand};
 use cli_common::output::{Failure, Format, Result, block_on, print_verbatim};
 use heddle::trace::Packet;
 use node_api::config::Config;
+use node_host::host_addresses;
 use serde::Serialize;
 
 /// The node daemon of the Heddle overlay network, and commands to operate it.
@@ -266,7 +267,7 @@ impl Cli {
 
 impl Settings {
     fn load(&self) -> Result<Config> {
-        Config::load(&self.config, self).map_err(Failure::configuration)
+        Config::load(&self.config, self, host_addresses).map_err(Failure::configuration)
     }
 
     /// For commands that also work without a configuration file, with the default directories.

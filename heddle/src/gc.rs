@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use cni::runtime::Conflist;
 use netlink::Handle;
 use node_api::config::Config;
+use node_host::runtime;
 use serde::Serialize;
 
 use crate::inventory::{self, Inventory};
-use crate::runtime;
 
 /// Something that a deleted pod left.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -10,8 +10,8 @@ use cni::{Attachment, identity};
 use ipam::Lease;
 use netlink::{Handle, Link};
 use node_api::config::Config;
-use node_api::host::leases::{directory, leases};
-use node_api::names::is_pod_port;
+use node_host::is_pod_port;
+use node_host::leases::{directory, leases};
 
 /// ADD writes the lease of a pod before it creates the link. A younger lease without a link counts as used.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(60);

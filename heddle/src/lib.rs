@@ -28,9 +28,7 @@ mod messages;
 mod namespaces;
 mod packet_filter;
 pub mod pods;
-pub mod port_mapping;
 pub mod report;
-mod runtime;
 #[cfg(test)]
 mod schemas;
 pub mod services;

@@ -8,8 +8,9 @@ use ipnetwork::IpNetwork;
 use netlink::Handle;
 use netlink::nft::{self, Family, IpFamily};
 use node_api::config::Config;
-use node_api::names::{DEVICE, TABLE};
+use node_api::names::DEVICE;
 use node_api::status::Status;
+use node_host::tables::TABLE;
 
 /// The number of peers whose routes are looked up to find the interfaces that lead to pods.
 const MAX_SAMPLED_PEERS: usize = 16;

@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use cni::identity::host_link_name;
 use netlink::Handle;
 use node_api::config::Config;
+use node_host::port_mapping::PortMapping;
+use node_host::runtime;
 use serde::Serialize;
 
 use crate::inventory::{Error, Inventory};
-use crate::port_mapping::PortMapping;
-use crate::runtime;
 
 /// A pod that is attached to the network of the daemon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

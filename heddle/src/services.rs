@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use hyper::{Method, StatusCode};
 use netlink::nft;
 use node_api::config::Config;
-use node_api::names::SERVICES_TABLE;
 use node_api::socket::services::{Selection, ServiceNames};
 use node_api::status::{ListedService, ServicePage};
+use node_host::tables::SERVICES_TABLE;
 
 use crate::client;
 

@@ -8,7 +8,7 @@ use cni::runtime::{Conflist, Runtime, RuntimeConf};
 use netlink::netns::Netns;
 use node_api::config::Config;
 
-use crate::runtime;
+use node_host::runtime;
 
 /// The names are constant, so that a check removes the pods of an interrupted one.
 const NAMES: [&str; 2] = ["heddle-check-1", "heddle-check-2"];

@@ -9,6 +9,7 @@ use std::process::{Command, ExitCode};
 use cli_common::output::{EscapedLog, Failure, Result};
 use node_api::config::{Config, LogFormat};
 use node_api::host::access;
+use node_host::host_addresses;
 use overlay_daemon::Exit;
 use tracing_subscriber::EnvFilter;
 
@@ -17,7 +18,7 @@ use super::Settings;
 pub async fn run(settings: &Settings) -> Result {
     let load = || {
         access::check_configuration(&settings.config)?;
-        Config::load(&settings.config, settings)
+        Config::load(&settings.config, settings, host_addresses)
     };
     let config = load().map_err(Failure::configuration)?;
     start_log(config.log_format);

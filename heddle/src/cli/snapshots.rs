@@ -264,7 +264,7 @@ fn pods_of_a_node() {
         ports: Vec::new(),
     };
     let mut pods = [pod(Some("default/web"), 2), pod(None, 3)];
-    pods[0].ports.push(heddle::port_mapping::PortMapping {
+    pods[0].ports.push(node_host::port_mapping::PortMapping {
         host_ip: None,
         host_port: 8080,
         container_port: 80,

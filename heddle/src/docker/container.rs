@@ -17,10 +17,10 @@ use netlink::multihoming::AdditionalInterface;
 use netlink::netns::Netns;
 use netlink::{Handle, link};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use node_host::port_mapping;
 
 use super::endpoint::Endpoint;
 use super::error::Error;
-use crate::port_mapping;
 
 const MOUNTS: &str = "/proc/self/mountinfo";
 /// For the namespace of a container that has joined a network.

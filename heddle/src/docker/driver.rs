@@ -26,7 +26,9 @@ use ipnetwork::IpNetwork;
 use netlink::netns::Netns;
 use netlink::{Handle, Mac, link};
 use node_api::config::{Config, SOCKET};
-use node_api::host::leases;
+use node_host::leases;
+use node_host::port_mapping::{self, PortMapping};
+use node_host::runtime;
 use tracing::{debug, info, warn};
 
 use super::container::Container;
@@ -35,8 +37,6 @@ use super::error::Error;
 use super::ports::HeldPorts;
 use super::protocol::{Join, NewEndpoint, PoolId, PortBinding};
 use super::queries::{self, Existing};
-use crate::port_mapping::{self, PortMapping};
-use crate::runtime;
 
 const SCRATCH: &str = "/run/heddle-docker/netns";
 /// Docker's API lists an endpoint within this time after the request for its address.

@@ -8,7 +8,7 @@ use cni::networks::{Access, Networks};
 use cni::runtime::Conflist;
 use ipnetwork::IpNetwork;
 use node_api::gateway;
-use node_api::host::resolver_files::parse_servers;
+use node_host::resolver_files::parse_servers;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -7,11 +7,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use base::Protocol;
 use nix::libc::IPPROTO_SCTP;
+use node_host::port_mapping::PortMapping;
 use socket2::{Domain, Socket, Type};
 
 use super::error::Error;
 use super::protocol::PortBinding;
-use crate::port_mapping::PortMapping;
 
 /// With more mappings, the cached result could exceed the size limit of its file.
 const MAX_PORTS: usize = 8192;

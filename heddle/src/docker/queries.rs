@@ -22,7 +22,7 @@ use cni::files::{self, Durability};
 use netlink::nft::{
     Chain, DNS_MARK, DNS_REPEAT_MARK, Expr, Family, Handle, Hook, Op, Table, Transaction,
 };
-use node_api::host::resolver_files::{ChosenServers, DNS_PORT};
+use node_host::resolver_files::{ChosenServers, DNS_PORT};
 use overlay_daemon::nft::delete_table;
 
 use super::container::Container;

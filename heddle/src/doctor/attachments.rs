@@ -5,11 +5,11 @@ use cni::Code;
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
 use itertools::Itertools;
 use netlink::netns::Netns;
+use node_host::runtime;
 use serde_json::Value;
 
 use super::context::Context;
 use super::problem::Problem;
-use crate::runtime;
 
 /// The number of pods that are listed.
 const LISTED: usize = 5;

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use node_api::host::leases;
+use node_host::leases;
 use overlay_daemon::inspect;
 
 use super::context::Context;

@@ -2,8 +2,9 @@
 
 use itertools::Itertools;
 use node_api::config::{Encryption, MembershipKind};
-use node_api::names::{ENCRYPTION_TABLE, PROTOCOL};
+use node_api::names::PROTOCOL;
 use node_api::status::PeerPath;
+use node_host::tables::ENCRYPTION_TABLE;
 use overlay_daemon::inspect;
 use overlay_daemon::inspect::key_age_days;
 

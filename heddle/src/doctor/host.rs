@@ -2,7 +2,8 @@
 
 use netlink::{Link, RouteFilter};
 use node_api::config::IngressPolicy;
-use node_api::names::{PROTOCOL, is_pod_port};
+use node_api::names::PROTOCOL;
+use node_host::is_pod_port;
 
 use super::context::Context;
 use super::problem::Problem;

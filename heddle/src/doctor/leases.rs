@@ -1,7 +1,7 @@
 //! Address leases without a pod, pods without a lease, and a full range.
 
 use nix::sys::statvfs::statvfs;
-use node_api::host::leases;
+use node_host::leases;
 
 use super::context::Context;
 use super::problem::Problem;

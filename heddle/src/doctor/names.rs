@@ -9,9 +9,9 @@ use base::IpFamily;
 use cni::networks::DEFAULT;
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
-use node_api::host::resolver_files::{DNS_PORT, parse_servers};
 use node_api::socket::names::{ListedName, NameState, PATH};
 use node_api::socket::networks::{self, ListedNetwork};
+use node_host::resolver_files::{DNS_PORT, parse_servers};
 
 use super::containers::{Client, clients, fetch};
 use super::context::Context;

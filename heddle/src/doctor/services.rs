@@ -3,7 +3,7 @@
 use ipnetwork::IpNetwork;
 use netlink::nft::Family;
 use node_api::config::MembershipKind;
-use node_api::names::SERVICES_TABLE;
+use node_host::tables::SERVICES_TABLE;
 use overlay_daemon::inspect::InstalledTable;
 
 use super::context::Context;

@@ -5,8 +5,8 @@
 use netlink::nft::{Family, Table};
 use node_api::Guard;
 use node_api::config::{Config, MembershipKind};
-use node_api::host::source_check;
-use node_api::names::TABLE;
+use node_host::source_check;
+use node_host::tables::TABLE;
 
 use super::context::Context;
 use super::problem::Problem;

@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnetwork::IpNetwork;
 use netlink::nft::{Family, Table};
-use node_api::host::forwarding::{disabled_by, global_key};
 use node_api::names::{DEVICES, TUNNELS};
+use node_host::forwarding::{disabled_by, global_key};
 
 use super::context::Context;
 use super::problem::Problem;

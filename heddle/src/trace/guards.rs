@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use foreign_rules::UDP;
 use netlink::nft;
-use node_api::names::TABLE;
 use node_api::{Guard, node_addresses};
+use node_host::tables::TABLE;
 use overlay_daemon::inspect;
 
 use super::result::Hop;

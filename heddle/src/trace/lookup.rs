@@ -8,11 +8,11 @@ use cni::runtime::RuntimeConf;
 use itertools::Itertools;
 use netlink::Handle;
 use netlink::netns::Netns;
-use node_api::host::leases::leases;
-use node_api::host::pod_name::PodName;
+use node_host::leases::leases;
+use node_host::pod_name::PodName;
+use node_host::runtime;
 
 use crate::namespaces;
-use crate::runtime;
 
 /// Shorter prefixes of container ids are ambiguous.
 const MIN_ID_PREFIX: usize = 6;

@@ -3,10 +3,10 @@
 use netlink::nft;
 use node_api::config::Config;
 use node_api::gateway;
-use node_api::host::resolver_files::DNS_PORT;
-use node_api::names::NETWORKS_TABLE;
 use node_api::socket::networks::REFUSAL_PATH;
 use node_api::status::Status;
+use node_host::resolver_files::DNS_PORT;
+use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
 
 use super::result::{Hop, Packet, Trace};

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use foreign_rules::FirstPacket;
 use netlink::{Route, RouteFilter, nft};
-use node_api::host::forwarding::{disabled_by, global_key};
 use node_api::names::PROTOCOL;
+use node_host::forwarding::{disabled_by, global_key};
 
 use super::reject_route;
 use super::result::Hop;

@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use node_api::channel::path_query::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
-use node_api::host::forwarding::global_key;
 use node_api::names::is_overlay_device;
 use node_api::status::{Peer, PeerState};
+use node_host::forwarding::global_key;
 
 use self::query::{AddressPair, QueryResult};
 use super::result::Hop;

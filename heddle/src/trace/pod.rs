@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use netlink::{Handle, Link, link};
-use node_api::host::leases::leases;
+use node_host::leases::leases;
 
 use super::lookup::Pod;
 use super::reject_route;

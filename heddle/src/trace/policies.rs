@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use flows::{Answer, Question, Reason};
 use netlink::nft;
 use node_api::config::Config;
-use node_api::names::POLICY_TABLE;
+use node_host::tables::POLICY_TABLE;
 use serde_json::json;
 
 use super::result::{Hop, Packet, Trace};

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use netlink::{Link, nft};
-use node_api::host::source_check;
+use node_host::source_check;
 
 use super::result::Hop;
 use super::tracer::{Step, Tracer};

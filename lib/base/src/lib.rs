@@ -1,14 +1,16 @@
-//! The types that most crates share: address families, transport protocols, problems with their remedies, and safe text about them.
-//! The crate builds for any operating system.
+//! The types that most crates share: address families, MAC addresses, transport protocols, problems with their remedies, and safe
+//! text about them. The crate builds for any operating system.
 
 mod escape;
 mod family;
+mod mac;
 mod problem;
 mod protocol;
 mod severity;
 
 pub use escape::escape;
 pub use family::IpFamily;
+pub use mac::{Mac, ParseMacError};
 pub use problem::{Fatal, Problem, error_chain};
 pub use protocol::Protocol;
 pub use severity::Severity;

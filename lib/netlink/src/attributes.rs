@@ -3,10 +3,10 @@
 
 use std::net::IpAddr;
 
+use base::Mac;
 use netlink_packet_core::{DecodeError, NlaBuffer, NlasIterator, Parseable};
 
 use crate::error::{Error, Result};
-use crate::mac::Mac;
 
 /// Calls `take` with the type and the value of each attribute. `about` names the object in errors.
 pub(crate) fn each(

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use base::Mac;
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_REPLACE, Parseable};
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::neighbour::{
@@ -9,7 +10,6 @@ use netlink_packet_route::neighbour::{
 };
 
 use crate::error::{Error, Result};
-use crate::mac::Mac;
 use crate::neighbour::{RTM_DELNEIGH, RTM_GETNEIGH, RTM_NEWNEIGH};
 use crate::request::{Request, emit};
 use crate::socket::Socket;

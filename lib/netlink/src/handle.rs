@@ -3,11 +3,12 @@
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
+use base::Mac;
+
 use crate::address::{self, Address, LeasedAddress};
 use crate::error::Result;
 use crate::fdb::{self, FdbEntry};
 use crate::link::{self, Counters, Link, LinkSettings, MdbEntry, PortVlan};
-use crate::mac::Mac;
 use crate::neighbour::{self, Neighbour, Reachability};
 use crate::netns::{self, Netns};
 use crate::nexthop::{self, Nexthop};

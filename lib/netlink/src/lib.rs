@@ -20,7 +20,7 @@
 //! - [`features`]: probes for kernel features
 //! - `monitor`, `wait`: notifications about changes
 //! - [`netns`], [`sysctl`], [`tap`], [`device`]: what the kernel provides as files
-//! - `mac`, `error`: shared types
+//! - `error`, `remedy`: errors
 //! - [`raw`]: dumps for the crate `foreign-rules`
 //! - `request`, `socket`, `generic`, `attributes`: encoding, transport and parsing of netlink messages
 
@@ -37,7 +37,6 @@ pub mod fuzzing;
 mod generic;
 mod handle;
 pub mod link;
-mod mac;
 mod monitor;
 pub mod multihoming;
 mod neighbour;
@@ -59,11 +58,11 @@ mod wait;
 pub mod wireguard;
 
 pub use address::{Address, LeasedAddress};
+pub use base::Mac;
 pub use error::{Error, Result};
 pub use fdb::FdbEntry;
 pub use handle::Handle;
 pub use link::{Link, LinkSettings};
-pub use mac::Mac;
 pub use monitor::{Event, Monitor};
 pub use neighbour::{Neighbour, Reachability, Solicitation};
 pub use nexthop::Nexthop;

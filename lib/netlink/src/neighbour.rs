@@ -4,6 +4,7 @@ mod solicitation;
 
 use std::net::IpAddr;
 
+use base::Mac;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE, Parseable};
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::neighbour::{
@@ -13,7 +14,6 @@ use netlink_packet_route::route::RouteProtocol;
 
 pub use self::solicitation::{Reachability, Solicitation};
 use crate::error::{Error, Result};
-use crate::mac::Mac;
 use crate::request::{Request, emit};
 use crate::socket::Socket;
 

@@ -31,5 +31,4 @@ pub use base::{Fatal, Problem, Severity, error_chain, escape};
 pub use guard::Guard;
 pub use interner::Interner;
 pub use known_addresses::KnownAddresses;
-pub use netlink::netlink_problem;
 pub use networks::{contains, gateway, node_addresses, overlap, overlay_addresses, same_family};

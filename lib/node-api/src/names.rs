@@ -1,7 +1,6 @@
 //! Names and numbers that identify the overlay's own kernel objects.
 
-use netlink::nft::{Family, Table};
-use netlink::{Link, Mac};
+use base::Mac;
 use sha2::{Digest, Sha256};
 
 /// The first VXLAN device. The names of all VXLAN devices start with it.
@@ -26,49 +25,14 @@ pub const BARRIER_METRIC: u32 = 1 << 31;
 pub const OWN_CIDR_METRIC: u32 = BARRIER_METRIC + 1;
 /// Alias of a bridge that the plugin `bridge` created.
 pub const BRIDGE_ALIAS: &str = "heddle";
-/// Our nftables table.
-pub const TABLE: Table = Table {
-    family: Family::Inet,
-    name: "heddle",
-};
-/// Our nftables table with the rules of NetworkPolicies.
-pub const POLICY_TABLE: Table = Table {
-    family: Family::Inet,
-    name: "heddle_policy",
-};
-/// Our nftables table that passes DNS answers to the daemon.
-pub const DOMAINS_TABLE: Table = Table {
-    family: Family::Inet,
-    name: "heddle_domains",
-};
 /// The interface with the addresses of NodeLocal DNSCache.
 pub const DNS_CACHE_INTERFACE: &str = "nodelocaldns";
-/// The prefix of the packets that [`POLICY_TABLE`] logs.
+/// The prefix of the packets that the table of the policies logs.
 pub const POLICY_LOG_PREFIX: &str = "policy";
-/// Our nftables table with the rules of networks. A table of the family `bridge` has the same name.
-pub const NETWORKS_TABLE: Table = Table {
-    family: Family::Inet,
-    name: "heddle_networks",
-};
-/// Our nftables table that translates the addresses of Services.
-pub const SERVICES_TABLE: Table = Table {
-    family: Family::Inet,
-    name: "heddle_services",
-};
-/// Our nftables table that drops unencrypted packets.
-pub const ENCRYPTION_TABLE: Table = Table {
-    family: Family::Inet,
-    name: "heddle_encryption",
-};
 
 /// Whether an interface is one of [`DEVICES`] or [`TUNNELS`].
 pub fn is_overlay_device(name: &str) -> bool {
     DEVICES.contains(&name) || TUNNELS.contains(&name)
-}
-
-/// Whether a link is a port of the bridge with this index that leads to a pod.
-pub fn is_pod_port(link: &Link, bridge: u32) -> bool {
-    link.master == Some(bridge) && link.name != MULTICAST_DEVICE
 }
 
 /// MAC address of a node's VTEP: a unicast, locally administered address that is derived from the node's name.

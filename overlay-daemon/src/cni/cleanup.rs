@@ -3,8 +3,9 @@
 use netlink::{Handle, link};
 use node_api::Problem;
 use node_api::config::Config;
-use node_api::host::leases;
-use node_api::names::{BRIDGE_ALIAS, is_pod_port};
+use node_api::names::BRIDGE_ALIAS;
+use node_host::is_pod_port;
+use node_host::leases;
 
 use super::conflist::Conflist;
 use crate::core::Cleanup;

@@ -10,8 +10,8 @@ use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::{Handle, features, link};
 use node_api::config::{Config, FastPath, IngressPolicy, MembershipKind, SOCKET, SourceExemption};
-use node_api::names::is_pod_port;
 use node_api::{Problem, gateway, same_family};
+use node_host::is_pod_port;
 use serde_json::{Value, json};
 use tracing::warn;
 

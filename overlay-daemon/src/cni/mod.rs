@@ -15,9 +15,9 @@ use axum::{Json, Router, extract};
 use netlink::nft::Table;
 use node_api::Problem;
 use node_api::config::Config;
-use node_api::host::leases::leases;
-use node_api::host::source_check;
 use node_api::status::Status;
+use node_host::leases::leases;
+use node_host::source_check;
 
 use self::plugin_calls::CallDurations;
 use self::status_file::StatusFile;

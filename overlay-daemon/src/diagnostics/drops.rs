@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 use async_util::ticks;
 use netlink::nft;
 use node_api::Guard;
-use node_api::host::source_check;
-use node_api::names::{DEVICES, TABLE};
+use node_api::names::DEVICES;
 use node_api::status::drops::{CHECKSUM, CONNTRACK, REVERSE_PATH, SOURCE_CHECK, VXLAN};
+use node_host::source_check;
+use node_host::tables::TABLE;
 
 /// The counters are read at this interval, and for each request unless the last reading is younger than [`MAX_AGE`].
 const READ_INTERVAL: Duration = Duration::from_secs(5);

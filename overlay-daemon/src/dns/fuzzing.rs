@@ -6,7 +6,7 @@ use std::sync::Arc;
 use base::Protocol;
 use hickory_proto::op::Message;
 use names::{Entry, Origin, Record, Table};
-use node_api::host::resolver_files::{ChosenServers, parse_servers};
+use node_host::resolver_files::{ChosenServers, parse_servers};
 
 use super::host_files::Hosts;
 use super::message::Query;

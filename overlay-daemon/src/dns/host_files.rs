@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use node_api::host::resolver_files::words;
+use node_host::resolver_files::words;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The rest of a larger file is ignored.

@@ -3,7 +3,7 @@
 use base::Protocol;
 use hickory_proto::op::{self, Message, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
-use node_api::host::resolver_files::parse_servers;
+use node_host::resolver_files::parse_servers;
 
 use super::fuzzing::zone;
 use super::host_files::Hosts;

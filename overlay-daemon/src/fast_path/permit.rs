@@ -8,8 +8,8 @@ use foreign_rules::{Interface, Passage, Role, Ruleset, UDP};
 use netlink::conntrack::Tuple;
 use netlink::{Handle, Link, ethtool, sysctl};
 use nix::time::ClockId;
-use node_api::host::source_check;
 use node_api::names::DEVICES;
+use node_host::source_check;
 use tracing::debug;
 
 use super::links::find_uplink;

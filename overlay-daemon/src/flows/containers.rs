@@ -12,8 +12,8 @@ use flows::Pod;
 use ipam::NameStore;
 use jiff::{SignedDuration, Timestamp};
 use node_api::config::{Config, MembershipKind};
-use node_api::host::leases;
-use node_api::host::pod_name::PodName;
+use node_host::leases;
+use node_host::pod_name::PodName;
 use policy::{Labels, unknown_labels};
 
 use crate::core::State;

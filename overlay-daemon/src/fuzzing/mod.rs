@@ -34,7 +34,7 @@ const SECRET: &str = "a secret of the lab's, of enough letters";
 /// `heddle.toml`: an accepted configuration is usable, and no secret appears in errors or output.
 pub fn config(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
-    let config = match Config::parse(&text, Path::new("heddle.toml"), json!({})) {
+    let config = match Config::parse(&text, Path::new("heddle.toml"), json!({}), Vec::new) {
         Ok(config) => config,
         Err(error) => {
             assert!(!error.to_string().contains(SECRET), "{error}");

@@ -34,7 +34,7 @@ pub fn exchange(bytes: &[u8]) {
 fn configure(settings: &toml::Table) -> Result<Config, node_api::Problem> {
     let mut text = ConfigText::example(Path::new("heddle.toml"))?;
     text.set(settings)?;
-    text.parse()
+    text.parse(Vec::new)
 }
 
 fn local_keys(config: &Config) -> toml::Table {

@@ -36,6 +36,7 @@ use std::time::Duration;
 use node_api::Problem;
 use node_api::config::Config;
 use node_api::host::identity::{Identity, is_copied};
+use node_host::host_addresses;
 use tokio::sync::{mpsc, watch as channel};
 use tokio::time::{sleep, timeout};
 
@@ -154,7 +155,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
 async fn wait_for_ownership(config: &Config, out: &channel::Sender<Membership>) -> Ownership {
     let path = node_api::state_files::ETCD.path(&config.state_dir);
     let quarantine = Duration::from_secs(config.quarantine_seconds);
-    let origin = if is_copied(&config.state_dir, &config.node_name) {
+    let origin = if is_copied(&config.state_dir, &config.node_name, host_addresses) {
         Origin::OtherHost
     } else {
         Origin::ThisHost

@@ -6,6 +6,7 @@ use std::time::Duration;
 use node_api::Problem;
 use node_api::config::{Config, MembershipKind};
 use node_api::host::identity::{Identity, listed_original};
+use node_host::host_addresses;
 
 use super::source::{Inputs, Membership, OwnNode, publish_problem};
 use crate::core::{State, state_files};
@@ -16,7 +17,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// a clone would divert the traffic of the original.
 pub(super) async fn wait_for_listed_address(Inputs { config, out, .. }: &Inputs) {
     let name = &config.node_name;
-    while let Some(address) = listed_original(&config.state_dir, name, &config.nodes_file) {
+    while let Some(address) =
+        listed_original(&config.state_dir, name, &config.nodes_file, host_addresses)
+    {
         let cause = format!(
             "this host has the state of the node at {address}, but not that address: it is a clone with the same name, or its address has changed"
         );

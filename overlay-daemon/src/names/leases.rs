@@ -11,7 +11,7 @@ use std::time::Duration;
 use cni::identity;
 use ipam::{LeaseDetails, NameStore};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
-use node_api::host::leases;
+use node_host::leases;
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
 use tokio::task::spawn_blocking;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use cni::admission::Admission;
 use node_api::config::Config;
-use node_api::names::NETWORKS_TABLE;
 use node_api::{Problem, overlay_addresses};
+use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::Topology;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};

@@ -5,7 +5,7 @@ use netlink::conntrack::Connection;
 use netlink::nft::Transaction;
 use node_api::Problem;
 use node_api::config::Config;
-use node_api::names::NETWORKS_TABLE;
+use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::Isolation;
 use policy::{Changes, RuleSet};
 use tokio::sync::mpsc;

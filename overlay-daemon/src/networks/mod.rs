@@ -24,8 +24,8 @@ use ipam::NameStore;
 use netlink::nft::Table;
 use node_api::Problem;
 use node_api::config::Config;
-use node_api::host::leases;
-use node_api::names::NETWORKS_TABLE;
+use node_host::leases;
+use node_host::tables::NETWORKS_TABLE;
 
 use self::event_loop::{EventLoop, NetworkRequest, RulesProblem};
 use crate::core::conditions::{Conditions, Impact};

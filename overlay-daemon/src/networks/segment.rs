@@ -10,7 +10,7 @@ use ipnetwork::IpNetwork;
 use netlink::nft::{
     Chain, Element, Expr, Family, FrameSource, Hook, Key, Set, Table, Transaction, Type, Value,
 };
-use node_api::names::NETWORKS_TABLE;
+use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::{Isolation, NO_COMMON_NETWORK};
 
 use crate::nft::compiled::{Operation, change};

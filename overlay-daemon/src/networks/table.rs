@@ -11,7 +11,7 @@ use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::nft::{Chain, Expr, Hook, IpFamily, Op, Transaction};
 use node_api::gateway;
-use node_api::host::resolver_files::DNS_PORT;
+use node_host::resolver_files::DNS_PORT;
 use policy::RuleSet;
 use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
 

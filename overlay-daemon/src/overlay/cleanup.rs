@@ -3,7 +3,8 @@
 use itertools::Itertools;
 use netlink::{Handle, link, nft};
 use node_api::config::Config;
-use node_api::names::{OWN_CIDR_METRIC, TABLE};
+use node_api::names::OWN_CIDR_METRIC;
+use node_host::tables::TABLE;
 
 use super::firewall::forward;
 use super::observed::Observed;

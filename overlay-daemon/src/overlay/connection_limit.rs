@@ -14,9 +14,9 @@ use ipam::Owner;
 use ipnetwork::IpNetwork;
 use netlink::nft::{self, Element, Key};
 use netlink::{conntrack, sysctl};
-use node_api::host::leases::leases;
-use node_api::names::TABLE;
 use node_api::{Problem, node_addresses};
+use node_host::leases::leases;
+use node_host::tables::TABLE;
 use tracing::{debug, info, warn};
 
 use crate::core::Context;

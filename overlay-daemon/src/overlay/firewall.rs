@@ -25,8 +25,9 @@ use ipnetwork::IpNetwork;
 use netlink::nft::{Chain, Element, Expr, Handle, Hook, Key, Op, Set, Transaction, Type};
 use node_api::channel::Kind;
 use node_api::config::{Config, Encryption};
-use node_api::names::{MULTICAST_VNI_BIT, TABLE};
+use node_api::names::MULTICAST_VNI_BIT;
 use node_api::{Guard, Node};
+use node_host::tables::TABLE;
 
 use self::rules::Rules;
 use crate::nft::log_limit;

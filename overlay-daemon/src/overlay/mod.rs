@@ -37,8 +37,8 @@ mod worker;
 use axum::Router;
 use netlink::nft::Table;
 use node_api::config::Config;
-use node_api::names::TABLE;
 use node_api::status::Status;
+use node_host::tables::TABLE;
 
 use self::reconciler::Reconciler;
 pub use self::report::{ReconcilerInput, Report};

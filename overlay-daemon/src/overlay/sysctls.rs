@@ -3,8 +3,8 @@
 use netlink::sysctl::Tree;
 use node_api::Problem;
 use node_api::config::Config;
-use node_api::host::forwarding;
 use node_api::names::{DEVICES, TUNNELS};
+use node_host::forwarding;
 
 use super::underlay::Underlay;
 use crate::core::sysctls::ensure;

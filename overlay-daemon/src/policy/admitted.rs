@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use cni::files::{self, Durability, Limit};
 use node_api::Problem;
-use node_api::host::leases::leases;
+use node_host::leases::leases;
 use policy::Pod;
 use serde::{Deserialize, Serialize};
 use tracing::warn;

@@ -51,9 +51,9 @@ use axum::Router;
 use netlink::nft::Table;
 use node_api::Problem;
 use node_api::config::Config;
-use node_api::names::{DOMAINS_TABLE, POLICY_TABLE};
 use node_api::status::About;
 use node_api::status::{PolicyState, Status};
+use node_host::tables::{DOMAINS_TABLE, POLICY_TABLE};
 use tokio::sync::mpsc;
 
 use self::answers::Answers;

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use async_util::ticks;
 use jiff::Timestamp;
+use netlink::netlink_problem;
 use node_api::config::Config;
-use node_api::names::SERVICES_TABLE;
-use node_api::{Problem, Severity, netlink_problem};
+use node_api::{Problem, Severity};
+use node_host::tables::SERVICES_TABLE;
 use services::{Changes, Compiler};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;

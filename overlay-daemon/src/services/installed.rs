@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnetwork::IpNetwork;
 use netlink::nft::{self, IpFamily, Key, Value};
-use node_api::names::SERVICES_TABLE;
+use node_host::tables::SERVICES_TABLE;
 use services::{Element, Frontend, Group};
 
 use super::rules::REQUIRED_CHAINS;

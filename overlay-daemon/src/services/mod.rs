@@ -30,9 +30,9 @@ mod writer;
 use axum::Router;
 use netlink::nft::Table;
 use node_api::config::Config;
-use node_api::names::SERVICES_TABLE;
 use node_api::status::{About, ServicesState, Status, Warning};
 use node_api::{Problem, Severity, state_files};
+use node_host::tables::SERVICES_TABLE;
 use tokio::sync::{oneshot, watch};
 
 use self::conflicts::Conflicts;

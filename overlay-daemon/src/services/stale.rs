@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use netlink::conntrack::{self, Connection};
 use netlink::nft::{self, IpFamily};
-use node_api::names::SERVICES_TABLE;
+use node_host::tables::SERVICES_TABLE;
 use services::{Changes, Compiler, Frontend, FrontendKind, Protocol, Route};
 
 use super::sets::{self, Operation, Set};

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use netlink::nft::{Handle, IpFamily, Transaction};
-use node_api::names::SERVICES_TABLE;
+use node_host::tables::SERVICES_TABLE;
 use services::{Changes, Compiler, Frontend};
 use tracing::debug;
 

@@ -9,7 +9,7 @@ use lab::inspect::sh;
 use lab::overlay::{CLUSTER, Cluster, Placed, REPAIR_TIMEOUT, gossip_config};
 use lab::probe::{Capture, LossMeter, UdpEcho, exchange_datagram, ping_within};
 use lab::{Result, wait};
-use node_api::names::ENCRYPTION_TABLE;
+use node_host::tables::ENCRYPTION_TABLE;
 
 use crate::encryption::{
     KEY_FILE, clear_packets, cluster, expect_encrypted, public_key, wait_for_log,

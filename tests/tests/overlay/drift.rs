@@ -14,7 +14,7 @@ use lab::inspect::{sh, wait_for_final_addresses};
 use lab::overlay::{CLUSTER, Cluster, Member, NODES, REPAIR_TIMEOUT};
 use lab::{Node, Random, Result, wait};
 use node_api::config::{Config, Encryption};
-use node_api::names::{ENCRYPTION_TABLE, POLICY_TABLE, TABLE};
+use node_host::tables::{ENCRYPTION_TABLE, POLICY_TABLE, TABLE};
 use overlay_daemon::nft::Monitor;
 use overlay_daemon::testing::fail_closed;
 use serde_json::json;

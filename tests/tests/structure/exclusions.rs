@@ -65,7 +65,8 @@ fn each_rejected_combination_is_in_the_table() -> Result {
                 if !EXCLUSIONS
                     .iter()
                     .any(|exclusion| exclusion.applies_to(&unchecked))
-                    && let Err(problem) = Config::parse(&text, Path::new("heddle.toml"), json!({}))
+                    && let Err(problem) =
+                        Config::parse(&text, Path::new("heddle.toml"), json!({}), Vec::new)
                 {
                     unlisted.push(format!(
                         "{lines}add this to lib/node-api/src/config/exclusions.rs: {problem}"

@@ -7,6 +7,7 @@ use netlink::{Handle, features};
 use node_api::Problem;
 use node_api::config::{Config, ConfigText, Encryption, PublicAddress};
 use node_api::host::identity::Identity;
+use node_host::host_addresses;
 use overlay_daemon::inspect;
 use toml::Table;
 
@@ -38,7 +39,9 @@ impl Draft {
             "cluster_cidrs".to_owned(),
             vec!["10.32.0.0/12"].into(),
         )]))?;
-        let mut local = complete.parse().map_err(Failure::configuration)?;
+        let mut local = complete
+            .parse(host_addresses)
+            .map_err(Failure::configuration)?;
         if Identity::load(&local.state_dir).is_some() {
             return Err(Failure::new(format!(
                 "{} contains the state of a node, but {} names no cluster: restore this file, or run `heddle leave --force`",
@@ -60,7 +63,7 @@ impl Draft {
         values: &Table,
     ) -> std::result::Result<(ConfigText, Config, Vec<IpAddr>), Problem> {
         self.text.set(values)?;
-        let config = self.text.parse()?;
+        let config = self.text.parse(host_addresses)?;
         let mut handle = Handle::new()?;
         let endpoints = inspect::uplink(&mut handle, &config)?.endpoints;
         config.validate_for_host(&endpoints, &inspect::foreign_routes(&mut handle, &config)?)?;
@@ -83,7 +86,8 @@ pub fn set_public_address(
 
 /// For a host that is a node already: fails if an option differs from its configuration. `option` is such an option of the command itself.
 pub fn expect_unchanged(settings: &Settings, start: &Start, option: Option<&str>) -> Result<()> {
-    let file = Config::load(&settings.config, Table::new()).map_err(Failure::configuration)?;
+    let file = Config::load(&settings.config, Table::new(), host_addresses)
+        .map_err(Failure::configuration)?;
     let given = settings.load()?;
     let name = (given.node_name != file.node_name).then_some("--node-name");
     let underlay = (given.underlay != file.underlay).then_some("--underlay");

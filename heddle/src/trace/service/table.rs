@@ -3,8 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use itertools::Itertools;
-use node_api::names::SERVICES_TABLE;
 use node_api::socket::services::{Frontend, ServiceNames};
+use node_host::tables::SERVICES_TABLE;
 use overlay_daemon::inspect::{Choice, InstalledTable, Origin, Treatment};
 
 use super::port::{Client, ClientPort, ProxiedService, backends, count_backends};

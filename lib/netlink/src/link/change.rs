@@ -1,12 +1,12 @@
 //! Requests that change or delete a link of any kind.
 
+use base::Mac;
 use netlink_packet_core::{DefaultNla, NLA_F_NESTED};
 use netlink_packet_route::link::{LinkAttribute, LinkFlags};
 
 use super::message::{
     IFLA_AF_SPEC, RTM_DELLINK, RTM_SETLINK, alias_attribute, by_index, by_name, set, set_flags,
 };
-use crate::mac::Mac;
 use crate::request::{Request, emit};
 
 const AF_INET: u16 = 2;

@@ -2,11 +2,11 @@
 
 use std::os::fd::{AsFd, AsRawFd};
 
+use base::Mac;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::link::{InfoData, InfoKind, LinkAttribute, LinkMessage};
 
 use super::message::{RTM_NEWLINK, info};
-use crate::mac::Mac;
 use crate::netns::Netns;
 use crate::request::Request;
 

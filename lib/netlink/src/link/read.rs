@@ -1,5 +1,6 @@
 //! Parses links.
 
+use base::Mac;
 use netlink_packet_route::link::{
     InfoBridge, InfoBridgePort, InfoIpVlan, InfoMacVlan, InfoVlan, InfoVrf, InfoVxlan,
 };
@@ -13,7 +14,6 @@ use super::vxlan::VxlanInfo;
 use super::{vlan, vrf};
 use crate::attributes::{all, each, mac, number, split, text};
 use crate::error::Result;
-use crate::mac::Mac;
 
 pub(super) const ABOUT: &str = "a link";
 /// Length of `struct ifinfomsg`.

@@ -1,12 +1,12 @@
 //! Settings that are changed on links in use and restored later.
 
+use base::Mac;
 use netlink_packet_route::link::{LinkAttribute, LinkFlags};
 
 use super::message::{RTM_GETLINK, by_name, set, set_flags, without_statistics};
 use super::read;
 use crate::attributes;
 use crate::error::Result;
-use crate::mac::Mac;
 use crate::request::{Request, emit};
 use crate::socket::Socket;
 

@@ -2,13 +2,13 @@
 
 use std::net::IpAddr;
 
+use base::Mac;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::link::{
     InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkMessage,
 };
 
 use super::message::{RTM_NEWLINK, info};
-use crate::mac::Mac;
 use crate::request::Request;
 
 /// A new VXLAN device. It is not bound to an underlay link, so it is not deleted with one.

@@ -13,6 +13,7 @@ mod xt;
 
 use std::net::IpAddr;
 
+use base::Mac;
 use ipnetwork::IpNetwork;
 use netlink_packet_core::NLA_F_NESTED;
 use netlink_packet_netfilter::nftables::{
@@ -23,7 +24,6 @@ use netlink_packet_netfilter::nftables::{
 use self::service::ServiceKey;
 use super::message::Attributes;
 use super::set::Key;
-use crate::mac::Mac;
 use crate::request::emit;
 
 /// `NFT_PAYLOAD_LL_HEADER`, `NFT_PAYLOAD_NETWORK_HEADER`, `NFT_PAYLOAD_TRANSPORT_HEADER`.

@@ -4,11 +4,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use base::IpFamily;
+use base::Mac;
 use netlink_packet_netfilter::nftables::{SetAttribute, SetDescription, SetFlags};
 
 use super::message::Table;
 use super::set_typeof::slot_map;
-use crate::mac::Mac;
 
 /// `NFT_DATA_VERDICT`.
 const VERDICT: u32 = 0xffff_ff00;

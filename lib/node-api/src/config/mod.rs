@@ -47,7 +47,7 @@ pub use self::bgp::{Bgp, BgpPeer, PeerAddress};
 use self::former_names::ALIASES;
 pub use self::messages::{locate, plain_type, shorten};
 use self::messages::{syntax_error, value_error};
-use crate::host::identity;
+use crate::host::identity::{self, HostAddresses};
 use crate::{Guard, Problem, contains};
 
 /// The name of the Unix socket of the status API in `run_dir`.
@@ -374,7 +374,11 @@ impl Config {
     ///
     /// # Errors
     /// The first problem, with the key and its value.
-    pub fn load(file: &Path, flags: impl Serialize) -> Result<Self, Problem> {
+    pub fn load(
+        file: &Path,
+        flags: impl Serialize,
+        addresses: HostAddresses,
+    ) -> Result<Self, Problem> {
         let text = files::read_text(file).map_err(|error| {
             if files::is_missing(&error) {
                 return Problem::new(file.display(), "there is no such file")
@@ -382,7 +386,7 @@ impl Config {
             }
             Problem::new(file.display(), format!("cannot read it: {error}"))
         })?;
-        let mut config = Self::parse(&text, file, flags).map_err(shorten)?;
+        let mut config = Self::parse(&text, file, flags, addresses).map_err(shorten)?;
         let mode = file.metadata().map(|meta| meta.permissions().mode());
         let is_private = mode.is_ok_and(|mode| mode & 0o077 == 0);
         let has_secrets = !config.keys.is_empty()
@@ -394,7 +398,12 @@ impl Config {
     }
 
     /// Like [`Config::load`] with the file's content.
-    pub fn parse(text: &str, file: &Path, flags: impl Serialize) -> Result<Self, Problem> {
+    pub fn parse(
+        text: &str,
+        file: &Path,
+        flags: impl Serialize,
+        addresses: HostAddresses,
+    ) -> Result<Self, Problem> {
         // Other programs of Heddle use variables with the same prefix: read only those that are keys.
         let keys = serde_json::to_value(Self::default()).unwrap_or_default();
         let keys: Vec<&str> = keys
@@ -424,7 +433,8 @@ impl Config {
         if written["node_name"].is_null() && config.membership != MembershipKind::Kubernetes {
             let is_static = config.membership == MembershipKind::Static;
             let nodes_file = is_static.then_some(config.nodes_file.as_path());
-            config.node_name = identity::default_name(&config.state_dir, host_name(), nodes_file);
+            config.node_name =
+                identity::default_name(&config.state_dir, host_name(), nodes_file, addresses);
         }
         config.validate()?;
         Ok(config)

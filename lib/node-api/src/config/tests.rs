@@ -8,7 +8,7 @@ fn load(text: &str) -> Result<Config, String> {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("heddle.toml");
     std::fs::write(&file, text).unwrap();
-    Config::load(&file, json!({})).map_err(|error| error.to_string())
+    Config::load(&file, json!({}), Vec::new).map_err(|error| error.to_string())
 }
 
 const SECRET: &str = "a secret of enough letters";
@@ -27,7 +27,7 @@ fn readable_file_with_secrets_is_detected() {
     let exposed = |text: &str, mode| {
         std::fs::write(&file, text).unwrap();
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).unwrap();
-        Config::load(&file, json!({})).unwrap().exposed
+        Config::load(&file, json!({}), Vec::new).unwrap().exposed
     };
     assert_eq!(exposed(GOOD, 0o600), None);
     assert_eq!(exposed(GOOD, 0o400), None);
@@ -171,7 +171,7 @@ fn flags_override_the_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("heddle.toml");
     std::fs::write(&file, GOOD).unwrap();
-    let config = Config::load(&file, json!({"node_name": "n2"})).unwrap();
+    let config = Config::load(&file, json!({"node_name": "n2"}), Vec::new).unwrap();
     assert_eq!(config.node_name, "n2");
 }
 

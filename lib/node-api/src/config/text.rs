@@ -10,6 +10,7 @@ use super::messages::{shorten, syntax_error};
 use super::new::{EXAMPLE, new_configuration, new_key};
 use super::{Config, former_names};
 use crate::Problem;
+use crate::host::identity::HostAddresses;
 
 /// The text of a configuration file, in which keys can be set without a change to the other lines.
 #[derive(Clone)]
@@ -119,8 +120,9 @@ impl ConfigText {
     ///
     /// # Errors
     /// Its first problem or mistake.
-    pub fn parse(&self) -> Result<Config, Problem> {
-        let config = Config::parse(&self.text, &self.path, Table::new()).map_err(shorten)?;
+    pub fn parse(&self, addresses: HostAddresses) -> Result<Config, Problem> {
+        let config =
+            Config::parse(&self.text, &self.path, Table::new(), addresses).map_err(shorten)?;
         config.check_mistakes().map(|()| config)
     }
 

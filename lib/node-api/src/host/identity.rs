@@ -4,10 +4,10 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use cni::files::{self, Limit};
-use netlink::Handle;
 use serde::{Deserialize, Serialize};
 
-use crate::names::{BRIDGE_ALIAS, is_overlay_device};
+/// Reads the addresses of this host: `node_host::host_addresses`. It is called only if the stored identity is in doubt.
+pub type HostAddresses = fn() -> Vec<IpAddr>;
 
 /// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +41,12 @@ impl Identity {
 
 /// The name of a node without `node_name`: the stored one, also if the host name has changed. The host name applies on another host, and
 /// if `nodes_file` lists it.
-pub fn default_name(state_dir: &Path, host_name: String, nodes_file: Option<&Path>) -> String {
+pub fn default_name(
+    state_dir: &Path,
+    host_name: String,
+    nodes_file: Option<&Path>,
+    host_addresses: HostAddresses,
+) -> String {
     Identity::load(state_dir)
         .filter(|stored| stored.name != host_name && !stored.is_elsewhere(&host_addresses()))
         .filter(|_| nodes_file.is_none_or(|file| listed_endpoints(file, &host_name).is_none()))
@@ -49,32 +54,22 @@ pub fn default_name(state_dir: &Path, host_name: String, nodes_file: Option<&Pat
 }
 
 /// Whether the state is that of a node with another name and other addresses, whose keys and claims this one must not use.
-pub fn is_copied(state_dir: &Path, name: &str) -> bool {
+pub fn is_copied(state_dir: &Path, name: &str, host_addresses: HostAddresses) -> bool {
     Identity::load(state_dir)
         .is_some_and(|stored| stored.name != name && stored.is_elsewhere(&host_addresses()))
 }
 
 /// The address at which `nodes_file` lists this node, if the stored state is from a host with this address, and this host lacks it.
-pub fn listed_original(state_dir: &Path, name: &str, nodes_file: &Path) -> Option<IpAddr> {
+pub fn listed_original(
+    state_dir: &Path,
+    name: &str,
+    nodes_file: &Path,
+    host_addresses: HostAddresses,
+) -> Option<IpAddr> {
     let stored = Identity::load(state_dir)
         .filter(|stored| stored.name == name && stored.is_elsewhere(&host_addresses()))?;
     let mut listed = listed_endpoints(nodes_file, name)?.into_iter();
     listed.find(|ip| stored.endpoints.contains(ip))
-}
-
-/// Without those of Heddle's own links.
-fn host_addresses() -> Vec<IpAddr> {
-    let read = || -> netlink::Result<_> {
-        let mut handle = Handle::new()?;
-        let mut own = handle.links()?;
-        own.retain(|link| {
-            is_overlay_device(&link.name) || link.alias.as_deref() == Some(BRIDGE_ALIAS)
-        });
-        let mut addresses = handle.addresses(None)?;
-        addresses.retain(|address| own.iter().all(|link| link.index != address.index));
-        Ok(addresses.iter().map(|it| it.network.ip()).collect())
-    };
-    read().unwrap_or_default()
 }
 
 /// The source of members validates the file.

@@ -1,9 +1,4 @@
-//! What the daemon and the commands both read from this host.
+//! The files of this host on which the configuration depends.
 
 pub mod access;
-pub mod forwarding;
 pub mod identity;
-pub mod leases;
-pub mod pod_name;
-pub mod resolver_files;
-pub mod source_check;

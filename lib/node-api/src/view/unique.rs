@@ -3,8 +3,8 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use base::Mac;
 use ipnetwork::IpNetwork;
-use netlink::Mac;
 
 use crate::Node;
 use crate::tunnel_keys::encode_key;

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use base::Mac;
 use ipnetwork::IpNetwork;
-use netlink::Mac;
 
 use crate::{Node, contains, same_family};
 

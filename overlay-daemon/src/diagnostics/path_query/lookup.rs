@@ -8,9 +8,10 @@ use netlink::sysctl::Tree;
 use netlink::{Handle, Link, Route, RouteFilter, nft};
 use node_api::channel::path_query::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
 use node_api::config::Config;
-use node_api::host::forwarding;
-use node_api::host::leases::leases;
-use node_api::names::{DEVICES, PROTOCOL, TABLE, TUNNELS};
+use node_api::names::{DEVICES, PROTOCOL, TUNNELS};
+use node_host::forwarding;
+use node_host::leases::leases;
+use node_host::tables::TABLE;
 
 use crate::overlay::Report;
 

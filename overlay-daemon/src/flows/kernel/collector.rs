@@ -9,7 +9,8 @@ use jiff::Timestamp;
 use netlink::nflog::{Headers, Packet};
 use netlink::nft::Table;
 use node_api::Guard;
-use node_api::names::{POLICY_LOG_PREFIX, POLICY_TABLE};
+use node_api::names::POLICY_LOG_PREFIX;
+use node_host::tables::POLICY_TABLE;
 use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
 
 use super::FLOWS_TABLE;

@@ -10,7 +10,7 @@ use netlink::nflog::Listener;
 use netlink::nft::{Handle, Table, Transaction};
 use nix::errno::Errno;
 use node_api::config::Config;
-use node_api::names::{NETWORKS_TABLE, POLICY_TABLE, TABLE};
+use node_host::tables::{NETWORKS_TABLE, POLICY_TABLE, TABLE};
 use tokio::sync::watch;
 use tracing::warn;
 

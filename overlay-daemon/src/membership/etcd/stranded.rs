@@ -9,9 +9,9 @@ use std::time::Duration;
 use ipnetwork::IpNetwork;
 use node_api::Severity;
 use node_api::config::Config;
-use node_api::host::leases::leases;
 use node_api::status::Warning;
 use node_api::view::printable_name;
+use node_host::leases::leases;
 use tokio::task::spawn_blocking;
 
 use super::records::Records;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
-use node_api::names::TABLE;
+use node_host::tables::TABLE;
 use tracing::{debug, info, warn};
 
 use super::{Extras, Firewall, PEER_SETS, detoured, peer_elements};

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use netlink::Handle;
 use node_api::TunnelKeys;
 use node_api::config::{Config, Encryption};
-use node_api::names::ENCRYPTION_TABLE;
+use node_host::tables::ENCRYPTION_TABLE;
 
 use super::devices::{self, DesiredTunnels, Tunnels};
 use super::fail_closed;

@@ -10,7 +10,8 @@ use gossip::transit;
 use netlink::Handle;
 use netlink::nft::{self, Chain, Expr, Hook, Op, Transaction};
 use node_api::config::{Config, Encryption};
-use node_api::names::{BARRIER_METRIC, ENCRYPTION_TABLE, TUNNEL};
+use node_api::names::{BARRIER_METRIC, TUNNEL};
+use node_host::tables::ENCRYPTION_TABLE;
 use tracing::info;
 
 use crate::nft::{KernelTable, ManagedTable};

@@ -20,6 +20,7 @@ use node_api::config::{Config, Encryption, MembershipKind};
 use node_api::host::identity;
 use node_api::state_files::StateFile;
 use node_api::tunnel_keys::{decode_key, encode_key};
+use node_host::host_addresses;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use tokio::sync::{mpsc, watch};
@@ -61,7 +62,7 @@ pub fn load_keys(config: &Config) -> Result<Option<OwnKeys>, Problem> {
     };
     // A clone needs a key of its own. `nodes_file` names the key, so there the administrator decides.
     let is_copied = config.membership != MembershipKind::Static
-        && identity::is_copied(&config.state_dir, &config.node_name);
+        && identity::is_copied(&config.state_dir, &config.node_name, host_addresses);
     let lines: Option<Vec<_>> = text.lines().map(decode_key).collect();
     let lines = lines.filter(|_| !is_copied);
     let private = match lines.as_deref() {

@@ -1,8 +1,9 @@
 //! Sends changes of links, routes and neighbours to the kernel, and explains its errors.
 
 use netlink::Handle;
+use netlink::netlink_problem;
 use nix::errno::Errno;
-use node_api::{Problem, netlink_problem};
+use node_api::Problem;
 use tracing::info;
 
 use super::vxlan_port::VxlanPort;

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use netlink::Handle;
+use netlink::netlink_problem;
 use node_api::config::Config;
-use node_api::names::TABLE;
-use node_api::netlink_problem;
 use node_api::view::View;
+use node_host::tables::TABLE;
 use tracing::{debug, debug_span, warn};
 
 use super::inbox::Inbox;

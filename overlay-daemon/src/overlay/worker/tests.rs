@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use node_api::Node;
 use node_api::config::Config;
-use node_api::names::{TABLE, vtep_mac};
+use node_api::names::vtep_mac;
 use node_api::view::View;
+use node_host::tables::TABLE;
 
 use super::schedule::{MAX_RESYNC_GAP, RESYNC_INTERVAL, RETRY_DELAY, ResyncReason};
 use super::*;

@@ -10,7 +10,7 @@ use domain_rules::{GrantChanges, Reply, Streams};
 use ipnetwork::IpNetwork;
 use netlink::conntrack;
 use node_api::config::Config;
-use node_api::names::POLICY_TABLE;
+use node_host::tables::POLICY_TABLE;
 use tokio::sync::watch;
 use tracing::{debug, warn};
 

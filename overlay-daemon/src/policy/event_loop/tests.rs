@@ -7,7 +7,7 @@ use std::sync::Mutex;
 
 use netlink::conntrack::Connection;
 use nix::errno::Errno;
-use node_api::names::POLICY_TABLE;
+use node_host::tables::POLICY_TABLE;
 use policy::{Changes, Decision, Protocol, RuleSet};
 use serde_json::{Value, json};
 use tempfile::TempDir;

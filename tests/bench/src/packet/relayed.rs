@@ -148,9 +148,13 @@ fn memory() -> Result<Vec<Row>> {
 }
 
 fn greet(internet: &Internet, relay: &Member) -> Result {
-    let config = relay
-        .node
-        .run(|| Config::load(Path::new("/etc/heddle/heddle.toml"), serde_json::Map::new()))?;
+    let config = relay.node.run(|| {
+        Config::load(
+            Path::new("/etc/heddle/heddle.toml"),
+            serde_json::Map::new(),
+            Vec::new,
+        )
+    })?;
     let own = relay.status()?["pod_cidrs"][0].take();
     let slots = (0..).filter(|slot| own != config.cidrs_of_slot(*slot)[0].to_string());
     for (number, slot) in (1..=HIDDEN_NODES).zip(slots) {

@@ -13,7 +13,12 @@ fn load(lines: &str) -> Result<Config, Problem> {
     let text = format!(
         "node_name = 'n1'\nmembership = 'kubernetes'\ncluster_cidrs = ['10.244.0.0/16']\n{lines}"
     );
-    Config::parse(&text, Path::new("heddle.toml"), toml::Table::new())
+    Config::parse(
+        &text,
+        Path::new("heddle.toml"),
+        toml::Table::new(),
+        Vec::new,
+    )
 }
 
 #[test]

@@ -3,7 +3,8 @@
 use std::env;
 
 use cni::runtime::{CACHE_DIR, Runtime, RuntimeConf};
-use node_api::host::pod_name::PodName;
+
+use crate::pod_name::PodName;
 
 /// The plugin directories if `CNI_PATH` is not set.
 const PLUGIN_DIRS: &str = "/opt/cni/bin:/usr/lib/cni:/usr/libexec/cni";

@@ -2,9 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use base::Problem;
 use ipam::Lease;
-
-use crate::Problem;
 
 /// The default directory of `host-local`.
 const LEASE_DIRECTORY: &str = "/var/lib/cni/networks";

@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 /// The name of the capability.
-pub(crate) const CAPABILITY: &str = "portMappings";
+pub const CAPABILITY: &str = "portMappings";
 
 /// A port of the node that leads to a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct PortMapping {
     /// The address of the node; `None` for all of them.
     pub host_ip: Option<IpAddr>,
@@ -22,13 +22,13 @@ pub struct PortMapping {
     /// The port of the pod.
     pub container_port: u16,
     /// The protocol of both ports.
-    #[cfg_attr(test, schemars(with = "String"))]
+    #[cfg_attr(feature = "schemas", schemars(with = "String"))]
     pub protocol: Protocol,
 }
 
 impl PortMapping {
     /// The valid mappings of an attachment.
-    pub(crate) fn all_of(attachment: &RuntimeConf) -> Vec<Self> {
+    pub fn all_of(attachment: &RuntimeConf) -> Vec<Self> {
         let listed = attachment
             .capability_args
             .get(CAPABILITY)
@@ -41,7 +41,7 @@ impl PortMapping {
     }
 
     /// An element of the capability's list.
-    pub(crate) fn to_argument(self) -> Value {
+    pub fn to_argument(self) -> Value {
         json!({
             "hostIP": self.host_ip.map(|address| address.to_string()).unwrap_or_default(),
             "hostPort": self.host_port,

@@ -1,0 +1,13 @@
+//! What the daemon and the commands both read from this host: from its kernel, and from the files of the plugins and the runtimes.
+
+pub mod forwarding;
+pub mod leases;
+mod links;
+pub mod pod_name;
+pub mod port_mapping;
+pub mod resolver_files;
+pub mod runtime;
+pub mod source_check;
+pub mod tables;
+
+pub use links::{host_addresses, is_pod_port};

@@ -1,0 +1,26 @@
+//! Tells the links of pods and of Heddle from those of the host.
+
+use std::net::IpAddr;
+
+use netlink::{Handle, Link};
+use node_api::names::{BRIDGE_ALIAS, MULTICAST_DEVICE, is_overlay_device};
+
+/// Whether a link is a port of the bridge with this index that leads to a pod.
+pub fn is_pod_port(link: &Link, bridge: u32) -> bool {
+    link.master == Some(bridge) && link.name != MULTICAST_DEVICE
+}
+
+/// The addresses of this host, without those of Heddle's own links. Empty if they cannot be read.
+pub fn host_addresses() -> Vec<IpAddr> {
+    let read = || -> netlink::Result<_> {
+        let mut handle = Handle::new()?;
+        let mut own = handle.links()?;
+        own.retain(|link| {
+            is_overlay_device(&link.name) || link.alias.as_deref() == Some(BRIDGE_ALIAS)
+        });
+        let mut addresses = handle.addresses(None)?;
+        addresses.retain(|address| own.iter().all(|link| link.index != address.index));
+        Ok(addresses.iter().map(|it| it.network.ip()).collect())
+    };
+    read().unwrap_or_default()
+}
