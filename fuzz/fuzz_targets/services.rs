@@ -1,4 +1,4 @@
 //! Rules of kube-proxy.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| heddle::fuzzing::services(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| diagnosis::fuzzing::services(bytes));

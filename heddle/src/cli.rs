@@ -42,7 +42,7 @@ use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 use cli_common::options::{self, PolicyCommand};
 use cli_common::output::{Failure, Format, Result, block_on, print_verbatim};
-use heddle::trace::Packet;
+use diagnosis::trace::Packet;
 use node_api::config::Config;
 use node_host::host_addresses;
 use serde::Serialize;

@@ -1,6 +1,10 @@
 //! `heddle`: the node daemon and the commands to operate it. Under the name `kubectl-heddle`, it is a plugin of kubectl.
 
 mod cli;
+#[cfg(test)]
+mod messages;
+#[cfg(test)]
+mod schemas;
 
 use std::process::ExitCode;
 

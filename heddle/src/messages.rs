@@ -10,12 +10,17 @@ const SECTIONS: [&str; 3] = [
     "## Messages of the daemon and the commands",
     "## Messages of the installer",
 ];
-const CRATES: [&str; 14] = [
+const CRATES: [&str; 19] = [
     "lib/cni",
     "commands/lb-controller",
     "commands/cli-common",
     "logic/gossip",
     "heddle",
+    "commands/diagnosis",
+    "commands/docker-driver",
+    "lib/foreign-rules",
+    "lib/node-host",
+    "lib/base",
     "commands/installer",
     "ipam",
     "lib/k8s-access",

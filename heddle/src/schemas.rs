@@ -4,11 +4,10 @@
 use std::fs;
 use std::path::Path;
 
+use diagnosis::{check, cluster, doctor, gc, pods, trace};
 use node_api::socket::{electors, events, names, networks};
 use node_api::status;
 use schemars::{JsonSchema, schema_for};
-
-use crate::{check, cluster, doctor, gc, pods, trace};
 
 /// Compares a schema with its file. If `HEDDLE_WRITE_SCHEMAS` is set, the file is updated instead.
 fn expect_documented<T: JsonSchema>(command: &str) {

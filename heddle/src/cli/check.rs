@@ -4,8 +4,8 @@ use std::fmt::Write;
 use std::net::SocketAddr;
 
 use cli_common::output::{Failure, Format, Result, exit_code, wrapped};
-use heddle::check::{self, Connection};
-use heddle::client;
+use diagnosis::check::{self, Connection};
+use diagnosis::client;
 use node_api::config::Config;
 
 pub async fn run(config: &Config, targets: &[SocketAddr], format: Format) -> Result {

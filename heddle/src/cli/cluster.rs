@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use cli_common::output::{Format, Result, exit_code, table, wrapped};
-use heddle::cluster::{Connectivity, Node, check as evaluate, nodes};
+use diagnosis::cluster::{Connectivity, Node, check as evaluate, nodes};
 use itertools::Itertools;
 use node_api::config::Config;
 

@@ -4,7 +4,6 @@ use std::process::ExitCode;
 
 use clap::Args;
 use cli_common::output::{Failure, Result, print};
-use heddle::docker;
 
 use super::Settings;
 use super::daemon::start_log;
@@ -22,8 +21,10 @@ impl Docker {
         let config = settings.load_optional()?;
         if !self.remove {
             start_log(config.log_format);
-            docker::run(&config).await.map_err(Failure::unavailable)?;
-        } else if docker::remove(&config).await? {
+            docker_driver::run(&config)
+                .await
+                .map_err(Failure::unavailable)?;
+        } else if docker_driver::remove(&config).await? {
             print("removed Docker's network \"heddle\"")?;
         } else {
             print("Docker does not run, or has no network \"heddle\"")?;

@@ -3,8 +3,8 @@
 use std::fmt::Write;
 
 use cli_common::output::{Format, Result, exit_code, label, print, wrapped};
-use heddle::client;
-use heddle::doctor::{self, Finding};
+use diagnosis::client;
+use diagnosis::doctor::{self, Finding};
 use node_api::Severity;
 use node_api::config::Config;
 

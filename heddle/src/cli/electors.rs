@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use cli_common::output::{Failure, Format, Result, print, print_error, table, wrapped};
-use heddle::client;
+use diagnosis::client;
 use hyper::Method;
 use itertools::Itertools;
 use node_api::config::{Config, MembershipKind};

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use cli_common::output::{Failure, Result, print};
-use heddle::client;
+use diagnosis::client;
 use hyper::{Method, StatusCode};
 use node_api::config::{Config, Encryption};
 use overlay_daemon::commands;

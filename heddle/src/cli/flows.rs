@@ -11,8 +11,8 @@ use cli_common::options::Flows;
 use cli_common::output::{
     Failure, Format, Result, exit_code, is_reader_gone, print_error, wrapped,
 };
+use diagnosis::client;
 use flows::{Coverage, End, Filter, Flow, Listing, Pod};
-use heddle::client;
 use itertools::Itertools;
 use jiff::SignedDuration;
 use node_api::config::Config;

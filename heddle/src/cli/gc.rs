@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use cli_common::output::{Format, Result, wrapped};
-use heddle::gc::{self, Leftover};
+use diagnosis::gc::{self, Leftover};
 use node_api::config::Config;
 
 pub fn run(config: &Config, dry_run: bool, format: Format) -> Result {

@@ -9,7 +9,6 @@ use std::process::ExitCode;
 use clap::Args;
 use cli_common::output::{Result, print};
 use daemon_files::daemon_files;
-use heddle::docker;
 use installer::{Notice, Options};
 use node_api::escape;
 
@@ -62,7 +61,7 @@ impl Install {
             && installer::is_installed(dir)
         {
             let config = settings.load_optional()?;
-            if installer::has_docker() && docker::remove(&config).await? {
+            if installer::has_docker() && docker_driver::remove(&config).await? {
                 print("removed Docker's network \"heddle\"")?;
             }
             let removed = removal::clean_node(&config, false).await?;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use cli_common::output::{Failure, Format, Result, print, table};
-use heddle::client;
+use diagnosis::client;
 use hyper::Method;
 use hyper::body::Bytes;
 use itertools::Itertools;

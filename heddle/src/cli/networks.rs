@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use cli_common::output::{Format, Result, table};
-use heddle::client;
+use diagnosis::client;
 use hyper::Method;
 use itertools::Itertools;
 use node_api::config::Config;

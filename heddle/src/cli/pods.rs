@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use cli_common::output::{Format, Result, table};
-use heddle::pods::{Pod, pods};
+use diagnosis::pods::{Pod, pods};
 use itertools::Itertools;
 use node_api::config::Config;
 

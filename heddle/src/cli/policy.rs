@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::process::ExitCode;
 
 use cli_common::output::{Failure, Format, Result, wrapped};
-use heddle::client;
+use diagnosis::client;
 use itertools::Itertools;
 use node_api::config::Config;
 use node_api::socket::policy::Description;

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use cli_common::output::{Result, print};
-use heddle::report::{Responses, report};
-use heddle::{client, cluster, services};
+use diagnosis::report::{Responses, report};
+use diagnosis::{client, cluster, services};
 use node_api::config::Config;
 
 /// `has_all_nodes` adds the state of the other nodes.
@@ -18,7 +18,7 @@ pub async fn run(config: &Config, directory: &Path, has_all_nodes: bool) -> Resu
 
 /// For `kubectl heddle report`.
 pub async fn stream(config: &Config) -> Result {
-    heddle::report::stream(config, responses(config, true).await)?;
+    diagnosis::report::stream(config, responses(config, true).await)?;
     Ok(ExitCode::SUCCESS)
 }
 

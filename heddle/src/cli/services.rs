@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::process::ExitCode;
 
 use cli_common::output::{Failure, Format, Result, table, wrapped};
-use heddle::services;
+use diagnosis::services;
 use itertools::Itertools;
 use node_api::config::Config;
 use node_api::escape;

@@ -2,6 +2,7 @@
 
 mod draft;
 mod init;
+mod invitation;
 mod join;
 mod leave;
 mod service;
@@ -9,7 +10,7 @@ mod token;
 
 use clap::Subcommand;
 use cli_common::output::{Failure, Result};
-use heddle::client;
+use diagnosis::client;
 use hyper::{Method, StatusCode};
 use node_api::config::Config;
 use serde::de::DeserializeOwned;

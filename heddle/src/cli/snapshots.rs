@@ -4,11 +4,11 @@
 use std::fs;
 use std::path::Path;
 
-use heddle::check::Connection;
-use heddle::cluster::{Node, check as check_cluster};
-use heddle::doctor::Finding;
-use heddle::gc::Leftover;
-use heddle::pods::Pod;
+use diagnosis::check::Connection;
+use diagnosis::cluster::{Node, check as check_cluster};
+use diagnosis::doctor::Finding;
+use diagnosis::gc::Leftover;
+use diagnosis::pods::Pod;
 use node_api::Severity;
 use node_api::channel::summary::Summary;
 use node_api::config::BgpPeer;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use cli_common::output::{Failure, Format, Result, exit_code, is_reader_gone, table, wrapped};
-use heddle::client;
+use diagnosis::client;
 use itertools::Itertools;
 use node_api::config::{Config, Encryption};
 use node_api::status::{Peer, PeerState, Status};

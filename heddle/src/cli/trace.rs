@@ -3,8 +3,8 @@
 use std::fmt::Write;
 
 use cli_common::output::{Format, Result, exit_code, print_error, wrapped};
-use heddle::trace::{self, Counters, Hop, Packet, Trace};
-use heddle::{client, services};
+use diagnosis::trace::{self, Counters, Hop, Packet, Trace};
+use diagnosis::{client, services};
 use node_api::config::Config;
 
 pub async fn run(

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use cli_common::output::{Format, Result};
-use heddle::client;
+use diagnosis::client;
 use node_api::config::Config;
 use node_api::status::Status;
 use serde::Serialize;

@@ -130,7 +130,7 @@ impl Query {
         self.bytes[3] & MARK != 0
     }
 
-    /// Whether the container repeats it from its own address after a failure: see `heddle/src/docker/queries.rs`.
+    /// Whether the container repeats it from its own address after a failure: see `commands/docker-driver/src/queries.rs`.
     pub fn is_to_be_repeated(&self) -> bool {
         self.is_marked() && self.bytes[2] & DNS_REPEAT_MARK.to_be_bytes()[0] != 0
     }

@@ -1,7 +1,7 @@
 //! Redirects port 53 of the gateway addresses to `names_port`. The server thus works beside one that holds port 53 of all addresses,
 //! as dnsmasq and BIND do by default.
 //!
-//! The table also redirects the marked queries that dockerd forwards from this namespace: see `heddle/src/docker/queries.rs`.
+//! The table also redirects the marked queries that dockerd forwards from this namespace: see `commands/docker-driver/src/queries.rs`.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -81,15 +81,11 @@ pub fn lacks_feature(error: &netlink::Error) -> bool {
 }
 
 fn delete_with(handle: &mut Handle, table: Table) -> netlink::Result<bool> {
-    // A transaction would make other programs read the ruleset again.
+    // Held packets are released only for a table that exists.
     if !handle.has_table(table)? {
         return Ok(false);
     }
-    let mut transaction = Transaction::new(table);
-    // Another program may have deleted it in the meantime.
-    transaction.add_table();
-    transaction.delete_table();
-    without_held_packets(|| handle.commit(&transaction)).map(|_| true)
+    without_held_packets(|| handle.delete_table(table))
 }
 
 /// The transaction that replaces a table.

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use cli_common::output::{Failure, Result, exit_code, print, print_error};
+use diagnosis::trace::service::{self, Client, ClientPort};
+use diagnosis::{client, services};
 use flows::{Lookup, Lookups};
-use heddle::trace::service::{self, Client, ClientPort};
-use heddle::{client, services};
 use itertools::Itertools;
 use node_api::config::Config;
 use node_api::escape;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use cli_common::output::{Failure, Result};
 use cli_common::period::Period;
+use diagnosis::client;
 use flows::{Filter, Listing, Objects, Pod, Surroundings};
-use heddle::client;
 use node_api::config::Config;
 use serde::de::DeserializeOwned;
 

@@ -43,7 +43,7 @@ impl Leave {
             result => result?,
         };
         service::stop(settings, &config).await?;
-        if let Err(error) = heddle::docker::remove(&config).await {
+        if let Err(error) = docker_driver::remove(&config).await {
             print_error(&format!("warning: {error}"));
         }
         removal::clean_node(&config, false).await?;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
-use heddle::client;
+use diagnosis::client;
 use hyper::Method;
 use itertools::Itertools;
 use nix::sys::signal::{Signal, kill};
@@ -72,7 +72,7 @@ impl Start {
         let status = self.wait_until_ready(&config, peers).await?;
         if has_unit(settings)
             && installer::has_docker()
-            && let Err(error) = heddle::docker::wait_for_network().await
+            && let Err(error) = docker_driver::wait_for_network().await
         {
             print_error(&format!("warning: {error}"));
         }

@@ -130,6 +130,22 @@ impl Handle {
         Ok(fingerprint::read_table(&mut self.0, table)?.is_some())
     }
 
+    /// Deletes a table, like `nft destroy table`. Returns whether it existed.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn delete_table(&mut self, table: Table) -> Result<bool> {
+        // A transaction would make other programs read the ruleset again.
+        if !self.has_table(table)? {
+            return Ok(false);
+        }
+        let mut transaction = Transaction::new(table);
+        // Another program may have deleted it in the meantime.
+        transaction.add_table();
+        transaction.delete_table();
+        self.commit(&transaction).map(|_| true)
+    }
+
     /// The fingerprint of a table as it is. Equals `nft list table`.
     ///
     /// The result is arbitrary if this table changes meanwhile, and for a moment after a set has grown or shrunk a lot: the kernel skips

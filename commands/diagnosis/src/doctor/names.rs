@@ -16,7 +16,6 @@ use node_host::resolver_files::{DNS_PORT, parse_servers};
 use super::containers::{Client, clients, fetch};
 use super::context::Context;
 use super::problem::Problem;
-use crate::docker;
 
 /// The number of containers that are listed.
 const LISTED: usize = 5;
@@ -44,7 +43,7 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
             .find(|record| own.contains(&record.network.as_deref().unwrap_or(DEFAULT)))?;
         let (full, family) = (with_domain(record), IpFamily::of(record.address));
         // Docker's containers have no search domain.
-        let is_docker = client.server == docker::RESOLVER;
+        let is_docker = client.server == docker_driver::RESOLVER;
         let short = Some(&record.name).filter(|name| is_docker && !name.contains('.'));
         [Some(&full), short].into_iter().flatten().find_map(|name| {
             let result = client.netns.run(|| resolve(client.server, name, family));

@@ -23,7 +23,6 @@ use netlink::nft::{
     Chain, DNS_MARK, DNS_REPEAT_MARK, Expr, Family, Handle, Hook, Op, Table, Transaction,
 };
 use node_host::resolver_files::{ChosenServers, DNS_PORT};
-use overlay_daemon::nft::delete_table;
 
 use super::container::Container;
 use super::endpoint::Endpoint;
@@ -130,7 +129,7 @@ fn repeat_failures(transaction: &mut Transaction, own: Ipv4Addr, server: SocketA
 /// Deletes the table from a container that leaves its last network.
 pub fn restore(endpoint: &Endpoint) -> Result<(), Error> {
     if let Some(netns) = endpoint.sandbox() {
-        netns.run(|| delete_table(TABLE))??;
+        netns.run(|| netlink::nft::Handle::new()?.delete_table(TABLE))??;
     }
     Ok(())
 }
@@ -142,7 +141,7 @@ pub fn publish_servers(run_dir: &Path, endpoints: &[Endpoint]) -> Result<(), Err
         .iter()
         .all(|endpoint| endpoint.details.id.is_none() || endpoint.details.dns.is_some())
     {
-        delete_table(TABLE)?;
+        netlink::nft::Handle::new()?.delete_table(TABLE)?;
     }
     let mut chosen = ChosenServers::default();
     for endpoint in endpoints {

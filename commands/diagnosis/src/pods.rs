@@ -15,7 +15,7 @@ use crate::inventory::{Error, Inventory};
 
 /// A pod that is attached to the network of the daemon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Pod {
     /// `NAMESPACE/NAME` for Kubernetes, `NAME` for podman, `NAMESPACE/JOB.GROUP` for Nomad, if the runtime's results can be read.
     pub name: Option<String>,

@@ -127,7 +127,7 @@ const CHECKS: &[Check] = &[
 
 /// The result of a check: that there is no problem, or one of the problems.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Finding {
     /// The name of the check.
     pub check: &'static str,

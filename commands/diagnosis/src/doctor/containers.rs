@@ -10,10 +10,11 @@ use netlink::Handle;
 use netlink::netns::Netns;
 use node_api::config::Config;
 use node_api::socket::networks::ListedNetwork;
+use node_host::runtime;
 use serde::de::DeserializeOwned;
 
 use super::context::wait_for;
-use crate::{client, docker, runtime};
+use crate::client;
 
 pub struct Client {
     pub name: String,
@@ -54,14 +55,19 @@ pub fn clients(config: &Config) -> Option<Vec<Client>> {
         .ok()
         .filter(|_| config.names)?;
     let runtime = &runtime::local();
-    let of_docker = docker::containers_with_names(runtime, list).into_iter();
+    let of_docker = docker_driver::containers_with_names(runtime, list).into_iter();
     let of_docker = of_docker.map(|(name, netns)| Client {
         name,
         netns,
-        server: docker::RESOLVER,
+        server: docker_driver::RESOLVER,
     });
     let others = runtime.attachments(&list.name).into_iter();
-    let others = others.filter(|conf| !conf.attachment.container_id.starts_with(docker::ID_PREFIX));
+    let others = others.filter(|conf| {
+        !conf
+            .attachment
+            .container_id
+            .starts_with(docker_driver::ID_PREFIX)
+    });
     let others = others
         .unique_by(|conf| conf.netns.clone())
         .filter_map(|conf| {

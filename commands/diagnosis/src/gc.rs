@@ -12,7 +12,7 @@ use crate::inventory::{self, Inventory};
 
 /// Something that a deleted pod left.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Leftover {
     /// `lease` or `link`.
     pub kind: &'static str,

@@ -27,7 +27,7 @@ const DEFAULT_MTU: u32 = 1280;
 
 /// The result of one test.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Connection {
     /// The source: `pod` or `node`; `peer` if a packet filter of this node refuses connections from pods of other nodes.
     pub from: &'static str,

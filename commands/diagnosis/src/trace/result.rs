@@ -18,7 +18,7 @@ pub struct Packet {
 
 /// The path of a packet, up to its destination or to where it is lost.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Trace {
     /// The source address.
     pub src: IpAddr,
@@ -44,7 +44,7 @@ pub struct Trace {
 
 /// A kernel object that processes the packet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Hop {
     /// Where the object is: `pod`, `node`, `underlay`, or the name of a peer.
     pub place: String,
@@ -82,7 +82,7 @@ pub(super) enum LinkNetns {
 
 /// The traffic of an interface since it was created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Counters {
     /// Packets received.
     pub rx_packets: u64,
@@ -113,7 +113,7 @@ impl From<link::Counters> for Counters {
 
 /// Why a packet is lost at a hop.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Problem {
     /// The cause.
     pub reason: String,
@@ -123,7 +123,7 @@ pub struct Problem {
 
 /// A port of a Service in Heddle's table or in kube-proxy's rules.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Service {
     /// `NAMESPACE/NAME:PORT`, as far as it is known.
     pub name: String,
@@ -133,7 +133,7 @@ pub struct Service {
     pub port: u16,
     /// The protocol.
     #[serde(serialize_with = "serialize_keyword")]
-    #[cfg_attr(test, schemars(with = "String", extend("enum" = Protocol::ALL.map(Protocol::keyword))))]
+    #[cfg_attr(feature = "schemas", schemars(with = "String", extend("enum" = Protocol::ALL.map(Protocol::keyword))))]
     pub protocol: Protocol,
     /// What implements the Service.
     #[serde(rename = "form")]
@@ -144,7 +144,7 @@ pub struct Service {
 
 /// The modes of kube-proxy, and its replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub enum ProxyMode {
     /// iptables with the nftables backend.
     #[serde(rename = "iptables")]
@@ -178,7 +178,7 @@ impl ProxyMode {
 
 /// A backend of a Service: a pod or another server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Backend {
     /// The address and port.
     pub address: SocketAddr,
@@ -189,7 +189,7 @@ pub struct Backend {
 
 /// The result of sending marked packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Live {
     /// The number of UDP packets that were sent.
     pub sent: u32,

@@ -5,7 +5,6 @@ use node_api::config::{Config, MembershipKind};
 
 use super::context::{Context, wait_for};
 use super::problem::Problem;
-use crate::docker;
 
 pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     if context.config.membership == MembershipKind::Kubernetes {
@@ -19,7 +18,7 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
 }
 
 fn docker() -> Option<Problem> {
-    let engine = match wait_for(docker::engine()) {
+    let engine = match wait_for(docker_driver::engine()) {
         Ok(Ok(engine)) => engine?,
         Ok(Err(error)) => return Some(Problem::unknown("Docker", error)),
         Err(error) => return Some(Problem::unknown("Docker", error)),

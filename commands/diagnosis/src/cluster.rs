@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A node that this node knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Node {
     /// Its name.
     pub name: String,

@@ -5,11 +5,6 @@ mod tests;
 
 use crate::trace;
 
-/// A call of Docker.
-pub fn docker(bytes: &[u8]) {
-    crate::docker::protocol::fuzz(bytes);
-}
-
 /// kube-proxy's virtual servers in `/proc/net/ip_vs`.
 pub fn services(bytes: &[u8]) {
     trace::parse_ipvs(&String::from_utf8_lossy(bytes));

@@ -1,6 +1,6 @@
-//! Runs the fuzz targets with proptest.
+//! Runs the fuzz target with proptest.
 
-#[path = "../../../fuzz/proptest.rs"]
+#[path = "../../../../fuzz/proptest.rs"]
 mod runner;
 
 use proptest::prelude::*;
@@ -9,6 +9,5 @@ use self::runner::{Change, changed, corpus, targets};
 use super::*;
 
 targets! {
-    docker docker, 256;
     services services, 256;
 }

@@ -1,4 +1,4 @@
-//! The operator's commands, which run on one node: they read the status API of the daemon and the state of the kernel.
+//! The diagnosis behind the operator's commands. It runs on one node, and reads the status API of the daemon and the state of the kernel.
 //!
 //! # Layout
 //! - [`client`]: requests to the daemon's status API
@@ -8,28 +8,21 @@
 //! - [`pods`]: the pods of this node with their addresses
 //! - [`services`]: the Services that this node implements
 //! - [`cluster`]: the state of all nodes, and the connections between them
-//! - [`docker`]: the network and IPAM driver for Docker
 //! - [`gc`]: removal of what deleted pods left
 //! - [`report`]: an archive for bug reports
-//! - `inventory`, `namespaces`, `packet_filter`, `runtime`: leases, network namespaces, foreign packet filters and the CNI runtime of
-//!   this node
+//! - `inventory`, `namespaces`, `packet_filter`: leases, network namespaces and foreign packet filters of this node
 
 pub mod check;
 pub mod client;
 pub mod cluster;
-pub mod docker;
 pub mod doctor;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod gc;
 mod inventory;
-#[cfg(test)]
-mod messages;
 mod namespaces;
 mod packet_filter;
 pub mod pods;
 pub mod report;
-#[cfg(test)]
-mod schemas;
 pub mod services;
 pub mod trace;

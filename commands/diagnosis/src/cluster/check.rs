@@ -16,7 +16,7 @@ use super::Node;
 
 /// The result for all nodes.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Connectivity {
     /// The number of nodes.
     pub nodes: usize,
@@ -28,7 +28,7 @@ pub struct Connectivity {
 
 /// Paths that lose packets with the same cause, or a node whose paths are unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Problem {
     /// The nodes that send the packets; empty if the paths are unknown.
     pub from: Vec<String>,

@@ -17,9 +17,11 @@ mod container;
 mod driver;
 mod endpoint;
 mod error;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod network;
 mod ports;
-pub(crate) mod protocol;
+mod protocol;
 mod queries;
 mod server;
 mod upkeep;
@@ -38,9 +40,9 @@ use tokio::time::{sleep, timeout};
 use self::catalog::Catalog;
 use self::driver::Driver;
 use self::endpoint::Endpoint;
-pub(crate) use self::endpoint::ID_PREFIX;
+pub use self::endpoint::ID_PREFIX;
 pub use self::error::Error;
-pub(crate) use self::queries::RESOLVER;
+pub use self::queries::RESOLVER;
 use self::server::Server;
 use self::upkeep::Upkeep;
 
@@ -103,14 +105,17 @@ pub async fn wait_for_network() -> Result<(), Error> {
 
 /// What `heddle doctor` reports about a running dockerd.
 #[derive(Debug)]
-pub(crate) struct Engine {
+pub struct Engine {
+    /// The version of dockerd.
     pub version: String,
+    /// Whether the default network of the driver exists.
     pub has_network: bool,
+    /// Whether the driver listens on its socket.
     pub has_driver: bool,
 }
 
 /// `None` if dockerd does not run.
-pub(crate) async fn engine() -> Result<Option<Engine>, Error> {
+pub async fn engine() -> Result<Option<Engine>, Error> {
     if !api::is_running() {
         return Ok(None);
     }
@@ -126,7 +131,7 @@ pub(crate) async fn engine() -> Result<Option<Engine>, Error> {
 }
 
 /// The names and the namespaces of the running containers that are to resolve the names of the cluster.
-pub(crate) fn containers_with_names(runtime: &Runtime, list: &Conflist) -> Vec<(String, Netns)> {
+pub fn containers_with_names(runtime: &Runtime, list: &Conflist) -> Vec<(String, Netns)> {
     let endpoints = Endpoint::all(runtime, list).into_iter();
     let endpoints =
         endpoints.filter(|endpoint| endpoint.ips().any(|ip| endpoint.name_server(ip).is_some()));
