@@ -360,7 +360,9 @@ impl Command {
                     .transpose()?;
                 check
                     .run(
-                        config.as_ref().map(Config::service_settings),
+                        config
+                            .as_ref()
+                            .map(overlay_daemon::inspect::service_settings),
                         config.and_then(|config| config.kubeconfig),
                     )
                     .await

@@ -13,7 +13,9 @@ pub use crate::overlay::overlap::foreign_routes;
 use crate::overlay::underlay::Underlay;
 pub use crate::overlay::wireguard::fail_closed::unencrypted_drops;
 pub use crate::overlay::wireguard::keys::key_age_days;
-pub use crate::services::{Choice, InstalledTable, Origin, Treatment, stored_service_names};
+pub use crate::services::{
+    Choice, InstalledTable, Origin, Treatment, service_settings, stored_service_names,
+};
 
 /// The interface that connects this node to the underlay.
 #[derive(Clone, Debug)]

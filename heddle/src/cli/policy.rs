@@ -13,7 +13,7 @@ use cli_common::output::{Failure, Format, Result, wrapped};
 use diagnosis::client;
 use itertools::Itertools;
 use node_api::config::Config;
-use node_api::socket::policy::Description;
+use policy::description::Description;
 use policy::{ChainName, RuleSet, Verdict};
 
 pub use self::connection::trace;

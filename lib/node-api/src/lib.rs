@@ -1,10 +1,10 @@
-//! What the daemon and the commands share. It knows no feature's code, and does no asynchronous I/O.
+//! What the daemon and the commands share. It knows no feature's code, does not access the kernel, and does no asynchronous I/O.
 //!
 //! - [`config`]: the configuration, its validation, and what follows from it
 //! - [`status`], [`socket`]: the documents and requests of the daemon's HTTP API
 //! - [`channel`]: the datagrams between nodes
 //! - [`ports`], [`state_files`]: the lists from which the manual is generated
-//! - [`host`]: readers of this host's files and settings
+//! - [`host`]: the files of this host on which the configuration depends
 //! - the other modules: nodes, and the names of kernel objects
 
 #[macro_use]
@@ -25,7 +25,7 @@ pub mod status;
 pub mod tunnel_keys;
 pub mod view;
 
-pub use gossip::{Node, TunnelKeys};
+pub use feature_types::members::{Node, TunnelKeys};
 
 pub use base::{Fatal, Problem, Severity, error_chain, escape};
 pub use guard::Guard;

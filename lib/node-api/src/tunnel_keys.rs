@@ -1,7 +1,7 @@
 //! Public WireGuard keys as text: base64, as `wg` writes them.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use gossip::TunnelKeys;
+use feature_types::members::TunnelKeys;
 
 /// The last part of the text while peers should use the second device.
 const SECOND: &str = "second";

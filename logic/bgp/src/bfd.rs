@@ -25,11 +25,10 @@
 
 mod packet;
 
-use std::fmt;
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
+pub use feature_types::bgp::BfdState;
 
 use self::packet::Packet;
 
@@ -48,43 +47,6 @@ const MIN_IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const DETECTION_TIME_EXPIRED: u8 = 1;
 const PEER_SIGNALED_DOWN: u8 = 3;
 const ADMINISTRATIVELY_DOWN: u8 = 7;
-
-/// The state of a session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum BfdState {
-    /// The operator of the peer has ended the session. This does not mean that the path is lost (RFC 5882, section 3.2).
-    AdminDown = 0,
-    /// The peer does not answer.
-    Down = 1,
-    /// The peer sends packets, but has not received any yet.
-    Init = 2,
-    /// Packets arrive in both directions.
-    Up = 3,
-}
-
-impl BfdState {
-    /// `number` has two bits.
-    fn from_number(number: u8) -> Self {
-        match number {
-            0 => Self::AdminDown,
-            1 => Self::Down,
-            2 => Self::Init,
-            _ => Self::Up,
-        }
-    }
-}
-
-impl fmt::Display for BfdState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::AdminDown => "admindown",
-            Self::Down => "down",
-            Self::Init => "init",
-            Self::Up => "up",
-        })
-    }
-}
 
 /// A session with one peer.
 #[derive(Debug)]

@@ -16,7 +16,6 @@
 //! - [`wire`]: reading and writing of integers and prefixes
 
 pub mod bfd;
-pub mod community;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod message;
@@ -27,6 +26,6 @@ pub mod update;
 pub mod wire;
 
 pub use bfd::{BfdSession, BfdState};
-pub use community::Community;
+pub use feature_types::bgp::Community;
 pub use notification::Notification;
 pub use session::{Failure, Routes, Session, Settings, State};

@@ -27,16 +27,16 @@
 //! While the peer keeps the routes of a lost connection, a passive speaker connects too: FRR does not connect during that time.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use std::{fmt, io};
 
 use base::IpFamily;
+pub use feature_types::bgp::State;
 use ipnetwork::IpNetwork;
-use serde::{Deserialize, Serialize};
 
-use crate::community::Community;
+use crate::Community;
 use crate::message::{self, Kind};
 use crate::notification::Notification;
 use crate::open::{OwnOpen, PeerOpen};
@@ -88,44 +88,6 @@ pub struct Settings {
 impl Settings {
     fn restart_period(&self) -> Duration {
         Duration::from_secs(self.restart_time.into())
-    }
-}
-
-/// The state of a session. The connection of the driver has to match it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum State {
-    /// No connection: waits after a failure.
-    Idle,
-    /// No connection: the driver has to open one.
-    Connect,
-    /// No connection: the driver has to accept one.
-    Active,
-    /// Waits for the peer's OPEN message.
-    OpenSent,
-    /// Waits for the peer's confirmation.
-    OpenConfirm,
-    /// The peer has the routes.
-    Established,
-}
-
-impl State {
-    /// Whether there has to be a connection.
-    pub fn is_connected(self) -> bool {
-        matches!(self, Self::OpenSent | Self::OpenConfirm | Self::Established)
-    }
-}
-
-impl fmt::Display for State {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Idle => "idle",
-            Self::Connect => "connect",
-            Self::Active => "active",
-            Self::OpenSent => "opensent",
-            Self::OpenConfirm => "openconfirm",
-            Self::Established => "established",
-        })
     }
 }
 

@@ -3,9 +3,10 @@
 use std::net::IpAddr;
 
 use base::IpFamily;
+pub use feature_types::bgp::MAX_COMMUNITIES;
 use ipnetwork::IpNetwork;
 
-use crate::community::Community;
+use crate::Community;
 use crate::message::{self, Kind};
 use crate::notification::Notification;
 use crate::open::AS_TRANS;
@@ -15,8 +16,6 @@ use crate::wire::{Reader, SAFI_UNICAST, put_prefix};
 
 /// The maximum number of routes in a message, which then fits into 4096 bytes with [`MAX_COMMUNITIES`].
 const MAX_ROUTES: usize = 100;
-/// The maximum number of communities of a route.
-pub const MAX_COMMUNITIES: usize = 64;
 
 const OPTIONAL: u8 = 0x80;
 const TRANSITIVE: u8 = 0x40;

@@ -13,15 +13,13 @@ pub mod proposer;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use feature_types::members::{NUMBER_PART_BITS, count_changes};
 use serde::{Deserialize, Serialize};
 
 use crate::claim::Grant;
 use crate::limits::MAX_ELECTORS;
 use crate::transit::Lane;
 pub use holders::Holders;
-
-/// The number of a list has three parts of this width: forced changes, a random value for the last of them, and the changes since.
-const NUMBER_PART_BITS: u32 = 20;
 
 /// A numbered list of electors.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,14 +110,6 @@ impl ElectorList {
         let own: BTreeSet<_> = self.addresses.iter().collect();
         own.symmetric_difference(&other.iter().collect()).count()
     }
-}
-
-/// The forced changes before the list with this number, and the other changes since the last of them.
-pub fn count_changes(number: u64) -> (u64, u64) {
-    (
-        number >> (2 * NUMBER_PART_BITS),
-        number % (1 << NUMBER_PART_BITS),
-    )
 }
 
 /// Whether these addresses can be a list: not too many, and none twice.

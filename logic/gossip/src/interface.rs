@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+pub use feature_types::members::RotationProgress;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
@@ -158,20 +159,6 @@ pub enum AbsentNodes {
     Wait,
     /// It excludes them from the cluster.
     Exclude,
-}
-
-/// The state of the last rotation of the key that this process has driven.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RotationProgress {
-    /// There was none.
-    #[default]
-    Idle,
-    /// It is running.
-    Running,
-    /// It has stopped, because these nodes did not confirm a step.
-    Stalled(Vec<String>),
-    /// All nodes have only the new key.
-    Done,
 }
 
 /// Why the electors or the key cannot be changed now.

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+pub use feature_types::members::MAX_ELECTORS;
+
 /// Version of the protocol: the encryption and the messages. The first byte of every datagram.
 pub const VERSION: u8 = 4;
 
@@ -11,9 +13,6 @@ pub const UNSIGNED_VERSION: u8 = 1;
 /// A session number is the start of a process in µs since the epoch. One that is further ahead of the receiver's clock than this is
 /// rejected, because it would invalidate all later sessions of the same node.
 pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(24 * 3600);
-
-/// The most electors in a list: five, and one more during a change by hand.
-pub const MAX_ELECTORS: usize = 6;
 
 /// Bytes of the random nonce of XChaCha20-Poly1305.
 pub const NONCE_BYTES: usize = 24;

@@ -6,14 +6,12 @@
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
+use feature_types::members::TRANSIT_BITS;
+pub use feature_types::members::TRANSIT_PREFIX as PREFIX;
 use ipnetwork::{IpNetwork, Ipv6Network};
 use serde::{Deserialize, Serialize};
 
 use crate::signature::PublicKey;
-
-const PREFIX_BITS: u128 = 0xfd68_6564 << 96;
-/// The range of all transit addresses.
-pub const PREFIX: IpNetwork = network(PREFIX_BITS, 32);
 
 /// The first 64 bits of a node's public key.
 #[derive(
@@ -56,7 +54,7 @@ impl Lane {
     }
 
     fn bits(self) -> u128 {
-        PREFIX_BITS | u128::from(self.0) << 64
+        TRANSIT_BITS | u128::from(self.0) << 64
     }
 }
 

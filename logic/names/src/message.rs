@@ -1,13 +1,10 @@
 //! The datagrams between two nodes: [`MAGIC`], then a [`Message`] in the encoding of `postcard`.
 
+pub use feature_types::names::{MAGIC, MAX_DATAGRAM};
 use serde::{Deserialize, Serialize};
 
 use crate::table::Hash;
 
-/// The first bytes of each datagram.
-pub const MAGIC: &[u8; 4] = b"hdln";
-/// The maximum length of a datagram in bytes. It fits into the minimum MTU of IPv6.
-pub const MAX_DATAGRAM: usize = 1232;
 /// The maximum number of bytes of records in a datagram.
 pub(crate) const MAX_PAYLOAD: usize = 1120;
 

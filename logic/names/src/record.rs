@@ -8,9 +8,7 @@
 
 use std::net::IpAddr;
 
-/// The maximum length of a name in bytes (RFC 1035, section 2.3.4).
-const MAX_NAME: usize = 253;
-const MAX_LABEL: usize = 63;
+pub use feature_types::names::is_valid_name;
 
 /// A name with one address. Records are ordered by name first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,14 +30,6 @@ pub enum Origin {
     Alias = 1,
     /// The operator.
     Manual = 2,
-}
-
-/// Whether a name consists of labels of lower-case letters, digits, hyphens and underscores, and fits into a DNS message.
-pub fn is_valid_name(name: &str) -> bool {
-    let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
-    let is_label =
-        |label: &str| (1..=MAX_LABEL).contains(&label.len()) && label.bytes().all(is_allowed);
-    name.len() <= MAX_NAME && name.split('.').all(is_label)
 }
 
 impl<'a> Record<'a> {

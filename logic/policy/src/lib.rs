@@ -41,6 +41,7 @@ mod cluster_spec;
 mod compiler;
 mod decide;
 mod definition;
+pub mod description;
 mod direction;
 mod domains;
 mod elements;

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use base::IpFamily;
+use feature_types::kinds::{Kind, Resource};
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
@@ -399,4 +400,16 @@ fn policy(text: Option<&str>) -> TrafficPolicy {
     } else {
         TrafficPolicy::Cluster
     }
+}
+
+impl Resource for ApiService {
+    const KIND: Kind = Kind::new("/api/v1/services").paged_by(1000);
+}
+
+impl Resource for ApiSlice {
+    const KIND: Kind = Kind::new("/apis/discovery.k8s.io/v1/endpointslices").paged_by(500);
+}
+
+impl Resource for ApiServiceCidr {
+    const KIND: Kind = Kind::new("/apis/networking.k8s.io/v1/servicecidrs").optional();
 }

@@ -5,26 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use feature_types::services::Limits;
+
 use crate::model::{Key, namespace_of, replace};
-
-/// In the unit of a Service's size: an estimate of its elements.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
-    /// For the Services of one namespace.
-    pub namespace: usize,
-    /// For all Services.
-    pub total: usize,
-}
-
-impl Default for Limits {
-    /// Kubernetes supports 150,000 pods. They fit into one namespace with three ports, and into a cluster with 30.
-    fn default() -> Self {
-        Self {
-            namespace: 500_000,
-            total: 5_000_000,
-        }
-    }
-}
 
 #[derive(Debug, Default)]
 pub(crate) struct Budget {

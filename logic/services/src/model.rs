@@ -5,21 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 pub use base::Protocol;
+pub use feature_types::services::TrafficPolicy;
 use ipnetwork::IpNetwork;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 /// `NAMESPACE/NAME`.
 pub type Key = Arc<str>;
-
-/// `internalTrafficPolicy` or `externalTrafficPolicy`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TrafficPolicy {
-    /// Endpoints on all nodes.
-    #[default]
-    Cluster,
-    /// Only endpoints on this node.
-    Local,
-}
 
 /// A port of a Service or of a slice. Name and protocol link the two.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]

@@ -1,35 +1,12 @@
 //! What happens to new connections to one address, protocol and port.
 
-use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
+pub use feature_types::services::Frontend;
 use ipnetwork::IpNetwork;
-use serde::{Deserialize, Serialize};
 
-use crate::model::{Protocol, TrafficPolicy};
-
-/// Where clients reach a port of a Service.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Frontend {
-    /// The destination address.
-    pub address: IpAddr,
-    /// The transport protocol.
-    pub protocol: Protocol,
-    /// The destination port.
-    pub port: u16,
-}
-
-impl fmt::Display for Frontend {
-    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        write!(
-            f,
-            "{}/{}",
-            SocketAddr::new(self.address, self.port),
-            self.protocol
-        )
-    }
-}
+use crate::model::TrafficPolicy;
 
 /// The origin of a frontend's address. In a conflict an earlier kind wins, because users can choose only the last one freely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,7 +1,8 @@
 //! The keys of the configuration that decide how Services are served.
 
+pub use feature_types::services::Conntrack;
 use ipnetwork::IpNetwork;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use crate::budget::Limits;
 use crate::compiler::Compiler;
@@ -44,40 +45,5 @@ impl Settings {
             ..Environment::default()
         };
         compiler
-    }
-}
-
-/// The table `[conntrack]`, with the settings of kube-proxy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Conntrack {
-    /// `nf_conntrack_max` is raised to this number for each core, but not above 1,048,576; 0 leaves it alone.
-    pub max_per_core: u32,
-    /// The least value of `nf_conntrack_max`, which may exceed that bound.
-    pub min: u32,
-    /// Timeout of idle TCP connections; 0 leaves it alone.
-    pub tcp_established_seconds: u32,
-    /// Timeout of half-closed TCP connections; 0 leaves it alone.
-    pub tcp_close_wait_seconds: u32,
-    /// Timeout of UDP flows; 0 leaves it alone.
-    pub udp_seconds: u32,
-    /// Timeout of lasting UDP flows with replies; 0 leaves it alone.
-    pub udp_stream_seconds: u32,
-    /// Whether `nf_conntrack_tcp_be_liberal` is set. Otherwise a reply outside the TCP window is not translated, and can reset its connection.
-    pub tcp_be_liberal: bool,
-}
-
-impl Default for Conntrack {
-    fn default() -> Self {
-        Self {
-            max_per_core: 32_768,
-            min: 131_072,
-            tcp_established_seconds: 86_400,
-            // The kernel's minute would end the translation of half-closed connections.
-            tcp_close_wait_seconds: 3600,
-            udp_seconds: 0,
-            udp_stream_seconds: 0,
-            tcp_be_liberal: true,
-        }
     }
 }

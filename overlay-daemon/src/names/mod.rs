@@ -9,6 +9,7 @@
 
 pub mod directory;
 mod leases;
+mod listing;
 mod manual;
 pub mod members;
 pub mod outputs;

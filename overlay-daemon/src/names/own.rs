@@ -20,6 +20,7 @@ use tracing::warn;
 
 use super::directory::Directory;
 use super::leases::{LeaseWatch, Leases};
+use super::listing::listed_name;
 use super::manual::Manual;
 use super::outputs::{LocalMembers, Refresh};
 use super::scope::{self, ScopedName};
@@ -274,7 +275,7 @@ impl OwnNames {
         let removed = self.manual.removed(&self.leases.names);
         let report = OwnReport {
             removed: removed
-                .map(|record| ListedName::new(record, &self.node, NameState::Removed))
+                .map(|record| listed_name(record, &self.node, NameState::Removed))
                 .collect(),
             refused: foreign.len() + excess,
             warnings: self.warnings(foreign.first(), excess),

@@ -9,6 +9,7 @@ use node_api::socket::names::{ListedName, NameState, PATH, Selection};
 use tokio::sync::oneshot;
 
 use super::directory::Directory;
+use super::listing::listed_name;
 use super::own::{Action, NameCommand, OwnReport};
 use super::scope::ScopedName;
 use crate::core::State;
@@ -39,7 +40,7 @@ async fn list(
             Some(ListedName {
                 name: scoped.to_string(),
                 network: (scoped.network != DEFAULT).then(|| scoped.network.to_owned()),
-                ..ListedName::new(record, node, state)
+                ..listed_name(record, node, state)
             })
         }));
     }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use node_api::Problem;
-use node_api::socket::policy::Description;
 use node_api::status::PolicyState;
+use policy::description::Description;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 

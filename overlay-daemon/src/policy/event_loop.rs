@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use async_util::ticks;
 use node_api::config::Config;
-use node_api::socket::policy::{Description, PodScope, Versions};
 use node_api::status::PolicyState;
+use policy::description::{Description, PodScope, Versions};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, Interval};
 use tracing::warn;

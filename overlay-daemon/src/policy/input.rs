@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 use netlink::conntrack::Connection;
-use node_api::socket::policy::{Description, PodScope};
+use policy::description::{Description, PodScope};
 use tokio::sync::oneshot;
 
 use super::explanation::ExplanationRequest;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use base::IpFamily;
 use ipnetwork::IpNetwork;
 use node_api::config::Config;
-use node_api::socket::policy::PodScope;
+use policy::description::PodScope;
 use policy::{Changes, Compiler, Pod, RuleSet, UnlistedPods, unknown_labels};
 use tokio::time::Instant;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use node_api::socket::policy::{PodScope, Versions};
+use policy::description::{PodScope, Versions};
 
 use super::input::FailureKind;
 use super::store::Source;

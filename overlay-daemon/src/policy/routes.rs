@@ -8,7 +8,7 @@ use axum::routing::{get, post};
 use axum::{Json, Router, extract};
 use flows::{Lookups, Objects, Pod};
 use k8s_client::Resource;
-use node_api::socket::policy::Description;
+use policy::description::Description;
 
 use super::book::SharedBook;
 use super::enforcer::Enforcer;

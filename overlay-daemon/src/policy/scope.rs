@@ -4,7 +4,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use async_util::ticks;
-use node_api::socket::policy::PodScope;
+use policy::description::PodScope;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

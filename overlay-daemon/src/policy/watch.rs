@@ -4,8 +4,8 @@ use std::convert::Infallible;
 
 use k8s_client::{Client, ErrorKind, Event, Scope, Subscription};
 use node_api::config::Config;
-use node_api::socket::policy::PodScope;
 use node_api::state_files;
+use policy::description::PodScope;
 
 use super::enforcer::Enforcer;
 use super::input::{FailureKind, Input, WatchEvent};

@@ -20,6 +20,7 @@ use super::conflicts::Conflicts;
 use super::conntrack_limits;
 use super::inputs::Inputs;
 use super::outputs::{HealthAnswers, Progress, SharedCompiler};
+use super::settings::service_settings;
 use super::stale::StaleState;
 use super::statistics::Statistics;
 use super::writer::{Writer, Written};
@@ -64,7 +65,7 @@ pub(super) fn start(
     let table = state
         .shared::<Monitor>()
         .manage(SERVICES_TABLE, move || notify.notify_one())?;
-    let mut compiler = config.service_settings().compiler();
+    let mut compiler = service_settings(&config).compiler();
     compiler.prefer_owners(conflicts.owners.clone());
     *state.shared::<SharedCompiler>().lock() = compiler;
     let event_loop = EventLoop {

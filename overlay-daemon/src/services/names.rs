@@ -11,6 +11,7 @@ use services::api::{ApiService, ApiServiceCidr};
 use services::{Compiler, Frontend, FrontendKind, Service};
 
 use super::environment;
+use super::settings::service_settings;
 use crate::core::cache;
 use crate::kube::former_copy::FormerCopy;
 use crate::membership::kubernetes::facts::stored_node_facts;
@@ -20,7 +21,7 @@ pub fn stored_service_names(config: &Config, address: IpAddr) -> ServiceNames {
     let stored = journals(config)
         .or_else(|| FormerCopy::load(config))
         .unwrap_or_default();
-    let mut compiler = config.service_settings().compiler();
+    let mut compiler = service_settings(config).compiler();
     *compiler.next_environment_mut() = stored.environment;
     compiler.prefer_owners(
         cache::load(&state_files::PROXY_OWNERS.path(&config.state_dir)).unwrap_or_default(),
@@ -37,8 +38,7 @@ fn journals(config: &Config) -> Option<FormerCopy> {
     let ranges =
         stored_objects::<ApiServiceCidr>(&state_files::SERVICE_CIDRS.path(&config.state_dir))?;
     let services = stored_objects::<ApiService>(&state_files::SERVICES.path(&config.state_dir))?;
-    let mut environment = config
-        .service_settings()
+    let mut environment = service_settings(config)
         .compiler()
         .next_environment_mut()
         .clone();

@@ -20,7 +20,7 @@ struct Member<'a> {
 /// A section for each table of the configuration.
 pub fn sections() -> Result<String> {
     let source =
-        tree::read_all("lib/node-api/src", "rs") + &tree::read("logic/services/src/settings.rs");
+        tree::read_all("lib/node-api/src", "rs") + &tree::read("lib/feature-types/src/services.rs");
     let peer = json!({"address": "192.0.2.1", "asn": 1});
     let pool = json!({"name": "", "addresses": []});
     Ok([

@@ -11,9 +11,9 @@ use itertools::Itertools;
 use node_api::config::Config;
 use node_api::escape;
 use node_api::names::DNS_CACHE_INTERFACE;
-use node_api::socket::policy::Description;
 use node_api::socket::services::ServiceNames;
 use overlay_daemon::inspect::Origin;
+use policy::description::Description;
 use policy::{Decision, Direction, Protocol, Rule, domain_name};
 
 use super::request;

@@ -78,7 +78,7 @@ impl Kind {
             Self::SummaryReply => b"hdl&",
             Self::PodAddresses => b"hdl+",
             Self::Groups => b"hdl*",
-            Self::Names => ::names::MAGIC,
+            Self::Names => feature_types::names::MAGIC,
             Self::LaneProbe => b"hdl(",
             Self::LaneReply => b"hdl)",
         }
@@ -96,7 +96,7 @@ impl Kind {
     }
 }
 
-const _: () = assert!(::names::MAX_DATAGRAM == MAX_MESSAGE);
+const _: () = assert!(feature_types::names::MAX_DATAGRAM == MAX_MESSAGE);
 
 #[cfg(test)]
 mod tests {

@@ -5,8 +5,8 @@ mod address;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-use bgp::Community;
-use bgp::update::MAX_COMMUNITIES;
+use feature_types::bgp::Community;
+use feature_types::bgp::MAX_COMMUNITIES;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 

@@ -26,11 +26,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-pub use ::services::Conntrack;
 pub use chained_plugins::{ChainedPlugin, MANAGED_PLUGINS};
 use cni::files;
 pub use exclusions::{EXCLUSIONS, Exclusion, Setting};
 pub use fast_path::FastPath;
+pub use feature_types::services::Conntrack;
 use figment::Figment;
 use figment::providers::{Env, Serialized};
 use ipnetwork::IpNetwork;
@@ -274,7 +274,7 @@ pub enum IngressPolicy {
 
 impl Default for Config {
     fn default() -> Self {
-        let limits = ::services::Limits::default();
+        let limits = feature_types::services::Limits::default();
         Self {
             node_name: host_name(),
             underlay: None,

@@ -13,7 +13,7 @@ impl Config {
             return Ok(());
         }
         let domain = &self.names_domain;
-        if domain.len() > MAX_DOMAIN_LENGTH || !::names::is_valid_name(domain) {
+        if domain.len() > MAX_DOMAIN_LENGTH || !feature_types::names::is_valid_name(domain) {
             let cause = format!("{domain:?} is not a valid domain");
             let remedy = r#"use up to 124 lower-case letters, digits, "-" and inner dots, as in "heddle.internal""#;
             return Err(invalid("names_domain", cause, remedy));

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use gossip::transit;
+use feature_types::members::TRANSIT_PREFIX;
 use serde::{Deserialize, Serialize};
 
 use super::host::{self, Host};
@@ -39,7 +39,7 @@ impl FromStr for PublicAddress {
 
     fn from_str(text: &str) -> Result<Self, InvalidPublicAddress> {
         match host::parse(text) {
-            Ok((Host::Address(ip), None)) if is_host(ip) && !transit::PREFIX.contains(ip) => {
+            Ok((Host::Address(ip), None)) if is_host(ip) && !TRANSIT_PREFIX.contains(ip) => {
                 Ok(Self::Address(ip))
             }
             Ok((Host::Name(name), None)) => Ok(match name.as_str() {
@@ -99,7 +99,7 @@ impl Config {
             && !self
                 .cluster_cidrs
                 .iter()
-                .any(|range| overlap(*range, transit::PREFIX));
+                .any(|range| overlap(*range, TRANSIT_PREFIX));
         has_relays.then_some(ports)
     }
 
@@ -128,7 +128,7 @@ impl Config {
             Some(PublicAddress::Hidden) if self.relayed_ports().is_none() => {
                 let cause = format!(
                     r#""none" requires relays, which use the three ports after "wireguard_port" and {}"#,
-                    transit::PREFIX
+                    TRANSIT_PREFIX
                 );
                 Err(invalid(KEY, cause, "give the other keys other values"))
             }

@@ -30,21 +30,6 @@ impl Config {
             || !self.pool_networks(Announce::Layer2).is_empty()
     }
 
-    /// The keys for Services.
-    pub fn service_settings(&self) -> services::Settings {
-        services::Settings {
-            api_servers: self.api_servers.clone(),
-            cluster_cidrs: self.cluster_cidrs.clone(),
-            conntrack: self.conntrack.unwrap_or_default(),
-            external_ip_ranges: self.external_ip_ranges.clone(),
-            max_service_elements: Some(self.max_service_elements),
-            max_service_elements_per_namespace: Some(self.max_service_elements_per_namespace),
-            node_port_addresses: self.node_port_addresses.clone(),
-            node_name: self.node_name.clone(),
-            announced: self.announced_ranges(),
-        }
-    }
-
     pub(super) fn validate_services(&self) -> Result<(), Problem> {
         for (key, budget) in [
             (

@@ -179,7 +179,7 @@ impl Config {
     }
 
     fn validate_gossip(&self) -> Result<(), Problem> {
-        if !(1..=gossip::limits::MAX_ELECTORS).contains(&self.electors.len()) {
+        if !(1..=feature_types::members::MAX_ELECTORS).contains(&self.electors.len()) {
             let cause = format!("there are {} electors", self.electors.len());
             let remedy = "name 1, 3 or 5 nodes, the same on all nodes";
             return Err(invalid("electors", cause, remedy));

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-pub use gossip::RotationProgress;
-pub use gossip::election::count_changes;
+pub use feature_types::members::RotationProgress;
+pub use feature_types::members::count_changes;
 use serde::{Deserialize, Serialize};
 
 /// The list of electors in force.

@@ -4,6 +4,5 @@ pub mod electors;
 pub mod events;
 pub mod names;
 pub mod networks;
-pub mod policy;
 pub mod services;
 pub mod tokens;

@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 
-use names::{Origin, Record};
 use serde::{Deserialize, Serialize};
 
 /// `GET` lists the names, `PUT` adds a [`Selection`] and `DELETE` removes one.
@@ -51,25 +50,6 @@ pub enum NameState {
     Down,
     /// `heddle names remove` has withdrawn it from a running container. Only its own node lists it.
     Removed,
-}
-
-impl ListedName {
-    /// A record that `node` publishes.
-    pub fn new(record: Record, node: &str, state: NameState) -> Self {
-        let origin = match record.origin {
-            Origin::Container => NameOrigin::Container,
-            Origin::Alias => NameOrigin::Alias,
-            Origin::Manual => NameOrigin::Manual,
-        };
-        Self {
-            name: record.name.to_owned(),
-            network: None,
-            address: record.address,
-            node: node.to_owned(),
-            origin,
-            state,
-        }
-    }
 }
 
 /// The records that a command is for.

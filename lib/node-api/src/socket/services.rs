@@ -1,7 +1,7 @@
 //! The requests about Services. The listing itself is a part of the [status](crate::status).
 
+pub use feature_types::services::Frontend;
 use serde::{Deserialize, Serialize};
-pub use services::Frontend;
 
 /// The parameters of `GET /services`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use bgp::{BfdState, State};
+use feature_types::bgp::{BfdState, State};
 use ipnetwork::IpNetwork;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

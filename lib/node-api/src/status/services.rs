@@ -3,9 +3,10 @@
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
+use base::Protocol;
+use feature_types::services::TrafficPolicy;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
-use services::{Protocol, TrafficPolicy};
 
 /// The Services that this node implements.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

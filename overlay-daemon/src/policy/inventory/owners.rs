@@ -13,8 +13,8 @@ use domain_rules::Book;
 use flows::{Lookup, Outcome, Sighting, Workload};
 use itertools::Itertools;
 use jiff::{SignedDuration, Timestamp};
-use node_api::socket::policy::PodScope;
 use policy::Pod;
+use policy::description::PodScope;
 
 use super::Inventory;
 use crate::policy::explanation::{self, Explanation, Owner};

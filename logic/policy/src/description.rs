@@ -1,10 +1,11 @@
-//! The response to `GET /policy`.
+//! What a daemon reports about its rules: the response to `GET /policy`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use policy::RuleSet;
 use serde::{Deserialize, Serialize};
+
+use crate::RuleSet;
 
 /// What is in force on this node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

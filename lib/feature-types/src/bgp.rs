@@ -1,0 +1,141 @@
+//! Communities, with which the operator marks announced routes, and the states of sessions.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+/// A community (RFC 1997), written `64512:100`, or a large community (RFC 8092), written `64512:1:100`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum Community {
+    /// Two numbers of 16 bits.
+    Standard([u16; 2]),
+    /// Three numbers of 32 bits.
+    Large([u32; 3]),
+}
+
+/// The text is not a community.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{0:?} is not a community: write two numbers up to 65535, or three up to 4294967295, for example \"64512:100\""
+)]
+pub struct InvalidCommunity(String);
+
+impl FromStr for Community {
+    type Err = InvalidCommunity;
+
+    fn from_str(text: &str) -> Result<Self, InvalidCommunity> {
+        let parse = || match text.split(':').collect::<Vec<_>>()[..] {
+            [asn, value] => Some(Self::Standard([asn.parse().ok()?, value.parse().ok()?])),
+            [asn, one, two] => Some(Self::Large([
+                asn.parse().ok()?,
+                one.parse().ok()?,
+                two.parse().ok()?,
+            ])),
+            _ => None,
+        };
+        parse().ok_or_else(|| InvalidCommunity(text.to_owned()))
+    }
+}
+
+impl TryFrom<String> for Community {
+    type Error = InvalidCommunity;
+
+    fn try_from(text: String) -> Result<Self, InvalidCommunity> {
+        text.parse()
+    }
+}
+
+impl From<Community> for String {
+    fn from(community: Community) -> Self {
+        community.to_string()
+    }
+}
+
+impl fmt::Display for Community {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Standard([asn, value]) => write!(f, "{asn}:{value}"),
+            Self::Large([asn, one, two]) => write!(f, "{asn}:{one}:{two}"),
+        }
+    }
+}
+
+/// The maximum number of communities of a route.
+pub const MAX_COMMUNITIES: usize = 64;
+
+/// The state of a session. The connection of the driver has to match it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum State {
+    /// No connection: waits after a failure.
+    Idle,
+    /// No connection: the driver has to open one.
+    Connect,
+    /// No connection: the driver has to accept one.
+    Active,
+    /// Waits for the peer's OPEN message.
+    OpenSent,
+    /// Waits for the peer's confirmation.
+    OpenConfirm,
+    /// The peer has the routes.
+    Established,
+}
+
+impl State {
+    /// Whether there has to be a connection.
+    pub fn is_connected(self) -> bool {
+        matches!(self, Self::OpenSent | Self::OpenConfirm | Self::Established)
+    }
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Idle => "idle",
+            Self::Connect => "connect",
+            Self::Active => "active",
+            Self::OpenSent => "opensent",
+            Self::OpenConfirm => "openconfirm",
+            Self::Established => "established",
+        })
+    }
+}
+
+/// The state of a BFD session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum BfdState {
+    /// The operator of the peer has ended the session. This does not mean that the path is lost (RFC 5882, section 3.2).
+    AdminDown = 0,
+    /// The peer does not answer.
+    Down = 1,
+    /// The peer sends packets, but has not received any yet.
+    Init = 2,
+    /// Packets arrive in both directions.
+    Up = 3,
+}
+
+impl BfdState {
+    /// The state with the number that a packet has in its two bits.
+    pub fn from_number(number: u8) -> Self {
+        match number {
+            0 => Self::AdminDown,
+            1 => Self::Down,
+            2 => Self::Init,
+            _ => Self::Up,
+        }
+    }
+}
+
+impl fmt::Display for BfdState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::AdminDown => "admindown",
+            Self::Down => "down",
+            Self::Init => "init",
+            Self::Up => "up",
+        })
+    }
+}

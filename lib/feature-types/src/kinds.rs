@@ -1,0 +1,94 @@
+//! The kinds of Kubernetes objects from which features decode their own types.
+
+use serde::de::DeserializeOwned;
+
+/// The fields of an object that a feature uses. It is deserialized from the JSON of the whole object.
+pub trait Resource: DeserializeOwned + Send + 'static {
+    /// The kind of the object.
+    const KIND: Kind;
+}
+
+/// A kind of objects.
+#[derive(Clone, Copy, Debug)]
+pub struct Kind {
+    /// The path of the objects of all namespaces.
+    pub path: &'static str,
+    /// What identifies an object.
+    pub identity: Identity,
+    /// Which servers have the kind.
+    pub presence: Presence,
+    /// The number of objects per page of a list.
+    pub page_size: u32,
+}
+
+/// Which servers have a kind. On the others, it has no objects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    /// All servers.
+    Always,
+    /// Those of some versions of Kubernetes.
+    ByVersion,
+    /// Those with the CustomResourceDefinition of this name.
+    ByDefinition(&'static str),
+}
+
+/// What the key of an object consists of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Identity {
+    /// `NAMESPACE/NAME`, or `NAME` for a cluster-scoped object.
+    Name,
+    /// `metadata.uid`, which distinguishes an object from its successor with the same name.
+    Uid,
+}
+
+impl Kind {
+    /// The kind with this path for all namespaces, such as `/api/v1/pods`.
+    pub const fn new(path: &'static str) -> Self {
+        Self {
+            path,
+            identity: Identity::Name,
+            presence: Presence::Always,
+            page_size: 200,
+        }
+    }
+
+    /// Chooses the keys of this model.
+    #[must_use]
+    pub const fn identified_by(self, identity: Identity) -> Self {
+        Self { identity, ..self }
+    }
+
+    /// A kind that older versions of Kubernetes lack.
+    #[must_use]
+    pub const fn optional(self) -> Self {
+        Self {
+            presence: Presence::ByVersion,
+            ..self
+        }
+    }
+
+    /// A kind that exists while the CustomResourceDefinition `name` does.
+    #[must_use]
+    pub const fn defined_by(self, name: &'static str) -> Self {
+        Self {
+            presence: Presence::ByDefinition(name),
+            ..self
+        }
+    }
+
+    /// The path of the objects of all namespaces.
+    pub const fn path(&self) -> &'static str {
+        self.path
+    }
+
+    /// Sets the number of objects per page of a list. A page is held in memory completely.
+    #[must_use]
+    pub const fn paged_by(self, page_size: u32) -> Self {
+        Self { page_size, ..self }
+    }
+
+    /// The name of the resource in RBAC rules.
+    pub fn plural(&self) -> &'static str {
+        self.path.rsplit('/').next().unwrap_or_default()
+    }
+}

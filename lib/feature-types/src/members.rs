@@ -1,0 +1,73 @@
+//! The nodes of a cluster, and its electors.
+
+use std::net::{IpAddr, Ipv6Addr};
+
+use ipnetwork::{IpNetwork, Ipv6Network};
+use serde::{Deserialize, Serialize};
+
+/// The range of all transit addresses, which exist only inside WireGuard tunnels.
+pub const TRANSIT_PREFIX: IpNetwork =
+    match Ipv6Network::new_checked(Ipv6Addr::from_bits(TRANSIT_BITS), 32) {
+        Some(network) => IpNetwork::V6(network),
+        None => unreachable!(),
+    };
+/// The first address of [`TRANSIT_PREFIX`].
+pub const TRANSIT_BITS: u128 = 0xfd68_6564 << 96;
+/// The most electors in a list: five, and one more during a change by hand.
+pub const MAX_ELECTORS: usize = 6;
+/// The number of a list of electors has three parts of this width: forced changes, a random value for the last of them, and the changes since.
+pub const NUMBER_PART_BITS: u32 = 20;
+
+/// What a node publishes about itself. The kernel objects for a peer are derived from it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Node {
+    /// Unique name in the cluster.
+    pub name: String,
+    /// Underlay addresses that accept VXLAN, at most one per address family.
+    pub endpoints: Vec<IpAddr>,
+    /// MAC address of the VTEP.
+    pub vtep_mac: [u8; 6],
+    /// Node CIDRs, at most one per address family; empty until the node owns one.
+    pub pod_cidrs: Vec<IpNetwork>,
+    /// Public keys of the WireGuard devices; `None` if the node does not encrypt.
+    #[serde(default)]
+    pub tunnel_keys: Option<TunnelKeys>,
+}
+
+/// The public keys of a node's two WireGuard devices. To replace a key, the traffic moves to the other device first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct TunnelKeys {
+    /// The key of each device; usually the same one.
+    pub keys: [[u8; 32]; 2],
+    /// Whether peers should use the second device, because the key of the first one is about to change.
+    pub uses_second: bool,
+}
+
+impl TunnelKeys {
+    /// Whether the node is replacing its key, which requires the second device.
+    pub fn is_rotating(&self) -> bool {
+        self.uses_second || self.keys[0] != self.keys[1]
+    }
+}
+
+/// The state of the last rotation of the key that this process has driven.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RotationProgress {
+    /// There was none.
+    #[default]
+    Idle,
+    /// It is running.
+    Running,
+    /// It has stopped, because these nodes did not confirm a step.
+    Stalled(Vec<String>),
+    /// All nodes have only the new key.
+    Done,
+}
+
+/// The forced changes before the list with this number, and the other changes since the last of them.
+pub fn count_changes(number: u64) -> (u64, u64) {
+    (
+        number >> (2 * NUMBER_PART_BITS),
+        number % (1 << NUMBER_PART_BITS),
+    )
+}

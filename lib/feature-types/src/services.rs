@@ -1,0 +1,93 @@
+//! The frontends of Services, and the settings for them.
+
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+
+use base::Protocol;
+use serde::{Deserialize, Serialize};
+
+/// Where clients reach a port of a Service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Frontend {
+    /// The destination address.
+    pub address: IpAddr,
+    /// The transport protocol.
+    pub protocol: Protocol,
+    /// The destination port.
+    pub port: u16,
+}
+
+impl fmt::Display for Frontend {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        write!(
+            f,
+            "{}/{}",
+            SocketAddr::new(self.address, self.port),
+            self.protocol
+        )
+    }
+}
+
+/// `internalTrafficPolicy` or `externalTrafficPolicy`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TrafficPolicy {
+    /// Endpoints on all nodes.
+    #[default]
+    Cluster,
+    /// Only endpoints on this node.
+    Local,
+}
+
+/// In the unit of a Service's size: an estimate of its elements.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// For the Services of one namespace.
+    pub namespace: usize,
+    /// For all Services.
+    pub total: usize,
+}
+
+impl Default for Limits {
+    /// Kubernetes supports 150,000 pods. They fit into one namespace with three ports, and into a cluster with 30.
+    fn default() -> Self {
+        Self {
+            namespace: 500_000,
+            total: 5_000_000,
+        }
+    }
+}
+
+/// The table `[conntrack]`, with the settings of kube-proxy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Conntrack {
+    /// `nf_conntrack_max` is raised to this number for each core, but not above 1,048,576; 0 leaves it alone.
+    pub max_per_core: u32,
+    /// The least value of `nf_conntrack_max`, which may exceed that bound.
+    pub min: u32,
+    /// Timeout of idle TCP connections; 0 leaves it alone.
+    pub tcp_established_seconds: u32,
+    /// Timeout of half-closed TCP connections; 0 leaves it alone.
+    pub tcp_close_wait_seconds: u32,
+    /// Timeout of UDP flows; 0 leaves it alone.
+    pub udp_seconds: u32,
+    /// Timeout of lasting UDP flows with replies; 0 leaves it alone.
+    pub udp_stream_seconds: u32,
+    /// Whether `nf_conntrack_tcp_be_liberal` is set. Otherwise a reply outside the TCP window is not translated, and can reset its connection.
+    pub tcp_be_liberal: bool,
+}
+
+impl Default for Conntrack {
+    fn default() -> Self {
+        Self {
+            max_per_core: 32_768,
+            min: 131_072,
+            tcp_established_seconds: 86_400,
+            // The kernel's minute would end the translation of half-closed connections.
+            tcp_close_wait_seconds: 3600,
+            udp_seconds: 0,
+            udp_stream_seconds: 0,
+            tcp_be_liberal: true,
+        }
+    }
+}
