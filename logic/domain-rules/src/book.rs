@@ -12,8 +12,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flows::{Lookup, Lookups};
-use policy::Domains;
+use policy::{Domains, Lookup, Lookups};
 
 use self::entry::{Entry, Resolution};
 use crate::answer::Answer;

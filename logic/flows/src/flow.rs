@@ -4,10 +4,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use policy::Lookup;
 use serde::{Deserialize, Serialize};
 
 use crate::end::End;
-use crate::lookup::Lookup;
 
 /// All connections with the same client, server, port and verdict.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,10 +13,11 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use policy::Lookup;
+
 use crate::end::{End, Pod};
 use crate::filter::Filter;
 use crate::flow::{Flow, Reason, Verdict};
-use crate::lookup::Lookup;
 
 /// The estimated bytes of all flows and their pods. A listing copies the flows, which takes less than this again.
 const MAX_SIZE: usize = 7 << 20;

@@ -47,6 +47,7 @@ mod domains;
 mod elements;
 mod index;
 pub mod isolation;
+mod lookup;
 mod names;
 mod network;
 mod object;
@@ -71,6 +72,7 @@ pub use decide::Decision;
 pub use direction::Direction;
 pub use domains::{Domains, domain_name};
 pub use elements::{Elements, Service};
+pub use lookup::{Lookup, Lookups};
 pub use names::{ChainName, SetBase, SetName};
 pub use object::{
     LabeledNode, LabeledNodes, Labels, NamedPort, Namespace, Node, Pod, Protocol, unknown_labels,

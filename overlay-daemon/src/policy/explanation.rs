@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use flows::{Lookup, Outcome, Reason, Sighting};
-use policy::{Protocol, RuleSet};
+use flows::{Outcome, Reason, Sighting};
+use policy::{Lookup, Protocol, RuleSet};
 use tokio::sync::oneshot;
 
 #[derive(Debug)]

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router, extract};
-use flows::{Lookups, Objects, Pod};
+use flows::{Objects, Pod};
 use k8s_client::Resource;
+use policy::Lookups;
 use policy::description::Description;
 
 use super::book::SharedBook;

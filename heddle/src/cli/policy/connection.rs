@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use cli_common::output::{Failure, Result, exit_code, print, print_error};
 use diagnosis::trace::service::{self, Client, ClientPort};
 use diagnosis::{client, services};
-use flows::{Lookup, Lookups};
 use itertools::Itertools;
 use node_api::config::Config;
 use node_api::escape;
@@ -14,7 +13,7 @@ use node_api::names::DNS_CACHE_INTERFACE;
 use node_api::socket::services::ServiceNames;
 use overlay_daemon::inspect::Origin;
 use policy::description::Description;
-use policy::{Decision, Direction, Protocol, Rule, domain_name};
+use policy::{Decision, Direction, Lookup, Lookups, Protocol, Rule, domain_name};
 
 use super::request;
 

@@ -5,8 +5,7 @@ use std::slice;
 use std::sync::Arc;
 use std::time::Instant;
 
-use flows::Lookup;
-use policy::Domains;
+use policy::{Domains, Lookup};
 
 const MAX_RESOLUTIONS: usize = 8;
 /// The estimated bytes of a resolution and of a name, besides their text.

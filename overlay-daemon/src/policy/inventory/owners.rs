@@ -10,11 +10,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use domain_rules::Book;
-use flows::{Lookup, Outcome, Sighting, Workload};
+use flows::{Outcome, Sighting, Workload};
 use itertools::Itertools;
 use jiff::{SignedDuration, Timestamp};
-use policy::Pod;
 use policy::description::PodScope;
+use policy::{Lookup, Pod};
 
 use super::Inventory;
 use crate::policy::explanation::{self, Explanation, Owner};

@@ -59,7 +59,7 @@ impl Lookup {
     }
 
     /// Adds the names of earlier connections.
-    pub(crate) fn add_earlier(later: &mut Option<Arc<Self>>, earlier: Option<&Self>) {
+    pub fn add_earlier(later: &mut Option<Arc<Self>>, earlier: Option<&Self>) {
         let Some(earlier) = earlier.filter(|earlier| !earlier.names.is_empty()) else {
             return;
         };
