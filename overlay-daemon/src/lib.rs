@@ -8,8 +8,8 @@
 //!
 //! - `daemon`: starts the features, and waits for a signal.
 //! - The features, each a folder with one `core::Feature`.
-//! - The shared parts: `peers` (the channel to other nodes), `kube` (the API server), [`nft`] (managed tables), `core` (context, conditions,
-//!   events, ports, state files), `system` (helpers).
+//! - The shared parts: `enforcement` (compiled rules), `peers` (the channel to other nodes), `kube` (the API server), [`nft`] (managed
+//!   tables), `core` (context, conditions, events, ports, state files), `system` (helpers).
 //!
 //! `fuzzing` contains the entry points of the fuzz targets, and `testing` those of the lab. The shipped programs have neither.
 
@@ -21,6 +21,7 @@ mod core;
 mod daemon;
 mod diagnostics;
 mod dns;
+mod enforcement;
 mod fast_path;
 mod flows;
 #[cfg(any(test, feature = "fuzzing"))]

@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use aya::maps::{HashMap, Map, MapData, MapError};
 use netlink::conntrack::{Connection, Tuple};
 
+use crate::enforcement::Bypass;
+
 /// Half of `max_entries` of the map `ways`.
 pub const MAX_CONNECTIONS: usize = 16_384;
 
@@ -308,6 +310,12 @@ impl RecordedPaths {
                 let _ = ways.set(&flows, both.map(Way::expired));
             }
         }
+    }
+}
+
+impl Bypass for RecordedPaths {
+    fn remove_refused(&self, is_refused: &mut dyn FnMut(u8, &Tuple) -> bool) {
+        self.remove(is_refused);
     }
 }
 

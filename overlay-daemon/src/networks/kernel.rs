@@ -13,8 +13,10 @@ use tokio::sync::mpsc;
 use super::segment::{self, Ports, Segment};
 use super::table::{self, Surroundings};
 use crate::core::State;
-use crate::nft::{KernelTable, ManagedTable, Monitor, compiled, lacks_feature};
-use crate::policy::Connections;
+use crate::enforcement::Connections;
+use crate::enforcement::compiled;
+use crate::fast_path::RecordedPaths;
+use crate::nft::{KernelTable, ManagedTable, Monitor, lacks_feature};
 
 /// What other threads report.
 #[derive(Debug)]
@@ -56,7 +58,7 @@ impl Kernel {
             segment: manage(segment::TABLE)?,
             written: None,
 
-            connections: Connections::start(state.shared(), move |listed| {
+            connections: Connections::start(state.shared::<RecordedPaths>(), move |listed| {
                 _ = events.send(KernelEvent::UdpConnections(listed))
             })
             .map_err(|error| Problem::new("networks", format!("cannot start: {error}")))?,

@@ -13,7 +13,7 @@ use netlink::nft::{
 use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::{Isolation, NO_COMMON_NETWORK};
 
-use crate::nft::compiled::{Operation, change};
+use crate::enforcement::compiled::{Operation, change};
 
 pub(super) const TABLE: Table = Table {
     family: Family::Bridge,

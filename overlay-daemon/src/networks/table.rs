@@ -15,7 +15,7 @@ use node_host::resolver_files::DNS_PORT;
 use policy::RuleSet;
 use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
 
-use crate::nft::compiled::{self, DENY};
+use crate::enforcement::compiled::{self, DENY};
 use crate::nft::log_limit;
 
 const PREROUTING: &str = "prerouting";

@@ -10,14 +10,11 @@
 //!
 //! Counters and the elements of dynamic sets are not compared.
 //!
-//! [`log_limit`] and [`destinations`] are the parts that several tables need to log packets, and `compiled` has the rules of policies
-//! and networks.
+//! [`log_limit`] and [`destinations`] are the parts that several tables need to log packets.
 
-pub(crate) mod compiled;
 pub mod destinations;
 #[cfg(test)]
 pub mod fake;
-pub(crate) mod grants;
 mod held;
 pub mod log_limit;
 mod monitor;

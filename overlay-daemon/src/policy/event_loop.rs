@@ -25,7 +25,6 @@ use tracing::warn;
 
 use super::admission::Admissions;
 use super::admitted::AdmittedPods;
-use super::book::SharedBook;
 use super::explanation::ExplanationRequest;
 use super::host::Host;
 use super::input::{Input, WatchEvent};
@@ -34,6 +33,7 @@ use super::progress::{Origin, WatchProgress};
 use super::store::{Source, Store};
 use super::writer::{TableWriter, Written};
 use crate::core::{State, cache, publish};
+use crate::enforcement::SharedBook;
 use crate::nft::ManagedTable;
 
 /// The period of [`EventLoop::maintain`].

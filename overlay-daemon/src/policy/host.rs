@@ -8,8 +8,8 @@ use policy::{Changes, RuleSet};
 use tracing::warn;
 
 use super::answers::Answers;
-use super::connections::Connections;
 use super::ports::BridgePorts;
+use crate::enforcement::Connections;
 
 /// Unit tests of the loop replace it, so that they leave the conntrack entries and links of their machine alone.
 pub(super) trait Host {

@@ -16,8 +16,6 @@
 mod admission;
 mod admitted;
 mod answers;
-mod book;
-mod connections;
 mod enforcer;
 mod event_loop;
 mod explainer;
@@ -58,8 +56,6 @@ use tokio::sync::mpsc;
 
 use self::answers::Answers;
 use self::answers::learner::Learner;
-use self::book::SharedBook;
-pub use self::connections::Connections;
 use self::enforcer::Enforcer;
 use self::event_loop::{EventLoop, MAINTENANCE_INTERVAL};
 pub use self::explainer::Explainer;
@@ -73,6 +69,8 @@ use crate::core::conditions::Conditions;
 use crate::core::events::{self, EventDetails};
 use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
+use crate::enforcement::{Connections, SharedBook};
+use crate::fast_path::RecordedPaths;
 use crate::kube;
 use crate::membership::OwnNode;
 use crate::nft::{self, KernelTable};
@@ -194,7 +192,7 @@ fn kernel_loop(
     ));
     let report = move |connections| on_dump.send(Input::UdpConnections(connections));
     let host = KernelHost {
-        connections: Connections::start(state.shared(), report)
+        connections: Connections::start(state.shared::<RecordedPaths>(), report)
             .map_err(cannot_start)?
             .with_names(state.shared()),
         answers: Answers::new(

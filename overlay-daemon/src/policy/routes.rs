@@ -11,13 +11,13 @@ use k8s_client::Resource;
 use policy::Lookups;
 use policy::description::Description;
 
-use super::book::SharedBook;
 use super::enforcer::Enforcer;
 use super::input::Input;
 use super::new_pod::AdmissionRequest;
 use super::objects::{ApiPod, Watched};
 use super::store::Object;
 use crate::core::State;
+use crate::enforcement::SharedBook;
 use crate::kube;
 use crate::membership::Membership;
 

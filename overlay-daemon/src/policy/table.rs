@@ -8,8 +8,9 @@ use netlink::nft::{Chain, Element, Expr, Hook, IpFamily, Key, Op, Set, Transacti
 use node_api::names::POLICY_LOG_PREFIX;
 use policy::RuleSet;
 
-use crate::nft::compiled::{self, DENY, Operation, REFUSE, change};
-use crate::nft::{destinations, grants, log_limit};
+use crate::enforcement::compiled::{self, DENY, Operation, REFUSE, change};
+use crate::enforcement::grants;
+use crate::nft::{destinations, log_limit};
 
 const FORWARD: &str = "forward";
 const INPUT: &str = "input";

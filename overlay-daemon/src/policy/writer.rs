@@ -11,8 +11,9 @@ use policy::{Changes, RuleSet};
 use tracing::debug;
 
 use super::table::{self, LocalNetwork, ServiceReset};
-use crate::nft::compiled::{self, Operation};
-use crate::nft::{ManagedTable, grants, lacks_feature};
+use crate::enforcement::compiled::{self, Operation};
+use crate::enforcement::grants;
+use crate::nft::{ManagedTable, lacks_feature};
 
 pub(super) struct TableWriter<T> {
     table: T,

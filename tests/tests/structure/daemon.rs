@@ -6,19 +6,18 @@ use lab::find::workspace;
 use crate::{expect_none, modules, tree};
 
 /// The folders below the features. Each may use only earlier ones.
-const SHARED: [&str; 5] = ["system", "core", "nft", "kube", "peers"];
+const SHARED: [&str; 6] = ["system", "core", "nft", "kube", "peers", "enforcement"];
 
 /// The modules that other crates use. They select items of any feature.
 const ENTRY_POINTS: [&str; 4] = ["commands", "fuzzing", "inspect", "testing"];
 
 /// The modules with the outputs of a feature and their types, which other features may use.
-const PUBLISHED: [&str; 22] = [
+const PUBLISHED: [&str; 21] = [
     "diagnostics::peers",
     "names::directory",
     "names::members",
     "names::outputs",
     "names::scope",
-    "policy::connections",
     "policy::explainer",
     "policy::explanation",
     "load_balancer::holders",

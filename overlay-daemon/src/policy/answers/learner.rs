@@ -17,9 +17,10 @@ use tracing::{debug, warn};
 use super::resolvers::Resolvers;
 use super::worker::End;
 use crate::core::State;
+use crate::enforcement::SharedBook;
+use crate::enforcement::grants;
 use crate::membership::Membership;
-use crate::nft::{KernelTable, ManagedTable, grants};
-use crate::policy::book::SharedBook;
+use crate::nft::{KernelTable, ManagedTable};
 use crate::policy::enforcer::Enforcer;
 use crate::policy::input::Input;
 

@@ -10,7 +10,7 @@ use netlink::nft::{
 };
 use node_api::config::Config;
 
-use crate::nft::compiled::{Operation, change};
+use crate::enforcement::compiled::{Operation, change};
 use crate::nft::{KernelTable, ManagedTable, lacks_feature};
 
 const POSTROUTING: &str = "postrouting";

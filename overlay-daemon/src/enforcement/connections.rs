@@ -21,13 +21,18 @@ use policy::{Changes, Protocol, RuleSet};
 use tracing::warn;
 
 use super::book::SharedBook;
-use crate::fast_path::RecordedPaths;
 
 /// The minimum time between two lists, so that many changes do not occupy the CPU.
 const LIST_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The paths on which packets bypass netfilter: those that the fast path has recorded.
+pub trait Bypass: Send {
+    /// Removes the paths of the packets that `is_refused` selects by protocol number, addresses and ports.
+    fn remove_refused(&self, is_refused: &mut dyn FnMut(u8, &Tuple) -> bool);
+}
+
 pub struct Connections {
-    paths: RecordedPaths,
+    paths: Box<dyn Bypass>,
     conntrack: Handle,
     book: SharedBook,
     /// Requests a list of the UDP connections.
@@ -42,7 +47,7 @@ impl Connections {
     /// # Errors
     /// If the socket or the thread cannot be created.
     pub fn start(
-        paths: RecordedPaths,
+        paths: impl Bypass + 'static,
         report: impl Fn(Vec<Connection>) + Send + 'static,
     ) -> std::io::Result<Self> {
         let (requests, receiver) = sync_channel(1);
@@ -50,7 +55,7 @@ impl Connections {
         let builder = thread::Builder::new().name("policy-udp".into());
         builder.spawn(move || list(&receiver, &report))?;
         Ok(Self {
-            paths,
+            paths: Box::new(paths),
             conntrack,
             requests,
             ended: BTreeSet::new(),
@@ -59,7 +64,7 @@ impl Connections {
     }
 
     /// For rules with domain names.
-    pub(super) fn with_names(self, book: SharedBook) -> Self {
+    pub fn with_names(self, book: SharedBook) -> Self {
         Self { book, ..self }
     }
 
@@ -112,7 +117,7 @@ impl Connections {
 
     fn remove_paths(&mut self, rules: &RuleSet) {
         let conntrack = &mut self.conntrack;
-        self.paths.remove(|protocol, packet| {
+        self.paths.remove_refused(&mut |protocol, packet| {
             let Some(protocol) = Protocol::from_number(protocol) else {
                 return false;
             };
