@@ -38,6 +38,7 @@ pub mod nft;
 mod overlay;
 mod peers;
 mod policy;
+mod reachability;
 mod relay;
 mod services;
 mod system;

@@ -34,6 +34,7 @@ pub(crate) const FEATURES: &[&dyn Feature] = &[
     &crate::services::Services,
     &crate::bgp::BgpFeature,
     &crate::diagnostics::Diagnostics,
+    &crate::reachability::Reachability,
     &crate::relay::Relays,
     &crate::names::NamesFeature,
     &crate::networks::NetworksFeature,

@@ -22,11 +22,11 @@ use super::paths::{Choices, Paths, Probe};
 use super::status::Causes;
 use crate::core::cache::Cache;
 use crate::core::{State, publish};
-use crate::diagnostics::TroubledPeers;
 use crate::membership::{Membership, OwnNode};
 use crate::overlay::Report;
 use crate::overlay::detours::Detours;
 use crate::peers::{Channel, Datagram};
+use crate::reachability::TroubledPeers;
 
 /// The replies of all rounds arrive together.
 const MAX_QUEUED_DATAGRAMS: usize = 256;

@@ -13,7 +13,7 @@ const ENTRY_POINTS: [&str; 4] = ["commands", "fuzzing", "inspect", "testing"];
 
 /// The modules with the outputs of a feature and their types, which other features may use.
 const PUBLISHED: [&str; 21] = [
-    "diagnostics::peers",
+    "reachability::peers",
     "names::directory",
     "names::members",
     "names::outputs",
@@ -72,7 +72,7 @@ fn rules_reject_each_kind_of_violation() {
         ("daemon", "overlay::report"),
         ("new_feature", "daemon"),
         ("new_feature", "inspect"),
-        ("names::replication", "diagnostics::probe"),
+        ("names::replication", "reachability::probe"),
     ] {
         assert!(!is_allowed(user, target), "{user} uses {target}");
     }
