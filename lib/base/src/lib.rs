@@ -1,6 +1,7 @@
 //! The types that most crates share: address families, MAC addresses, transport protocols, problems with their remedies, and safe
 //! text about them. The crate builds for any operating system.
 
+pub mod daemon_table;
 mod escape;
 mod family;
 mod mac;

@@ -5,7 +5,7 @@ use netlink::nft::{Family, Table};
 /// Our nftables table.
 pub const TABLE: Table = Table {
     family: Family::Inet,
-    name: "heddle",
+    name: base::daemon_table::NAME,
 };
 /// Our nftables table with the rules of NetworkPolicies.
 pub const POLICY_TABLE: Table = Table {

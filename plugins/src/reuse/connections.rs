@@ -9,6 +9,7 @@ use std::collections::HashSet;
 use std::io;
 use std::net::IpAddr;
 
+use base::daemon_table::{self, BLOCKED_V4, BLOCKED_V6};
 use cni::{Call, Result, identity};
 use ipnetwork::IpNetwork;
 use netlink::nft::{Family, Key, Table};
@@ -21,13 +22,11 @@ use crate::lock::{self, Lock};
 use crate::rules::LazyHandle;
 use crate::subnet;
 
-/// The table of the daemon, and its sets of the pods that have too many connections.
+/// The table of the daemon, which has the sets of the pods that have too many connections.
 const DAEMON_TABLE: Table = Table {
     family: Family::Inet,
-    name: "heddle",
+    name: daemon_table::NAME,
 };
-const BLOCKED_V4: &str = "blocked4";
-const BLOCKED_V6: &str = "blocked6";
 
 /// Deletes the entries with one of `addresses`, which the pod has leased but does not use yet. A failure results in a warning only: the pod
 /// works, except for connections that collide with an old entry.

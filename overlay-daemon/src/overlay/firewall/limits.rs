@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use base::daemon_table::{BLOCKED_V4, BLOCKED_V6};
 use netlink::nft::{DynamicSet, Expr, Handle, Hook, Op, Transaction, Type};
 use node_api::Guard;
 
@@ -23,7 +24,7 @@ pub(super) const CHAINS: [(&str, Option<Hook>); 2] = [
 ];
 
 /// The addresses whose new connections are dropped, by address family. The plugin `bridge` deletes the address of a new pod.
-const BLOCKED: [&str; 2] = ["blocked4", "blocked6"];
+const BLOCKED: [&str; 2] = [BLOCKED_V4, BLOCKED_V6];
 /// The lifetime of their elements, so that a stopped daemon blocks no pod permanently.
 pub const BLOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// A token bucket for each address, by address family.
