@@ -129,7 +129,7 @@ fn repeat_failures(transaction: &mut Transaction, own: Ipv4Addr, server: SocketA
 /// Deletes the table from a container that leaves its last network.
 pub fn restore(endpoint: &Endpoint) -> Result<(), Error> {
     if let Some(netns) = endpoint.sandbox() {
-        netns.run(|| netlink::nft::Handle::new()?.delete_table(TABLE))??;
+        netns.run(|| Handle::new()?.delete_table(TABLE))??;
     }
     Ok(())
 }
@@ -141,7 +141,7 @@ pub fn publish_servers(run_dir: &Path, endpoints: &[Endpoint]) -> Result<(), Err
         .iter()
         .all(|endpoint| endpoint.details.id.is_none() || endpoint.details.dns.is_some())
     {
-        netlink::nft::Handle::new()?.delete_table(TABLE)?;
+        Handle::new()?.delete_table(TABLE)?;
     }
     let mut chosen = ChosenServers::default();
     for endpoint in endpoints {

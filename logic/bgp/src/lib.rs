@@ -11,7 +11,6 @@
 //! - [`update`]: UPDATE messages: announced, withdrawn and received routes
 //! - [`message`]: the header of messages, and those without a module of their own
 //! - [`notification`]: errors that end a session
-//! - [`community`]: communities in the configuration
 //! - [`bfd`]: detection of lost paths, independent of the modules above
 //! - [`wire`]: reading and writing of integers and prefixes
 

@@ -65,7 +65,7 @@ pub(super) fn start(
     let table = state
         .shared::<Monitor>()
         .manage(SERVICES_TABLE, move || notify.notify_one())?;
-    let mut compiler = service_settings(&config).compiler();
+    let mut compiler = service_settings(config).compiler();
     compiler.prefer_owners(conflicts.owners.clone());
     *state.shared::<SharedCompiler>().lock() = compiler;
     let event_loop = EventLoop {

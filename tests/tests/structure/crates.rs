@@ -1,106 +1,86 @@
 //! Dependencies between crates and between modules, and error types.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use lab::find::workspace;
 
 use crate::{expect_none, modules, tokens, tree};
 
-/// The crates of the product, with the crates of this workspace that each may use.
-const CRATES: [(&str, &str); 23] = [
-    ("lib/base", ""),
-    ("lib/dbus", ""),
-    ("lib/cni", ""),
-    ("lib/netlink", "base"),
-    ("logic/gossip", ""),
-    ("logic/names", "gossip"),
-    ("ipam", "cni"),
-    ("plugins", "base cni dbus ipam netlink"),
-    ("commands/installer", "cni netlink"),
-    ("logic/policy", "base"),
-    ("logic/flows", "policy"),
-    ("logic/domain-rules", "flows policy"),
-    ("logic/services", "base"),
-    ("logic/bgp", "base"),
-    (
-        "lib/node-api",
-        "base bgp cni gossip ipam names netlink policy services",
-    ),
-    ("lib/async-util", ""),
-    ("lib/k8s-access", "base"),
-    ("commands/cli-common", "base flows k8s-access"),
-    (
-        "kubectl-plugin",
-        "base cli-common flows k8s-access services",
-    ),
-    (
-        "lib/k8s-client",
-        "async-util cni k8s-access node-api services",
-    ),
-    (
-        "commands/lb-controller",
-        "async-util base k8s-client node-api services",
-    ),
-    (
-        "overlay-daemon",
-        "async-util base bgp cni dbus domain-rules flows gossip ipam k8s-client names netlink node-api policy services",
-    ),
-    (
-        "heddle",
-        "base cli-common cni flows installer ipam kubectl-heddle lb-controller netlink node-api overlay-daemon policy services",
-    ),
-];
-
-/// The crates that may use the asynchronous runtime.
-const ASYNCHRONOUS: [&str; 8] = [
-    "commands/cli-common",
-    "lib/k8s-access",
-    "kubectl-plugin",
-    "lib/async-util",
-    "lib/k8s-client",
-    "commands/lb-controller",
+/// The crates at the top of the tree that are shipped.
+const SHIPPED: [&str; 5] = [
+    "plugins",
+    "ipam",
     "overlay-daemon",
     "heddle",
+    "kubectl-plugin",
 ];
+/// The folders with the other crates of the product.
+const GROUPS: [&str; 3] = ["commands", "logic", "lib"];
+/// The crates of `lib/` without I/O.
+const PURE_LIBRARIES: [&str; 2] = ["lib/base", "lib/feature-types"];
+/// The crates of others by which a crate would do I/O.
+const INPUT_AND_OUTPUT: [&str; 6] = ["tokio", "hyper", "nix", "socket2", "libc", "procfs"];
+
+/// The folder of each crate of the product, with its direct dependencies: a folder for a crate of the workspace, otherwise a name.
+type Graph = BTreeMap<String, BTreeSet<String>>;
 
 #[test]
 fn modules_have_no_cycles() {
     let mut cycles = Vec::new();
-    for (name, _) in CRATES.iter().chain([&("tests", "")]) {
-        let found = modules::cycles(&workspace().join(name).join("src"));
-        cycles.extend(found.into_iter().map(|cycle| format!("{name}: {cycle}")));
+    let tests = ["tests", "tests/bench"].map(String::from);
+    for folder in folders().into_iter().chain(tests) {
+        let found = modules::cycles(&workspace().join(&folder).join("src"));
+        cycles.extend(found.into_iter().map(|cycle| format!("{folder}: {cycle}")));
     }
     expect_none(cycles);
 }
 
 #[test]
-fn crates_use_allowed_crates_only() {
-    let local: BTreeSet<&str> = CRATES
-        .iter()
-        .filter_map(|(folder, _)| folder.rsplit('/').next())
-        .collect();
-    for (name, allowed) in CRATES {
-        let manifest = fs::read_to_string(workspace().join(name).join("Cargo.toml")).unwrap();
-        let manifest: toml::Table = manifest.parse().unwrap();
-        for dependency in manifest["dependencies"].as_table().unwrap().keys() {
-            assert!(
-                allowed.split(' ').any(|name| name == dependency)
-                    || !local.contains(dependency.as_str()),
-                "{name} must not use {dependency}"
-            );
-            assert!(
-                dependency != "tokio" || ASYNCHRONOUS.contains(&name),
-                "{name} must not use tokio"
-            );
+fn crates_follow_the_rule_of_their_folder() {
+    let graph = graph();
+    let mut violations = Vec::new();
+    for (user, dependencies) in &graph {
+        for used in dependencies {
+            if !is_allowed(user, used, graph.contains_key(used)) {
+                violations.push(format!("{user} must not use {used}"));
+            }
         }
+    }
+    expect_none(violations);
+}
+
+#[test]
+fn rules_reject_each_kind_of_violation() {
+    for (user, used) in [
+        ("lib/node-api", "logic/policy"),
+        ("lib/node-api", "lib/netlink"),
+        ("logic/policy", "lib/netlink"),
+        ("logic/domain-rules", "logic/flows"),
+        ("commands/installer", "overlay-daemon"),
+        ("overlay-daemon", "commands/diagnosis"),
+    ] {
+        assert!(!is_allowed(user, used, true), "{user} uses {used}");
+    }
+    assert!(!is_allowed("logic/gossip", "tokio", false));
+}
+
+/// The plugins run for milliseconds, and the installer also runs where no daemon does.
+#[test]
+fn plugins_and_installer_need_no_asynchronous_runtime() {
+    let graph = graph();
+    let mut pending = vec!["plugins", "commands/installer"];
+    while let Some(user) = pending.pop() {
+        assert!(!graph[user].contains("tokio"), "{user} must not use tokio");
+        let own = graph[user].iter().filter(|used| graph.contains_key(*used));
+        pending.extend(own.map(String::as_str));
     }
 }
 
 #[test]
 fn errors_are_types() {
     let mut found = Vec::new();
-    for (name, _) in CRATES {
-        let files = tree::files(&format!("{name}/src"), "rs");
+    for folder in folders() {
+        let files = tree::files(&format!("{folder}/src"), "rs");
         for file in files.iter().filter(|file| !file.ends_with("tests.rs")) {
             let source = tree::read(file);
             let count = tokens::string_errors(&tokens::read(&source));
@@ -110,4 +90,61 @@ fn errors_are_types() {
         }
     }
     expect_none(found);
+}
+
+/// The rules of `docs/develop/architecture.md`. `is_own` says whether `used` is a crate of the workspace.
+fn is_allowed(user: &str, used: &str, is_own: bool) -> bool {
+    if !is_own {
+        let is_pure = user.starts_with("logic/") || PURE_LIBRARIES.contains(&user);
+        return !is_pure || !INPUT_AND_OUTPUT.contains(&used);
+    }
+    let is_library = used.starts_with("lib/") || used == "ipam";
+    let is_logic = used.starts_with("logic/");
+    match user {
+        "heddle" => true,
+        // The Kubernetes client and the controller use node-api, and need no kernel.
+        "lib/node-api" => PURE_LIBRARIES.contains(&used) || used == "lib/cni",
+        // What enforces does not depend on what observes.
+        "logic/domain-rules" if used == "logic/flows" => false,
+        "kubectl-plugin" if used == "commands/cli-common" => true,
+        // The diagnosis reads the objects of the daemon through `overlay_daemon::inspect`.
+        "commands/diagnosis" if used == "overlay-daemon" => true,
+        "ipam" | "plugins" => is_library,
+        _ if user.starts_with("lib/") => is_library,
+        _ if user.starts_with("logic/") => is_logic || PURE_LIBRARIES.contains(&used),
+        _ if user.starts_with("commands/") => {
+            is_library || is_logic || used.starts_with("commands/")
+        }
+        _ => is_library || is_logic,
+    }
+}
+
+fn folders() -> Vec<String> {
+    let mut folders = SHIPPED.map(String::from).to_vec();
+    for group in GROUPS {
+        for entry in fs::read_dir(workspace().join(group)).unwrap() {
+            let name = entry.unwrap().file_name();
+            folders.push(format!("{group}/{}", name.display()));
+        }
+    }
+    folders
+}
+
+fn graph() -> Graph {
+    let manifest = |folder: &str| -> toml::Table {
+        tree::read(format!("{folder}/Cargo.toml")).parse().unwrap()
+    };
+    let root = manifest(".");
+    let folder_or_name = |name: &String| {
+        let path = root["workspace"]["dependencies"][name].get("path");
+        path.and_then(toml::Value::as_str)
+            .unwrap_or(name)
+            .to_owned()
+    };
+    let with_dependencies = |folder: String| {
+        let manifest = manifest(&folder);
+        let names = manifest["dependencies"].as_table().unwrap().keys();
+        (folder, names.map(folder_or_name).collect())
+    };
+    folders().into_iter().map(with_dependencies).collect()
 }
