@@ -50,6 +50,7 @@ pub mod conf;
 mod daemon;
 pub mod docker;
 pub mod drill;
+pub mod etcd;
 mod fabric;
 pub mod failure;
 pub mod find;

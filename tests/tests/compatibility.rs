@@ -40,7 +40,6 @@ pub fn cases() -> Vec<Case> {
         state::kubernetes_cache_opens,
         state::policies_and_their_key_open,
         state::etcd_cache_and_keys_open: ETCD,
-        state::wireguard_key_opens,
         state::leases_and_cached_results_open,
         state::saved_sysctls_are_restored,
         feature_state::names_open,

@@ -6,15 +6,12 @@ mod claims;
 mod failures;
 mod guide;
 mod import;
-mod registrations;
 mod scale;
-pub mod store;
 
+use lab::etcd::Store;
 use lab::overlay::{Cluster, Member, NEEDS};
 use lab::probe::ping;
 use lab::{Case, Need, Result, cases};
-
-use store::Store;
 
 pub fn cases() -> Vec<Case> {
     cases![
@@ -33,8 +30,6 @@ pub fn cases() -> Vec<Case> {
         failures::watches_that_keep_ending_are_reported,
         guide::commands_run_as_written: [Need::Program("openssl")],
         import::subnets_of_flannel_are_taken_over,
-        scale::simultaneous_registrations_need_few_requests: [Need::Program("curl")],
-        failures::slow_disks_only_delay_changes: [Need::Program("strace")],
         scale::many_nodes_join_at_once: [Need::Program("curl")],
         scale::thousands_of_peers_are_programmed: [Need::Program("curl")],
     ]

@@ -11,7 +11,7 @@ use lab::probe::http_request;
 use lab::{Case, Need, Result, cases, wait};
 use serde_json::Value;
 
-use crate::etcd::store::Store;
+use lab::etcd::Store;
 
 pub fn cases() -> Vec<Case> {
     cases![

@@ -7,13 +7,13 @@ pub mod containers;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use lab::etcd::Store;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, NEEDS, gossip_config};
 use lab::{Case, Need, Result, cases};
 
 use self::containers::Containers;
-use crate::compatibility::programs::{BEFORE, Programs};
-use crate::etcd::store::Store;
+use crate::compatibility::programs::{OLDER, Programs};
 
 pub fn cases() -> Vec<Case> {
     cases![

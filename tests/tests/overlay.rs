@@ -69,7 +69,6 @@ pub fn cases() -> Vec<Case> {
         repair::drift_is_repaired_during_membership_changes,
         drift::overlay_table_is_repaired,
         drift::policy_table_is_repaired,
-        drift::encryption_table_is_repaired,
         drift::changes_without_a_daemon_are_repaired_at_its_start,
         drift::other_tables_cause_no_pass,
         drift::change_with_a_lost_notification_is_repaired,

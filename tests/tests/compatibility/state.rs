@@ -6,10 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
-use lab::{Result, wait};
-use node_api::config::{Config, Encryption};
-use node_api::tunnel_keys::encode_key;
-use overlay_daemon::testing::load_keys;
+use lab::{Pod, Result, wait};
 use serde_json::Value;
 
 use super::programs::cnitool;
@@ -105,24 +102,6 @@ pub fn etcd_cache_and_keys_open() -> Result {
             old["instance"].is_string() && new["instance"] == old["instance"],
             "{new}"
         );
-        Ok(())
-    })
-}
-
-/// Without a daemon, which would need a kernel with WireGuard.
-pub fn wireguard_key_opens() -> Result {
-    Release::each_with("wireguard.key", |release| {
-        let directory = tempfile::tempdir()?;
-        let text = release.text("wireguard.key")?;
-        fs::write(directory.path().join("wireguard.key"), &text)?;
-        let config = Config {
-            encryption: Encryption::Required,
-            state_dir: directory.path().into(),
-            ..Config::default()
-        };
-        let keys = load_keys(&config)?.context("no keys")?;
-        let first = encode_key(&keys.private[0].0);
-        ensure!(text.lines().next() == Some(&first), "the key was replaced");
         Ok(())
     })
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use lab::etcd::Store;
 use lab::inspect::sh;
 use lab::kubernetes::{FakeApiServer, FakeObjects, node};
 use lab::overlay::{GOSSIP_KEY, Member, Placed};
@@ -16,7 +17,6 @@ use super::programs::Programs;
 use super::release::Release;
 use super::usage;
 use crate::bgp::router::{ASN, Bird, ROUTER_ASN};
-use crate::etcd::store::Store;
 
 /// For all states that the cases wait for.
 pub const TIMEOUT: Duration = Duration::from_secs(60);

@@ -4,13 +4,12 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::Duration;
 
 use anyhow::ensure;
+use lab::etcd::{LOGIN, Store};
 use lab::inspect::sh;
 use lab::overlay::Member;
 use lab::wait::TIMEOUT;
 use lab::{Fabric, Result, soak, wait};
 
-use crate::etcd::registrations::Registrations;
-use crate::etcd::store::{LOGIN, Options, Store};
 use crate::etcd::{cluster, config, ping_all};
 
 /// The leader is killed, then another member is separated from the others. A new node still joins, and all nodes learn about it.
@@ -217,27 +216,4 @@ fn answer(mut connection: &TcpStream) -> std::io::Result<()> {
     )?;
     connection.shutdown(Shutdown::Write)?;
     std::io::copy(&mut request, &mut std::io::sink()).map(drop)
-}
-
-/// Nodes register although each write takes long, and while single members do not respond.
-pub fn slow_disks_only_delay_changes() -> Result {
-    let timeout = TIMEOUT * 6;
-    let fabric = Fabric::new()?;
-    fabric.switch(1)?;
-    let options = Options {
-        has_slow_disk: true,
-        ..Options::default()
-    };
-    let store = Store::with(&fabric, 3, &options)?;
-    let mut registrations = Registrations::new(&fabric, 20)?;
-    let endpoints = store.endpoints();
-    registrations.start(&endpoints, 10)?;
-    registrations.wait_until_complete(timeout)?;
-    registrations.start(&endpoints, 10)?;
-    for index in 0..3 {
-        store.pause(index, true)?;
-        std::thread::sleep(Duration::from_millis(500));
-        store.pause(index, false)?;
-    }
-    registrations.wait_until_complete(timeout)
 }

@@ -2,13 +2,13 @@
 use std::fs;
 
 use anyhow::{Context, ensure};
+use lab::etcd::{Options, Store};
 use lab::inspect::sh;
 use lab::overlay::Member;
 use lab::{Fabric, Result, find, wait};
 
 use crate::etcd::access::self_signed;
 use crate::etcd::configure;
-use crate::etcd::store::{Options, Store};
 
 const QUOTA: &str = "--quota-backend-bytes=1000000";
 

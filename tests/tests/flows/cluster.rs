@@ -6,13 +6,13 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 
 use anyhow::{Context, ensure};
 use flows::{Flow, Listing};
+use lab::etcd::Store;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, NEEDS, Placed, gossip_config};
 use lab::wait::TIMEOUT;
 use lab::{Case, Need, Result, cases, wait};
 use serde_json::json;
 
-use crate::etcd::store::Store;
 use crate::network_policy::attempt::Outcome;
 use crate::network_policy::testbed::{Testbed, connect, policy};
 

@@ -5,18 +5,14 @@ mod changes;
 mod listing;
 
 use std::fmt::Write;
-use std::sync::mpsc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use lab::inspect::{sh, wait_for_final_addresses};
-use lab::overlay::{CLUSTER, Cluster, Member, NODES, REPAIR_TIMEOUT};
-use lab::{Node, Random, Result, wait};
-use node_api::config::{Config, Encryption};
-use node_host::tables::{ENCRYPTION_TABLE, POLICY_TABLE, TABLE};
-use overlay_daemon::nft::Monitor;
-use overlay_daemon::testing::fail_closed;
+use lab::overlay::{Cluster, Member, NODES, REPAIR_TIMEOUT};
+use lab::{Random, Result, wait};
+use node_host::tables::{POLICY_TABLE, TABLE};
 use serde_json::json;
 
 use self::changes::{Change, GENERAL, OF_MAPS_AND_INTERVALS, OF_SETS};
@@ -57,40 +53,6 @@ pub fn policy_table_is_repaired() -> Result {
     ensure!(!member.log().contains(DRIFT), "{}", member.log());
     let changes = [&GENERAL[..], &OF_SETS, &OF_MAPS_AND_INTERVALS].concat();
     expect_repairs(member, POLICY_TABLE.name, changes)
-}
-
-/// Through the library, because a daemon with encryption requires WireGuard.
-pub fn encryption_table_is_repaired() -> Result {
-    let node = Node::new("n1")?;
-    let config = Config {
-        encryption: Encryption::Required,
-        cluster_cidrs: vec![CLUSTER[0].parse()?, CLUSTER[1].parse()?],
-        ..Config::default()
-    };
-    let (report, drift) = mpsc::channel();
-    let on_drift = move || _ = report.send(());
-    let mut table = node.run(|| Monitor::default().manage(ENCRYPTION_TABLE, on_drift))?;
-    let mut route = node.run(netlink::Handle::new)?;
-    ensure!(node.run(|| fail_closed::apply_at_start(&config))?);
-    ensure!(
-        !fail_closed::apply(&mut route, &mut table, &config)?,
-        "an unchanged table was written"
-    );
-
-    let (name, mut random) = (ENCRYPTION_TABLE.name, Random::from_environment()?);
-    let before = Listing::read(node.space(), name)?;
-    for change in random.shuffled(GENERAL) {
-        let script = changes::apply(node.space(), name, change, &mut random)?;
-        drift
-            .recv_timeout(wait::TIMEOUT)
-            .with_context(|| format!("no drift after: {script}"))?;
-        ensure!(
-            fail_closed::apply(&mut route, &mut table, &config)?,
-            "{script}"
-        );
-        assert_eq!(Listing::read(node.space(), name)?, before, "{script}");
-    }
-    Ok(())
 }
 
 pub fn changes_without_a_daemon_are_repaired_at_its_start() -> Result {

@@ -27,8 +27,7 @@ type Graph = BTreeMap<String, BTreeSet<String>>;
 #[test]
 fn modules_have_no_cycles() {
     let mut cycles = Vec::new();
-    let tests = ["tests", "tests/bench"].map(String::from);
-    for folder in folders().into_iter().chain(tests) {
+    for folder in folders().into_iter().chain(["tests".to_owned()]) {
         let found = modules::cycles(&workspace().join(&folder).join("src"));
         cycles.extend(found.into_iter().map(|cycle| format!("{folder}: {cycle}")));
     }

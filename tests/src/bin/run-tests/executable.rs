@@ -10,8 +10,10 @@ use anyhow::{Context, ensure};
 use lab::{Result, time_limit};
 use serde::Deserialize;
 
-/// The executable with the suites of the lab. The names of its cases need no prefix.
-const SUITES: &str = "suites";
+/// The executables with the suites of the lab. The names of their cases need no prefix.
+const SUITES: [&str; 2] = ["suites", "in_process"];
+/// The executable with the rules for the source tree.
+const STRUCTURE: &str = "structure";
 /// The executable whose cases share clusters, and therefore a process: `make test-k8s` runs it.
 const KUBERNETES: &str = "kubernetes";
 
@@ -94,16 +96,20 @@ impl Executable {
         let directory = self.directory();
         let package = directory.file_name().unwrap_or_default().to_string_lossy();
         match (&*package, self.target.kind == ["test"]) {
-            _ if target == SUITES => String::new(),
+            _ if self.is_in_lab() => String::new(),
             ("tests", _) | (_, false) => format!("{target}::"),
             (package, true) => format!("{}::{target}::", package.replace('-', "_")),
         }
     }
 
+    fn is_in_lab(&self) -> bool {
+        SUITES.contains(&self.target.name.as_str())
+    }
+
     /// The other tests compute most of the time. At a lower priority, they do not delay the daemons of the lab.
     #[allow(clippy::disallowed_methods, reason = "it runs tests")]
     fn command(&self) -> Command {
-        let niceness = if self.target.name == SUITES { 0 } else { 5 };
+        let niceness = if self.is_in_lab() { 0 } else { 5 };
         let mut command = Command::new("nice");
         command.arg(format!("-n{niceness}")).arg(&self.executable);
         command.current_dir(self.directory()).stdin(Stdio::null());
@@ -116,7 +122,17 @@ impl Executable {
 impl Case {
     /// Whether it belongs to a suite of the lab.
     pub fn is_in_lab(&self) -> bool {
-        self.executable.target.name == SUITES
+        self.executable.is_in_lab()
+    }
+
+    /// Whether it belongs to the suite `structure`.
+    pub fn is_in_structure(&self) -> bool {
+        self.executable.target.name == STRUCTURE
+    }
+
+    /// Whether its executable belongs to the crate in this folder of the workspace.
+    pub fn is_in_crate(&self, folder: &Path) -> bool {
+        self.executable.directory() == find::workspace().join(folder)
     }
 
     pub fn run(&self) -> Result<Outcome> {

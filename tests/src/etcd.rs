@@ -3,11 +3,11 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use lab::inspect::sh;
-use lab::wait::TIMEOUT;
 use nix::sys::signal::Signal;
 
-use lab::{Authority, Daemon, Fabric, Node, Result, wait};
+use crate::inspect::sh;
+use crate::wait::TIMEOUT;
+use crate::{Authority, Daemon, Fabric, Node, Result, wait};
 
 const DIRECTORY: &str = "/etc/etcd";
 
@@ -18,14 +18,19 @@ pub const LOGIN: &str = "etcd_user = \"heddle\"\netcd_password = \"laboratory\""
 const DISK_DELAY: Duration = Duration::from_millis(300);
 
 /// The members. Member `n` is host 31 + `n` of switch 1.
+#[derive(Debug)]
 pub struct Store {
+    /// The members, running or not.
     pub members: Vec<Member>,
     scheme: &'static str,
     /// The option of `etcdctl` for the user.
     login: &'static str,
 }
 
+/// One etcd process.
+#[derive(Debug)]
 pub struct Member {
+    /// The node on which it runs.
     pub node: Node,
     address: String,
     has_slow_disk: bool,
@@ -35,7 +40,7 @@ pub struct Member {
 }
 
 /// How the members are started.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Options<'a> {
     /// With it, the members use TLS and require client certificates.
     pub certificates: Option<Certificates>,
@@ -43,13 +48,18 @@ pub struct Options<'a> {
     pub has_slow_disk: bool,
     /// The scheduling priority, as for `nice`.
     pub niceness: i8,
+    /// Further flags of etcd.
     pub flags: &'a [&'a str],
 }
 
 /// The files of all members, as PEM.
+#[derive(Debug)]
 pub struct Certificates {
+    /// The authority of the clients.
     pub authority: String,
+    /// The certificate of the members.
     pub certificate: String,
+    /// The key of the certificate.
     pub key: String,
 }
 
@@ -132,6 +142,7 @@ impl Store {
         self.wait_until_healthy()
     }
 
+    /// Waits until the members answer requests.
     pub fn wait_until_healthy(&self) -> Result {
         let running = self
             .members
