@@ -15,6 +15,7 @@ use overlay_daemon::commands::resolve_reach;
 use toml::Table;
 
 use super::draft::{AUTOMATIC_ELECTORS, Draft};
+use super::invitation::invitation;
 use super::service::Start;
 use super::token::Limits;
 use crate::cli::Settings;
@@ -59,14 +60,9 @@ impl Init {
         let status = self.start.run(settings, new.as_ref(), 0).await?;
         let config = settings.load()?;
         if config.membership == MembershipKind::Gossip {
-            // `echo` is a part of the shell, so no process has the token in its arguments.
-            let sudo = std::env::var_os("SUDO_USER").map_or("", |_| "sudo ");
             print(&match status {
                 None => "then: `heddle token create` prints the token for `heddle join` on the other nodes".into(),
-                Some(_) => format!(
-                    "To add a node, run this on it within a day:\n\n    echo {} | {sudo}heddle join -\n",
-                    Limits::default().create(&config).await?
-                ),
+                Some(_) => invitation(&Limits::default().create(&config).await?),
             })?;
         }
         Ok(ExitCode::SUCCESS)

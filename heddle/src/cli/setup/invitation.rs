@@ -1,0 +1,116 @@
+//! The end of the output of `heddle init`: the commands with which other hosts join.
+
+use std::env;
+use std::path::PathBuf;
+
+/// `repository` in the workspace's `Cargo.toml`. Empty if the project has no public address.
+const REPOSITORY: &str = env!("CARGO_PKG_REPOSITORY");
+/// `install.sh` downloads from the address in this variable, and passes the address that it has used on in it.
+const RELEASE_URL: &str = "HEDDLE_RELEASE_URL";
+
+/// Where a host without Heddle gets the programs.
+#[derive(Debug)]
+enum Programs {
+    /// The address of this version's release.
+    Release(String),
+    /// Another address with the files of a release.
+    Mirror(String),
+    /// The files on this host.
+    Files { heddle: PathBuf, plugins: PathBuf },
+}
+
+/// The commands for a host with Heddle, and for one without.
+pub fn invitation(token: &str) -> String {
+    let sudo = env::var_os("SUDO_USER").map_or("", |_| "sudo ");
+    text(token, sudo, &Programs::find())
+}
+
+impl Programs {
+    fn find() -> Self {
+        let release = (!REPOSITORY.is_empty()).then(|| {
+            let repository = REPOSITORY.trim_end_matches('/');
+            let version = env!("CARGO_PKG_VERSION");
+            format!("{repository}/releases/download/v{version}")
+        });
+        let used = env::var(RELEASE_URL).ok().filter(|url| !url.is_empty());
+        match (used, release) {
+            (Some(used), release) if release.as_ref() != Some(&used) => Self::Mirror(used),
+            (_, Some(release)) => Self::Release(release),
+            (_, None) => Self::on_this_host(),
+        }
+    }
+
+    fn on_this_host() -> Self {
+        let heddle = env::current_exe().unwrap_or_else(|_| "heddle".into());
+        let beside = heddle.with_file_name("heddle-cni");
+        let plugins = match installer::installed_plugins() {
+            Ok((directory, _)) if !beside.is_file() => directory.join("heddle-cni"),
+            _ => beside,
+        };
+        Self::Files { heddle, plugins }
+    }
+}
+
+/// `echo` is a part of the shell, so no process has the token in its arguments. The script is an argument of `sh` for the same reason:
+/// standard input stays free for the token.
+fn text(token: &str, sudo: &str, programs: &Programs) -> String {
+    let as_root = |command: &str| format!("    echo {token} | {sudo}{command} join -\n");
+    let download = |variable: &str, url: &str| {
+        let script = format!("{variable}sh -c \"$(curl -fsSL {url}/install.sh)\" sh");
+        format!("this command also installs it:\n\n{}", as_root(&script))
+    };
+    let without_heddle = match programs {
+        Programs::Release(url) => download("", url),
+        Programs::Mirror(url) => download(&format!("env {RELEASE_URL}={url} "), url),
+        Programs::Files { heddle, plugins } => format!(
+            "first copy these two files into the current directory there, and write ./heddle for heddle.\n\
+             They are for {}.\n\n    {}\n    {}\n",
+            env::consts::ARCH,
+            heddle.display(),
+            plugins.display()
+        ),
+    };
+    format!(
+        "To add a node, run this on it within a day:\n\n{}\nOn a host without Heddle, {without_heddle}",
+        as_root("heddle")
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn commands(sudo: &str, programs: &Programs) -> Vec<String> {
+        let text = text("TOKEN", sudo, programs);
+        let indented = text.lines().filter_map(|line| line.strip_prefix("    "));
+        indented.map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn release_is_installed_by_its_script() {
+        let release = Programs::Release("https://example.org/v1".into());
+        assert_eq!(
+            commands("sudo ", &release),
+            [
+                "echo TOKEN | sudo heddle join -",
+                r#"echo TOKEN | sudo sh -c "$(curl -fsSL https://example.org/v1/install.sh)" sh join -"#,
+            ]
+        );
+    }
+
+    #[test]
+    fn without_an_address_the_files_are_named() {
+        let files = Programs::Files {
+            heddle: "/usr/bin/heddle".into(),
+            plugins: "/opt/cni/bin/heddle-cni".into(),
+        };
+        assert_eq!(
+            commands("", &files),
+            [
+                "echo TOKEN | heddle join -",
+                "/usr/bin/heddle",
+                "/opt/cni/bin/heddle-cni"
+            ]
+        );
+    }
+}
