@@ -1,9 +1,17 @@
-# The files of a release. The Makefile includes this file.
-.PHONY: kubectl-plugin other-architecture sbom release packages image
+# The files of a release, and their publication. The Makefile includes this file.
+#
+# The project's public address is `repository` in Cargo.toml. `cargo xtask` also reads these variables:
+#   REGISTRY                          the OCI registry for the image and the chart, such as registry.example.org/team
+#   REGISTRY_USER, REGISTRY_PASSWORD  its credentials, unless skopeo and Helm are logged in
+#   RELEASE_URL                       the address from which the files are downloaded, if it is not that of the repository's release
+#   RELEASE_VARIANT                   selects dist/release-VARIANT in place of dist/release
+.PHONY: kubectl-plugin other-architecture sbom release packages image release-deps sbom-deps check-tag check-registry publish upload test-publishing \
+        lint-workflows lint-workflows-deps
 
 # `make release` also builds for this machine, with Debian's cross compiler.
 OTHER   := $(firstword $(filter-out $(shell uname -m),x86_64 aarch64))
 OTHER_TARGET := $(OTHER)-unknown-linux-musl
+OTHER_DEBIAN := $(if $(filter aarch64,$(OTHER)),arm64,amd64)
 OTHER_CC := $(OTHER)-linux-gnu-gcc
 export CC_$(subst -,_,$(OTHER_TARGET)) ?= $(OTHER_CC)
 export CARGO_TARGET_$(shell echo $(OTHER_TARGET) | tr a-z- A-Z_)_LINKER ?= $(OTHER_CC)
@@ -22,16 +30,16 @@ other-architecture: # The programs for $(OTHER), in dist/$(OTHER).
 
 sbom: ## The dependencies of the shipped programs in CycloneDX format, in dist/ (requires cargo-cyclonedx)
 	@rm -f dist/*.cdx.json
-	@if ! command -v cargo-cyclonedx >/dev/null; then \
-	 echo "skipped: the lists of dependencies: cargo-cyclonedx is not installed (cargo install cargo-cyclonedx)"; else \
+	@if ! $(WITH_TOOLS) which cargo-cyclonedx >/dev/null; then \
+	 echo "skipped: the lists of dependencies: cargo-cyclonedx is not installed (make sbom-deps)"; else \
 	 SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct) \
-	 cargo cyclonedx --quiet --format json --spec-version 1.5 --describe binaries --no-build-deps --target $(TARGET) && \
+	 $(WITH_TOOLS) cargo cyclonedx --quiet --format json --spec-version 1.5 --describe binaries --no-build-deps --target $(TARGET) && \
 	 install -d dist && \
 	 sed 's|path+file://$(CURDIR)/|path+file:///|' heddle/heddle_bin.cdx.json >dist/heddle.cdx.json && \
 	 sed 's|path+file://$(CURDIR)/|path+file:///|' plugins/heddle-cni_bin.cdx.json >dist/heddle-cni.cdx.json && \
-	 rm */*_bin.cdx.json; fi
+	 rm -f */*_bin.cdx.json */*/*_bin.cdx.json; fi
 
-release: build kubectl-plugin other-architecture sbom ## Archives, packages and the container image for x86_64 and aarch64, the dependencies and SHA256SUMS, in dist/release
+release: build kubectl-plugin other-architecture sbom ## Archives, packages, image, chart, heddle.yaml and install.sh for x86_64 and aarch64, in dist/release
 	cargo xtask release
 
 packages: build # The archive and the packages for this machine, in dist/release.
@@ -39,3 +47,46 @@ packages: build # The archive and the packages for this machine, in dist/release
 
 image: build ## The container image for Kubernetes, dist/heddle-image.tar (`ctr image import`, `podman load`)
 	cargo xtask image
+
+release-deps: ## The programs with which `make release` packs both architectures, and `make publish` pushes them
+	@scripts/require.sh $(OTHER_CC):gcc-$(subst _,-,$(OTHER))-linux-gnu /usr/$(OTHER)-linux-gnu/include/stdio.h:libc6-dev-$(OTHER_DEBIAN)-cross \
+	 rpmbuild:rpm skopeo:skopeo
+	@scripts/conda-forge.sh $(TOOLS) kubernetes-helm
+
+CYCLONEDX := cargo-cyclonedx@0.5.10
+
+sbom-deps: compiler # Neither Debian nor conda-forge has the program.
+	@$(WITH_TOOLS) which cargo-cyclonedx >/dev/null || \
+	 { cargo install --locked --debug --root $(TOOLS)/cyclonedx $(CYCLONEDX) && ln -s cyclonedx/bin/cargo-cyclonedx $(TOOLS); }
+
+check-tag: compiler ## Fails unless the tag TAG matches the version and the changelog, and the project has an address
+	@cargo xtask check-tag
+
+check-registry: compiler
+	@cargo xtask check-registry
+
+# The check is first, because the builds take minutes.
+publish: check-registry release-deps sbom-deps release ## The same, and pushes the image and the chart to REGISTRY
+	$(WITH_TOOLS) cargo xtask publish
+
+upload: compiler ## Makes the files in dist/release a release of the project's repository on GitHub (requires GH_TOKEN)
+	@scripts/require.sh gh:gh
+	cargo xtask upload
+
+# The release for the servers in tests/src/publishing.rs.
+LAB_RELEASE := RELEASE_VARIANT=lab REGISTRY=192.0.1.5:5000/team RELEASE_URL=https://192.0.1.5/download
+LAB_PUBLISHING = HEDDLE_XTASK="$(abspath $(OUTPUT))/debug/xtask" HEDDLE_DOWNLOADING_SYSTEM="$(CURDIR)/target/fresh/publishing"
+
+test-publishing: machine-deps release-deps programs kubernetes other-architecture ## A release on a registry and a web server of the lab: machines and clusters install it
+	@scripts/require.sh docker-registry:docker-registry nginx:nginx-light
+	@$(AS_ROOT) tests/fresh.sh publishing
+	$(LAB_RELEASE) cargo xtask release
+	@$(call run_tests,--test suites,--part publishing,$(LAB_PUBLISHING) RUST_TEST_THREADS=4)
+	$(SHIPPED) $(LAB_PUBLISHING) HEDDLE_K8S_BIN="$(K8S_BIN)" $(CARGO_TEST) --test kubernetes -- publishing
+
+lint-workflows: # actionlint also passes the commands of the workflows to shellcheck.
+	@if $(WITH_TOOLS) which actionlint >/dev/null; then $(WITH_TOOLS) actionlint; \
+	 else echo "skipped: the check of the workflows: actionlint is not installed"; fi
+
+lint-workflows-deps:
+	@scripts/conda-forge.sh $(TOOLS) actionlint

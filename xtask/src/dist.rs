@@ -6,6 +6,9 @@ use anyhow::ensure;
 
 use crate::Result;
 
+/// The architectures of a release, as `uname -m` names them.
+pub const ARCHITECTURES: [&str; 2] = ["x86_64", "aarch64"];
+
 /// The top directory of the repository.
 pub fn workspace() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
@@ -29,8 +32,15 @@ pub fn shipped_for(architecture: &str, name: &str) -> Result<PathBuf> {
     }
 }
 
+/// The architecture of this machine, and the others whose programs exist.
+pub fn built_architectures() -> Vec<&'static str> {
+    let is_built = |other: &&str| *other != ARCH && shipped_for(other, "heddle").is_ok();
+    let others = ARCHITECTURES.into_iter().filter(is_built);
+    [ARCH].into_iter().chain(others).collect()
+}
+
 /// The name of an architecture in Debian and in Go, whose names image manifests use.
-pub(crate) fn debian_name(architecture: &str) -> &str {
+pub fn debian_name(architecture: &str) -> &str {
     match architecture {
         "x86_64" => "amd64",
         "aarch64" => "arm64",

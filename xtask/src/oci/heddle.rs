@@ -5,9 +5,10 @@ use std::path::Path;
 use anyhow::{Context, bail};
 
 use super::Image;
-use crate::{Result, dist};
+use crate::destination::repository;
+use crate::{Result, VERSION, dist};
 
-/// The name of the image in `conf/kubernetes`. It is never pulled; users replace it by the name in their registry.
+/// The name of the image in `conf/kubernetes`. It is never pulled: the files of a release have the name in a registry.
 pub const HEDDLE: &str = concat!("localhost/heddle:", env!("CARGO_PKG_VERSION"));
 
 /// The image with the programs from `dist/`.
@@ -35,14 +36,16 @@ fn heddle_for(architecture: &str) -> Result<Image> {
         entrypoint: vec!["/heddle".to_owned()],
         labels: vec![
             ("org.opencontainers.image.title", "heddle".to_owned()),
-            (
-                "org.opencontainers.image.version",
-                env!("CARGO_PKG_VERSION").to_owned(),
-            ),
+            ("org.opencontainers.image.version", VERSION.to_owned()),
             ("org.opencontainers.image.licenses", "Apache-2.0".to_owned()),
         ],
         ..Image::default()
     };
+    // Registries link the image to its repository by this label.
+    if let Some(address) = repository() {
+        let label = ("org.opencontainers.image.source", address.to_owned());
+        image.labels.push(label);
+    }
     for name in ["heddle", "heddle-cni"] {
         let file = dist::shipped_for(architecture, name)?;
         let program = std::fs::read(&file).with_context(|| format!("{}", file.display()))?;

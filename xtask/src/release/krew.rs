@@ -1,12 +1,11 @@
 //! The archives of the kubectl plugin, and their manifest for krew.
+use std::fs;
 use std::path::Path;
-use std::{env, fs};
 
-use super::shell::{Shell, copy, write};
 use crate::dist::{debian_name, workspace};
-use crate::{Result, oci};
+use crate::shell::{Shell, copy, write};
+use crate::{Result, VERSION, oci};
 
-const VERSION: &str = env!("CARGO_PKG_VERSION");
 const HEAD: &str = "apiVersion: krew.googlecontainertools.github.com/v1alpha2
 kind: Plugin
 metadata:
@@ -16,14 +15,12 @@ spec:
   description: Shows the state of nodes and the flows of pods, traces packets, and previews and suggests NetworkPolicies.
 ";
 
-/// Packs what `make kubectl-plugin` has put into `dist/kubectl`. `RELEASE_URL` is where the archives will be published.
-pub(super) fn pack(shell: &Shell, work: &Path, output: &Path) -> Result {
+/// Packs what `make kubectl-plugin` has put into `dist/kubectl`. `url` is where the archives will be published.
+pub(super) fn pack(shell: &Shell, url: Option<&str>, work: &Path, output: &Path) -> Result {
     let Ok(entries) = fs::read_dir(workspace().join("dist/kubectl")) else {
         return Ok(());
     };
-    let url = env::var("RELEASE_URL")
-        .map(|url| format!("{}/", url.trim_end_matches('/')))
-        .unwrap_or_default();
+    let url = url.map(|url| format!("{url}/")).unwrap_or_default();
     let mut platforms = Vec::new();
     for entry in entries {
         let entry = entry?;
@@ -64,7 +61,7 @@ pub(super) fn pack(shell: &Shell, work: &Path, output: &Path) -> Result {
     }
     platforms.sort();
     write(
-        &output.join("heddle.yaml"),
+        &output.join("krew.yaml"),
         format!(
             "{HEAD}  version: v{VERSION}\n  platforms:\n{}",
             platforms.concat()

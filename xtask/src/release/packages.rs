@@ -3,10 +3,10 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use super::shell::{Shell, copy, create_directory, write};
-use super::{KUBECTL_PLUGIN, VERSION};
-use crate::Result;
+use super::KUBECTL_PLUGIN;
 use crate::dist::{debian_name, shipped, shipped_for, workspace};
+use crate::shell::{Shell, copy, create_directory, write};
+use crate::{Result, VERSION};
 
 /// Without `__os_install_post`, which would change the programs. The other macros make the result reproducible.
 const RPM_MACROS: [&str; 7] = [

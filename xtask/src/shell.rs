@@ -15,13 +15,13 @@ const TIME: &str = "SOURCE_DATE_EPOCH";
 
 /// Runs programs in the top directory of the repository.
 #[derive(Debug, Default)]
-pub(super) struct Shell {
+pub(crate) struct Shell {
     time: String,
 }
 
 impl Shell {
     /// With the time of the last commit, unless [`TIME`] is set.
-    pub(super) fn new() -> Result<Shell> {
+    pub(crate) fn new() -> Result<Shell> {
         let time = env::var(TIME).or_else(|_| {
             let shell = Shell::default();
             let time = shell.run(shell.command("git").args(["log", "-1", "--format=%ct"]));
@@ -32,12 +32,12 @@ impl Shell {
         })
     }
 
-    pub(super) fn time(&self) -> &str {
+    pub(crate) fn time(&self) -> &str {
         &self.time
     }
 
     #[allow(clippy::disallowed_methods, reason = "no part of the product")]
-    pub(super) fn command(&self, program: impl AsRef<OsStr>) -> Command {
+    pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new("sh");
         command.args(["-c", r#"umask 022 && exec "$0" "$@""#]);
         command.arg(program).current_dir(workspace());
@@ -46,7 +46,7 @@ impl Shell {
     }
 
     /// Returns the standard output.
-    pub(super) fn run(&self, command: &mut Command) -> Result<String> {
+    pub(crate) fn run(&self, command: &mut Command) -> Result<String> {
         let output = command.stderr(Stdio::inherit()).output()?;
         let program = command.get_args().nth(2).unwrap_or_default().display();
         ensure!(output.status.success(), "{program}: {}", output.status);
@@ -54,7 +54,7 @@ impl Shell {
     }
 
     /// Writes `NAME.tar.gz` to `output`, with the directory `name` of `work`.
-    pub(super) fn pack(&self, work: &Path, name: &str, output: &Path) -> Result {
+    pub(crate) fn pack(&self, work: &Path, name: &str, output: &Path) -> Result {
         let file = output.join(format!("{name}.tar"));
         let mut tar = self.command("tar");
         tar.args(
@@ -67,7 +67,7 @@ impl Shell {
     }
 
     /// Replaces a file by `FILE.gz`.
-    pub(super) fn compress(&self, file: &Path) -> Result {
+    pub(crate) fn compress(&self, file: &Path) -> Result {
         let mut gzip = self.command("gzip");
         self.run(gzip.args(["--no-name", "--best"]).arg(file))?;
         Ok(())
@@ -75,18 +75,18 @@ impl Shell {
 }
 
 /// Creates the missing directories, too.
-pub(super) fn write(file: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result {
+pub(crate) fn write(file: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result {
     create_directory(&file.with_file_name(""))?;
     fs::write(file, content).with_context(|| file.display().to_string())?;
     Ok(fs::set_permissions(file, Permissions::from_mode(mode))?)
 }
 
-pub(super) fn copy(from: &Path, to: &Path, mode: u32) -> Result {
+pub(crate) fn copy(from: &Path, to: &Path, mode: u32) -> Result {
     let content = fs::read(from).with_context(|| from.display().to_string())?;
     write(to, content, mode)
 }
 
-pub(super) fn create_directory(directory: &Path) -> Result {
+pub(crate) fn create_directory(directory: &Path) -> Result {
     if let (false, Some(parent)) = (directory.exists(), directory.parent()) {
         create_directory(parent)?;
         fs::create_dir(directory).with_context(|| directory.display().to_string())?;
