@@ -1,8 +1,8 @@
 # Heddle's everyday commands. `make demo` and `make test` require root (or sudo) to create namespaces.
 .DEFAULT_GOAL := build
-.PHONY: build portability demo programs test test-all test-part test-docs try fresh test-package test-systemd \
+.PHONY: build portability demo programs test test-changed test-selected test-all test-part test-docs try fresh test-package test-systemd \
         test-runtimes test-kernels test-relays test-lacking kubernetes test-k8s test-k8s-kernel conformance policy-conformance soak bench bench-encryption bench-virtio bench-peers \
-        fast-path lint compiler test-deps deps lint-deps machine-deps kernel-deps previous-release oldest-release previous-dist cargo-install install clean
+        fast-path lint compiler test-deps deps lint-deps machine-deps kernel-deps kubernetes-deps previous-release older-release oldest-release previous-dist cargo-install install clean
 
 # The directory of the built programs.
 DIST    := dist
@@ -16,13 +16,16 @@ STATIC   = $(if $(filter %-musl,$(TARGET)),,-C target-feature=+crt-static)
 # heddle-cni is linked at a fixed address, which saves a quarter of its start-up time; PIE=1 makes it position independent.
 # The daemon is always position independent. See docs/develop/decisions/0015-fixed-load-address.md.
 PIE     ?=
-RELOCATION := $(if $(PIE),pic,static)
 # The C code of the TLS library uses no C library, so it needs no compiler for musl.
 export CC_$(subst -,_,$(MUSL)) ?= cc
 # The kubectl plugin also runs on these systems.
 PLUGIN_TARGETS := aarch64-apple-darwin x86_64-pc-windows-gnu
 # Paths of the build machine do not become part of the programs: the same commit results in the same bytes.
-BUILD_FLAGS = $(RUSTFLAGS) $(STATIC) --remap-path-prefix=$(CURDIR)=. --remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)=cargo
+# The link-time optimisation of heddle-cni needs the bitcode of its crates.
+BUILD_FLAGS = $(RUSTFLAGS) $(STATIC) -C embed-bitcode=yes $(if $(PIE),--cfg position_independent) \
+              --remap-path-prefix=$(CURDIR)=. --remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)=cargo
+# Huge pages save rustc most of its page faults.
+export MALLOC_CONF ?= thp:always,metadata_thp:always
 OUTPUT   = $(or $(CARGO_TARGET_DIR),target)
 AS_ROOT := $(if $(filter 0,$(shell id -u)),,sudo -E)
 TOOLS   := $(CURDIR)/target/tools
@@ -39,15 +42,18 @@ SHIPPED := HEDDLE_CNI="$(CURDIR)/dist/heddle-cni" HEDDLE="$(CURDIR)/dist/heddle"
 PACKAGES := HEDDLE_RELEASE="$(CURDIR)/dist/release"
 CARGO_TEST = cargo --config 'target.$(HOST).runner="$(RUNNER)"' test --locked --workspace
 RUNNER   = $(AS_ROOT) $(WITH_TOOLS)
+SUITE_TARGETS := --test suites --test in_process --test structure
 # Arguments: what to build, what to run, and further variables.
 run_tests = cargo test --locked --workspace --no-run --message-format json-render-diagnostics $(1) | \
             $(AS_ROOT) $(WITH_TOOLS) $(OF_RELEASES) $(3) $(OUTPUT)/debug/run-tests $(2)
-# The releases from which the tests upgrade a cluster: the last one, and the first one that forms a cluster with today's programs.
-PREVIOUS := 8ead46c2
+# The releases from which the tests upgrade a cluster: the last one, the last one without networks and relays, and the first one that forms a
+# cluster with today's programs.
+PREVIOUS := 4c1992c0
+OLDER   := 8ead46c2
 OLDEST  := 322f57a
 # The programs of a release never change, so several checkouts can share this directory.
 RELEASES ?= $(TOOLS)
-OF_RELEASES = HEDDLE_BEFORE="$(RELEASES)/$(PREVIOUS)/bin" HEDDLE_OLDEST="$(RELEASES)/$(OLDEST)/bin"
+OF_RELEASES = HEDDLE_BEFORE="$(RELEASES)/$(PREVIOUS)/bin" HEDDLE_OLDER="$(RELEASES)/$(OLDER)/bin" HEDDLE_OLDEST="$(RELEASES)/$(OLDEST)/bin"
 # For the cases that take longer than the usual limit.
 LONG    := HEDDLE_TIME_LIMIT=86400
 # Debian 12 has Docker 20.10. These programs also run there.
@@ -70,18 +76,18 @@ FLANNEL_LEFT_OUT := pkg/backend/tencentvpc
 # Programs or files, each with its Debian package: for a build, for `make test`, and for all other tests.
 COMPILER := cc:gcc /usr/include/stdio.h:libc6-dev
 FOR_TEST := ip:iproute2 nft:nftables iptables:iptables conntrack:conntrack sysctl:procps strace:strace busybox:busybox-static \
-            /usr/lib/cni/bridge:containernetworking-plugins dbus-daemon:dbus-daemon openssl:openssl \
+            /usr/lib/cni/bridge:containernetworking-plugins dbus-daemon:dbus-daemon openssl:openssl git:git \
             /etc/ssl/certs/ca-certificates.crt:ca-certificates
 RUNTIME  := containerd:containerd runc:runc etcd:etcd-server
-FOR_ALL  := $(RUNTIME) git:git podman:podman dockerd:docker.io etcdctl:etcd-client chromium:chromium prometheus:prometheus bird:bird2 \
+FOR_ALL  := $(RUNTIME) podman:podman dockerd:docker.io etcdctl:etcd-client chromium:chromium prometheus:prometheus bird:bird2 \
             /usr/lib/frr/bgpd:frr gobgpd:gobgpd valgrind:valgrind dnsmasq:dnsmasq-base \
             curl:curl dig:bind9-dnsutils musl-gcc:musl-tools nc:netcat-openbsd ipset:ipset ipvsadm:ipvsadm ethtool:ethtool tshark:tshark \
             /usr/share/doc/libsystemd-shared:libsystemd-shared
 FOR_LINT := clang:clang llvm-strip:llvm /usr/include/bpf/bpf_helpers.h:libbpf-dev shellcheck:shellcheck
 
 build: compiler ## The static programs, in dist/
-	RUSTFLAGS="$(BUILD_FLAGS)" cargo build --locked --profile dist --target $(TARGET) -p heddle
-	RUSTFLAGS="$(BUILD_FLAGS)" cargo rustc --locked --profile dist --target $(TARGET) -p heddle-cni -- -C relocation-model=$(RELOCATION)
+	RUSTFLAGS="$(BUILD_FLAGS)" NEXT_WRAPPER="$(RUSTC_WRAPPER)" RUSTC_WRAPPER="$(CURDIR)/scripts/rustc-dist.sh" \
+	cargo build --locked --profile dist --target $(TARGET) -p heddle -p heddle-cni
 	install -C -D -t $(DIST) $(OUTPUT)/$(TARGET)/dist/heddle-cni $(OUTPUT)/$(TARGET)/dist/heddle
 	@stat -c '%n: %s bytes, for $(TARGET)' $(DIST)/heddle-cni $(DIST)/heddle
 
@@ -120,10 +126,17 @@ programs: compiler # The programs under test, for debugging
 SUITES ?=
 
 test: test-deps programs ## The tests of all crates except for those in tests/slow.txt (SUITES="bridge portmap": only those)
-	@$(if $(SUITES),$(call run_tests,--test suites --test structure,$(SUITES)),$(call run_tests,,--quick))
+	@$(if $(SUITES),$(call run_tests,$(SUITE_TARGETS),$(SUITES)),$(call run_tests,,--quick))
+
+test-changed: compiler ## What the changes since BASE need, by tests/changes.toml (BASE=revision; PLAN=1: only print it; STEPS=no: without the steps in .ci)
+	@cargo build --locked --quiet --workspace --bin test-changed --test structure
+	@$(OUTPUT)/debug/test-changed $(BASE:%=--base %) $(if $(PLAN),--plan) $(STEPS:%=--steps %)
+
+test-selected: test-deps programs # For test-changed: the unit tests of the crates in the folders CRATES, and the cases of SUITES that need no step.
+	@$(call run_tests,$(if $(CRATES),,$(SUITE_TARGETS)),--affected $(CRATES) -- $(SUITES))
 
 # After `make test`, `make test-all -o test` runs the rest.
-test-all: test test-docs programs deps build previous-release oldest-release ## The same, then the examples in the documentation and the slow tests
+test-all: test test-docs programs deps build previous-release older-release oldest-release ## The same, then the examples in the documentation and the slow tests
 	@$(call run_tests,,--slow)
 
 test-part: programs ## One part of tests/slow.txt (PART=name). It prepares nothing else: the steps in .ci do
@@ -138,6 +151,9 @@ try: test-deps programs ## Cases of the lab, with their output: T=suite::case
 
 previous-release: compiler # The programs of that release.
 	@scripts/build-release.sh $(PREVIOUS) $(RELEASES)/$(PREVIOUS)/bin
+
+older-release: compiler
+	@scripts/build-release.sh $(OLDER) $(RELEASES)/$(OLDER)/bin
 
 oldest-release: compiler
 	@scripts/build-release.sh $(OLDEST) $(RELEASES)/$(OLDEST)/bin
@@ -158,7 +174,7 @@ test-kernels: kernel-deps build test-deps ## Suites in virtual machines with Deb
 	@KERNEL="$(KERNEL)" SUITES="$(or $(SUITES),$(KERNEL_SUITES))" FOCUS="$(FOCUS)" tests/kernels/run.sh $(if $(SUITES)$(FOCUS),,--features) \
 	$(WITH_TOOLS) $(SHIPPED) $(OF_RELEASES) $(CARGO_TEST) --test suites -- $(if $(SUITES)$(FOCUS),,$(SLOW_CASES:%=--skip %)) $(SKIP:%=--skip %)
 
-test-relays: machine-deps packages previous-release ## Hosts behind NAT on Linux 6.12: the suite `relays`, and the package behind each pair of routers
+test-relays: machine-deps packages previous-release older-release ## Hosts behind NAT on Linux 6.12: the suite `relays`, and the package behind each pair of routers
 	@$(AS_ROOT) tests/fresh.sh systemd
 	HEDDLE_SYSTEM="$(CURDIR)/target/fresh/systemd" $(PACKAGES) $(LONG) $(MAKE) test-kernels KERNEL=$(or $(KERNEL),6.12) SUITES="relays systemd::nat::"
 
@@ -174,10 +190,12 @@ fresh: machine-deps ## README's first commands in a bare Debian 12; SUITES= runs
 # The directory with the programs of Kubernetes, etcd and the container runtime.
 K8S_BIN = $(or $(HEDDLE_K8S_BIN),$(TOOLS)/kubernetes)
 
-kubernetes: build test-deps # Unless HEDDLE_K8S_BIN is set: Kubernetes from conda-forge, the rest from Debian.
+kubernetes: build test-deps kubernetes-deps
+
+kubernetes-deps: # Unless HEDDLE_K8S_BIN is set: Kubernetes and CoreDNS from conda-forge, the rest from Debian.
 ifndef HEDDLE_K8S_BIN
 	@scripts/require.sh $(RUNTIME)
-	@scripts/conda-forge.sh $(K8S_BIN) kubernetes-server kubernetes-node kubernetes-client
+	@scripts/conda-forge.sh $(K8S_BIN) kubernetes-server kubernetes-node kubernetes-client coredns
 	@for name in containerd containerd-shim-runc-v2 ctr runc etcd; do ln -sf "$$($(WITH_TOOLS) which $$name)" $(K8S_BIN); done
 endif
 	@scripts/conda-forge.sh $(TOOLS) kubernetes-helm || true
@@ -212,6 +230,7 @@ MINUTES ?= 10
 soak: build deps ## The long versions of the tests in docs/develop/reliability.md, with figures; MINUTES=10 for each endless one
 	HEDDLE_SOAK=$(MINUTES) cargo test --locked --workspace --test simulation -- --nocapture
 	status=0; for suite in $(SOAK); do $(SHIPPED) $(LONG) HEDDLE_SOAK=$(MINUTES) $(CARGO_TEST) --test suites -- $$suite || status=1; done; \
+	$(LONG) HEDDLE_SOAK=$(MINUTES) $(CARGO_TEST) --test in_process -- etcd || status=1; \
 	exit $$status
 
 # The optimised programs of the previous release, built as it was shipped.
@@ -223,15 +242,15 @@ previous-dist: compiler
 bench: kubernetes previous-dist ## Heddle, the reference plugins and the kernel's minimum, into docs/develop/benchmarks (BENCH=pod,chain: only those; BENCH=quick: 3 minutes)
 	-@scripts/unpack-deb.sh $(TOOLS) aardvark-dns /usr/lib/podman/aardvark-dns
 	-@$(CURRENT_DOCKER)
-	cargo build --locked --quiet --release -p lab --features bench --bin bench
+	cargo build --locked --quiet --release -p bench --features program
 	@$(SHIPPED) HEDDLE_BEFORE="$(BEFORE_DIST)" HEDDLE_K8S_BIN="$(K8S_BIN)" $(AS_ROOT) $(WITH_TOOLS) RUST_LIB_BACKTRACE=0 $(OUTPUT)/release/bench
 
 bench-encryption: kernel-deps build test-deps ## WireGuard with Heddle and with flanneld, in virtual machines with Debian's kernels (KERNEL=6.12: only that; BENCH=relay: relays)
-	cargo build --locked --quiet --release -p lab --features bench --bin bench
+	cargo build --locked --quiet --release -p bench --features program
 	@KERNEL="$(KERNEL)" SUITES= tests/kernels/run.sh env $(SHIPPED) BENCH=$(or $(BENCH),encryption) $(AS_ROOT) tests/kernels/boot.sh $(OUTPUT)/release/bench
 
 bench-virtio: kernel-deps kubernetes ## The workloads between two virtual machines with Linux 6.12, in instructions
-	cargo build --locked --quiet --release -p lab --features bench --bin bench
+	cargo build --locked --quiet --release -p bench --features program
 	@KERNEL=6.12 SUITES= tests/kernels/run.sh env $(SHIPPED) HEDDLE_K8S_BIN="$(K8S_BIN)" BENCH=virtio $(AS_ROOT) tests/kernels/pair.sh $(OUTPUT)/release/bench
 
 bench-peers: ## The latest reference plugins, and flannel, for `make bench` and the migration from flannel (requires Go and a C compiler)

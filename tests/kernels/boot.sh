@@ -1,9 +1,11 @@
 #!/bin/sh
 # Runs a program in a virtual machine, as cargo's runner: with the kernel in $HEDDLE_KERNEL, which run.sh prepares, and with the
-# files, environment and current directory of this machine. The program can only change the files in $HEDDLE_KERNEL.
+# files, environment and current directory of this machine. The program can only change the files in $HEDDLE_KERNEL, and with
+# HEDDLE_RECORD add files to the recordings of releases.
 set -eu
 kernel=$HEDDLE_KERNEL
 memory=${HEDDLE_MEMORY:-2G}
+releases=$(realpath "$(dirname "$0")/../fixtures/releases")
 rm -f "$kernel/status" "$kernel/socket"
 
 # Quotes its arguments for a shell.
@@ -12,6 +14,10 @@ quote() {
 }
 {
     export -p
+    if [ -n "${HEDDLE_RECORD:-}" ]; then
+        mkdir -p "$kernel/recorded"
+        echo "mount --bind$(quote "$kernel/recorded" "$releases") || exit"
+    fi
     echo "cd$(quote "$PWD")"
     echo "exec$(quote "$@")"
 } >"$kernel/command"
@@ -50,4 +56,5 @@ if ! [ -s "$kernel/status" ]; then
     echo "the virtual machine ended before the program" >&2
     exit 1
 fi
+if [ -n "${HEDDLE_RECORD:-}" ]; then cp -R "$kernel/recorded/." "$releases"; fi
 exit "$(cat "$kernel/status")"

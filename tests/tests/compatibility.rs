@@ -2,12 +2,15 @@
 //! the recordings in `tests/fixtures/releases`; those of `upgrade` run the programs of a release.
 
 mod configurations;
+mod docker_networks;
 mod feature_state;
 mod interface;
+mod journals;
 mod older_gossip;
 mod older_pods;
 pub mod programs;
 mod record;
+pub mod relay_paths;
 mod release;
 mod state;
 mod testbed;
@@ -17,11 +20,12 @@ mod usage;
 use std::env;
 
 use lab::overlay::NEEDS;
-use lab::{Case, Need, cases};
+use lab::{Case, Need, cases, docker, nat};
 
 const ETCD: [Need; 2] = [Need::Program("etcd"), Need::Program("etcdctl")];
 const BIRD: [Need; 1] = [Need::Program("bird")];
 const BEFORE: Need = Need::Variable(programs::BEFORE);
+const OLDER: Need = Need::Variable(programs::OLDER);
 const OLDEST: Need = Need::Variable(programs::OLDEST);
 
 pub fn cases() -> Vec<Case> {
@@ -34,6 +38,8 @@ pub fn cases() -> Vec<Case> {
         interface::etcd_node_offers_everything: ETCD,
         interface::names_node_offers_everything,
         interface::services_node_offers_everything: BIRD,
+        interface::networks_node_offers_everything,
+        interface::domains_node_offers_everything,
         configurations::recorded_files_are_valid,
         configurations::defaults_of_new_keys_collide_with_nothing,
         state::gossip_state_opens,
@@ -43,6 +49,7 @@ pub fn cases() -> Vec<Case> {
         state::leases_and_cached_results_open,
         state::saved_sysctls_are_restored,
         feature_state::names_open,
+        feature_state::networks_open,
         feature_state::tokens_admit_a_node,
         feature_state::changed_electors_and_keys_open,
         feature_state::node_keeps_its_name,
@@ -52,6 +59,9 @@ pub fn cases() -> Vec<Case> {
         feature_state::former_bgp_peers_are_contacted,
         feature_state::api_servers_are_contacted,
         feature_state::discovered_cluster_cidrs_open,
+        journals::cluster_policies_nodes_and_domain_resolvers_open,
+        journals::service_cidrs_open,
+        docker_networks::catalog_and_endpoints_open: docker::NEEDS,
         older_pods::check_and_doctor_accept_them,
         older_pods::broken_pods_still_fail: [Need::Program("nft")],
         older_pods::forward_rules_of_the_first_release_pass: [Need::Program("iptables-save")],
@@ -59,8 +69,10 @@ pub fn cases() -> Vec<Case> {
         older_gossip::signed_datagrams_of_all_releases_are_accepted,
         older_gossip::only_authentic_datagrams_keep_routes,
         upgrade::cluster_is_upgraded_and_returns_without_loss: [BEFORE],
-        upgrade::nat_and_recovery_are_refused_until_the_last_node_is_upgraded: [BEFORE],
+        upgrade::nat_and_recovery_are_refused_until_the_last_node_is_upgraded: [OLDER],
         upgrade::plugins_check_and_delete_each_others_pods: [BEFORE, Need::Program("nft")],
+        upgrade::older_cluster_is_upgraded_and_returns_without_loss: [OLDER],
+        upgrade::older_plugins_check_and_delete_each_others_pods: [OLDER, Need::Program("nft")],
         upgrade::oldest_cluster_is_upgraded_and_returns_without_loss: [OLDEST],
         upgrade::oldest_plugins_check_and_delete_each_others_pods: [OLDEST, Need::Program("nft")],
     ];
@@ -71,6 +83,8 @@ pub fn cases() -> Vec<Case> {
             record::interface_and_state: ETCD.into_iter().chain(BIRD),
             record::api_servers: [Need::Kubernetes],
             record::wireguard_key: [Need::Link("wireguard")],
+            relay_paths::record: nat::NEEDS.into_iter().chain([Need::Link("wireguard")]),
+            docker_networks::record: docker::NEEDS,
         ]);
     }
     cases

@@ -5,9 +5,9 @@ mod crowd;
 mod lifecycle;
 mod mistakes;
 mod names;
-mod networks;
+pub mod networks;
 mod ports;
-mod site;
+pub mod site;
 
 use lab::docker::{self, Release};
 use lab::{Case, Need, Result, cases, overlay, resolved};

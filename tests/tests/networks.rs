@@ -21,7 +21,7 @@ pub fn cases() -> Vec<Case> {
         random_memberships_have_no_wrong_cell,
         many_changes_have_no_wrong_cell,
         etcd_cluster_is_isolated: [Need::Program("etcd"), Need::Program("etcdctl")],
-        older_node_has_only_the_default_network: [Need::Variable(BEFORE)],
+        older_node_has_only_the_default_network: [Need::Variable(OLDER)],
         boundaries::hosts_and_published_ports_are_open_except_to_internal_networks: [Need::BridgeNetfilter],
         boundaries::no_frame_bypasses_the_rules: [Need::BridgeNetfilter],
         changes::disconnecting_ends_busy_connections,
@@ -111,7 +111,7 @@ fn etcd_cluster_is_isolated() -> Result {
 
 fn older_node_has_only_the_default_network() -> Result {
     let cluster = Cluster::new(&gossip_config(&["192.0.1.11"], "names = true"))?;
-    Programs::of_release(BEFORE)?.install(&cluster.members[2])?;
+    Programs::of_release(OLDER)?.install(&cluster.members[2])?;
     let cluster = started(cluster)?;
     let mut all = Containers::of_two_projects(&cluster.members[0], &cluster.members[1])?;
     all.connect(&cluster.members[0], "both", "shop,heddle")?;

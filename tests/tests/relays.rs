@@ -15,8 +15,12 @@ use lab::overlay::{Internet, Member, NEEDS, Placed};
 use lab::probe::{LossMeter, UdpEcho, ping_within};
 use lab::{Case, Need, Result, Space, cases, wait};
 
-use crate::compatibility::programs::BEFORE;
-use crate::compatibility::upgrade::encrypted_cluster_is_upgraded_and_returns_without_loss;
+use crate::compatibility::programs::{BEFORE, OLDER};
+use crate::compatibility::relay_paths::paths_of_releases_open;
+use crate::compatibility::upgrade::{
+    encrypted_cluster_is_upgraded_and_returns_without_loss,
+    older_encrypted_cluster_is_upgraded_and_returns_without_loss,
+};
 use crate::networks::containers::Containers;
 
 const DATAGRAM_INTERVAL: Duration = Duration::from_millis(10);
@@ -38,6 +42,8 @@ pub fn cases() -> Vec<Case> {
         routers::router_without_an_input_filter_is_passed,
         routers::pair_returns_after_a_crash_of_either_and_of_the_relay,
         encrypted_cluster_is_upgraded_and_returns_without_loss: [Need::Variable(BEFORE)],
+        older_encrypted_cluster_is_upgraded_and_returns_without_loss: [Need::Variable(OLDER)],
+        paths_of_releases_open,
     ]
 }
 

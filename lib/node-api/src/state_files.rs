@@ -29,11 +29,11 @@ catalog! {
     /// The previous values of the sysctls that the daemon has changed, for `heddle cleanup`.
     SYSCTLS = file("sysctls.json", "41f0dad");
     /// With gossip: the claim, the grants of an elector, the known nodes, and the electors and keys that commands have set.
-    GOSSIP = file("gossip.json", "41f0dad; signatures 322f57a; changed electors and keys 8ead46c2; keys of electors 0.2.0");
+    GOSSIP = file("gossip.json", "41f0dad; signatures 322f57a; changed electors and keys 8ead46c2; keys of electors 4c1992c0");
     /// With gossip: the hashes of the join tokens that this node has issued, and its key for TLS.
     TOKENS = file("tokens.json", "8ead46c2");
     /// With relays: the path to each peer that has needed one, so that a restart changes none.
-    PATHS = file("paths.json", "0.2.0");
+    PATHS = file("paths.json", "4c1992c0");
     /// With etcd: the CIDRs of this node.
     ETCD = file("etcd.json", "322f57a");
     /// With etcd: a copy of the nodes, for a start while etcd is unreachable.
@@ -47,23 +47,23 @@ catalog! {
     /// With `encryption`: the private keys of the WireGuard devices.
     WIREGUARD_KEY = file("wireguard.key", "322f57a");
     /// With Kubernetes: the journal of the Nodes.
-    NODES = file("nodes.jsonl", "0.2.0");
+    NODES = file("nodes.jsonl", "4c1992c0");
     /// With `network_policy`: the journal of the namespaces.
-    NAMESPACES = file("namespaces.jsonl", "0.2.0");
+    NAMESPACES = file("namespaces.jsonl", "4c1992c0");
     /// With `network_policy`: the journal of the pods.
-    PODS = file("pods.jsonl", "0.2.0");
+    PODS = file("pods.jsonl", "4c1992c0");
     /// With `network_policy`: the journal of the NetworkPolicies.
-    NETWORK_POLICIES = file("networkpolicies.jsonl", "0.2.0");
+    NETWORK_POLICIES = file("networkpolicies.jsonl", "4c1992c0");
     /// With `network_policy`: the journal of the ClusterNetworkPolicies.
-    CLUSTER_POLICIES = file("clusternetworkpolicies.jsonl", "0.2.0");
+    CLUSTER_POLICIES = file("clusternetworkpolicies.jsonl", "4c1992c0");
     /// With `domainNames`: the addresses of the DNS Service, for a start while the API server is unreachable.
-    RESOLVERS = file("resolvers.json", "0.2.0");
+    RESOLVERS = file("resolvers.json", "4c1992c0");
     /// With `services` or announced addresses of Services: the journal of the Services.
-    SERVICES = file("services.jsonl", "0.2.0");
+    SERVICES = file("services.jsonl", "4c1992c0");
     /// With `services` or announced addresses of Services: the journal of the EndpointSlices.
-    SLICES = file("endpointslices.jsonl", "0.2.0");
+    SLICES = file("endpointslices.jsonl", "4c1992c0");
     /// With `services`: the journal of the ServiceCIDRs.
-    SERVICE_CIDRS = file("servicecidrs.jsonl", "0.2.0");
+    SERVICE_CIDRS = file("servicecidrs.jsonl", "4c1992c0");
     /// The policies, namespaces and pods of 0.1.0. It stands in for their journals, and is deleted when those are written.
     POLICY = file("policy.json", "322f57a");
     /// The Services and endpoints of 0.1.0. It stands in for their journals, and is deleted when those are written.
@@ -83,7 +83,7 @@ catalog! {
     /// With `names`: the changes by `heddle names add` and `heddle names remove`.
     MANUAL_NAMES = file("manual-names.json", "8ead46c2");
     /// With Docker: the network for which each of its ids stands, because its API does not answer while containers start at boot.
-    DOCKER_NETWORKS = file("docker-networks.json", "0.2.0");
+    DOCKER_NETWORKS = file("docker-networks.json", "4c1992c0");
     /// With `flow_history`: the recorded connections.
     FLOWS = file("flows.json.gz", "8ead46c2");
 }

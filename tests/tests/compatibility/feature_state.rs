@@ -11,25 +11,14 @@ use serde_json::Value;
 
 use super::release::{BOOT_ID, Release, output_file};
 use super::state::{contains, start_from_files, wait_for_knowledge};
-use super::testbed::{CONFIG, KUBECONFIG, TIMEOUT, Testbed, json_of};
+use super::testbed::{CONFIG, KUBECONFIG, TIMEOUT, Testbed, WITH_FLOW_HISTORY, json_of};
 use super::usage::{BGP_ADDRESS, LAYER2_ADDRESS, wait_for_output};
 use crate::bgp::router::ASN;
 
 /// The names beside the leases, those that commands have added and removed, and those of the peer.
 pub fn names_open() -> Result {
     Release::each_with("names", |release| {
-        let mut testbed = Testbed::restored("names", release)?;
-        // The names of containers end with a reboot.
-        let (then, now) = (
-            release.text("names/boot-id.txt")?,
-            fs::read_to_string(BOOT_ID)?,
-        );
-        let (then, now) = (then.trim(), now.trim());
-        let script = format!(
-            "find /var/lib/cni /var/lib/heddle -type f -exec sed -i s/{then}/{now}/g {{}} +"
-        );
-        sh(testbed.first.node.space(), &script)?;
-        testbed.first.start()?;
+        let testbed = start_in_the_same_boot("names", release)?;
         expect_recorded(&testbed, release, "names", "names", |names| {
             let names = names.as_array_mut().into_iter().flatten();
             // The peer is down.
@@ -37,6 +26,14 @@ pub fn names_open() -> Result {
                 .filter(|name| name["node"] == "n2")
                 .for_each(|name| name["state"] = Value::Null);
         })
+    })
+}
+
+/// The networks beside the leases, and those of the peer's containers.
+pub fn networks_open() -> Result {
+    Release::each_with("networks", |release| {
+        let testbed = start_in_the_same_boot("networks", release)?;
+        expect_recorded(&testbed, release, "networks", "networks", |_| {})
     })
 }
 
@@ -88,9 +85,9 @@ pub fn node_keeps_its_name() -> Result {
     })
 }
 
-/// Allowed and refused flows, with their pods and policies.
+/// Allowed and refused flows, with their pods, policies, networks and domain names.
 pub fn flows_open() -> Result {
-    for setup in ["names", "services"] {
+    for setup in WITH_FLOW_HISTORY {
         Release::each_with(setup, |release| {
             let testbed = start_from_files(setup, release)?;
             expect_recorded(&testbed, release, setup, "flows", |listing| {
@@ -179,6 +176,21 @@ pub fn discovered_cluster_cidrs_open() -> Result {
         ensure!(ranges == stored, "{ranges} instead of {stored}");
         Ok(())
     })
+}
+
+/// Starts the first node with the id of the running boot in its files, because the names and networks of containers end with a reboot.
+fn start_in_the_same_boot(setup: &'static str, release: &Release) -> Result<Testbed> {
+    let mut testbed = Testbed::restored(setup, release)?;
+    let recorded = release.text(&format!("{setup}/boot-id.txt"))?;
+    let running = fs::read_to_string(BOOT_ID)?;
+    let script = format!(
+        "find /var/lib/cni /var/lib/heddle -type f -exec sed -i s/{}/{}/g {{}} +",
+        recorded.trim(),
+        running.trim()
+    );
+    sh(testbed.first.node.space(), &script)?;
+    testbed.first.start()?;
+    Ok(testbed)
 }
 
 /// Waits until a command shows what it showed in the release. `ignore` sets the fields to null that may differ.

@@ -43,6 +43,14 @@ pub fn services_node_offers_everything() -> Result {
     node_offers_everything("services")
 }
 
+pub fn networks_node_offers_everything() -> Result {
+    node_offers_everything("networks")
+}
+
+pub fn domains_node_offers_everything() -> Result {
+    node_offers_everything("domains")
+}
+
 fn node_offers_everything(setup: &'static str) -> Result {
     let mut testbed = Testbed::new(setup, &Programs::current()?)?;
     let _pod = testbed.start()?;

@@ -7,8 +7,10 @@ use anyhow::{Context, ensure};
 use lab::overlay::Member;
 use lab::{Command, Node, Pod, Result, find};
 
-/// The environment variable with the directory of a release's `heddle` and `heddle-cni`.
+/// The environment variable with the directory of the previous release's `heddle` and `heddle-cni`.
 pub const BEFORE: &str = "HEDDLE_BEFORE";
+/// The same for 8ead46c2, the last release without networks and relays.
+pub const OLDER: &str = "HEDDLE_OLDER";
 /// The same for 322f57a, the oldest release that forms a cluster with today's programs.
 pub const OLDEST: &str = "HEDDLE_OLDEST";
 

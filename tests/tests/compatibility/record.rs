@@ -2,7 +2,6 @@
 use std::env;
 use std::fs;
 use std::net::UdpSocket;
-use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
@@ -15,18 +14,14 @@ use serde_json::json;
 use super::configurations::{self, MINIMAL};
 use super::interface::offers::{self, Lines};
 use super::programs::{BEFORE, Programs};
-use super::release::{BOOT_ID, Release, output_file, read_files, write_files};
-use super::testbed::{GOSSIP, KUBECONFIG, SETUPS, TIMEOUT, Testbed, json_of, knowledge, read_text};
-use super::usage::{BGP_ADDRESS, LAYER2_ADDRESS};
+use super::release::{BOOT_ID, Release, output_file};
+use super::testbed::{
+    GOSSIP, KUBECONFIG, SETUPS, TIMEOUT, Testbed, WITH_FLOW_HISTORY, json_of, knowledge, read_text,
+};
+use super::usage::{BGP_ADDRESS, DOMAIN, LAYER2_ADDRESS, RESOLVER};
 
 /// The environment variable with the commit of the programs in [`BEFORE`].
 pub const COMMIT: &str = "HEDDLE_RECORD";
-const DIRECTORIES: [&str; 4] = [
-    "etc/heddle",
-    "etc/cni/net.d",
-    "var/lib/heddle",
-    "var/lib/cni",
-];
 
 pub fn interface_and_state() -> Result {
     let (programs, release) = programs_and_release()?;
@@ -83,7 +78,7 @@ pub fn api_servers() -> Result {
     release.write("api-servers.json", servers.with_context(|| member.log())?)
 }
 
-fn programs_and_release() -> Result<(Programs, Release)> {
+pub fn programs_and_release() -> Result<(Programs, Release)> {
     let commit = env::var(COMMIT)?;
     Ok((Programs::of_release(BEFORE)?, Release { commit }))
 }
@@ -97,14 +92,29 @@ fn record_node(release: &Release, setup: &str, mut testbed: Testbed) -> Result {
     let address = pod.addresses[0].to_string();
     let complete_files = match setup {
         "gossip" => vec![("gossip.json", peer_cidr)],
-        "kubernetes" => vec![("kubernetes.json", peer_cidr)],
-        "policy" => vec![("kubernetes.json", peer_cidr), ("pods.jsonl", &address)],
-        "names" => vec![("gossip.json", peer_cidr), ("names.json", peer_cidr)],
+        "kubernetes" => vec![("kubernetes.json", peer_cidr), ("nodes.jsonl", peer_cidr)],
+        "policy" => vec![
+            ("kubernetes.json", peer_cidr),
+            ("namespaces.jsonl", "team"),
+            ("networkpolicies.jsonl", "web"),
+            ("pods.jsonl", &address),
+        ],
+        "domains" => vec![
+            ("kubernetes.json", peer_cidr),
+            ("nodes.jsonl", peer_cidr),
+            ("clusternetworkpolicies.jsonl", DOMAIN),
+            ("pods.jsonl", &address),
+            ("resolvers.json", RESOLVER),
+        ],
+        "names" | "networks" => vec![("gossip.json", peer_cidr), ("names.json", peer_cidr)],
         "services" => vec![
             ("proxy-owners.json", "web"),
             ("announced.json", LAYER2_ADDRESS),
             ("services.json", BGP_ADDRESS),
             ("bgp.json", "192.0.1.1"),
+            ("services.jsonl", "older"),
+            ("endpointslices.jsonl", &address),
+            ("servicecidrs.jsonl", "10.96.0.0/16"),
         ],
         _ => vec![("etcd-nodes.json", peer_cidr)],
     };
@@ -113,9 +123,6 @@ fn record_node(release: &Release, setup: &str, mut testbed: Testbed) -> Result {
             ensure!(read_text(member, &format!("/var/lib/heddle/{file}"))?.contains(content));
             Ok(())
         })?;
-    }
-    if release.path(setup).exists() {
-        fs::remove_dir_all(release.path(setup))?;
     }
     write("knowledge.json", format!("{known:#}\n"))?;
     write("addresses.json", format!("{}\n", json!(pod.addresses)))?;
@@ -126,14 +133,12 @@ fn record_node(release: &Release, setup: &str, mut testbed: Testbed) -> Result {
         write("keys.txt", etcd.ctl(0, "get --prefix /heddle/")?)?;
     }
     write("offers.txt", text(&offers::of_node(member)?))?;
-    if ["names", "services"].contains(&setup) {
+    if WITH_FLOW_HISTORY.contains(&setup) {
         record_outputs(release, setup, member)?;
         // The history of flows is written at the exit.
         testbed.first.stop(false)?;
     }
-    let root = Path::new("/");
-    let files = testbed.first.node.run(|| read_files(root, &DIRECTORIES))?;
-    write_files(&release.path(setup), &files)?;
+    release.record_files(setup, &testbed.first.node)?;
     if setup == "gossip" {
         release.write("gossip/datagram", next_datagram(&mut testbed.first)?)?;
     }
@@ -143,16 +148,21 @@ fn record_node(release: &Release, setup: &str, mut testbed: Testbed) -> Result {
 /// What the release shows of the state that it stores.
 fn record_outputs(release: &Release, setup: &str, member: &Member) -> Result {
     let write = |name: &str, content: String| release.write(&format!("{setup}/{name}"), content);
-    let commands: &[&str] = if setup == "names" {
+    if ["names", "networks"].contains(&setup) {
+        write("boot-id.txt", fs::read_to_string(BOOT_ID)?)?;
+    }
+    if setup == "names" {
         write(
             "token.txt",
             member.heddle("token create --ttl 36500d --uses 2").ok()?,
         )?;
         write("gossip-key.txt", member.heddle("gossip-key show").ok()?)?;
-        write("boot-id.txt", fs::read_to_string(BOOT_ID)?)?;
-        &["flows", "names", "electors", "token list"]
-    } else {
-        &["flows", "services"]
+    }
+    let commands: &[&str] = match setup {
+        "names" => &["flows", "names", "electors", "token list"],
+        "networks" => &["flows", "networks"],
+        "services" => &["flows", "services"],
+        _ => &["flows"],
     };
     for command in commands {
         let output = json_of(member, command).context(*command)?;

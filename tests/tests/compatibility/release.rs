@@ -10,6 +10,14 @@ use serde_json::Value;
 /// The names beside the leases contain this id.
 pub const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
+/// The directories of a node that a recording has.
+const DIRECTORIES: [&str; 4] = [
+    "etc/heddle",
+    "etc/cni/net.d",
+    "var/lib/heddle",
+    "var/lib/cni",
+];
+
 /// Contents by relative path.
 pub type Files = BTreeMap<PathBuf, Vec<u8>>;
 
@@ -53,9 +61,21 @@ impl Release {
         write_files(&self.path(""), &[(path.into(), content.into())].into())
     }
 
-    /// Copies the recorded files of a node with this setup to `node`.
-    pub fn restore(&self, setup: &str, node: &Node) -> Result {
-        let files = read_files(&self.path(setup), &["etc", "var"])?;
+    /// Replaces the files of a node in this folder of the recording by those of `node`.
+    pub fn record_files(&self, folder: &str, node: &Node) -> Result {
+        let folder = self.path(folder);
+        for directory in DIRECTORIES.map(|name| folder.join(name)) {
+            if directory.exists() {
+                fs::remove_dir_all(directory)?;
+            }
+        }
+        let files = node.run(|| read_files(Path::new("/"), &DIRECTORIES))?;
+        write_files(&folder, &files)
+    }
+
+    /// Copies the files in this folder of the recording to `node`.
+    pub fn restore(&self, folder: &str, node: &Node) -> Result {
+        let files = read_files(&self.path(folder), &DIRECTORIES)?;
         node.run(|| write_files(Path::new("/"), &files))
     }
 }
@@ -85,7 +105,7 @@ pub fn read_files(root: &Path, directories: &[&str]) -> Result<Files> {
     Ok(files)
 }
 
-pub fn write_files(root: &Path, files: &Files) -> Result {
+fn write_files(root: &Path, files: &Files) -> Result {
     for (path, content) in files {
         let path = root.join(path);
         fs::create_dir_all(path.parent().unwrap_or(root))?;

@@ -46,19 +46,8 @@ pub fn kubernetes_cache_opens() -> Result {
 
 pub fn policies_and_their_key_open() -> Result {
     Release::each_with("policy", |release| {
-        let testbed = start_from_files("policy", release)?;
+        let (testbed, _pod) = start_with_recorded_pod("policy", release)?;
         let recorded = release.json("policy/policy.json")?;
-        // The rules exist only for running pods.
-        let pod = testbed.first.node.pod("web")?;
-        let args = "IgnoreUnknown=1;K8S_POD_UID=web";
-        cnitool("del", "heddle", &pod).ok()?;
-        let addresses = recorded["pods"]["default/web"]
-            .as_array()
-            .into_iter()
-            .flatten();
-        let addresses: Vec<_> = addresses.filter_map(Value::as_str).collect();
-        let args = format!("{args};IP={}", addresses.join(","));
-        wait::until(TIMEOUT, "pod", || testbed.first.attach(&pod, &args))?;
         wait::until(TIMEOUT, "recorded rules", || {
             let today = json_of(&testbed.first, "policy")?;
             let is_kept = |key: &str| contains(&today[key], &recorded[key]);
@@ -155,6 +144,18 @@ pub fn start_from_files(setup: &'static str, release: &Release) -> Result<Testbe
     testbed.first.start()?;
     wait_for_knowledge(&testbed, release, setup)?;
     Ok(testbed)
+}
+
+/// The same, and adds the pod `web` with its recorded addresses: the rules of policies exist only for running pods.
+pub fn start_with_recorded_pod(setup: &'static str, release: &Release) -> Result<(Testbed, Pod)> {
+    let testbed = start_from_files(setup, release)?;
+    let pod = testbed.first.node.pod("web")?;
+    cnitool("del", "heddle", &pod).ok()?;
+    let addresses: Vec<String> =
+        serde_json::from_value(release.json(&format!("{setup}/addresses.json"))?)?;
+    let args = format!("IgnoreUnknown=1;K8S_POD_UID=web;IP={}", addresses.join(","));
+    wait::until(TIMEOUT, "pod", || testbed.first.attach(&pod, &args))?;
+    Ok((testbed, pod))
 }
 
 pub fn wait_for_knowledge(testbed: &Testbed, release: &Release, setup: &str) -> Result {

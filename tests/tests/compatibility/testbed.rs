@@ -20,14 +20,18 @@ use crate::bgp::router::{ASN, Bird, ROUTER_ASN};
 
 /// For all states that the cases wait for.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
-pub const SETUPS: [&str; 6] = [
+pub const SETUPS: [&str; 8] = [
     "gossip",
     "kubernetes",
     "policy",
     "etcd",
     "names",
     "services",
+    "networks",
+    "domains",
 ];
+/// The setups that store flows.
+pub const WITH_FLOW_HISTORY: [&str; 4] = ["names", "services", "networks", "domains"];
 /// The value of `http`.
 pub const HTTP: &str = "127.0.0.1:9946";
 /// The gossip address of the first node.
@@ -55,10 +59,11 @@ impl Testbed {
         // With the oldest names of the keys.
         let keys = match setup {
             "gossip" => gossip,
-            "names" => format!("{gossip}\nnames = true\nflow_history = true"),
+            "names" | "networks" => format!("{gossip}\nnames = true\nflow_history = true"),
             "services" => format!("{kubernetes}\n{}", usage::services_config()),
             "kubernetes" => format!("{kubernetes}\ningress_policy = \"same-bridge\""),
             "policy" => format!("{kubernetes}\nnetwork_policy = true"),
+            "domains" => format!("{kubernetes}\nnetwork_policy = true\nflow_history = true"),
             _ => "membership = \"etcd\"\netcd_endpoints = [\"http://192.0.1.31:2379\"]".to_owned(),
         };
         let config = format!("{keys}\ndirect_routing = \"never\"\nhttp = \"{HTTP}\"");
@@ -95,8 +100,13 @@ impl Testbed {
 
     /// Today's programs, and the files of a release on the first node. Nothing runs yet.
     pub fn restored(setup: &'static str, release: &Release) -> Result<Self> {
+        Self::restored_from(setup, release, setup)
+    }
+
+    /// The same with the files in another folder of the recording.
+    pub fn restored_from(setup: &'static str, release: &Release, folder: &str) -> Result<Self> {
         let testbed = Self::new(setup, &Programs::current()?)?;
-        release.restore(setup, &testbed.first.node)?;
+        release.restore(folder, &testbed.first.node)?;
         Ok(testbed)
     }
 
@@ -117,7 +127,7 @@ impl Testbed {
         });
         self.objects.set("pods", pod.clone());
         let args = match self.setup {
-            "names" => "IgnoreUnknown=1;K8S_POD_NAME=web",
+            "names" | "networks" => "IgnoreUnknown=1;K8S_POD_NAME=web",
             _ => "IgnoreUnknown=1;K8S_POD_UID=web",
         };
         let placed = self.first.add_pod_with_args("web", args)?;
@@ -130,6 +140,8 @@ impl Testbed {
         self.objects.set("pods", pod);
         match self.setup {
             "names" => usage::use_names(&self.first, &self.second, &placed)?,
+            "networks" => usage::use_networks(&self.first, &self.second, &placed)?,
+            "domains" => usage::use_domains(&self.first, self.fabric.space(), &placed)?,
             "services" => {
                 self.start_router()?;
                 usage::use_services(&self.first, &self.objects, &placed)?;
@@ -141,7 +153,7 @@ impl Testbed {
 
     pub fn start_source(&mut self) -> Result {
         match self.setup {
-            "gossip" | "names" => {}
+            "gossip" | "names" | "networks" => {}
             "etcd" => self.etcd = Some(Store::new(&self.fabric, 1, None)?),
             _ => self.api_server = Some(self.start_api_server()?),
         }
@@ -176,6 +188,9 @@ impl Testbed {
             },
         });
         self.objects.set("networkpolicies", policy);
+        if self.setup == "domains" {
+            usage::add_cluster_policy(&self.objects);
+        }
         let nodes = [1, 2].map(|number| {
             let cidrs = [
                 format!("10.32.{number}.0/24"),
@@ -186,6 +201,7 @@ impl Testbed {
             // 41f0dad would add it by server-side apply, which this server does not support.
             let mac = Mac::from(vtep_mac(&name)).to_string();
             node["metadata"]["annotations"]["heddle.dev/vtep-mac"] = mac.into();
+            node["metadata"]["labels"]["name"] = name.as_str().into();
             node["spec"]["podCIDRs"] = json!(cidrs);
             (name, node)
         });

@@ -11,45 +11,48 @@ use lab::{Node, Plugins, Result, wait};
 use serde_json::{Value, json};
 
 use super::older_pods::attachment_findings;
-use super::programs::{BEFORE, OLDEST, Programs, cnitool};
+use super::programs::{BEFORE, OLDER, OLDEST, Programs, cnitool};
 use super::testbed::TIMEOUT;
 use crate::electors::wait_for_list;
 use crate::flows::cluster::{expect_cause, expect_nodes};
 use crate::join::expect_refusal;
 
 const DATAGRAM_INTERVAL: Duration = Duration::from_millis(5);
+const ENCRYPTION: &str = "encryption = \"required\"";
 
-/// `cluster flows` has the flows of both versions.
 pub fn cluster_is_upgraded_and_returns_without_loss() -> Result {
-    upgrade_and_return(&Programs::of_release(BEFORE)?, "", |members| {
-        members
-            .iter()
-            .try_for_each(|member| expect_nodes(member, &["n1", "n2", "n3"]).map(drop))
-    })
+    upgrade_and_return(
+        &Programs::of_release(BEFORE)?,
+        "",
+        expect_flows_of_all_nodes,
+    )
 }
 
-/// The upgraded nodes get transit addresses.
+pub fn older_cluster_is_upgraded_and_returns_without_loss() -> Result {
+    upgrade_and_return(&Programs::of_release(OLDER)?, "", expect_flows_of_all_nodes)
+}
+
 pub fn encrypted_cluster_is_upgraded_and_returns_without_loss() -> Result {
     upgrade_and_return(
         &Programs::of_release(BEFORE)?,
-        "encryption = \"required\"",
-        |members| {
-            let routes = sh(
-                members[0].node.space(),
-                "ip -6 route show root fd68:6564:0:1::/64",
-            )?;
-            ensure!(routes.lines().count() == 1, "{routes}");
-            Ok(())
-        },
+        ENCRYPTION,
+        expect_transit_route,
+    )
+}
+
+/// That release has no transit addresses, and the upgraded nodes get them.
+pub fn older_encrypted_cluster_is_upgraded_and_returns_without_loss() -> Result {
+    upgrade_and_return(
+        &Programs::of_release(OLDER)?,
+        ENCRYPTION,
+        expect_transit_route,
     )
 }
 
 pub fn nat_and_recovery_are_refused_until_the_last_node_is_upgraded() -> Result {
-    let (old, new, internet) = (
-        Programs::of_release(BEFORE)?,
-        Programs::current()?,
-        Internet::new()?,
-    );
+    let old = Programs::of_release(OLDER)?;
+    let new = Programs::current()?;
+    let internet = Internet::new()?;
     let [mut n1, mut n2, mut n3] = [
         internet.server("n1", 11)?,
         internet.server("n2", 12)?,
@@ -105,8 +108,28 @@ pub fn plugins_check_and_delete_each_others_pods() -> Result {
     exchange_plugins(&Programs::of_release(BEFORE)?)
 }
 
+pub fn older_plugins_check_and_delete_each_others_pods() -> Result {
+    exchange_plugins(&Programs::of_release(OLDER)?)
+}
+
 pub fn oldest_plugins_check_and_delete_each_others_pods() -> Result {
     exchange_plugins(&Programs::of_release(OLDEST)?)
+}
+
+/// `cluster flows` has the flows of both versions.
+fn expect_flows_of_all_nodes(members: &[Member]) -> Result {
+    members
+        .iter()
+        .try_for_each(|member| expect_nodes(member, &["n1", "n2", "n3"]).map(drop))
+}
+
+fn expect_transit_route(members: &[Member]) -> Result {
+    let routes = sh(
+        members[0].node.space(),
+        "ip -6 route show root fd68:6564:0:1::/64",
+    )?;
+    ensure!(routes.lines().count() == 1, "{routes}");
+    Ok(())
 }
 
 /// Node by node, while the pods exchange datagrams. With every mixture of the versions, all peers are established, the node CIDRs stay,

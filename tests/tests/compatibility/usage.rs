@@ -1,21 +1,28 @@
 //! Uses the features that store files of their own, so that a recording has all these files, with content.
-use std::net::{SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use anyhow::ensure;
+use lab::inspect::sh;
 use lab::kubernetes::FakeObjects;
 use lab::overlay::{Member, Placed};
+use lab::probe::dns::{Client, Server};
 use lab::probe::{TcpEcho, exchange};
-use lab::{Result, wait};
+use lab::{Result, Space, wait};
 use serde_json::{Value, json};
 
 use crate::bgp::router::{ASN, ROUTER_ASN};
+use crate::network_policy::cluster_policies::{KIND, define_kind};
 
 /// The addresses of the Service `web` that are announced by ARP and by BGP.
 pub const LAYER2_ADDRESS: &str = "192.0.1.200";
 pub const BGP_ADDRESS: &str = "203.0.113.5";
 /// Two Services claim this address.
 const CONTESTED_ADDRESS: &str = "198.51.100.9";
+/// The name that the ClusterNetworkPolicy allows, its address, and the address of the DNS Service.
+pub const DOMAIN: &str = "git.test";
+pub const DOMAIN_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
+pub const RESOLVER: &str = "192.0.1.1";
 
 /// The keys of the setup `services`.
 pub fn services_config() -> String {
@@ -82,12 +89,77 @@ pub fn use_services(member: &Member, objects: &FakeObjects, web: &Placed) -> Res
     );
     wait_for_output(member, "services", "older")?;
 
+    cause_refusal(member, web, ([192, 0, 1, 1], 5432).into(), "default/web")
+}
+
+/// Creates containers in further networks on both nodes, and a flow between two that share none.
+pub fn use_networks(first: &Member, second: &Member, web: &Placed) -> Result {
+    let start = |member: &Member, name: &str, networks: &str| {
+        let args = format!("IgnoreUnknown=1;K8S_POD_NAME={name};HEDDLE_NETWORKS={networks}");
+        member.add_pod_with_args(name, &args)
+    };
+    let app = start(first, "app", "shop")?;
+    start(second, "db", "shop")?;
+    start(second, "vault", "back:internal")?;
+    wait_for_output(first, "networks", "vault")?;
+    cause_refusal(
+        first,
+        web,
+        (app.addresses[0], 80).into(),
+        "no common network",
+    )
+}
+
+/// Adds the DNS Service, and a ClusterNetworkPolicy that accepts the resolver, the node n2 and [`DOMAIN`].
+pub fn add_cluster_policy(objects: &FakeObjects) {
+    define_kind(objects);
+    let metadata = json!({"namespace": "kube-system", "name": "kube-dns"});
+    objects.set(
+        "services",
+        json!({"metadata": metadata, "spec": {"clusterIPs": [RESOLVER]}}),
+    );
+    let peers = [
+        json!({"networks": [format!("{RESOLVER}/32")]}),
+        json!({"nodes": {"matchLabels": {"name": "n2"}}}),
+        json!({"domainNames": [DOMAIN]}),
+    ];
+    let rules = peers.map(|peer| json!({"action": "Accept", "to": [peer]}));
+    let spec =
+        json!({"tier": "Admin", "priority": 1, "subject": {"namespaces": {}}, "egress": rules});
+    objects.set(
+        KIND,
+        json!({"metadata": {"name": "outside", "uid": "outside"}, "spec": spec}),
+    );
+}
+
+/// Creates a flow with a domain name.
+pub fn use_domains(member: &Member, router: &Space, web: &Placed) -> Result {
+    let (_resolver, host) = serve_domain(router)?;
+    let client = Client::new(web.pod.space(), RESOLVER.parse()?)?;
+    wait::until(wait::TIMEOUT, "flow with a domain name", || {
+        client.resolve(DOMAIN)?;
+        exchange(web.pod.space(), host.address(), b"x")?;
+        expect_output(member, "flows", DOMAIN)
+    })
+}
+
+/// Starts the resolver and the host of [`DOMAIN`].
+pub fn serve_domain(router: &Space) -> Result<(Server, TcpEcho)> {
+    sh(
+        router,
+        &format!("ip address add {DOMAIN_ADDRESS}/32 dev sw1"),
+    )?;
+    let resolver = Server::start(router, RESOLVER, DOMAIN_ADDRESS)?;
+    let host = TcpEcho::start(router, (DOMAIN_ADDRESS, 443).into())?;
+    Ok((resolver, host))
+}
+
+/// Repeats an attempt until the refused flows contain `text`. Nothing listens at `to`, so the attempt also fails before the rules are in force.
+fn cause_refusal(member: &Member, from: &Placed, to: SocketAddr, text: &str) -> Result {
     wait::until(wait::TIMEOUT, "refused flow", || {
-        // Nothing listens, so the attempt fails in any case. Once the policy is in force, a refusal is recorded.
-        let to = SocketAddr::from(([192, 0, 1, 1], 5432));
         let attempt = || TcpStream::connect_timeout(&to, Duration::from_millis(100));
-        drop(web.pod.run(attempt));
-        expect_output(member, "flows --refused", "default/web")
+        drop(from.pod.run(attempt));
+        expect_output(member, "flows --refused", text)
     })
 }
 

@@ -1,5 +1,6 @@
-//! The page of the files in `state_dir`, from `node_api::state_files`. The test keeps a file from bypassing that list.
+//! The page of the files in `state_dir`, from `node_api::state_files`. The tests keep a file from bypassing that list or the recordings.
 use std::fmt::Write;
+use std::path::Path;
 
 use lab::Result;
 use node_api::config::Config;
@@ -17,6 +18,33 @@ pub fn page() -> Result<String> {
         writeln!(page, "| `{}` |{content} | {} |", file.name, file.since)?;
     }
     Ok(page)
+}
+
+/// The suite `compatibility` opens the recordings.
+#[test]
+fn each_released_file_is_in_a_recording() {
+    let unrecorded = state_files::ALL
+        .iter()
+        .map(|(file, _)| file)
+        .filter(|file| file.since != env!("CARGO_PKG_VERSION"))
+        .filter(|file| {
+            let extension = file.name.rsplit('.').next().unwrap();
+            let recorded = tree::files("tests/fixtures/releases", extension);
+            !recorded.iter().any(|path| is_state_file(path, file.name))
+        })
+        .map(|file| {
+            format!(
+                "no release in tests/fixtures/releases has {}: record it as RELEASING.md says",
+                file.name
+            )
+        });
+    expect_none(unrecorded.collect());
+}
+
+/// A recording has a file in the state directory of a node, or alone at its top. Outputs of commands have similar names.
+fn is_state_file(path: &Path, name: &str) -> bool {
+    let is_at_top = path.ancestors().nth(2) == Some(Path::new("tests/fixtures/releases"));
+    path.ends_with(Path::new("var/lib/heddle").join(name)) || is_at_top && path.ends_with(name)
 }
 
 #[test]

@@ -17,8 +17,9 @@ use crate::compatibility::testbed::{HTTP, json_of, read_text};
 pub type Lines = BTreeSet<String>;
 
 /// Those for POST answer a GET with 405.
-const ROUTES: [&str; 23] = [
+const ROUTES: [&str; 32] = [
     "/",
+    "/cluster/answers",
     "/cluster/flows",
     "/cluster/map",
     "/create-token/1/1",
@@ -32,18 +33,26 @@ const ROUTES: [&str; 23] = [
     "/leave",
     "/metrics",
     "/names",
+    "/networks",
+    "/networks/refusal/192.0.2.1/192.0.2.2",
     "/pods",
     "/pods/names",
     "/policy",
+    "/policy/lookups/web",
+    "/policy/objects",
+    "/policy/pods",
+    "/policy/surroundings",
     "/readyz",
+    "/resign",
     "/revoke-token/00000000",
     "/rotate-key",
     "/services",
+    "/services/at/192.0.2.1",
     "/status",
     "/tokens",
 ];
 /// Commands whose exit code is compared.
-const COMMANDS: [&str; 19] = [
+const COMMANDS: [&str; 20] = [
     "status",
     "peers",
     "events",
@@ -51,6 +60,7 @@ const COMMANDS: [&str; 19] = [
     "electors",
     "flows",
     "names",
+    "networks",
     "services",
     "token list",
     "gc --dry-run",
