@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# What .ci/run and .ci/release share. A step is a function `step_NAME`, with `_` for each `-` in the name.
+# What .ci/run, .ci/release and .ci/weekly share. A step is a function `step_NAME`, with `_` for each `-` in the name.
 # In $logs, a step leaves its output in NAME.log, the duration of each case in NAME.cases, and its result and commit in NAME.result.
 set -u
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
@@ -12,7 +12,7 @@ begin() {
     # The results of this run alone: other steps may run at the same time.
     results=$(mktemp)
     trap 'rm -f "$results"' EXIT
-    mkdir -p "$logs" && scripts/require.sh make:make xz:xz-utils git:git && make --silent compiler || exit
+    mkdir -p "$logs" && scripts/require.sh make:make git:git && make --silent compiler || exit
 }
 
 # Usage: step NAME: runs a step, and prints its output when it has ended. It fails at its first failed command, or if it skips
@@ -65,21 +65,16 @@ test_shipped_part() {
 
 # Usage: test_kubernetes GROUP [ARGUMENT...]
 test_kubernetes() {
-    make_with_kubernetes test-k8s CASE="$1" "${@:2}"
+    make test-k8s CASE="$1" "${@:2}"
 }
 
-make_with_kubernetes() {
-    unpack_kubernetes
-    make HEDDLE_K8S_BIN="${HEDDLE_K8S_BIN:-$PWD/target/kubernetes}" "$@"
-}
-
-# Without HEDDLE_K8S_BIN, archives with the programs of Kubernetes 1.37, its conformance tests and an ingress controller are expected
-# beside the checkout.
-unpack_kubernetes() {
-    local archive
-    if [ -n "${HEDDLE_K8S_BIN:-}" ] || [ -d target/kubernetes ]; then return; fi
-    rm -rf target/kubernetes.new
-    mkdir -p target/kubernetes.new
-    for archive in ../shared/k8s/v1.37/*.tar.xz; do tar -xJf "$archive" -C target/kubernetes.new; done
-    mv target/kubernetes.new target/kubernetes
+# Usage: require_e2e [PROGRAM...]: the programs of Kubernetes' own tests, and these. Neither Debian nor conda-forge has static builds of them.
+require_e2e() {
+    local directory=${HEDDLE_K8S_BIN:-target/tools/kubernetes} program
+    for program in e2e.test agnhost "$@"; do
+        [ ! -x "$directory/$program" ] || continue
+        echo "$directory/$program does not exist: put a static build there, or set HEDDLE_K8S_BIN to a directory that has it and" \
+            "the programs of a cluster (tests/README.md, section Kubernetes)" >&2
+        return 1
+    done
 }

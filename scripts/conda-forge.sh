@@ -11,6 +11,7 @@ pin() {
     case $1 in
     actionlint) echo 1.7.12-h8bc977c_0 1fff5ee0d83045ef90104ca83f52b4c44feb4ab2036fc7903fe9733f50721209 ;;
     cargo-deny) echo 0.19.0-hb17b654_0 2fde7b941f0dbffabd1bbf73bd28bc7f68b122b3aa096fb8da26feca76000ce8 ;;
+    coredns) echo 1.8.4-ha8f183a_0 c08a38880c25d4e5ac2be81f308530d3be55a25b7ee6cbeea67552a449273c7e ;;
     docker-compose) echo 5.5.1-hfc2019e_0 3e0d851dd1a79de75ae7b07d4821179dac2724d870a76b207a6832670bec1bc0 ;;
     go) echo 1.26.3-h282a287_0 55e33ea26cb7d52150b3fa7f8cab54a114ba26171d81fd62740c90ca20a86c73 ;;
     kubernetes-client) echo 1.34.3-h6950dcc_0 1d64241b9bc5bd6513094543b98e19ce80918b9df392cee6e001aebaafadcc8e ;;
@@ -25,7 +26,7 @@ pin() {
     esac
 }
 
-# Extracts the necessary files of a package from standard input.
+# Extracts the necessary files of a package from the tar archive on standard input.
 extract() {
     case $1 in
     go) set -- --directory "$directory/.." bin go ;;
@@ -34,7 +35,23 @@ extract() {
     podman) set -- --directory "$directory" --strip-components 1 bin/podman ;;
     *) set -- --directory "$directory" --strip-components 1 bin ;;
     esac
-    tar --extract --zstd --no-same-owner "$@"
+    tar --extract --no-same-owner "$@"
+}
+
+# The extension of a package's file. Old packages have the former format.
+extension() {
+    case $1 in
+    coredns) echo tar.bz2 ;;
+    *) echo conda ;;
+    esac
+}
+
+# Prints the tar archive in a package's file.
+decompress() {
+    case $1 in
+    *.tar.bz2) bzip2 --decompress --stdout "$1" ;;
+    *) unzip -p "$1" 'pkg-*.tar.zst' | zstd --decompress --stdout ;;
+    esac
 }
 
 directory=$1
@@ -47,13 +64,13 @@ for package; do
         echo "$package is only downloaded for x86_64: put its programs into $directory, and create the file .$name there" >&2
         exit 1
     fi
-    "$(dirname "$0")/require.sh" curl:curl /etc/ssl/certs/ca-certificates.crt:ca-certificates unzip:unzip zstd:zstd
+    "$(dirname "$0")/require.sh" curl:curl /etc/ssl/certs/ca-certificates.crt:ca-certificates bzip2:bzip2 unzip:unzip zstd:zstd
     echo "downloading $name from conda-forge"
     mkdir -p "$directory"
-    file=$directory/$name.conda
-    curl --fail --silent --show-error --location --retry 3 --output "$file" "$CONDA_FORGE/linux-64/$name.conda"
+    file=$directory/$name.$(extension "$package")
+    curl --fail --silent --show-error --location --retry 3 --output "$file" "$CONDA_FORGE/linux-64/${file##*/}"
     echo "${pinned#* }  $file" | sha256sum --check --quiet
-    unzip -p "$file" "pkg-$name.tar.zst" | extract "$package"
+    decompress "$file" | extract "$package"
     rm "$file"
     touch "$directory/.$name"
 done

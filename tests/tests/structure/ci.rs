@@ -1,7 +1,15 @@
-//! Each test belongs to `.ci/run` or to a step of `.ci/release`. `make test` has all cases that are in no part of `tests/slow.txt`, so
-//! it remains to check the parts, and the groups of the Kubernetes suite.
+//! Each test belongs to a step of `.ci/run`, `.ci/release` or `.ci/weekly`, and the gate is short enough. `make test` has all cases that are in
+//! no part of `tests/slow.txt`, so it remains to check the parts, and the groups of the Kubernetes suite.
+use std::collections::BTreeSet;
+
+use anyhow::ensure;
+use lab::Result;
+
 use crate::{expect_none, tree};
 
+const GATE: &str = ".ci/release";
+const WEEKLY: &str = ".ci/weekly";
+const MAX_GATE_SECONDS: u32 = 4 * 3600;
 /// Parts that the step of the same name runs without `run-tests`.
 const WITH_OWN_COMMANDS: [&str; 3] = ["relays", "kernels", "measurements"];
 
@@ -13,9 +21,8 @@ fn each_part_of_the_slow_tests_has_a_step() {
         .filter_map(|line| line.strip_prefix('[')?.strip_suffix(']'));
     let parts = parts.filter(|part| !WITH_OWN_COMMANDS.contains(part));
     expect_steps(parts, &["test_part", "test_shipped_part", "--part"]);
-    let release = tree::read(".ci/release");
     for part in WITH_OWN_COMMANDS {
-        assert!(release.contains(&format!("\nstep_{part}()")), "{part}");
+        check_step(part).unwrap();
     }
 }
 
@@ -28,11 +35,67 @@ fn each_group_of_the_kubernetes_suite_has_a_step() {
     expect_steps(groups, &["test_kubernetes", "--"]);
 }
 
-/// In the scripts, or in the Makefile that they call, each name is the argument of one of these words.
+#[test]
+fn gate_takes_at_most_four_hours() {
+    let seconds: u32 = steps(GATE).iter().filter_map(|step| step.seconds).sum();
+    assert!(
+        (1..=MAX_GATE_SECONDS).contains(&seconds),
+        "the steps of {GATE} take {seconds} s, and the limit is {MAX_GATE_SECONDS} s: move one to {WEEKLY}"
+    );
+}
+
+#[test]
+fn no_step_is_in_both_scripts() {
+    let gate: BTreeSet<String> = steps(GATE).into_iter().map(|step| step.name).collect();
+    let both = steps(WEEKLY)
+        .into_iter()
+        .filter(|step| gate.contains(&step.name))
+        .map(|step| format!("{} is in {GATE} and in {WEEKLY}", step.name));
+    expect_none(both.collect());
+}
+
+/// Fails unless one of the two scripts has a step with this name.
+pub fn check_step(name: &str) -> Result {
+    let mut all = [GATE, WEEKLY].into_iter().flat_map(steps);
+    ensure!(
+        all.any(|step| step.name == name),
+        "there is no step {name}: see `{GATE} --list` and `{WEEKLY} --list`"
+    );
+    Ok(())
+}
+
+struct Step {
+    name: String,
+    /// `None` for `?`: a new step that has not been measured.
+    seconds: Option<u32>,
+}
+
+/// Panics for a step without a duration and a description, which its script would never run.
+fn steps(script: &str) -> Vec<Step> {
+    let parse = |header: &str| {
+        let (name, comment) = header.split_once("() { ## ")?;
+        let seconds = match comment.split_once(" s: ")?.0 {
+            "?" => None,
+            number => Some(number.parse().ok()?),
+        };
+        let name = name.replace('_', "-");
+        Some(Step { name, seconds })
+    };
+    tree::read(script)
+        .lines()
+        .filter_map(|line| line.strip_prefix("step_"))
+        .map(|header| {
+            parse(header).unwrap_or_else(|| {
+                panic!("{script}: `step_{header}` must end with `## SECONDS s: DESCRIPTION`")
+            })
+        })
+        .collect()
+}
+
+/// In the scripts, or in the makefiles that they call, each name is the argument of one of these words.
 fn expect_steps<'a>(names: impl Iterator<Item = &'a str>, commands: &[&str]) {
-    let text = [".ci/run", ".ci/release", "Makefile"]
-        .map(tree::read)
-        .concat();
+    let scripts = [".ci/run", GATE, WEEKLY, "Makefile"].map(tree::read);
+    let text = scripts.concat() + &tree::read_all("", "mk");
     let words: Vec<&str> = text
         .lines()
         .filter(|line| !line.starts_with('#'))

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use lab::Result;
 
 use crate::markdown::documents;
-use crate::{expect_none, help, is_example, tree};
+use crate::{ci, expect_none, help, is_example, tree};
 
 static MAKEFILES: LazyLock<String> =
     LazyLock::new(|| tree::read("Makefile") + &tree::read_all("", "mk"));
@@ -40,6 +40,7 @@ fn invalid_commands_are_noticed() {
         "heddle trace a b --proto nothing",
         "kubectl exec POD -- /heddle cluster nothing",
         "./install.sh --nothing",
+        ".ci/release long nothing",
         "cargo test -p lab",
         "cargo test -p nothing",
         "cargo test --workspace --test nothing",
@@ -77,6 +78,10 @@ fn check(words: &[&str]) -> Result {
         [variable, rest @ ..] if variable.contains('=') => check(rest),
         ["kubectl", ..] => check(words.split(|word| *word == "--").nth(1).unwrap_or_default()),
         ["make", arguments @ ..] => arguments.iter().copied().try_for_each(check_make),
+        [".ci/release" | ".ci/weekly", arguments @ ..] => arguments
+            .iter()
+            .filter(|word| !word.starts_with('-') && !is_placeholder(word))
+            .try_for_each(|step| ci::check_step(step)),
         ["cargo", "test", arguments @ ..] => check_cargo_test(arguments),
         ["install.sh" | "./install.sh", options @ ..] => {
             check(&[&["heddle", "install"], options].concat())
@@ -90,7 +95,7 @@ fn check(words: &[&str]) -> Result {
     }
 }
 
-fn check_make(argument: &str) -> Result {
+pub fn check_make(argument: &str) -> Result {
     let Some((variable, value)) = argument.split_once('=') else {
         let mut rules = MAKEFILES.lines().filter_map(|line| line.split_once(':'));
         let exists = rules.any(|(targets, _)| {
@@ -108,8 +113,7 @@ fn check_make(argument: &str) -> Result {
             .filter(|suite| *suite != "structure")
             .try_for_each(check_case),
         "BENCH" => values.try_for_each(|section| {
-            let exists =
-                tree::read("tests/bench/src/main.rs").contains(&format!("{section:?}"));
+            let exists = tree::read("tests/bench/src/main.rs").contains(&format!("{section:?}"));
             ensure!(exists, "the benchmark has no section {section}");
             Ok(())
         }),
@@ -127,7 +131,7 @@ fn is_placeholder(value: &str) -> bool {
 }
 
 /// A suite of the lab, optionally followed by parts of the name of a case.
-fn check_case(pattern: &str) -> Result {
+pub fn check_case(pattern: &str) -> Result {
     let (suite, case) = pattern.split_once("::").unwrap_or((pattern, ""));
     let suite = format!("tests/tests/{suite}");
     let file = format!("{suite}.rs");
