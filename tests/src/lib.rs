@@ -17,7 +17,7 @@
 //!
 //! | modules | responsibility |
 //! |---|---|
-//! | `runner`, `need`, [`time_limit`] | test cases, their requirements and their duration |
+//! | `runner`, `need`, [`time_limit`], [`changes`] | test cases, their requirements and their duration, and those for a changed file |
 //! | `space` | namespaces, the files and programs in them, and those of failed cases |
 //! | `node`, `netns_state`, `processes`, `cgroups`, `memory_cgroup` | virtual nodes, their pods, PID namespaces and cgroups |
 //! | [`systemd`] | machines that boot Debian |
@@ -46,6 +46,7 @@ mod background;
 mod browser;
 mod cgroups;
 pub mod chain;
+pub mod changes;
 pub mod conf;
 mod daemon;
 pub mod docker;

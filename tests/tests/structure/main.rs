@@ -3,6 +3,7 @@
 //! Run them with `make test SUITES=structure`. With `HEDDLE_WRITE_DOCS=1`, they rewrite outdated generated documents.
 #![allow(clippy::panic, clippy::unwrap_used)]
 
+mod changes;
 mod ci;
 mod commands;
 mod crates;

@@ -1,13 +1,13 @@
 //! The test executables that cargo has built, their cases, and the process of one case.
 use std::io::{BufRead, Read, Seek};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use lab::{Result, time_limit};
+use lab::{Result, find, time_limit};
 use serde::Deserialize;
 
 /// The executables with the suites of the lab. The names of their cases need no prefix.
@@ -187,6 +187,26 @@ fn outcome(name: &str, output: &str) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Case {
+        /// A case of the target with this name, of the crate in `folder`.
+        pub fn example(folder: &str, target: &str, name: &str) -> Case {
+            let executable = Executable {
+                executable: PathBuf::new(),
+                manifest_path: find::workspace().join(folder).join("Cargo.toml"),
+                target: Target {
+                    name: target.to_owned(),
+                    kind: Vec::new(),
+                },
+                profile: Profile { test: true },
+            };
+            Case {
+                name: name.to_owned(),
+                name_in_executable: name.to_owned(),
+                executable: Arc::new(executable),
+            }
+        }
+    }
 
     #[test]
     fn only_a_case_that_has_run_completely_passes() {

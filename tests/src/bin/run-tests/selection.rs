@@ -1,5 +1,6 @@
 //! Which cases run, and in which order.
 use std::fs;
+use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
 use lab::{Result, find, matches};
@@ -8,6 +9,8 @@ use crate::executable::Case;
 
 /// The patterns of the cases that `make test` leaves out, in parts.
 const SLOW: &str = "tests/slow.txt";
+/// The parts of [`SLOW`] whose cases are short, and need only the programs of `make deps`.
+const PARTS_OF_FEATURES: [&str; 2] = ["lab", "variants"];
 
 /// The arguments of the program.
 #[derive(Debug)]
@@ -18,6 +21,12 @@ pub enum Selection {
     Slow,
     /// `--part NAME`: the cases of one part of [`SLOW`].
     Part(String),
+    /// `--affected FOLDER... -- PATTERN...`: the suite `structure`, the tests of these crates, and the cases of the lab that match a pattern;
+    /// of [`SLOW`], only the [`PARTS_OF_FEATURES`].
+    Affected {
+        crates: Vec<PathBuf>,
+        patterns: Vec<String>,
+    },
     /// The cases that match one of these patterns.
     Patterns(Vec<String>),
 }
@@ -36,14 +45,27 @@ impl Selection {
             [option] if option == "--quick" => Selection::Quick,
             [option] if option == "--slow" => Selection::Slow,
             [option, name] if option == "--part" => Selection::Part(name.clone()),
+            [option, rest @ ..] if option == "--affected" => {
+                let mut lists = rest.splitn(2, |word| word == "--");
+                let folders = lists.next().unwrap_or_default();
+                Selection::Affected {
+                    crates: folders.iter().map(PathBuf::from).collect(),
+                    patterns: lists.next().unwrap_or_default().to_vec(),
+                }
+            }
             _ => Selection::Patterns(arguments),
         }
     }
 
     /// The selected cases. Long ones come first, so that none runs alone at the end.
-    pub fn apply(&self, mut cases: Vec<Case>) -> Result<Vec<Case>> {
+    pub fn apply(&self, cases: Vec<Case>) -> Result<Vec<Case>> {
         let list = fs::read_to_string(find::workspace().join(SLOW)).context(SLOW)?;
-        let entries = parse(&list).context(SLOW)?;
+        self.apply_with(&list, cases)
+    }
+
+    /// `list` is the content of [`SLOW`].
+    fn apply_with(&self, list: &str, mut cases: Vec<Case>) -> Result<Vec<Case>> {
+        let entries = parse(list).context(SLOW)?;
         let entry = |case: &Case| entry_of(&entries, &case.name);
         if let Selection::Slow | Selection::Part(_) = self {
             require_cases(entries.iter().map(|entry| entry.pattern), &cases).context(SLOW)?;
@@ -54,6 +76,11 @@ impl Selection {
             Selection::Part(name) => {
                 cases.retain(|case| entry(case).is_some_and(|entry| entry.part == name));
                 ensure!(!cases.is_empty(), "{SLOW} has no cases in a part [{name}]");
+            }
+            Selection::Affected { crates, patterns } => {
+                require_cases(patterns.iter().map(String::as_str), &cases)?;
+                cases.retain(|case| is_affected(case, crates, patterns));
+                cases.retain(|case| entry(case).is_none_or(Entry::is_of_a_feature));
             }
             Selection::Patterns(patterns) => {
                 require_cases(patterns.iter().map(String::as_str), &cases)?;
@@ -66,6 +93,20 @@ impl Selection {
         });
         Ok(cases)
     }
+}
+
+impl Entry<'_> {
+    fn is_of_a_feature(&self) -> bool {
+        PARTS_OF_FEATURES.contains(&self.part)
+    }
+}
+
+/// Some suites have the name of a crate, so the patterns apply only to the lab.
+fn is_affected(case: &Case, crates: &[PathBuf], patterns: &[String]) -> bool {
+    if case.is_in_lab() {
+        return patterns.iter().any(|text| matches(text, &case.name));
+    }
+    case.is_in_structure() || crates.iter().any(|folder| case.is_in_crate(folder))
 }
 
 fn parse(list: &str) -> Result<Vec<Entry<'_>>> {
@@ -113,6 +154,36 @@ mod tests {
         assert_eq!(part("chaos::clock::jumps"), Some("long"));
         assert_eq!(part("etcd::scale::nodes"), Some("long"));
         assert_eq!(part("bridge::scale"), None);
+        Ok(())
+    }
+
+    #[test]
+    fn changes_select_their_crates_and_the_short_cases_of_their_suites() -> Result {
+        let cases = [
+            ("tests", "suites", "etcd::claims::short"),
+            ("tests", "suites", "etcd::guide::variant"),
+            ("tests", "suites", "etcd::scale::long"),
+            ("tests", "suites", "names::of_the_lab"),
+            ("tests", "suites", "services::of_the_lab"),
+            ("tests", "structure", "structure::rule"),
+            ("logic/names", "names", "names::unit"),
+            ("logic/services", "services", "services::unit"),
+        ]
+        .map(|(folder, target, name)| Case::example(folder, target, name));
+        let words = "--affected logic/names -- etcd services".split(' ');
+        let selection = Selection::from_arguments(words.map(str::to_owned).collect());
+        let list = "[lab]\netcd\n[variants]\netcd::guide\n[long]\netcd::scale";
+        let selected = selection.apply_with(list, cases.into())?;
+        assert_eq!(
+            Vec::from_iter(selected.iter().map(|case| &case.name)),
+            [
+                "etcd::claims::short",
+                "etcd::guide::variant",
+                "services::of_the_lab",
+                "structure::rule",
+                "names::unit"
+            ]
+        );
         Ok(())
     }
 
