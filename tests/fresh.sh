@@ -4,6 +4,7 @@
 # commands install the rest. Environment: SUITES, the suites that `make test` runs there (empty: all). `make demo` tests the daemon there.
 # `tests/fresh.sh package`, run by `make test-package`, installs and removes the release there.
 # `tests/fresh.sh systemd`, run by `make test-systemd`, creates the system that the machines of the suite `systemd` boot.
+# `tests/fresh.sh publishing`, run by `make test-publishing`, creates a copy of that system with the programs that download a release.
 # `tests/fresh.sh runtimes`, run by `make test-runtimes`, creates a copy of that system with Docker, podman 5 and Nomad, and a copy of
 # this one with the current Docker, Compose and systemd-resolved.
 set -eu
@@ -74,6 +75,15 @@ systemd() {
     # Each machine gets its own at its first boot.
     : >"$root/etc/machine-id"
     mv "$root" "$cache/systemd"
+}
+
+publishing() {
+    systemd
+    [ ! -d "$cache/publishing" ] || return 0
+    rm -rf "$root"
+    cp -a "$cache/systemd" "$root"
+    run chroot "scripts/require.sh curl:curl wget:wget busybox:busybox" >"$cache/apt.log" 2>&1 || { tail -n 20 "$cache/apt.log"; exit 1; }
+    mv "$root" "$cache/publishing"
 }
 
 # podman and Nomad are not on the PATH, and no service is enabled: each machine gets one runtime.
@@ -149,6 +159,7 @@ case "${1:-}" in
 enter) enter "$2" "$3" ;;
 package) package ;;
 systemd) systemd ;;
+publishing) publishing ;;
 runtimes) compose ;;
 *) main ;;
 esac

@@ -31,6 +31,7 @@
 //! | [`probe`], [`failure`] | packets between namespaces, and why they do not arrive |
 //! | [`inspect`], [`snapshot`] | the state of a namespace, read by `ip`, `tc` and `nft` |
 //! | [`podman`], [`kubernetes`], [`ipvs`], [`oci`] | container runtimes, a Kubernetes cluster, its Services, images |
+//! | [`publishing`] | a registry and a web server with a release |
 //! | [`wait`], [`soak`], `random`, [`report`] | conditions, long versions of tests, random numbers, tables and diagrams |
 
 // The lab runs in tests and in the demo, where an unexpected state must end the run.
@@ -73,6 +74,7 @@ mod plugins;
 pub mod podman;
 pub mod probe;
 mod processes;
+pub mod publishing;
 mod random;
 pub mod report;
 pub mod resolved;

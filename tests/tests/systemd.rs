@@ -6,6 +6,7 @@ mod host;
 mod names;
 mod nat;
 mod projects;
+mod publishing;
 mod restrictions;
 mod runtimes;
 mod shutdown;
@@ -31,5 +32,36 @@ pub fn cases() -> Vec<Case> {
     cases.extend(nat::cases());
     cases.extend(runtimes::cases());
     cases.extend(compose::cases());
+    cases.extend(publishing_cases());
+    cases
+}
+
+fn publishing_cases() -> Vec<Case> {
+    let machines = || {
+        lab::publishing::NEEDS
+            .into_iter()
+            .chain(publishing::MACHINES)
+    };
+    let mut cases = cases![
+        machines();
+        publishing::downloads::broken_downloads_change_nothing,
+        publishing::downloads::each_shell_and_downloader_installs,
+        publishing::downloads::interrupted_download_leaves_nothing,
+        publishing::downloads::temporary_directories_may_be_noexec,
+        publishing::downloads::truncated_script_runs_nothing,
+        publishing::downloads::unsuitable_machine_or_server_changes_nothing,
+        publishing::downloads::variable_selects_the_address,
+        publishing::joining::one_piped_command_installs_and_joins,
+    ];
+    // With an address, `heddle init` names no files.
+    if xtask::destination::repository().is_none() {
+        cases.extend(cases![machines(); publishing::joining::copied_files_install_and_join]);
+    }
+    cases.extend(cases![
+        lab::publishing::NEEDS;
+        publishing::registry::image_has_both_architectures_and_the_chart_names_it,
+        publishing::registry::published_version_is_not_replaced,
+        publishing::registry::refusals_push_nothing,
+    ]);
     cases
 }

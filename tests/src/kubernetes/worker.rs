@@ -189,6 +189,12 @@ impl Worker {
         self.running = None;
     }
 
+    /// Writes a file in `/etc` of a node that is powered off.
+    pub fn write_to_disk(&self, path: &str, content: &str) -> Result {
+        let node = Node::on_disk(&self.name, &self.disk)?;
+        Ok(node.run(|| fs::write(path, content))?)
+    }
+
     /// Changes the switch port, and with it the node's address, from the next boot on.
     pub fn set_port(&mut self, switch: u8, host: u8) {
         self.port = (switch, host);

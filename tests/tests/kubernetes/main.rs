@@ -30,6 +30,7 @@ mod nodes;
 mod operator;
 mod packet_loss;
 mod pod_churn;
+mod publishing;
 mod rbac;
 mod refusal;
 mod service_proxy;
@@ -70,7 +71,7 @@ fn run_case(group: &str, body: fn() -> Result) -> Result {
     fixture::run_case(group, known.and_then(|group| group.start), body)
 }
 
-/// `.ci/run` has the first two groups, and `.ci/release` the others.
+/// `.ci/run` has the first two groups, and `.ci/release` and `.ci/weekly` the others.
 fn groups() -> Vec<Group> {
     vec![
         Group {
@@ -209,6 +210,15 @@ fn groups() -> Vec<Group> {
             cases: cases![
                 NEEDS;
                 flannel::pods_stay_connected_during_the_migration_and_the_return: flannel::NEEDS,
+            ],
+        },
+        Group {
+            name: "publishing",
+            start: None,
+            cases: cases![
+                NEEDS.into_iter().chain(lab::publishing::NEEDS);
+                publishing::helm_installs_from_the_registry,
+                publishing::kubectl_applies_the_url,
             ],
         },
         Group {

@@ -97,6 +97,11 @@ impl SharedCluster {
             }
         };
         import_heddle_images(&kubernetes)?;
+        Self::of(kubernetes, setup)
+    }
+
+    /// A running cluster without a pod network.
+    pub fn of(kubernetes: Cluster, setup: Setup) -> Result<SharedCluster> {
         // The snapshots must contain the rules of kube-proxy.
         for worker in kubernetes
             .workers
