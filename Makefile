@@ -20,9 +20,11 @@ PIE     ?=
 export CC_$(subst -,_,$(MUSL)) ?= cc
 # The kubectl plugin also runs on these systems.
 PLUGIN_TARGETS := aarch64-apple-darwin x86_64-pc-windows-gnu
+# The link-time optimisation of heddle-cni needs the bitcode of its crates. Panics abort, so nothing unwinds the stack. With full RELRO, rustc
+# would call each function of another crate through a relocated pointer; the linker's `-z now` gives the same protection without that.
+LINUX_FLAGS := -C embed-bitcode=yes -C force-unwind-tables=no -C relro-level=partial -C link-arg=-Wl,-z,now $(if $(PIE),--cfg position_independent)
 # Paths of the build machine do not become part of the programs: the same commit results in the same bytes.
-# The link-time optimisation of heddle-cni needs the bitcode of its crates.
-BUILD_FLAGS = $(RUSTFLAGS) $(STATIC) -C embed-bitcode=yes $(if $(PIE),--cfg position_independent) \
+BUILD_FLAGS = $(RUSTFLAGS) $(STATIC) $(if $(findstring linux,$(TARGET)),$(LINUX_FLAGS)) \
               --remap-path-prefix=$(CURDIR)=. --remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)=cargo
 # Huge pages save rustc most of its page faults.
 export MALLOC_CONF ?= thp:always,metadata_thp:always
@@ -43,6 +45,8 @@ PACKAGES := HEDDLE_RELEASE="$(CURDIR)/dist/release"
 CARGO_TEST = cargo --config 'target.$(HOST).runner="$(RUNNER)"' test --locked --workspace
 RUNNER   = $(AS_ROOT) $(WITH_TOOLS)
 SUITE_TARGETS := --test suites --test in_process --test structure
+# Optimisation pays only for the long simulations.
+FOR_SIMULATIONS := --config profile.dev.package.gossip.opt-level=1 --config profile.dev.package.names.opt-level=2
 # Arguments: what to build, what to run, and further variables.
 run_tests = cargo test --locked --workspace --no-run --message-format json-render-diagnostics $(1) | \
             $(AS_ROOT) $(WITH_TOOLS) $(OF_RELEASES) $(3) $(OUTPUT)/debug/run-tests $(2)
@@ -137,10 +141,10 @@ test-selected: test-deps programs # For test-changed: the unit tests of the crat
 
 # After `make test`, `make test-all -o test` runs the rest.
 test-all: test test-docs programs deps build previous-release older-release oldest-release ## The same, then the examples in the documentation and the slow tests
-	@$(call run_tests,,--slow)
+	@$(call run_tests,$(FOR_SIMULATIONS),--slow)
 
 test-part: programs ## One part of tests/slow.txt (PART=name). It prepares nothing else: the steps in .ci do
-	@$(call run_tests,,--part $(PART))
+	@$(call run_tests,$(if $(filter long,$(PART)),$(FOR_SIMULATIONS)),--part $(PART))
 
 test-docs: compiler # The examples in the documentation of the crates.
 	cargo test --locked --workspace --doc --quiet
@@ -228,7 +232,7 @@ SOAK    := plugins::crash:: plugins::power_loss:: plugins::faults:: plugins::chu
 MINUTES ?= 10
 
 soak: build deps ## The long versions of the tests in docs/develop/reliability.md, with figures; MINUTES=10 for each endless one
-	HEDDLE_SOAK=$(MINUTES) cargo test --locked --workspace --test simulation -- --nocapture
+	HEDDLE_SOAK=$(MINUTES) cargo test --locked --workspace $(FOR_SIMULATIONS) --test simulation -- --nocapture
 	status=0; for suite in $(SOAK); do $(SHIPPED) $(LONG) HEDDLE_SOAK=$(MINUTES) $(CARGO_TEST) --test suites -- $$suite || status=1; done; \
 	$(LONG) HEDDLE_SOAK=$(MINUTES) $(CARGO_TEST) --test in_process -- etcd || status=1; \
 	exit $$status

@@ -16,7 +16,8 @@ tar --extract --touch --file "$work/source.tar" --directory "$work"
 CARGO_BUILD_BUILD_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}") RUSTC_WORKSPACE_WRAPPER=$(command -v env) \
     CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
     cargo build --locked --manifest-path "$work/Cargo.toml" --target-dir "$work/target" --workspace --bin heddle --bin heddle-cni --examples \
-    --config profile.dev.package.gossip.opt-level=0
+    --config profile.dev.codegen-units=2 --config profile.dev.build-override.codegen-units=2 \
+    --config profile.dev.package.gossip.opt-level=0 --config profile.dev.package.names.opt-level=0
 
 # An interrupted copy must not count as a program.
 mkdir -p "$directory"
