@@ -132,7 +132,11 @@ impl Case {
 
     /// Whether its executable belongs to the crate in this folder of the workspace.
     pub fn is_in_crate(&self, folder: &Path) -> bool {
-        self.executable.directory() == find::workspace().join(folder)
+        let Ok(folder) = find::workspace().join(folder).canonicalize() else {
+            return false;
+        };
+        let directory = self.executable.directory().canonicalize();
+        directory.is_ok_and(|directory| directory == folder)
     }
 
     pub fn run(&self) -> Result<Outcome> {
@@ -191,9 +195,11 @@ mod tests {
     impl Case {
         /// A case of the target with this name, of the crate in `folder`.
         pub fn example(folder: &str, target: &str, name: &str) -> Case {
+            // Cargo reports paths without `..`.
+            let directory = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(folder);
             let executable = Executable {
                 executable: PathBuf::new(),
-                manifest_path: find::workspace().join(folder).join("Cargo.toml"),
+                manifest_path: directory.join("Cargo.toml"),
                 target: Target {
                     name: target.to_owned(),
                     kind: Vec::new(),
