@@ -78,3 +78,12 @@ require_e2e() {
         return 1
     done
 }
+
+# With conda-forge's CoreDNS 1.8, a long chain of aliases does not resolve.
+require_current_coredns() {
+    local program=${HEDDLE_K8S_BIN:-target/tools/kubernetes}/coredns
+    if [ -x "$program" ] && ! "$program" -version | grep -q '^CoreDNS-1\.[0-8]\.'; then return; fi
+    echo "$program is missing or too old: set HEDDLE_K8S_BIN to a directory with a static build of CoreDNS 1.15 and the programs of a" \
+        "cluster (tests/README.md, section Kubernetes)" >&2
+    return 1
+}
