@@ -81,7 +81,7 @@ test-publishing: machine-deps release-deps programs kubernetes other-architectur
 	@scripts/require.sh docker-registry:docker-registry nginx:nginx-light
 	@$(AS_ROOT) tests/fresh.sh publishing
 	$(LAB_RELEASE) cargo xtask release
-	@$(call run_tests,--test suites,--part publishing,$(LAB_PUBLISHING) RUST_TEST_THREADS=4)
+	@$(call run_tests,,--part publishing,$(LAB_PUBLISHING) RUST_TEST_THREADS=4)
 	$(SHIPPED) $(LAB_PUBLISHING) HEDDLE_K8S_BIN="$(K8S_BIN)" $(CARGO_TEST) --test kubernetes -- publishing
 
 lint-workflows: # actionlint also passes the commands of the workflows to shellcheck.
