@@ -15,16 +15,19 @@ pub fn doctor_reports_faults_of_the_cluster() -> Result {
         n1.install_heddle()?;
         expect_healthy(n1)?;
         let node = n1.node().space();
-        sh(
-            node,
-            "iptables-save -t nat >/run/nat; iptables -t nat -F KUBE-SERVICES",
-        )?;
-        let reported = expect_problem(
-            n1,
-            "kube-proxy's rules are missing",
-            "Services are unreachable from this node",
-            "kubectl -n kube-system logs -l k8s-app=kube-proxy",
-        );
+        sh(node, "iptables-save -t nat >/run/nat")?;
+        // kube-proxy writes the chain again with each synchronisation, so each attempt empties it.
+        let fault = "kube-proxy's rules are missing";
+        let reported = Kubectl::retry(TIMEOUT, fault, || {
+            sh(node, "iptables -t nat -F KUBE-SERVICES")?;
+            names(
+                fault,
+                Asked::Doctor,
+                first_problem(n1)?,
+                "Services are unreachable from this node",
+                "kubectl -n kube-system logs -l k8s-app=kube-proxy",
+            )
+        });
         sh(node, "iptables-restore -T nat </run/nat")?;
         reported?;
         expect_healthy(n1)?;
