@@ -107,7 +107,9 @@ pub(crate) fn decode(stdin: &[u8]) -> Result<Value> {
         )
     };
     files::reject_byte_order_mark(stdin).map_err(|e| invalid(e.to_string()))?;
-    match serde_json::from_slice(stdin).map_err(|e| invalid(e.to_string()))? {
+    match serde_json::from_slice(stdin)
+        .map_err(|e| invalid(files::explain_json_error(stdin, &e)))?
+    {
         Value::Null => Ok(Value::Object(Map::new())),
         doc @ Value::Object(_) => Ok(doc),
         _ => Err(invalid("expected a JSON object".into())),

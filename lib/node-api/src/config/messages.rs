@@ -1,8 +1,9 @@
 //! The errors of the TOML parser and of serde, in the words of the configuration. They never show a secret.
 
-use std::env;
 use std::path::Path;
+use std::{env, io};
 
+use cni::files::{self, Lookalike};
 use figment::error::{Actual, Kind};
 use itertools::Itertools;
 use serde_json::Value;
@@ -14,12 +15,34 @@ use crate::Problem;
 const MIN_SIMILARITY: f64 = 0.8;
 /// Of a cause, in characters.
 const MAX_LENGTH: usize = 240;
-const SEE_EXAMPLE: &str = "see conf/heddle.toml for all keys";
+const SEE_EXAMPLE: &str =
+    "`heddle config init --config example.toml` writes a file that describes all keys";
+
+/// Why the configuration file cannot be read.
+pub(super) fn unreadable(file: &Path, error: &io::Error) -> Problem {
+    if files::is_missing(error) {
+        return Problem::new(file.display(), "there is no such file").with_remedy(
+            "create it with `heddle init`, `heddle join` or `heddle config init`, or pass the path with --config",
+        );
+    }
+    let problem = Problem::new(file.display(), format!("cannot read it: {error}"));
+    if error.kind() == io::ErrorKind::PermissionDenied {
+        return problem.with_remedy("run this command as root, with sudo");
+    }
+    problem
+}
 
 /// A syntax error with its line number and key. Does not show the line.
 pub(super) fn syntax_error(error: &toml::de::Error, text: &str, file: &Path) -> Problem {
     let (number, key) = locate(error, text);
     let example = key.and_then(|key| Some((key, example(key)?)));
+    if let Some(found) = pasted_character(error, text) {
+        let key = example
+            .map(|(key, _)| format!("\"{key}\": "))
+            .unwrap_or_default();
+        let cause = format!("line {number}: {key}this is not TOML, because it contains {found}");
+        return Problem::new(file.display(), cause).with_remedy(found.remedy);
+    }
     let message = error.message().lines().join(", ");
     let (cause, remedy) = match example {
         Some((key, example)) => (
@@ -45,6 +68,13 @@ pub fn locate<'a>(error: &toml::de::Error, text: &'a str) -> (usize, Option<&'a 
         .nth(index)
         .and_then(|line| line.split_once('='));
     (index + 1, key.map(|(key, _)| key.trim()))
+}
+
+/// A character in the line with the error that looks like a valid one. Comments may contain any character.
+pub fn pasted_character(error: &toml::de::Error, text: &str) -> Option<Lookalike> {
+    let (number, _) = locate(error, text);
+    let line = text.lines().nth(number - 1)?;
+    Lookalike::find(line.split('#').next()?)
 }
 
 /// A value of the wrong type, or an unknown or missing key. `values` are those of all sources, and `top_level` the keys of the file.
@@ -126,6 +156,10 @@ pub(super) fn value_error(
         Some(value) if !is_secret => value.to_string(),
         _ => "the value".to_owned(),
     };
+    if let Some(found) = Lookalike::find(&shown) {
+        return problem(format!("\"{path}\": {shown} contains {found}"))
+            .with_remedy("type the value again, without that character");
+    }
     match &error.kind {
         // The messages of Heddle's own types quote the value, and have a remedy.
         Kind::Message(message) if message.contains(&shown) => {

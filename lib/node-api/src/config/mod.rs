@@ -14,6 +14,7 @@ mod messages;
 mod mistakes;
 mod names;
 mod new;
+mod pasted_secrets;
 mod prefix_lengths;
 mod public_address;
 mod secret;
@@ -45,7 +46,7 @@ pub use text::ConfigText;
 
 pub use self::bgp::{Bgp, BgpPeer, PeerAddress};
 use self::former_names::ALIASES;
-pub use self::messages::{locate, plain_type, shorten};
+pub use self::messages::{locate, pasted_character, plain_type, shorten};
 use self::messages::{syntax_error, value_error};
 use crate::host::identity::{self, HostAddresses};
 use crate::{Guard, Problem, contains};
@@ -379,13 +380,7 @@ impl Config {
         flags: impl Serialize,
         addresses: HostAddresses,
     ) -> Result<Self, Problem> {
-        let text = files::read_text(file).map_err(|error| {
-            if files::is_missing(&error) {
-                return Problem::new(file.display(), "there is no such file")
-                    .with_remedy("copy conf/heddle.toml there, or pass the path with --config");
-            }
-            Problem::new(file.display(), format!("cannot read it: {error}"))
-        })?;
+        let text = files::read_text(file).map_err(|error| messages::unreadable(file, &error))?;
         let mut config = Self::parse(&text, file, flags, addresses).map_err(shorten)?;
         let mode = file.metadata().map(|meta| meta.permissions().mode());
         let is_private = mode.is_ok_and(|mode| mode & 0o077 == 0);
@@ -437,6 +432,7 @@ impl Config {
                 identity::default_name(&config.state_dir, host_name(), nodes_file, addresses);
         }
         config.validate()?;
+        config.warnings.extend(pasted_secrets::warnings(&config));
         Ok(config)
     }
 

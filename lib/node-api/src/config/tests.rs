@@ -81,7 +81,7 @@ fn errors_name_key_value_and_remedy() {
     let cases = [
         (
             "colour = 1",
-            "unknown key \"colour\": see conf/heddle.toml for all keys",
+            "unknown key \"colour\": `heddle config init --config example.toml` writes",
         ),
         (
             "cluster_cidr = []",
@@ -358,4 +358,64 @@ fn second_wireguard_port_must_be_available() {
     for port in [8471, 65_535] {
         assert!(with(port).unwrap_err().contains("used as well"));
     }
+}
+
+#[test]
+fn pasted_characters_are_named() {
+    for (line, cause) in [
+        (
+            "vni\u{a0}= 2",
+            "line 6: \"vni\": this is not TOML, because it contains a no-break space (U+00A0)",
+        ),
+        (
+            "bridge = “br0”",
+            "a typographic quote (U+201C): write straight quotes",
+        ),
+        (
+            "\u{200b}vni = 2",
+            "an invisible character (U+200B): delete it",
+        ),
+        (
+            "routing = \"auto\u{a0}\"",
+            "contains a no-break space (U+00A0)",
+        ),
+        ("bridge = br0 # “mine”", "write each key once"),
+    ] {
+        let error = load(&format!("{GOOD}{line}\n")).unwrap_err();
+        assert!(error.contains(cause), "{line}: {error}");
+    }
+}
+
+#[test]
+fn secret_with_a_pasted_character_is_reported_and_keeps_its_meaning() {
+    assert_eq!(load(GOOD).unwrap().warnings, []);
+    for (secret, cause) in [
+        (format!("{SECRET} "), "secret 1 ends with a space"),
+        (format!(" {SECRET}"), "begins with a space"),
+        (format!("{SECRET}\n"), "a line break"),
+        (format!("{SECRET}\u{a0}"), "U+00A0"),
+        (format!("'{SECRET}'"), "quotes"),
+    ] {
+        let written = toml::Value::from(secret.as_str()).to_string();
+        let config = load(&GOOD.replace(&format!("\"{SECRET}\""), &written)).unwrap();
+        assert_eq!(config.keys[0].reveal(), secret);
+        let warning = config.warnings[0].to_string();
+        assert!(
+            warning.contains(cause) && !warning.contains(SECRET),
+            "{warning}"
+        );
+    }
+}
+
+#[test]
+fn forbidden_file_names_sudo() {
+    let error = std::io::ErrorKind::PermissionDenied.into();
+    let problem = messages::unreadable(Path::new("heddle.toml"), &error);
+    assert!(problem.to_string().ends_with("with sudo"), "{problem}");
+}
+
+#[test]
+fn example_points_to_no_file_of_the_source_tree() {
+    let example = new_configuration().unwrap();
+    assert!(!example.contains("docs/") && !example.contains("conf/"));
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use cni::files::{self, Durability};
 use toml::Table;
 
-use super::messages::{shorten, syntax_error};
+use super::messages::{shorten, syntax_error, unreadable};
 use super::new::{EXAMPLE, new_configuration, new_key};
 use super::{Config, former_names};
 use crate::Problem;
@@ -30,10 +30,7 @@ impl ConfigText {
         match files::read_text(path) {
             Ok(text) => Self::new(path, text),
             Err(error) if files::is_missing(&error) => Self::example(path),
-            Err(error) => Err(Problem::new(
-                path.display(),
-                format!("cannot read it: {error}"),
-            )),
+            Err(error) => Err(unreadable(path, &error)),
         }
     }
 

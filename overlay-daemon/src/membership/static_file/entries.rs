@@ -9,7 +9,7 @@ use std::sync::Arc;
 use gossip::PublicKey;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use node_api::config::{locate, plain_type, shorten};
+use node_api::config::{locate, pasted_character, plain_type, shorten};
 use node_api::names::vtep_mac;
 use node_api::tunnel_keys::decode_key;
 use node_api::view::printable_name;
@@ -119,6 +119,10 @@ fn malformed(error: &toml::de::Error, text: &str, path: &Path) -> Problem {
     let (number, key) = locate(error, text);
     let key = key.filter(|key| KEYS.contains(key));
     let key = key.map(|key| format!("\"{key}\": ")).unwrap_or_default();
+    if let Some(found) = pasted_character(error, text) {
+        return invalid(path, format!("line {number}: {key}it contains {found}"))
+            .with_remedy(found.remedy);
+    }
     let message = error.message().lines().join(", ");
     let plain = message
         .rsplit_once(", expected ")
@@ -138,4 +142,23 @@ pub(super) fn invalid_key(path: &Path, node: &str, key: &str, cause: impl ToStri
 
 pub(super) fn invalid(path: &Path, cause: impl ToString) -> Problem {
     Problem::new(format!("\"nodes_file\": {}", path.display()), cause)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pasted_characters_are_named() {
+        for (line, cause) in [("name\u{a0}= \"n1\"", "U+00A0"), ("name = “n1”", "U+201C")] {
+            let problem = parse(&format!("[[node]]\n{line}\n"), Path::new("nodes.toml")).err();
+            let message = problem
+                .map(|problem| problem.to_string())
+                .unwrap_or_default();
+            assert!(
+                message.contains("line 2: \"name\"") && message.contains(cause),
+                "{message}"
+            );
+        }
+    }
 }
