@@ -175,9 +175,13 @@ fn failed(token: &Token, issuer: SocketAddr, error: &io::Error) -> Problem {
         problem(cause, NEW_TOKEN)
     } else if error.kind() == ErrorKind::ConnectionRefused {
         let cause = format!(
-            "{issuer} refuses the connection, so the token was revoked, is used up or is older than the gossip key, or the daemon there does not run"
+            "{issuer} refuses the connection, so the token was revoked, is used up or is older than the gossip key, or the daemon there does not run, or a firewall rejects the connection"
         );
-        problem(cause, NEW_TOKEN)
+        let port = issuer.port();
+        problem(
+            cause,
+            format!("{NEW_TOKEN}, and allow TCP port {port} in the firewall of that node"),
+        )
     } else {
         problem(
             format!("no answer from the issuer of the token at {issuer} ({error})"),

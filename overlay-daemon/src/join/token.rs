@@ -41,11 +41,14 @@ pub struct Token {
 /// The text is not a token. The message does not repeat it, because most of it may be the secret.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
-    /// It has another prefix.
+    /// It lacks the prefix.
     #[error(
         "this is not a token, which begins with {PREFIX}: `heddle token create` on a node of the cluster prints one"
     )]
     Prefix,
+    /// A character has replaced one of the token, as word processors do with hyphens.
+    #[error("the token contains {0:?} (U+{code:04X}), which no token has: copy it again, as plain text", code = u32::from(*.0))]
+    Character(char),
     /// The rest is wrong.
     #[error("the token is mistyped or incomplete: copy it again")]
     Damaged,
@@ -78,9 +81,22 @@ impl Token {
 impl FromStr for Token {
     type Err = InvalidToken;
 
+    /// Skips what pasting adds around and within a token: quotes, line breaks, the marks of a quoted mail, or the rest of a command. The
+    /// checksum shows where the token ends.
     fn from_str(text: &str) -> Result<Self, InvalidToken> {
-        let encoded = text.trim().strip_prefix(PREFIX);
-        decode(encoded.ok_or(InvalidToken::Prefix)?).ok_or(InvalidToken::Damaged)
+        let (_, rest) = text.split_once(PREFIX).ok_or(InvalidToken::Prefix)?;
+        let mut encoded = String::new();
+        for piece in rest.split(|character| !is_base64url(character)) {
+            encoded += piece;
+            if let Some(token) = decode(&encoded) {
+                return Ok(token);
+            }
+        }
+        let inner = rest.trim_end_matches(|character| !is_base64url(character));
+        let foreign = inner
+            .chars()
+            .find(|character| !character.is_ascii() && !character.is_whitespace());
+        Err(foreign.map_or(InvalidToken::Damaged, InvalidToken::Character))
     }
 }
 
@@ -88,6 +104,10 @@ impl fmt::Debug for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "token {}", self.id())
     }
+}
+
+fn is_base64url(character: char) -> bool {
+    character.is_ascii_alphanumeric() || ['-', '_'].contains(&character)
 }
 
 fn decode(encoded: &str) -> Option<Token> {
@@ -148,9 +168,8 @@ fn digest<const N: usize>(purpose: &str, parts: &[&[u8]]) -> [u8; N] {
 mod tests {
     use super::*;
 
-    #[test]
-    fn each_mistyped_or_missing_character_is_noticed() {
-        let token = Token {
+    fn example() -> Token {
+        Token {
             addresses: vec!["192.0.2.1".parse().unwrap(), "2001:db8::1".parse().unwrap()],
             port: 7946,
             fingerprint: [1; 16],
@@ -158,7 +177,39 @@ mod tests {
             expires: 1_800_000_000,
             cluster_tag: [3; 4],
             public: "home.example".parse().ok(),
-        };
+        }
+    }
+
+    #[test]
+    fn pasted_token_is_accepted() {
+        let text = example().encode();
+        let (start, end) = text.split_at(71);
+        for pasted in [
+            format!("\"{text}\""),
+            format!("“{text}”."),
+            format!("`{text}`"),
+            format!("\u{feff}\n{text}\u{a0}"),
+            format!("{start}\r\n  {end}"),
+            format!("> {start}\n> {end}\n> Regards"),
+            format!("{start}\u{200b}{end}"),
+            format!("HEDDLE_TOKEN='{text}'"),
+            format!("echo {text} | sudo heddle join -"),
+        ] {
+            assert_eq!(pasted.parse(), Ok(example()), "{pasted}");
+        }
+    }
+
+    #[test]
+    fn replaced_character_is_named() {
+        let mut text = example().encode();
+        text.replace_range(30..32, "–");
+        let error = text.parse::<Token>().unwrap_err().to_string();
+        assert!(error.contains("'–' (U+2013)"), "{error}");
+    }
+
+    #[test]
+    fn each_mistyped_or_missing_character_is_noticed() {
+        let token = example();
         let text = token.encode();
         assert_eq!(format!(" {text}\r\n").parse(), Ok(token));
         for at in 0..text.len() {

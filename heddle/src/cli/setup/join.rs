@@ -1,11 +1,11 @@
 //! `heddle join`: a further node of a cluster.
 
-use std::io::{self, BufRead, Read};
+use std::io::{self, BufRead, IsTerminal, Read};
 use std::net::{IpAddr, SocketAddr};
 use std::process::ExitCode;
 
 use clap::Args;
-use cli_common::output::{Failure, Result, print};
+use cli_common::output::{Failure, Result, print, print_error};
 use node_api::Problem;
 use node_api::config::{ConfigText, PublicAddress, Secret};
 use overlay_daemon::commands::{Token, find_public_address, request_admission, resolve_reach};
@@ -17,8 +17,8 @@ use crate::cli::Settings;
 
 /// The command waits until the node knows this number of peers, if the cluster has them.
 const AWAITED_PEERS: usize = 2;
-/// More than any token has.
-const MAX_LINE: u64 = 1024;
+/// More than any token has, with the text around it.
+const MAX_INPUT: u64 = 4096;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -77,18 +77,27 @@ impl Join {
     }
 }
 
+/// Standard input may have the token in several lines.
 fn read_token(argument: &str) -> Result<Token> {
     if argument != "-" {
         return Ok(argument.parse()?);
     }
-    let mut line = Vec::new();
-    io::stdin()
-        .lock()
-        .take(MAX_LINE)
-        .read_until(b'\n', &mut line)?;
-    Ok(String::from_utf8_lossy(&line)
-        .trim_start_matches('\u{feff}')
-        .parse()?)
+    let is_terminal = io::stdin().is_terminal();
+    let mut input = io::stdin().lock().take(MAX_INPUT);
+    let mut pasted = Vec::new();
+    loop {
+        let start = pasted.len();
+        let length = input.read_until(b'\n', &mut pasted)?;
+        let token = String::from_utf8_lossy(&pasted).parse::<Token>();
+        let has_text = !pasted.trim_ascii().is_empty();
+        let has_given_up = is_terminal && has_text && pasted[start..].trim_ascii().is_empty();
+        if token.is_ok() || length == 0 || has_given_up {
+            return Ok(token?);
+        }
+        if is_terminal && has_text {
+            print_error("this is no complete token yet: paste the rest, or press Enter to end");
+        }
+    }
 }
 
 fn expect_same_cluster(token: &Token, settings: &Settings) -> Result<()> {
