@@ -1,4 +1,4 @@
-# Alert rules for Prometheus (`rule_files`), or the spec of a PrometheusRule. docs/reference/metrics.md describes the metrics; the label
+# Alert rules for Prometheus (`rule_files`), or the spec of a PrometheusRule. The HELP lines of /metrics describe the metrics; the label
 # `instance` is the node. Check changes with `promtool check rules`.
 groups:
   - name: heddle
@@ -68,7 +68,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the guard {{ $labels.reason }} drops packets of pods"
-          description: "Run `heddle doctor` on the node to see the remedy. docs/concepts/guards.md describes the guards."
+          description: "Run `heddle doctor` on the node to see the remedy."
       - alert: HeddleServiceProblems
         expr: max(heddle_service_problems) > 0
         for: 15m
@@ -90,4 +90,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: {{ $labels.command }} of the plugin {{ $labels.plugin }} fails"
-          description: "The events of the pods contain the error message. docs/operate/troubleshooting.md lists the remedies."
+          description: "The events of the pods contain the error message. `heddle doctor` on the node shows the remedy."

@@ -42,7 +42,7 @@ pub async fn run(config: &Config, namespace: &str, http: Option<SocketAddr>) -> 
             "the table is missing, so there are no addresses to assign",
         );
         Fatal::Configuration(
-            problem.with_remedy("add [[load_balancer.pools]] as in docs/guides/load-balancer.md"),
+            problem.with_remedy("add a table [[load_balancer.pools]] with \"name\" and \"addresses\" (Helm: loadBalancer.pools)"),
         )
     })?;
     let listen = |kind| signal(kind).map_err(|error| Problem::new("signals", error));

@@ -20,29 +20,29 @@ networkPolicy: true
 # The addresses of the resolvers whose answers count for domainNames. Empty: the cluster's DNS Service and NodeLocal DNSCache.
 trustedResolvers: []
 
-# `heddle flows` always shows refused connections: docs/operate/flows.md.
+# `heddle flows` always shows refused connections.
 flows:
   # Also record allowed ones, and keep both across restarts. Each node then watches all pods of the cluster.
   history: false
   # The nflog group by which the kernel reports connections. No other program on the nodes may use it.
   logGroup: 4839
 
-# Implement Services in place of kube-proxy: docs/guides/replace-kube-proxy.md.
+# Implement Services in place of kube-proxy.
 services:
   enabled: false
   # The ranges in which externalIPs are served, such as [192.0.2.0/24]. They may contain addresses of nodes. [] allows none, and null all
-  # except those of nodes: see docs/concepts/security.md.
+  # except those of nodes.
   externalIPRanges: null
   # NodePorts are served at each node's addresses in these ranges, such as [0.0.0.0/0, "::/0"]. [] means the addresses of its Node.
   nodePortAddresses: []
-  # The table [conntrack] of docs/reference/keys-and-commands.md, such as {min: 262144}.
+  # The table [conntrack] of heddle.toml, such as {min: 262144}.
   conntrack: {}
 
 # The URLs of the API servers, for example ["https://192.0.2.10:6443", "https://192.0.2.11:6443"].
 # A node without kube-proxy needs them, because it cannot reach their ClusterIP before the daemon works.
 apiServers: []
 
-# Addresses for Services of the type LoadBalancer: docs/guides/load-balancer.md.
+# Addresses for Services of the type LoadBalancer.
 loadBalancer:
   enabled: false
   # Such as [{name: lan, addresses: [192.0.2.200-192.0.2.219]}]. The guide has the other keys.
@@ -75,7 +75,7 @@ metrics:
   # Create a PodMonitor, which requires the Prometheus Operator.
   podMonitor: false
 
-# More keys of conf/heddle.toml, for example {vni: 2}.
+# More keys of heddle.toml, for example {vni: 2}.
 # They include further plugins, for example {chained_plugins: [{type: heddle-tuning, txQLen: 2000}]}.
 # Tables are maps, for example {bgp: {asn: 4200000001, peers: [{address: 192.0.2.1, asn: 64500}]}}.
 config: {}

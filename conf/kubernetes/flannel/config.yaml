@@ -4,7 +4,7 @@ metadata:
   name: heddle
   namespace: heddle
 data:
-  # conf/heddle.toml describes all keys. After a change: kubectl -n heddle rollout restart daemonset heddle
+  # `heddle config init` writes a file that describes all keys. After a change: kubectl -n heddle rollout restart daemonset heddle
   heddle.toml: |
     membership = "kubernetes"
     # "Network" in flannel's net-conf.json, and "IPv6Network" if there is one.
@@ -17,7 +17,7 @@ data:
     vni = 2
     # Nodes drop packets without VXLAN from nodes to which they still use flannel.
     routing = "vxlan"
-    # flannel does not enforce NetworkPolicies. Enable them after the migration (docs/concepts/policy.md).
+    # flannel does not enforce NetworkPolicies. Enable them after the migration.
     network_policy = false
     # For the health checks of the DaemonSet. The port must be free on each node.
     http = "127.0.0.1:7948"

@@ -353,7 +353,7 @@ impl NodeWatcher<'_> {
         let name = &self.config.node_name;
         let problem = match cidrs {
             Some([]) => Problem::new(format!("Node {name}"), "it has no pod CIDR").with_remedy(
-                "run kube-controller-manager with --allocate-node-cidrs and --cluster-cidr, or set spec.podCIDRs of the Node yourself (docs/start/kubernetes.md)",
+                "run kube-controller-manager with --allocate-node-cidrs and --cluster-cidr, or set spec.podCIDRs of the Node yourself",
             ),
             Some(cidrs) => {
                 let valid: Result<Vec<_>, _> = cidrs

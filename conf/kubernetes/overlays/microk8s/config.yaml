@@ -4,12 +4,12 @@ metadata:
   name: heddle
   namespace: heddle
 data:
-  # conf/heddle.toml describes all keys. After a change: kubectl -n heddle rollout restart daemonset heddle
+  # `heddle config init` writes a file that describes all keys. After a change: kubectl -n heddle rollout restart daemonset heddle
   heddle.toml: |
     membership = "kubernetes"
-    # The value of --cluster-cidr of kube-controller-manager. The daemon discovers ranges that are missing here (docs/start/kubernetes.md).
+    # The value of --cluster-cidr of kube-controller-manager. The daemon discovers ranges that are missing here.
     cluster_cidrs = ["10.1.0.0/16"]
-    # Enforce NetworkPolicies (docs/concepts/policy.md).
+    # Enforce NetworkPolicies.
     network_policy = true
     # For the health checks of the DaemonSet. The port must be free on each node.
     http = "127.0.0.1:7948"

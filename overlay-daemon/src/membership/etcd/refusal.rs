@@ -108,14 +108,14 @@ impl Refusal {
                 "correct \"etcd_user\" and \"etcd_password\", then run `systemctl reload heddle`"
             }
             Self::PermissionDenied => {
-                "set \"etcd_user\" to a user whose role may read and write below \"etcd_prefix\", and for an import read flannel's keys: `etcdctl user get USER --detail` (docs/guides/etcd.md)"
+                "set \"etcd_user\" to a user whose role may read and write below \"etcd_prefix\", and for an import read flannel's keys: `etcdctl user get USER --detail`"
             }
             Self::CommonName => {
-                "issue \"etcd_certificate\" without a common name, from `openssl req -new -key KEY -subj /O=heddle`, and set \"etcd_user\" and \"etcd_password\" (docs/guides/etcd.md)"
+                "issue \"etcd_certificate\" without a common name, from `openssl req -new -key KEY -subj /O=heddle`, and set \"etcd_user\" and \"etcd_password\""
             }
             Self::LeaseTooLong => "reduce \"quarantine_seconds\"",
             Self::NoSpace => {
-                "free space with `etcdctl compaction REVISION` and `etcdctl defrag --cluster`, then run `etcdctl alarm disarm` (docs/guides/etcd.md)"
+                "free space with `etcdctl compaction REVISION` and `etcdctl defrag --cluster`, then run `etcdctl alarm disarm`"
             }
             Self::Corrupt => {
                 "replace the member that `etcdctl alarm list` names, then run `etcdctl alarm disarm`"
