@@ -58,15 +58,16 @@ function detail() {
     ['underlay', [status.underlay || 'none', ...status.endpoints].join(', ')], ['MTU', or(status.mtu, ' bytes')],
     ['conflist', status.conflist || 'not in place'], ['peers', Object.keys(status.peers).length],
     ['kernel', `${status.writes} changes since the start`], ['version', 'heddle ' + status.version],
-    ['encryption', status.encryption && `${status.encryption.mode}, public key ${status.encryption.public_key}`],
+    ['encryption', status.encryption ? `${status.encryption.mode}, public key ${status.encryption.public_key}` : 'off'],
     ['policies', policies(status.network_policy)], ['services', serviceCounts(status.services)],
     ...(status.bgp || []).map(session),
     ...Object.entries(status.drops || {}).map(([reason, count]) => ['dropped', `${count} packets in the last 10 seconds: ${reason}`]),
-    ...(status.warnings || []).map(warning => ['warning', warning.text]),
-    ...status.notes.map(note => ['note', note]),
+    ...(status.warnings || []).map(warning => ['warning', withCode(`${warning.text}: ${warning.remedy}`)]),
+    ...status.notes.map(note => ['note', withCode(note)]),
   ];
   const about = events.filter(event => event.object === name).slice(-5).reverse();
-  const now = JSON.stringify([name, pairs, about, peer ? sampled : [!pods, services]]);
+  const now = JSON.stringify([name, pairs, about, peer ? sampled : [!pods, services]],
+    (_, value) => value instanceof Element ? value.textContent : value);
   if (now === detailed) return;
   detailed = now;
   text($('detail-title'), peer ? name : name + ' (this node)');

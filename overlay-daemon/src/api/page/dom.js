@@ -42,6 +42,8 @@ function short(name, most) {
   return letters.slice(0, most - 1 - end).join('') + '…' + letters.slice(-end).join('');
 }
 const natural = new Intl.Collator('en', { numeric: true }).compare;
+/** The children for a message, in which commands stand between backticks. */
+const withCode = message => message.split(/`([^`]+)`/).map((part, i) => i % 2 ? html('code', {}, part) : part);
 function facts(pairs) {
   return html('dl', {}, ...pairs.flatMap(([name, value]) => [html('dt', {}, name), html('dd', {}, ...[value].flat())]));
 }

@@ -5,7 +5,7 @@ function line(event) {
   const word = { good: '', note: 'note ', bad: 'BAD ' }[event.verdict] ?? '';
   item.append(html('span', { class: 'verdict ' + (event.verdict === 'bad' ? 'dead' : '') }, word),
     html('b', {}, event.object), ': ' + event.text + (event.count > 1 ? ` (${event.count} times)` : ''));
-  if (event.remedy) item.append(html('span', { class: 'remedy' }, event.remedy));
+  if (event.remedy) item.append(html('span', { class: 'remedy' }, ...withCode(event.remedy)));
   return item;
 }
 /** An event with its effects, which are folded. */

@@ -11,12 +11,11 @@ function shown() {
 }
 function head() {
   text($('title'), 'heddle on ' + status.node);
-  document.title = `${status.ready ? '' : '✕ '}${status.node} – heddle`;
-  attributes(text($('ready'), status.ready ? 'ready' : 'not ready'), { class: status.ready ? 'fast' : 'dead' });
-  const list = $('problems');
-  while (list.children.length > status.problems.length) list.lastChild.remove();
-  status.problems.forEach((problem, i) =>
-    text(list.children[i] || list.appendChild(html('p', { class: 'problem' })), problem));
+  const peers = Object.values(status.peers), lost = peers.filter(peer => quality(peer) === 'dead').length;
+  const isGood = status.ready && !lost, reach = lost ? `, does not reach ${lost} of ${counted(peers.length, 'peer')}` : '';
+  document.title = `${isGood ? '' : '✕ '}${status.node} – heddle`;
+  attributes(text($('ready'), (status.ready ? 'ready' : 'not ready') + reach), { class: isGood ? 'fast' : 'dead' });
+  update($('problems'), ...status.problems.map(problem => html('p', { class: 'problem' }, ...withCode(problem))));
 }
 function stateButtons() {
   const counts = {};

@@ -31,7 +31,10 @@ function table(list) {
       rows.set(name, row);
     }
     Object.values(COLUMNS).forEach(([, cell], i) => { if (i) text(row.children[i], cell([name, peer])); });
-    attributes(row.children[1], { class: quality(peer) });
+    // The colours for the round trip time belong to its own column.
+    const isSound = peer.state === 'established' && !peer.loss_percent;
+    attributes(row.children[1], { class: isSound ? 'fast' : quality(peer) });
+    attributes(row.children[3], { class: isSound ? quality(peer) : '' });
     if ($('rows').children[place] !== row) $('rows').insertBefore(row, $('rows').children[place] || null);
   });
 }

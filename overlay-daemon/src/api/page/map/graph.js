@@ -2,7 +2,7 @@
 const MAX_GRAPH_BOXES = 30, MAX_GRAPH_ARROWS = 48;
 /** Texts are not legible at a smaller scale. */
 const MIN_SCALE = 0.8;
-const BOX_SIZE = [148, 42], LABEL_SIZE = [76, 20], MARGIN = 26, ARROWHEAD = 9;
+const BOX_SIZE = [148, 42], LABEL_SIZE = [92, 20], MARGIN = 26, ARROWHEAD = 9;
 /** The space between layers, and between the slots of a layer. */
 const MIN_GAP = 30, MAX_GAP = 110, PADDING = 8;
 /** The index of the coordinate in which the layers follow each other. */
@@ -83,5 +83,5 @@ function graphLabel(slot, selected) {
   const arrow = slot.label, ports = arrowPorts(arrow), names = ports.map(port => port.replace('/TCP', '').replace('protocol', 'IP')).join(', ');
   const isShort = names.length <= 8 || ports.length === 1;
   return graphItem(slot, LABEL_SIZE, { id: arrow.id, about: arrowAbout(arrow), kind: 'label ' + arrow.verdict, selected },
-    svg('text', { y: 4 }, `${MARKS[arrow.verdict]} ${isShort ? names.replace(/(?<=\d{4}\/.).*/, '') : counted(ports.length, 'port')}`));
+    svg('text', { y: 4 }, `${MARKS[arrow.verdict]} ${isShort ? names : counted(ports.length, 'port')}`));
 }
