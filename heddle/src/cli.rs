@@ -13,6 +13,7 @@ mod documents;
 mod electors;
 mod encryption;
 mod events;
+mod examples;
 mod flows;
 mod gc;
 mod import;
@@ -20,6 +21,7 @@ mod install;
 mod names;
 mod networks;
 mod overview;
+mod peers;
 mod pods;
 mod policy;
 mod remote;
@@ -30,18 +32,18 @@ mod setup;
 #[cfg(test)]
 mod snapshots;
 mod status;
+mod suggestions;
 mod trace;
 mod version;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 use cli_common::options::{self, PolicyCommand};
-use cli_common::output::{Failure, Format, Result, block_on, print_verbatim};
+use cli_common::output::{Failure, Format, Result, block_on, print_error, print_verbatim};
 use diagnosis::trace::Packet;
 use node_api::config::Config;
 use node_host::host_addresses;
@@ -50,6 +52,7 @@ use serde::Serialize;
 /// The node daemon of the Heddle overlay network, and commands to operate it.
 #[derive(Debug, Parser)]
 #[command(version, about, max_term_width = 100, help_template = overview::help_template())]
+#[command(mut_subcommands = examples::add)]
 pub struct Cli {
     #[command(flatten)]
     settings: Settings,
@@ -100,7 +103,7 @@ enum Command {
     Controller(controller::Controller),
     /// Serve Docker as network and IPAM driver, until SIGTERM
     Docker(docker::Docker),
-    /// Show the state of this node; exit code 0 if it is ready, otherwise 1
+    /// Show whether this node works and reaches its peers; exit code 0 if it is ready, otherwise 1
     Status(options::Status),
     /// Show all nodes that this node knows, with their state and pod CIDRs
     Nodes {
@@ -110,7 +113,8 @@ enum Command {
     /// Show, check or collect what the daemons of all nodes report
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Show the pods of this node with their addresses
+    /// Show the containers and pods of this node with their addresses
+    #[command(aliases = ["ps", "containers"])]
     Pods {
         #[command(flatten)]
         format: Format,
@@ -259,8 +263,18 @@ enum ConfigCommand {
 }
 
 impl Cli {
+    /// Parses the command line, or ends the process with the help or a message.
+    pub fn from_arguments() -> Self {
+        Self::try_parse().unwrap_or_else(|error| suggestions::improve(error).exit())
+    }
+
     /// Runs the command.
     pub fn run(self) -> ExitCode {
+        if self.command.inspects_kernel() && !nix::unistd::geteuid().is_root() {
+            print_error(
+                "warning: only root can see and change the whole network of this host: run this command with sudo",
+            );
+        }
         block_on(self.command.run(&self.settings))
     }
 }
@@ -272,7 +286,8 @@ impl Settings {
 
     /// For commands that also work without a configuration file, with the default directories.
     fn load_optional(&self) -> Result<Config> {
-        if self.config.exists() {
+        // A file in a directory that only root may enter is not missing.
+        if self.config.try_exists().unwrap_or(true) {
             return self.load();
         }
         let mut config = Config::default();
@@ -282,6 +297,22 @@ impl Settings {
 }
 
 impl Command {
+    /// Without root, these commands would fail with an error of the kernel, or show an incomplete result.
+    fn inspects_kernel(&self) -> bool {
+        matches!(
+            self,
+            Self::Doctor(_)
+                | Self::Trace(_)
+                | Self::Check(_)
+                | Self::Pods { .. }
+                | Self::Gc { .. }
+                | Self::Report { .. }
+                | Self::Cleanup { .. }
+                | Self::BlockUnencrypted
+                | Self::Cnitool(_)
+        )
+    }
+
     async fn run(self, settings: &Settings) -> Result {
         match self {
             Self::Setup(command) => command.run(settings).await,
@@ -297,18 +328,11 @@ impl Command {
                 Ok(ExitCode::SUCCESS)
             }
             Self::Controller(controller) => controller.run(&settings.load()?).await,
-            Self::Status(options::Status {
-                wait,
-                watch,
-                format,
-            }) => {
-                let wait = Duration::from_secs(wait.unwrap_or(0));
-                status::status(&settings.load_optional()?, wait, watch, format).await
-            }
-            Self::Nodes { format } => status::nodes(&settings.load_optional()?, format).await,
+            Self::Status(options) => status::run(&settings.load_optional()?, options).await,
+            Self::Nodes { format } => peers::nodes(&settings.load_optional()?, format).await,
             Self::Cluster(command) => command.run(settings).await,
             Self::Pods { format } => pods::run(&settings.load_optional()?, format),
-            Self::Peers { format } => status::peers(&settings.load_optional()?, format).await,
+            Self::Peers { format } => peers::peers(&settings.load_optional()?, format).await,
             Self::Bgp { format } => bgp::run(&settings.load_optional()?, format).await,
             Self::Services { scope, format } => {
                 services::run(&settings.load_optional()?, scope, format).await
@@ -316,9 +340,7 @@ impl Command {
             Self::Events(options::Events { follow, format }) => {
                 events::run(&settings.load_optional()?, follow, format).await
             }
-            Self::Doctor(options::Doctor { fix, format }) => {
-                doctor::run(&settings.load_optional()?, fix, format).await
-            }
+            Self::Doctor(options) => doctor::run(&settings.load_optional()?, options).await,
             Self::Trace(options::Trace {
                 from,
                 to,
@@ -386,7 +408,9 @@ impl Command {
             Self::Man { directory } => manual_pages(&directory),
             Self::Version { format } => version::run(&settings.load_optional()?, format).await,
             Self::Config(ConfigCommand::Init) => config::init(&settings.config),
-            Self::Config(ConfigCommand::Check) => config::check(&settings.load()?),
+            Self::Config(ConfigCommand::Check) => {
+                config::check(&settings.load()?, &settings.config)
+            }
         }
     }
 }

@@ -8,8 +8,6 @@ mod schemas;
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
 // musl's allocator accounts for a third of the time to apply a change among thousands of peers.
 #[global_allocator]
 static ALLOCATOR: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
@@ -18,6 +16,6 @@ fn main() -> ExitCode {
     if kubectl_heddle::is_called() {
         kubectl_heddle::run()
     } else {
-        cli::Cli::parse().run()
+        cli::Cli::from_arguments().run()
     }
 }

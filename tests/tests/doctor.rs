@@ -3,6 +3,7 @@
 mod check;
 mod cluster;
 mod diagnosis;
+mod first_steps;
 mod host_settings;
 
 use std::fs;
@@ -20,6 +21,12 @@ pub fn cases() -> Vec<Case> {
         diagnosis::first_problem_is_the_injected_fault: [Need::BridgeNetfilter],
         diagnosis::lines_fit_a_terminal: [Need::Program("script")],
         diagnosis::gossip_faults_are_reported_first,
+        first_steps::healthy_hosts_get_no_alarm,
+        first_steps::containers_are_found_by_each_printed_form,
+        first_steps::token_is_read_from_several_lines,
+        first_steps::forced_change_of_electors_asks_on_a_terminal: [Need::Program("script")],
+        first_steps::missing_sudo_is_named: [Need::Program("setpriv")],
+        first_steps::only_a_terminal_gets_colour: [Need::Program("script")],
         fix_applies_only_safe_remedies,
         faults_outside_of_the_node_are_reported,
         host_settings::forwarding_of_one_interface_is_repaired_or_named,

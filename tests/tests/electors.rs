@@ -40,7 +40,7 @@ fn one_command_changes_them_while_a_node_is_absent() -> Result {
     n3.stop(true)?;
     let output = n1.heddle("electors set n2").ok()?;
     ensure!(
-        output.contains("list 1: the change is complete"),
+        output.contains("this list (version 1) is in force"),
         "{output}"
     );
     n1.stop(true)?;

@@ -94,10 +94,7 @@ fn expect_trace_by_name(member: &Member, pod: &Placed, to: &str, hops: &[&str]) 
     let is_pod = |address: &std::net::IpAddr| trace["dst"] == address.to_string();
     ensure!(pod.addresses.iter().any(is_pod), "{trace:#}");
     let output = member.heddle("trace node shop/web-1").output()?;
-    for text in [
-        "shop/web-1 is no pod of this node",
-        "kubectl -n shop get pod web-1 -o wide",
-    ] {
+    for text in ["shop/web-1 is no pod of this node", "`heddle pods` lists"] {
         ensure!(output.stderr.contains(text), "no {text:?} in {output:?}");
     }
     Ok(())

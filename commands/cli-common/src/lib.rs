@@ -5,6 +5,7 @@
 //! - [`manifests`]: policies in the files that kubectl takes
 //! - [`http`]: the HTTP client
 
+mod colour;
 pub mod http;
 pub mod manifests;
 pub mod options;

@@ -20,13 +20,15 @@ pub struct Status {
             long,
             value_name = "SECONDS",
             num_args = 0..=1,
-            require_equals = true,
             default_missing_value = "60"
         )]
     pub wait: Option<u64>,
     /// Then show the state again after each change, until the command is terminated
     #[arg(long)]
     pub watch: bool,
+    /// Also show the conflist and the counters of the daemon
+    #[arg(short, long)]
+    pub verbose: bool,
     #[command(flatten)]
     pub format: Format,
 }
@@ -45,15 +47,18 @@ pub struct Doctor {
     /// Correct sysctls, then check again
     #[arg(long)]
     pub fix: bool,
+    /// Also show the checks that found no problem
+    #[arg(short, long)]
+    pub verbose: bool,
     #[command(flatten)]
     pub format: Format,
 }
 
 #[derive(Debug, Args)]
 pub struct Trace {
-    /// A pod of this node: its address, netns path, container id or namespace/name; or "node"
+    /// A container or pod of this node: its name, id, address, interface or netns path; or "node"
     pub from: String,
-    /// Any address, also of a Service; or a pod of this node as above
+    /// The same, a name in `heddle names` or `heddle nodes`, or any address, also of a Service
     pub to: String,
     /// The destination port, for policies and Services [default: the first port of a Service]
     #[arg(long)]

@@ -4,17 +4,25 @@ use std::fmt::Display;
 use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use base::Fatal;
 use base::{Severity, escape};
 use clap::{Args, ValueEnum};
+use itertools::Itertools;
 use serde::Serialize;
 use terminal_size::{Width, terminal_size_of};
+
+use crate::colour;
 
 /// Lines are not wrapped to less than this.
 const MIN_COLUMNS: usize = 40;
 /// If there is less space in the line of a table, the last column is on the next line.
 const MIN_LAST_COLUMN: usize = 14;
+/// Of the lines that continue a row of a table.
+const ROW_INDENT: &str = "    ";
+/// The exit code of clap for a wrong command line.
+const EXIT_USAGE: u8 = 2;
 /// Exit codes of `sysexits.h`.
 const EX_DATAERR: u8 = 65;
 const EX_UNAVAILABLE: u8 = 69;
@@ -62,6 +70,14 @@ impl Failure {
         }
     }
 
+    /// An argument of the command is invalid.
+    pub fn usage(error: impl Display) -> Self {
+        Self {
+            code: EXIT_USAGE,
+            ..Self::new(error)
+        }
+    }
+
     /// The configuration is invalid.
     pub fn configuration(error: impl Display) -> Self {
         Self {
@@ -99,6 +115,17 @@ pub fn print_error(message: &str) {
 /// Prints lines of text. Use [`wrapped`] for texts that could contain a line feed from outside.
 pub fn print(text: &str) -> Result<()> {
     let lines: Vec<_> = text.split('\n').map(escape).collect();
+    print_verbatim(&lines.join("\n"))
+}
+
+/// As [`print()`], with labels and states in colour on a terminal.
+pub fn print_in_colour(text: &str) -> Result<()> {
+    if !colour::is_wanted() {
+        return print(text);
+    }
+    let mut lines = text
+        .split('\n')
+        .map(|line| colour::highlight(&escape(line)));
     print_verbatim(&lines.join("\n"))
 }
 
@@ -142,7 +169,7 @@ pub fn block_on(command: impl Future<Output = Result>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         // Most blocking jobs belong to the start. Their threads would idle for ten seconds.
-        .thread_keep_alive(std::time::Duration::from_secs(1))
+        .thread_keep_alive(Duration::from_secs(1))
         .build();
     let result = match runtime {
         Ok(runtime) => runtime.block_on(command),
@@ -188,8 +215,8 @@ impl Format {
             _ if self.json => print(&serde_json::to_string_pretty(value)?),
             Some(Output::Json) => print(&serde_json::to_string_pretty(value)?),
             Some(Output::Yaml) => print(serde_saphyr::to_string(&value)?.trim_end()),
-            Some(Output::Wide) => print(text(value, usize::MAX).trim_end()),
-            None => print(
+            Some(Output::Wide) => print_in_colour(text(value, usize::MAX).trim_end()),
+            None => print_in_colour(
                 text(
                     value,
                     self.columns
@@ -237,12 +264,33 @@ pub fn wrapped(columns: usize, head: &str, text: &str) -> String {
     textwrap::fill(&escape(text), options)
 }
 
-/// Rows with aligned columns. The last column is wrapped, or on the next line if there is little space.
+/// A round trip time, as the status page shows it.
+pub fn round_trip(microseconds: u64) -> String {
+    let milliseconds = Duration::from_micros(microseconds).as_secs_f64() * 1000.0;
+    match microseconds {
+        ..1000 => format!("{microseconds} µs"),
+        1000..10_000 => format!("{milliseconds:.2} ms"),
+        _ => format!("{milliseconds:.1} ms"),
+    }
+}
+
+/// A number with its noun, such as `1 peer` or `2 peers`.
+pub fn counted(number: usize, noun: &str) -> String {
+    let plural = if number == 1 { "" } else { "s" };
+    format!("{number} {noun}{plural}")
+}
+
+/// Rows with aligned columns. The last column is wrapped. A column for which the line has no space begins a further line.
 pub fn table<const N: usize>(columns: usize, rows: &[[String; N]]) -> String {
     let widths: [usize; N] = std::array::from_fn(|column| {
         let widths = rows.iter().map(|row| row[column].chars().count());
         widths.max().unwrap_or(0)
     });
+    let last_cells = rows.iter().filter_map(|row| row.last());
+    let words = last_cells.flat_map(|cell| cell.split(' '));
+    let last_width = words
+        .map(|word| word.chars().count())
+        .fold(MIN_LAST_COLUMN + 1, usize::max);
     let mut text = String::new();
     for cells in rows {
         let mut line = String::new();
@@ -250,14 +298,23 @@ pub fn table<const N: usize>(columns: usize, rows: &[[String; N]]) -> String {
             continue;
         };
         for (cell, width) in others.iter().zip(widths) {
+            if !line.is_empty() && line.chars().count() + width > columns {
+                text += line.trim_end();
+                text.push('\n');
+                ROW_INDENT.clone_into(&mut line);
+            }
             line += &format!("{cell:<width$}  ");
         }
         text += &if last.is_empty() {
             line.trim_end().to_owned()
-        } else if line.chars().count() + MIN_LAST_COLUMN < columns {
+        } else if line.chars().count() + last_width <= columns {
             wrapped(columns, &line, last)
         } else {
-            format!("{}\n{}", line.trim_end(), wrapped(columns, "    ", last))
+            format!(
+                "{}\n{}",
+                line.trim_end(),
+                wrapped(columns, ROW_INDENT, last)
+            )
         };
         text.push('\n');
     }
@@ -298,6 +355,32 @@ mod tests {
     fn row_with_an_empty_last_cell_is_shown() {
         let rows = [["POD", "PORTS"], ["web", ""]].map(|row| row.map(str::to_owned));
         assert_eq!(table(80, &rows), "POD  PORTS\nweb\n");
+    }
+
+    #[test]
+    fn table_fits_each_terminal_without_breaking_a_cell() {
+        let row = [
+            "ip-10-0-142-77.compute.internal",
+            "2001:db8:1:2::77",
+            "established",
+            "10.32.4.0/24, fd12:3456:789a:557::/64",
+        ];
+        for columns in MIN_COLUMNS..120 {
+            let text = table(columns, &[row.map(str::to_owned)]);
+            assert!(
+                text.lines().all(|line| line.len() <= columns),
+                "{columns}:\n{text}"
+            );
+            assert_eq!(text.split_whitespace().join(" "), row.join(" "));
+        }
+    }
+
+    #[test]
+    fn round_trips_have_the_units_of_the_status_page() {
+        assert_eq!(
+            [412, 5247, 31_240].map(round_trip),
+            ["412 µs", "5.25 ms", "31.2 ms"]
+        );
     }
 
     #[test]

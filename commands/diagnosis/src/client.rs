@@ -59,7 +59,7 @@ impl From<http::Error> for Error {
 
 fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
-        ErrorKind::PermissionDenied => "run this command as root",
+        ErrorKind::PermissionDenied => "run this command as root, with sudo",
         _ => "start the daemon with `systemctl start heddle`",
     }
 }

@@ -22,6 +22,7 @@ mod masquerade;
 mod names;
 mod networks;
 mod paths;
+mod plugins;
 mod pods;
 mod problem;
 mod runtimes;
@@ -61,13 +62,13 @@ const CHECKS: &[Check] = &[
         "no exemption is overridden",
     ),
     ("conflist", conflist::check, "the runtime uses Heddle"),
-    ("pods", pods::check, "all pods have an address and a route"),
+    PODS,
     (
         "connections",
         connections::check,
         "no pod has reached the limit",
     ),
-    ("leases", leases::check, "every lease belongs to a pod"),
+    LEASES,
     ("managers", managers::check, "none manages our interfaces"),
     ("drops", drops::check, "no packets dropped in the last 10 s"),
     ("daemon", daemon::check, "running and ready"),
@@ -102,7 +103,7 @@ const CHECKS: &[Check] = &[
     ),
     ("features", daemon::features, "none reports a problem"),
     ("paths", paths::check, "all peers respond"),
-    ("runtimes", runtimes::check, "all have the network"),
+    RUNTIMES,
     (
         "names",
         names::check,
@@ -113,17 +114,35 @@ const CHECKS: &[Check] = &[
         networks::check,
         "no other interface bypasses them",
     ),
-    (
-        "attachments",
-        attachments::check,
-        "all pods pass the CHECK of their plugins",
-    ),
+    ATTACHMENTS,
     (
         "sources",
         source_validation::check,
         "all sources are validated",
     ),
 ];
+
+/// The checks for a host without a daemon, which has only the plugins.
+const PLUGIN_CHECKS: &[Check] = &[
+    (
+        "plugins",
+        plugins::check,
+        "installed; no daemon is set up, so pods reach no other host",
+    ),
+    PODS,
+    LEASES,
+    ATTACHMENTS,
+    RUNTIMES,
+];
+
+const PODS: Check = ("pods", pods::check, "all pods have an address and a route");
+const LEASES: Check = ("leases", leases::check, "every lease belongs to a pod");
+const RUNTIMES: Check = ("runtimes", runtimes::check, "all have the network");
+const ATTACHMENTS: Check = (
+    "attachments",
+    attachments::check,
+    "all pods pass the CHECK of their plugins",
+);
 
 /// The result of a check: that there is no problem, or one of the problems.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -153,8 +172,13 @@ pub fn examine(
     status: Result<Status, client::Error>,
 ) -> netlink::Result<Vec<Finding>> {
     let mut context = Context::new(config, status)?;
+    let checks = if context.expects_daemon() {
+        CHECKS
+    } else {
+        PLUGIN_CHECKS
+    };
     let mut findings = Vec::new();
-    for (name, check, ok) in CHECKS {
+    for (name, check, ok) in checks {
         match check(&mut context) {
             None => {}
             Some(problems) if problems.is_empty() => findings.push(Finding {

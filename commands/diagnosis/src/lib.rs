@@ -6,6 +6,7 @@
 //! - [`trace`]: the path of a packet, hop by hop
 //! - [`check`]: connections between two temporary pods, the node and its peers
 //! - [`pods`]: the pods of this node with their addresses
+//! - [`directory`]: the container that a name, an id or an interface stands for
 //! - [`services`]: the Services that this node implements
 //! - [`cluster`]: the state of all nodes, and the connections between them
 //! - [`gc`]: removal of what deleted pods left
@@ -15,6 +16,7 @@
 pub mod check;
 pub mod client;
 pub mod cluster;
+pub mod directory;
 pub mod doctor;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use hyper::{Method, StatusCode};
 use netlink::nft;
-use node_api::config::Config;
+use node_api::config::{Config, MembershipKind};
 use node_api::socket::services::{Selection, ServiceNames};
 use node_api::status::{ListedService, ServicePage};
 use node_host::tables::SERVICES_TABLE;
@@ -20,6 +20,11 @@ pub enum Error {
     /// The feature is off.
     #[error("this node does not implement Services: set \"services\" to true")]
     Disabled,
+    /// The feature needs another membership source.
+    #[error(
+        "this node does not implement Services, which exist only with Kubernetes: `heddle names` shows how containers find each other"
+    )]
+    WithoutKubernetes,
     /// The daemon waits for the API server.
     #[error("the daemon has not listed the Services yet: heddle status shows why")]
     Incomplete,
@@ -36,7 +41,10 @@ pub async fn list(config: &Config, scope: Option<String>) -> Result<Vec<ListedSe
         let (status, body) =
             client::request(&config.run_dir, Method::GET, &selection.path()).await?;
         let page: ServicePage = match status {
-            StatusCode::NOT_FOUND => return Err(Error::Disabled),
+            StatusCode::NOT_FOUND if config.membership == MembershipKind::Kubernetes => {
+                return Err(Error::Disabled);
+            }
+            StatusCode::NOT_FOUND => return Err(Error::WithoutKubernetes),
             StatusCode::SERVICE_UNAVAILABLE => return Err(Error::Incomplete),
             _ => serde_json::from_slice(&body).map_err(client::Error::from)?,
         };

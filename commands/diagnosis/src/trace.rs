@@ -4,6 +4,7 @@
 //! kube-proxy's rules), `guards`, `node` (routing), `underlay` (VXLAN and uplink) and `peer` (the destination's node). [`result`] has the output.
 
 mod bridge;
+mod ends;
 mod guards;
 mod live;
 mod lookup;
@@ -27,6 +28,7 @@ use node_api::config::Config;
 use node_api::socket::services::ServiceNames;
 use node_api::status::Status;
 
+pub use self::ends::resolve;
 pub use self::live::live;
 use self::lookup::{NODE, Pod};
 pub use self::networks::apply_networks;
@@ -52,6 +54,17 @@ pub enum Error {
     /// The source or destination was not found.
     #[error(transparent)]
     Lookup(#[from] lookup::Error),
+    /// Neither this node nor the cluster knows the source or destination.
+    #[error("{cause}: {remedy}")]
+    UnknownEnd {
+        /// The result of the search on this node.
+        cause: lookup::Error,
+        /// How to find the name or address on this host.
+        remedy: String,
+    },
+    /// A name stands for several containers.
+    #[error(transparent)]
+    Ambiguous(#[from] crate::directory::Ambiguous),
     /// The source is on another node.
     #[error("{0} is no pod of this node: run `heddle trace` on its node, or trace from \"node\"")]
     RemoteSource(String),

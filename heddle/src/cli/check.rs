@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::net::SocketAddr;
 
-use cli_common::output::{Failure, Format, Result, exit_code, wrapped};
+use cli_common::output::{Failure, Format, Result, exit_code, round_trip, wrapped};
 use diagnosis::check::{self, Connection};
 use diagnosis::client;
 use node_api::config::Config;
@@ -25,7 +25,7 @@ pub fn text(connections: &[Connection], columns: usize) -> String {
     let mut text = String::new();
     for connection in connections {
         let (label, result) = match connection.rtt_us {
-            Some(rtt) => ("ok", format!("{rtt}µs")),
+            Some(rtt) => ("ok", round_trip(rtt)),
             None => ("BAD", "no response".to_owned()),
         };
         let Connection {

@@ -7,7 +7,7 @@ use diagnosis::cluster::{Connectivity, Node, check as evaluate, nodes};
 use itertools::Itertools;
 use node_api::config::Config;
 
-use super::status::request;
+use super::status::{established_of, readiness, request};
 
 /// `heddle cluster status`.
 pub async fn status(config: &Config, format: Format) -> Result {
@@ -88,8 +88,8 @@ fn row(node: &Node) -> [String; 4] {
     let (state, peers, version) = match &node.summary {
         None => ("no response", "-".into(), "-".into()),
         Some(summary) => (
-            if summary.ready { "ready" } else { "not ready" },
-            format!("{} of {}", summary.established, summary.peers),
+            readiness(summary.ready),
+            established_of(summary.established, summary.peers),
             summary.version.clone(),
         ),
     };

@@ -1,31 +1,44 @@
 //! `heddle config`: checks the configuration and the files that it names, or creates it.
 
 use std::fs;
-use std::io::Write;
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::ExitCode;
 
-use cli_common::output::{Failure, Result, print, print_error};
+use cli_common::output::{Failure, Result, counted, print, print_error};
 use node_api::config::{Config, new_configuration};
 use overlay_daemon::commands::check_membership_files;
 
-pub fn check(config: &Config) -> Result {
+/// The verdict is the last line. It is a comment, so that the output is TOML.
+pub fn check(config: &Config, path: &Path) -> Result {
     config.check_mistakes().map_err(Failure::configuration)?;
-    for warning in &config.warnings {
-        print_error(&format!("warning: {warning}"));
-    }
+    let mut warnings = config.warnings.clone();
     match config.missing_file().map_err(Failure::configuration)? {
-        Some(missing) => print_error(&format!("warning: {missing}")),
+        Some(missing) => warnings.push(missing),
         None => check_membership_files(config).map_err(Failure::configuration)?,
     }
-    print(config.to_toml()?.trim_end())?;
+    print(&config.to_toml()?)?;
+    for warning in &warnings {
+        print_error(&format!("warning: {warning}"));
+    }
+    let reservation = match warnings.len() {
+        0 => String::new(),
+        count => format!(", with {}", counted(count, "warning")),
+    };
+    print(&format!("# {} is valid{reservation}", path.display()))?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Does not replace an existing file.
 pub fn init(path: &Path) -> Result {
-    let failed = |error| Failure::new(format!("cannot create {}: {error}", path.display()));
+    let failed = |error: io::Error| {
+        let remedy = match error.kind() {
+            ErrorKind::PermissionDenied => ": run this command as root, with sudo",
+            _ => "",
+        };
+        Failure::new(format!("cannot create {}: {error}{remedy}", path.display()))
+    };
     let text = new_configuration()?;
     fs::create_dir_all(path.parent().unwrap_or(path)).map_err(failed)?;
     let mut options = fs::File::options();

@@ -1,44 +1,88 @@
-//! `heddle doctor`: the findings as lines of text.
+//! `heddle doctor`: the problems and a summary as lines of text.
 
 use std::fmt::Write;
 
-use cli_common::output::{Format, Result, exit_code, label, print, wrapped};
+use cli_common::options::Doctor;
+use cli_common::output::{Result, counted, exit_code, label, print, wrapped};
 use diagnosis::client;
 use diagnosis::doctor::{self, Finding};
+use itertools::Itertools;
 use node_api::Severity;
 use node_api::config::Config;
 
-pub async fn run(config: &Config, fix: bool, format: Format) -> Result {
+pub async fn run(config: &Config, options: Doctor) -> Result {
     let status = client::get(&config.run_dir, "/status").await;
     let mut findings = doctor::examine(config, status)?;
-    if fix {
+    if options.fix {
         for sysctl in doctor::fix(config, &findings)? {
-            if format.is_text() {
+            if options.format.is_text() {
                 print(&format!("set {sysctl}"))?;
             }
         }
         let status = client::get(&config.run_dir, "/status").await;
         findings = doctor::examine(config, status)?;
     }
-    format.print(&findings[..], text)?;
-    let mut findings = findings.iter();
-    Ok(exit_code(
-        findings.all(|finding| finding.severity != Severity::Error),
-    ))
+    let text = if options.verbose { verbose_text } else { text };
+    options.format.print(&findings[..], text)?;
+    Ok(exit_code(count(&findings, Severity::Error) == 0))
 }
 
 pub fn text(findings: &[Finding], columns: usize) -> String {
+    let shown = findings
+        .iter()
+        .filter(|finding| finding.severity != Severity::Ok);
+    lines(&shown.collect_vec(), columns) + &summary(findings, columns)
+}
+
+/// The problems are last, where a terminal still shows them.
+pub fn verbose_text(findings: &[Finding], columns: usize) -> String {
+    let shown = findings
+        .iter()
+        .sorted_by_key(|finding| finding.severity != Severity::Ok);
+    lines(&shown.collect_vec(), columns) + &summary(findings, columns)
+}
+
+fn lines(findings: &[&Finding], columns: usize) -> String {
+    let width = findings
+        .iter()
+        .map(|finding| finding.check.len())
+        .fold(0, usize::max);
     let mut text = String::new();
     for finding in findings {
-        let head = format!("{:<4} {:<10} ", label(finding.severity), finding.check);
+        let head = format!("{:<4} {:<width$}  ", label(finding.severity), finding.check);
         let _ = writeln!(text, "{}", wrapped(columns, &head, &finding.text));
         if let Some(remedy) = &finding.remedy {
-            let _ = writeln!(
-                text,
-                "{}",
-                wrapped(columns, &format!("{:<16}-> ", ""), remedy)
-            );
+            let arrow = format!("{}-> ", " ".repeat(head.len()));
+            let _ = writeln!(text, "{}", wrapped(columns, &arrow, remedy));
         }
     }
     text
+}
+
+fn summary(findings: &[Finding], columns: usize) -> String {
+    let checks = counted(
+        findings.iter().unique_by(|finding| finding.check).count(),
+        "check",
+    );
+    let problems = count(findings, Severity::Error);
+    let notes = count(findings, Severity::Warning);
+    if problems + notes == 0 {
+        return wrapped(columns, "ok   ", &format!("{checks} found no problem")) + "\n";
+    }
+    let mut summary = format!(
+        "{checks} found {} and {}",
+        counted(problems, "problem"),
+        counted(notes, "note")
+    );
+    if problems > 1 {
+        summary += "; solve the first problem first, since it can cause the others";
+    }
+    format!("\n{}\n", wrapped(columns, "", &summary))
+}
+
+fn count(findings: &[Finding], severity: Severity) -> usize {
+    findings
+        .iter()
+        .filter(|finding| finding.severity == severity)
+        .count()
 }

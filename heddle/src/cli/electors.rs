@@ -1,5 +1,6 @@
 //! `heddle electors` and `heddle gossip-key`.
 
+use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -25,6 +26,8 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
 const RISK: &str = "warning: the grants are rebuilt from what the nodes hold, and the CIDRs of absent nodes stay reserved for \
 \"quarantine_seconds\". If the lost electors still run elsewhere, both parts can give away the same CIDR; when they meet, one node loses it, \
 and its containers have to be recreated.";
+const FORCE_QUESTION: &str = "--force is only for electors that are lost for good. If they are merely switched off or cut off from this \
+node, two nodes can get the same CIDR. Are the electors lost for good? Type yes to continue:";
 const ROTATION: &str = "/gossip-key/rotation";
 
 #[derive(Debug, Subcommand)]
@@ -48,9 +51,12 @@ pub enum Change {
         /// Names or addresses of 1, 3 or 5 nodes
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
-        /// Also if the majority of the current electors is lost for good: rebuild the grants from what the nodes hold
+        /// Only if the majority of the current electors is lost for good, not just cut off: rebuild the grants from what the nodes hold
         #[arg(long)]
         force: bool,
+        /// Do not ask for a confirmation of --force on a terminal
+        #[arg(long, requires = "force")]
+        yes: bool,
     },
     /// Add nodes to the electors
     Add {
@@ -110,8 +116,14 @@ async fn change_electors(config: &Config, change: Change) -> Result<ElectorsStat
         Change::Set {
             nodes,
             force: false,
+            ..
         } => Verb::Set.path(&nodes),
-        Change::Set { nodes, force: true } => Verb::Force.path(&nodes),
+        Change::Set { nodes, yes, .. } => {
+            if !yes {
+                confirm_force()?;
+            }
+            Verb::Force.path(&nodes)
+        }
         Change::Add { nodes } => Verb::Add.path(&nodes),
         Change::Remove { nodes } => Verb::Remove.path(&nodes),
     };
@@ -129,6 +141,22 @@ async fn change_electors(config: &Config, change: Change) -> Result<ElectorsStat
         return propose(config, &path, &completed(config).await?).await;
     }
     result
+}
+
+/// Asks a person at a terminal. A script is not asked.
+fn confirm_force() -> Result<()> {
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(());
+    }
+    print_error(FORCE_QUESTION);
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    if ["yes", "y"].contains(&answer.trim().to_lowercase().as_str()) {
+        return Ok(());
+    }
+    Err(Failure::new(
+        "the electors are unchanged: `heddle doctor` shows why they do not answer",
+    ))
 }
 
 /// Passes this node's seat on, if the nodes choose the electors. After a failure, the daemon refuses to leave, and says why.
@@ -154,7 +182,7 @@ async fn completed(config: &Config) -> Result<ElectorsStatus> {
         }
         if started.elapsed() > HANDOVER_TIMEOUT {
             return Err(Failure::new(
-                "the change is not complete yet: keep the old and the new electors running until `heddle electors` shows that it is",
+                "the change is not complete yet: keep the old and the new electors running until `heddle electors` shows that the list is in force",
             ));
         }
         sleep(POLL_INTERVAL).await;
@@ -190,15 +218,16 @@ fn text(status: &ElectorsStatus, columns: usize) -> String {
         [node, &elector.address.to_string(), state].map(str::to_owned)
     }));
     let state = match status.change {
-        ChangeState::Proposed => "the next list is proposed",
-        ChangeState::Handover => "its electors are copying the grants",
-        ChangeState::Complete if status.number == 0 => "from the configuration",
-        ChangeState::Complete => "the change is complete",
+        ChangeState::Proposed => "is about to be replaced",
+        ChangeState::Handover => "is not in force yet: its electors are copying the grants",
+        ChangeState::Complete => "is in force",
     };
-    let mut summary = match count_changes(status.number) {
-        (0, changes) => format!("list {changes}: {state}"),
-        (forced, changes) => format!("list {changes} after recovery {forced}: {state}"),
+    let version = match count_changes(status.number) {
+        (0, 0) => "from the configuration".to_owned(),
+        (0, changes) => format!("version {changes}"),
+        (forced, changes) => format!("version {changes} after recovery {forced}"),
     };
+    let mut summary = format!("this list ({version}) {state}");
     if status.automatic {
         summary += "; the nodes choose up to three electors by themselves";
     }

@@ -12,6 +12,7 @@ use cli_common::output::{
     Failure, Format, Result, exit_code, is_reader_gone, print_error, wrapped,
 };
 use diagnosis::client;
+use diagnosis::directory::Directory;
 use flows::{Coverage, End, Filter, Flow, Listing, Pod};
 use itertools::Itertools;
 use jiff::SignedDuration;
@@ -28,11 +29,15 @@ const RECORDING_DELAY: SignedDuration = SignedDuration::from_secs(10);
 const MAX_NAMED_NODES: usize = 5;
 /// `route` is that of the daemon for one node or for all.
 pub async fn run(options: Flows, config: &Config, route: &str) -> Result {
+    let pod = match &options.pod {
+        Some(text) => Some(Directory::read(config).await.container_name(text)?),
+        None => None,
+    };
     let filter = Filter {
         refused: options.refused,
         subject: options.subject,
         namespace: options.namespace.filter(|_| !options.all_namespaces),
-        pod: options.pod,
+        pod,
         port: options.port,
         ..options.period.filter()
     };

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use cli_common::output::{Failure, Format, Result, print, table};
 use diagnosis::client;
+use diagnosis::directory::Directory;
 use hyper::Method;
 use hyper::body::Bytes;
 use itertools::Itertools;
@@ -28,15 +29,15 @@ enum Change {
     Add {
         /// The name, with or without the domain
         name: String,
-        /// An address in a CIDR of this node
-        address: IpAddr,
+        /// An address in a CIDR of this node, or a container of this node for its current addresses
+        address: String,
     },
     /// Remove an added name, or withdraw a name of a container that keeps running on this node
     Remove {
         /// The name, with or without the domain
         name: String,
-        /// Only from this address, not from all on this node
-        address: Option<IpAddr>,
+        /// Only from this address or container, not from all on this node
+        address: Option<String>,
     },
 }
 
@@ -52,23 +53,51 @@ impl Names {
                 self.format.print(&names[..], text)?;
             }
             Some(Change::Add { name, address }) => {
-                let done = format!("added {name} for {address}");
-                let selection = Selection {
-                    name,
-                    address: Some(address),
-                };
-                request(config, Method::PUT, &selection.path()).await?;
-                print(&done)?;
+                for address in addresses(config, &address).await? {
+                    let selection = Selection {
+                        name: name.clone(),
+                        address: Some(address),
+                    };
+                    request(config, Method::PUT, &selection.path()).await?;
+                    print(&format!("added {name} for {address}"))?;
+                }
             }
-            Some(Change::Remove { name, address }) => {
-                let place = address.map_or("this node".to_owned(), |address| address.to_string());
-                let done = format!("removed {name} from {place}");
-                request(config, Method::DELETE, &Selection { name, address }.path()).await?;
-                print(&done)?;
+            Some(Change::Remove {
+                name,
+                address: None,
+            }) => remove(config, &name, None).await?,
+            Some(Change::Remove {
+                name,
+                address: Some(text),
+            }) => {
+                for address in addresses(config, &text).await? {
+                    remove(config, &name, Some(address)).await?;
+                }
             }
         }
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// The addresses of a container, or the given one.
+async fn addresses(config: &Config, text: &str) -> Result<Vec<IpAddr>> {
+    let addresses = Directory::read(config).await.addresses(text)?;
+    if addresses.is_empty() {
+        return Err(Failure::usage(format!(
+            "{text:?} is neither an address nor a container: `heddle pods` lists those of this node"
+        )));
+    }
+    Ok(addresses)
+}
+
+async fn remove(config: &Config, name: &str, address: Option<IpAddr>) -> Result<()> {
+    let selection = Selection {
+        name: name.to_owned(),
+        address,
+    };
+    request(config, Method::DELETE, &selection.path()).await?;
+    let place = address.map_or("this node".to_owned(), |address| address.to_string());
+    print(&format!("removed {name} from {place}"))
 }
 
 pub(super) async fn request(config: &Config, method: Method, path: &str) -> Result<Bytes> {

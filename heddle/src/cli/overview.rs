@@ -19,10 +19,10 @@ const GROUPS: [Group; 5] = [
         ("man", "Write the manual pages to a directory"),
     ]),
     ("Look", &[
-        ("status", "Show the state of this node"),
+        ("status", "Show whether this node works and reaches its peers"),
         ("nodes", "Show all nodes with their state and pod CIDRs"),
         ("peers", "Show the path to each peer"),
-        ("pods", "Show the pods of this node"),
+        ("pods", "Show the containers and pods of this node (also: ps)"),
         ("names", "Show, add or remove the names of containers"),
         ("networks", "Show the networks with their containers and hosts"),
         ("services", "Show the Services that this node implements"),

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use cli_common::output::{Failure, Format, Result, wrapped};
 use diagnosis::client;
 use itertools::Itertools;
-use node_api::config::Config;
+use node_api::config::{Config, MembershipKind};
 use policy::description::Description;
 use policy::{ChainName, RuleSet, Verdict};
 
@@ -32,7 +32,11 @@ async fn request(config: &Config) -> Result<Description> {
         .await
         .map_err(Failure::unavailable)?;
     if status == hyper::StatusCode::NOT_FOUND {
-        let message = "this node does not enforce NetworkPolicies: set \"network_policy\" to true";
+        let message = if config.membership == MembershipKind::Kubernetes {
+            "this node does not enforce NetworkPolicies: set \"network_policy\" to true"
+        } else {
+            "this node does not enforce NetworkPolicies, which exist only with Kubernetes: `heddle networks` shows which containers reach each other"
+        };
         return Err(Failure::unavailable(message));
     }
     Ok(serde_json::from_slice(&body)?)

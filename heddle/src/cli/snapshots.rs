@@ -11,7 +11,7 @@ use diagnosis::gc::Leftover;
 use diagnosis::pods::Pod;
 use node_api::Severity;
 use node_api::channel::summary::Summary;
-use node_api::config::BgpPeer;
+use node_api::config::{BgpPeer, MembershipKind};
 use node_api::socket::events::{Event, EventDetails, EventKind};
 use node_api::status::BgpSession;
 use node_api::status::Received;
@@ -19,7 +19,7 @@ use node_api::status::{About, Warning};
 use node_api::status::{ListedService, Peer, PeerPath, PeerState, Status};
 use serde_json::json;
 
-use super::{bgp, check, cluster, doctor, events, gc, pods, services, status};
+use super::{bgp, check, cluster, doctor, events, gc, peers, pods, services, status};
 
 const TERMINAL_WIDTH: usize = 80;
 const ACCEPT_PODS: &str =
@@ -71,7 +71,7 @@ fn peer(host: u8) -> Peer {
 fn healthy_status() -> Status {
     Status {
         node: "n1".into(),
-        version: "0.1.0".into(),
+        version: "0.3.0".into(),
         ready: true,
         pod_cidrs: peer(1).pod_cidrs,
         underlay: Some("eth0".into()),
@@ -81,7 +81,6 @@ fn healthy_status() -> Status {
         peers: [2, 3].map(|host| (format!("n{host}"), peer(host))).into(),
         passes: 17,
         writes: 12,
-        notes: vec!["slot 5 of 256 is held".into()],
         ..Status::default()
     }
 }
@@ -114,16 +113,22 @@ fn faulty_status() -> Status {
 #[test]
 fn status_and_peers() {
     let healthy = healthy_status();
-    expect_documented("status", &status::status_text(&healthy, TERMINAL_WIDTH));
-    expect_documented("peers", &status::peers_text(&healthy, TERMINAL_WIDTH));
-    expect_documented("nodes", &status::nodes_text(&healthy, TERMINAL_WIDTH));
+    let view = status::View {
+        membership: MembershipKind::Gossip,
+        is_verbose: false,
+    };
+    let verbose = status::View {
+        is_verbose: true,
+        ..view
+    };
+    expect_documented("status-verbose", &verbose.text(&healthy, TERMINAL_WIDTH));
+    expect_documented("status", &view.text(&healthy, TERMINAL_WIDTH));
+    expect_documented("peers", &peers::peers_text(&healthy, TERMINAL_WIDTH));
+    expect_documented("nodes", &peers::nodes_text(&healthy, TERMINAL_WIDTH));
     let mut faulty = faulty_status();
-    expect_documented(
-        "status-faulty",
-        &status::status_text(&faulty, TERMINAL_WIDTH),
-    );
     faulty.peers.retain(|name, _| name.len() < 10);
-    expect_documented("peers-faulty", &status::peers_text(&faulty, TERMINAL_WIDTH));
+    expect_documented("status-faulty", &view.text(&faulty, TERMINAL_WIDTH));
+    expect_documented("peers-faulty", &peers::peers_text(&faulty, TERMINAL_WIDTH));
 }
 
 #[test]
@@ -186,12 +191,16 @@ fn contradictory_numbers_of_another_node_are_accepted() {
 }
 
 #[test]
-fn cidrs_of_a_peer_with_a_long_name_are_on_the_next_line() {
-    let text = status::peers_text(&faulty_status(), TERMINAL_WIDTH);
+fn peer_with_a_long_name_fits_a_terminal() {
+    let text = peers::peers_text(&faulty_status(), TERMINAL_WIDTH);
+    assert!(
+        text.lines()
+            .all(|line| line.chars().count() <= TERMINAL_WIDTH),
+        "{text}"
+    );
     let name = "ip-10-0-142-77.eu-central-1.compute.internal  192.0.2.4";
     assert!(text.contains(name), "{text}");
-    let cidrs = "\n    10.32.4.0/24, fd32:0:0:4::/64\n";
-    assert!(text.contains(cidrs), "{text}");
+    assert!(text.contains("10.32.4.0/24, fd32:0:0:4::/64\n"), "{text}");
 }
 
 #[test]
@@ -217,9 +226,11 @@ fn findings_of_doctor() {
             "iptables chain FORWARD: a rule in DOCKER-USER drops or rejects packets of pods, so pods of different nodes cannot connect",
         )
     };
+    let findings = [forwarding, paths];
+    expect_documented("doctor-faulty", &doctor::text(&findings, TERMINAL_WIDTH));
     expect_documented(
-        "doctor-faulty",
-        &doctor::text(&[forwarding, paths], TERMINAL_WIDTH),
+        "doctor-verbose",
+        &doctor::verbose_text(&findings, TERMINAL_WIDTH),
     );
 }
 

@@ -15,6 +15,8 @@ pub async fn run(
     format: Format,
 ) -> Result {
     let status = client::get(&config.run_dir, "/status").await;
+    let resolved = trace::resolve(config, status.as_ref().ok(), ends).await?;
+    let ends = resolved.each_ref().map(String::as_str);
     let names = services::names(config, ends[1]).await;
     let mut trace = trace::trace(config, status.as_ref().ok(), &names, ends, packet)?;
     trace::apply_networks(config, status.as_ref().ok(), &mut trace, packet).await;
@@ -62,7 +64,7 @@ fn text(trace: &Trace, columns: usize) -> String {
     if let Some(live) = trace.live {
         let response = match live.is_answered {
             true => "the destination responded",
-            false => "no response; a packet filter in the pod can be the cause",
+            false => "no response; a firewall in the pod can be the cause",
         };
         let _ = writeln!(text, "{} marked packets sent: {response}", live.sent);
     }
@@ -82,7 +84,7 @@ fn describe(hop: &Hop) -> String {
     if let Some(mtu) = hop.mtu {
         let _ = write!(text, ", mtu {mtu}");
     }
-    if !hop.ours {
+    if !hop.ours && hop.problem.is_some() {
         text += " (not created by Heddle)";
     }
     match hop.seen {

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use base::escape;
 use cli_common::output::{
-    Failure, Format, Result, is_reader_gone, print, print_error, terminal_columns,
+    Failure, Format, Result, is_reader_gone, print_error, print_in_colour, terminal_columns,
 };
 use futures_util::{StreamExt, stream};
 use serde_json::Value;
@@ -118,7 +118,7 @@ impl<'a> Runner<'a> {
         });
         let (code, printed, _) = tokio::join!(
             command,
-            for_each_line(output, |line| print(line)
+            for_each_line(output, |line| print_in_colour(line)
                 .inspect(|()| self.has_printed.set(true))),
             for_each_line(errors, |line| print_remote_error("", line)),
         );
@@ -169,7 +169,7 @@ impl<'a> Runner<'a> {
                 documents.insert(node, document.unwrap_or(Value::Null));
             } else {
                 for line in String::from_utf8_lossy(&output.stdout).lines() {
-                    printed = printed.and(print(&format!("{prefix}{line}")));
+                    printed = printed.and(print_in_colour(&format!("{prefix}{line}")));
                 }
             }
         }

@@ -187,7 +187,11 @@ impl OwnNames {
                 }
             }
             Action::Remove => {
-                if !manual.remove(&name, selection.address, &self.leases.names) {
+                let mut is_removed = manual.remove(&name, selection.address, &self.leases.names);
+                if !is_removed {
+                    is_removed = self.remove_from_networks(&mut manual, &name, selection.address);
+                }
+                if !is_removed {
                     let cause = match selection.address {
                         Some(address) => format!("this node has no such name for {address}"),
                         None => "this node has no such name".to_owned(),
@@ -200,6 +204,20 @@ impl OwnNames {
         self.save(&manual).await?;
         self.manual = manual;
         Ok(())
+    }
+
+    /// Removes a name without a network from the networks of each container, as `names add` has put it there. Returns whether one had it.
+    fn remove_from_networks(&self, manual: &mut Manual, name: &str, only: Option<IpAddr>) -> bool {
+        let mut is_removed = false;
+        for (address, local) in &self.leases.members {
+            if only.is_none_or(|only| only == *address) {
+                for scoped in ScopedName::of_member(name, &local.member) {
+                    is_removed |=
+                        manual.remove(&scoped.to_string(), Some(*address), &self.leases.names);
+                }
+            }
+        }
+        is_removed
     }
 
     /// The operator may type capitals and the domain.

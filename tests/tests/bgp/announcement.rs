@@ -31,7 +31,10 @@ pub fn pods_are_reached_natively_with_bird() -> Result {
     let output = cluster.members[0].heddle("bgp").ok()?;
     ensure!(output.contains("established"), "{output}");
     ensure!(output.contains("10.32.1.0/24, fd32:0:0:1::/64"), "{output}");
-    let doctor = cluster.members[0].heddle("doctor").output()?.stdout;
+    let doctor = cluster.members[0]
+        .heddle("doctor --verbose")
+        .output()?
+        .stdout;
     ensure!(doctor.contains("all sessions are established"), "{doctor}");
     Ok(())
 }

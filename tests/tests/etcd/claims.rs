@@ -40,7 +40,10 @@ pub fn nodes_claim_cidrs_and_connect() -> Result {
     }
     let foreign = store.ctl(0, "get --prefix / --print-value-only")?;
     ensure!(foreign.matches("foreign").count() == 3, "{foreign}");
-    let doctor = cluster.members[0].heddle("doctor").output()?.stdout;
+    let doctor = cluster.members[0]
+        .heddle("doctor --verbose")
+        .output()?
+        .stdout;
     ensure!(
         doctor.contains("all nodes are registered in etcd"),
         "{doctor}"

@@ -286,7 +286,8 @@ pub fn usual_firewalls_leave_it_on() -> Result {
         member,
         "rule 1 of the chain ip filter FORWARD counts packets",
     )?;
-    let output = member.heddle("status").ok()? + &member.heddle("doctor --json").output()?.stdout;
+    let output =
+        member.heddle("status --verbose").ok()? + &member.heddle("doctor --json").output()?.stdout;
     ensure!(
         output.matches("ip filter FORWARD counts packets").count() == 2,
         "{output}"

@@ -67,7 +67,7 @@ pub fn missing_capability_disables_the_fast_path() -> Result {
             && problem.len() < 120,
         "{problem}"
     );
-    let output = member.heddle("status").ok()?;
+    let output = member.heddle("status --verbose").ok()?;
     ensure!(output.contains("fast path: not available"), "{output}");
     let output = member.heddle("doctor --json").output()?;
     ensure!(output.stdout.contains(problem), "{output:?}");

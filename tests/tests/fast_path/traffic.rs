@@ -97,7 +97,12 @@ pub trait RoundTrips {
                 outcome => Ok(outcome.map(drop)),
             }
         })
-        .with_context(|| format!("{:?}", node.command(PROGRAM).arg("status").output()))?
+        .with_context(|| {
+            format!(
+                "{:?}",
+                node.command(PROGRAM).args(["status", "--verbose"]).output()
+            )
+        })?
     }
 
     /// Uses the connection until its packets pass the IP stack of `node`, but bypass the bridge and the VXLAN device if the kernel allows it.

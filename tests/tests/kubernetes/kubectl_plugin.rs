@@ -24,7 +24,7 @@ pub fn commands_run_on_the_right_nodes() -> Result {
         let (client, server) = (&pods[0], &pods[2]);
 
         let statuses: Value = serde_json::from_str(&operator.expect("status --wait -o json", 0)?)?;
-        let doctor = operator.command("doctor").output()?.stdout;
+        let doctor = operator.command("doctor --verbose").output()?.stdout;
         for (node, ..) in NODES {
             ensure!(statuses[node]["node"] == node, "{statuses}");
             contains(&doctor, &format!("[{node}] ok   daemon"))?;
@@ -66,12 +66,16 @@ pub fn commands_run_on_the_right_nodes() -> Result {
         let n2 = cluster.kubernetes.worker("n2").processes();
         n2.sh("mv /etc/resolv.conf /etc/resolv.saved; touch /etc/resolv.conf")?;
         let [trace, check, doctor] = thread::scope(|scope| {
-            [&line, "check --node n2", "doctor --privileged --node n3"]
-                .map(|line| {
-                    let mut command = operator.command(line);
-                    scope.spawn(move || command.output())
-                })
-                .map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
+            [
+                &line,
+                "check --node n2",
+                "doctor --verbose --privileged --node n3",
+            ]
+            .map(|line| {
+                let mut command = operator.command(line);
+                scope.spawn(move || command.output())
+            })
+            .map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
         });
         n2.sh("mv /etc/resolv.saved /etc/resolv.conf")?;
         let (trace, check, doctor) = (trace?, check?, doctor?);
@@ -119,7 +123,7 @@ pub fn further_commands_and_forms_work() -> Result {
                 ("status", "[n1] "),
                 ("doctor", "[n1] "),
             ] {
-                let command = format!("stty rows 25 cols 70; kubectl heddle {line}");
+                let command = format!("stty rows 25 cols 70; NO_COLOR=1 kubectl heddle {line}");
                 let script = format!("PATH={DIRECTORY}:$PATH script -qc '{command}' /dev/null");
                 let text = cluster.kubectl().script(&script).output()?.stdout;
                 ensure!(

@@ -73,7 +73,7 @@ pub fn names_belong_to_networks() -> Result {
     all["shop-web"].expect_failure("db.heddle.internal", "NXDomain")?;
     all["heddle-near"].expect_failure("sql.heddle.internal", "NXDomain")?;
     all["blog-web"].wait_for_answer("db", &[blog])?;
-    n3.heddle("names remove sql.shop").ok()?;
+    n3.heddle("names remove sql").ok()?;
     all["shop-web"].expect_failure("sql.heddle.internal", "NXDomain")?;
     expect_output(
         n3,

@@ -54,7 +54,7 @@ pub fn pods_are_connected_with_the_policy_drop() -> Result {
         expect_connectivity(&pods).context(script)?;
     }
     let first = &mut cluster.members[0];
-    let doctor = first.heddle("doctor").output()?.stdout;
+    let doctor = first.heddle("doctor --verbose").output()?.stdout;
     ensure!(doctor.contains("no FORWARD chain drops"), "{doctor}");
     first.delete_pod(&pods[0].pod)?;
     first.stop(false)?;

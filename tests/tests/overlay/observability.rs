@@ -221,7 +221,7 @@ pub fn bridge_conf(member: &Member) -> Result<Value> {
 
 /// The output of a command on a terminal of this width.
 pub fn on_terminal(member: &Member, words: &str, columns: usize) -> Result<String> {
-    let command = format!("stty rows 25 cols {columns}; /opt/cni/heddle {words}");
+    let command = format!("stty rows 25 cols {columns}; NO_COLOR=1 /opt/cni/heddle {words}");
     let mut script = member.node.command("script");
     let output = script.args(["-qc", &command, "/dev/null"]).output()?;
     Ok(output.stdout.replace('\r', ""))
@@ -291,7 +291,7 @@ pub fn pods_and_nodes_are_listed() -> Result {
         .collect();
     ensure!(
         words.len() == 4
-            && words[1][..2] == ["n1", "ready"]
+            && words[1][..3] == ["n1", "this", "node"]
             && words[3][..2] == ["n3", "established"],
         "{nodes}"
     );

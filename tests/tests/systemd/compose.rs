@@ -112,7 +112,7 @@ fn expect_projects(hosts: &[Host]) -> Result {
             .trim(),
             own
         );
-        host.sh("heddle doctor | grep '^ok *names'")?;
+        host.sh("heddle doctor --verbose | grep '^ok *names'")?;
     }
     Ok(())
 }

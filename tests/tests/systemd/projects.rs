@@ -48,7 +48,7 @@ pub fn equal_those_of_the_bridge_driver(hosts: &mut [Host]) -> Result {
     reboot(hosts)?;
     compare(hosts).context("reboot")?;
     hosts.iter().try_for_each(|host| {
-        host.sh("heddle doctor | grep -E -c '^ok +(names|networks)' | grep -x 2")
+        host.sh("heddle doctor --verbose | grep -E -c '^ok +(names|networks)' | grep -x 2")
             .map(drop)
     })
 }

@@ -222,7 +222,7 @@ fn pruned_network_is_reported(podman: &Host) -> Result {
     podman.sh(finding
         .and_then(|finding| finding["remedy"].as_str())
         .context("no remedy")?)?;
-    podman.sh("heddle doctor | grep '^ok .*podman 5'")?;
+    podman.sh("heddle doctor --verbose | grep '^ok .*podman 5'")?;
     // An upgrade accepts the user's network, and an installation restores a missing one.
     let install = "heddle install --from /usr/lib/heddle/heddle-cni";
     podman

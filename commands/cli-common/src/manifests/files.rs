@@ -7,7 +7,7 @@ use std::{fs, io};
 use k8s_access::documents::load;
 
 use super::Error;
-use crate::output::{Failure, Result};
+use crate::output::{Failure, Result, print_error};
 
 /// As for kubectl.
 const EXTENSIONS: [&str; 3] = ["json", "yaml", "yml"];
@@ -26,15 +26,33 @@ pub fn read_each<T>(
             files.push(path.clone());
         }
     }
-    files
-        .iter()
-        .map(|file| {
-            load(file)
-                .map_err(Error::from)
-                .and_then(|bytes| parse(&bytes))
-                .map_err(|error| invalid(file, &error))
-        })
-        .collect()
+    let read = |file: &PathBuf| {
+        let bytes = load(file).map_err(|error| invalid(file, &Error::from(error)))?;
+        if let Some(line) = second_kind(&bytes) {
+            print_error(&format!(
+                "warning: {}: line {line} has a second \"kind\", so only the last object counts: separate objects by a line with ---",
+                name(file)
+            ));
+        }
+        parse(&bytes).map_err(|error| invalid(file, &error))
+    };
+    files.iter().map(read).collect()
+}
+
+/// The number of the first line that repeats the key `kind` of a YAML document. kubectl silently takes the last of equal keys.
+fn second_kind(bytes: &[u8]) -> Option<usize> {
+    let mut has_kind = false;
+    for (number, line) in (1..).zip(bytes.split(|byte| *byte == b'\n')) {
+        if line.starts_with(b"---") {
+            has_kind = false;
+        } else if line.starts_with(b"kind:") {
+            if has_kind {
+                return Some(number);
+            }
+            has_kind = true;
+        }
+    }
+    None
 }
 
 /// Links to directories are not followed.
@@ -57,8 +75,26 @@ fn list(directory: &Path, is_recursive: bool, files: &mut Vec<PathBuf>) -> io::R
 }
 
 fn invalid(path: &Path, error: &dyn std::error::Error) -> Failure {
+    Failure::invalid_input(format!("{}: {error}", name(path)))
+}
+
+fn name(path: &Path) -> String {
     match path.to_str() {
-        Some("-") => Failure::invalid_input(format!("the standard input: {error}")),
-        _ => Failure::invalid_input(format!("{}: {error}", path.display())),
+        Some("-") => "the standard input".to_owned(),
+        _ => path.display().to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_separator_between_objects_is_noticed() {
+        assert_eq!(second_kind(b"kind: A\nspec: {}\nkind: B\n"), Some(3));
+        assert_eq!(
+            second_kind(b"kind: A\n---\nkind: List\nitems:\n- kind: B\n"),
+            None
+        );
     }
 }

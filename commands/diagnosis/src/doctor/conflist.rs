@@ -2,7 +2,7 @@
 //! which creates a pod's first interface with another one.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cni::files;
 use serde_json::Value;
@@ -19,11 +19,7 @@ const MULTUS: [&str; 2] = ["multus", "multus-shim"];
 pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     let directory = &context.config.cni_conf_dir;
     let own = context.config.conflist_path();
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let first = entries
-        .map(|entry| entry.path())
-        .filter(|path| has_extension(path))
-        .min();
+    let first = network_configurations(directory).min();
     if let Some(problem) = first.as_deref().and_then(byte_order_mark) {
         return Some(vec![problem]);
     }
@@ -64,7 +60,15 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     Some(vec![problem])
 }
 
-fn byte_order_mark(path: &Path) -> Option<Problem> {
+/// The files that runtimes read, in no particular order.
+pub fn network_configurations(directory: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries
+        .map(|entry| entry.path())
+        .filter(|path| has_extension(path))
+}
+
+pub fn byte_order_mark(path: &Path) -> Option<Problem> {
     files::reject_byte_order_mark(&files::read(path).ok()?).err()?;
     Some(Problem::error(
         path.display().to_string(),

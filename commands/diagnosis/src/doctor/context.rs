@@ -1,11 +1,11 @@
 //! What checks read from: the configuration, the daemon's status, and the kernel.
 
 use std::time::Duration;
-use std::{io, thread};
+use std::{fs, io, thread};
 
 use netlink::sysctl::Tree;
 use netlink::{Handle, nft};
-use node_api::config::Config;
+use node_api::config::{Config, MembershipKind};
 use node_api::status::Status;
 use overlay_daemon::inspect;
 
@@ -38,12 +38,27 @@ impl<'a> Context<'a> {
         })
     }
 
+    /// Whether a daemon is configured on this host, or has ever run. The defaults, which stand in for a missing file, name no electors.
+    pub fn expects_daemon(&self) -> bool {
+        let config = self.config;
+        let is_configured =
+            config.membership != MembershipKind::Gossip || !config.electors.is_empty();
+        let has_state =
+            fs::read_dir(&config.state_dir).is_ok_and(|mut files| files.next().is_some());
+        is_configured || has_state || self.status.is_ok()
+    }
+
     /// Whether the daemon replaces kube-proxy.
     pub fn implements_services(&self) -> bool {
         match &self.status {
             Ok(status) => status.services.is_some(),
             Err(_) => services::are_expected(self.config),
         }
+    }
+
+    /// Whether Kubernetes runs the daemon and the pods, so that remedies use kubectl.
+    pub fn has_kubernetes(&self) -> bool {
+        self.config.membership == MembershipKind::Kubernetes
     }
 
     /// The value of a sysctl, by its path below `/proc/sys`.

@@ -36,8 +36,11 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     let status = match &context.status {
         Ok(status) => status,
         Err(error) => {
-            let remedy =
-                "systemctl start heddle; its log: journalctl -u heddle, or kubectl -n heddle logs";
+            let remedy = if context.has_kubernetes() {
+                "kubectl -n heddle get pods -o wide; its log: kubectl -n heddle logs POD"
+            } else {
+                "systemctl start heddle; its log: journalctl -u heddle"
+            };
             return Some(vec![Problem::error(SUBJECT, error.to_string(), remedy)]);
         }
     };

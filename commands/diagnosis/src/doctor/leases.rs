@@ -74,11 +74,16 @@ fn full_range(context: &Context, inventory: &Inventory) -> Option<Problem> {
     let size = context.status.as_ref().ok()?.ipv4_capacity();
     let leases = inventory.leases.iter();
     let used = leases.filter(|lease| lease.address.is_ipv4()).count() as u64;
+    let relief = if context.has_kubernetes() {
+        "move pods to other nodes: kubectl cordon NODE"
+    } else {
+        "start further containers on other nodes"
+    };
     (size > 0 && used >= size).then(|| {
         Problem::error(
             "leases",
             format!("all {size} IPv4 addresses of this node are leased, so the next pod gets none"),
-            "heddle gc removes leases of deleted pods; if there are none, move pods to other nodes: kubectl cordon NODE",
+            format!("heddle gc removes leases of deleted pods; if there are none, {relief}"),
         )
     })
 }

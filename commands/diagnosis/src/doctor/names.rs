@@ -53,7 +53,7 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
             Some(if *name != full {
                 Problem::warning(subject, cause, "use the name with its domain, or remove `ndots` from the container's DNS options")
             } else if is_docker {
-                Problem::error(subject, cause, "journalctl -u heddle-docker; see the limits in docs/guides/docker.md")
+                Problem::error(subject, cause, "journalctl -u heddle-docker shows the cause; then restart the container")
             } else {
                 Problem::error(subject, cause, format!("accept UDP port {} from {} in the host's firewall", config.names_port, config.bridge))
             })

@@ -19,8 +19,13 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
         Err(error) => return Some(vec![Problem::unknown("pods", error)]),
     };
     if pods > 0 && interfaces.is_empty() {
+        let alternative = if context.has_kubernetes() {
+            ", or `kubectl heddle doctor --privileged`"
+        } else {
+            ""
+        };
         let why = format!(
-            "the network namespaces of {pods} pods are not visible in this container; run `heddle doctor` on the host, or `kubectl heddle doctor --privileged`"
+            "the network namespaces of {pods} pods are not visible in this container; run `heddle doctor` on the host{alternative}"
         );
         return Some(vec![Problem::unknown("pods", why)]);
     }

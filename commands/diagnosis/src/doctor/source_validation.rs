@@ -107,7 +107,7 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
                 Err(_) => Problem::warning(
                     subject,
                     "not enforced: the daemon does not run",
-                    "systemctl start heddle",
+                    "start the daemon, as the check \"daemon\" says",
                 ),
             }),
     );
@@ -131,7 +131,7 @@ fn etcd_row(config: &Config) -> Problem {
         return Problem::warning(
             SUBJECT,
             cause,
-            "use https:// in \"etcd_endpoints\", with a client certificate or a user (docs/guides/etcd.md)",
+            "use https:// in \"etcd_endpoints\", with a client certificate or a user",
         );
     }
     let means = match (&config.etcd_certificate, &config.etcd_user) {
@@ -142,7 +142,7 @@ fn etcd_row(config: &Config) -> Problem {
             return Problem::warning(
                 SUBJECT,
                 cause,
-                "let etcd require a client certificate or a user (docs/guides/etcd.md)",
+                "let etcd require a client certificate or a user",
             );
         }
     };
@@ -197,6 +197,10 @@ fn kernel_row(context: &mut Context, rule: &KernelRule) -> Problem {
             rule.subject,
             format!("enforced by the nftables chain {chain}"),
         ),
+        Ok(_) if rule.table == source_check::TABLE && has_no_pods(context.config) => Problem::ok(
+            rule.subject,
+            "this node has no pods; the first one gets the rules",
+        ),
         Ok(_) => Problem::warning(
             rule.subject,
             format!(
@@ -207,4 +211,8 @@ fn kernel_row(context: &mut Context, rule: &KernelRule) -> Problem {
         ),
         Err(error) => Problem::unknown(rule.subject, error),
     }
+}
+
+fn has_no_pods(config: &Config) -> bool {
+    pods::pods(config).is_ok_and(|pods| pods.is_empty())
 }

@@ -12,10 +12,8 @@ use node_host::leases::leases;
 use node_host::pod_name::PodName;
 use node_host::runtime;
 
+use crate::directory::MIN_ID_PREFIX;
 use crate::namespaces;
-
-/// Shorter prefixes of container ids are ambiguous.
-const MIN_ID_PREFIX: usize = 6;
 
 /// The name of the node itself as the source of a trace.
 pub const NODE: &str = "node";
@@ -27,13 +25,9 @@ pub enum Error {
     Netns(#[from] netlink::Error),
     #[error("{0} has no address")]
     NoAddress(String),
-    #[error(
-        "{namespace}/{name} is no pod of this node: use the address of a pod on another node, `kubectl -n {namespace} get pod {name} -o wide`"
-    )]
+    #[error("{namespace}/{name} is no pod of this node")]
     NoLocalPod { namespace: String, name: String },
-    #[error(
-        "{0:?} is no address, network namespace, container id or NAMESPACE/NAME of a pod on this node: use the address of the pod, `kubectl get pods -o wide`"
-    )]
+    #[error("{0:?} is no address, and no name or id of a known container, pod or node")]
     Unknown(String),
     #[error("{name} is the name of several pods on this node: use one of the addresses {pods}")]
     Ambiguous { name: String, pods: String },

@@ -154,7 +154,7 @@ impl Tracer<'_> {
             }
             PodState::NotLeased => self.pass(pod.clone().lost(
                 format!("no pod of {name} has {dst}: it is not leased"),
-                "kubectl get pods -o wide, or heddle doctor there",
+                format!("heddle pods on {name} lists the addresses of its pods"),
             ))?,
             PodState::LeaseOnly => self.pass(pod.clone().lost(
                 format!("no pod of {name} has {dst}: its lease remains from a deleted pod"),

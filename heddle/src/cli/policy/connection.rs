@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use cli_common::output::{Failure, Result, exit_code, print, print_error};
+use diagnosis::directory::Directory;
 use diagnosis::trace::service::{self, Client, ClientPort};
 use diagnosis::{client, services};
 use itertools::Itertools;
@@ -31,6 +32,13 @@ pub async fn trace(
     let protocol = Protocol::from_keyword(protocol)
         .ok_or_else(|| Failure::new(format!("{protocol} is no protocol: use tcp, udp or sctp")))?;
     let description = request(config).await?;
+    let directory = Directory::read(config).await;
+    // An address stands for itself, not for both addresses of its pod.
+    let pod_name = |text: &str| match text.parse::<IpAddr>() {
+        Ok(_) => Ok(text.to_owned()),
+        Err(_) => directory.container_name(text),
+    };
+    let (from, to) = (&pod_name(from)?, &pod_name(to)?);
     let (sources, port) = (
         addresses(&description, from)?,
         port.map(|port| (protocol, port)),

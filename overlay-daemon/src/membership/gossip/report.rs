@@ -56,13 +56,6 @@ pub(super) fn membership(
         .warnings
         .extend(translation.into_iter().chain(nat::older_nodes(gossip)));
     membership.notes.extend(nat::note(gossip, config));
-    if let ClaimState::Held { slot } = gossip.claim() {
-        let note = format!(
-            "node CIDR {slot} of {} is granted to this node",
-            config.slots()
-        );
-        membership.notes.push(note);
-    }
     let electors = gossip.electors(now);
     // Until then, electors that run may be unknown.
     if membership.is_settled && matches!(gossip.claim(), ClaimState::Held { .. }) {

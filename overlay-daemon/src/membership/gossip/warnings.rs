@@ -61,11 +61,14 @@ pub(super) fn missing_electors(electors: &Electors, config: &Config) -> Option<W
         "no node can join, and this one assigns no new pod addresses after at most {limit} without a majority"
     );
     let restore = format!(
-        "start the daemon there and open UDP port {}, or replace lost electors with `heddle electors set --force`",
+        "start the daemon there, and allow UDP port {} in the firewalls",
         config.gossip_port
     );
     let (verdict, text, remedy) = if !electors.have_majority() {
-        (Severity::Error, format!("{down}: {effect}"), restore)
+        let remedy = format!(
+            "{restore}; only if these electors are lost for good, replace them with `heddle electors set --force`: if they are merely cut off, two nodes can get the same CIDR"
+        );
+        (Severity::Error, format!("{down}: {effect}"), remedy)
     } else if electors.is_confirmation_overdue {
         let text = format!("no majority of the electors confirms this node's CIDR: {effect}");
         let remedy =
@@ -75,7 +78,9 @@ pub(super) fn missing_electors(electors: &Electors, config: &Config) -> Option<W
         return None;
     } else {
         let text = format!("{down}; the others are a majority");
-        (Severity::Warning, text, restore)
+        let remedy =
+            format!("{restore}; `heddle electors set` replaces an elector that will not return");
+        (Severity::Warning, text, remedy)
     };
     Some(Warning {
         about: ABOUT_GOSSIP,
@@ -123,7 +128,7 @@ pub(super) fn older_version(names: &[&str]) -> Warning {
             "gossip of an older version from {peers}: these nodes exchange no changes with this one, which keeps its routes to them"
         ),
         remedy:
-            "upgrade them before their \"grace_seconds\" have passed: see docs/operate/upgrade.md"
+            "upgrade them before their \"grace_seconds\" have passed; `heddle cluster status` shows the versions"
                 .to_owned(),
     }
 }

@@ -1,0 +1,191 @@
+//! Finds a container by any form in which a command prints it: its name or alias, with or without network and domain, its id, its
+//! interface, or an address.
+
+use std::net::IpAddr;
+
+use itertools::Itertools;
+use node_api::config::Config;
+use node_api::socket::names::{ListedName, NameOrigin, PATH};
+
+use crate::client;
+use crate::pods::{Pod, pods};
+
+/// Shorter prefixes of container ids are ambiguous.
+pub(crate) const MIN_ID_PREFIX: usize = 6;
+
+/// A name without a network stands for different containers.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("several networks have the name {name:?}: write one of {candidates}")]
+pub struct Ambiguous {
+    name: String,
+    candidates: String,
+}
+
+/// The pods of this node, and the DNS names of the containers of all nodes.
+#[derive(Debug)]
+pub struct Directory {
+    pods: Vec<Pod>,
+    names: Vec<ListedName>,
+    domain: String,
+}
+
+impl Directory {
+    /// A part that cannot be read is empty: the daemon may be stopped, or serve no names.
+    pub async fn read(config: &Config) -> Self {
+        Self {
+            pods: pods(config).unwrap_or_default(),
+            names: client::get(&config.run_dir, PATH).await.unwrap_or_default(),
+            domain: config.names_domain.clone(),
+        }
+    }
+
+    /// The addresses that a text stands for, IPv4 first; none if it is unknown.
+    ///
+    /// # Errors
+    /// If the text lacks a network that is needed.
+    pub fn addresses(&self, text: &str) -> Result<Vec<IpAddr>, Ambiguous> {
+        if let Ok(address) = text.parse() {
+            return Ok(vec![address]);
+        }
+        if let Some(pod) = self.pods.iter().find(|pod| is_called(pod, text)) {
+            return Ok(pod.addresses.clone());
+        }
+        let typed = text.trim_end_matches('.').to_ascii_lowercase();
+        let name = typed
+            .strip_suffix(&format!(".{}", self.domain))
+            .unwrap_or(&typed);
+        let exact = self.addresses_of_record(name);
+        if !exact.is_empty() {
+            return Ok(exact);
+        }
+        let in_networks = self
+            .names
+            .iter()
+            .filter(|listed| without_network(listed) == name);
+        let records = in_networks
+            .map(|listed| &listed.name)
+            .sorted()
+            .dedup()
+            .collect_vec();
+        let containers = records
+            .iter()
+            .map(|record| self.addresses_of_record(record));
+        match containers.unique().at_most_one() {
+            Ok(addresses) => Ok(addresses.unwrap_or_default()),
+            Err(_) => Err(Ambiguous {
+                name: text.to_owned(),
+                candidates: records.iter().join(", "),
+            }),
+        }
+    }
+
+    /// The name under which flows and policies know the container. An unknown text is returned as it is.
+    ///
+    /// # Errors
+    /// As [`Self::addresses`].
+    pub fn container_name(&self, text: &str) -> Result<String, Ambiguous> {
+        // DNS names are in lower case, whereas flows keep the spelling of the runtime.
+        let is_first_name = |listed: &&ListedName| listed.origin == NameOrigin::Container;
+        let mut first_names = self.names.iter().filter(is_first_name);
+        if first_names
+            .clone()
+            .any(|listed| without_network(listed).eq_ignore_ascii_case(text))
+        {
+            return Ok(text.to_owned());
+        }
+        let addresses = self.addresses(text)?;
+        let local = self
+            .pods
+            .iter()
+            .find(|pod| pod.addresses.iter().any(|own| addresses.contains(own)));
+        let remote = first_names.find(|listed| addresses.contains(&listed.address));
+        let name = local
+            .and_then(|pod| pod.name.as_deref())
+            .or(remote.map(without_network));
+        Ok(name.unwrap_or(text).to_owned())
+    }
+
+    fn addresses_of_record(&self, name: &str) -> Vec<IpAddr> {
+        let records = self.names.iter().filter(|listed| listed.name == name);
+        records.map(|listed| listed.address).sorted().collect()
+    }
+}
+
+fn is_called(pod: &Pod, text: &str) -> bool {
+    let is_id = text.len() >= MIN_ID_PREFIX && pod.container.starts_with(text);
+    is_id || pod.name.as_deref() == Some(text) || pod.interface.as_deref() == Some(text)
+}
+
+fn without_network(listed: &ListedName) -> &str {
+    match (&listed.network, listed.name.rsplit_once('.')) {
+        (Some(_), Some((name, _))) => name,
+        _ => &listed.name,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use node_api::socket::names::NameState;
+
+    use super::*;
+
+    fn address(host: u8) -> IpAddr {
+        [10, 32, 1, host].into()
+    }
+
+    fn directory() -> Directory {
+        let listed = |name: &str, origin, host| ListedName {
+            name: name.into(),
+            network: name.split_once('.').map(|(_, network)| network.into()),
+            address: address(host),
+            node: "n2".into(),
+            origin,
+            state: NameState::Active,
+        };
+        Directory {
+            pods: vec![Pod {
+                name: Some("Client".into()),
+                container: "8d1f".repeat(16),
+                addresses: vec![address(2)],
+                interface: Some("veth01".into()),
+                netns: None,
+                ports: Vec::new(),
+            }],
+            names: vec![
+                listed("web", NameOrigin::Container, 3),
+                listed("www", NameOrigin::Alias, 3),
+                listed("api.shop", NameOrigin::Container, 4),
+                listed("db.shop", NameOrigin::Container, 5),
+                listed("db.blog", NameOrigin::Container, 6),
+            ],
+            domain: "heddle.internal".into(),
+        }
+    }
+
+    #[test]
+    fn each_printed_form_finds_the_container() {
+        for (text, host, name) in [
+            ("Client", 2, "Client"),
+            ("8d1f8d1f8d1f", 2, "Client"),
+            ("veth01", 2, "Client"),
+            ("10.32.1.3", 3, "web"),
+            ("WWW.heddle.internal.", 3, "web"),
+            ("api", 4, "api"),
+            ("db.blog.heddle.internal", 6, "db"),
+        ] {
+            assert_eq!(
+                directory().addresses(text),
+                Ok(vec![address(host)]),
+                "{text}"
+            );
+            assert_eq!(directory().container_name(text), Ok(name.into()), "{text}");
+        }
+        assert_eq!(directory().addresses("8d1f"), Ok(Vec::new()));
+    }
+
+    #[test]
+    fn name_of_several_networks_needs_its_network() {
+        let error = directory().addresses("db").unwrap_err().to_string();
+        assert!(error.ends_with("write one of db.blog, db.shop"), "{error}");
+    }
+}

@@ -1,0 +1,97 @@
+//! The ends of a trace that only the daemon knows: DNS names of containers, and nodes.
+
+use std::net::IpAddr;
+
+use node_api::config::{Config, MembershipKind};
+use node_api::status::Status;
+
+use super::Error;
+use super::lookup::{self, NODE};
+use crate::directory::Directory;
+
+/// Replaces each end that the kernel and the runtimes of this node do not know by its address.
+///
+/// # Errors
+/// If an end is unknown or ambiguous.
+pub async fn resolve(
+    config: &Config,
+    status: Option<&Status>,
+    [from, to]: [&str; 2],
+) -> Result<[String; 2], Error> {
+    let directory = Directory::read(config).await;
+    let resolve_end = |text: &str, other: &str| -> Result<String, Error> {
+        let Err(cause @ (lookup::Error::Unknown(_) | lookup::Error::NoLocalPod { .. })) =
+            lookup::pod(&config.network, text)
+        else {
+            return Ok(text.to_owned());
+        };
+        let mut addresses = directory.addresses(text)?;
+        if addresses.is_empty() {
+            addresses = status
+                .map(|status| addresses_of_node(status, text))
+                .unwrap_or_default();
+        }
+        let wants_ipv6 = other.parse::<IpAddr>().is_ok_and(|other| other.is_ipv6());
+        let preferred = addresses
+            .iter()
+            .find(|address| address.is_ipv6() == wants_ipv6);
+        match preferred.or(addresses.first()) {
+            Some(address) => Ok(address.to_string()),
+            None => Err(Error::UnknownEnd {
+                remedy: remedy(config.membership, &cause),
+                cause,
+            }),
+        }
+    };
+    let is_own_name = status.is_some_and(|status| status.node == from);
+    // A container may have the name of its node.
+    let is_node = from == NODE || (is_own_name && directory.addresses(from)?.is_empty());
+    let source = if is_node {
+        NODE.to_owned()
+    } else {
+        resolve_end(from, to)?
+    };
+    Ok([source, resolve_end(to, from)?])
+}
+
+/// The addresses of a node in the underlay.
+fn addresses_of_node(status: &Status, name: &str) -> Vec<IpAddr> {
+    if name == status.node || name == NODE {
+        return status.endpoints.clone();
+    }
+    let peer = status.peers.get(name);
+    peer.and_then(|peer| peer.endpoint).into_iter().collect()
+}
+
+fn remedy(membership: MembershipKind, cause: &lookup::Error) -> String {
+    match (membership, cause) {
+        (MembershipKind::Kubernetes, lookup::Error::NoLocalPod { namespace, name }) => {
+            format!(
+                "use the address of a pod on another node, `kubectl -n {namespace} get pod {name} -o wide`"
+            )
+        }
+        (MembershipKind::Kubernetes, _) => {
+            "use the address of the pod, `kubectl get pods -o wide`".to_owned()
+        }
+        _ => "`heddle pods` lists the containers of a node, and `heddle names` those of all nodes"
+            .to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_kubernetes_gets_a_remedy_with_kubectl() {
+        let cause = lookup::Error::NoLocalPod {
+            namespace: "shop".into(),
+            name: "web".into(),
+        };
+        assert!(
+            remedy(MembershipKind::Kubernetes, &cause)
+                .contains("kubectl -n shop get pod web -o wide")
+        );
+        assert!(!remedy(MembershipKind::Gossip, &cause).contains("kubectl"));
+    }
+}

@@ -1,0 +1,88 @@
+//! The examples at the end of the help of the commands.
+
+use std::fmt::Write;
+
+use clap::Command;
+
+/// A purpose and a command line. Its first argument names the command whose help shows the example.
+#[rustfmt::skip]
+const EXAMPLES: &[(&str, &str)] = &[
+    ("Create a cluster; traffic between its nodes is not encrypted", "init"),
+    ("Create one that encrypts, with a range of your choice", "init --encrypt --cidr 10.48.0.0/12"),
+    ("Join with the token that `heddle init` has printed", "join heddle1_..."),
+    ("Read the token from standard input, and choose the node's name", "join --node-name web-2 -"),
+    ("Create a token for one node, valid for an hour", "token create --uses 1 --ttl 1h"),
+    ("Remove this node from its cluster", "leave"),
+    ("Install only the plugins, with a network for this host", "install --with-conf"),
+    ("Show what a removal would delete", "install --uninstall --dry-run"),
+    ("Look for mistakes after an edit", "config check"),
+    ("See whether this node reaches the others", "status"),
+    ("In a script, wait up to 30 seconds until the node is ready", "status --wait 30"),
+    ("See which node has which range of addresses", "nodes"),
+    ("See the path and the round trip time to each other node", "peers"),
+    ("List the containers of this node", "pods"),
+    ("List the DNS names of all containers", "names"),
+    ("Give the container web a second name", "names add shop web"),
+    ("See which containers share a network", "networks"),
+    ("Show the endpoints of the Service web in the namespace shop", "services shop/web"),
+    ("Ask whether the policies allow a connection", "policy trace shop/web shop/db --port 5432"),
+    ("See what a new policy would refuse", "policy preview -f policy.yaml"),
+    ("See whether the routers have this node's routes", "bgp"),
+    ("Watch what happens on this node", "events --follow"),
+    ("Show the connections that were refused in the last ten minutes", "flows --refused --since 10m"),
+    ("Watch the connections of the container web", "flows --pod web --follow"),
+    ("Look for the cause of lost connections", "doctor"),
+    ("Also list the checks that found nothing", "doctor --verbose"),
+    ("Test the overlay, and a server outside of the cluster", "check --to 192.0.2.80:443"),
+    ("From the container client on this node to web on any node", "trace client web"),
+    ("From this node to a port of an address", "trace node 10.32.2.5 --port 80"),
+    ("See the state of all nodes", "cluster status"),
+    ("Find the paths between nodes that lose packets", "cluster check"),
+    ("Write the archive to /tmp", "report /tmp"),
+    ("Attach the network namespace web, made by `ip netns add web`", "cnitool add heddle /run/netns/web"),
+    ("Detach it", "cnitool del heddle /run/netns/web"),
+    ("Make three running nodes the electors", "electors set n1 n2 n3"),
+    ("Show what would be removed", "gc --dry-run"),
+    ("Release the addresses of the node n3, which will not return", "forget n3"),
+];
+
+/// Appends the examples of a command to its help.
+pub fn add(command: Command) -> Command {
+    let mut examples = String::new();
+    for (purpose, line) in EXAMPLES {
+        if line.split(' ').next() == Some(command.get_name()) {
+            let _ = write!(examples, "\n  # {purpose}\n  sudo heddle {line}");
+        }
+    }
+    if examples.is_empty() {
+        return command;
+    }
+    let description = command.get_after_help().map(|text| format!("{text}\n\n"));
+    command.after_help(format!(
+        "{}Examples:{examples}",
+        description.unwrap_or_default()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::cli::Cli;
+
+    #[test]
+    fn each_example_is_valid_and_in_the_help_of_its_command() {
+        for (purpose, line) in EXAMPLES {
+            let words: Vec<&str> = ["heddle"].into_iter().chain(line.split(' ')).collect();
+            assert!(Cli::try_parse_from(&words).is_ok(), "{line}");
+            let help = Cli::try_parse_from([words[0], words[1], "--help"])
+                .unwrap_err()
+                .to_string();
+            assert!(
+                help.contains(&format!("  # {purpose}\n  sudo heddle {line}\n")),
+                "{help}"
+            );
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! `heddle peers` and `heddle nodes`: the other nodes as tables.
+
+use std::fmt::{Display, Write};
+use std::process::ExitCode;
+
+use cli_common::output::{Format, Result, exit_code, round_trip, table, wrapped};
+use itertools::Itertools;
+use node_api::config::Config;
+use node_api::status::{Peer, PeerState, Status};
+
+use super::status::request;
+
+/// `heddle nodes`.
+pub async fn nodes(config: &Config, format: Format) -> Result {
+    format.print(&request(config).await?, nodes_text)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// `heddle peers`.
+pub async fn peers(config: &Config, format: Format) -> Result {
+    let status = request(config).await?;
+    format.print(&status, peers_text)?;
+    let mut peers = status.peers.values();
+    Ok(exit_code(
+        peers.all(|peer| peer.state == PeerState::Established),
+    ))
+}
+
+pub fn peers_text(status: &Status, columns: usize) -> String {
+    let header = [
+        "PEER",
+        "ENDPOINT",
+        "STATE",
+        "PATH",
+        "MTU",
+        "RTT",
+        "LOSS",
+        "POD CIDRS",
+    ];
+    let mut rows = vec![header.map(str::to_owned)];
+    rows.extend(status.peers.iter().map(|(name, peer)| row(name, peer)));
+    let mut text = table(columns, &rows);
+    if status.encryption.is_some() {
+        text += "\n";
+        text += &table(columns, &tunnel_rows(status));
+    }
+    text + &reasons(status, columns)
+}
+
+/// The peers in `heddle status`.
+pub fn brief_text(status: &Status, columns: usize) -> String {
+    let mut rows = vec![["PEER", "ENDPOINT", "STATE", "PATH", "RTT"].map(str::to_owned)];
+    for (name, peer) in &status.peers {
+        let [name, endpoint, state, path, _, rtt, ..] = row(name, peer);
+        rows.push([name, endpoint, state, path, rtt]);
+    }
+    table(columns, &rows) + &reasons(status, columns)
+}
+
+/// Why peers are not established, or need a relay.
+fn reasons(status: &Status, columns: usize) -> String {
+    let mut text = String::new();
+    for (name, peer) in &status.peers {
+        let relay = peer
+            .relay
+            .as_ref()
+            .map(|relay| format!("through {}, because {}", relay.node, relay.reason));
+        for reason in peer.reason.iter().chain(&relay) {
+            let _ = writeln!(text, "{}", wrapped(columns, &format!("{name}: "), reason));
+        }
+    }
+    text
+}
+
+/// The encrypted connections.
+fn tunnel_rows(status: &Status) -> Vec<[String; 5]> {
+    let header = ["PEER", "LAST HANDSHAKE", "RECEIVED", "SENT", "ROUTE"].map(str::to_owned);
+    let peers = status.peers.iter().map(|(name, peer)| {
+        let Some(tunnel) = &peer.tunnel else {
+            return [name.as_str(), "not encrypted", "-", "-", "-"].map(str::to_owned);
+        };
+        let handshake = tunnel.handshake_s.map(|seconds| format!("{seconds} s ago"));
+        [
+            name.clone(),
+            handshake.unwrap_or_else(|| "none".to_owned()),
+            format!("{} bytes", tunnel.received_bytes),
+            format!("{} bytes", tunnel.sent_bytes),
+            peer.relay.as_ref().map_or_else(
+                || "direct".to_owned(),
+                |relay| format!("through {}", relay.node),
+            ),
+        ]
+    });
+    std::iter::once(header).chain(peers).collect()
+}
+
+/// This node is the first one.
+pub fn nodes_text(status: &Status, columns: usize) -> String {
+    let header = ["NODE", "STATE", "ENDPOINT", "POD CIDRS"].map(str::to_owned);
+    let own = [
+        status.node.clone(),
+        "this node".to_owned(),
+        or_dash(status.endpoints.first()),
+        join(&status.pod_cidrs),
+    ];
+    let peers = status.peers.iter().map(|(name, peer)| {
+        [
+            name.clone(),
+            peer.state.to_string(),
+            endpoint(peer),
+            join(&peer.pod_cidrs),
+        ]
+    });
+    table(
+        columns,
+        &[header, own].into_iter().chain(peers).collect_vec(),
+    )
+}
+
+fn row(name: &str, peer: &Peer) -> [String; 8] {
+    [
+        name.to_owned(),
+        endpoint(peer),
+        peer.state.to_string(),
+        peer.path.to_string(),
+        or_dash(peer.mtu),
+        or_dash(peer.rtt_us.map(round_trip)),
+        or_dash(peer.loss_percent.map(|loss| format!("{loss} %"))),
+        join(&peer.pod_cidrs),
+    ]
+}
+
+fn endpoint(peer: &Peer) -> String {
+    if peer.is_hidden {
+        "hidden".into()
+    } else {
+        or_dash(peer.endpoint)
+    }
+}
+
+fn or_dash(value: Option<impl Display>) -> String {
+    value.map_or_else(|| "-".into(), |value| value.to_string())
+}
+
+pub fn join(values: &[impl Display]) -> String {
+    if values.is_empty() {
+        "none".into()
+    } else {
+        values.iter().join(", ")
+    }
+}

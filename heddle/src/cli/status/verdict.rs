@@ -1,0 +1,168 @@
+//! The first lines of `heddle status`: whether the node works, whether traffic is encrypted, and what to run next.
+
+use cli_common::output::{counted, label, wrapped};
+use node_api::Severity;
+use node_api::config::{Encryption, MembershipKind};
+use node_api::status::{PeerState, Status};
+
+use super::{established_peers, readiness};
+
+pub fn text(status: &Status, membership: MembershipKind, columns: usize) -> String {
+    let severity = severity(status);
+    let lines = [
+        wrapped(
+            columns,
+            &format!("{:<5}", label(severity)),
+            &headline(status),
+        ),
+        wrapped(columns, "     ", &encryption(status)),
+        wrapped(
+            columns,
+            "     -> ",
+            &next_step(status, severity, membership),
+        ),
+    ];
+    lines.join("\n") + "\n"
+}
+
+fn severity(status: &Status) -> Severity {
+    let is_lost = |state| {
+        matches!(
+            state,
+            PeerState::Unreachable | PeerState::Down | PeerState::Failed
+        )
+    };
+    let has_lost_peer = status.peers.values().any(|peer| is_lost(peer.state));
+    let has_error = status
+        .warnings
+        .iter()
+        .any(|warning| warning.verdict == Severity::Error);
+    if !status.ready || has_lost_peer || has_error {
+        Severity::Error
+    } else if count_remarks(status) > 0 || established_peers(status) < status.peers.len() {
+        Severity::Warning
+    } else {
+        Severity::Ok
+    }
+}
+
+fn count_remarks(status: &Status) -> usize {
+    status.problems.len() + status.warnings.len()
+}
+
+fn headline(status: &Status) -> String {
+    let all = status.peers.len();
+    let missing = all - established_peers(status);
+    let reach = match (all, missing) {
+        (0, _) => "has no peers".to_owned(),
+        (1, 0) => "reaches its peer".to_owned(),
+        (1, _) => "does not reach its peer".to_owned(),
+        (_, 0) => format!("reaches all {all} peers"),
+        _ => format!("does not reach {missing} of {all} peers"),
+    };
+    let conjunction = if status.ready == (missing == 0) || all == 0 {
+        " and"
+    } else {
+        ", but"
+    };
+    let remarks = match count_remarks(status) {
+        0 => String::new(),
+        count => format!("; see {} below", counted(count, "message")),
+    };
+    format!(
+        "{} is {}{conjunction} {reach}{remarks}",
+        status.node,
+        readiness(status.ready)
+    )
+}
+
+fn encryption(status: &Status) -> String {
+    let mode = status
+        .encryption
+        .as_ref()
+        .map_or(Encryption::Off, |state| state.mode);
+    let all = status.peers.len();
+    let encrypted = status
+        .peers
+        .values()
+        .filter(|peer| peer.tunnel.is_some())
+        .count();
+    match mode {
+        Encryption::Off => "traffic between nodes is not encrypted".to_owned(),
+        Encryption::Preferred if encrypted < all => {
+            format!(
+                "traffic is not encrypted with {} of {}",
+                all - encrypted,
+                counted(all, "peer")
+            )
+        }
+        Encryption::Preferred | Encryption::Required => {
+            "traffic between nodes is encrypted by WireGuard".to_owned()
+        }
+    }
+}
+
+fn next_step(status: &Status, severity: Severity, membership: MembershipKind) -> String {
+    let program = if membership == MembershipKind::Kubernetes {
+        "kubectl heddle"
+    } else {
+        "heddle"
+    };
+    if severity != Severity::Ok {
+        format!("`{program} doctor` shows the cause and the remedy")
+    } else if status.peers.is_empty() && membership == MembershipKind::Gossip {
+        "`heddle token create` prints a token with which another host can join".to_owned()
+    } else {
+        format!("`{program} check` tests the connections of two temporary containers")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use node_api::status::{EncryptionState, Peer};
+
+    use super::*;
+
+    fn with_peer(state: PeerState) -> Status {
+        let peer = Peer {
+            state,
+            ..Peer::default()
+        };
+        Status {
+            node: "n1".into(),
+            ready: true,
+            peers: [("n2".to_owned(), peer)].into(),
+            ..Status::default()
+        }
+    }
+
+    #[test]
+    fn ready_node_that_is_cut_off_is_bad() {
+        let status = with_peer(PeerState::Unreachable);
+        let verdict = text(&status, MembershipKind::Gossip, 80);
+        assert!(
+            verdict.starts_with("BAD  n1 is ready, but does not reach its peer\n"),
+            "{verdict}"
+        );
+        assert!(verdict.contains("`heddle doctor`"), "{verdict}");
+        assert!(text(&status, MembershipKind::Kubernetes, 80).contains("`kubectl heddle doctor`"));
+    }
+
+    #[test]
+    fn preferred_encryption_counts_the_peers_without_it() {
+        let mut status = with_peer(PeerState::Established);
+        status.encryption = Some(EncryptionState {
+            mode: Encryption::Preferred,
+            public_key: String::new(),
+            received_bytes: 0,
+            sent_bytes: 0,
+            dropped_sent: 0,
+            dropped_received: 0,
+            keys_hash: 0,
+        });
+        assert_eq!(
+            encryption(&status),
+            "traffic is not encrypted with 1 of 1 peer"
+        );
+    }
+}

@@ -1,0 +1,156 @@
+//! What the commands tell someone who has just set up a host.
+
+use anyhow::ensure;
+use lab::Result;
+use lab::inspect::sh;
+use lab::overlay::{Cluster, Internet, Member};
+use serde_json::Value;
+
+use crate::services::diagnosis::expect_output;
+
+const HEALTHY: &str = "checks found no problem";
+
+pub fn healthy_hosts_get_no_alarm() -> Result {
+    let internet = Internet::new()?;
+    let mut first = internet.server("n1", 11)?;
+    first.init("")?;
+    expect_output(
+        &first,
+        "status",
+        true,
+        &["ok   n1 is ready and has no peers", "not encrypted"],
+    )?;
+    let findings = expect_output(&first, "doctor --verbose", true, &["this node has no pods"])?;
+    ensure!(!findings.contains("not enforced"), "{findings}");
+
+    let alone = internet.server("alone", 12)?;
+    expect_output(&alone, "doctor", true, &[HEALTHY])?;
+    sh(
+        alone.node.space(),
+        "echo '{“name”: 1}' >/etc/cni/net.d/10-mine.conflist",
+    )?;
+    expect_output(&alone, "doctor", false, &["10-mine.conflist", "U+201C"]).map(drop)
+}
+
+pub fn containers_are_found_by_each_printed_form() -> Result {
+    let internet = Internet::new()?;
+    let (first, second) = pair(&internet)?;
+    let _web = first.add_pod_with_args("web", "IgnoreUnknown=1;K8S_POD_NAME=web")?;
+    let _client = second.add_pod_with_args("client", "IgnoreUnknown=1;K8S_POD_NAME=client")?;
+    let pods: Value = second.heddle("ps --json").ok()?.parse()?;
+    let interface = pods[0]["interface"].as_str().unwrap_or_default();
+    second.heddle(&format!("names add shop {interface}")).ok()?;
+    for ends in [
+        "client web",
+        "shop web.heddle.internal",
+        &format!("{interface} n1"),
+        "n2 web",
+    ] {
+        let trace = expect_output(&second, &format!("trace {ends}"), true, &["\narrives"])?;
+        ensure!(!trace.contains("not created by"), "{trace}");
+    }
+    let unknown = expect_output(&second, "trace client wbe", false, &["`heddle names`"])?;
+    ensure!(!unknown.contains("kubectl"), "{unknown}");
+    for command in ["policy", "services"] {
+        expect_output(&second, command, false, &["only with Kubernetes"])?;
+    }
+    Ok(())
+}
+
+pub fn token_is_read_from_several_lines() -> Result {
+    let internet = Internet::new()?;
+    let (first, second) = pair(&internet)?;
+    let token = first.heddle("token create").ok()?;
+    let (start, end) = token.trim().split_at(70);
+    let pasted = format!(
+        "printf '\\n\"%s\\n%s\"\\n' '{start}' '{end}' | /opt/cni/heddle join --no-install -"
+    );
+    sh(second.node.space(), &pasted).map(drop)
+}
+
+pub fn forced_change_of_electors_asks_on_a_terminal() -> Result {
+    let internet = Internet::new()?;
+    let (mut first, second) = pair(&internet)?;
+    first.stop(true)?;
+    let advice = expect_output(&second, "doctor", false, &["electors set --force"])?;
+    ensure!(
+        advice.contains("only if these electors are lost for good"),
+        "{advice}"
+    );
+    let answer = |word: &str| {
+        let script = format!(
+            "echo {word} | script -qc '/opt/cni/heddle electors set --force n2' /dev/null || true"
+        );
+        sh(second.node.space(), &script)
+    };
+    let refused = answer("no")?;
+    ensure!(refused.contains("the electors are unchanged"), "{refused}");
+    expect_output(&second, "electors", true, &["from the configuration"])?;
+    answer("yes")?;
+    expect_output(&second, "electors", true, &["after recovery 1"]).map(drop)
+}
+
+pub fn missing_sudo_is_named() -> Result {
+    let cluster = Cluster::fixed("")?;
+    let node = &cluster.members[0].node;
+    for setup in [
+        "chmod 644 /etc/heddle/heddle.toml",
+        "chmod 600 /etc/heddle/heddle.toml",
+        "chmod 700 /etc/heddle",
+    ] {
+        sh(node.space(), setup)?;
+        for command in [
+            "status",
+            "peers",
+            "pods",
+            "doctor",
+            "names",
+            "flows",
+            "trace node n2",
+        ] {
+            let line =
+                format!("--reuid 65534 --regid 65534 --clear-groups /opt/cni/heddle {command}");
+            let output = node.command("setpriv").args(line.split(' ')).output()?;
+            ensure!(
+                output.stderr.contains("sudo"),
+                "{setup}; {command}: {output:?}"
+            );
+        }
+    }
+    Ok(())
+}
+
+pub fn only_a_terminal_gets_colour() -> Result {
+    const GREEN_LABEL: &str = "\u{1b}[32mok\u{1b}[0m";
+    let cluster = Cluster::fixed("")?;
+    let run = |line: &str| {
+        sh(
+            cluster.members[0].node.space(),
+            &format!("unset NO_COLOR; export TERM=xterm; {line}"),
+        )
+    };
+    let coloured = run("script -qc '/opt/cni/heddle status --wait 30' /dev/null")?;
+    ensure!(coloured.contains(GREEN_LABEL), "{coloured}");
+    for line in [
+        "/opt/cni/heddle status",
+        "NO_COLOR=1 script -qc '/opt/cni/heddle status' /dev/null",
+    ] {
+        let plain = run(line)?;
+        ensure!(
+            plain.contains("reaches all 2 peers") && !plain.contains('\u{1b}'),
+            "{plain}"
+        );
+    }
+    Ok(())
+}
+
+/// Two hosts after `heddle init` and `heddle join`.
+fn pair(internet: &Internet) -> Result<(Member, Member)> {
+    let mut first = internet.server("n1", 11)?;
+    let mut second = internet.server("n2", 12)?;
+    first.init("")?;
+    second.join(&first)?;
+    first.wait_ready(1)?;
+    second.wait_ready(1)?;
+    Ok((first, second))
+}
