@@ -60,7 +60,7 @@ check_directory() {
     follow 'Install the plugins on a node'
     documented 'sudo ./install.sh --uninstall'
     expect_unchanged "the plugins from the $1"
-    follow 'Configure nodes by hand' '' docs/start/hosts.md
+    follow 'Configure nodes by hand' '' docs/operate/hosts.md
     stop_daemon
     documented 'sudo ./install.sh --uninstall'
     remove_configuration
@@ -72,7 +72,7 @@ check_package() {
     $2
     kubectl-heddle --help | grep -q "^Usage: kubectl heddle"
     key=$(grep ^keys /etc/heddle/heddle.toml)
-    follow 'Configure nodes by hand' 'sudo ./install.sh' docs/start/hosts.md
+    follow 'Configure nodes by hand' 'sudo ./install.sh' docs/operate/hosts.md
     $2 # The same version again, as an upgrade.
     grep -qF "$key" /etc/heddle/heddle.toml
     stop_daemon
@@ -84,7 +84,7 @@ check_package() {
 check_cargo() {
     grep -q '^cargo install --locked --git URL heddle heddle-cni$' docs/start/install.md
     (HOME=$source/target/tools/user && follow 'Install with cargo' 'cargo install' docs/start/install.md)
-    follow 'Configure nodes by hand' 'sudo ./install.sh' docs/start/hosts.md
+    follow 'Configure nodes by hand' 'sudo ./install.sh' docs/operate/hosts.md
     sudo ip netns add web
     sudo heddle cnitool add heddle /run/netns/web
     sudo heddle cnitool del heddle /run/netns/web

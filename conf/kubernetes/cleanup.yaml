@@ -10,7 +10,7 @@
 #     sed "s|THIS_NODE|${node#node/}|g; s|image: .*|image: $image|; s|BIN_DIR|$plugins|g; s|CONF_DIR|$conf|g" conf/kubernetes/cleanup.yaml |
 #       kubectl create -f -
 #   done
-#   kubectl -n heddle wait --for=condition=complete job -l app.kubernetes.io/name=heddle-cleanup
+#   kubectl -n heddle wait --for=condition=complete --timeout=3m job -l app.kubernetes.io/name=heddle-cleanup
 #   kubectl annotate nodes --all heddle.dev/endpoints- heddle.dev/vtep-mac- heddle.dev/capabilities- heddle.dev/public-key- heddle.dev/wireguard-keys-
 #   for node in $(kubectl get nodes -o name); do
 #     kubectl patch "$node" --subresource=status \

@@ -25,7 +25,7 @@
 //! | `daemon`, `launcher`, `background` | programs and threads in the background |
 //! | `authority`, `browser` | certificates, Chromium |
 //! | [`find`], [`conf`], `plugins` | programs under test, configurations, calls of plugins |
-//! | [`guide`], [`headline`] | the commands in the documentation, and the figures in README |
+//! | [`guide`], [`tutorial`], [`headline`] | the commands in the documentation, their output, and the figures in README |
 //! | [`chain`], [`whole_chain`], [`leases`] | a chained plugin, the chain of a cluster, many leases |
 //! | [`overlay`], [`shipped`], [`drill`] | nodes with a daemon, its capabilities, diagnosis of injected faults |
 //! | [`probe`], [`failure`] | packets between namespaces, and why they do not arrive |
@@ -86,6 +86,7 @@ mod space;
 pub mod system_bus;
 pub mod systemd;
 pub mod time_limit;
+pub mod tutorial;
 pub mod wait;
 pub mod whole_chain;
 

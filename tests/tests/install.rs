@@ -40,7 +40,8 @@ pub fn cases() -> Vec<Case> {
         invalid_options_and_programs_are_rejected,
         daemon::daemon_is_installed_and_removed,
         daemon::changed_configuration_and_other_prefix_are_respected,
-        readme::plugins_section_works_without_a_runtime: [Need::Program("ip"), Need::Program("nsenter")],
+        readme::plugins_tutorial_connects_two_containers:
+            [Need::Program("ip"), Need::Program("nsenter"), Need::Program("busybox")],
         readme::plugins_section_works_with_podman:
             [Need::Program("ip"), Need::Program("nsenter"), Need::Reference("bridge")],
         readme::nodes_section_connects_three_nodes: [Need::Program("ip"), Need::Program("nsenter"), Need::Link("vxlan")],

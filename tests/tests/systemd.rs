@@ -10,6 +10,7 @@ mod publishing;
 mod restrictions;
 mod runtimes;
 mod shutdown;
+mod tutorial;
 mod unit;
 
 use lab::{Case, Need, cases, systemd};
@@ -32,6 +33,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(nat::cases());
     cases.extend(runtimes::cases());
     cases.extend(compose::cases());
+    cases.extend(tutorial::cases());
     cases.extend(publishing_cases());
     cases
 }

@@ -1,17 +1,18 @@
-//! The commands in README after `make build`, and those for a configuration by hand, run literally.
+//! The commands in README after `make build`, the tutorial for the plugins, and the commands for a configuration by hand, run literally.
 use std::env;
 use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use lab::{Fabric, Node, Processes, Result, find, wait};
+use lab::{Fabric, Node, Processes, Result, find, tutorial, wait};
 
 use crate::install::daemon::{installed_files, machine_with_empty_prefix};
 use crate::install::machine::*;
 
 /// Programs that the commands use and the machine does not have. systemd is replaced by the unit's command in the background, and
 /// the operator by one who sets this node as the only elector.
-const SUBSTITUTES: [(&str, &str); 3] = [
+const SUBSTITUTES: [(&str, &str); 4] = [
+    ("ping", "exec busybox ping \"$@\""),
     ("sudo", "exec \"$@\""),
     (
         "editor",
@@ -58,8 +59,18 @@ fn run_commands(node: &Node, processes: &Processes, commands: &str) -> Result<St
     command.args(["-exc", &script]).env("PATH", path).ok()
 }
 
-pub fn plugins_section_works_without_a_runtime() -> Result {
-    plugins_section_works(&machine_with_empty_prefix()?, BIN_DIR)
+pub fn plugins_tutorial_connects_two_containers() -> Result {
+    let node = machine_with_empty_prefix()?;
+    let before = installed_files(&node)?;
+    let processes = Processes::new(&node)?;
+    tutorial::follow(tutorial::PLUGINS, |step| {
+        run_commands(&node, &processes, &step.script())
+    })?;
+    let after = installed_files(&node)?;
+    ensure!(after == before, "before: {before}\nafter: {after}");
+    let links = node.command("ip").args(["-o", "link"]).ok()?;
+    ensure!(links.lines().count() == 1, "{links}");
+    Ok(())
 }
 
 /// podman searches `/usr/lib/cni` before `/opt/cni/bin`.
@@ -67,31 +78,28 @@ pub fn plugins_section_works_with_podman() -> Result {
     let node = machine_with_empty_prefix()?;
     hide_program(&node, "containerd")?;
     write(&node, "/run/fake/podman", "#!/bin/sh\n")?;
-    plugins_section_works(&node, "/usr/lib/cni")
-}
-
-fn plugins_section_works(node: &Node, bin: &str) -> Result {
-    let before = installed_files(node)?;
-    let processes = Processes::new(node)?;
+    let before = installed_files(&node)?;
+    let processes = Processes::new(&node)?;
     let output = run_commands(
-        node,
+        &node,
         &processes,
         &commands("README.md", "Install the plugins on a node")?,
     )?;
     ensure!(
-        output.starts_with(&format!("plugin directory: {bin} (")) && output.contains("\"ips\": ["),
+        output.starts_with("plugin directory: /usr/lib/cni (") && output.contains("\"ips\": ["),
         "{output}"
     );
-    run_ok(node, "--uninstall")?;
-    let after = installed_files(node)?;
+    run_ok(&node, "--uninstall")?;
+    let after = installed_files(&node)?;
     ensure!(after == before, "before: {before}\nafter: {after}");
     Ok(())
 }
 
 /// One command on each of three hosts, the first of which has a route into the default range. A node that has left can join again.
 pub fn nodes_section_connects_three_nodes() -> Result {
-    let commands = commands("README.md", "Connect nodes")?;
-    let lines: Vec<&str> = commands.lines().collect();
+    // The programs are not copied: each host has the directory of the release.
+    let init = tutorial::command("README.md", "heddle init")?.replace("./", "dist/");
+    let join = tutorial::command("README.md", "heddle join")?.replace("./", "dist/");
     let fabric = Fabric::new()?;
     fabric.switch(1)?;
     let hosts = (11..=13).map(|number| {
@@ -115,7 +123,7 @@ pub fn nodes_section_connects_three_nodes() -> Result {
         )
     };
     run(0, "ip route add 10.42.0.0/16 via 192.0.1.1")?;
-    let output = run(0, lines[0])?;
+    let output = run(0, &init)?;
     ensure!(
         output.contains("n0 is ready: its containers get addresses of 10."),
         "{output}"
@@ -125,13 +133,7 @@ pub fn nodes_section_connects_three_nodes() -> Result {
         config.contains("cidrs = [\"10.48.0.0/12\"") && config.contains("\nnames = true\n"),
         "{config}"
     );
-    let join = lines[1].replace(
-        "TOKEN",
-        output
-            .split_whitespace()
-            .find(|word| word.starts_with("heddle1_"))
-            .context("no token")?,
-    );
+    let join = join.replace("TOKEN", tutorial::token(&output).context("no token")?);
     let output = run(1, &join)?;
     ensure!(
         output.contains("n1 is ready") && !output.contains("electors"),
@@ -169,7 +171,7 @@ pub fn nodes_section_starts_a_daemon() -> Result {
     let output = run_commands(
         &node,
         &processes,
-        &commands("docs/start/hosts.md", "Configure nodes by hand")?,
+        &commands("docs/operate/hosts.md", "Configure nodes by hand")?,
     )?;
     ensure!(output.contains("state: ready"), "{output}");
     let output = run(&node, "--uninstall")?;

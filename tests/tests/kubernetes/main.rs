@@ -37,6 +37,7 @@ mod service_proxy;
 mod services;
 mod shared_cluster;
 mod takeover;
+mod tutorial;
 mod uninstall;
 mod upgrade;
 
@@ -211,6 +212,11 @@ fn groups() -> Vec<Group> {
                 NEEDS;
                 flannel::pods_stay_connected_during_the_migration_and_the_return: flannel::NEEDS,
             ],
+        },
+        Group {
+            name: "tutorial",
+            start: None,
+            cases: cases![NEEDS; tutorial::pods_of_two_nodes_are_connected],
         },
         Group {
             name: "publishing",

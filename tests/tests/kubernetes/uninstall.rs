@@ -122,7 +122,8 @@ fn clean_nodes(kubectl: &Kubectl) -> Result {
     Ok(())
 }
 
-fn expect_initial_state(cluster: &SharedCluster) -> Result {
+/// Fails if a node differs from its state before Heddle was installed.
+pub fn expect_initial_state(cluster: &SharedCluster) -> Result {
     for (worker, before) in cluster
         .kubernetes
         .workers

@@ -1,11 +1,10 @@
 //! The life of a cluster with default values, from the installation to the removal.
-use std::fs;
 use std::net::SocketAddr;
 
 use anyhow::{Context, ensure};
 use lab::probe::{LossMeter, TcpEcho, UdpEcho, exchange, ping_within};
 use lab::systemd::Machine;
-use lab::{Fabric, Result, find, shipped, wait};
+use lab::{Fabric, Result, shipped, tutorial, wait};
 
 use crate::systemd::host::{CONFIG, DEB, Host, Pod, TIMEOUT};
 
@@ -35,22 +34,11 @@ pub fn three_nodes_follow_readme() -> Result {
 
 /// Runs the commands of README's section.
 fn connect_nodes(hosts: &[Host]) -> Result {
-    let readme = fs::read_to_string(find::workspace().join("README.md"))?;
-    let block = readme
-        .split_once("\n## Connect nodes\n")
-        .and_then(|(_, section)| section.split_once("```sh\n")?.1.split_once("```"))
-        .context("README has no commands to connect nodes")?;
     // The package has installed the program.
-    let commands = block.0.replace("dist/", "");
-    let (init, join) = commands.split_once('\n').context("one command")?;
-    let output = hosts[0].sh(init)?;
-    let join = join.replace(
-        "TOKEN",
-        output
-            .split_whitespace()
-            .find(|word| word.starts_with("heddle1_"))
-            .context("no token")?,
-    );
+    let init = tutorial::command("README.md", "heddle init")?.replace("./", "");
+    let join = tutorial::command("README.md", "heddle join")?.replace("./", "");
+    let output = hosts[0].sh(&init)?;
+    let join = join.replace("TOKEN", tutorial::token(&output).context("no token")?);
     hosts[1].sh(&join)?;
     hosts[2].sh(&join)?;
     wait::until(TIMEOUT, "three electors", || {

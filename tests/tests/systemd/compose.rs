@@ -1,4 +1,4 @@
-//! Three machines with the current Docker, Compose and systemd-resolved follow README and the guide for Docker: `make test-runtimes`.
+//! Three machines with the current Docker, Compose and systemd-resolved follow the guide for Docker: `make test-runtimes`.
 use anyhow::{Context, ensure};
 use lab::guide::blocks;
 use lab::systemd::Machine;
@@ -8,6 +8,8 @@ use crate::systemd::host::{DEB, Host, RELEASE};
 use crate::systemd::projects;
 use crate::systemd::runtimes::{CURRENT_DOCKER, DOCKER, IMAGE, expect_page, form_cluster};
 
+const GUIDE: &str = "docs/guides/docker.md";
+const SPREAD_PROJECT: &str = "Spread a Compose project over hosts";
 /// No registry is reachable. This `nginx` serves the name of its machine.
 const NGINX: &str = r#"
 systemctl enable --now dbus.socket systemd-resolved
@@ -55,17 +57,17 @@ fn cluster() -> Result<(Fabric, [Host; 3])> {
 
 fn projects_find_each_other_after_a_reboot() -> Result {
     let (_fabric, mut hosts) = cluster()?;
-    let file = &blocks("README.md", "Connect nodes", "yaml")?[0];
+    let file = &blocks(GUIDE, SPREAD_PROJECT, "yaml")?[0];
     hosts
         .iter()
         .try_for_each(|host| host.machine.write("/root/demo/compose.yaml", file.as_str()))?;
-    let readme = blocks("README.md", "Connect nodes", "sh")?;
-    let (serve, fetch) = readme[1].split_once('\n').context("two commands")?;
+    let commands = blocks(GUIDE, SPREAD_PROJECT, "sh")?;
+    let (serve, fetch) = commands[0].split_once('\n').context("two commands")?;
     hosts[0].sh(&format!("cd /root/demo; {serve}"))?;
     expect_page(&hosts[1], &format!("cd /root/demo; {fetch}"), "one")?;
     hosts[0].sh("cd /root/demo; docker compose down")?;
 
-    let project = &blocks("docs/guides/docker.md", "Run a container", "yaml")?[0];
+    let project = &blocks(GUIDE, "Run a container", "yaml")?[0];
     for (host, name) in hosts.iter().zip(NAMES) {
         host.machine
             .write(&format!("/root/{name}/compose.yaml"), project.as_str())?;
