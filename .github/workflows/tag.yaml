@@ -18,7 +18,7 @@ jobs:
     needs: tag
     strategy:
       matrix:
-        command: [.ci/run, .ci/release packages publishing]
+        command: [.ci/run, .ci/release site packages publishing]
     uses: ./.github/workflows/check.yaml
     with:
       command: ${{ matrix.command }}
@@ -46,3 +46,24 @@ jobs:
       - run: make upload
         env:
           GH_TOKEN: ${{ github.token }}
+  # The manual describes the release, so it is published after it.
+  site:
+    needs: publish
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: read
+      pages: write
+      id-token: write
+    environment:
+      name: github-pages
+      url: ${{ steps.deployment.outputs.page_url }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: make site
+      - uses: actions/upload-pages-artifact@v4
+        with:
+          path: target/site
+      - id: deployment
+        uses: actions/deploy-pages@v4
