@@ -47,8 +47,10 @@ pub enum Argument<'a> {
 /// The reply to a method call.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// A string; empty if the method returns nothing, or a value of another type.
+    /// A string or an object path; empty if the method returns nothing, or a value of another type.
     String(String),
+    /// An array of strings.
+    Strings(Vec<String>),
     /// A boolean.
     Bool(bool),
     /// The service returned an error.
@@ -197,7 +199,8 @@ impl Message {
         };
         match (self.message_type, self.signature.bytes().next()) {
             (METHOD_RETURN, Some(b'b')) => Some(Reply::Bool(reader.u32()? != 0)),
-            (METHOD_RETURN, Some(b's')) => reader.string().map(Reply::String),
+            (METHOD_RETURN, Some(b's' | b'o')) => reader.string().map(Reply::String),
+            (METHOD_RETURN, _) if self.signature == "as" => reader.strings().map(Reply::Strings),
             (METHOD_RETURN, _) => Some(Reply::String(String::new())),
             (ERROR, signature) => Some(Reply::Error {
                 name: self.error_name,
@@ -255,6 +258,16 @@ impl<'a> Reader<'a> {
     fn string(&mut self) -> Option<String> {
         let length = usize::try_from(self.u32()?).ok()?;
         self.nul_terminated(length)
+    }
+
+    fn strings(&mut self) -> Option<Vec<String>> {
+        let length = usize::try_from(self.u32()?).ok()?;
+        let end = self.position.checked_add(length)?;
+        let mut strings = Vec::new();
+        while self.position < end {
+            strings.push(self.string()?);
+        }
+        Some(strings)
     }
 
     fn signature(&mut self) -> Option<String> {
@@ -345,6 +358,17 @@ mod tests {
                 assert_eq!(message.into_reply(), Some(expected));
             }
         }
+    }
+
+    #[test]
+    fn arrays_of_strings_are_decoded() {
+        let signature = [SIGNATURE.0, 1, b'g', 0, 2, b'a', b's', 0];
+        let body = b"\x0e\0\0\0\x02\0\0\0ok\0\0\x01\0\0\0a\0";
+        let message = Message::parse(&reply(false, METHOD_RETURN, &signature, body)).unwrap();
+        assert_eq!(
+            message.into_reply(),
+            Some(Reply::Strings(vec!["ok".into(), "a".into()]))
+        );
     }
 
     #[test]
