@@ -10,6 +10,8 @@ mod siblings;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
@@ -27,6 +29,10 @@ const PLUGIN_DIRS: [&str; 3] = ["/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cn
 
 /// It has an entry for each link of this network namespace, whereas `/sys` may be that of another one.
 const LINKS: &str = "/proc/sys/net/ipv4/conf";
+
+/// How long a container waits for the node, within the 90 s that systemd allows for the start of a unit.
+const NODE_TIMEOUT: Duration = Duration::from_secs(60);
+const NODE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Processes the call of this process; `args` are the arguments after the name of the driver.
 pub fn run(args: &[String]) -> ExitCode {
@@ -63,6 +69,8 @@ fn read_stdin() -> Result<Value> {
 }
 
 fn setup(request: &Request) -> Result<Value> {
+    wait_for_first_status(&load(&request.conflist)?);
+    // The daemon may have written another one meanwhile.
     let list = load(&request.conflist)?;
     let (runtime, mut conf) = (runtime(), request.runtime_conf(&list.name)?);
     siblings::adapt(&runtime, &list, &mut conf);
@@ -85,6 +93,19 @@ fn setup(request: &Request) -> Result<Value> {
         result.dns.nameservers = vec![server.clone()];
     }
     Ok(status(&result))
+}
+
+/// Waits until the daemon has reported for the first time since the boot that the node is ready. systemd starts podman's units at the same
+/// time as the daemon, and podman does not repeat a failed setup. After the timeout, ADD names the cause.
+fn wait_for_first_status(list: &Conflist) {
+    let conf: Value = serde_json::from_slice(&list.bytes).unwrap_or_default();
+    let Some(file) = conf["plugins"][0]["statusFile"].as_str() else {
+        return;
+    };
+    let start = Instant::now();
+    while !Path::new(file).exists() && start.elapsed() < NODE_TIMEOUT {
+        sleep(NODE_POLL_INTERVAL);
+    }
 }
 
 /// No teardown follows a failed setup, so this reverts it.
