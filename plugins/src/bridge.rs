@@ -5,6 +5,7 @@
 mod announcement;
 mod check;
 mod conf;
+mod description;
 mod device;
 mod gateway;
 mod networks;
@@ -18,10 +19,12 @@ use netlink::Handle;
 
 use self::announcement::Announcement;
 use self::conf::BridgeConf;
+pub use self::description::describe;
 use crate::error::{Failures, kernel};
 use crate::interface::{self, ContainerInterface};
 use crate::ipam::{self, Ipam};
 use crate::lock::Lock;
+use crate::records::{self, Kind};
 use crate::reuse::connections;
 use crate::rules::LazyHandle;
 use crate::source_check::Sources;
@@ -54,6 +57,7 @@ impl Plugin for Bridge {
     /// namespace nor `prevResult` need exist.
     fn del(&self, call: &Call) -> Result<()> {
         let mut failures = Failures::default();
+        failures.record(records::remove(call, Kind::Bridge));
         failures.record(veth::delete(call));
         match rules::open() {
             Ok(mut nft) => {
@@ -75,6 +79,7 @@ impl Plugin for Bridge {
 
     fn gc(&self, call: &Call) -> Result<()> {
         let mut failures = Failures::default();
+        failures.record(records::gc(call, Kind::Bridge));
         failures.record(veth::gc(call));
         match rules::open() {
             Ok(mut nft) => {
@@ -125,6 +130,25 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
     let announcement = Announcement::plan(&mut host, call, conf, bridge.index, &ips);
     let container_mac = announcement.derived_mac.unwrap_or(veth.container_mac);
 
+    result.interfaces = vec![
+        Interface {
+            name: bridge.name.clone(),
+            mac: Some(bridge.mac.to_string()),
+            mtu: Some(bridge.mtu),
+            ..Interface::default()
+        },
+        Interface {
+            name: veth.host_name.clone(),
+            mac: Some(veth.host_mac.to_string()),
+            mtu: Some(mtu),
+            ..Interface::default()
+        },
+        interface::result_entry(call, Some(container_mac), Some(mtu))?,
+    ];
+    if conf.mac_spoof_check || conf.source_check.is_some() || conf.ip_masq {
+        records::save(call, Kind::Bridge, &result, undo);
+    }
+
     let mut nft = LazyHandle::default();
     if let Some(ipam) = &ipam {
         connections::delete_previous(call, ipam, &addresses, &mut nft);
@@ -144,7 +168,7 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
             addresses: &ips,
             exemption: &conf.exemption,
         };
-        let options = port::options(conf, &bridge, &result.routes);
+        let options = port::options(conf, bridge.multicast_snooping, &result.routes);
         source_check::add(nft.open()?, call, &sources, options, enforcement)?;
     }
 
@@ -188,21 +212,6 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
         new_pod::announce(socket, call, &addresses)?;
     }
 
-    result.interfaces = vec![
-        Interface {
-            name: bridge.name,
-            mac: Some(bridge.mac.to_string()),
-            mtu: Some(bridge.mtu),
-            ..Interface::default()
-        },
-        Interface {
-            name: veth.host_name,
-            mac: Some(veth.host_mac.to_string()),
-            mtu: Some(mtu),
-            ..Interface::default()
-        },
-        interface::result_entry(call, Some(container_mac), Some(mtu))?,
-    ];
     result.interfaces.extend(vlan_gateway);
     if let Some(dns) = &conf.dns {
         result.dns = dns.clone();

@@ -13,11 +13,14 @@ use std::net::IpAddr;
 
 use cni::{AddResult, Call, Plugin, Result};
 use ipnetwork::IpNetwork;
+use netlink::nft;
 
 use self::conf::FirewallConf;
+use crate::contents::Contents;
 use crate::error::Failures;
 use crate::interface::check::attachment_ips;
 use crate::masquerade;
+use crate::records::{self, Kind};
 use crate::rules;
 use crate::undo::{self, Undo};
 
@@ -40,6 +43,7 @@ impl Plugin for Firewall {
     /// Identifies the rules by the attachment, not by addresses: another pod may already have them.
     fn del(&self, call: &Call) -> Result<()> {
         let mut failures = Failures::default();
+        failures.record(records::remove(call, Kind::Firewall));
         let mut nft = rules::open()?;
         failures.record(forward::remove(&mut nft, call));
         failures.record(legacy::remove(call));
@@ -70,6 +74,7 @@ impl Plugin for Firewall {
             return Ok(());
         }
         let mut failures = Failures::default();
+        failures.record(records::gc(call, Kind::Firewall));
         let mut nft = rules::open()?;
         failures.record(forward::gc(&mut nft, call));
         failures.record(legacy::gc(call));
@@ -92,6 +97,7 @@ fn add<'a>(
 ) -> Result<()> {
     let addresses = addresses(call, previous);
     let mut nft = rules::open()?;
+    records::save(call, Kind::Firewall, previous, undo);
     if let Some(policy) = conf.policy {
         let bridge = ingress_policy::bridge(previous)?;
         undo.push("the ingress policy", || {
@@ -111,6 +117,45 @@ fn add<'a>(
         firewalld::remove(&mut rules::open()?, call)
     });
     firewalld::add(&mut nft, call, conf, &ips(&addresses))
+}
+
+/// Describes the ingress policy of a recorded ADD.
+///
+/// # Errors
+/// If the configuration is invalid.
+pub fn describe(call: &Call, contents: &mut Contents) -> Result<()> {
+    let previous = call.require_prev_result()?;
+    let conf = FirewallConf::of(call)?;
+    if let Some(policy) = conf.policy {
+        let bridge = ingress_policy::bridge(previous)?;
+        ingress_policy::describe(
+            contents,
+            call,
+            &conf,
+            policy,
+            &bridge,
+            &addresses(call, previous),
+        );
+    }
+    Ok(())
+}
+
+/// Adds the rules of a recorded ADD to FORWARD and to firewalld again, where CHECK misses them. Returns whether any were missing.
+///
+/// # Errors
+/// As for ADD.
+pub fn restore(nft: &mut nft::Handle, call: &Call) -> Result<bool> {
+    let conf = FirewallConf::of(call)?;
+    let addresses = addresses(call, call.require_prev_result()?);
+    let lacks_rules = forward::check(nft, call, &conf, &addresses).is_err();
+    if lacks_rules {
+        forward::add(nft, call, &conf, &addresses)?;
+    }
+    let lacks_sources = firewalld::check(&conf, &ips(&addresses)).is_err();
+    if lacks_sources {
+        firewalld::add(nft, call, &conf, &ips(&addresses))?;
+    }
+    Ok(lacks_rules || lacks_sources)
 }
 
 /// The addresses of the attachment's interface.

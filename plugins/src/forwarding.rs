@@ -32,6 +32,15 @@ pub fn enable(addresses: &[IpNetwork]) -> Result<()> {
     Ok(())
 }
 
+/// Enables forwarding only for the IPv4 packets that arrive on an interface of ours. The setting ends with the interface.
+///
+/// # Errors
+/// If the sysctl cannot be written.
+pub fn enable_from(interface: &str) -> Result<()> {
+    let key = format!("net/ipv4/conf/{interface}/forwarding");
+    sysctl::ensure(&key, "1").map(drop).map_err(kernel)
+}
+
 fn record(key: &str) -> io::Result<()> {
     lock::create_directory()?;
     let mut file =

@@ -158,7 +158,8 @@ pub fn create_directory() -> io::Result<()> {
     builder.create(DIRECTORY)
 }
 
-fn io_error(action: &str, path: &Path, error: &io::Error) -> Error {
+/// The error for a file of the directory.
+pub fn io_error(action: &str, path: &Path, error: &io::Error) -> Error {
     Error::new(
         Code::Io,
         format!("cannot {action} {}: {error}", path.display()),

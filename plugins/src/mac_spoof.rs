@@ -5,19 +5,17 @@
 
 use cni::{Call, Result, identity};
 use netlink::Mac;
-use netlink::nft::{Expr, Family, Handle, Hook, Key, Table, Type};
+use netlink::nft::{Expr, Handle, Hook, Key, Type};
 
+use crate::contents::Contents;
 use crate::interface::check::check_failed;
 use crate::rules::{self, Entry, Map, VerdictMaps};
-use crate::shared_table::NAME;
+use crate::shared_table::{BRIDGE_TABLE, NAME};
 
 const PORTS: &str = "ports";
 
 const MAPS: VerdictMaps = VerdictMaps {
-    table: Table {
-        family: Family::Bridge,
-        name: NAME,
-    },
+    table: BRIDGE_TABLE,
     base_chain: "prerouting",
     hook: Hook::BRIDGE_PREROUTING,
     first_rules: &[],
@@ -36,8 +34,17 @@ const MAPS: VerdictMaps = VerdictMaps {
 /// # Errors
 /// The kernel's error.
 pub fn add(nft: &mut Handle, call: &Call, mac: Mac) -> Result<()> {
+    MAPS.add(nft, call, &[entry(call, mac)])
+}
+
+/// Describes what [`add`] adds.
+pub fn describe(contents: &mut Contents, call: &Call, mac: Mac) {
+    MAPS.describe(contents, call, &[entry(call, mac)]);
+}
+
+fn entry(call: &Call, mac: Mac) -> Entry {
     let port = identity::host_link_name(&call.attachment);
-    let entry = Entry {
+    Entry {
         map: PORTS,
         key: Key::interface(&port),
         rules: vec![
@@ -45,8 +52,7 @@ pub fn add(nft: &mut Handle, call: &Call, mac: Mac) -> Result<()> {
             Expr::drop_packet(),
         ],
         chain: port,
-    };
-    MAPS.add(nft, call, &[entry])
+    }
 }
 
 /// Deletes the rules of the attachment's port.

@@ -10,6 +10,7 @@ use cni::{Call, Code, Error, Result, identity};
 use ipnetwork::IpNetwork;
 use netlink::nft::{Expr, Handle, Hook, Key, Op, Type};
 
+use crate::contents::Contents;
 use crate::error::Failures;
 use crate::interface::check::check_failed;
 use crate::rules::{self, Entry, Map, VerdictMaps};
@@ -22,7 +23,7 @@ const IPV6: &str = "masq6";
 const MAPS: VerdictMaps = VerdictMaps {
     table: TABLE,
     base_chain: "postrouting",
-    hook: Hook::SNAT_POSTROUTING,
+    hook: Hook::LATE_SNAT_POSTROUTING,
     first_rules: &[],
     sets: &[],
     maps: &[
@@ -46,11 +47,19 @@ const MAPS: VerdictMaps = VerdictMaps {
 /// # Errors
 /// Code 4 if another existing pod has one of the addresses.
 pub fn add(nft: &mut Handle, call: &Call, addresses: &[IpNetwork]) -> Result<()> {
-    let entries: Vec<_> = addresses
+    MAPS.add(nft, call, &entries(call, addresses))
+}
+
+/// Describes what [`add`] adds.
+pub fn describe(contents: &mut Contents, call: &Call, addresses: &[IpNetwork]) {
+    MAPS.describe(contents, call, &entries(call, addresses));
+}
+
+fn entries(call: &Call, addresses: &[IpNetwork]) -> Vec<Entry> {
+    addresses
         .iter()
         .map(|address| entry(&call.conf.name, *address))
-        .collect();
-    MAPS.add(nft, call, &entries)
+        .collect()
 }
 
 /// Removes the masquerading of the attachment, whether or not `ipMasq` is still configured, including the rules that the

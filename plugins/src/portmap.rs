@@ -6,6 +6,7 @@ mod check;
 mod condition;
 mod conf;
 mod conntrack;
+mod description;
 mod localhost;
 mod plan;
 mod reference;
@@ -15,10 +16,12 @@ mod table;
 use cni::{AddResult, Call, Code, Plugin, Result};
 use netlink::features::{CONNTRACK, DNAT, FIB, MASQUERADE};
 
+pub use self::description::describe;
 use self::plan::Plan;
 use crate::error::Failures;
 use crate::features;
 use crate::lock::Lock;
+use crate::records::{self, Kind};
 use crate::rules;
 use crate::undo::{self, Undo};
 
@@ -34,7 +37,10 @@ impl Plugin for Portmap {
     fn add(&self, call: &Call) -> Result<AddResult> {
         let previous = call.require_prev_result()?;
         if let Some(plan) = Plan::of(call, previous)? {
-            undo::on_failure(|undo| add(call, &plan, undo))?;
+            undo::on_failure(|undo| {
+                records::save(call, Kind::Portmap, previous, undo);
+                add(call, &plan, undo)
+            })?;
         }
         Ok(previous.clone())
     }
@@ -42,6 +48,7 @@ impl Plugin for Portmap {
     /// Identifies the mappings by the attachment: runtimes omit `portMappings` on DEL, or pass other ones than on ADD.
     fn del(&self, call: &Call) -> Result<()> {
         let mut failures = Failures::default();
+        failures.record(records::remove(call, Kind::Portmap));
         let mut nft = rules::open()?;
         let removed = remove::remove(&mut nft, call);
         failures.record(removed.and_then(|removed| conntrack::delete_removed(&removed)));
@@ -61,6 +68,7 @@ impl Plugin for Portmap {
             return Ok(());
         }
         let mut failures = Failures::default();
+        failures.record(records::gc(call, Kind::Portmap));
         let mut nft = rules::open()?;
         let removed = remove::gc(&mut nft, call);
         failures.record(removed.and_then(|removed| conntrack::delete_removed(&removed)));

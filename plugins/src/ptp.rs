@@ -10,12 +10,14 @@ use netlink::features::{FIB, MASQUERADE, VETH};
 use netlink::{Handle, link};
 
 use self::conf::PtpConf;
+use crate::contents::Contents;
 use crate::error::{Failures, kernel};
 use crate::interface::check::{
     Expected, attachment_ips, check_failed, compare, previous, require_routes,
 };
 use crate::interface::{self, ContainerInterface};
 use crate::ipam::{self, Ipam};
+use crate::records::{self, Kind};
 use crate::reuse::connections;
 use crate::rules::LazyHandle;
 use crate::undo::{self, Undo};
@@ -41,6 +43,7 @@ impl Plugin for Ptp {
     /// Identifies everything by the attachment, because the configuration may have changed since ADD.
     fn del(&self, call: &Call) -> Result<()> {
         let mut failures = Failures::default();
+        failures.record(records::remove(call, Kind::Ptp));
         failures.record(veth::delete(call));
         match rules::open() {
             Ok(mut nft) => {
@@ -86,6 +89,7 @@ impl Plugin for Ptp {
 
     fn gc(&self, call: &Call) -> Result<()> {
         let mut failures = Failures::default();
+        failures.record(records::gc(call, Kind::Ptp));
         failures.record(veth::gc(call));
         match rules::open() {
             Ok(mut nft) => {
@@ -140,6 +144,18 @@ fn add<'a>(call: &'a Call, conf: &PtpConf, undo: &mut Undo<'a>) -> Result<AddRes
         announce: true,
         mac: None,
     };
+    result.interfaces = vec![
+        Interface {
+            name: pair.host_name,
+            mac: Some(pair.host_mac.to_string()),
+            mtu: Some(mtu),
+            ..Interface::default()
+        },
+        interface::result_entry(call, Some(pair.container_mac), Some(mtu))?,
+    ];
+    if conf.source_check || conf.ip_masq {
+        records::save(call, Kind::Ptp, &result, undo);
+    }
     let mut nft = LazyHandle::default();
     connections::delete_previous(call, &ipam, &addresses(&result), &mut nft);
     if conf.source_check {
@@ -156,19 +172,28 @@ fn add<'a>(call: &'a Call, conf: &PtpConf, undo: &mut Undo<'a>) -> Result<AddRes
         masquerade::add(nft.open()?, call, &addresses(&result))?;
     }
 
-    result.interfaces = vec![
-        Interface {
-            name: pair.host_name,
-            mac: Some(pair.host_mac.to_string()),
-            mtu: Some(mtu),
-            ..Interface::default()
-        },
-        interface::result_entry(call, Some(pair.container_mac), Some(mtu))?,
-    ];
     if let Some(dns) = &conf.dns {
         result.dns = dns.clone();
     }
     Ok(result)
+}
+
+/// Describes the rules of a recorded ADD.
+///
+/// # Errors
+/// If the configuration is invalid.
+pub fn describe(call: &Call, contents: &mut Contents) -> Result<()> {
+    let conf = PtpConf::from_call(call)?;
+    if conf.source_check {
+        source_check::describe(contents, call);
+    }
+    if conf.ip_masq {
+        let addresses: Vec<_> = attachment_ips(call, previous(call)?)
+            .map(|ip| ip.address)
+            .collect();
+        masquerade::describe(contents, call, &addresses);
+    }
+    Ok(())
 }
 
 fn addresses(result: &AddResult) -> Vec<IpNetwork> {

@@ -10,7 +10,9 @@ mod removal;
 use cni::{Call, Code, Error, Result, identity};
 use netlink::nft::{Chain, Element, Expr, Handle, Hook, Key, Set, Table, Transaction, Type, Value};
 
+use crate::contents::Contents;
 use crate::error::kernel;
+pub use crate::shared_table::owner_comment;
 use crate::stale;
 
 /// How many times an ADD removes elements of deleted attachments that have the same key.
@@ -88,18 +90,13 @@ impl LazyHandle {
 /// # Errors
 /// If the kernel does not support netfilter netlink.
 pub fn open() -> Result<Handle> {
-    Handle::new().map_err(|error| match error.is_unsupported() {
+    Handle::of_plugin().map_err(|error| match error.is_unsupported() {
         true => Error::new(
             Code::Internal,
             "the kernel does not support nftables: load the module with `modprobe nf_tables`, or use a kernel with this feature",
         ),
         false => kernel(error),
     })
-}
-
-/// The comment of all rules and elements that belong to the attachment.
-pub fn owner_comment(call: &Call) -> String {
-    identity::label(&call.conf.name, &call.attachment, identity::COMMENT_MAX)
 }
 
 impl VerdictMaps {
@@ -124,6 +121,19 @@ impl VerdictMaps {
                 }
                 outcome => return outcome.map_err(kernel),
             }
+        }
+    }
+
+    /// Describes what [`Self::add`] adds.
+    pub fn describe(&self, contents: &mut Contents, call: &Call, entries: &[Entry]) {
+        if contents.table() != self.table {
+            return;
+        }
+        let owner = owner_comment(call);
+        for entry in entries {
+            contents.define(self.base_chain, |transaction| self.create(transaction));
+            contents.define_chain(&entry.chain, &entry.rules);
+            contents.want(entry.map, entry.element(&owner), None);
         }
     }
 
@@ -294,12 +304,17 @@ fn missing_chains<'a>(
 
 fn add_elements(transaction: &mut Transaction, entries: &[Entry], owner: &str) {
     for entry in entries {
-        let element = Element {
-            key: entry.key.clone(),
-            value: Some(Value::Jump(entry.chain.clone())),
+        transaction.add_elements(entry.map, &[entry.element(owner)]);
+    }
+}
+
+impl Entry {
+    fn element(&self, owner: &str) -> Element {
+        Element {
+            key: self.key.clone(),
+            value: Some(Value::Jump(self.chain.clone())),
             comment: Some(owner.to_owned()),
-        };
-        transaction.add_elements(entry.map, &[element]);
+        }
     }
 }
 

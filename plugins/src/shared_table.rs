@@ -1,5 +1,6 @@
 //! The nftables table that several features share: each feature deletes its own part, the last one the table.
 
+use cni::{Call, identity};
 use netlink::nft::{ChainInfo, Family, Table, Transaction};
 
 /// Name of the plugins' tables, `inet heddle_cni` and `bridge heddle_cni`.
@@ -10,6 +11,17 @@ pub const TABLE: Table = Table {
     family: Family::Inet,
     name: NAME,
 };
+
+/// The table for frames that pass a bridge.
+pub const BRIDGE_TABLE: Table = Table {
+    family: Family::Bridge,
+    name: NAME,
+};
+
+/// The comment of all rules and elements that belong to the attachment.
+pub fn owner_comment(call: &Call) -> String {
+    identity::label(&call.conf.name, &call.attachment, identity::COMMENT_MAX)
+}
 
 /// The chains, sets and maps of one feature.
 #[derive(Debug)]

@@ -10,10 +10,12 @@
 mod exemption;
 mod note;
 mod table;
+mod upgrade;
 
 use std::net::{IpAddr, Ipv6Addr};
 
 use cni::{Call, Code, Error, Result, identity};
+use ipnetwork::IpNetwork;
 use netlink::Mac;
 use netlink::features::{self, BRIDGE_FILTER};
 use netlink::nft::{Element, Handle, Key, Transaction, Value};
@@ -21,11 +23,13 @@ use netlink::nft::{Element, Handle, Key, Transaction, Value};
 pub use self::exemption::Exemption;
 use self::note::Note;
 use self::table::{
-    BASE_CHAIN, IPV4, IPV6, MACS, OWNED_SETS, PORTS, QUIET_PORTS, RANGES, STRICT_PORTS, TABLE,
+    BASE_CHAIN, IPV4, IPV6, MACS, OWNED_SETS, PORTS, QUIET_PORTS, RANGES, STRICT_PORTS, TARGETS,
 };
+pub use self::upgrade::upgrade;
+use crate::contents::Contents;
 use crate::error::kernel;
 use crate::interface::check::check_failed;
-use crate::shared_table::NAME;
+use crate::shared_table::{BRIDGE_TABLE as TABLE, NAME};
 use crate::{rules, stale};
 
 /// What happens on a kernel without nftables for bridges.
@@ -72,11 +76,8 @@ pub fn add(
         // Elements of an attachment of the same name that was not deleted.
         return remove(nft, call);
     }
-    let port = identity::host_link_name(&call.attachment);
-    let keys = sources.all_keys(&port, options);
-    let note = Note::encode(sources, options);
-    let commit =
-        |nft: &mut Handle| commit(nft, call, &port, &keys, note.as_deref(), sources.exemption);
+    let objects = PortObjects::new(call, sources, options);
+    let commit = |nft: &mut Handle| objects.commit(nft);
     match commit(nft) {
         Err(error) if error.is_already_exists() => {
             remove(nft, call)?;
@@ -89,46 +90,79 @@ pub fn add(
     }
 }
 
-fn commit(
-    nft: &mut Handle,
-    call: &Call,
-    port: &str,
-    keys: &[(&str, Key)],
-    note: Option<&[u8]>,
-    exemption: &Exemption,
-) -> netlink::Result<()> {
-    let owner = rules::owner_comment(call);
-    let element = |key: Key, value| Element {
-        key,
-        value,
-        comment: Some(owner.clone()),
-    };
-    let is_current = |nft: &mut Handle| -> netlink::Result<bool> {
-        let base_chain = nft.chain(TABLE, BASE_CHAIN)?;
-        Ok(base_chain.as_ref().is_some_and(table::is_current))
-    };
-    nft.commit_with_retry(TABLE, |nft, transaction| {
-        if !is_current(nft)? {
-            // It is read again after the generation. Otherwise two calls could both create everything.
-            transaction.require_generation(nft.generation()?);
-            if !is_current(nft)? {
-                table::create(transaction);
-            }
-        }
-        for (set, key) in keys {
-            let note = note.filter(|_| *set == PORTS);
-            transaction.add_element_with_note(set, &element(key.clone(), None), note);
-        }
-        if !exemption.ranges.is_empty() {
-            let chain = table::create_range_chain(transaction, port, &exemption.ranges);
-            let jump = element(Key::interface(port), Some(Value::Jump(chain)));
-            transaction.add_elements(RANGES, &[jump]);
-        }
-        Ok(())
-    })
+/// Describes what [`add`] adds.
+pub fn describe(contents: &mut Contents, call: &Call, sources: &Sources, options: PortOptions) {
+    if contents.table() != TABLE || sources.exemption.is_unchecked {
+        return;
+    }
+    let objects = PortObjects::new(call, sources, options);
+    contents.define(BASE_CHAIN, table::create);
+    if let Some(chain) = &objects.range_chain {
+        contents.define(chain, |transaction| {
+            table::create_range_chain(transaction, chain, objects.ranges)
+        });
+    }
+    for (set, element) in &objects.elements {
+        contents.want(set, element.clone(), objects.note_in(set));
+    }
 }
 
-fn is_unavailable() -> bool {
+/// The elements and the chain of one port.
+struct PortObjects<'a> {
+    /// Each with its set.
+    elements: Vec<(&'static str, Element)>,
+    note: Option<Vec<u8>>,
+    ranges: &'a [IpNetwork],
+    range_chain: Option<String>,
+}
+
+impl<'a> PortObjects<'a> {
+    fn new(call: &Call, sources: &Sources<'a>, options: PortOptions) -> Self {
+        let port = identity::host_link_name(&call.attachment);
+        let owner = rules::owner_comment(call);
+        let element = |key: Key, value: Option<Value>| Element {
+            key,
+            value,
+            comment: Some(owner.clone()),
+        };
+        let keys = sources.all_keys(&port, options).into_iter();
+        let mut elements: Vec<_> = keys.map(|(set, key)| (set, element(key, None))).collect();
+        let ranges = &sources.exemption.ranges[..];
+        let range_chain = (!ranges.is_empty()).then(|| table::range_chain(&port));
+        if let Some(chain) = &range_chain {
+            elements.push((
+                RANGES,
+                element(Key::interface(&port), Some(Value::Jump(chain.clone()))),
+            ));
+        }
+        Self {
+            elements,
+            note: Note::encode(sources, options),
+            ranges,
+            range_chain,
+        }
+    }
+
+    fn note_in(&self, set: &str) -> Option<&[u8]> {
+        self.note.as_deref().filter(|_| set == PORTS)
+    }
+
+    fn commit(&self, nft: &mut Handle) -> netlink::Result<()> {
+        nft.commit_with_retry(TABLE, |nft, transaction| {
+            upgrade::create_unless_current(nft, transaction)?;
+            if let Some(chain) = &self.range_chain {
+                table::create_range_chain(transaction, chain, self.ranges);
+            }
+            for (set, element) in &self.elements {
+                transaction.add_element_with_note(set, element, self.note_in(set));
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Whether the kernel has no nftables for bridges. The probe waits for an RCU grace period.
+pub fn is_unavailable() -> bool {
     matches!(features::has_bridge_filter(), Ok(false))
 }
 
@@ -161,6 +195,9 @@ impl Sources<'_> {
     /// The elements that ADD creates, except for that of the ranges: set and key.
     fn all_keys(&self, port: &str, options: PortOptions) -> Vec<(&'static str, Key)> {
         let mut keys = self.keys(port);
+        let targets = keys.iter().filter(|(set, _)| *set == IPV6);
+        let targets: Vec<_> = targets.map(|(_, key)| (TARGETS, key.clone())).collect();
+        keys.extend(targets);
         let macs = self.macs().into_iter();
         keys.extend(macs.map(|mac| (MACS, Key::interface_mac(port, mac))));
         let of_port = |set| (set, Key::interface(port));

@@ -2,7 +2,9 @@
 
 use std::path::PathBuf;
 
-use crate::{AddResult, Attachment, CniArgs, Command, Error, NetConf, Result};
+use serde_json::Value;
+
+use crate::{AddResult, Attachment, CniArgs, Command, Error, NetConf, Result, Version};
 
 /// A call of a plugin. All parameters are validated.
 #[derive(Clone, Debug)]
@@ -24,6 +26,29 @@ pub struct Call {
 }
 
 impl Call {
+    /// The CHECK of an existing attachment, from the stored configuration, arguments and result of its ADD. It has no network namespace.
+    ///
+    /// # Errors
+    /// If the configuration is invalid.
+    pub fn recorded(
+        attachment: Attachment,
+        args: CniArgs,
+        conf: Value,
+        result: AddResult,
+    ) -> Result<Self> {
+        let mut conf = NetConf::new(conf, Version::ALL, Command::Check)?;
+        conf.prev_result = Some(result);
+        Ok(Self {
+            command: Command::Check,
+            attachment,
+            netns: None,
+            args,
+            path: Vec::new(),
+            netns_override: false,
+            conf,
+        })
+    }
+
     /// `prevResult`, for plugins and commands that need it: chained plugins, and CHECK.
     ///
     /// # Errors

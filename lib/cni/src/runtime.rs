@@ -5,14 +5,14 @@
 pub(crate) mod cache;
 mod conflist;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 
 pub use conflist::{Conflist, PluginConf};
 
 use crate::exec::Invocation;
-use crate::{AddResult, Attachment, Code, Command, Error, Result, Version, names};
+use crate::{AddResult, Attachment, Call, CniArgs, Code, Command, Error, Result, Version, names};
 
 /// The default of libcni for [`Runtime::cache_dir`].
 pub const CACHE_DIR: &str = "/var/lib/cni";
@@ -240,6 +240,26 @@ impl Runtime {
             conf,
         }
     }
+}
+
+/// The calls of all plugins for each attachment in the cache, in the form of [`Call::recorded`]. Invalid files are ignored.
+pub fn cached_calls(cache_dir: &Path) -> Vec<Call> {
+    let mut calls = Vec::new();
+    for (list, rt, result) in cache::entries(cache_dir) {
+        for plugin in &list.plugins {
+            let call = plugin.for_attachment(&list, None, &rt).and_then(|conf| {
+                Call::recorded(
+                    rt.attachment.clone(),
+                    CniArgs::new(args(&rt)),
+                    conf,
+                    result.clone(),
+                )
+            });
+            // The plugin has rejected such a configuration, too.
+            calls.extend(call.ok());
+        }
+    }
+    calls
 }
 
 /// The value of `CNI_ARGS`.

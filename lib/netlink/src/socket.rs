@@ -42,8 +42,19 @@ pub struct Socket {
 impl Socket {
     /// Opens a socket for `protocol` (`NETLINK_ROUTE`, `NETLINK_NETFILTER`) in the current namespace.
     pub fn open(protocol: isize) -> Result<Self> {
+        Self::open_with_port_id(protocol, None)
+    }
+
+    /// As [`Self::open`], with this port id unless another socket has it.
+    pub(crate) fn open_with_port_id(protocol: isize, port_id: Option<u32>) -> Result<Self> {
         let open = || -> io::Result<netlink_sys::Socket> {
-            let socket = netlink_sys::Socket::new(protocol)?;
+            let mut socket = netlink_sys::Socket::new(protocol)?;
+            if let Some(port_id) = port_id {
+                match socket.bind(&netlink_sys::SocketAddr::new(port_id, 0)) {
+                    Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+                    bound => bound?,
+                }
+            }
             socket.set_ext_ack(true)?;
             // Errors need not include the request, which is identified by its sequence number.
             socket.set_cap_ack(true)?;

@@ -127,7 +127,12 @@ impl Gateways {
         if self.required.is_empty() {
             return Ok(None);
         }
-        forwarding::enable(&self.required)?;
+        // The daemon decides what else a node of a cluster forwards.
+        if conf.status_file.is_some() {
+            forwarding::enable_from(&bridge.name)?;
+        } else {
+            forwarding::enable(&self.required)?;
+        }
         let (index, interface) = match conf.vlans.access {
             Some(vlan) => {
                 let (index, interface) = vlan_gateway::ensure(host, bridge, vlan)?;

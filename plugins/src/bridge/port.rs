@@ -72,17 +72,17 @@ pub fn set_up(host: &mut Handle, port: &str) -> Result<()> {
         .map_err(kernel)
 }
 
-/// How the source check treats the IPv6 frames of a pod with these routes.
-pub fn options(conf: &BridgeConf, bridge: &BridgeDevice, routes: &[Route]) -> PortOptions {
+/// How the source check treats the IPv6 frames of a pod with these routes. `is_snooping` is the bridge's setting for multicast.
+pub fn options(conf: &BridgeConf, is_snooping: bool, routes: &[Route]) -> PortOptions {
     let is_link_local = |ip| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
     // `IN6_ADDR_GEN_MODE_STABLE_PRIVACY` and `IN6_ADDR_GEN_MODE_RANDOM`, include/uapi/linux/if_link.h.
     let has_opaque_address = || {
-        let mode = sysctl::get(&format!("net/ipv6/conf/{}/addr_gen_mode", bridge.name));
+        let mode = sysctl::get(&format!("net/ipv6/conf/{}/addr_gen_mode", conf.bridge));
         mode.is_ok_and(|mode| mode == "2" || mode == "3")
     };
     PortOptions {
         is_quiet: conf.multicast_snooping == Some(false)
-            && !bridge.multicast_snooping
+            && !is_snooping
             && !conf.duplicate_address_detection,
         is_strict: !conf.is_gateway
             || routes

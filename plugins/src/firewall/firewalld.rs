@@ -107,7 +107,7 @@ pub fn check(conf: &FirewallConf, addresses: &[IpAddr]) -> Result<()> {
         let reply = firewalld.call_zone("querySource", &[&conf.zone, &source(*address)])?;
         if reply != Reply::Bool(true) {
             return Err(check_failed(format!(
-                "{address} is not in firewalld zone {:?}: `firewall-cmd --reload` removes the sources of pods",
+                "{address} is not in firewalld zone {:?}: run `heddle-cni repair` after `firewall-cmd --reload`",
                 conf.zone
             )));
         }

@@ -14,6 +14,7 @@ use netlink::Handle;
 use netlink::nft::{self, Expr, Hook, Key, Op, Set, Transaction, Type};
 
 use super::conf::{FirewallConf, IngressPolicy};
+use crate::contents::Contents;
 use crate::error::kernel;
 use crate::interface::check::check_failed;
 use crate::rules::{Entry, Map, VerdictMaps};
@@ -86,25 +87,46 @@ pub fn add(
     if addresses.is_empty() {
         return Ok(());
     }
-    let entries: Vec<_> = addresses
-        .iter()
-        .map(|address| {
-            let (map, key) = key(*address);
-            Entry {
-                map,
-                key,
-                chain: chain(conf, policy, bridge),
-                rules: rules(conf, policy, bridge),
-            }
-        })
-        .collect();
-    MAPS.add(nft, call, &entries)?;
+    MAPS.add(nft, call, &entries(conf, policy, bridge, addresses))?;
     let mut transaction = Transaction::new(TABLE);
     transaction.add_elements(BRIDGES, &[Key::interface(bridge).into()]);
     match nft.commit(&transaction) {
         Err(error) if !error.is_already_exists() => Err(kernel(error)),
         _ => Ok(()),
     }
+}
+
+/// Describes what [`add`] adds.
+pub fn describe(
+    contents: &mut Contents,
+    call: &Call,
+    conf: &FirewallConf,
+    policy: IngressPolicy,
+    bridge: &str,
+    addresses: &[IpNetwork],
+) {
+    if !addresses.is_empty() {
+        MAPS.describe(contents, call, &entries(conf, policy, bridge, addresses));
+        contents.want(BRIDGES, Key::interface(bridge).into(), None);
+    }
+}
+
+fn entries(
+    conf: &FirewallConf,
+    policy: IngressPolicy,
+    bridge: &str,
+    addresses: &[IpNetwork],
+) -> Vec<Entry> {
+    let entry = |address: &IpNetwork| {
+        let (map, key) = key(*address);
+        Entry {
+            map,
+            key,
+            chain: chain(conf, policy, bridge),
+            rules: rules(conf, policy, bridge),
+        }
+    };
+    addresses.iter().map(entry).collect()
 }
 
 /// Removes the policy of the attachment.

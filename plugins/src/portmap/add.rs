@@ -10,8 +10,8 @@ use super::plan::{Entry, Plan};
 use super::remove::remove_owned;
 use super::table::{self, MASQUERADE, PORT_MAPS, PREROUTING, PortMaps};
 use crate::error::kernel;
-use crate::rules;
 use crate::shared_table::TABLE;
+use crate::{records, rules};
 
 /// How many times an ADD removes the mappings of an earlier ADD of the same attachment.
 const MAX_REPLACEMENTS: usize = 20;
@@ -31,7 +31,10 @@ pub fn add(call: &Call, plan: &Plan) -> Result<()> {
         match added {
             Ok(Outcome::Added) => return Ok(()),
             Ok(Outcome::Exists) => {}
-            Err(error) if error.is_already_exists() => standby = standby_entries(&mut nft, plan)?,
+            Err(error) if error.is_already_exists() => {
+                remove_unknown_holders(&mut nft, plan)?;
+                standby = standby_entries(&mut nft, plan)?;
+            }
             Err(error) => return Err(kernel(error)),
         }
         remove_owned(&mut nft, |label| label == plan.owner)?;
@@ -43,6 +46,25 @@ pub fn add(call: &Call, plan: &Plan) -> Result<()> {
             call.attachment.container_id
         ),
     ))
+}
+
+/// Removes the mappings of containers that have one of the host ports, but do not exist: a saved ruleset has brought them back.
+fn remove_unknown_holders(nft: &mut Handle, plan: &Plan) -> Result<()> {
+    let mut known = HashSet::new();
+    for entry in &plan.entries {
+        let existing = nft
+            .element(TABLE, entry.maps.targets, &entry.key)
+            .map_err(kernel)?;
+        let Some(holder) = existing.and_then(|element| element.comment) else {
+            continue;
+        };
+        if holder == plan.owner || known.contains(&holder) || records::is_known(&holder)? {
+            known.insert(holder);
+        } else {
+            remove_owned(nft, |label| label == holder)?;
+        }
+    }
+    Ok(())
 }
 
 enum Outcome {
@@ -75,16 +97,24 @@ fn fill(
         let name = table::masquerade_chain(bit);
         if !is_created || nft.chain(TABLE, &name)?.is_none() {
             transaction.require_generation(generation);
-            add_chain(transaction, &name, table::masquerade_rules(bit));
-            transaction.add_rule(MASQUERADE, Expr::jump(&name), None);
+            add_masquerade_chain(transaction, bit);
         }
     }
     for policy in &plan.policies {
         add_chain(transaction, &policy.chain, policy.rules.clone());
     }
     localhost::guard(nft, plan, transaction)?;
-    add_elements(transaction, plan, standby);
+    for (set, elements) in elements(plan, &plan.entries.iter().collect::<Vec<_>>(), standby) {
+        transaction.add_elements(set, &elements);
+    }
     Ok(Outcome::Added)
+}
+
+/// Adds the chain for a mark bit, and the jump to it.
+pub fn add_masquerade_chain(transaction: &mut Transaction, bit: u8) {
+    let name = table::masquerade_chain(bit);
+    add_chain(transaction, &name, table::masquerade_rules(bit));
+    transaction.add_rule(MASQUERADE, Expr::jump(&name), None);
 }
 
 fn add_chain(transaction: &mut Transaction, name: &str, rules: Vec<Expr>) {
@@ -94,11 +124,16 @@ fn add_chain(transaction: &mut Transaction, name: &str, rules: Vec<Expr>) {
     }
 }
 
-fn add_elements(transaction: &mut Transaction, plan: &Plan, standby: &[&Entry]) {
-    let mut entries: Vec<_> = plan
-        .entries
+/// The elements for these entries of the plan, by set.
+pub fn elements(
+    plan: &Plan,
+    entries: &[&Entry],
+    standby: &[&Entry],
+) -> Vec<(&'static str, Vec<Element>)> {
+    let mut by_set = Vec::new();
+    let mut entries: Vec<_> = entries
         .iter()
-        .map(|entry| (location(entry, standby), entry))
+        .map(|entry| (location(entry, standby), *entry))
         .collect();
     // Mappings of one port on several host addresses have the same key on standby.
     let mut seen = HashSet::new();
@@ -128,10 +163,13 @@ fn add_elements(transaction: &mut Transaction, plan: &Plan, standby: &[&Entry]) 
                     .map(|link| element(key.with_interface(link), None)),
             );
         }
-        transaction.add_elements(maps.targets, &targets);
-        transaction.add_elements(maps.policies, &policies);
-        transaction.add_elements(maps.hairpins, &hairpins);
+        by_set.extend([
+            (maps.targets, targets),
+            (maps.policies, policies),
+            (maps.hairpins, hairpins),
+        ]);
     }
+    by_set
 }
 
 /// Maps and key of an entry, depending on whether it is on standby.

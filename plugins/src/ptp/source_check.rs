@@ -9,6 +9,7 @@ use cni::{Call, Result, identity};
 use ipnetwork::IpNetwork;
 use netlink::nft::{Expr, Handle, Hook, Key, Op, Type};
 
+use crate::contents::Contents;
 use crate::interface::check::check_failed;
 use crate::rules::{Entry, Map, VerdictMaps};
 use crate::shared_table::{NAME, TABLE};
@@ -35,9 +36,18 @@ const MAPS: VerdictMaps = VerdictMaps {
 /// # Errors
 /// The kernel's error.
 pub fn add(nft: &mut Handle, call: &Call) -> Result<()> {
+    MAPS.add(nft, call, &[entry(call)])
+}
+
+/// Describes what [`add`] adds.
+pub fn describe(contents: &mut Contents, call: &Call) {
+    MAPS.describe(contents, call, &[entry(call)]);
+}
+
+fn entry(call: &Call) -> Entry {
     // The source of duplicate address detection (RFC 4862, section 5.4.2).
     let unspecified = IpNetwork::from(std::net::IpAddr::from(Ipv6Addr::UNSPECIFIED));
-    let entry = Entry {
+    Entry {
         map: LINKS,
         key: key(call),
         chain: "ptp-source-check".to_owned(),
@@ -45,8 +55,7 @@ pub fn add(nft: &mut Handle, call: &Call) -> Result<()> {
             Expr::source(unspecified, Op::Equal).then(Expr::return_from_chain()),
             Expr::return_route_missing().then(Expr::drop_packet()),
         ],
-    };
-    MAPS.add(nft, call, &[entry])
+    }
 }
 
 fn key(call: &Call) -> Key {

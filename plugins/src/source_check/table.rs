@@ -10,16 +10,11 @@ use std::time::Duration;
 use ipnetwork::IpNetwork;
 use netlink::nft::FrameSource::{ArpFrame, ArpSender, Ipv4, Ipv6, NeighbourAdvertisement};
 use netlink::nft::{
-    Chain, ChainInfo, DynamicSet, Expr, Family, FrameSource, Hook, Op, Set, Table, Transaction,
-    Type,
+    Chain, ChainInfo, DynamicSet, Expr, FrameSource, Hook, Op, Set, Transaction, Type,
 };
 
-use crate::shared_table::{NAME, TablePart};
+use crate::shared_table::TablePart;
 
-pub const TABLE: Table = Table {
-    family: Family::Bridge,
-    name: NAME,
-};
 /// The ports whose frames are checked.
 pub const PORTS: &str = "source_ports";
 /// Ports whose frames for duplicate address detection and MLD snooping are not forwarded.
@@ -29,6 +24,9 @@ pub const STRICT_PORTS: &str = "strict_ports";
 pub const MACS: &str = "source_macs";
 pub const IPV4: &str = "sources4";
 pub const IPV6: &str = "sources6";
+/// The elements of [`IPV6`] again, for the targets of neighbour advertisements. nft 1.0.6 has no name for this field, and loads a saved rule
+/// with it only if the set has the type of raw bytes.
+pub const TARGETS: &str = "source_targets";
 /// Maps a port to the chain for its other ranges.
 pub const RANGES: &str = "source_ranges";
 /// The number of dropped frames of each port that has had one within [`DROPS_TIMEOUT`].
@@ -37,13 +35,24 @@ const DROPS_TIMEOUT: Duration = Duration::from_secs(60);
 /// `BR_MAX_PORTS`, net/bridge/br_private.h.
 const MAX_PORTS: u32 = 1024;
 /// The sets whose elements belong to an attachment.
-pub const OWNED_SETS: [&str; 7] = [PORTS, QUIET_PORTS, STRICT_PORTS, MACS, IPV4, IPV6, RANGES];
+pub const OWNED_SETS: [&str; 8] = [
+    PORTS,
+    QUIET_PORTS,
+    STRICT_PORTS,
+    MACS,
+    IPV4,
+    IPV6,
+    TARGETS,
+    RANGES,
+];
 
 pub const BASE_CHAIN: &str = "sources";
 const CHECK_CHAIN: &str = "sources-check";
 const IPV6_CHAIN: &str = "sources-check-ipv6";
 /// For IPv6 packets with a valid source: checks the target of neighbour advertisements.
 const TARGET_CHAIN: &str = "sources-check-target";
+/// For these advertisements. Only the rules of [`create`] have this chain, and not those of 0.2.0.
+pub const ADVERTISEMENT_CHAIN: &str = "sources-check-advertisement";
 const DROP_CHAIN: &str = "sources-check-drop";
 
 const PART: TablePart = TablePart {
@@ -52,6 +61,7 @@ const PART: TablePart = TablePart {
         CHECK_CHAIN,
         IPV6_CHAIN,
         TARGET_CHAIN,
+        ADVERTISEMENT_CHAIN,
         DROP_CHAIN,
     ],
     prefix: CHECK_CHAIN,
@@ -62,10 +72,25 @@ const PART: TablePart = TablePart {
         MACS,
         IPV4,
         IPV6,
+        TARGETS,
         RANGES,
         DROPS,
     ],
     inner_sets: &[],
+};
+/// The objects that releases without [`TARGETS`] create.
+const SECOND_PART: TablePart = TablePart {
+    sets: &[
+        PORTS,
+        QUIET_PORTS,
+        STRICT_PORTS,
+        MACS,
+        IPV4,
+        IPV6,
+        RANGES,
+        DROPS,
+    ],
+    ..PART
 };
 /// The objects that releases without exemptions create. Their elements have the same meaning.
 const FIRST_PART: TablePart = TablePart {
@@ -93,15 +118,10 @@ const DHCP_CLIENT: u16 = 68;
 const DHCPV6_SERVER: u16 = 547;
 const DHCPV6_CLIENT: u16 = 546;
 
-/// The number of rules in the base chain, by which [`is_current`] recognises these rules. [`FIRST_PART`] has four.
-const BASE_RULES: usize = 2;
+/// The number of rules in the base chain. [`FIRST_PART`] has four.
+pub const BASE_RULES: usize = 2;
 
-/// Whether the base chain, and with it all others, has the rules of [`create`].
-pub fn is_current(base_chain: &ChainInfo) -> bool {
-    base_chain.uses as usize == BASE_RULES
-}
-
-/// Creates what is missing, and replaces all rules. The elements of running pods stay.
+/// Creates the table with all sets, and with the chains that all pods share.
 pub fn create(transaction: &mut Transaction) {
     transaction.add_table();
     for (name, key) in [
@@ -111,6 +131,7 @@ pub fn create(transaction: &mut Transaction) {
         (MACS, Type::InterfaceMac),
         (IPV4, Type::InterfaceMacIpv4),
         (IPV6, Type::InterfaceMacIpv6),
+        (TARGETS, Type::InterfaceMacTarget),
         (RANGES, Type::InterfaceName),
     ] {
         transaction.add_set(&Set {
@@ -127,6 +148,7 @@ pub fn create(transaction: &mut Transaction) {
     });
     for (name, hook, rules) in [
         (DROP_CHAIN, None, drop_rules()),
+        (ADVERTISEMENT_CHAIN, None, advertisement_rules()),
         (TARGET_CHAIN, None, target_rules()),
         (IPV6_CHAIN, None, ipv6_rules()),
         (CHECK_CHAIN, None, check_rules()),
@@ -137,35 +159,33 @@ pub fn create(transaction: &mut Transaction) {
         ),
     ] {
         transaction.add_chain(&Chain { name, hook });
-        transaction.flush_chain(name);
         for rule in rules {
             transaction.add_rule(name, rule, None);
         }
     }
 }
 
-/// Creates the chain that accepts these ranges from a port, and returns its name. Each rule has its range as a comment, for `heddle trace`.
-pub fn create_range_chain(
-    transaction: &mut Transaction,
-    port: &str,
-    ranges: &[IpNetwork],
-) -> String {
-    let name = format!("{CHECK_CHAIN}-{port}");
-    transaction.add_chain(&Chain {
-        name: &name,
-        hook: None,
-    });
-    transaction.flush_chain(&name);
+/// The name of the chain for the other ranges of a port.
+pub fn range_chain(port: &str) -> String {
+    format!("{CHECK_CHAIN}-{port}")
+}
+
+/// Creates the chain that accepts these ranges. Each rule has its range as a comment, for `heddle trace`.
+pub fn create_range_chain(transaction: &mut Transaction, name: &str, ranges: &[IpNetwork]) {
+    transaction.add_chain(&Chain { name, hook: None });
+    transaction.flush_chain(name);
     for (rule, range) in range_rules(ranges) {
-        transaction.add_rule(&name, rule, Some(&range.to_string()));
+        transaction.add_rule(name, rule, Some(&range.to_string()));
     }
-    name
 }
 
 /// Deletes all objects. `chains` are those of the table, without the range chains that the transaction deletes.
 pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
-    if chains.iter().any(|chain| chain.name == DROP_CHAIN) {
+    let has = |name: &str| chains.iter().any(|chain| chain.name == name);
+    if has(ADVERTISEMENT_CHAIN) {
         PART.delete(transaction, chains);
+    } else if has(DROP_CHAIN) {
+        SECOND_PART.delete(transaction, chains);
     } else {
         FIRST_PART.delete(transaction, chains);
     }
@@ -239,18 +259,20 @@ fn ipv6_rules() -> Vec<Expr> {
 }
 
 fn target_rules() -> Vec<Expr> {
-    let advertisement = || icmpv6(NEIGHBOUR_ADVERTISEMENT);
+    vec![
+        icmpv6(NEIGHBOUR_ADVERTISEMENT).then(Expr::goto(ADVERTISEMENT_CHAIN)),
+        Expr::accept(),
+    ]
+}
+
+/// No rule matches the protocol: nft 1.1 would then list the target as an IPv6 address, which is not the type of [`TARGETS`].
+fn advertisement_rules() -> Vec<Expr> {
     let opaque = Expr::frame_address_is_opaque_link_local(NeighbourAdvertisement);
     vec![
-        accept(advertisement().then(Expr::frame_source_in_set(NeighbourAdvertisement, IPV6))),
-        counted_drop(advertisement().then(Expr::input_interface_in_set(STRICT_PORTS))),
-        accept(
-            advertisement()
-                .then(Expr::frame_mac_in_set(Ipv6, MACS))
-                .then(opaque),
-        ),
-        counted_drop(advertisement()),
-        Expr::accept(),
+        accept(Expr::frame_source_in_set(NeighbourAdvertisement, TARGETS)),
+        counted_drop(Expr::input_interface_in_set(STRICT_PORTS)),
+        accept(Expr::frame_mac_in_set(Ipv6, MACS).then(opaque)),
+        counted_drop(Expr::default()),
     ]
 }
 

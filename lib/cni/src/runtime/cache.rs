@@ -123,6 +123,21 @@ pub(crate) fn conflist(cache_dir: &Path, attachment: &Attachment) -> Option<Conf
     Conflist::parse(&STANDARD.decode(entry.config).ok()?).ok()
 }
 
+/// The configuration, the parameters and the result of each attachment to any network. Unreadable files are ignored.
+pub(super) fn entries(cache_dir: &Path) -> Vec<(Conflist, RuntimeConf, AddResult)> {
+    let parse = |file: fs::DirEntry| {
+        let bytes = files::read_own(&file.path()).ok()?;
+        let entry: Entry = go_json::from_value(&serde_json::from_slice(&bytes).ok()?).ok()?;
+        let list = Conflist::parse(&STANDARD.decode(entry.config).ok()?).ok()?;
+        let rt = parse_attachment(&bytes, &list.name)?;
+        Some((list, rt, parse_result(&bytes).ok()?))
+    };
+    let files = fs::read_dir(cache_dir.join("results"))
+        .into_iter()
+        .flatten();
+    files.flatten().filter_map(parse).collect()
+}
+
 fn read_entry(file: &Path) -> Option<Entry> {
     let bytes = files::read_own(file).ok()?;
     go_json::from_value(&serde_json::from_slice(&bytes).ok()?).ok()

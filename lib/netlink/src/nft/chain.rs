@@ -53,6 +53,9 @@ impl Hook {
         priority: 99,
         kind: "nat",
     };
+    /// `type nat hook postrouting priority srcnat + 20`: after the source NAT of iptables and of firewalld (`srcnat + 10`). The first chain
+    /// that translates a connection decides, so the administrator's rules win.
+    pub const LATE_SNAT_POSTROUTING: Self = Self::SNAT_POSTROUTING.shifted(20);
     /// `type filter hook postrouting priority 300`: after NAT.
     pub const LAST_POSTROUTING: Self = Self {
         number: InetHookNumber::PostRouting,

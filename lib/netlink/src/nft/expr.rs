@@ -350,6 +350,11 @@ impl Expr {
         ])
     }
 
+    /// `meta nfproto ipv4` or `ipv6`.
+    pub fn of_family(family: base::IpFamily) -> Self {
+        Self::family(family == base::IpFamily::Ipv6)
+    }
+
     /// `meta nfproto ipv4` or `ipv6`, required before expressions that read the header of that family.
     fn family(v6: bool) -> Self {
         /// `NFPROTO_IPV4` and `NFPROTO_IPV6`.

@@ -14,7 +14,6 @@ use super::message::{
     GET_ELEMENT, GET_FLOWTABLE, GET_OBJECT, GET_RULE, GET_SET, GET_TABLE, NEW_CHAIN, NEW_ELEMENT,
     NEW_RULE, NEW_SET, NEW_TABLE, Table, body, message, names,
 };
-use super::transaction::Transaction;
 use crate::error::Result;
 use crate::socket::Socket;
 
@@ -25,7 +24,7 @@ pub struct Fingerprint {
     table: Option<u64>,
     chains: BTreeMap<Box<str>, ChainDigest>,
     sets: BTreeMap<Box<str>, SetDigest>,
-    /// Stateful objects and flowtables, which no [`Transaction`] creates.
+    /// Stateful objects and flowtables, which no transaction of ours creates.
     has_other_objects: bool,
 }
 
@@ -46,16 +45,33 @@ struct SetDigest {
 }
 
 impl Fingerprint {
-    /// Applies a transaction that the kernel has accepted. It must not insert or delete single rules.
-    pub fn apply(&mut self, transaction: &Transaction) {
-        for (kind, payload) in transaction.messages() {
-            self.record(kind, payload);
-        }
-    }
-
     /// Whether the table has a set with this name to which rules add elements.
     pub fn is_dynamic_set(&self, name: &str) -> bool {
         self.sets.get(name).is_some_and(|set| set.is_dynamic)
+    }
+
+    /// The names of the sets and maps.
+    pub fn set_names(&self) -> impl Iterator<Item = &str> {
+        self.sets.keys().map(|name| &**name)
+    }
+
+    /// Whether the table has the sets, chains and rules of `part`. It can have further sets and chains, and any elements.
+    pub fn has_definitions_of(&self, part: &Self) -> bool {
+        let has_chain = |(name, chain)| self.chains.get(name) == Some(chain);
+        let has_set = |name: &str, set: &SetDigest| {
+            self.sets
+                .get(name)
+                .is_some_and(|own| own.definition == set.definition)
+        };
+        self.table == part.table
+            && part.chains.iter().all(has_chain)
+            && part.sets.iter().all(|(name, set)| has_set(name, set))
+    }
+
+    /// Whether the table has a chain with this name, but with another hook or policy than in `wanted`.
+    pub(super) fn has_other_hook(&self, wanted: &Self, chain: &str) -> bool {
+        let both = self.chains.get(chain).zip(wanted.chains.get(chain));
+        both.is_some_and(|(own, other)| own.definition != other.definition)
     }
 
     /// Records a request, or a message of a dump.
@@ -108,9 +124,17 @@ impl SetDigest {
     }
 }
 
+/// What [`read`] includes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    All,
+    /// Everything but the elements of sets.
+    Definitions,
+}
+
 /// A transaction in any table marks a running dump as interrupted, so that on a busy host a long one would never succeed. Only the
 /// dump of chains is repeated, because its position counts those of all tables (`nf_tables_dump_chains`).
-pub(super) fn read(socket: &mut Socket, table: Table) -> Result<Fingerprint> {
+pub(super) fn read(socket: &mut Socket, table: Table, scope: Scope) -> Result<Fingerprint> {
     let Some(mut found) = read_table(socket, table)? else {
         return Ok(Fingerprint::default());
     };
@@ -143,6 +167,9 @@ pub(super) fn read(socket: &mut Socket, table: Table) -> Result<Fingerprint> {
     };
     for kind in [GET_RULE, GET_SET, GET_OBJECT, GET_FLOWTABLE] {
         scan(&mut found, kind, None)?;
+    }
+    if scope == Scope::Definitions {
+        return Ok(found);
     }
     let sets = found.sets.iter().filter(|(_, set)| !set.is_dynamic);
     for set in sets.map(|(name, _)| name.clone()).collect::<Vec<_>>() {

@@ -6,7 +6,7 @@ use netlink_packet_netfilter::nftables::{GenAttribute, GenMessage};
 use super::chain::{self, ChainInfo};
 use super::deferred_close::{self, DeferredClose};
 use super::element::{self, Element};
-use super::fingerprint::{self, Fingerprint};
+use super::fingerprint::{self, Fingerprint, Scope};
 use super::message::{Attributes, Family, GET_GENERATION, Table, body, message};
 use super::rule::{self, RuleHandle, RuleInfo};
 use super::set::Key;
@@ -24,6 +24,9 @@ const MAX_COMMIT_ATTEMPTS: usize = 20;
 pub struct Handle(Socket, Option<DeferredClose>);
 
 impl Handle {
+    /// The upper half of the port id of [`Self::of_plugin`]. The kernel assigns only process ids and negative numbers.
+    pub const PLUGIN_PORT_IDS: u32 = 0x4864_0000;
+
     /// Opens a handle in the network namespace of the calling thread.
     ///
     /// # Errors
@@ -31,6 +34,20 @@ impl Handle {
     pub fn new() -> Result<Self> {
         let socket = Socket::open(netlink_sys::protocols::NETLINK_NETFILTER)?;
         Ok(Self(socket, None))
+    }
+
+    /// As [`Self::new`], with a port id by which the daemon tells the transactions of the plugins from those of other programs. If the
+    /// id is in use, the socket gets another one, and its transactions cause a needless check.
+    ///
+    /// # Errors
+    /// If the kernel does not support netfilter netlink.
+    pub fn of_plugin() -> Result<Self> {
+        let port_id = Self::PLUGIN_PORT_IDS | (std::process::id() & 0xffff);
+        let protocol = netlink_sys::protocols::NETLINK_NETFILTER;
+        Ok(Self(
+            Socket::open_with_port_id(protocol, Some(port_id))?,
+            None,
+        ))
     }
 
     /// Opens a handle in another network namespace.
@@ -154,7 +171,15 @@ impl Handle {
     /// # Errors
     /// The kernel's error.
     pub fn fingerprint(&mut self, table: Table) -> Result<Fingerprint> {
-        fingerprint::read(&mut self.0, table)
+        fingerprint::read(&mut self.0, table, Scope::All)
+    }
+
+    /// As [`Self::fingerprint`], without the elements of the sets.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn definitions(&mut self, table: Table) -> Result<Fingerprint> {
+        fingerprint::read(&mut self.0, table, Scope::Definitions)
     }
 
     /// A chain; `None` if the chain or its table does not exist. Equals `nft list chain`.

@@ -8,7 +8,7 @@ use base::Mac;
 use netlink_packet_netfilter::nftables::{SetAttribute, SetDescription, SetFlags};
 
 use super::message::Table;
-use super::set_typeof::slot_map;
+use super::set_typeof::{slot_map, target_set};
 
 /// `NFT_DATA_VERDICT`.
 const VERDICT: u32 = 0xffff_ff00;
@@ -42,6 +42,8 @@ pub enum Type {
     InterfaceMacIpv4,
     /// `ifname . ether_addr . ipv6_addr`.
     InterfaceMacIpv6,
+    /// `typeof iifname . ether saddr . @th,64,128`: the same keys, for the target of a neighbour advertisement.
+    InterfaceMacTarget,
     /// `ipv4_addr . inet_service`.
     Ipv4AddressPort,
     /// `ipv6_addr . inet_service`.
@@ -133,6 +135,7 @@ impl Type {
         const SERVICE: u32 = (12 << 6) | 13;
         const INTERFACE: u32 = 41;
         const MAC: u32 = 9;
+        const INTEGER: u32 = 4;
         const MARK: u32 = 19;
         match self {
             Self::Ipv4Address => 7,
@@ -148,6 +151,7 @@ impl Type {
             Self::InterfaceMac => (INTERFACE << 6) | MAC,
             Self::InterfaceMacIpv4 => (INTERFACE << 12) | (MAC << 6) | 7,
             Self::InterfaceMacIpv6 => (INTERFACE << 12) | (MAC << 6) | 8,
+            Self::InterfaceMacTarget => (INTERFACE << 12) | (MAC << 6) | INTEGER,
             Self::Ipv4AddressPort => (7 << 6) | 13,
             Self::Ipv6AddressPort => (8 << 6) | 13,
             Self::Ipv4Pair => (7 << 6) | 7,
@@ -178,6 +182,7 @@ impl Type {
         match self {
             Self::Ipv4ServiceSlot => bytes.extend(slot_map(IpFamily::Ipv4)),
             Self::Ipv6ServiceSlot => bytes.extend(slot_map(IpFamily::Ipv6)),
+            Self::InterfaceMacTarget => bytes.extend(target_set()),
             _ => {}
         }
         bytes
@@ -200,6 +205,7 @@ impl Type {
             Self::Ipv6Pair => 32,
             Self::Ipv6ServiceInterface
             | Self::InterfaceMacIpv6
+            | Self::InterfaceMacTarget
             | Self::Ipv6ServiceClient
             | Self::Ipv6PairNumbered => 40,
             Self::Ipv6ServiceClientNumbered => 44,

@@ -1,18 +1,30 @@
-//! The user data from which the `nft` program prints a declaration with `typeof`. Its types have no name for the result of `numgen`, so
-//! only such a declaration lets it load its own listing again. The numbers are those of nftables (`expression.h`, `proto.h`) and of
+//! The user data from which the `nft` program prints a declaration with `typeof`. Its types have no name for the result of `numgen` or
+//! for raw bytes, so only such a declaration lets it load its own listing again. The numbers are those of nftables (`expression.h`, `proto.h`) and of
 //! libnftnl (`udata.h`).
 
 use base::IpFamily;
 
+/// `NFTNL_UDATA_SET_KEY_TYPEOF`, `NFTNL_UDATA_SET_DATA_TYPEOF`.
+const KEY: u8 = 3;
+const DATA: u8 = 4;
+/// `EXPR_PAYLOAD`, `EXPR_META`, `EXPR_NUMGEN`.
+const PAYLOAD: u32 = 7;
+const META: u32 = 9;
+const NUMGEN: u32 = 23;
+
+/// `typeof iifname . ether saddr . @th,64,128`.
+pub(super) fn target_set() -> Vec<u8> {
+    // `NFT_META_IIFNAME`.
+    let interface = expression(META, &numbers(&[6]));
+    // `PROTO_DESC_ETHER` and `ETHHDR_SADDR`.
+    let mac = expression(PAYLOAD, &numbers(&[17, 2]));
+    // No protocol and no field, then `PROTO_BASE_TRANSPORT_HDR`, and offset and length in bits.
+    let target = expression(PAYLOAD, &numbers(&[0, 0, 3, 64, 128]));
+    field(KEY, &concatenation(&[&interface, &mac, &target]))
+}
+
 /// `typeof ip daddr . meta l4proto . th dport . numgen random mod 1 : ip daddr . th dport`.
 pub(super) fn slot_map(family: IpFamily) -> Vec<u8> {
-    /// `NFTNL_UDATA_SET_KEY_TYPEOF`, `NFTNL_UDATA_SET_DATA_TYPEOF`.
-    const KEY: u8 = 3;
-    const DATA: u8 = 4;
-    /// `EXPR_PAYLOAD`, `EXPR_META`, `EXPR_NUMGEN`.
-    const PAYLOAD: u32 = 7;
-    const META: u32 = 9;
-    const NUMGEN: u32 = 23;
     // `PROTO_DESC_IP` and `IPHDR_DADDR`, or `PROTO_DESC_IP6` and `IP6HDR_DADDR`.
     let address = expression(PAYLOAD, &numbers(&family.choose([12, 12], [13, 9])));
     // `PROTO_DESC_TH` and `THDR_DPORT`.

@@ -13,6 +13,7 @@ use nix::errno::Errno;
 use super::chain::Chain;
 use super::element::Element;
 use super::expr::Expr;
+use super::fingerprint::Fingerprint;
 use super::message::{
     Attributes, DELETE_CHAIN, DELETE_ELEMENT, DELETE_RULE, DELETE_SET, DELETE_TABLE, NEW_CHAIN,
     NEW_ELEMENT, NEW_RULE, NEW_SET, NEW_TABLE, SUBSYSTEM, Table, comment, message, names,
@@ -54,7 +55,7 @@ pub enum SetChange {
     DeleteSet,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Message {
     kind: u16,
     flags: u16,
@@ -252,6 +253,33 @@ impl Transaction {
         self.push_elements(set, &encoded, DELETE_ELEMENT, "delete");
     }
 
+    /// Appends `definitions`, a transaction that creates sets, chains and rules in a missing table, for a table that has `existing`. Its
+    /// chains then have only the new rules, and its sets keep their elements.
+    pub fn redefine(&mut self, definitions: &Self, existing: &Fingerprint) {
+        let wanted = definitions.fingerprint();
+        for message in &definitions.messages {
+            let (_, name) = names(message.kind, &message.payload);
+            // The kernel can refuse to add a set again that `nft` has declared in another way.
+            if message.kind == NEW_SET && existing.set_names().any(|set| set == name) {
+                continue;
+            }
+            if message.kind == NEW_CHAIN && existing.has_other_hook(&wanted, name) {
+                self.delete_chain(name);
+            }
+            self.messages.push(message.clone());
+            if message.kind == NEW_CHAIN {
+                self.flush_chain(name);
+            }
+        }
+    }
+
+    /// The fingerprint of a missing table after this transaction.
+    pub fn fingerprint(&self) -> Fingerprint {
+        let mut fingerprint = Fingerprint::default();
+        fingerprint.apply(self);
+        fingerprint
+    }
+
     /// Whether there is nothing to commit.
     pub fn is_empty(&self) -> bool {
         self.messages.is_empty()
@@ -275,7 +303,7 @@ impl Transaction {
     }
 
     /// Type and payload of each message.
-    pub(super) fn messages(&self) -> impl Iterator<Item = (u16, &[u8])> {
+    fn messages(&self) -> impl Iterator<Item = (u16, &[u8])> {
         let messages = self.messages.iter();
         messages.map(|message| (message.kind, message.payload.as_slice()))
     }
@@ -422,6 +450,15 @@ impl Transaction {
                 errno,
                 text,
             },
+        }
+    }
+}
+
+impl Fingerprint {
+    /// Applies a transaction that the kernel has accepted. It must not insert or delete single rules.
+    pub fn apply(&mut self, transaction: &Transaction) {
+        for (kind, payload) in transaction.messages() {
+            self.record(kind, payload);
         }
     }
 }

@@ -47,13 +47,18 @@ impl Expr {
         ]))
     }
 
-    /// `udp dport PORT @th,80,16 & 0x40 == 0x40`.
+    /// `udp dport PORT @th,80,16 & 0xf840 == 0x40 @th,96,48 == 0x100000000`: a standard query with the mark, one question, and no answer
+    /// or authority records. Other protocols use port 53, too.
     pub fn marked_dns_query(port: u16) -> Self {
-        let mark = || DNS_MARK.to_be_bytes().to_vec();
+        /// The bit QR and the opcode, which are 0 in a standard query.
+        const KIND: u16 = 0xf800;
+        const COUNTS: [u8; 6] = [0, 1, 0, 0, 0, 0];
         Self::udp_destination_port(port).then(Self(vec![
             load_flags(),
-            mask(mark()),
-            compare(mark()),
+            mask((KIND | DNS_MARK).to_be_bytes().into()),
+            compare(DNS_MARK.to_be_bytes().into()),
+            payload(TRANSPORT_HEADER, FLAGS.offset + FLAGS.length, 6),
+            compare(COUNTS.into()),
         ]))
     }
 

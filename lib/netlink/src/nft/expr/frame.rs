@@ -56,7 +56,7 @@ impl FrameSource {
 }
 
 impl Expr {
-    /// `iifname . SOURCE @SET`, with a set of the type `InterfaceMacIpv4` or `InterfaceMacIpv6`.
+    /// `iifname . SOURCE @SET`, with a set of the type `InterfaceMacIpv4`, `InterfaceMacIpv6` or `InterfaceMacTarget`.
     pub fn frame_source_in_set(source: FrameSource, set: &str) -> Self {
         let (base, offset, length) = source.address();
         source.load_interface_and_mac().then(Self(vec![

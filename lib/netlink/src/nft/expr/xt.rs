@@ -1,9 +1,11 @@
 //! Expressions that the `iptables` program can display, for rules in its tables.
 
+use base::Protocol;
 use ipnetwork::IpNetwork;
 use netlink_packet_core::DefaultNla;
+use netlink_packet_netfilter::nftables::MetaKey;
 
-use super::{Expr, Field, Op, Step, bytes, compare};
+use super::{Expr, Field, Op, Step, bytes, compare, load_meta};
 use crate::nft::rule::{DNAT, RELATED_ESTABLISHED, STATE_MASK};
 use crate::request::emit;
 
@@ -51,6 +53,17 @@ impl Expr {
             1,
             [bits, bits, 0, 0].map(u32::to_ne_bytes).concat(),
         )
+    }
+
+    /// `-p tcp -m tcp --dport PORT`.
+    pub fn iptables_tcp_port(port: u16) -> Self {
+        let protocol = Self(vec![
+            load_meta(MetaKey::L4Proto),
+            compare(vec![Protocol::Tcp.number()]),
+        ]);
+        // `struct xt_tcp`: the ranges of source and destination ports, then options and flags, padded to a multiple of eight bytes.
+        let info = [0, u16::MAX, port, port, 0, 0, 0, 0].map(u16::to_ne_bytes);
+        protocol.then(Self::extension("match", c"tcp", 0, info.concat()))
     }
 
     /// `-j NFQUEUE --queue-num NUMBER --queue-bypass`, for kernels without [`Expr::queue`].

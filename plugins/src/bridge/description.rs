@@ -1,0 +1,50 @@
+//! The rules of a recorded ADD of `bridge`, for [`crate::repair`].
+
+use cni::{Call, Error, Result};
+use ipnetwork::IpNetwork;
+use netlink::{Link, Mac};
+
+use super::conf::BridgeConf;
+use super::port;
+use crate::contents::Contents;
+use crate::interface::check::{attachment_ips, is_container_interface, previous};
+use crate::source_check::{self, Sources};
+use crate::{mac_spoof, masquerade};
+
+/// Describes the rules of the attachment. `links` are those of the host.
+///
+/// # Errors
+/// If the configuration or the result is invalid.
+pub fn describe(call: &Call, links: &[Link], contents: &mut Contents) -> Result<()> {
+    let conf = BridgeConf::from_call(call)?;
+    let result = previous(call)?;
+    let addresses: Vec<IpNetwork> = attachment_ips(call, result).map(|ip| ip.address).collect();
+    let mac = || -> Result<Mac> {
+        let mut interfaces = result.interfaces.iter();
+        let interface = interfaces.find(|entry| is_container_interface(call, entry));
+        let mac = interface.and_then(|entry| entry.mac.as_ref()?.parse().ok());
+        mac.ok_or_else(|| {
+            Error::invalid_config("its result has no MAC address: create the pod again")
+        })
+    };
+    if conf.ip_masq {
+        masquerade::describe(contents, call, &addresses);
+    }
+    if conf.mac_spoof_check {
+        mac_spoof::describe(contents, call, mac()?);
+    }
+    if conf.source_check.is_some() {
+        let sources = Sources {
+            mac: mac()?,
+            addresses: &addresses.iter().map(IpNetwork::ip).collect::<Vec<_>>(),
+            exemption: &conf.exemption,
+        };
+        let bridge = links.iter().find(|link| link.name == conf.bridge);
+        let is_snooping = bridge
+            .and_then(|link| link.bridge.as_ref())
+            .is_some_and(|info| info.multicast_snooping);
+        let options = port::options(&conf, is_snooping, &result.routes);
+        source_check::describe(contents, call, &sources, options);
+    }
+    Ok(())
+}

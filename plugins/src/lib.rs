@@ -1,0 +1,226 @@
+//! `heddle-cni`: all CNI plugins in one executable. Its file name, or its first argument, selects the plugin. With the name `heddle`,
+//! it is the network driver for podman 5 ([`cni::netavark`]).
+//!
+//! # Layout
+//!
+//! Each plugin is one file named after its `type`, with a directory of the same name if it needs more files.
+//! `dummy` is the shortest complete plugin; `bridge` is the one that most clusters use.
+//!
+//! | Modules | Purpose |
+//! |---|---|
+//! | `cnitool` | run a network configuration from the command line |
+//! | `keys`, `error`, `undo`, `call_metrics` | parse common keys, convert errors, revert a failed ADD, count calls |
+//! | `ipam` | call the IPAM plugin |
+//! | `pod_netns`, `interface` | open the pod's network namespace; configure and check the container interface |
+//! | `veth` | veth pairs, for `bridge` and `ptp` |
+//! | `pod_link`, `child_link` | links without a host end; those of them that need a parent link |
+//! | `uplink`, `forwarding`, `subnet` | default route, IP forwarding, address arithmetic |
+//! | `links`, `link_removal` | shared operations on links; deletion by a second process |
+//! | `rules`, `shared_table`, `masquerade`, `mac_spoof`, `source_check` | nftables rules with an owner, and three uses of them |
+//! | `lock`, `stale` | lock between concurrent calls; detect leftovers in GC |
+//! | `reuse`, `features` | remove what the previous pod with an address left; probe the kernel for STATUS |
+//! | `reference` | remove what the plugins of containernetworking left behind |
+//! | `new_pod` | wait for the NetworkPolicies of a new pod |
+//! | `records`, `contents`, [`repair`] | store each ADD with rules; restore the rules after a reload of the firewall |
+
+mod bandwidth;
+mod bridge;
+mod call_metrics;
+mod child_link;
+mod cnitool;
+mod contents;
+mod dummy;
+mod error;
+mod features;
+mod firewall;
+mod forwarding;
+mod host_device;
+mod interface;
+mod ipam;
+mod ipvlan;
+mod keys;
+mod link_removal;
+mod links;
+mod lock;
+mod loopback;
+mod mac_spoof;
+mod macvlan;
+mod masquerade;
+mod new_pod;
+mod pod_link;
+mod pod_netns;
+mod portmap;
+mod ptp;
+mod records;
+mod reference;
+pub mod repair;
+mod reuse;
+mod routing_table;
+mod rules;
+mod sbr;
+mod shared_table;
+mod source_check;
+mod stale;
+mod subnet;
+mod tap;
+mod tuning;
+mod undo;
+mod uplink;
+mod veth;
+mod vlan;
+mod vrf;
+
+use std::env;
+use std::io::{self, Write};
+use std::path::Path;
+use std::process::ExitCode;
+
+use cni::{Plugin, netavark};
+
+/// The plugins by `type`. Each is also available as `heddle-<type>`.
+const PLUGINS: &[(&str, &dyn Plugin)] = &[
+    ("bandwidth", &bandwidth::Bandwidth),
+    ("bridge", &bridge::Bridge),
+    ("dummy", &dummy::Dummy),
+    ("firewall", &firewall::Firewall),
+    ("host-device", &host_device::HostDevice),
+    ("host-local", &::ipam::HostLocal),
+    ("ipvlan", &ipvlan::Ipvlan),
+    ("loopback", &loopback::Loopback),
+    ("macvlan", &macvlan::Macvlan),
+    ("portmap", &portmap::Portmap),
+    ("ptp", &ptp::Ptp),
+    ("sbr", &sbr::Sbr),
+    ("static", &::ipam::Static),
+    ("tap", &tap::Tap),
+    ("tuning", &tuning::Tuning),
+    ("vlan", &vlan::Vlan),
+    ("vrf", &vrf::Vrf),
+];
+
+/// Exit code for incorrect command line arguments (`sysexits.h`).
+const EX_USAGE: u8 = 64;
+
+/// Runs the plugin or the command that the arguments of this process name.
+pub fn run() -> ExitCode {
+    let mut args = env::args_os().map(|arg| arg.to_string_lossy().into_owned());
+    let mut name = plugin_name(&args.next().unwrap_or_default());
+    if !["cnitool", netavark::DRIVER].contains(&name.as_str()) && find_plugin(&name).is_none() {
+        name = plugin_name(&args.next().unwrap_or_default());
+    }
+    if let Some(plugin) = find_plugin(&name) {
+        let timer = call_metrics::Timer::start();
+        let code = cni::run(plugin);
+        if records::has_saved_first_of_boot() {
+            remove_rules_of_earlier_boots();
+        }
+        if let Some(timer) = timer {
+            timer.stop(&name, code == ExitCode::SUCCESS);
+        }
+        return code;
+    }
+    match name.as_str() {
+        "cnitool" => cnitool::run(&args.collect::<Vec<_>>()),
+        netavark::DRIVER => netavark::run(&args.collect::<Vec<_>>()),
+        link_removal::COMMAND => link_removal::run(args.next()),
+        "repair" => repair_rules(),
+        "--version" => print(
+            &mut io::stdout(),
+            concat!("heddle-cni ", env!("CARGO_PKG_VERSION")),
+            0,
+        ),
+        "--list" => print(&mut io::stdout(), &plugin_names("\n"), 0),
+        "--help" => print(&mut io::stdout(), &usage(), 0),
+        _ => print(&mut io::stderr(), &usage(), EX_USAGE),
+    }
+}
+
+/// A firewall that was saved with our rules restores them at each boot.
+fn remove_rules_of_earlier_boots() {
+    if let Err(error) = repair::tables() {
+        cni::warn(format_args!(
+            "heddle: cannot remove the rules of earlier boots: {error}: run `heddle-cni repair`"
+        ));
+    }
+}
+
+/// `heddle-cni repair`.
+fn repair_rules() -> ExitCode {
+    let repaired = repair::tables().and_then(|mut outcome| {
+        outcome.merge(repair::host_firewalls());
+        outcome.into_result()
+    });
+    match repaired {
+        Ok(restored) if restored.is_empty() => print(
+            &mut io::stdout(),
+            "the rules of all containers are in place",
+            0,
+        ),
+        Ok(restored) => print(
+            &mut io::stdout(),
+            &format!("restored: {}", restored.join(", ")),
+            0,
+        ),
+        Err(error) => print(
+            &mut io::stderr(),
+            &format!("cannot repair the rules: {error}"),
+            1,
+        ),
+    }
+}
+
+/// The file name of `path` without the prefix `heddle-`.
+fn plugin_name(path: &str) -> String {
+    let name = Path::new(path)
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy();
+    name.strip_prefix("heddle-").unwrap_or(&name).to_owned()
+}
+
+fn find_plugin(name: &str) -> Option<&'static dyn Plugin> {
+    PLUGINS
+        .iter()
+        .find(|(known, _)| *known == name)
+        .map(|(_, plugin)| *plugin)
+}
+
+fn usage() -> String {
+    format!(
+        "heddle-cni: all CNI plugins of Heddle in one executable\n\n\
+         As a plugin: link it into a directory of CNI_PATH as NAME or heddle-NAME, or run `heddle-cni NAME`.\n\
+         NAME is one of: {}\n\n\
+         As the network driver for podman 5: link it into one of netavark_plugin_dirs as heddle.\n\n\
+         From the command line: heddle-cni cnitool add|check|del|gc|status NET NETNS\n                       \
+         heddle-cni repair    (as root: restores the rules of all containers after a reload of the firewall)\n                       \
+         heddle-cni --list | --version | --help",
+        plugin_names(", ")
+    )
+}
+
+fn plugin_names(separator: &str) -> String {
+    let names: Vec<_> = PLUGINS.iter().map(|(name, _)| *name).collect();
+    names.join(separator)
+}
+
+fn print(to: &mut dyn Write, text: &str, code: u8) -> ExitCode {
+    match writeln!(to, "{text}") {
+        Ok(()) => ExitCode::from(code),
+        Err(_) => ExitCode::FAILURE,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_plugin_is_either_an_ipam_or_an_interface_plugin() {
+        let interface_plugins: Vec<_> = PLUGINS
+            .iter()
+            .map(|(name, _)| *name)
+            .filter(|name| !["host-local", "static"].contains(name))
+            .collect();
+        assert_eq!(interface_plugins, ipam::INTERFACE_PLUGINS);
+    }
+}

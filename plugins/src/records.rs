@@ -1,0 +1,233 @@
+//! The record of each ADD that has written rules, from which [`crate::repair`] computes them again. No other command reads a record, and
+//! records end with the boot, as the rules do.
+//!
+//! ADD saves the record before it writes the rules, and DEL removes it first. A rule of a running plugin therefore always has a record.
+//!
+//! The file name is the attachment's label with `:` for `/`, a dot, and the [`Kind`]. The content is a JSON object with `containerId`,
+//! `ifname`, `args` (`CNI_ARGS`), `conf` (the plugin's configuration) and `result` (in version 1.1.0 of CNI).
+
+use std::fs::{self, DirBuilder};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use cni::{AddResult, Attachment, Call, CniArgs, Result, Version, files, identity};
+use netlink::{Handle, Link};
+use serde_json::{Value, json};
+
+use crate::error::kernel;
+use crate::lock::io_error;
+use crate::shared_table::owner_comment;
+use crate::stale;
+use crate::undo::Undo;
+
+const DIRECTORY: &str = "/run/heddle-cni/rules";
+
+/// Whether this process has created the directory.
+static IS_FIRST_OF_BOOT: AtomicBool = AtomicBool::new(false);
+
+/// The plugins that write rules.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Bridge,
+    Ptp,
+    Portmap,
+    Firewall,
+}
+
+impl Kind {
+    pub const ALL: [Self; 4] = [Self::Bridge, Self::Ptp, Self::Portmap, Self::Firewall];
+
+    /// The standard name of the plugin.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Bridge => "bridge",
+            Self::Ptp => "ptp",
+            Self::Portmap => "portmap",
+            Self::Firewall => "firewall",
+        }
+    }
+}
+
+/// A stored record.
+#[derive(Debug)]
+pub struct Record {
+    /// The label of the attachment.
+    pub owner: String,
+    pub kind: Kind,
+}
+
+/// Saves the record of an ADD with this result. The pod works without it, so a failure is only a warning.
+pub fn save<'a>(call: &'a Call, kind: Kind, result: &AddResult, undo: &mut Undo<'a>) {
+    undo.push("the record of the rules", move || remove(call, kind));
+    let path = path(&owner_comment(call), kind);
+    if let Err(error) = write(&path, call, result) {
+        cni::warn(format_args!(
+            "heddle: a reload of the firewall will remove the rules of this pod for good: cannot write {}: {error}",
+            path.display()
+        ));
+    }
+}
+
+fn write(path: &Path, call: &Call, result: &AddResult) -> io::Result<()> {
+    let result = result.to_json(Version::LATEST).map_err(io::Error::other)?;
+    let content = json!({
+        "containerId": call.attachment.container_id,
+        "ifname": call.attachment.ifname,
+        "args": call.args.raw(),
+        "conf": call.conf.raw(),
+        "result": result,
+    });
+    let mut file = match files::create(path, 0o600) {
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(DIRECTORY)?;
+            IS_FIRST_OF_BOOT.store(true, Ordering::Relaxed);
+            files::create(path, 0o600)?
+        }
+        file => file?,
+    };
+    file.write_all(&serde_json::to_vec(&content)?)
+}
+
+/// Whether this process has saved the first record since the boot.
+pub fn has_saved_first_of_boot() -> bool {
+    IS_FIRST_OF_BOOT.load(Ordering::Relaxed)
+}
+
+/// Removes the record of the attachment, if there is one.
+///
+/// # Errors
+/// Code 5 if it exists, but cannot be removed.
+pub fn remove(call: &Call, kind: Kind) -> Result<()> {
+    remove_file(&path(&owner_comment(call), kind))
+}
+
+/// Removes the records of the network's attachments that are no longer valid.
+///
+/// # Errors
+/// Code 5 if one cannot be removed.
+pub fn gc(call: &Call, kind: Kind) -> Result<()> {
+    let is_stale = stale::mark_filter(call, identity::COMMENT_MAX);
+    let records = list()?.into_iter();
+    records
+        .filter(|record| record.kind == kind && is_stale(&record.owner))
+        .try_for_each(|record| remove_file(&record.path()))
+}
+
+fn remove_file(path: &Path) -> Result<()> {
+    match files::remove(path) {
+        // A read-only file system returns its error also for a missing file.
+        Err(error) if path.exists() => Err(io_error("remove", path, &error)),
+        _ => Ok(()),
+    }
+}
+
+/// All records, sorted by the attachment.
+///
+/// # Errors
+/// Code 5 if the directory cannot be read.
+pub fn list() -> Result<Vec<Record>> {
+    let entries = match fs::read_dir(DIRECTORY) {
+        Err(error) if files::is_missing(&error) => return Ok(Vec::new()),
+        entries => entries.map_err(|error| io_error("read", Path::new(DIRECTORY), &error))?,
+    };
+    let parse = |entry: fs::DirEntry| {
+        let name = entry.file_name();
+        let (owner, kind) = name.to_str()?.rsplit_once('.')?;
+        Some(Record {
+            owner: owner.replace(':', "/"),
+            kind: Kind::ALL.into_iter().find(|known| known.name() == kind)?,
+        })
+    };
+    let mut records: Vec<Record> = entries.flatten().filter_map(parse).collect();
+    records.sort_by(|one, other| one.owner.cmp(&other.owner));
+    Ok(records)
+}
+
+impl Record {
+    /// The recorded call. `None` while ADD writes the file, and after DEL.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or is invalid.
+    pub fn read(&self) -> Result<Option<Call>> {
+        let path = self.path();
+        let bytes = match files::read_own(&path) {
+            Err(error) if files::is_missing(&error) => return Ok(None),
+            bytes => bytes.map_err(|error| io_error("read", &path, &error))?,
+        };
+        let mut content: Value = match serde_json::from_slice(&bytes) {
+            Err(error) if error.is_eof() => return Ok(None),
+            content => content.map_err(|error| io_error("read", &path, &error.into()))?,
+        };
+        let text = |key: &str| content[key].as_str().unwrap_or_default().to_owned();
+        let attachment = Attachment {
+            container_id: text("containerId"),
+            ifname: text("ifname"),
+        };
+        let args = CniArgs::new(text("args"));
+        let result = AddResult::from_json(&content["result"], Version::LATEST)?;
+        let conf = content.get_mut("conf").map(Value::take).unwrap_or_default();
+        Call::recorded(attachment, args, conf, result).map(Some)
+    }
+
+    fn path(&self) -> PathBuf {
+        path(&self.owner, self.kind)
+    }
+}
+
+/// Whether the attachment with this label may exist: it has a record, or a host link. An attachment of a release without records that has
+/// another program's link is known only to the runtime, so its cache is the last resort.
+///
+/// # Errors
+/// The kernel's error.
+pub fn is_known(label: &str) -> Result<bool> {
+    if Kind::ALL.into_iter().any(|kind| path(label, kind).exists()) {
+        return Ok(true);
+    }
+    let links = host_links()?;
+    if has_link(label, &links) {
+        return Ok(true);
+    }
+    let cached = cni::runtime::cached_calls(Path::new(cni::runtime::CACHE_DIR));
+    Ok(cached
+        .iter()
+        .any(|call| owner_comment(call) == label && has_host_links(call, &links)))
+}
+
+/// The links of the host.
+///
+/// # Errors
+/// The kernel's error.
+pub fn host_links() -> Result<Vec<Link>> {
+    Handle::new()
+        .and_then(|mut host| host.links())
+        .map_err(kernel)
+}
+
+/// Whether the attachment with this label has a host link of ours.
+pub fn has_link(label: &str, links: &[Link]) -> bool {
+    let mut aliases = links.iter().filter_map(|link| link.alias.as_deref());
+    aliases.any(|alias| identity::same_attachment(alias, label))
+}
+
+/// Whether the links on the host that the result of a recorded call names exist. They are gone if the pod has ended without DEL, and in another
+/// network namespace that shares the directory.
+pub fn has_host_links(call: &Call, links: &[Link]) -> bool {
+    let interfaces = call
+        .conf
+        .prev_result
+        .iter()
+        .flat_map(|result| &result.interfaces);
+    interfaces
+        .filter(|interface| interface.sandbox.as_deref().is_none_or(str::is_empty))
+        .all(|interface| links.iter().any(|link| link.name == interface.name))
+}
+
+/// No part of a label contains a colon.
+fn path(owner: &str, kind: Kind) -> PathBuf {
+    Path::new(DIRECTORY).join(format!("{}.{}", owner.replace('/', ":"), kind.name()))
+}

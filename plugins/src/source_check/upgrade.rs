@@ -1,0 +1,50 @@
+//! Creates the shared rules of the source check, or replaces those of an earlier release. The elements of running pods stay.
+
+use netlink::nft::{Handle, Transaction};
+
+use super::table::{self, ADVERTISEMENT_CHAIN, BASE_CHAIN, BASE_RULES, IPV6, TARGETS};
+use crate::shared_table::BRIDGE_TABLE as TABLE;
+
+/// Replaces the rules if an earlier release has written them.
+///
+/// # Errors
+/// The kernel's error.
+pub fn upgrade(nft: &mut Handle) -> netlink::Result<()> {
+    nft.commit_with_retry(TABLE, |nft, transaction| {
+        if nft.chain(TABLE, BASE_CHAIN)?.is_none() {
+            return Ok(());
+        }
+        create_unless_current(nft, transaction)
+    })
+}
+
+/// Adds the shared sets and rules to the transaction, unless the table has them.
+pub(super) fn create_unless_current(
+    nft: &mut Handle,
+    transaction: &mut Transaction,
+) -> netlink::Result<()> {
+    if is_current(nft)? {
+        return Ok(());
+    }
+    // The table is read again after the generation. Otherwise two calls could both create everything.
+    transaction.require_generation(nft.generation()?);
+    if is_current(nft)? {
+        return Ok(());
+    }
+    let existing = nft.definitions(TABLE)?;
+    let mut definitions = Transaction::new(TABLE);
+    table::create(&mut definitions);
+    transaction.redefine(&definitions, &existing);
+    if !existing.set_names().any(|set| set == TARGETS) {
+        transaction.add_elements(TARGETS, &nft.elements(TABLE, IPV6)?);
+    }
+    Ok(())
+}
+
+fn is_current(nft: &mut Handle) -> netlink::Result<bool> {
+    let base_chain = nft.chain(TABLE, BASE_CHAIN)?;
+    Ok(
+        base_chain.is_some_and(|chain| chain.uses as usize == BASE_RULES)
+            && nft.chain(TABLE, ADVERTISEMENT_CHAIN)?.is_some(),
+    )
+}
