@@ -223,6 +223,9 @@ spec:
             - {name: run, mountPath: /run/heddle}
             # Leased addresses: for the metrics, and for `heddle trace` on other nodes.
             - {name: leases, mountPath: /var/lib/cni/networks, readOnly: true}
+            # What the plugins and the runtime have stored about each pod, to restore its rules after a reload of the firewall.
+            - {name: plugin-records, mountPath: /run/heddle-cni, readOnly: true}
+            - {name: runtime-cache, mountPath: /var/lib/cni/results, readOnly: true}
             - {name: cni-conf, mountPath: /etc/cni/net.d}
             - {name: sysctl, mountPath: /host/proc/sys/net}
             - {name: api-access, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
@@ -242,6 +245,10 @@ spec:
           hostPath: {path: /proc/sys/net, type: Directory}
         - name: leases
           hostPath: {path: /var/lib/cni/networks, type: DirectoryOrCreate}
+        - name: plugin-records
+          hostPath: {path: /run/heddle-cni, type: DirectoryOrCreate}
+        - name: runtime-cache
+          hostPath: {path: /var/lib/cni/results, type: DirectoryOrCreate}
         - name: api-access
           projected:
             sources:

@@ -14,6 +14,7 @@ mod electors;
 mod encryption;
 mod events;
 mod examples;
+mod firewall;
 mod flows;
 mod gc;
 mod import;

@@ -33,7 +33,7 @@ impl Fate {
     fn of(refusal: Option<Refusal>) -> Self {
         match refusal {
             None => Self::Accepted,
-            Some(refusal) if refusal.rule_in.is_some() => Self::RefusedByRule,
+            Some(refusal) if refusal.rule.is_some() => Self::RefusedByRule,
             Some(refusal) if refusal.has_exceptions => Self::MaybeDroppedByPolicy,
             Some(_) => Self::DroppedByPolicy,
         }

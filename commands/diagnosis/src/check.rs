@@ -135,18 +135,24 @@ impl Tester<'_> {
     fn refused_connections(&self) -> netlink::Result<Vec<Connection>> {
         let (mut route, mut nft) = (netlink::Handle::new()?, netlink::nft::Handle::new()?);
         let packets = packet_filter::packets_from_peers(&mut route, self.config, Some(self.status));
-        let refused = packets.iter().filter_map(|packet| {
-            let mut obstacles = packet_filter::obstacles(&mut nft, self.config, packet).into_iter();
-            let obstacle = obstacles.find(|obstacle| obstacle.is_certain)?;
-            Some(Connection {
-                from: "peer",
-                to: "pod".to_owned(),
-                address: packet.destination,
-                rtt_us: None,
-                reason: Some(format!("{}: {}", obstacle.chain, obstacle.cause)),
-                remedy: Some(obstacle.remedy),
-            })
-        });
+        let obstacles: Vec<_> = packets
+            .iter()
+            .map(|packet| packet_filter::obstacles(&mut nft, packet))
+            .collect::<netlink::Result<_>>()?;
+        let refused = packets
+            .iter()
+            .zip(obstacles)
+            .filter_map(|(packet, obstacles)| {
+                let obstacle = obstacles.into_iter().find(|obstacle| obstacle.is_certain)?;
+                Some(Connection {
+                    from: "peer",
+                    to: "pod".to_owned(),
+                    address: packet.destination,
+                    rtt_us: None,
+                    reason: Some(format!("{}: {}", obstacle.chain, obstacle.cause)),
+                    remedy: Some(obstacle.remedy),
+                })
+            });
         Ok(refused
             .dedup_by(|one, other| one.address == other.address)
             .collect())

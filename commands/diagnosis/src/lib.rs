@@ -9,6 +9,7 @@
 //! - [`directory`]: the container that a name, an id or an interface stands for
 //! - [`services`]: the Services that this node implements
 //! - [`cluster`]: the state of all nodes, and the connections between them
+//! - [`firewall`]: what a node needs from the host's firewall, and the rules that refuse it
 //! - [`gc`]: removal of what deleted pods left
 //! - [`report`]: an archive for bug reports
 //! - `inventory`, `namespaces`, `packet_filter`: leases, network namespaces and foreign packet filters of this node
@@ -18,6 +19,7 @@ pub mod client;
 pub mod cluster;
 pub mod directory;
 pub mod doctor;
+pub mod firewall;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod gc;

@@ -1,9 +1,10 @@
-//! Packet filters of other programs that drop forwarded packets of pods, in the words of `doctor`, `check` and `trace`.
+//! Packet filters of other programs that drop packets of the cluster, in the words of `doctor`, `check` and `trace`.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::IpAddr;
 
-use foreign_rules::{FilterHook, FirstPacket, LegacyTable, Refusal, RefusingChain, TCP};
+use foreign_rules::{FilterHook, FirstPacket, LegacyTable, Refusal, TCP};
 use ipnetwork::IpNetwork;
 use netlink::Handle;
 use netlink::nft::{self, Family, IpFamily};
@@ -15,6 +16,34 @@ use node_host::tables::TABLE;
 /// The number of peers whose routes are looked up to find the interfaces that lead to pods.
 const MAX_SAMPLED_PEERS: usize = 16;
 
+/// A base chain of another program that refuses a packet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ForeignChain {
+    /// `None` for iptables-legacy.
+    table_family: Option<Family>,
+    /// The family of the packet, unless the table is for both.
+    family: Option<IpFamily>,
+    table: String,
+    pub name: String,
+    pub refusal: Refusal,
+    is_of_ufw: bool,
+}
+
+/// The program with which an administrator changes a chain.
+pub enum Filter {
+    Ufw,
+    Firewalld,
+    Other(Program),
+}
+
+/// The program that lists a chain.
+pub enum Program {
+    /// The name of the variant, with the option for the table.
+    Iptables(String),
+    /// The chain as an argument of `nft`.
+    Nftables(String),
+}
+
 /// A chain that drops or rejects a forwarded packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Obstacle {
@@ -25,52 +54,132 @@ pub struct Obstacle {
     pub is_certain: bool,
 }
 
-/// The chains of nftables and iptables-legacy that refuse to forward the packet.
-pub fn obstacles(nft: &mut nft::Handle, config: &Config, packet: &FirstPacket) -> Vec<Obstacle> {
-    let family = IpFamily::of(packet.source);
-    let program = family.choose("iptables", "ip6tables");
-    let chains = refusing_chains(nft, FilterHook::Forward, packet);
-    let chains = chains.iter().map(|chain| {
-        if chain.family == Family::Inet || (&*chain.table, &*chain.name) != ("filter", "FORWARD") {
-            return nftables_obstacle(chain);
-        }
-        let remedy = if config.forward_rules {
-            "heddle status: a running daemon appends rules for the pod CIDRs within a second".into()
-        } else {
-            format!("set \"forward_rules\" to true, or {program} -P FORWARD ACCEPT")
-        };
-        iptables_obstacle(program, &chain.refusal, remedy)
-    });
-    let mut found: Vec<_> = chains.collect();
-
-    let legacy = format!("{program}-legacy");
-    let table = LegacyTable::read(family, "filter");
-    match table.map(|table| table?.refusal(FilterHook::Forward, packet)) {
-        Ok(refusal) => found.extend(refusal.map(|refusal| {
-            let mut cidrs = config.cluster_cidrs.iter();
-            let cidr = cidrs.find(|cidr| cidr.is_ipv4() == packet.source.is_ipv4());
-            let cidr = cidr.map_or_else(|| "CIDR".to_owned(), ToString::to_string);
-            let rules =
-                ["s", "d"].map(|end| format!("{legacy} -A FORWARD -{end} {cidr} -j ACCEPT"));
-            iptables_obstacle(&legacy, &refusal, rules.join("; "))
-        })),
-        Err(error) => found.push(Obstacle {
-            chain: format!("{legacy} chain FORWARD"),
-            cause: error.to_string(),
-            remedy: format!("{legacy} -S FORWARD"),
-            is_certain: false,
-        }),
-    }
-    found
+/// The chains that refuse to forward the packet.
+///
+/// # Errors
+/// If the rules cannot be read.
+pub fn obstacles(nft: &mut nft::Handle, packet: &FirstPacket) -> netlink::Result<Vec<Obstacle>> {
+    let obstacle = |chain: ForeignChain| Obstacle {
+        chain: chain.to_string(),
+        cause: format!("{} drops or rejects forwarded packets", chain.rule()),
+        remedy: "heddle doctor shows the rules that accept them".to_owned(),
+        is_certain: !chain.refusal.has_exceptions,
+    };
+    let chains = refusing_chains(nft, FilterHook::Forward, packet)?;
+    Ok(chains.into_iter().map(obstacle).collect())
 }
 
-/// The chains in the nftables tables of other programs that refuse the packet; none if the ruleset cannot be read.
+/// The chains of other programs in nftables, and in the table `filter` of iptables-legacy, that refuse the packet.
+///
+/// # Errors
+/// If the rules cannot be read.
 pub fn refusing_chains(
     nft: &mut nft::Handle,
     hook: FilterHook,
     packet: &FirstPacket,
-) -> Vec<RefusingChain> {
-    foreign_rules::refusing_chains(nft, hook, packet, TABLE.name).unwrap_or_default()
+) -> netlink::Result<Vec<ForeignChain>> {
+    let family = IpFamily::of(packet.source);
+    let ufw_chain = family.choose("ufw-user-input", "ufw6-user-input");
+    let mut found = Vec::new();
+    for chain in foreign_rules::refusing_chains(nft, hook, packet, TABLE.name)? {
+        let filter = nft::Table {
+            family: chain.family,
+            name: "filter",
+        };
+        found.push(ForeignChain {
+            table_family: Some(chain.family),
+            family: Some(family).filter(|_| chain.family != Family::Inet),
+            is_of_ufw: chain.table == filter.name && nft.chain(filter, ufw_chain)?.is_some(),
+            table: chain.table,
+            name: chain.name,
+            refusal: chain.refusal,
+        });
+    }
+    if let Some(table) = LegacyTable::read(family, "filter")?
+        && let Some(refusal) = table.refusal(hook, packet)
+    {
+        found.push(ForeignChain {
+            table_family: None,
+            family: Some(family),
+            table: "filter".to_owned(),
+            name: if hook == FilterHook::Forward {
+                "FORWARD"
+            } else {
+                "INPUT"
+            }
+            .to_owned(),
+            refusal,
+            is_of_ufw: table.chain_length(ufw_chain).is_some(),
+        });
+    }
+    Ok(found)
+}
+
+impl ForeignChain {
+    pub fn filter(&self) -> Filter {
+        if self.is_of_ufw {
+            Filter::Ufw
+        } else if self.table == "firewalld" {
+            Filter::Firewalld
+        } else {
+            Filter::Other(self.program())
+        }
+    }
+
+    /// Whether the packet is refused by the policy of FORWARD in the nftables variant of iptables.
+    pub fn is_forward_policy(&self) -> bool {
+        let is_iptables = matches!(self.table_family, Some(Family::Ipv4 | Family::Ipv6));
+        is_iptables
+            && self.table == "filter"
+            && self.name == "FORWARD"
+            && self.refusal.rule.is_none()
+    }
+
+    /// The refusing rule, as the subject of a sentence.
+    pub fn rule(&self) -> String {
+        match &self.refusal.rule {
+            None => "its policy".to_owned(),
+            Some(rule) if rule.chain == self.name => format!("its rule {}", rule.number),
+            Some(rule) => format!(
+                "rule {} of the chain {}",
+                rule.number,
+                rule.chain.escape_debug()
+            ),
+        }
+    }
+
+    fn program(&self) -> Program {
+        let is_built_in = ["PREROUTING", "INPUT", "FORWARD"].contains(&self.name.as_str());
+        let iptables = self
+            .family
+            .map(|family| family.choose("iptables", "ip6tables"));
+        match (iptables, self.table_family, self.table.as_str()) {
+            (Some(program), None, _) => Program::Iptables(format!("{program}-legacy")),
+            (Some(program), _, "filter") if is_built_in => Program::Iptables(program.to_owned()),
+            (Some(program), _, table @ ("raw" | "mangle")) if is_built_in => {
+                Program::Iptables(format!("{program} -t {table}"))
+            }
+            _ => {
+                let family = self
+                    .family
+                    .map_or("inet", |family| family.choose("ip", "ip6"));
+                Program::Nftables(format!(
+                    "{family} {} {}",
+                    self.table.escape_debug(),
+                    self.name.escape_debug()
+                ))
+            }
+        }
+    }
+}
+
+impl fmt::Display for ForeignChain {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        match self.program() {
+            Program::Iptables(program) => write!(f, "{program} chain {}", self.name),
+            Program::Nftables(chain) => write!(f, "nftables chain {chain}"),
+        }
+    }
 }
 
 /// The tables of iptables-legacy in which kube-proxy has its chains.
@@ -96,48 +205,6 @@ impl LegacyProxyTables {
             .filter_map(|table| table.chain_length(chain))
             .reduce(|sum, length| sum + length)
     }
-}
-
-fn iptables_obstacle(program: &str, refusal: &Refusal, policy_remedy: String) -> Obstacle {
-    let (cause, remedy) = match &refusal.rule_in {
-        Some(chain) => (
-            format!("a rule in {chain} drops or rejects packets of pods"),
-            format!(
-                "{program} -S {chain}; accept packets from and to the pod CIDRs before that rule"
-            ),
-        ),
-        None => (
-            "it drops or rejects packets that no rule accepts".to_owned(),
-            policy_remedy,
-        ),
-    };
-    Obstacle {
-        chain: format!("{program} chain FORWARD"),
-        cause,
-        remedy,
-        is_certain: !refusal.has_exceptions,
-    }
-}
-
-fn nftables_obstacle(chain: &RefusingChain) -> Obstacle {
-    let name = nft_name(chain);
-    Obstacle {
-        chain: format!("nftables chain {name}"),
-        cause: "it drops or rejects forwarded packets".to_owned(),
-        remedy: format!("nft list chain {name}; accept packets from and to the pod CIDRs there"),
-        is_certain: !chain.refusal.has_exceptions,
-    }
-}
-
-/// The chain as an argument of `nft list chain`.
-pub fn nft_name(chain: &RefusingChain) -> String {
-    let family = match chain.family {
-        Family::Ipv4 => "ip",
-        Family::Ipv6 => "ip6",
-        Family::Inet => "inet",
-        Family::Bridge => "bridge",
-    };
-    format!("{family} {} {}", chain.table, chain.name)
 }
 
 /// TCP packets from pods of other nodes to a pod of this one: one for each address family and input interface.
@@ -180,7 +247,7 @@ pub fn packets_from_peers(
 }
 
 /// The address after that of the gateway.
-fn first_pod(cidr: IpNetwork) -> IpAddr {
+pub fn first_pod(cidr: IpNetwork) -> IpAddr {
     cidr.iter().nth(2).unwrap_or(cidr.ip())
 }
 

@@ -44,7 +44,7 @@ pub use options::{NewFile, Options};
 use plan::Content;
 use program::Program;
 use runtimes::Directories;
-pub use runtimes::{installed_plugins, resolve};
+pub use runtimes::{find_in_path, installed_plugins, resolve};
 
 const EXAMPLE_CONFLIST: &str = include_str!("../../../conf/10-heddle.conflist");
 const CONFLIST_NAME: &str = "10-heddle.conflist";

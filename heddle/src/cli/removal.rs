@@ -8,6 +8,8 @@ use hyper::{Method, StatusCode};
 use node_api::config::{Config, MembershipKind};
 use node_api::status::Status;
 
+use super::firewall;
+
 pub async fn forget(config: &Config, node: &str, force: bool) -> Result {
     let status = client::get(&config.run_dir, "/status").await;
     let status: Status = status.map_err(Failure::unavailable)?;
@@ -79,7 +81,9 @@ pub async fn clean_node(config: &Config, force: bool) -> Result<Vec<String>> {
             "the daemon is running and would restore what is removed: stop it first (systemctl stop heddle), or use --force",
         ));
     }
-    overlay_daemon::commands::cleanup(config).map_err(Failure::new)
+    let mut removed = overlay_daemon::commands::cleanup(config).map_err(Failure::new)?;
+    removed.extend(firewall::close(config)?);
+    Ok(removed)
 }
 
 #[cfg(test)]

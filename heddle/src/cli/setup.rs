@@ -5,6 +5,7 @@ mod init;
 mod invitation;
 mod join;
 mod leave;
+mod readiness;
 mod service;
 mod token;
 

@@ -53,6 +53,14 @@ pub(super) fn condition(name: &str, revision: u32, info: &[u8]) -> Vec<Step> {
         "comment" => Some(vec![Step::Comment(text(info))]),
         // `source` in `struct xt_addrtype_info_v1`.
         "addrtype" if half(info, 0) != Some(0) => Some(test(Field::Origin)),
+        // `--dst-type LOCAL` without flags, by which ufw passes packets to its rules for ports.
+        "addrtype"
+            if revision == 1
+                && half(info, 2) == Some(1 << 2)
+                && info.get(4..8).and_then(word) == Some(0) =>
+        {
+            Some(masked(Field::IsLocal, &[1], &[1], false).into())
+        }
         "physdev" => Some(test(Field::Port)),
         // `index` in `struct xt_set_info`.
         "set" => half(info, 0).map(|index| {

@@ -23,7 +23,7 @@ pub struct FirstPacket {
     pub destination: IpAddr,
     /// Name of the input interface.
     pub input: Option<String>,
-    /// Name of the output interface.
+    /// Name of the output interface; `None` for a packet to the host itself.
     pub output: Option<String>,
     /// Protocol number (`IPPROTO_…`).
     pub protocol: u8,
@@ -106,7 +106,11 @@ impl Packets for FirstPacket {
             Field::OutputName => name(self.output.as_deref()),
             Field::State | Field::IptablesState => known(&NEW.to_ne_bytes()),
             Field::Mark | Field::Status => known(&[0; 4]),
+            Field::IsLocal if self.output.is_none() && !self.destination.is_multicast() => {
+                known(&[1])
+            }
             Field::EtherType
+            | Field::IsLocal
             | Field::InputIndex
             | Field::OutputIndex
             | Field::Direction

@@ -47,7 +47,7 @@ pub use self::nat::{NatRule, nat_rules};
 use self::passage::BaseChain;
 pub use self::passage::{Interface, Passage, Role};
 use self::per_packet::Evaluation;
-pub use self::refusal::{FilterHook, Refusal, RefusingChain, refusing_chains};
+pub use self::refusal::{FilterHook, Refusal, RefusingChain, RulePosition, refusing_chains};
 use self::sets::StatefulSets;
 use self::steps::Rule;
 

@@ -256,7 +256,7 @@ impl Packets for View<'_> {
                 STATUS_SET,
                 !(STATUS_SET | STATUS_NAT | STATUS_CLEAR) | if_translated(STATUS_NAT),
             ),
-            Field::Mark | Field::Origin | Field::Port | Field::Constant => {
+            Field::Mark | Field::Origin | Field::IsLocal | Field::Port | Field::Constant => {
                 vec![Byte::CONSTANT; NAME_LENGTH]
             }
             Field::Varying => vec![Byte::VARYING; NAME_LENGTH],

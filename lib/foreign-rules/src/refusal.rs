@@ -28,10 +28,19 @@ pub struct RefusingChain {
 /// Why a chain drops or rejects a packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// The chain with the refusing rule; `None` for the policy.
-    pub rule_in: Option<String>,
+    /// The refusing rule; `None` for the policy.
+    pub rule: Option<RulePosition>,
     /// Whether an earlier rule, whose conditions cannot be evaluated, may accept the packet.
     pub has_exceptions: bool,
+}
+
+/// Where a rule is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RulePosition {
+    /// Name of its chain.
+    pub chain: String,
+    /// The position in the chain, from 1.
+    pub number: usize,
 }
 
 /// The hooks that packets of pods pass before they leave the node or reach a process on it.
@@ -98,13 +107,13 @@ impl Refusal {
             depth: 0,
         };
         let Outcome { end, may_accept } = walk.chain(&base.name)?;
-        let rule_in = match end {
-            End::Refused(chain) => Some(chain),
+        let rule = match end {
+            End::Refused(rule) => Some(rule),
             End::Continues if base.drops => None,
             End::Continues | End::Accepted => return Ok(None),
         };
         Ok(Some(Self {
-            rule_in,
+            rule,
             has_exceptions: may_accept,
         }))
     }
@@ -129,8 +138,8 @@ struct Outcome {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum End {
     Accepted,
-    /// By a rule in this chain.
-    Refused(String),
+    /// By this rule.
+    Refused(RulePosition),
     /// The calling chain continues, or the policy applies.
     Continues,
 }
@@ -166,11 +175,19 @@ impl Walk<'_> {
     fn rules(&mut self, chain: &str) -> Result<Outcome> {
         let (packet, rules) = (self.packet, (self.read)(chain)?);
         let (mut may_accept, mut may_return) = (false, false);
-        for (truth, verdict) in rules.iter().flat_map(|rule| packet.verdicts(rule)) {
+        let verdicts = (1..).zip(rules.iter()).flat_map(|(number, rule)| {
+            let verdicts = packet.verdicts(rule).into_iter();
+            verdicts.map(move |(truth, verdict)| (number, truth, verdict))
+        });
+        for (number, truth, verdict) in verdicts {
             let outcome = match verdict {
                 Verdict::Continue => continue,
                 Verdict::Accept => End::Accepted.into(),
-                Verdict::Refuse => End::Refused(chain.to_owned()).into(),
+                Verdict::Refuse => End::Refused(RulePosition {
+                    chain: chain.to_owned(),
+                    number,
+                })
+                .into(),
                 Verdict::Return => End::Continues.into(),
                 Verdict::Jump(target) | Verdict::Goto(target) => self.chain(target)?,
             };
@@ -224,7 +241,10 @@ mod tests {
                 .collect())
         };
         let refusal = Refusal::find(&base, &packet, &mut read).unwrap()?;
-        Some((refusal.rule_in.unwrap_or_default(), refusal.has_exceptions))
+        Some((
+            refusal.rule.map(|rule| rule.chain).unwrap_or_default(),
+            refusal.has_exceptions,
+        ))
     }
 
     #[test]

@@ -245,6 +245,14 @@ impl Handle {
         rule::list(&mut self.0)
     }
 
+    /// The routing rules that apply to packets without a mark from any source, in the order of their evaluation.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn destination_rules(&mut self) -> Result<Vec<rule::DestinationRule>> {
+        rule::list_by_destination(&mut self.0)
+    }
+
     /// The permanent neighbours of a link. Equals `ip neighbour show dev NAME nud permanent`.
     ///
     /// # Errors

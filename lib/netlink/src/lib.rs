@@ -69,4 +69,4 @@ pub use nexthop::Nexthop;
 pub use remedy::netlink_problem;
 pub use request::Request;
 pub use route::{RejectRoute, RejectType, ResolvedRoute, Route, RouteFilter};
-pub use rule::Rule;
+pub use rule::{DestinationRule, Rule};

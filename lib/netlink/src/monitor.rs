@@ -23,8 +23,8 @@ const LINKS: [u32; 1] = [1];
 const LINKS_AND_QDISCS: [u32; 2] = [1, 4];
 /// `RTNLGRP_LINK`, `RTNLGRP_NEIGH`, `RTNLGRP_MDB`.
 const MULTICAST: [u32; 3] = [1, 3, 26];
-/// `RTNLGRP_IPV4_NETCONF`, `RTNLGRP_IPV6_NETCONF`.
-const SETTINGS: [u32; 2] = [24, 25];
+/// `RTNLGRP_IPV4_NETCONF`, `RTNLGRP_IPV6_NETCONF`, `RTNLGRP_IPV4_RULE`, `RTNLGRP_IPV6_RULE`.
+const SETTINGS: [u32; 4] = [24, 25, 8, 19];
 
 /// The changed object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,8 +46,10 @@ pub enum Event {
     },
     /// A nexthop with this protocol number.
     Nexthop(u8),
-    /// Forwarding was disabled for a link or for all links, or a link was created without it.
-    ForwardingOff,
+    /// The setting for forwarding of the link with this index, also of a new link. `None` for the settings `all` and `default`.
+    Forwarding(Option<u32>),
+    /// A routing rule.
+    Rule,
     /// The receive buffer was full and events were lost: read everything again.
     Overrun,
 }
@@ -70,7 +72,7 @@ impl Monitor {
         Self::route_groups(&GROUPS, any_event)
     }
 
-    /// As [`Monitor::route`], and to [`Event::ForwardingOff`].
+    /// As [`Monitor::route`], and to [`Event::Forwarding`] and [`Event::Rule`].
     ///
     /// # Errors
     /// If no socket can be opened.
@@ -185,8 +187,10 @@ fn any_event(message: &Incoming) -> Option<Event> {
         }
         // struct ndmsg
         28..=30 => link_index(message).map(Event::Neighbour),
+        // struct fib_rule_hdr
+        32..=33 => Some(Event::Rule),
         // struct netconfmsg
-        80 => is_forwarding_off(payload.get(4..)?).then_some(Event::ForwardingOff),
+        80 => forwarding_event(payload.get(4..)?),
         // struct br_port_msg
         RTM_NEWMDB | RTM_DELMDB => link_index(message).map(Event::Group),
         // struct nhmsg: the third byte is the protocol
@@ -195,15 +199,24 @@ fn any_event(message: &Incoming) -> Option<Event> {
     }
 }
 
-fn is_forwarding_off(settings: &[u8]) -> bool {
-    /// `NETCONFA_FORWARDING`, include/uapi/linux/netconf.h.
+fn forwarding_event(settings: &[u8]) -> Option<Event> {
+    /// `NETCONFA_IFINDEX` and `NETCONFA_FORWARDING`, include/uapi/linux/netconf.h.
+    const INDEX: u16 = 1;
     const FORWARDING: u16 = 2;
-    let mut is_off = false;
+    let mut index = None;
+    let mut is_forwarding = false;
     let parsed = attributes::each("settings of a link", settings, &mut |kind, value| {
-        is_off |= kind == FORWARDING && value == [0; 4];
+        match kind {
+            // `all` and `default` have negative numbers.
+            INDEX => {
+                index = Some(attributes::number(value)).filter(|index| index.cast_signed() > 0)
+            }
+            FORWARDING => is_forwarding = true,
+            _ => {}
+        }
         Ok(())
     });
-    parsed.is_ok() && is_off
+    (parsed.is_ok() && is_forwarding).then_some(Event::Forwarding(index))
 }
 
 fn link_index(message: &Incoming) -> Option<u32> {

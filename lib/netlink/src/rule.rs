@@ -1,4 +1,6 @@
-//! Routing policy rules, which select a routing table by source address.
+//! Routing policy rules, which select a routing table: [`Rule`] by source address, [`DestinationRule`] by destination address.
+
+mod destination;
 
 use std::net::IpAddr;
 
@@ -8,6 +10,8 @@ use netlink_packet_route::AddressFamily;
 use netlink_packet_route::route::RouteProtocol;
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
+pub use self::destination::DestinationRule;
+pub(crate) use self::destination::list as list_by_destination;
 use crate::attributes::{each, ip, number, split};
 use crate::error::Result;
 use crate::request::{Request, emit};

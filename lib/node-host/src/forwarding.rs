@@ -3,35 +3,34 @@
 use std::net::IpAddr;
 use std::path::Path;
 
+use base::IpFamily;
 use netlink::sysctl::Tree;
 
-/// The sysctl that enables forwarding on all interfaces for the family of `address`.
-pub fn global_key(address: IpAddr) -> &'static str {
-    match address {
-        IpAddr::V4(_) => "net/ipv4/ip_forward",
-        IpAddr::V6(_) => "net/ipv6/conf/all/forwarding",
-    }
+/// The sysctl that enables forwarding on all interfaces.
+pub fn global_key(family: IpFamily) -> &'static str {
+    family.choose("net/ipv4/ip_forward", "net/ipv6/conf/all/forwarding")
 }
 
-/// The sysctl that decides for IPv4 packets from an interface. A change of `ip_forward` overwrites it.
-pub fn ipv4_key(interface: &str) -> String {
-    format!("net/ipv4/conf/{interface}/forwarding")
+/// The sysctl of one interface, which a change of the global one overwrites. For IPv4 it decides about the packets from that interface. For
+/// IPv6 it affects only neighbour discovery.
+pub fn interface_key(family: IpFamily, interface: &str) -> String {
+    format!(
+        "net/{}/conf/{interface}/forwarding",
+        family.choose("ipv4", "ipv6")
+    )
 }
 
 /// The sysctl whose value 0 drops packets of the family of `address` that arrive on `interface`.
-///
-/// For IPv6, `forwarding` of an interface only affects neighbour discovery, and `force_forwarding` (Linux 6.17) can only enable it.
 pub fn disabled_by(sysctl_dir: &Path, address: IpAddr, interface: &str) -> Option<String> {
     let tree = Tree::new(sysctl_dir);
     let is = |key: &str, value: &str| tree.get(key).is_ok_and(|found| found == value);
-    let global = global_key(address);
-    let own = match address {
-        IpAddr::V4(_) => ipv4_key(interface),
-        IpAddr::V6(_) => format!("net/ipv6/conf/{interface}/force_forwarding"),
+    let (key, is_forced) = match IpFamily::of(address) {
+        IpFamily::Ipv4 => (interface_key(IpFamily::Ipv4, interface), false),
+        // Since Linux 6.17, an interface can forward without the global setting.
+        IpFamily::Ipv6 => (
+            global_key(IpFamily::Ipv6).to_owned(),
+            is(&format!("net/ipv6/conf/{interface}/force_forwarding"), "1"),
+        ),
     };
-    if is(global, "0") {
-        (!is(&own, "1")).then(|| global.to_owned())
-    } else {
-        (address.is_ipv4() && is(&own, "0")).then_some(own)
-    }
+    (is(&key, "0") && !is_forced).then_some(key)
 }

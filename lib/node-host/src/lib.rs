@@ -6,6 +6,7 @@ mod links;
 pub mod pod_name;
 pub mod port_mapping;
 pub mod resolver_files;
+pub mod routing_rules;
 pub mod runtime;
 pub mod source_check;
 pub mod tables;

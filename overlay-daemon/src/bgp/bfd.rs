@@ -28,8 +28,6 @@ use super::socket::{self, MAX_TTL, RETRY_INTERVAL, family, scope, set_max_ttl, w
 use crate::core::ports::{Binding, UnavailablePorts};
 use crate::system::sockets;
 
-/// A random number that the kernel chooses when it starts.
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const PORT: u16 = node_api::ports::BFD.fixed_number();
 /// The source port has to be at least this one, and differs for each session.
 const MIN_SOURCE_PORT: u16 = 49_152;
@@ -143,7 +141,7 @@ impl Path {
         local: watch::Receiver<Option<SocketAddr>>,
         state: watch::Sender<Option<BfdState>>,
     ) -> Self {
-        let boot_id = std::fs::read_to_string(BOOT_ID).unwrap_or_default();
+        let boot_id = crate::system::clocks::boot_id().unwrap_or_default();
         let discriminator = bfd_discriminator(&boot_id, node_name, &peer.address.to_string());
         let discriminator = NonZeroU32::new(discriminator).unwrap_or(NonZeroU32::MIN);
         let session = match peer.bfd_milliseconds {

@@ -14,6 +14,12 @@ pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
     let conflist = Conflist::new(config);
     cleanup.record(conflist.path().display(), conflist.remove());
     cleanup.record(&config.bridge, delete_bridge(config));
+    // A saved ruleset can have brought back the rules of former pods.
+    let repaired = cni_plugins::repair::tables().map(|outcome| !outcome.restored.is_empty());
+    cleanup.record(
+        "rules of former pods",
+        repaired.map_err(|error| Problem::new("rules of former pods", error)),
+    );
     // `host-local` keeps its lock and the last address there.
     if leases::leases(&config.network).is_ok_and(|leases| leases.is_empty()) {
         cleanup.remove_directory(&leases::directory(&config.network));

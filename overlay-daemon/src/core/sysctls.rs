@@ -1,4 +1,4 @@
-//! Changes sysctls of the host. They are written only if they differ. The previous values are saved, and `heddle cleanup` restores them.
+//! Changes sysctls of the host. They are written only if they differ. The previous values are saved for `heddle cleanup`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,38 +14,39 @@ use node_api::names::{DEVICE, TUNNEL};
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
+use crate::system::clocks::boot_id;
+
 /// Held while a thread changes the file.
 static SAVING: Mutex<()> = Mutex::new(());
 
-/// Restores the saved values, except for sysctls that have been changed since. Returns the restored settings.
-///
-/// # Errors
-/// The sysctls that could not be restored.
-pub fn restore(config: &Config) -> Result<Vec<String>, Vec<Problem>> {
-    let tree = Tree::new(&config.sysctl_dir);
-    let mut restored = Vec::new();
-    let mut problems = Vec::new();
-    for (key, saved) in load(config) {
-        if !tree.get(&key).is_ok_and(|value| value == saved.now) {
-            continue;
-        }
-        match tree.set(&key, &saved.before) {
-            Ok(()) => restored.push(format!("sysctl {key} = {}", saved.before)),
-            Err(error) => problems.push(Problem::new(format!("sysctl {key}"), error)),
-        }
-    }
-    if problems.is_empty() {
-        Ok(restored)
-    } else {
-        Err(problems)
+/// The values of a sysctl before and after the daemon set it.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SavedValue {
+    /// The value to restore.
+    pub before: String,
+    /// The value that the daemon has written.
+    pub now: String,
+    /// The boot in which it did. Releases up to 0.2.0 do not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    boot: Option<String>,
+}
+
+impl SavedValue {
+    /// Whether the daemon is known to have changed the sysctl since the last boot.
+    pub fn is_of_this_boot(&self) -> bool {
+        self.boot.is_some()
     }
 }
 
-/// The values of a sysctl before and after the daemon set it.
-#[derive(Debug, Serialize, Deserialize)]
-struct SavedValue {
-    before: String,
-    now: String,
+/// The sysctls that the daemon has changed, by their keys. Those of earlier boots are left out: the administrator may have set them since.
+pub fn changed(config: &Config) -> BTreeMap<String, SavedValue> {
+    // A missing or damaged file means that nothing is restored.
+    let bytes = files::read(&file(config)).unwrap_or_default();
+    let mut saved: BTreeMap<String, SavedValue> =
+        serde_json::from_slice(&bytes).unwrap_or_default();
+    let boot = boot_id();
+    saved.retain(|_, value| value.boot.is_none() || value.boot == boot);
+    saved
 }
 
 /// Sets a sysctl, if it exists.
@@ -80,21 +81,22 @@ pub fn ensure(config: &Config, key: &str, value: &str) -> Result<(), Problem> {
 
 fn save(config: &Config, key: &str, before: String, now: &str) -> io::Result<()> {
     let _saving = SAVING.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut saved = load(config);
+    let mut saved = changed(config);
+    // The settings of an interface end with it.
+    let tree = Tree::new(&config.sysctl_dir);
+    saved.retain(|key, _| !tree.get(key).is_err_and(|error| error.is_not_found()));
     // An entry from an earlier run contains the original value, so it is kept.
-    saved.entry(key.to_owned()).or_insert(SavedValue {
+    let before = saved.remove(key).map_or(before, |earlier| earlier.before);
+    let value = SavedValue {
         before,
         now: now.to_owned(),
-    });
+        boot: boot_id(),
+    };
+    saved.insert(key.to_owned(), value);
     fs::create_dir_all(&config.state_dir)?;
     // The reconciler does not wait for the disk: a power failure that loses the file also resets the sysctls.
     let content = serde_json::to_vec_pretty(&saved)?;
     files::replace(&file(config), &content, 0o600, Durability::None)
-}
-
-fn load(config: &Config) -> BTreeMap<String, SavedValue> {
-    let bytes = files::read(&file(config)).unwrap_or_default();
-    serde_json::from_slice(&bytes).unwrap_or_default()
 }
 
 fn file(config: &Config) -> PathBuf {

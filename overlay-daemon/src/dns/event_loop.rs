@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::redirect;
+use super::redirect::{self, Docker};
 use super::resolved::Registration;
 use super::server::Server;
 use super::sockets::Listener;
@@ -197,7 +197,8 @@ async fn maintain_table(
         .shared::<Monitor>()
         .manage(redirect::TABLE, move || notify.notify_one())?;
     loop {
-        let problem = redirect::install(&mut table, servers, port)
+        let docker = Docker::detect();
+        let problem = redirect::install(&mut table, servers, port, docker)
             .err()
             .map(Problem::from);
         let has_failed = problem.is_some();
@@ -205,7 +206,14 @@ async fn maintain_table(
         tokio::select! {
             () = drift.notified() => {}
             () = sleep(RETRY_DELAY), if has_failed => {}
+            () = wait_for_docker(), if docker == Docker::Absent => {}
         }
+    }
+}
+
+async fn wait_for_docker() {
+    while Docker::detect() == Docker::Absent {
+        sleep(RETRY_DELAY).await;
     }
 }
 

@@ -4,6 +4,7 @@
 //! The table also redirects the marked queries that dockerd forwards from this namespace: see `commands/docker-driver/src/queries.rs`.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 
 use base::Protocol;
 use cni::networks::NAME_SERVERS;
@@ -35,14 +36,35 @@ const OUTPUT: &str = "output";
 const POSTROUTING: &str = "postrouting";
 const RESPONSES: &str = "responses";
 
+/// dockerd and the driver each create this directory when they start.
+const DOCKER_DIRECTORY: &str = "/run/docker";
+
+/// Whether the host's own queries can be those of Docker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Docker {
+    Present,
+    Absent,
+}
+
+impl Docker {
+    pub fn detect() -> Self {
+        if Path::new(DOCKER_DIRECTORY).exists() {
+            Self::Present
+        } else {
+            Self::Absent
+        }
+    }
+}
+
 /// Writes the table, unless the kernel has it.
 pub fn install(
     table: &mut impl ManagedTable,
     servers: &[IpAddr],
     port: u16,
+    docker: Docker,
 ) -> netlink::Result<()> {
-    if !table.verify(|transaction| fill(transaction, servers, port))? {
-        table.replace(|transaction| fill(transaction, servers, port))?;
+    if !table.verify(|transaction| fill(transaction, servers, port, docker))? {
+        table.replace(|transaction| fill(transaction, servers, port, docker))?;
         delete_stale_flows(
             &servers
                 .iter()
@@ -64,7 +86,7 @@ pub fn remove(cluster_cidrs: &[IpNetwork]) -> netlink::Result<bool> {
     Ok(existed)
 }
 
-fn fill(transaction: &mut Transaction, servers: &[IpAddr], port: u16) {
+fn fill(transaction: &mut Transaction, servers: &[IpAddr], port: u16, docker: Docker) {
     let others = [
         (POSTROUTING, Hook::EARLY_SNAT_POSTROUTING),
         (RESPONSES, Hook::OUTPUT),
@@ -80,25 +102,32 @@ fn fill(transaction: &mut Transaction, servers: &[IpAddr], port: u16) {
         if !address.is_loopback() {
             redirect_port(transaction, *address, port);
         }
-        let server = SocketAddr::new(*address, port);
-        transaction.add_rule(
-            OUTPUT,
-            Expr::marked_dns_query(DNS_PORT).then(Expr::dnat_to(server)),
-            None,
-        );
-        // dockerd sends from any address of the host, and the server accepts only those of the cluster.
-        let from_host = Expr::output_interface("lo", Op::Equal)
-            .then(Expr::destination((*address).into(), Op::Equal))
-            .then(Expr::marked_dns_query(port));
-        transaction.add_rule(POSTROUTING, from_host.then(Expr::snat_to(*address)), None);
+        if docker == Docker::Present {
+            redirect_docker(transaction, SocketAddr::new(*address, port));
+        }
         // The table outlives the daemon, and any user can then bind the port.
         if geteuid().is_root() {
             let forged = Expr::source((*address).into(), Op::Equal)
                 .then(Expr::source_port(port, Op::Equal))
-                .then(Expr::sender_is_not_root());
+                .then(Expr::sender_is_root(Op::NotEqual));
             transaction.add_rule(RESPONSES, forged.then(Expr::drop_packet()), None);
         }
     }
+}
+
+/// dockerd runs as root. Nothing else tells its queries from those of another program that sets the mark.
+fn redirect_docker(transaction: &mut Transaction, server: SocketAddr) {
+    let query = Expr::marked_dns_query(DNS_PORT).then(Expr::sender_is_root(Op::Equal));
+    transaction.add_rule(OUTPUT, query.then(Expr::dnat_to(server)), None);
+    // dockerd sends from any address of the host, and the server accepts only those of the cluster.
+    let from_host = Expr::output_interface("lo", Op::Equal)
+        .then(Expr::destination(server.ip().into(), Op::Equal))
+        .then(Expr::marked_dns_query(server.port()));
+    transaction.add_rule(
+        POSTROUTING,
+        from_host.then(Expr::snat_to(server.ip())),
+        None,
+    );
 }
 
 fn redirect_port(transaction: &mut Transaction, gateway: IpAddr, port: u16) {

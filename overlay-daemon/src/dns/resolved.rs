@@ -119,7 +119,8 @@ impl Bridge {
         };
         Some(Self {
             index: link.index.try_into().ok()?,
-            is_in_use: link.operational
+            // A bridge that has never lost its carrier has the operational state UNKNOWN, which systemd counts as up.
+            is_in_use: link.carrier
                 && handle
                     .addresses(Some(link.index))
                     .ok()?

@@ -85,7 +85,7 @@ impl Shared {
 }
 
 /// Runs a transaction that deletes base chains. No packet is held meanwhile.
-pub(super) fn without_held_packets<T>(commit: impl FnOnce() -> T) -> T {
+pub(crate) fn without_held_packets<T>(commit: impl FnOnce() -> T) -> T {
     let mut shared = lock();
     shared.send(Queue::release_all);
     let result = commit();

@@ -20,12 +20,23 @@ pub mod log_limit;
 mod monitor;
 mod table;
 
-use netlink::nft::{Handle, Key, Table, Transaction};
+use netlink::nft::{Family, Handle, Key, Table, Transaction};
 
-pub(crate) use self::held::HeldPackets;
-use self::held::without_held_packets;
+pub(crate) use self::held::{HeldPackets, without_held_packets};
 pub use self::monitor::Monitor;
 pub use self::table::KernelTable;
+
+/// The tables `filter` of iptables and ip6tables, in their nftables variant.
+pub(crate) const IPTABLES: [Table; 2] = [
+    Table {
+        family: Family::Ipv4,
+        name: "filter",
+    },
+    Table {
+        family: Family::Ipv6,
+        name: "filter",
+    },
+];
 
 /// A table with a single writer. Each write is one atomic transaction.
 pub trait ManagedTable {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io, thread};
 
 use netlink::nft::{Handle, Notification, Notifications, Table, TablePart};
-use nix::libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W};
+use nix::libc::{BPF_ABS, BPF_ALU, BPF_AND, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W};
 use socket2::{SockFilter, SockRef};
 use tracing::{debug, info, warn};
 
@@ -55,6 +55,7 @@ enum Evidence {
 enum Subject {
     Managed(Arc<Expectation>),
     Chain(Table, &'static str),
+    Table(Table),
 }
 
 impl Monitor {
@@ -96,10 +97,23 @@ impl Monitor {
         self.subscribe(Subject::Chain(table, chain), Box::new(on_change))
     }
 
+    /// Calls `on_change` when a table of the plugins may have been changed by another program than they.
+    ///
+    /// # Errors
+    /// If a socket or the thread cannot be created.
+    pub fn watch_table(
+        &self,
+        table: Table,
+        on_change: impl Fn() + Send + 'static,
+    ) -> netlink::Result<()> {
+        self.subscribe(Subject::Table(table), Box::new(on_change))
+    }
+
     fn subscribe(&self, subject: Subject, callback: Box<dyn Fn() + Send>) -> netlink::Result<()> {
         let mut subscriptions = self.lock();
         if subscriptions.socket.is_none() {
             subscriptions.socket = Some(self.start()?);
+            subscriptions.attach_filter()?;
         }
         subscriptions.list.push(Subscription {
             subject,
@@ -149,18 +163,34 @@ impl Subscriptions {
     /// Makes the kernel discard the notifications about a socket's transactions, so that a large one cannot overrun the queue. All
     /// messages of a datagram belong to one transaction (`nft_commit_notify`, net/netfilter/nf_tables_api.c).
     fn ignore_sender(&mut self, port_id: u32) -> netlink::Result<()> {
+        self.own_senders.push(port_id);
+        self.attach_filter()
+    }
+
+    /// The filter also discards the notifications about the plugins' transactions, so that a new pod does not wake the thread.
+    fn attach_filter(&self) -> netlink::Result<()> {
         /// The offset of `nlmsg_pid`.
         const SENDER: u32 = 12;
         let instruction = |code: u32, skip_if_false, operand| {
             SockFilter::new(code as u16, 0, skip_if_false, operand)
         };
-        self.own_senders.push(port_id);
         let mut program = vec![instruction(BPF_LD | BPF_W | BPF_ABS, 0, SENDER)];
         for sender in &self.own_senders {
             // Classic BPF loads in network byte order.
             program.push(instruction(BPF_JMP | BPF_JEQ | BPF_K, 1, sender.to_be()));
             program.push(instruction(BPF_RET | BPF_K, 0, 0));
         }
+        program.push(instruction(
+            BPF_ALU | BPF_AND | BPF_K,
+            0,
+            0xffff_0000_u32.to_be(),
+        ));
+        program.push(instruction(
+            BPF_JMP | BPF_JEQ | BPF_K,
+            1,
+            Handle::PLUGIN_PORT_IDS.to_be(),
+        ));
+        program.push(instruction(BPF_RET | BPF_K, 0, 0));
         program.push(instruction(BPF_RET | BPF_K, 0, u32::MAX));
         self.socket
             .iter()
@@ -211,6 +241,7 @@ impl Subject {
             Self::Chain(table, name) => {
                 notification.part_of(*table) == Some(TablePart::Chain(name))
             }
+            Self::Table(table) => notification.part_of(*table).is_some(),
         }
     }
 

@@ -8,8 +8,8 @@ use node_host::tables::TABLE;
 
 use super::firewall::forward;
 use super::observed::Observed;
-use super::{reject_routes, wireguard};
-use crate::core::{Cleanup, sysctls};
+use super::{forwarding, reject_routes, routing_rules, sysctls, wireguard};
+use crate::core::Cleanup;
 use crate::nft::delete_table;
 
 pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
@@ -34,10 +34,14 @@ pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
         "rules in the iptables chain FORWARD",
         rules.map(|count| count > 0),
     );
-    match sysctls::restore(config) {
-        Ok(restored) => cleanup.removed.extend(restored),
-        Err(problems) => cleanup.problems.extend(problems),
-    }
+    let rules = Handle::new().and_then(|mut handle| routing_rules::write(&mut handle, &[]));
+    cleanup.record("routing rules", rules.map(|count| count > 0));
+    sysctls::restore(config, cleanup);
+    // Last, so that no other packet is forwarded in between.
+    cleanup.record(
+        format!("nftables table inet {}", forwarding::TABLE.name),
+        delete_table(forwarding::TABLE),
+    );
 }
 
 /// Deletes routes, nexthops and VXLAN devices. Returns their description, if there were any.

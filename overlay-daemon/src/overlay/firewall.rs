@@ -81,7 +81,6 @@ pub struct Firewall {
     /// The bridge of the pods.
     bridge: String,
     uplink: String,
-    uplink_index: u32,
     probe_port: u16,
     /// The port of the status API; `None` if there is none.
     status_port: Option<u16>,
@@ -123,7 +122,6 @@ impl Firewall {
             endpoint: underlay.endpoints.first().copied(),
             bridge: config.bridge.clone(),
             uplink: underlay.name.clone(),
-            uplink_index: underlay.index,
             probe_port: config.probe_port,
             status_port: config.http.map(|address| address.port()),
             is_encryption_optional: config.encryption == Encryption::Preferred,
@@ -210,6 +208,15 @@ impl Firewall {
         rules.into_list()
     }
 
+    /// The destinations to which the routes of the overlay lead.
+    pub fn routed_ranges(&self) -> Vec<IpNetwork> {
+        let mut ranges = self.pod_ranges().to_vec();
+        if self.has_relays {
+            ranges.push(transit::PREFIX);
+        }
+        ranges
+    }
+
     /// The ranges that are known to contain pods.
     fn pod_ranges(&self) -> &[IpNetwork] {
         if self.cluster_cidrs.is_empty() {
@@ -223,6 +230,11 @@ impl Firewall {
     fn transit(&self) -> Option<Expr> {
         self.has_relays
             .then(|| Expr::destination(transit::PREFIX, Op::Equal))
+    }
+
+    /// Packets that have arrived on the uplink. A saved rule with its index would not load at boot, before the interface exists.
+    fn on_uplink(&self) -> Expr {
+        Expr::input_interface(&self.uplink, Op::Equal)
     }
 
     /// Packets of this overlay.

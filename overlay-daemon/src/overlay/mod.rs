@@ -16,6 +16,7 @@ pub mod detours;
 pub mod diff;
 mod events;
 pub mod firewall;
+mod forwarding;
 pub mod observed;
 pub mod overlap;
 mod own_cidrs;
@@ -25,6 +26,7 @@ mod reject_routes;
 mod report;
 mod roster;
 mod route_cache;
+mod routing_rules;
 mod rule_comment;
 mod stale;
 mod status;
@@ -71,7 +73,7 @@ impl Feature for Overlay {
     }
 
     fn tables(&self) -> &'static [Table] {
-        &[TABLE]
+        &[TABLE, forwarding::TABLE]
     }
 
     fn conditions(&self, state: &State, conditions: &mut Conditions) {

@@ -1,33 +1,26 @@
-//! The sysctls that forwarding requires.
+//! The sysctls of the overlay's own devices, and the restoration of all sysctls that the daemon has changed.
 
+use netlink::Handle;
+use netlink::nft::IpFamily;
 use netlink::sysctl::Tree;
 use node_api::Problem;
 use node_api::config::Config;
-use node_api::names::{DEVICES, TUNNELS};
-use node_host::forwarding;
+use node_api::names::{DEVICES, TUNNELS, is_overlay_device};
+use node_host::forwarding::{global_key, interface_key};
 
-use super::underlay::Underlay;
-use crate::core::sysctls::ensure;
+use super::forwarding::IPV6_DEFAULT;
+use crate::core::Cleanup;
+use crate::core::sysctls::{self, ensure};
 
-/// Enables forwarding and the settings that it requires. Returns the sysctls that could not be set.
-pub fn configure(underlay: &Underlay, config: &Config) -> Vec<Problem> {
+/// Programs that create links of these kinds usually need forwarding.
+const ROUTED_KINDS: [&str; 3] = ["bridge", "tun", "wireguard"];
+
+/// Returns the sysctls that could not be set.
+pub fn configure(config: &Config) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut ensure = |key: &str, value: &str| problems.extend(ensure(config, key, value).err());
-    ensure("net/ipv4/ip_forward", "1");
-    // Network managers and `conf/default` can disable it for single interfaces.
-    let named = [&underlay.name, &config.bridge].map(String::as_str);
-    for interface in named.into_iter().chain(DEVICES).chain(TUNNELS) {
-        ensure(&forwarding::ipv4_key(interface), "1");
-    }
-    // With forwarding enabled, `accept_ra` = 1 ignores router advertisements, so that the default route would expire
-    // (Documentation/networking/ip-sysctl.rst).
-    let accept_ra = format!("net/ipv6/conf/{}/accept_ra", underlay.name);
-    let tree = Tree::new(&config.sysctl_dir);
-    if tree.get(&accept_ra).is_ok_and(|value| value == "1") {
-        ensure(&accept_ra, "2");
-    }
-    ensure("net/ipv6/conf/all/forwarding", "1");
     for device in DEVICES.into_iter().chain(TUNNELS) {
+        ensure(&interface_key(IpFamily::Ipv4, device), "1");
         ensure(&format!("net/ipv6/conf/{device}/accept_ra"), "0");
     }
     // Loose mode, because a packet can arrive through VXLAN and its reply can leave on the direct path, or by the overlay that Heddle
@@ -37,4 +30,58 @@ pub fn configure(underlay: &Underlay, config: &Config) -> Vec<Problem> {
         ensure(&format!("net/ipv4/conf/{device}/rp_filter"), "2");
     }
     problems
+}
+
+/// Restores the saved values, except for those that have been changed since, and those on which another program may rely.
+pub fn restore(config: &Config, cleanup: &mut Cleanup) {
+    let tree = Tree::new(&config.sysctl_dir);
+    let is = |key: &str, value: &str| tree.get(key).is_ok_and(|found| found == value);
+    let has_other_users = has_routed_links(config).unwrap_or_else(|error| {
+        cleanup.problems.push(error.into());
+        true
+    });
+    let [ipv4, ipv6] = IpFamily::ALL.map(global_key);
+    let mut saved: Vec<_> = sysctls::changed(config).into_iter().collect();
+    // The other settings depend on these two.
+    saved.sort_by_key(|(key, _)| ![ipv4, ipv6].contains(&key.as_str()));
+    for (key, value) in saved {
+        let is_needed = if key == ipv4 {
+            has_other_users
+        } else if key == ipv6 {
+            has_other_users
+                || (value.is_of_this_boot()
+                    && is(IPV6_DEFAULT, "1")
+                    && !super::forwarding::is_global(config))
+        } else if key.starts_with("net/ipv4/conf/") && key.ends_with("/forwarding") {
+            is(ipv4, "1")
+        } else if key.starts_with("net/ipv6/conf/") {
+            is(ipv6, "1") && (key.ends_with("/accept_ra") || key.ends_with("/forwarding"))
+        } else {
+            false
+        };
+        if is(&key, &value.now) && !is_needed {
+            let restored = tree.set(&key, &value.before).map(|()| true);
+            let failed = |error| Problem::new(format!("sysctl {key}"), error);
+            cleanup.record(
+                format!("sysctl {key} = {}", value.before),
+                restored.map_err(failed),
+            );
+        }
+    }
+}
+
+/// Whether another program has a bridge or a tunnel with an address. It may have found forwarding enabled, and left it at that.
+fn has_routed_links(config: &Config) -> netlink::Result<bool> {
+    let mut handle = Handle::new()?;
+    let addresses = handle.addresses(None)?;
+    let links = handle.links()?;
+    let mut foreign = links
+        .iter()
+        .filter(|link| link.name != config.bridge && !is_overlay_device(&link.name));
+    Ok(foreign.any(|link| {
+        link.kind
+            .as_deref()
+            .is_some_and(|kind| ROUTED_KINDS.contains(&kind))
+            && addresses.iter().any(|address| address.index == link.index)
+    }))
 }

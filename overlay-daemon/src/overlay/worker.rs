@@ -35,8 +35,8 @@ trait Host {
     /// Reads the kernel state and writes the differences.
     fn resync(&mut self, input: &ReconcilerInput, resync: Resync) -> PassOutcome;
 
-    /// Restores our rules in the iptables chain FORWARD, which is no pass.
-    fn repair_forward_rules(&mut self);
+    /// Writes what depends on other programs: the rules in FORWARD, forwarding, and routing rules. This is no pass.
+    fn adapt_to_host(&mut self);
 }
 
 /// What has happened during a wait.
@@ -45,7 +45,8 @@ struct Wakeup {
     input: Option<ReconcilerInput>,
     /// Whether our kernel objects may differ from the cached state.
     has_drift: bool,
-    has_forward_changed: bool,
+    /// Whether another program has changed something on which [`Host::adapt_to_host`] depends.
+    has_host_changed: bool,
 }
 
 struct OverlayWorker<H> {
@@ -95,8 +96,8 @@ impl<H: Host> OverlayWorker<H> {
             let outcome = self.host.resync(input, resync);
             self.schedule.finish_resync(now..self.host.now(), outcome);
         }
-        if wakeup.has_forward_changed {
-            self.host.repair_forward_rules();
+        if wakeup.has_host_changed {
+            self.host.adapt_to_host();
         }
     }
 }

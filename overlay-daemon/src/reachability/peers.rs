@@ -100,7 +100,7 @@ fn unreachable_reason(probes: &ProbeTable, name: &str, path: PeerPath) -> String
             "no reply to probes through the overlay, but probes of {name} arrive: packets from this node to UDP port {port} of {name} are lost"
         ),
         _ => format!(
-            "no reply to probes through the overlay: check that UDP port {port} is open on {name} and on the path to it"
+            "no reply to probes through the overlay: check that UDP port {port} is open on this node, on {name}, and between them"
         ),
     }
 }

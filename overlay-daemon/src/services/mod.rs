@@ -3,7 +3,7 @@
 //! ```text
 //! store, Nodes ──▶ inputs ──▶ Compiler ──▶ writer ──▶ sets, rules ──▶ kernel
 //!                 environment      │           └──▶ stale UDP flows and affinities
-//!                                  └──▶ health, conflicts
+//!                                  └──▶ health, health_rules, conflicts
 //! ```
 //!
 //! `event_loop` and `health` each have their own thread. The compiler is the crate `services`.
@@ -15,6 +15,7 @@ mod conntrack_limits;
 mod environment;
 mod event_loop;
 mod health;
+mod health_rules;
 mod inputs;
 mod installed;
 mod listing;
@@ -35,6 +36,7 @@ use node_api::status::{About, ServicesState, Status, Warning};
 use node_api::{Problem, Severity, state_files};
 use node_host::tables::SERVICES_TABLE;
 use tokio::sync::{oneshot, watch};
+use tracing::warn;
 
 use self::conflicts::Conflicts;
 use self::inputs::Inputs;
@@ -61,6 +63,10 @@ pub struct Services;
 impl Feature for Services {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let (config, state) = (context.config.clone(), context.state.clone());
+        let opens_health_ports = config.services && config.forward_rules;
+        if !opens_health_ports && let Err(error) = health_rules::remove() {
+            warn!(%error, "cannot remove the health check ports from the iptables chain INPUT");
+        }
         if !config.services {
             delete_table(SERVICES_TABLE).map_err(Problem::from)?;
             kube::forget(
@@ -88,6 +94,12 @@ impl Feature for Services {
         )?;
         // Any host can keep these ports busy.
         context.spawn_thread("health-checks", health::run(state.clone()))?;
+        if opens_health_ports {
+            context.spawn_thread(
+                "health-rules",
+                health_rules::start(&state).map_err(Problem::from)?,
+            )?;
+        }
         context.spawn(async move {
             let client = kube::client(&state, &config).await?;
             // The thread ends only with the daemon.
@@ -148,5 +160,6 @@ impl Feature for Services {
             format!("nftables table inet {}", SERVICES_TABLE.name),
             delete_table(SERVICES_TABLE),
         );
+        cleanup.record("rules in the iptables chain INPUT", health_rules::remove());
     }
 }

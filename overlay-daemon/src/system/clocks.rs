@@ -16,3 +16,8 @@ pub(crate) fn wall_time() -> Duration {
     let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     wall.unwrap_or_default()
 }
+
+/// Identifies the running boot; `None` without `/proc`.
+pub fn boot_id() -> Option<String> {
+    std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()
+}

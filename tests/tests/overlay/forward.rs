@@ -89,7 +89,7 @@ pub fn rules_that_drop_packets_of_pods_are_kept_and_reported() -> Result {
     let trace = format!("trace {remote} {local}");
     expect_failure(third, &trace, "packet filter on n1 drops")?;
     for command in ["doctor", "check"] {
-        expect_failure(first, command, "a rule in ADMIN drops")?;
+        expect_failure(first, command, "rule 2 of the chain ADMIN drops")?;
     }
     Ok(())
 }
@@ -101,7 +101,7 @@ pub fn policy_of_iptables_legacy_is_reported() -> Result {
     for_both_families(first, "$ipt-legacy -P FORWARD DROP")?;
     let trace = format!("trace {} {}", pods[0].addresses[0], pods[2].addresses[0]);
     for command in ["doctor", "check", &trace] {
-        expect_failure(first, command, "iptables-legacy -A FORWARD -s 10.32.0.0/16")?;
+        expect_failure(first, command, "iptables-legacy chain FORWARD")?;
     }
     let doctor = first.heddle("doctor --json").output()?.stdout;
     for finding in serde_json::from_str::<Vec<serde_json::Value>>(&doctor)? {

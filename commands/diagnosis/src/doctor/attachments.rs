@@ -29,7 +29,7 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
             Err(error) if error.code == Code::Internal => problems.push(Problem::error(
                 format!("pod {}", name(attachment)),
                 error.msg,
-                "delete the pod, so that it is created again",
+                "heddle-cni repair restores missing rules; otherwise delete the pod, so that it is created again",
             )),
             // CHECK itself is not possible, for example because this container does not contain the plugins.
             Err(_) => {}

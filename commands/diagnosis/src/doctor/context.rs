@@ -9,6 +9,7 @@ use node_api::config::{Config, MembershipKind};
 use node_api::status::Status;
 use overlay_daemon::inspect;
 
+use crate::firewall::Blockade;
 use crate::{client, services};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,6 +24,8 @@ pub struct Context<'a> {
     pub nft: nft::Handle,
     /// The interface that connects this node to the underlay.
     pub uplink: Option<String>,
+    /// The chains of this host that refuse packets of the cluster. The check `forwarding` finds them for the later ones.
+    pub blockades: Vec<Blockade>,
 }
 
 impl<'a> Context<'a> {
@@ -34,6 +37,7 @@ impl<'a> Context<'a> {
             status,
             nft: nft::Handle::new()?,
             uplink: local.ok().map(|local| local.name),
+            blockades: Vec::new(),
             route,
         })
     }

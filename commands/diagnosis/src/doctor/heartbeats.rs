@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use base::IpFamily;
-use foreign_rules::{FilterHook, FirstPacket, LegacyTable, Refusal, UDP};
+use foreign_rules::{FilterHook, FirstPacket, Refusal, UDP};
 use node_api::config::Announce;
 use node_api::ports::{HEARTBEAT, heartbeat_group};
 
 use super::context::Context;
 use super::problem::Problem;
-use crate::packet_filter::{interface_to, nft_name, refusing_chains};
+use crate::packet_filter::{interface_to, refusing_chains};
 
 const PORT: u16 = HEARTBEAT.fixed_number();
 
@@ -31,23 +31,14 @@ pub(super) fn problems(context: &mut Context) -> Vec<Problem> {
             port: Some(PORT),
         };
         for hook in [FilterHook::Prerouting, FilterHook::Input] {
-            for chain in refusing_chains(&mut context.nft, hook, &packet) {
-                chains.insert(
-                    format!("nftables chain {}", nft_name(&chain)),
-                    chain.refusal,
-                );
-            }
-        }
-        if let Ok(Some(table)) = LegacyTable::read(family, "filter")
-            && let Some(refusal) = table.refusal(FilterHook::Input, &packet)
-        {
-            chains.insert(
-                format!(
-                    "{}-legacy chain INPUT",
-                    family.choose("iptables", "ip6tables")
+            match refusing_chains(&mut context.nft, hook, &packet) {
+                Ok(found) => chains.extend(
+                    found
+                        .into_iter()
+                        .map(|chain| (chain.to_string(), chain.refusal)),
                 ),
-                refusal,
-            );
+                Err(error) => return vec![Problem::unreadable_rules(&error)],
+            }
         }
     }
     chains

@@ -3,7 +3,7 @@
 use netlink::{Link, RouteFilter};
 use node_api::config::IngressPolicy;
 use node_api::names::PROTOCOL;
-use node_host::is_pod_port;
+use node_host::{is_pod_port, routing_rules};
 
 use super::context::Context;
 use super::problem::Problem;
@@ -12,6 +12,9 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     let links = context.route.links().unwrap_or_default();
     let mut problems = duplicate_addresses(context, &links);
     problems.extend(foreign_routes(context));
+    problems.extend(
+        diversions(context).unwrap_or_else(|error| vec![Problem::unknown("routing rules", error)]),
+    );
     problems.extend(bridge(context, &links));
     Some(problems)
 }
@@ -72,6 +75,27 @@ fn foreign_routes(context: &mut Context) -> Vec<Problem> {
         }
     }
     problems
+}
+
+/// Routing rules that take the packets for pods to another table, each rule once.
+fn diversions(context: &mut Context) -> netlink::Result<Vec<Problem>> {
+    let Ok(status) = &context.status else {
+        return Ok(Vec::new());
+    };
+    let rules = routing_rules::list(&mut context.route)?;
+    let of_peers = status.peers.values().flat_map(|peer| &peer.pod_cidrs);
+    let mut problems: Vec<Problem> = Vec::new();
+    for cidr in status.pod_cidrs.iter().chain(of_peers) {
+        let Some(diversion) = routing_rules::diversion(&mut context.route, &rules, *cidr)? else {
+            continue;
+        };
+        let subject = diversion.to_string();
+        if problems.iter().all(|known| known.subject != subject) {
+            let cause = format!("another program's rule diverts the packets for {cidr}");
+            problems.push(Problem::error(subject, cause, diversion.remedy(*cidr)));
+        }
+    }
+    Ok(problems)
 }
 
 /// The bridge and its ports are up, and ports are isolated only for a policy.

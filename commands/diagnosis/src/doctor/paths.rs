@@ -24,6 +24,8 @@ const PROBE_SIZE: u32 = 64;
 
 pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     let status = context.status.as_ref().ok()?;
+    let mut blockades = context.blockades.iter();
+    let own_blockade = blockades.find(|blockade| blockade.is_certain && blockade.separates_nodes());
     let mut probed = 0;
     let mut problems = Vec::new();
     for (name, peer) in &status.peers {
@@ -40,6 +42,11 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
                 .or_else(|| small_mtu(name, peer, status)),
             // The daemon reports it as a problem of its own.
             PeerState::Failed => None,
+            PeerState::Unreachable | PeerState::Down if own_blockade.is_some() => own_blockade.map(|blockade| Problem::error(
+                name,
+                format!("{}: the {} of this host refuses its packets", peer.state, blockade.chain()),
+                blockade.commands().join("; "),
+            )),
             PeerState::Unreachable | PeerState::Down if probed < MAX_PROBED => {
                 probed += 1;
                 Some(unreachable(name, peer, context.config.probe_port))

@@ -72,6 +72,15 @@ impl Problem {
         }
     }
 
+    /// Without the rules of other programs, no result says that packets pass.
+    pub fn unreadable_rules(error: &netlink::Error) -> Self {
+        Self::error(
+            "firewall",
+            format!("its rules cannot be read: {error}"),
+            "run this command as root, or with CAP_NET_ADMIN",
+        )
+    }
+
     /// An error that `heddle doctor --fix` solves: `key`, a path below `/proc/sys`, should have another value.
     pub fn sysctl(key: &str, cause: &str, value: &'static str) -> Self {
         let sysctl = Sysctl {

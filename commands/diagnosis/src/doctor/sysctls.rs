@@ -38,7 +38,7 @@ fn forwarding(context: &Context) -> Vec<Problem> {
                 continue;
             };
             let cause = format!("the value is 0, so the node does not forward {family} packets");
-            problems.push(if key == global_key(address) {
+            problems.push(if key == global_key(base::IpFamily::of(address)) {
                 Problem::sysctl(&key, &format!("{cause} of pods"), "1")
             } else {
                 Problem::sysctl(&key, &format!("{cause} that arrive on {interface}"), "1")

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use foreign_rules::FirstPacket;
 use netlink::{Route, RouteFilter, nft};
 use node_api::names::PROTOCOL;
-use node_host::forwarding::{disabled_by, global_key};
+use node_host::forwarding::disabled_by;
+use node_host::routing_rules;
 
 use super::reject_route;
 use super::result::Hop;
@@ -42,6 +43,7 @@ impl Tracer<'_> {
         if found.src != Some(src) {
             self.forwarding(dst)?;
         }
+        self.require_main_table(dst)?;
         let routes = self.route.routes(RouteFilter {
             table: Some(netlink::route::MAIN_TABLE),
             ..RouteFilter::default()
@@ -107,16 +109,28 @@ impl Tracer<'_> {
         })))
     }
 
+    /// Ends the trace if a routing rule takes a packet for the cluster to another table.
+    fn require_main_table(&mut self, dst: IpAddr) -> Step {
+        if !self.is_in_cluster(dst) {
+            return Step::Continue(());
+        }
+        let found = routing_rules::list(&mut self.route)
+            .and_then(|rules| routing_rules::diversion(&mut self.route, &rules, dst.into()));
+        let Some(diversion) = self.require("node", "routing rules", found)? else {
+            return Step::Continue(());
+        };
+        let hop = Hop::new("node", diversion.to_string(), "");
+        self.pass(hop.lost(
+            "another program's rule diverts packets for the pods",
+            diversion.remedy(dst.into()),
+        ))
+    }
+
     fn forwarding(&mut self, dst: IpAddr) -> Step {
         if let Some(input) = self.input.clone() {
             self.require_forwarding(dst, &input, "packets")?;
         }
-        let key = global_key(dst);
-        self.pass(Hop::new(
-            "node",
-            format!("sysctl {key}"),
-            "the node forwards",
-        ))?;
+        self.pass(Hop::new("node", "forwarding", "the node forwards"))?;
         self.forward_filters(dst)
     }
 
@@ -144,7 +158,8 @@ impl Tracer<'_> {
             protocol: self.protocol(),
             port: self.packet.port,
         };
-        for obstacle in packet_filter::obstacles(&mut nft, self.config, &packet) {
+        let obstacles = packet_filter::obstacles(&mut nft, &packet);
+        for obstacle in self.require("node", "firewall", obstacles)? {
             let hop = Hop::new("node", obstacle.chain, "");
             self.pass(if obstacle.is_certain {
                 hop.lost(obstacle.cause, obstacle.remedy)

@@ -8,7 +8,6 @@ use std::time::Duration;
 use node_api::channel::path_query::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
 use node_api::names::is_overlay_device;
 use node_api::status::{Peer, PeerState};
-use node_host::forwarding::global_key;
 
 use self::query::{AddressPair, QueryResult};
 use super::result::Hop;
@@ -126,8 +125,7 @@ impl Tracer<'_> {
                 show_route,
             ))?,
         }
-        let key = global_key(dst);
-        let hop = Hop::new(name, format!("sysctl {key}"), "the node forwards");
+        let hop = Hop::new(name, "forwarding", "the node forwards");
         self.pass(match reply.forwards {
             true => hop,
             false => hop.lost(

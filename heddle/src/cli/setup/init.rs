@@ -16,6 +16,7 @@ use toml::Table;
 
 use super::draft::{AUTOMATIC_ELECTORS, Draft};
 use super::invitation::invitation;
+use super::readiness::Role;
 use super::service::Start;
 use super::token::Limits;
 use crate::cli::Settings;
@@ -32,7 +33,7 @@ const MIN_ROUTE_PREFIX: u8 = 8;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Installs what is missing, writes the configuration with a new key, starts the service, and waits until the node is ready. --node-name \
+Installs what is missing, writes the configuration with a new key, opens the ports in ufw or firewalld, starts the service, and waits until the node is ready. --node-name \
 and --underlay are written to the configuration. A configuration that names a cluster is not changed, so the command can be repeated.")]
 pub struct Init {
     /// A range for the containers of all nodes, at most one of each address family [default: ranges to which this host has no route]
@@ -57,7 +58,7 @@ impl Init {
         } else {
             Some(self.configure(text, settings).await?)
         };
-        let status = self.start.run(settings, new.as_ref(), 0).await?;
+        let status = self.start.run(settings, new.as_ref(), Role::First).await?;
         let config = settings.load()?;
         if config.membership == MembershipKind::Gossip {
             print(&match status {

@@ -7,13 +7,14 @@ use std::process::ExitCode;
 use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
 use node_api::Problem;
-use node_api::config::{ConfigText, PublicAddress, Secret};
+use node_api::config::{Config, ConfigText, PublicAddress, Secret};
 use overlay_daemon::commands::{Token, find_public_address, request_admission, resolve_reach};
 use overlay_daemon::inspect::keys_in_force;
 
 use super::draft::{Draft, expect_unchanged, set_public_address};
+use super::readiness::Role;
 use super::service::Start;
-use crate::cli::Settings;
+use crate::cli::{Settings, firewall};
 
 /// The command waits until the node knows this number of peers, if the cluster has them.
 const AWAITED_PEERS: usize = 2;
@@ -39,7 +40,7 @@ impl Join {
         if text.names_cluster() {
             expect_same_cluster(&token, settings)?;
             expect_unchanged(settings, &self.start, None)?;
-            self.start.run(settings, None, 0).await?;
+            self.start.run(settings, None, Role::Joining(0)).await?;
             return Ok(ExitCode::SUCCESS);
         }
         let draft = Draft::new(text, settings, &self.start)?;
@@ -47,22 +48,23 @@ impl Join {
         let (mut text, config, endpoints) =
             draft.complete(&admission.settings).map_err(unsuitable)?;
         resolve_reach(&config, None).await.map_err(unsuitable)?;
-        let public = find_public_address(&token, &admission, &config).await?;
+        // Before the issuer dials back: a closed port would make this host count as hidden behind NAT.
+        let result = async {
+            self.start.open_firewall(&config)?;
+            let public = find_public_address(&token, &admission, &config).await?;
+            expect_no_elector(&config, &endpoints, public.as_ref())?;
+            Ok(public)
+        };
+        let public = result
+            .await
+            .inspect_err(|_: &Failure| close_firewall(&config))?;
         set_public_address(&mut text, public.as_ref())?;
-        if public != Some(PublicAddress::Hidden)
-            && let Some(own) = endpoints.iter().find(|ip| {
-                config
-                    .electors
-                    .iter()
-                    .any(|elector| address(elector) == Some(**ip))
-            })
-        {
-            return Err(Failure::new(format!(
-                "cannot join: {own} is the address of an elector, whose state this host lacks: run `heddle electors set` without it on another node first"
-            )));
-        }
         self.start
-            .run(settings, Some(&text), admission.nodes.min(AWAITED_PEERS))
+            .run(
+                settings,
+                Some(&text),
+                Role::Joining(admission.nodes.min(AWAITED_PEERS)),
+            )
             .await?;
         match public {
             Some(PublicAddress::Auto) => {
@@ -112,6 +114,32 @@ fn expect_same_cluster(token: &Token, settings: &Settings) -> Result<()> {
         "cannot join: by {}, this host is a node of another cluster: run `heddle leave` first",
         settings.config.display()
     )))
+}
+
+fn expect_no_elector(
+    config: &Config,
+    endpoints: &[IpAddr],
+    public: Option<&PublicAddress>,
+) -> Result<()> {
+    let is_elector = |ip: &&IpAddr| {
+        config
+            .electors
+            .iter()
+            .any(|elector| address(elector) == Some(**ip))
+    };
+    match endpoints.iter().find(is_elector) {
+        Some(own) if public != Some(&PublicAddress::Hidden) => Err(Failure::new(format!(
+            "cannot join: {own} is the address of an elector, whose state this host lacks: run `heddle electors set` without it on another node first"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// A join that fails before it has written the configuration leaves nothing open.
+fn close_firewall(config: &Config) {
+    if let Err(error) = firewall::close(config) {
+        print_error(&format!("warning: {error}"));
+    }
 }
 
 /// The remedies for the first node do not apply: the cluster has chosen its ranges.

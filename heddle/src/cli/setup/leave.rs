@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::draft::{AUTOMATIC_ELECTORS, PUBLIC_ADDRESS};
 use super::{ask_daemon, service};
-use crate::cli::{Settings, electors, removal, status};
+use crate::cli::{Settings, electors, firewall, removal, status};
 
 /// The time in which the daemon tells its peers.
 const FAREWELL: Duration = Duration::from_millis(500);
@@ -45,6 +45,10 @@ impl Leave {
         service::stop(settings, &config).await?;
         if let Err(error) = docker_driver::remove(&config).await {
             print_error(&format!("warning: {error}"));
+        }
+        // Before the cleanup, so that the operator learns of it.
+        for rules in firewall::close(&config)? {
+            print(&format!("removed {rules}"))?;
         }
         removal::clean_node(&config, false).await?;
         if settings.config.exists() {

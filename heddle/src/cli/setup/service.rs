@@ -8,7 +8,6 @@ use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
 use diagnosis::client;
 use hyper::Method;
-use itertools::Itertools;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use node_api::config::{Config, ConfigText, PublicAddress, SOCKET};
@@ -16,7 +15,8 @@ use node_api::status::Status;
 use tokio::net::UnixStream;
 use tokio::time::sleep;
 
-use crate::cli::{Settings, install, status};
+use super::readiness::{self, Role};
+use crate::cli::{Settings, firewall, install};
 
 /// The file that the unit's daemon reads.
 const UNIT_CONFIG: &str = "/etc/heddle/heddle.toml";
@@ -32,19 +32,30 @@ pub struct Start {
     /// Install nothing, because the plugins and the unit are in place
     #[arg(long)]
     no_install: bool,
+    /// Open nothing in ufw or firewalld
+    #[arg(long)]
+    no_firewall: bool,
     /// Wait until the node is ready, for at most this number of seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     wait: u32,
 }
 
 impl Start {
-    /// Installs what is missing, writes a new configuration, and starts the daemon. Returns the status when the node is ready and knows
-    /// this number of peers, or `None` if the operator has to start the daemon.
+    /// Opens what the configuration needs in the host's firewall, unless the operator has forbidden it.
+    pub fn open_firewall(&self, config: &Config) -> Result<()> {
+        if self.no_firewall {
+            return Ok(());
+        }
+        firewall::open(config)
+    }
+
+    /// Installs what is missing, writes a new configuration, opens the firewall, and starts the daemon. Returns the status when the node is
+    /// ready, or `None` if the operator has to start the daemon.
     pub async fn run(
         &self,
         settings: &Settings,
         new: Option<&ConfigText>,
-        peers: usize,
+        role: Role,
     ) -> Result<Option<Status>> {
         if !self.no_install {
             install::install_node(settings)?;
@@ -54,6 +65,7 @@ impl Start {
             print(&format!("wrote {}", settings.config.display()))?;
         }
         let config = settings.load()?;
+        self.open_firewall(&config)?;
         if has_unit(settings) {
             systemctl(&["daemon-reload"])?;
             systemctl(&["enable", "heddle"])?;
@@ -64,46 +76,21 @@ impl Start {
             } else {
                 format!(" --config {}", settings.config.display())
             };
+            readiness::print_blockades(&config, None)?;
             print(&format!(
                 "next: run `heddle daemon{option}` under the service manager of this host"
             ))?;
             return Ok(None);
         }
-        let status = self.wait_until_ready(&config, peers).await?;
+        let status = readiness::wait(&config, role, Duration::from_secs(self.wait.into())).await?;
         if has_unit(settings)
             && installer::has_docker()
             && let Err(error) = docker_driver::wait_for_network().await
         {
             print_error(&format!("warning: {error}"));
         }
-        let cidrs = status.pod_cidrs.iter().join(", ");
-        print(&format!(
-            "{} is ready: its containers get addresses of {cidrs}",
-            status.node
-        ))?;
+        readiness::print_result(&status, role)?;
         Ok(Some(status))
-    }
-
-    async fn wait_until_ready(&self, config: &Config, peers: usize) -> Result<Status> {
-        let deadline = Instant::now() + Duration::from_secs(self.wait.into());
-        let status = loop {
-            match status::request(config).await {
-                Ok(status) if status.ready && status.peers.len() >= peers => break status,
-                result if Instant::now() >= deadline => break result?,
-                _ => sleep(POLL_INTERVAL).await,
-            }
-        };
-        if status.ready {
-            return Ok(status);
-        }
-        Err(Failure::new(format!(
-            "not ready after {} s: {}; the daemon keeps trying, and `heddle leave --force` undoes this command",
-            self.wait,
-            status
-                .problems
-                .first()
-                .map_or("run `heddle doctor`", String::as_str)
-        )))
     }
 }
 

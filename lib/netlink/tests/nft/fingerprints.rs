@@ -84,7 +84,7 @@ pub fn dump_equals_the_transactions() {
         Expr::service_dnat(service, "targets"),
         Expr::source_missing_in_set("10.0.0.0/8".parse().unwrap(), "s"),
         Expr::source_over_rate("seen", IpAddr::from([0; 4]), 100, 100),
-        Expr::sender_is_not_root().then(Expr::over_rate(50, 100)),
+        Expr::sender_is_root(Op::NotEqual).then(Expr::over_rate(50, 100)),
         Expr::udp().then(Expr::set_udp_destination_port(8472)),
         Expr::source_ports(&(600..=1023), Op::Equal).then(Expr::notrack()),
         Expr::destination_ports(6, 0, 80).then(Expr::goto("d")),

@@ -10,7 +10,7 @@ use node_api::names::TRANSLATED_MARK;
 use tracing::{info, warn};
 
 use super::Firewall;
-use crate::nft::Monitor;
+use crate::nft::{IPTABLES, Monitor};
 
 const FORWARD: &str = "FORWARD";
 const COMMENT_PREFIX: &str = "heddle: pods ";
@@ -41,8 +41,8 @@ impl ForwardRules {
         monitor: &Monitor,
         on_change: impl Fn() + Clone + Send + 'static,
     ) -> netlink::Result<Self> {
-        for family in [Family::Ipv4, Family::Ipv6] {
-            monitor.watch_chain(filter_table(family), FORWARD, on_change.clone())?;
+        for table in IPTABLES {
+            monitor.watch_chain(table, FORWARD, on_change.clone())?;
         }
         Ok(Self {
             nft: Handle::new()?,
@@ -84,14 +84,14 @@ pub fn apply(nft: &mut Handle, accepted: Accepted) -> netlink::Result<usize> {
         .iter()
         .partition(|range| range.is_ipv4());
     let mut count = 0;
-    for (family, ranges) in [(Family::Ipv4, v4), (Family::Ipv6, v6)] {
+    for (table, ranges) in IPTABLES.into_iter().zip([v4, v6]) {
         let translated = accepted.has_services.then(|| {
             (
                 format!("{COMMENT_PREFIX}and hosts behind Services"),
                 Expr::iptables_connmark(TRANSLATED_MARK),
             )
         });
-        let relayed = (accepted.has_relays && family == Family::Ipv6).then(|| {
+        let relayed = (accepted.has_relays && table.family == Family::Ipv6).then(|| {
             (
                 format!("{COMMENT_PREFIX}behind relays"),
                 Expr::iptables_destination(gossip::transit::PREFIX),
@@ -103,17 +103,16 @@ pub fn apply(nft: &mut Handle, accepted: Accepted) -> netlink::Result<usize> {
             .chain(translated)
             .chain(relayed)
             .collect();
-        count += usize::from(apply_to_family(nft, family, &rules)?);
+        count += usize::from(apply_to_table(nft, table, &rules)?);
     }
     Ok(count)
 }
 
-fn apply_to_family(
+fn apply_to_table(
     nft: &mut Handle,
-    family: Family,
+    table: Table,
     rules: &[(String, Expr)],
 ) -> netlink::Result<bool> {
-    let table = filter_table(family);
     nft.commit_with_retry(table, |nft, transaction| {
         let Some(chain) = nft.chain(table, FORWARD)? else {
             return Ok(false);
@@ -138,11 +137,6 @@ fn apply_to_family(
         }
         Ok(true)
     })
-}
-
-fn filter_table(family: Family) -> Table {
-    let name = "filter";
-    Table { family, name }
 }
 
 /// The comment and the packets of each rule for a range.

@@ -103,7 +103,7 @@ impl Firewall {
     pub(super) fn add_status_limit(&self, rules: &mut Rules, extras: Extras) {
         if let Some(port) = self.status_port.filter(|_| extras >= Extras::RateLimits) {
             let flood = Expr::new_tcp_connection(port)
-                .then(Expr::sender_is_not_root())
+                .then(Expr::sender_is_root(Op::NotEqual))
                 .then(Expr::over_rate(MAX_STATUS_RATE, MAX_STATUS_BURST));
             rules.drop(OUTPUT, flood, Guard::StatusRate);
         }

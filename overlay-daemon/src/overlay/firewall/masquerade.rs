@@ -7,7 +7,8 @@ use super::Firewall;
 use super::rules::Rules;
 
 const SOURCE_NAT: &str = "source-nat";
-pub(super) const CHAINS: [(&str, Option<Hook>); 1] = [(SOURCE_NAT, Some(Hook::SNAT_POSTROUTING))];
+pub(super) const CHAINS: [(&str, Option<Hook>); 1] =
+    [(SOURCE_NAT, Some(Hook::LATE_SNAT_POSTROUTING))];
 
 impl Firewall {
     pub(super) fn add_masquerading(&self, rules: &mut Rules) {

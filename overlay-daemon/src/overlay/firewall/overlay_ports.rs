@@ -54,7 +54,8 @@ impl Firewall {
 
     fn add_receiver_rules(&self, rules: &mut Rules) {
         // The source check has accepted these.
-        let of_peers = Expr::input_interface_index(self.uplink_index)
+        let of_peers = self
+            .on_uplink()
             .then(Expr::ct_state_untracked())
             .then(Expr::destination_port(self.local_vxlan_port));
         rules.add(INPUT, of_peers, Expr::accept());
@@ -93,7 +94,7 @@ impl Firewall {
             rules.drop(OWN_PORTS, masqueraded, GUARD);
         }
         // Probes use the addresses of the VXLAN devices. `heddle check` sends them from a pod, to which the daemon only echoes.
-        let uplink = Expr::input_interface_index(self.uplink_index);
+        let uplink = self.on_uplink();
         accept(rules, uplink.then(self.direct_test()));
         for cidr in &self.pod_cidrs {
             let vtep = Expr::destination(cidr.network().into(), Op::Equal);

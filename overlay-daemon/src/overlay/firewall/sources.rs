@@ -44,7 +44,8 @@ impl Firewall {
             rules.drop(SOURCE_CHECK, other, Guard::VxlanSource);
         } else if let Some(own) = self.endpoint {
             // Without the VNI: the datagrams of a peer itself are accepted with any.
-            let received = Expr::input_interface_index(self.uplink_index)
+            let received = self
+                .on_uplink()
                 .then(Expr::udp_destination_port(self.vxlan_port))
                 .then(from_peer(own))
                 .then(Expr::destination_address(own));
@@ -56,7 +57,7 @@ impl Firewall {
             let decapsulated = Expr::input_interface_prefix(device, Op::Equal);
             rules.add(SOURCE_CHECK, decapsulated, Expr::accept());
         }
-        rules.add(SOURCE_CHECK, from(&self.uplink), Expr::jump(FROM_UPLINK));
+        rules.add(SOURCE_CHECK, self.on_uplink(), Expr::jump(FROM_UPLINK));
 
         // From other interfaces, for example those of containers that another program has connected.
         let forged = self.vxlan().then(Expr::return_route_missing());

@@ -42,10 +42,10 @@ impl Inbox {
         move || inbox.post(|pending| pending.has_drift = true)
     }
 
-    /// A callback for changes of the iptables chain FORWARD.
-    pub(super) fn on_forward_change(&self) -> impl Fn() + Clone + Send + 'static {
+    /// A callback for changes of the iptables chain FORWARD, and of the table that restricts forwarding.
+    pub(super) fn on_host_change(&self) -> impl Fn() + Clone + Send + 'static {
         let inbox = self.clone();
-        move || inbox.post(|pending| pending.has_forward_changed = true)
+        move || inbox.post(|pending| pending.has_host_changed = true)
     }
 
     pub(super) fn has_input(&self) -> bool {

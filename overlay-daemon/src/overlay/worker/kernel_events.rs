@@ -10,6 +10,8 @@ use netlink::{Event, Monitor};
 use node_api::config::Config;
 use node_api::names::PROTOCOL;
 
+use super::Wakeup;
+
 /// After more writes, a resync follows in any case.
 const MAX_EXPECTED: usize = 128;
 
@@ -25,7 +27,7 @@ pub(super) struct KernelEvents {
     monitor: Monitor,
     /// The devices of a previous overlay need sysctls, and their indices are not tracked.
     follows_all_routes: bool,
-    /// The events of own writes since the last call of [`KernelEvents::require_resync`].
+    /// The events of own writes since the last call of [`KernelEvents::read`].
     expected: Vec<Event>,
 }
 
@@ -44,8 +46,8 @@ impl KernelEvents {
         self.expected.extend(events.take(free));
     }
 
-    /// Reads the pending events. Returns whether an unexpected one affects our kernel objects, or an expected one is missing.
-    pub fn require_resync(&mut self, links: Links) -> netlink::Result<bool> {
+    /// Reads the pending events, and notes in `wakeup` what they require.
+    pub fn read(&mut self, links: Links, wakeup: &mut Wakeup) -> netlink::Result<()> {
         let expected = std::mem::take(&mut self.expected);
         let mut received = Vec::new();
         self.monitor.drain(|mut event| {
@@ -59,7 +61,18 @@ impl KernelEvents {
             }
             received.push(event);
         })?;
-        Ok(indicates_drift(expected, &received, links))
+        wakeup.has_host_changed |= received.iter().any(|event| concerns_host(*event));
+        wakeup.has_drift |= indicates_drift(expected, &received, links);
+        Ok(())
+    }
+}
+
+/// Whether an event can change what the host forwards, or which routing rules it needs. The link of a new pod causes no such event.
+fn concerns_host(event: Event) -> bool {
+    match event {
+        Event::Address(_) | Event::Forwarding(None) | Event::Rule => true,
+        Event::Route { protocol, .. } => protocol != PROTOCOL,
+        _ => false,
     }
 }
 
@@ -85,6 +98,7 @@ impl Links {
         match event {
             Event::Link(index)
             | Event::Address(index)
+            | Event::Forwarding(Some(index))
             | Event::Route {
                 only_link: Some(index),
                 ..
@@ -96,8 +110,8 @@ impl Links {
             }
             Event::Neighbour(index) => self.vxlan.contains(&Some(index)),
             Event::Nexthop(protocol) => protocol == PROTOCOL,
-            Event::Group(_) => false,
-            Event::Route { .. } | Event::ForwardingOff | Event::Overrun => true,
+            Event::Group(_) | Event::Forwarding(None) | Event::Rule => false,
+            Event::Route { .. } | Event::Overrun => true,
         }
     }
 }

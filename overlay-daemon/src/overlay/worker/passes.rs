@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use netlink::Handle;
 use netlink::netlink_problem;
+use node_api::Problem;
 use node_api::config::Config;
 use node_api::view::View;
 use node_host::tables::TABLE;
@@ -24,8 +25,10 @@ use super::{Host, Wakeup, changes};
 use crate::core::State;
 use crate::nft::{KernelTable, Monitor};
 use crate::overlay::diff::{self, Change};
+use crate::overlay::firewall::Firewall;
 use crate::overlay::firewall::forward::ForwardRules;
 use crate::overlay::firewall::writer::TableWriter;
+use crate::overlay::forwarding::{self, HostForwarding};
 use crate::overlay::observed::Observed;
 use crate::overlay::own_cidrs::OwnCidrRoutes;
 use crate::overlay::plan::{AffectedKeys, Desired, Plan};
@@ -34,7 +37,7 @@ use crate::overlay::underlay::Underlay;
 use crate::overlay::wireguard::devices::DesiredTunnels;
 use crate::overlay::wireguard::encryption::Encryptor;
 use crate::overlay::wireguard::state::TunnelState;
-use crate::overlay::{ReconcilerInput, RouteCache, sysctls};
+use crate::overlay::{ReconcilerInput, RouteCache, routing_rules, sysctls};
 use crate::system::poll::wait_readable;
 
 const NFTABLES: &str = "nftables";
@@ -47,6 +50,7 @@ pub(in crate::overlay) struct KernelHost {
     cache: RouteCache,
     table: TableWriter<KernelTable>,
     forward: ForwardRules,
+    forwarding: HostForwarding<KernelTable>,
     own_cidrs: OwnCidrRoutes,
     encryptor: Encryptor,
     vxlan_port: VxlanPort,
@@ -81,7 +85,10 @@ impl KernelHost {
             cache: state.shared(),
             events: KernelEvents::new(&config)?,
             table: TableWriter::new(monitor.manage(TABLE, inbox.on_drift())?),
-            forward: ForwardRules::new(monitor, inbox.on_forward_change())?,
+            forward: ForwardRules::new(monitor, inbox.on_host_change())?,
+            forwarding: HostForwarding::new(
+                monitor.manage(forwarding::TABLE, inbox.on_host_change())?,
+            ),
             vxlan_port: VxlanPort::new(config.vxlan_port),
             own_cidrs: OwnCidrRoutes::default(),
             cached: None,
@@ -109,9 +116,8 @@ impl Host for KernelHost {
             tunnels: self.encryptor.indices(),
         };
         let mut wakeup = self.inbox.take();
-        match self.events.require_resync(links) {
-            Ok(is_required) => wakeup.has_drift |= is_required,
-            Err(error) => warn!(%error, "cannot read kernel events"),
+        if let Err(error) = self.events.read(links, &mut wakeup) {
+            warn!(%error, "cannot read kernel events");
         }
         wakeup
     }
@@ -168,17 +174,37 @@ impl Host for KernelHost {
         delay.map_or(PassOutcome::InSync, PassOutcome::AwaitsTunnels)
     }
 
-    fn repair_forward_rules(&mut self) {
-        let Some(plan) = &self.plan else { return };
-        let count = self.forward.write(&plan.desired().firewall);
-        if count > 0 {
-            self.reporter.count_writes(NFTABLES, count);
+    fn adapt_to_host(&mut self) {
+        let Some(plan) = self.plan.take() else { return };
+        let writes = self.reporter.draft.writes;
+        if let Err(problem) = self.write_for_host(&plan.desired().firewall) {
+            // The resync reports the problem if it persists.
+            debug!(%problem, "cannot adapt to a change of the host");
+            self.inbox.on_drift()();
+        }
+        self.plan = Some(plan);
+        if self.reporter.draft.writes != writes {
             self.reporter.publish();
         }
     }
 }
 
 impl KernelHost {
+    fn write_for_host(&mut self, firewall: &Firewall) -> Result<(), Problem> {
+        let count = self.forward.write(firewall);
+        self.reporter.count_writes(NFTABLES, count);
+        let ranges = firewall.routed_ranges();
+        if let Some(uplink) = &self.reporter.draft.underlay {
+            let count =
+                self.forwarding
+                    .write(&mut self.route, &self.config, &uplink.name, &ranges)?;
+            self.reporter.count_writes(NFTABLES, count);
+        }
+        let count = routing_rules::write(&mut self.route, &ranges)?;
+        self.reporter.count_writes("route", count);
+        Ok(())
+    }
+
     /// Breaks if new input preempts the dumps.
     fn read_and_reconcile(
         &mut self,
@@ -244,8 +270,13 @@ impl KernelHost {
         self.note_error(written);
 
         let is_in_sync = self.reporter.problems.is_empty();
-        let problems = sysctls::configure(&state.underlay, &self.config);
-        self.reporter.problems.extend(problems);
+        self.reporter
+            .problems
+            .extend(sysctls::configure(&self.config));
+        if affected.is_none() {
+            let written = self.write_for_host(&plan.desired().firewall);
+            self.reporter.problems.extend(written.err());
+        }
         self.reporter.set_peers(&plan.desired().peers);
         self.reporter.draft.replaced_port = self.vxlan_port.conflict();
         if let Some(tunnels) = &state.underlay.tunnels {
@@ -335,7 +366,7 @@ impl KernelHost {
             Some(affected) => self
                 .table
                 .write_peers(firewall, &affected.endpoints, self.stale)?,
-            None => self.table.write(firewall, self.stale)? + self.forward.write(firewall),
+            None => self.table.write(firewall, self.stale)?,
         };
         self.reporter.count_writes(NFTABLES, count);
         Ok(())

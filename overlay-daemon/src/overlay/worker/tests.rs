@@ -77,7 +77,7 @@ impl Host for FakeHost {
                     self.table.drift();
                     wakeup.has_drift = true;
                 }
-                Stimulus::ForwardChanged => wakeup.has_forward_changed = true,
+                Stimulus::ForwardChanged => wakeup.has_host_changed = true,
             }
         }
         wakeup
@@ -107,7 +107,7 @@ impl Host for FakeHost {
         self.write(input)
     }
 
-    fn repair_forward_rules(&mut self) {
+    fn adapt_to_host(&mut self) {
         self.passes.push((self.elapsed, Pass::Forward));
     }
 }

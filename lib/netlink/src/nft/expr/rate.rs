@@ -42,11 +42,11 @@ impl Expr {
         ]))
     }
 
-    /// `meta skuid != 0`: matches packets of processes on this host that do not run as root.
-    pub fn sender_is_not_root() -> Self {
+    /// `meta skuid 0`, or `!= 0`: matches packets of processes on this host that run as root, or that do not.
+    pub fn sender_is_root(op: Op) -> Self {
         Self(vec![
             load_meta(MetaKey::SocketUserId),
-            compared(vec![0; 4], Op::NotEqual),
+            compared(vec![0; 4], op),
         ])
     }
 

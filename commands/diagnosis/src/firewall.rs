@@ -1,0 +1,128 @@
+//! What a node needs from the host's firewall, and the chains of other programs that refuse it.
+//!
+//! [`openings`] derives the needs from the configuration. `syntax` writes them as rules of each firewall, and [`blockades`] evaluates the
+//! kernel's rules for them.
+
+mod blockades;
+mod syntax;
+
+use base::Protocol;
+use feature_types::members::TRANSIT_PREFIX;
+use ipnetwork::IpNetwork;
+use node_api::config::{Config, Encryption, MembershipKind};
+use node_api::ports::{BFD, BGP};
+
+pub use self::blockades::{Blockade, blockades};
+pub use self::syntax::{FIREWALLD_PRIORITY, FIREWALLD_TRUSTED_ZONE, UFW_COMMENT};
+
+/// Packets that the firewall has to accept.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Opening {
+    /// New connections to ports of this host.
+    Ports {
+        /// UDP or TCP.
+        protocol: Protocol,
+        /// The numbers, in ascending order.
+        ports: Vec<u16>,
+        /// The range of the cluster from which they come; `None` for the hosts of other nodes, whose addresses can change.
+        from: Option<IpNetwork>,
+    },
+    /// Forwarded packets from and to a range of the cluster.
+    Forwarding(IpNetwork),
+}
+
+/// What this configuration needs.
+pub fn openings(config: &Config) -> Vec<Opening> {
+    let mut openings = Vec::new();
+    let mut open = |protocol: Protocol, mut ports: Vec<u16>, from: Option<IpNetwork>| {
+        ports.sort_unstable();
+        ports.dedup();
+        if !ports.is_empty() {
+            openings.push(Opening::Ports {
+                protocol,
+                ports,
+                from,
+            });
+        }
+    };
+    open(Protocol::Udp, udp_ports_of_underlay(config), None);
+    open(Protocol::Tcp, tcp_ports_of_underlay(config), None);
+    let mut in_cluster = vec![config.probe_port];
+    if config.names {
+        in_cluster.push(config.names_port);
+    }
+    for range in &config.cluster_cidrs {
+        open(Protocol::Udp, in_cluster.clone(), Some(*range));
+        open(Protocol::Tcp, in_cluster.clone(), Some(*range));
+    }
+    let mut ranges = config.cluster_cidrs.clone();
+    if let Some(relayed) = config.relayed_ports() {
+        let mut ports = relayed.to_vec();
+        ports.extend([config.gossip_port, config.probe_port]);
+        open(Protocol::Udp, ports, Some(TRANSIT_PREFIX));
+        ranges.push(TRANSIT_PREFIX);
+    }
+    openings.extend(ranges.into_iter().map(Opening::Forwarding));
+    openings
+}
+
+fn udp_ports_of_underlay(config: &Config) -> Vec<u16> {
+    let mut ports = config.wireguard_ports();
+    if config.encryption != Encryption::Required {
+        ports.extend([config.vxlan_port, config.probe_port]);
+    }
+    if config.membership == MembershipKind::Gossip {
+        ports.push(config.gossip_port);
+    }
+    let mut routers = config.bgp.iter().flat_map(|bgp| &bgp.peers);
+    if routers.any(|router| router.bfd_milliseconds.is_some()) {
+        ports.push(BFD.fixed_number());
+    }
+    ports
+}
+
+fn tcp_ports_of_underlay(config: &Config) -> Vec<u16> {
+    let mut ports = Vec::new();
+    if config.membership == MembershipKind::Gossip {
+        ports.push(config.gossip_port);
+    }
+    let mut routers = config.bgp.iter().flat_map(|bgp| &bgp.peers);
+    if routers.any(|router| router.passive) {
+        ports.push(BGP.fixed_number());
+    }
+    ports
+}
+
+#[cfg(test)]
+mod tests {
+    use itertools::Itertools;
+
+    use super::*;
+
+    fn described(change: impl FnOnce(&mut Config)) -> String {
+        let mut config = Config::default();
+        config.cluster_cidrs = vec!["10.32.0.0/12".parse().unwrap()];
+        change(&mut config);
+        openings(&config).iter().join("; ")
+    }
+
+    #[test]
+    fn only_the_ports_of_the_configuration_are_opened() {
+        assert_eq!(
+            described(|config| config.names = true),
+            "UDP ports 7946, 7947, 8472; TCP port 7946; UDP ports 7947, 7954 from 10.32.0.0/12; TCP ports 7947, 7954 from 10.32.0.0/12; \
+             forwarding from and to 10.32.0.0/12"
+        );
+        let encrypted = described(|config| config.encryption = Encryption::Required);
+        assert!(
+            encrypted.starts_with(
+                "UDP ports 7946, 7950, 7951; TCP port 7946; UDP port 7947 from 10.32.0.0/12;"
+            ),
+            "{encrypted}"
+        );
+        assert!(
+            encrypted.ends_with(&format!("forwarding from and to {TRANSIT_PREFIX}")),
+            "{encrypted}"
+        );
+    }
+}

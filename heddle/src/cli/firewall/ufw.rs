@@ -1,0 +1,126 @@
+//! ufw, which has no other interface than its command.
+
+use std::fs;
+use std::process::Command;
+
+use base::IpFamily;
+use cli_common::output::{Failure, Result};
+use diagnosis::firewall::{Opening, UFW_COMMENT};
+
+/// The rules that were added by the command; it exists wherever ufw has been installed.
+const USER_RULES: &str = "/etc/ufw/user.rules";
+/// A rule that differs from an existing one only in one of these words, or in its comment, replaces that one.
+const ACTIONS: [&str; 4] = ["allow", "deny", "reject", "limit"];
+
+/// Adds the missing rules if ufw is enabled, and returns them.
+pub(super) fn open(needed: &[Opening]) -> Result<Vec<String>> {
+    if !is_set("/etc/ufw/ufw.conf", "ENABLED") || !is_installed() {
+        return Ok(Vec::new());
+    }
+    let has_ipv6 = is_set("/etc/default/ufw", "IPV6");
+    let supported = needed
+        .iter()
+        .filter(|opening| has_ipv6 || opening.family() != Some(IpFamily::Ipv6));
+    let added = ufw("show added")?;
+    let existing: Vec<_> = listed(&added).map(|(rule, _)| packets_of(rule)).collect();
+    let mut missing: Vec<String> = supported.flat_map(Opening::ufw_rules).collect();
+    missing.retain(|rule| !existing.contains(&packets_of(rule)));
+    for rule in &missing {
+        ufw(&format!("{rule} comment {UFW_COMMENT}"))?;
+    }
+    Ok(missing)
+}
+
+/// Deletes our rules, also from a disabled ufw. Returns whether there were any.
+pub(super) fn close() -> Result<bool> {
+    if !is_installed() {
+        return Ok(false);
+    }
+    let added = ufw("show added")?;
+    let own: Vec<&str> = listed(&added)
+        .filter(|(_, comment)| *comment == Some(UFW_COMMENT))
+        .map(|(rule, _)| rule)
+        .collect();
+    for rule in &own {
+        ufw(&match rule.strip_prefix("route ") {
+            Some(rest) => format!("route delete {rest}"),
+            None => format!("delete {rule}"),
+        })?;
+    }
+    Ok(!own.is_empty())
+}
+
+/// The rules in the output of `ufw show added`, each with its comment.
+fn listed(output: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
+    let rules = output.lines().filter_map(|line| line.strip_prefix("ufw "));
+    rules.map(|rule| match rule.split_once(" comment '") {
+        Some((rule, comment)) => (rule, comment.strip_suffix('\'')),
+        None => (rule, None),
+    })
+}
+
+/// The words of a rule that select its packets.
+fn packets_of(rule: &str) -> Vec<&str> {
+    let words = rule.split_whitespace();
+    words
+        .filter(|word| !ACTIONS.contains(word) && !word.starts_with("log"))
+        .collect()
+}
+
+/// Whether a file of shell variables sets one to `yes`. A missing file does not.
+fn is_set(file: &str, variable: &str) -> bool {
+    let text = fs::read_to_string(file).unwrap_or_default();
+    let mut values = text
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix(variable)?.strip_prefix('='));
+    values
+        .next_back()
+        .is_some_and(|value| value.trim_matches(['"', '\'']).eq_ignore_ascii_case("yes"))
+}
+
+/// A package that was removed without `purge` leaves its files in /etc.
+fn is_installed() -> bool {
+    fs::exists(USER_RULES).is_ok_and(|exists| exists) && installer::find_in_path("ufw").is_some()
+}
+
+#[allow(clippy::disallowed_methods, reason = "ufw has no other interface")]
+fn ufw(arguments: &str) -> Result<String> {
+    let program = installer::find_in_path("ufw").unwrap_or_else(|| "ufw".into());
+    let output = Command::new(program)
+        .args(arguments.split(' '))
+        .env("LC_ALL", "C")
+        .output();
+    let cause = match output {
+        Ok(output) if output.status.success() => {
+            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+        }
+        Ok(output) => String::from_utf8_lossy(&output.stderr)
+            .lines()
+            .next()
+            .unwrap_or_default()
+            .to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(Failure::new(format!("`ufw {arguments}` failed ({cause})")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_of_the_administrator_are_recognised_whatever_their_action() {
+        let output = "Added user rules (see 'ufw status' for running firewall):\nufw deny log 7946/tcp comment 'no joins'\n\
+                      ufw route allow to 10.32.0.0/12 comment 'heddle'\nufw limit 22/tcp\n";
+        let rules: Vec<_> = listed(output).collect();
+        assert_eq!(
+            rules[1..],
+            [
+                ("route allow to 10.32.0.0/12", Some("heddle")),
+                ("limit 22/tcp", None)
+            ]
+        );
+        assert_eq!(packets_of(rules[0].0), packets_of("allow 7946/tcp"));
+        assert_ne!(packets_of(rules[1].0), packets_of("allow to 10.32.0.0/12"));
+    }
+}

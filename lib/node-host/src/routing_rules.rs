@@ -1,0 +1,91 @@
+//! Routing rules that take packets away from the main table, which has Heddle's routes.
+
+use std::fmt;
+
+use ipnetwork::IpNetwork;
+use netlink::route::MAIN_TABLE;
+use netlink::{DestinationRule, Handle, Route, RouteFilter};
+
+/// `RT_TABLE_LOCAL`: the host's own addresses.
+const LOCAL_TABLE: u32 = 255;
+
+/// A rule that precedes the main table, and the route in its table that takes the packets.
+#[derive(Clone, Debug)]
+pub struct Diversion {
+    /// The rule.
+    pub rule: DestinationRule,
+    /// The route.
+    pub route: Route,
+}
+
+/// The rules for ordinary packets; none on a kernel without policy routing.
+///
+/// # Errors
+/// The kernel's error.
+pub fn list(handle: &mut Handle) -> netlink::Result<Vec<DestinationRule>> {
+    match handle.destination_rules() {
+        Err(error) if error.is_unsupported() => Ok(Vec::new()),
+        rules => rules,
+    }
+}
+
+/// What takes all packets to `network` before one of the `rules` selects the main table.
+///
+/// # Errors
+/// The kernel's error.
+pub fn diversion(
+    handle: &mut Handle,
+    rules: &[DestinationRule],
+    network: IpNetwork,
+) -> netlink::Result<Option<Diversion>> {
+    let covers =
+        |outer: IpNetwork| outer.prefix() <= network.prefix() && outer.contains(network.ip());
+    let matching = rules
+        .iter()
+        .filter(|rule| covers(rule.destination) && rule.table != LOCAL_TABLE);
+    for rule in matching.take_while(|rule| rule.table != MAIN_TABLE) {
+        let of_table = RouteFilter {
+            table: Some(rule.table),
+            ..RouteFilter::default()
+        };
+        let routes = match handle.routes(of_table) {
+            // A table exists only while it has routes.
+            Err(error) if error.is_not_found() => continue,
+            routes => routes?,
+        };
+        let best = routes
+            .into_iter()
+            .filter(|route| covers(route.dst))
+            .max_by_key(|route| route.dst.prefix());
+        let is_suppressed = |route: &Route| {
+            rule.suppressed_prefix
+                .is_some_and(|length| u32::from(route.dst.prefix()) <= length)
+        };
+        if let Some(route) = best.filter(|route| !is_suppressed(route)) {
+            return Ok(Some(Diversion { rule: *rule, route }));
+        }
+    }
+    Ok(None)
+}
+
+impl Diversion {
+    /// The command that leads packets to `network` to the main table.
+    pub fn remedy(&self, network: IpNetwork) -> String {
+        let family = if network.is_ipv4() { "" } else { " -6" };
+        format!(
+            "ip{family} route show table {}; remove that route, or ip{family} rule add to {network} lookup main priority {}",
+            self.rule.table,
+            self.rule.priority.saturating_sub(1)
+        )
+    }
+}
+
+impl fmt::Display for Diversion {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        write!(
+            f,
+            "routing rule {} with the route {} in table {}",
+            self.rule.priority, self.route.dst, self.rule.table
+        )
+    }
+}

@@ -1,0 +1,148 @@
+//! Keeps the rules that the plugins have written for running pods: published ports, masquerading, the source check and ingress policies.
+//!
+//! A thread runs the plugins' own repair at the start, and whenever another program has changed one of their tables or the host's firewall.
+
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use cni_plugins::repair::{self, Outcome};
+use netlink::nft::{Family, Table};
+use node_api::status::{About, Warning};
+use node_api::{Problem, Severity};
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+use crate::core::{State, publish};
+use crate::nft::{IPTABLES, Monitor, without_held_packets};
+
+const ABOUT: About = About::new("plugins");
+/// firewalld writes this chain again when it is reloaded, and forgets the sources of its zones.
+const FIREWALLD: (Table, &str) = (
+    Table {
+        family: Family::Inet,
+        name: "firewalld",
+    },
+    "filter_FORWARD",
+);
+/// The delay after the first failure. It doubles with each further one.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
+/// More pods would displace the other warnings.
+const MAX_WARNINGS: usize = 5;
+
+/// The result of the last repair.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct PluginRules {
+    /// Whether the first repair is running.
+    pub is_pending: bool,
+    failures: Vec<String>,
+}
+
+/// What another program has changed. The first value includes the second one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Change {
+    Tables,
+    HostFirewall,
+}
+
+impl PluginRules {
+    pub fn warnings(&self) -> impl Iterator<Item = Warning> {
+        self.failures
+            .iter()
+            .take(MAX_WARNINGS)
+            .map(|failure| Warning {
+                about: ABOUT,
+                verdict: Severity::Error,
+                text: format!("cannot restore the rules of a container: {failure}"),
+                remedy: "create the container again; the daemon also keeps trying".into(),
+            })
+    }
+}
+
+/// Starts the thread.
+///
+/// # Errors
+/// If a socket or the thread cannot be created.
+pub fn start(state: &State) -> Result<(), Problem> {
+    let monitor = state.shared::<Monitor>();
+    let (sender, changes) = mpsc::channel();
+    let report = |change: Change| {
+        let sender = sender.clone();
+        // The thread ends only with the daemon.
+        move || sender.send(change).unwrap_or_default()
+    };
+    for table in repair::TABLES {
+        monitor.watch_table(table, report(Change::Tables))?;
+    }
+    for (table, chain) in IPTABLES
+        .map(|table| (table, "FORWARD"))
+        .into_iter()
+        .chain([FIREWALLD])
+    {
+        monitor.watch_chain(table, chain, report(Change::HostFirewall))?;
+    }
+    let output = state.output::<PluginRules>();
+    output.send_modify(|rules| rules.is_pending = true);
+    thread::Builder::new()
+        .name("plugin-rules".into())
+        .spawn(move || run(&changes, &output))
+        .map(drop)
+        .map_err(|error| {
+            Problem::new(
+                "the repair of the plugins' rules",
+                format!("cannot start: {error}"),
+            )
+        })
+}
+
+fn run(changes: &Receiver<Change>, output: &watch::Sender<PluginRules>) {
+    let mut change = Change::Tables;
+    let mut retry_delay = MIN_RETRY_DELAY;
+    loop {
+        let failures = repair_after(change);
+        for failure in failures
+            .iter()
+            .filter(|failure| !output.borrow().failures.contains(failure))
+        {
+            warn!(failure, "cannot restore the rules of a container");
+        }
+        let has_failed = !failures.is_empty();
+        publish(
+            output,
+            PluginRules {
+                is_pending: false,
+                failures,
+            },
+        );
+        let next = if has_failed {
+            let next = changes.recv_timeout(retry_delay);
+            retry_delay = MAX_RETRY_DELAY.min(retry_delay * 2);
+            next.map(|_| Change::Tables)
+        } else {
+            retry_delay = MIN_RETRY_DELAY;
+            changes.recv().map_err(RecvTimeoutError::from)
+        };
+        change = match next {
+            Ok(first) => changes.try_iter().fold(first, Change::min),
+            Err(RecvTimeoutError::Timeout) => Change::Tables,
+            Err(RecvTimeoutError::Disconnected) => return,
+        };
+    }
+}
+
+/// Returns the failures.
+fn repair_after(change: Change) -> Vec<String> {
+    let mut outcome = Outcome::default();
+    if change == Change::Tables {
+        match without_held_packets(repair::tables) {
+            Ok(repaired) => outcome = repaired,
+            Err(error) => outcome.failures.push(error),
+        }
+    }
+    outcome.merge(repair::host_firewalls());
+    for object in &outcome.restored {
+        info!(object, "rules of the plugins restored");
+    }
+    outcome.failures.iter().map(ToString::to_string).collect()
+}

@@ -1,0 +1,261 @@
+//! Makes the host forward the packets of the cluster, and no others that it would not forward without Heddle.
+//!
+//! The global switches stay the signal of other programs. Docker sets the policy of FORWARD to DROP only if it finds them off, and an
+//! administrator turns them on to make the host a router.
+//!
+//! | family | what the daemon sets | another program has enabled forwarding if |
+//! |---|---|---|
+//! | IPv4 | `forwarding` of each interface with an address, but not `ip_forward` | `ip_forward` is 1 |
+//! | IPv6 | `all/forwarding`, the only switch; then `default/forwarding` back to 0 | `default/forwarding` is 1, which each write of `all` sets |
+//!
+//! Until then, the table `inet heddle_forwarding` drops new connections that arrive on those interfaces and are not for the cluster or a
+//! published port. Kubernetes requires the global switches, so its nodes get these and no table.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+use netlink::nft::{Chain, Expr, Family, Hook, IpFamily, Op, Table, Transaction};
+use netlink::sysctl::Tree;
+use netlink::{Handle, Link};
+use node_api::Problem;
+use node_api::config::{Config, MembershipKind};
+use node_api::names::{DEVICES, TUNNELS, is_overlay_device};
+use node_host::forwarding::{global_key, interface_key};
+
+use crate::core::sysctls::{self, ensure};
+use crate::nft::ManagedTable;
+
+pub(super) const TABLE: Table = Table {
+    family: Family::Inet,
+    name: "heddle_forwarding",
+};
+const CHAIN: &str = "forward";
+pub(super) const IPV6_DEFAULT: &str = "net/ipv6/conf/default/forwarding";
+
+/// Keeps the sysctls and the table.
+#[derive(Debug)]
+pub(super) struct HostForwarding<T> {
+    table: T,
+    written: Restriction,
+}
+
+/// The content of the table.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Restriction {
+    /// The interfaces from which the host forwards a family only because of Heddle.
+    interfaces: Vec<(IpFamily, String)>,
+    ranges: Vec<IpNetwork>,
+    bridge: String,
+}
+
+/// What a pass reads.
+struct Host<'a> {
+    config: &'a Config,
+    uplink: &'a str,
+    route: &'a mut Handle,
+}
+
+impl<T: ManagedTable> HostForwarding<T> {
+    pub fn new(table: T) -> Self {
+        Self {
+            table,
+            written: Restriction::default(),
+        }
+    }
+
+    /// Returns the number of transactions. `ranges` are the destinations within the cluster.
+    pub fn write(
+        &mut self,
+        route: &mut Handle,
+        config: &Config,
+        uplink: &str,
+        ranges: &[IpNetwork],
+    ) -> Result<usize, Problem> {
+        let mut host = Host {
+            config,
+            uplink,
+            route,
+        };
+        let needs_ipv6 = ranges.iter().any(IpNetwork::is_ipv6);
+        let ipv4 = host.restricted_ipv4()?;
+        let ipv6 = host.restricted_ipv6(needs_ipv6)?;
+        let of_family = |family: IpFamily, names: &[String]| -> Vec<_> {
+            names.iter().map(|name| (family, name.clone())).collect()
+        };
+        // First, so that no other packet passes in between.
+        let count = self.restrict(Restriction {
+            interfaces: [
+                of_family(IpFamily::Ipv4, &ipv4),
+                of_family(IpFamily::Ipv6, &ipv6),
+            ]
+            .concat(),
+            ranges: ranges.to_vec(),
+            bridge: config.bridge.clone(),
+        })?;
+        host.enable_ipv4(&ipv4)?;
+        if needs_ipv6 || is_global(config) {
+            host.enable_ipv6(&ipv6)?;
+        }
+        Ok(count)
+    }
+
+    fn restrict(&mut self, wanted: Restriction) -> netlink::Result<usize> {
+        if wanted.interfaces.is_empty() {
+            return self.table.delete().map(usize::from);
+        }
+        let fill = |transaction: &mut Transaction| wanted.fill(transaction);
+        let is_current =
+            (self.table.is_intact() && self.written == wanted) || self.table.verify(fill)?;
+        if !is_current {
+            self.table.replace(fill)?;
+        }
+        self.written = wanted;
+        Ok(usize::from(!is_current))
+    }
+}
+
+/// Whether the node has to forward all packets.
+pub(super) fn is_global(config: &Config) -> bool {
+    config.membership == MembershipKind::Kubernetes
+}
+
+impl Host<'_> {
+    fn restricted_ipv4(&mut self) -> netlink::Result<Vec<String>> {
+        if is_global(self.config) || self.is(global_key(IpFamily::Ipv4), "1") {
+            return Ok(Vec::new());
+        }
+        let changed = sysctls::changed(self.config);
+        let names = self
+            .interfaces(IpFamily::Ipv4)?
+            .into_iter()
+            .map(|link| link.name);
+        // The administrator can have enabled single interfaces.
+        let is_ours = |name: &String| {
+            let key = interface_key(IpFamily::Ipv4, name);
+            self.is(&key, "0") || changed.contains_key(&key)
+        };
+        Ok(names.filter(is_ours).collect())
+    }
+
+    fn restricted_ipv6(&mut self, is_needed: bool) -> netlink::Result<Vec<String>> {
+        let all = global_key(IpFamily::Ipv6);
+        let is_off = self.is(all, "0");
+        let is_ours = if is_off {
+            is_needed
+        } else {
+            self.is(IPV6_DEFAULT, "0") && sysctls::changed(self.config).contains_key(all)
+        };
+        if is_global(self.config) || !is_ours {
+            return Ok(Vec::new());
+        }
+        let links = self.interfaces(IpFamily::Ipv6)?;
+        // A runtime that has created its network later has found forwarding enabled, and has written nothing.
+        let is_of_later_runtime = |link: &Link| {
+            let is_virtual = matches!(link.kind.as_deref(), Some("bridge" | "veth"));
+            is_virtual
+                && !is_off
+                && link.name != self.uplink
+                && self.is(&interface_key(IpFamily::Ipv6, &link.name), "0")
+        };
+        Ok(links
+            .into_iter()
+            .filter(|link| !is_of_later_runtime(link))
+            .map(|link| link.name)
+            .collect())
+    }
+
+    fn enable_ipv4(&self, restricted: &[String]) -> Result<(), Problem> {
+        if is_global(self.config) {
+            ensure(self.config, global_key(IpFamily::Ipv4), "1")?;
+        }
+        // Network managers can disable it for single interfaces, also while `ip_forward` is 1.
+        let mut names = restricted
+            .iter()
+            .map(String::as_str)
+            .chain([self.uplink, &self.config.bridge]);
+        names.try_for_each(|name| ensure(self.config, &interface_key(IpFamily::Ipv4, name), "1"))
+    }
+
+    fn enable_ipv6(&self, restricted: &[String]) -> Result<(), Problem> {
+        // With forwarding enabled, `accept_ra` = 1 ignores router advertisements, so that the default route would expire
+        // (Documentation/networking/ip-sysctl.rst).
+        for name in restricted.iter().map(String::as_str).chain([self.uplink]) {
+            let accept_ra = format!("net/ipv6/conf/{name}/accept_ra");
+            if self.is(&accept_ra, "1") {
+                ensure(self.config, &accept_ra, "2")?;
+            }
+        }
+        let all = global_key(IpFamily::Ipv6);
+        let was_off = self.is(all, "0");
+        ensure(self.config, all, "1")?;
+        if was_off && !is_global(self.config) {
+            Tree::new(&self.config.sysctl_dir).set(IPV6_DEFAULT, "0")?;
+        }
+        // These interfaces are routers in neighbour discovery.
+        let mut own = DEVICES
+            .into_iter()
+            .chain(TUNNELS)
+            .chain([self.config.bridge.as_str()]);
+        own.try_for_each(|name| ensure(self.config, &interface_key(IpFamily::Ipv6, name), "1"))
+    }
+
+    fn is(&self, key: &str, value: &str) -> bool {
+        Tree::new(&self.config.sysctl_dir)
+            .get(key)
+            .is_ok_and(|found| found == value)
+    }
+
+    /// The uplink, and the interfaces of other programs with an address of the family that is valid beyond its link.
+    fn interfaces(&mut self, family: IpFamily) -> netlink::Result<Vec<Link>> {
+        let is_routable = |address: IpAddr| match address {
+            IpAddr::V4(address) => family == IpFamily::Ipv4 && !address.is_loopback(),
+            IpAddr::V6(address) => family == IpFamily::Ipv6 && !address.is_unicast_link_local(),
+        };
+        let addresses = self.route.addresses(None)?.into_iter();
+        let mut indices: BTreeSet<u32> = addresses
+            .filter(|address| is_routable(address.network.ip()))
+            .map(|address| address.index)
+            .collect();
+        indices.extend(self.route.link(self.uplink)?.map(|link| link.index));
+        let mut links = Vec::new();
+        for index in indices {
+            links.extend(self.route.link_by_index(index)?);
+        }
+        links.retain(|link| {
+            link.name != "lo" && link.name != self.config.bridge && !is_overlay_device(&link.name)
+        });
+        Ok(links)
+    }
+}
+
+impl Restriction {
+    fn fill(&self, transaction: &mut Transaction) {
+        transaction.add_chain(&Chain {
+            name: CHAIN,
+            hook: Some(Hook::FORWARD),
+        });
+        let mut accepted = vec![
+            Expr::ct_state_established_related(),
+            Expr::output_interface(&self.bridge, Op::Equal),
+            Expr::ct_status_dnat(),
+        ];
+        accepted.extend(
+            self.ranges
+                .iter()
+                .map(|range| Expr::destination(*range, Op::Equal)),
+        );
+        for packets in accepted {
+            transaction.add_rule(CHAIN, packets.then(Expr::accept()), None);
+        }
+        for (family, name) in &self.interfaces {
+            let packets = Expr::of_family(*family).then(Expr::input_interface(name, Op::Equal));
+            let comment = format!("until {} is set to 1", global_key(*family));
+            transaction.add_rule(
+                CHAIN,
+                packets.counted().then(Expr::drop_packet()),
+                Some(&comment),
+            );
+        }
+    }
+}
