@@ -287,8 +287,7 @@ impl Settings {
 
     /// For commands that also work without a configuration file, with the default directories.
     fn load_optional(&self) -> Result<Config> {
-        // A file in a directory that only root may enter is not missing.
-        if self.config.try_exists().unwrap_or(true) {
+        if self.config.exists() {
             return self.load();
         }
         let mut config = Config::default();
@@ -330,10 +329,14 @@ impl Command {
             }
             Self::Controller(controller) => controller.run(&settings.load()?).await,
             Self::Status(options) => status::run(&settings.load_optional()?, options).await,
-            Self::Nodes { format } => peers::nodes(&settings.load_optional()?, format).await,
+            Self::Nodes { format } => {
+                peers::nodes(&status::request(&settings.load_optional()?).await?, format)
+            }
             Self::Cluster(command) => command.run(settings).await,
             Self::Pods { format } => pods::run(&settings.load_optional()?, format),
-            Self::Peers { format } => peers::peers(&settings.load_optional()?, format).await,
+            Self::Peers { format } => {
+                peers::peers(&status::request(&settings.load_optional()?).await?, format)
+            }
             Self::Bgp { format } => bgp::run(&settings.load_optional()?, format).await,
             Self::Services { scope, format } => {
                 services::run(&settings.load_optional()?, scope, format).await

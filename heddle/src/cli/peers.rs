@@ -5,21 +5,17 @@ use std::process::ExitCode;
 
 use cli_common::output::{Format, Result, exit_code, round_trip, table, wrapped};
 use itertools::Itertools;
-use node_api::config::Config;
 use node_api::status::{Peer, PeerState, Status};
 
-use super::status::request;
-
 /// `heddle nodes`.
-pub async fn nodes(config: &Config, format: Format) -> Result {
-    format.print(&request(config).await?, nodes_text)?;
+pub fn nodes(status: &Status, format: Format) -> Result {
+    format.print(status, nodes_text)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// `heddle peers`.
-pub async fn peers(config: &Config, format: Format) -> Result {
-    let status = request(config).await?;
-    format.print(&status, peers_text)?;
+pub fn peers(status: &Status, format: Format) -> Result {
+    format.print(status, peers_text)?;
     let mut peers = status.peers.values();
     Ok(exit_code(
         peers.all(|peer| peer.state == PeerState::Established),
@@ -118,13 +114,15 @@ pub fn nodes_text(status: &Status, columns: usize) -> String {
 }
 
 fn row(name: &str, peer: &Peer) -> [String; 8] {
+    // The last measurement would make a node that is down look alive.
+    let rtt_us = peer.rtt_us.filter(|_| peer.state != PeerState::Down);
     [
         name.to_owned(),
         endpoint(peer),
         peer.state.to_string(),
         peer.path.to_string(),
         or_dash(peer.mtu),
-        or_dash(peer.rtt_us.map(round_trip)),
+        or_dash(rtt_us.map(round_trip)),
         or_dash(peer.loss_percent.map(|loss| format!("{loss} %"))),
         join(&peer.pod_cidrs),
     ]

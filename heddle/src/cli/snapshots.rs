@@ -204,6 +204,17 @@ fn peer_with_a_long_name_fits_a_terminal() {
 }
 
 #[test]
+fn peer_that_is_down_has_no_round_trip_time() {
+    let mut status = healthy_status();
+    status
+        .peers
+        .values_mut()
+        .for_each(|peer| peer.state = PeerState::Down);
+    let text = peers::peers_text(&status, TERMINAL_WIDTH);
+    assert!(!text.contains("412 µs"), "{text}");
+}
+
+#[test]
 fn findings_of_doctor() {
     let ok = |check, text: &str| Finding {
         check,

@@ -105,7 +105,7 @@ async fn pods(extract::State(state): extract::State<State>) -> Result<Json<Vec<P
 }
 
 fn not_enforced() -> Rejection {
-    let message = "this node does not enforce NetworkPolicies: set \"network_policy\" to true";
+    let message = "this node does not enforce NetworkPolicies: with Kubernetes, set \"network_policy\" to true";
     (StatusCode::NOT_FOUND, message.to_owned())
 }
 

@@ -47,8 +47,10 @@ impl<'a> Context<'a> {
         let config = self.config;
         let is_configured =
             config.membership != MembershipKind::Gossip || !config.electors.is_empty();
-        let has_state =
-            fs::read_dir(&config.state_dir).is_ok_and(|mut files| files.next().is_some());
+        let has_state = match fs::read_dir(&config.state_dir) {
+            Ok(mut files) => files.next().is_some(),
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        };
         is_configured || has_state || self.status.is_ok()
     }
 
