@@ -1,7 +1,7 @@
 # Heddle's everyday commands. `make demo` and `make test` require root (or sudo) to create namespaces.
 .DEFAULT_GOAL := build
 .PHONY: build portability demo programs test test-changed test-selected test-all test-part test-docs try fresh test-package test-systemd \
-        test-runtimes test-kernels test-relays test-lacking kubernetes test-k8s test-k8s-kernel conformance policy-conformance soak bench bench-encryption bench-virtio bench-peers \
+        test-runtimes test-firewalls runtime-deps test-kernels test-relays test-lacking kubernetes test-k8s test-k8s-kernel conformance policy-conformance soak bench bench-encryption bench-virtio bench-peers \
         fast-path lint compiler test-deps deps lint-deps machine-deps kernel-deps kubernetes-deps previous-release older-release oldest-release previous-dist cargo-install install clean
 
 # The directory of the built programs.
@@ -62,6 +62,8 @@ OF_RELEASES = HEDDLE_BEFORE="$(RELEASES)/$(PREVIOUS)/bin" HEDDLE_OLDER="$(RELEAS
 LONG    := HEDDLE_TIME_LIMIT=86400
 # Debian 12 has Docker 20.10. These programs also run there.
 CURRENT_DOCKER := scripts/unpack-programs.sh $(TOOLS)/with-current-docker sid docker.io docker-cli containerd
+# They need the libraries of their suite, also its C library.
+CURRENT_NFTABLES := nftables iptables libnftables1 libnftnl11 libmnl0 libxtables12 libc6 libgmp10 libjansson4 libedit2 libtinfo6 libbsd0 libmd0
 CNITOOL := github.com/containernetworking/cni/cnitool@v1.3.0
 # Not in TOOLS, which is on the PATH of the tests: the reference's `bridge` would hide that of iproute2.
 PEERS   := $(TOOLS)/reference
@@ -112,12 +114,19 @@ test-systemd: machine-deps programs packages ## The packages on machines with sy
 	@$(AS_ROOT) tests/fresh.sh systemd
 	@$(call run_tests,,$(if $(CASE),systemd::$(CASE),--part systemd),HEDDLE_SYSTEM="$(CURDIR)/target/fresh/systemd" $(PACKAGES) RUST_TEST_THREADS=4)
 
-test-runtimes: machine-deps programs packages ## Three machines with systemd: containers of Docker, Compose, podman 5 and Nomad reach each other by name
+runtime-deps: machine-deps # The container runtimes of the machines with systemd.
 	@scripts/conda-forge.sh $(TOOLS) nomad docker-compose
 	@$(CURRENT_DOCKER)
 	@scripts/conda-forge.sh $(TOOLS)/podman5/bin libseccomp netavark podman
+
+test-runtimes: runtime-deps programs packages ## Three machines with systemd: containers of Docker, Compose, podman 5 and Nomad reach each other by name
 	@$(AS_ROOT) tests/fresh.sh runtimes
 	@$(call run_tests,,--part runtimes,HEDDLE_RUNTIMES="$(CURDIR)/target/fresh/runtimes" HEDDLE_COMPOSE="$(CURDIR)/target/fresh/compose" $(PACKAGES))
+
+test-firewalls: runtime-deps programs packages ## Machines with ufw, firewalld and nftables.service, beside twins without Heddle
+	@scripts/unpack-programs.sh $(TOOLS)/with-quadlet trixie podman
+	@$(AS_ROOT) tests/fresh.sh firewalls
+	@$(call run_tests,,--part firewalls,HEDDLE_FIREWALLS="$(CURDIR)/target/fresh/firewalls" $(PACKAGES))
 
 demo: programs ## Three virtual nodes, their pods and the packets between them; nothing remains
 	@$(AS_ROOT) $(OUTPUT)/debug/demo
@@ -303,6 +312,7 @@ deps: ## The programs for `make test-all`: Debian's packages, cnitool, Helm, kub
 	@scripts/conda-forge.sh $(TOOLS) nomad || echo "nomad is not installed: its tests are skipped"
 	@scripts/conda-forge.sh $(TOOLS)/podman5/bin libseccomp netavark podman || echo "podman 5 is not installed: its tests are skipped"
 	@$(CURRENT_DOCKER) || echo "the current Docker is not installed: its tests are skipped"
+	@scripts/unpack-programs.sh $(TOOLS)/with-current-nftables sid $(CURRENT_NFTABLES) || echo "the current nftables is not installed: its tests are skipped"
 	@scripts/unpack-programs.sh $(TOOLS)/with-resolved bookworm systemd-resolved libsystemd-shared || echo "systemd-resolved is not installed: its tests are skipped"
 
 machine-deps: # For the tests in a new Debian.

@@ -7,6 +7,7 @@
 # `tests/fresh.sh publishing`, run by `make test-publishing`, creates a copy of that system with the programs that download a release.
 # `tests/fresh.sh runtimes`, run by `make test-runtimes`, creates a copy of that system with Docker, podman 5 and Nomad, and a copy of
 # this one with the current Docker, Compose and systemd-resolved.
+# `tests/fresh.sh firewalls`, run by `make test-firewalls`, creates a copy of the last one with ufw, firewalld and Quadlet.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -113,6 +114,20 @@ compose() {
     mv "$root" "$cache/compose"
 }
 
+# No firewall is enabled: each machine gets one. The package of conda-forge lacks Quadlet.
+firewalls() {
+    compose
+    [ ! -d "$cache/firewalls" ] || return 0
+    rm -rf "$root"
+    cp -a "$cache/compose" "$root"
+    rm "$root/etc/resolv.conf"
+    run chroot "apt-get purge -y systemd-resolved && rm -f /etc/resolv.conf" >"$cache/apt.log" 2>&1 || { tail -n 20 "$cache/apt.log"; exit 1; }
+    run chroot "scripts/require.sh ufw:ufw firewalld:firewalld" >"$cache/apt.log" 2>&1 || { tail -n 20 "$cache/apt.log"; exit 1; }
+    install -D target/tools/with-quadlet.d/usr/libexec/podman/quadlet "$root/usr/lib/systemd/system-generators/podman-system-generator"
+    : >"$root/etc/machine-id"
+    mv "$root" "$cache/firewalls"
+}
+
 # What the lab could change on the host.
 state() {
     ip -o link | cut -d' ' -f 2-
@@ -161,5 +176,6 @@ package) package ;;
 systemd) systemd ;;
 publishing) publishing ;;
 runtimes) compose ;;
+firewalls) firewalls ;;
 *) main ;;
 esac

@@ -4,7 +4,7 @@
 mod commands;
 mod outages;
 mod rules;
-mod site;
+pub mod site;
 
 use lab::overlay::NEEDS;
 use lab::{Case, Need, cases};

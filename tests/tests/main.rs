@@ -22,6 +22,7 @@ mod flows;
 mod footprint;
 mod foreign_rules;
 mod helm;
+mod host;
 mod install;
 mod join;
 mod kubectl;
@@ -73,6 +74,7 @@ fn main() -> ExitCode {
         ("footprint", footprint::cases()),
         ("foreign_rules", foreign_rules::cases()),
         ("helm", helm::cases()),
+        ("host", host::cases()),
         ("install", install::cases()),
         ("join", join::cases()),
         ("kubectl", kubectl::cases()),

@@ -24,6 +24,7 @@ pub fn cases() -> Vec<Case> {
         containers_are_connected_from_installation_to_removal: podman::NEEDS_5,
         networks::containers_have_several: podman::NEEDS_5,
         requests::failures_leave_nothing_behind,
+        requests::setup_at_boot_waits_for_the_daemon,
     ]
 }
 

@@ -29,6 +29,7 @@ pub fn cases() -> Vec<Case> {
         continuity::table_survives_restarts_drift_and_a_missing_api_server,
         continuity::early_attempts_do_not_block_their_ports: [Need::Program("conntrack")],
         health_ports::idle_clients_do_not_exhaust_the_files: [Need::Program("prlimit")],
+        health_ports::ports_pass_an_input_policy_of_drop: [Need::Program("iptables")],
         lifecycle::daemon_killed_during_updates_loses_nothing,
         lifecycle::update_is_completed_after_a_kill_at_each_step: [Need::Program("strace")],
         lifecycle::table_can_be_saved_loaded_and_removed,

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod compose;
+mod firewalls;
 mod host;
 mod names;
 mod nat;
@@ -34,6 +35,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(runtimes::cases());
     cases.extend(compose::cases());
     cases.extend(tutorial::cases());
+    cases.extend(firewalls::cases());
     cases.extend(publishing_cases());
     cases
 }

@@ -13,6 +13,34 @@ use crate::netavark::expect_no_container;
 const DRIVER: &str = "/run/heddle-driver/heddle";
 const CONFLIST: &str = "/etc/cni/net.d/10-heddle.conflist";
 
+/// systemd starts the units of Quadlet at the same time as the daemon.
+pub fn setup_at_boot_waits_for_the_daemon() -> Result {
+    let mut cluster = Cluster::fixed("")?;
+    let node = cluster.members[0].node.clone();
+    cluster.members[0].stop(false)?;
+    sh(
+        node.space(),
+        &format!(
+            "rm -r /run/heddle; mkdir /run/heddle-driver; ln -s /opt/cni/bin/heddle-cni {DRIVER}"
+        ),
+    )?;
+    let pod = node.pod("web")?;
+    let mut setup = node.command(DRIVER);
+    setup
+        .arg("setup")
+        .arg(pod.netns())
+        .stdin(request("web", 8081).to_string());
+    std::thread::scope(|scope| {
+        let call = scope.spawn(|| setup.ok());
+        std::thread::sleep(std::time::Duration::from_millis(500));
+        ensure!(!call.is_finished(), "the driver has not waited");
+        cluster.members[0].start()?;
+        call.join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            .map(drop)
+    })
+}
+
 pub fn failures_leave_nothing_behind() -> Result {
     let mut cluster = Cluster::new("membership = \"static\"")?;
     cluster.members.truncate(1);

@@ -3,12 +3,13 @@ use std::fs;
 use std::net::TcpStream;
 
 use anyhow::ensure;
+use lab::inspect::sh;
 use lab::overlay::NODES;
 use lab::probe::http_request;
 use lab::{Result, wait};
 use serde_json::json;
 
-use super::testbed::{Testbed, at};
+use super::testbed::{Testbed, at, service};
 
 const PORTS: std::ops::Range<u16> = 31_000..31_200;
 
@@ -49,4 +50,33 @@ pub fn idle_clients_do_not_exhaust_the_files() -> Result {
     let added = fs::read_dir(&files)?.count().saturating_sub(before);
     ensure!(added < 600, "{added} further files are open");
     Ok(())
+}
+
+/// The administrator cannot open a port that Kubernetes chooses at random.
+pub fn ports_pass_an_input_policy_of_drop() -> Result {
+    let bed = Testbed::new("")?;
+    let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": PORTS.start});
+    bed.objects.set("services", service(&spec));
+    let firewall = "for ipt in iptables ip6tables; do $ipt -F INPUT; $ipt -A INPUT -p tcp --syn -j REJECT; done";
+    for _reload in 0..2 {
+        sh(bed.node(0), firewall)?;
+        for address in NODES[0].1 {
+            let connect = |port| {
+                bed.cluster
+                    .fabric
+                    .space()
+                    .run(|| TcpStream::connect(at(address, port)))
+            };
+            wait::until(wait::TIMEOUT, "the port", || Ok(connect(PORTS.start)?))?;
+            ensure!(connect(10_256).is_err(), "another port is open");
+        }
+    }
+    bed.objects.set("services", service(&json!({})));
+    wait::until(wait::TIMEOUT, "the removal of the rule", || {
+        sh(
+            bed.node(0),
+            "iptables -S INPUT >/run/rules; ! grep heddle /run/rules",
+        )
+    })
+    .map(drop)
 }

@@ -20,7 +20,7 @@ pub const DOCKER: &str = r#"
 echo '{"storage-driver": "vfs", "exec-opts": ["native.cgroupdriver=cgroupfs"]}' >/etc/docker/daemon.json
 systemctl enable --now docker
 tar -C /root/image -c . | docker import - busybox"#;
-const PODMAN: &str = r#"
+pub const PODMAN: &str = r#"
 rm /usr/sbin/dockerd
 ln -s /opt/podman5/bin/podman /usr/local/bin
 mkdir -p /etc/containers /opt/podman5/etc/containers

@@ -1,0 +1,74 @@
+//! Heddle beside the other programs of a host: its firewall, Docker's rules, a VPN. `systemd::firewalls` has ufw and firewalld.
+
+mod blockades;
+mod forwarding;
+mod neighbours;
+mod reload;
+mod saved_ruleset;
+
+use std::net::IpAddr;
+
+use anyhow::Context;
+use lab::overlay::{Cluster, Member, NEEDS, NODES, Placed};
+use lab::{Case, Need, Result, cases, resolved};
+use serde_json::{Value, json};
+
+use crate::compatibility::programs::BEFORE;
+
+pub fn cases() -> Vec<Case> {
+    let programs = ["ip", "nft", "iptables", "sysctl"].map(Need::Program);
+    let current_nftables = [Need::Program(saved_ruleset::CURRENT_PROGRAMS)];
+    cases![
+        NEEDS.into_iter().chain(programs);
+        reload::daemon_restores_the_rules_of_the_plugins,
+        reload::one_command_restores_them_without_a_daemon,
+        reload::containers_of_the_previous_release_are_restored: [Need::Variable(BEFORE)],
+        reload::saved_rules_of_deleted_containers_hold_nothing,
+        saved_ruleset::rules_of_plain_hosts_load_at_boot: current_nftables,
+        saved_ruleset::rules_of_services_load_at_boot: current_nftables,
+        saved_ruleset::rules_of_policies_load_at_boot: [current_nftables[0], Need::Program("dnsmasq"), Need::Program("dig")],
+        forwarding::neighbours_get_no_further_until_another_program_enables_it,
+        forwarding::removal_keeps_what_others_rely_on,
+        neighbours::source_nat_of_the_administrator_wins,
+        neighbours::only_queries_of_docker_are_redirected,
+        neighbours::routing_rule_of_a_vpn_does_not_take_the_cluster,
+        neighbours::resolved_learns_the_zone_with_the_first_container: resolved::NEEDS,
+        blockades::join_fails_until_the_printed_rules_are_added,
+        blockades::doctor_names_the_rule_of_its_own_host,
+        blockades::unreadable_rules_are_no_success: [Need::Program("setpriv")],
+    ]
+}
+
+/// A cluster of one node, at 192.0.1.11, whose daemon is not started.
+fn single_node(config: &str) -> Result<Cluster> {
+    let mut cluster = Cluster::new(&format!("membership = \"static\"\n{config}"))?;
+    cluster.members.truncate(1);
+    cluster.write_nodes(&NODES[..1])?;
+    Ok(cluster)
+}
+
+fn start(cluster: &mut Cluster) -> Result {
+    cluster.start()?;
+    cluster.ready()
+}
+
+/// Adds a pod whose port 80 is published at `port`.
+fn publishing_pod(member: &Member, name: &str, port: u16) -> Result<Placed> {
+    let pod = member.node.pod(name)?;
+    let mappings =
+        json!({"portMappings": [{"hostPort": port, "containerPort": 80, "protocol": "tcp"}]});
+    let mut command = crate::compatibility::programs::cnitool("add", "heddle", &pod);
+    let result: Value = serde_json::from_str(&command.env("CAP_ARGS", mappings.to_string()).ok()?)?;
+    let address = |ip: &Value| -> Result<IpAddr> {
+        let network: ipnetwork::IpNetwork =
+            ip["address"].as_str().context("no address")?.parse()?;
+        Ok(network.ip())
+    };
+    let addresses = result["ips"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(address)
+        .collect::<Result<_>>()?;
+    Ok(Placed { pod, addresses })
+}

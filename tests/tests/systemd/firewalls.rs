@@ -1,0 +1,320 @@
+//! Hosts with ufw, firewalld or nftables.service: `make test-firewalls`.
+//!
+//! Each host has a twin that never gets Heddle. At each stage, a neighbour gets the same answers from both for all that is not Heddle's.
+use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use lab::inspect::sh;
+use lab::systemd::Machine;
+use lab::{Case, Fabric, Need, Node, Result, guide, wait};
+
+use crate::systemd::host::{DEB, Host, RELEASE, TIMEOUT};
+use crate::systemd::runtimes::{DOCKER, IMAGE, PODMAN, expect_page};
+
+/// The variable with the directory of the system, which `tests/fresh.sh firewalls` creates.
+const SYSTEM: &str = "HEDDLE_FIREWALLS";
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Servers on an open and a closed port, and one in a second network. `$N` is the number of the host.
+const SITE: &str = r#"
+cat >/etc/systemd/system/site.service <<END
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=ip netns add inner
+ExecStart=ip link add eth1 up type veth peer name eth0 netns inner
+ExecStart=ip address add 172.31.$N.1/24 dev eth1
+ExecStart=ip address add fd31:$N::1/64 dev eth1 nodad
+ExecStart=ip -n inner link set eth0 up
+ExecStart=ip -n inner address add 172.31.$N.2/24 dev eth0
+ExecStart=ip -n inner address add fd31:$N::2/64 dev eth0 nodad
+ExecStart=ip -n inner route add default via 172.31.$N.1
+ExecStart=ip -n inner route add default via fd31:$N::1
+ExecStart=nsenter --net=/run/netns/inner busybox httpd
+ExecStart=busybox httpd -p 2222
+ExecStart=busybox httpd -p 5432
+[Install]
+WantedBy=multi-user.target
+END
+systemctl enable --now site"#;
+const SERVE: &str = "sh -c 'hostname >/www/index.html; trap exit TERM; httpd -f -h /www & wait'";
+
+/// A kind of host. The scripts get its number as `$N`, and the command of a web server as `$SERVE`.
+struct Kind {
+    /// The section of the guide.
+    name: &'static str,
+    runtime: &'static str,
+    /// Enables the firewall with the open port 2222, and starts a container of another driver at 10.`$N`.0.2 with the port 9090.
+    set_up: &'static str,
+    reload: &'static str,
+    /// Prints the settings of the firewall.
+    settings: &'static str,
+    /// Starts the container `api` with the port 8080, also at each boot.
+    start: &'static str,
+    /// Runs a command in that container.
+    exec: &'static str,
+    remove: &'static str,
+}
+
+const UFW: Kind = Kind {
+    name: "ufw",
+    runtime: DOCKER,
+    set_up: r#"ufw allow 2222/tcp; ufw --force enable; systemctl enable ufw
+        docker network create --subnet 10.$N.0.0/24 other
+        eval "docker run --detach --restart always --network other --publish 9090:80 busybox $SERVE""#,
+    reload: "ufw reload",
+    settings: "ufw status verbose",
+    start: r#"eval "docker run --detach --restart always --network heddle --publish 8080:80 --name api --hostname api busybox $SERVE""#,
+    exec: "docker exec api",
+    remove: "docker rm --force api",
+};
+const FIREWALLD: Kind = Kind {
+    name: "firewalld",
+    runtime: PODMAN,
+    set_up: r#"systemctl enable --now firewalld; firewall-cmd --permanent --add-port=2222/tcp; firewall-cmd --reload
+        ln -s /opt/podman5/bin/podman /usr/bin; podman network create --disable-dns --subnet 10.$N.0.0/24 other
+        mkdir -p /etc/containers/systemd
+        cat >/etc/containers/systemd/other.container <<END
+[Container]
+Rootfs=/root/image
+Network=other
+IP=10.$N.0.2
+PublishPort=9090:80
+CgroupsMode=enabled
+Exec=$SERVE
+[Install]
+WantedBy=multi-user.target
+END
+        systemctl daemon-reload; systemctl start other"#,
+    reload: "firewall-cmd --reload",
+    settings: "firewall-cmd --permanent --list-all-zones",
+    start: r#"sed 's/^Network=.*/Network=heddle/; s/^IP=.*/ContainerName=api\nHostName=api/; s/9090/8080/' \
+            /etc/containers/systemd/other.container >/etc/containers/systemd/api.container
+        systemctl daemon-reload; systemctl start api"#,
+    exec: "podman exec api",
+    remove: "systemctl stop api; rm /etc/containers/systemd/api.container; systemctl daemon-reload",
+};
+const NFTABLES: Kind = Kind {
+    name: "nftables",
+    runtime: "rm /usr/sbin/dockerd",
+    set_up: r#"cat >/etc/nftables.conf <<END
+flush ruleset
+table inet filter {
+    chain input {
+        type filter hook input priority filter; policy drop
+        ct state established,related accept
+        iif lo accept
+        meta l4proto ipv6-icmp accept
+        tcp dport 2222 accept
+    }
+    chain forward {
+        type filter hook forward priority filter
+    }
+}
+END
+        systemctl enable --now nftables"#,
+    reload: "systemctl reload nftables",
+    settings: "nft list chain inet filter forward",
+    start: r#"mkdir -p /etc/netns/api /root/www; echo api >/root/www/index.html
+        cat >/usr/local/bin/api <<'END'
+#!/bin/sh -e
+export CNI_ARGS='IgnoreUnknown=1;K8S_POD_NAME=api' CAP_ARGS='{"portMappings": [{"hostPort": 8080, "containerPort": 80, "protocol": "tcp"}]}'
+ip netns add api
+heddle status --wait
+heddle cnitool del heddle /run/netns/api
+heddle cnitool add heddle /run/netns/api
+set -- $(ip -n api -4 route show default)
+printf 'nameserver %s\nsearch heddle.internal\n' "$3" >/etc/netns/api/resolv.conf
+nsenter --net=/run/netns/api busybox httpd -h /root/www
+END
+        chmod +x /usr/local/bin/api
+        printf '[Unit]\nAfter=heddle.service\n[Service]\nType=forking\nExecStart=api\n[Install]\nWantedBy=multi-user.target\n' >/etc/systemd/system/api.service
+        systemctl enable --now api"#,
+    exec: "ip netns exec api",
+    remove: "systemctl disable --now api; heddle cnitool del heddle /run/netns/api",
+};
+
+pub fn cases() -> Vec<Case> {
+    let needs = [
+        Need::Variable(SYSTEM),
+        Need::Variable(RELEASE),
+        Need::Link("vxlan"),
+    ];
+    vec![
+        Case::new("firewalls::ufw_with_docker", || {
+            others_keep_what_they_had(&UFW)
+        })
+        .needs(needs),
+        Case::new("firewalls::firewalld_with_quadlet", || {
+            others_keep_what_they_had(&FIREWALLD)
+        })
+        .needs(needs),
+        Case::new("firewalls::nftables_service", || {
+            others_keep_what_they_had(&NFTABLES)
+        })
+        .needs(needs),
+    ]
+}
+
+/// The machine with this host number, and its twin.
+const HOST: u8 = 12;
+const TWIN: u8 = 13;
+
+fn others_keep_what_they_had(kind: &Kind) -> Result {
+    let fabric = Fabric::new()?;
+    fabric.switch(1)?;
+    fabric.switch(2)?;
+    let neighbour = Node::new("neighbour")?;
+    fabric.join(&neighbour, 1, 50)?;
+    let machine = kind.machine(&fabric, &neighbour, HOST)?;
+    let mut twin = kind.machine(&fabric, &neighbour, TWIN)?;
+    let expect_same_answers = |stage: &str| {
+        wait::until(TIMEOUT, stage, || {
+            let (own, expected) = (answers(&neighbour, HOST)?, answers(&neighbour, TWIN)?);
+            ensure!(
+                expected.contains(&"open port") && !expected.contains(&"closed port"),
+                "the twin answers at {expected:?}"
+            );
+            ensure!(
+                own == expected,
+                "the host answers at {own:?}, its twin at {expected:?}"
+            );
+            eprintln!("{}, {stage}: both answer at {own:?}", kind.name);
+            Ok(())
+        })
+    };
+    expect_same_answers("before the installation")?;
+    let settings = machine.sh(kind.settings)?;
+
+    let first = Host::new(
+        Machine::with_system(SYSTEM, &fabric, &format!("{}-first", kind.name), 2, 11)?,
+        DEB,
+    )?;
+    first.sh(&format!("{IMAGE}\n{DOCKER}"))?;
+    let output = first.sh("heddle init")?;
+    let join = output
+        .lines()
+        .find(|line| line.contains("heddle join "))
+        .with_context(|| output.clone())?;
+    first.sh(&format!(
+        "docker run --detach --network heddle --name web --hostname web busybox {SERVE}"
+    ))?;
+    let mut host = Host::new(machine, DEB)?;
+    assert_eq!(
+        host.sh(kind.settings)?,
+        settings,
+        "the package has changed the firewall"
+    );
+    kind.join(&host, join)?;
+    host.sh(&script(kind.start, HOST))?;
+    let expect_containers = |host: &Host, stage: &str| -> Result {
+        let fetch = "busybox wget -q -O - http://";
+        expect_page(host, &format!("{} {fetch}web", kind.exec), "web").context(stage.to_owned())?;
+        expect_page(&first, &format!("docker exec web {fetch}api"), "api")
+            .context(stage.to_owned())?;
+        expect_page(&first, &format!("{fetch}192.0.1.{HOST}:8080"), "api")
+            .context(stage.to_owned())?;
+        expect_same_answers(stage)
+    };
+    expect_containers(&host, "after join")?;
+    let findings = host.sh("heddle doctor")?;
+    ensure!(!findings.contains("drop"), "{findings}");
+
+    host.sh(kind.reload)?;
+    twin.sh(kind.reload)?;
+    expect_containers(&host, "after a reload")?;
+
+    for machine in [&mut host.machine, &mut twin] {
+        machine.power_off()?;
+        machine.boot()?;
+    }
+    expect_containers(&host, "after a reboot")?;
+
+    host.sh(&format!("{}; heddle leave; {}", kind.remove, DEB.remove))?;
+    assert_eq!(host.sh(kind.settings)?, settings);
+    expect_same_answers("after the removal")
+}
+
+impl Kind {
+    /// A host with its servers and its firewall, to whose networks the neighbour has routes.
+    fn machine(&self, fabric: &Fabric, neighbour: &Node, number: u8) -> Result<Machine> {
+        let machine = Machine::with_system(
+            SYSTEM,
+            fabric,
+            &format!("{}-{number}", self.name),
+            1,
+            number,
+        )?;
+        for part in [IMAGE, SITE, self.runtime, self.set_up] {
+            machine.sh(&script(part, number))?;
+        }
+        let routes = "ip route add 172.31.$N.0/24 via 192.0.1.$N; ip route add 10.$N.0.0/24 via 192.0.1.$N; ip route add fd31:$N::/64 via fd00:1::$N";
+        sh(neighbour.space(), &script(routes, number))?;
+        Ok(machine)
+    }
+
+    /// One command is enough with ufw and firewalld. With nftables, the commands of the guide come first.
+    fn join(&self, host: &Host, command: &str) -> Result {
+        let of_guide = guide::commands("firewall", self.name)?.concat();
+        if self.name == NFTABLES.name {
+            host.sh(&of_guide)?;
+        }
+        let output = host.sh(command)?;
+        ensure!(
+            output.contains("packets pass in both directions") && !output.contains("warning"),
+            "{output}"
+        );
+        if self.name != NFTABLES.name {
+            ensure!(
+                output.contains(&format!("opened in {}", self.name)),
+                "{output}"
+            );
+            let repeated = host.sh(command)?;
+            ensure!(!repeated.contains("opened"), "{repeated}");
+            let listing = host.sh(&of_guide)?;
+            ensure!(
+                listing.contains("8472") && listing.contains("10.32.0.0/12"),
+                "{listing}"
+            );
+        }
+        Ok(())
+    }
+}
+
+fn script(text: &str, number: u8) -> String {
+    format!("N={number} SERVE=\"{SERVE}\"\n{text}")
+}
+
+/// The servers of a host that the neighbour can connect to.
+fn answers(neighbour: &Node, number: u8) -> Result<Vec<&'static str>> {
+    let targets = [
+        ("open port", format!("192.0.1.{number}"), 2222),
+        ("open port by IPv6", format!("fd00:1::{number}"), 2222),
+        ("closed port", format!("192.0.1.{number}"), 5432),
+        ("closed port by IPv6", format!("fd00:1::{number}"), 5432),
+        ("second network", format!("172.31.{number}.2"), 80),
+        ("second network by IPv6", format!("fd31:{number}::2"), 80),
+        (
+            "published port of another driver",
+            format!("192.0.1.{number}"),
+            9090,
+        ),
+        (
+            "container of another driver",
+            format!("10.{number}.0.2"),
+            80,
+        ),
+    ];
+    let mut probes = Vec::new();
+    for (name, address, port) in targets {
+        let address = SocketAddr::new(address.parse::<IpAddr>()?, port);
+        probes.push((
+            name,
+            neighbour.spawn(move || TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok()),
+        ));
+    }
+    Ok(probes
+        .into_iter()
+        .filter_map(|(name, probe)| probe.join().is_ok_and(|is_open| is_open).then_some(name))
+        .collect())
+}
