@@ -21,7 +21,6 @@ fn findings(member: &Member, check: &str) -> Result<Vec<Value>> {
     Ok(findings)
 }
 
-/// In the same segment, the peer answers the probes of the new node. Only the other direction shows the firewall.
 pub fn join_fails_until_the_printed_rules_are_added() -> Result {
     let internet = Internet::new()?;
     let (mut first, mut second) = (internet.server("n1", 11)?, internet.server("n2", 12)?);
@@ -43,7 +42,7 @@ pub fn join_fails_until_the_printed_rules_are_added() -> Result {
     let output = second.heddle(&join).output()?;
     let is_named = output
         .stderr
-        .contains("n2 reaches no other node: the nftables chain inet office input of this host");
+        .contains("the containers of n2 reach no other node: the nftables chain inet office forward of this host");
     ensure!(
         !output.status.success() && is_named && !output.stdout.contains("is ready"),
         "{output:?}"

@@ -38,57 +38,74 @@ pub async fn wait(config: &Config, role: Role, timeout: Duration) -> Result<Stat
             }
             result if Instant::now() >= deadline => break result?,
             Ok(status) if status.ready && status.peers.values().any(is_reached) => {
-                deadline = deadline.min(Instant::now() + LATE_PEERS)
+                deadline = deadline.min(Instant::now() + LATE_PEERS);
             }
             _ => {}
         }
         sleep(POLL_INTERVAL).await;
     };
     let blockades = print_blockades(config, Some(&status))?;
-    let own_cause = blockades.iter().find(|blockade| {
-        blockade.is_certain && (blockade.separates_nodes() || blockade.separates_containers())
-    });
-    let own_cause = own_cause.map(|blockade| {
-        format!(
+    match failure(config, &status, role, &blockades, timeout) {
+        None => Ok(status),
+        Some(failure) => Err(Failure::new(format!(
+            "{failure}; the daemon keeps trying, and `heddle leave --force` undoes this command"
+        ))),
+    }
+}
+
+/// What does not work, and why; `None` if the command succeeds.
+fn failure(
+    config: &Config,
+    status: &Status,
+    role: Role,
+    blockades: &[Blockade],
+    timeout: Duration,
+) -> Option<String> {
+    let node = &status.node;
+    let own_firewall = |separates: fn(&Blockade) -> bool| {
+        let blockade = blockades
+            .iter()
+            .find(|blockade| blockade.is_certain && separates(blockade))?;
+        Some(format!(
             "the {} of this host refuses the packets: run the commands above",
             blockade.chain()
-        )
-    });
-    let (state, cause) = if !status.ready {
-        let problem = status.problems.first().cloned();
-        (
-            format!("not ready after {} s", timeout.as_secs()),
-            own_cause.or(problem),
-        )
-    } else if role == Role::First {
-        return Ok(status);
-    } else if !status.peers.values().any(is_reached)
-        && (role != Role::Joining(0) || !status.peers.is_empty())
-    {
-        let of_peer = status
-            .peers
-            .iter()
-            .next()
-            .map(|(name, peer)| obstacle(name, peer));
-        (
-            format!("{} reaches no other node", status.node),
-            own_cause.or(of_peer),
-        )
-    } else if blockades
-        .iter()
-        .any(|blockade| blockade.is_certain && blockade.separates_containers())
-    {
-        (
-            format!("the containers of {} reach no other node", status.node),
-            own_cause,
-        )
-    } else {
-        return Ok(status);
+        ))
     };
-    Err(Failure::new(format!(
-        "{state}: {}; the daemon keeps trying, and `heddle leave --force` undoes this command",
-        cause.as_deref().unwrap_or("run `heddle doctor`")
-    )))
+    if !status.ready {
+        let cause = status
+            .problems
+            .first()
+            .map_or("run `heddle doctor`", String::as_str);
+        return Some(format!("not ready after {} s: {cause}", timeout.as_secs()));
+    }
+    if role == Role::First {
+        return None;
+    }
+    if let Some(cause) = own_firewall(Blockade::separates_containers) {
+        return Some(format!(
+            "the containers of {node} reach no other node: {cause}"
+        ));
+    }
+    let unreached = status.peers.iter().find(|(_, peer)| !is_reached(peer));
+    let reaches_some = status.peers.values().any(is_reached);
+    let own_cause = own_firewall(Blockade::separates_nodes)
+        .filter(|_| !reaches_some || needs_open_ports(config));
+    match (unreached, own_cause) {
+        (Some((name, _)), Some(cause)) => Some(format!("{node} does not reach {name}: {cause}")),
+        (Some((name, peer)), None) if !reaches_some => Some(format!(
+            "{node} reaches no other node: {}",
+            obstacle(name, peer)
+        )),
+        (None, _) if !reaches_some && role != Role::Joining(0) => {
+            Some(format!("{node} knows no other node: run `heddle doctor`"))
+        }
+        _ => None,
+    }
+}
+
+/// With relays, a node can be the one that dials all others.
+fn needs_open_ports(config: &Config) -> bool {
+    config.relayed_ports().is_none()
 }
 
 /// Prints the chains of this host that refuse what the node needs, with the rules that would accept it, and returns them.
@@ -158,9 +175,8 @@ fn is_cut_off_by_own_firewall(config: &Config, status: &Status) -> bool {
     let is_cut_off = status.ready
         && !status.peers.is_empty()
         && peers.all(|peer| is_lost(peer) && !is_reached(peer));
-    // Behind NAT, an encrypted node needs no open port, and its relay can take longer.
     is_cut_off
-        && config.relayed_ports().is_none()
+        && needs_open_ports(config)
         && blockades(config, Some(status)).is_ok_and(|found| {
             found
                 .iter()
