@@ -22,6 +22,7 @@ pub fn cases() -> Vec<Case> {
         diagnosis::lines_fit_a_terminal: [Need::Program("script")],
         diagnosis::gossip_faults_are_reported_first,
         first_steps::healthy_hosts_get_no_alarm,
+        first_steps::joins_leave_no_refused_flows,
         first_steps::containers_are_found_by_each_printed_form,
         first_steps::token_is_read_from_several_lines,
         first_steps::forced_change_of_electors_asks_on_a_terminal: [Need::Program("script")],

@@ -1,9 +1,9 @@
 //! What the commands tell someone who has just set up a host.
 
 use anyhow::ensure;
-use lab::Result;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Internet, Member};
+use lab::{Result, wait};
 use serde_json::Value;
 
 use crate::services::diagnosis::expect_output;
@@ -20,6 +20,12 @@ pub fn healthy_hosts_get_no_alarm() -> Result {
         true,
         &["ok   n1 is ready and has no peers", "not encrypted"],
     )?;
+    expect_output(
+        &first,
+        "init --no-install",
+        true,
+        &["is not encrypted", "UDP 7946, 7947, 8472"],
+    )?;
     let findings = expect_output(&first, "doctor --verbose", true, &["this node has no pods"])?;
     ensure!(!findings.contains("not enforced"), "{findings}");
 
@@ -30,6 +36,27 @@ pub fn healthy_hosts_get_no_alarm() -> Result {
         "echo '{“name”: 1}' >/etc/cni/net.d/10-mine.conflist",
     )?;
     expect_output(&alone, "doctor", false, &["10-mine.conflist", "U+201C"]).map(drop)
+}
+
+pub fn joins_leave_no_refused_flows() -> Result {
+    let internet = Internet::new()?;
+    let mut members = vec![internet.server("n1", 11)?];
+    members[0].init("")?;
+    for number in 2..=4 {
+        let mut member = internet.server(&format!("n{number}"), 10 + number)?;
+        member.join(&members[0])?;
+        member.wait_ready(members.len())?;
+        members.push(member);
+    }
+    let listing = wait::until(wait::TIMEOUT, "the flows of all nodes", || {
+        members[0].heddle("cluster flows --refused --json").ok()
+    })?;
+    let listing: Value = listing.parse()?;
+    ensure!(
+        listing["flows"].as_array().is_some_and(Vec::is_empty),
+        "{listing:#}"
+    );
+    Ok(())
 }
 
 pub fn containers_are_found_by_each_printed_form() -> Result {
@@ -65,7 +92,12 @@ pub fn token_is_read_from_several_lines() -> Result {
     let pasted = format!(
         "printf '\\n\"%s\\n%s\"\\n' '{start}' '{end}' | /opt/cni/heddle join --no-install -"
     );
-    sh(second.node.space(), &pasted).map(drop)
+    sh(second.node.space(), &pasted)?;
+    // An unquoted variable with a line break becomes two arguments.
+    second
+        .heddle(&format!("join --no-install {start} {end}"))
+        .ok()
+        .map(drop)
 }
 
 pub fn forced_change_of_electors_asks_on_a_terminal() -> Result {

@@ -96,8 +96,7 @@ impl Firewall {
         // Probes use the addresses of the VXLAN devices. `heddle check` sends them from a pod, to which the daemon only echoes.
         let uplink = self.on_uplink();
         accept(rules, uplink.then(self.direct_test()));
-        for cidr in &self.pod_cidrs {
-            let vtep = Expr::destination(cidr.network().into(), Op::Equal);
+        for vtep in self.own_vteps() {
             accept(
                 rules,
                 Expr::udp_destination_port(self.probe_port).then(vtep),
@@ -114,6 +113,23 @@ impl Firewall {
                 GUARD,
             );
         }
+    }
+
+    /// Packets to the addresses of this node's VXLAN device. A node that joins gets these addresses before its table is rewritten, and peers
+    /// probe them at once. Until then it has no pods, and so no other address in the ranges of pods.
+    fn own_vteps(&self) -> Vec<Expr> {
+        let destinations = if self.pod_cidrs.is_empty() {
+            self.cluster_cidrs.clone()
+        } else {
+            self.pod_cidrs
+                .iter()
+                .map(|cidr| cidr.network().into())
+                .collect_vec()
+        };
+        destinations
+            .into_iter()
+            .map(|network| Expr::destination(network, Op::Equal))
+            .collect()
     }
 
     /// These rules see only the first datagram of a flow, after destination NAT. Replies are not affected.
