@@ -345,7 +345,7 @@ impl Conflist {
                 pods.len(),
                 pods.iter().take(LISTED_PODS).join(", ")
             );
-            let remedy = "delete these pods, also those of DaemonSets, which `kubectl drain` leaves; `crictl pods --id ID` shows their names. New pods wait until then";
+            let remedy = "delete these pods, on Kubernetes also those of DaemonSets, which draining leaves; `heddle pods` shows their names. New pods wait until then";
             return Err(Problem::new("conflist", cause).with_remedy(remedy));
         }
         match handle.execute(vec![link::delete(bridge.index)]) {

@@ -53,7 +53,7 @@ fn node_events(old: &Status, new: &Status) -> Vec<EventDetails> {
             EventKind::PodCidrs,
             Severity::Warning,
             format!("pod CIDRs changed from {before} to {now}"),
-            Some("delete pods with addresses from the old ones: `kubectl drain`"),
+            Some("delete the pods with addresses from the old ones, which `heddle pods` shows"),
         ),
     }
     let uplink = |status: &Status| (status.underlay.clone(), status.endpoints.clone());

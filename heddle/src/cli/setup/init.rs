@@ -15,7 +15,7 @@ use overlay_daemon::commands::resolve_reach;
 use toml::Table;
 
 use super::draft::{AUTOMATIC_ELECTORS, Draft};
-use super::invitation::invitation;
+use super::invitation::{conditions, invitation};
 use super::readiness::Role;
 use super::service::Start;
 use super::token::Limits;
@@ -61,6 +61,7 @@ impl Init {
         let status = self.start.run(settings, new.as_ref(), Role::First).await?;
         let config = settings.load()?;
         if config.membership == MembershipKind::Gossip {
+            print(&conditions(&config))?;
             print(&match status {
                 None => "then: `heddle token create` prints the token for `heddle join` on the other nodes".into(),
                 Some(_) => invitation(&Limits::default().create(&config).await?),

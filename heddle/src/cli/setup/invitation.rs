@@ -3,6 +3,10 @@
 use std::env;
 use std::path::PathBuf;
 
+use diagnosis::firewall::{Opening, openings};
+use itertools::Itertools;
+use node_api::config::{Config, Encryption};
+
 /// `repository` in the workspace's `Cargo.toml`. Empty if the project has no public address.
 const REPOSITORY: &str = env!("CARGO_PKG_REPOSITORY");
 /// `install.sh` downloads from the address in this variable, and passes the address that it has used on in it.
@@ -17,6 +21,29 @@ enum Programs {
     Mirror(String),
     /// The files on this host.
     Files { heddle: PathBuf, plugins: PathBuf },
+}
+
+/// What to know before other hosts join: whether traffic is encrypted, and the ports that it uses.
+pub fn conditions(config: &Config) -> String {
+    let encryption = match config.encryption {
+        Encryption::Off => "is not encrypted (setting \"encryption\")",
+        Encryption::Preferred => "is encrypted if both nodes have encryption",
+        Encryption::Required => "is encrypted",
+    };
+    let mut ports = openings(config)
+        .into_iter()
+        .filter_map(|opening| match opening {
+            Opening::Ports {
+                protocol,
+                ports,
+                from: None,
+            } => Some(format!("{protocol} {}", ports.iter().join(", "))),
+            _ => None,
+        });
+    format!(
+        "traffic between the nodes {encryption}\nfirewalls between the nodes must allow {}",
+        ports.join(" and ")
+    )
 }
 
 /// The commands for a host with Heddle, and for one without.

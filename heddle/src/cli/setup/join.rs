@@ -24,18 +24,20 @@ const MAX_INPUT: u64 = 4096;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Fetches the settings of the cluster from the node that issued the token, and continues as `heddle init`. On a node of this cluster the \
-command can be repeated, also with an expired token.")]
+command can be repeated, also with an expired token. Without --public-address, the command finds out whether this host is behind NAT; \
+the option also accepts auto (where its packets come from) and none (it cannot be dialed).")]
 pub struct Join {
     /// The output of `heddle token create` on a node of the cluster; - reads it from standard input, which no process list shows
-    #[arg(env = "HEDDLE_TOKEN", hide_env_values = true)]
-    token: String,
+    #[arg(env = "HEDDLE_TOKEN", hide_env_values = true, required = true)]
+    token: Vec<String>,
     #[command(flatten)]
     start: Start,
 }
 
 impl Join {
     pub async fn run(self, settings: &Settings) -> Result {
-        let token = read_token(&self.token)?;
+        // The shell splits a token that was pasted with a space or a line break.
+        let token = read_token(&self.token.join(" "))?;
         let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
         if text.names_cluster() {
             expect_same_cluster(&token, settings)?;

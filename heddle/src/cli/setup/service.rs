@@ -26,7 +26,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The options that `heddle init` and `heddle join` share.
 #[derive(Debug, Args)]
 pub struct Start {
-    /// Behind NAT: the address or DNS name at which other sites reach this host; for `join` also auto or none [default: `join` finds it out]
+    /// Behind NAT: the address or DNS name at which other sites reach this host
     #[arg(long, value_name = "ADDRESS")]
     pub public_address: Option<PublicAddress>,
     /// Install nothing, because the plugins and the unit are in place

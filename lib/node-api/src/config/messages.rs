@@ -43,6 +43,14 @@ pub(super) fn syntax_error(error: &toml::de::Error, text: &str, file: &Path) -> 
         let cause = format!("line {number}: {key}this is not TOML, because it contains {found}");
         return Problem::new(file.display(), cause).with_remedy(found.remedy);
     }
+    if text
+        .lines()
+        .nth(number - 1)
+        .is_some_and(|line| line.starts_with("```"))
+    {
+        let cause = format!("line {number}: this is not TOML, but the ``` of a code block");
+        return Problem::new(file.display(), cause).with_remedy("delete the lines with ```");
+    }
     let message = error.message().lines().join(", ");
     let (cause, remedy) = match example {
         Some((key, example)) => (

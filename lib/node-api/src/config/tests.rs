@@ -379,6 +379,7 @@ fn pasted_characters_are_named() {
             "routing = \"auto\u{a0}\"",
             "contains a no-break space (U+00A0)",
         ),
+        ("```", "the ``` of a code block"),
         ("bridge = br0 # “mine”", "write each key once"),
     ] {
         let error = load(&format!("{GOOD}{line}\n")).unwrap_err();
