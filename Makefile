@@ -98,6 +98,7 @@ build: compiler ## The static programs, in dist/
 	@stat -c '%n: %s bytes, for $(TARGET)' $(DIST)/heddle-cni $(DIST)/heddle
 
 include packaging/release.mk
+include packaging/site/site.mk
 
 # A check links nothing, so `true` stands for the C compilers of these systems, which the TLS library would need.
 portability: compiler ## The plugin compiles for macOS and Windows
@@ -121,7 +122,7 @@ runtime-deps: machine-deps # The container runtimes of the machines with systemd
 
 test-runtimes: runtime-deps programs packages ## Three machines with systemd: containers of Docker, Compose, podman 5 and Nomad reach each other by name
 	@$(AS_ROOT) tests/fresh.sh runtimes
-	@$(call run_tests,,--part runtimes,HEDDLE_RUNTIMES="$(CURDIR)/target/fresh/runtimes" HEDDLE_COMPOSE="$(CURDIR)/target/fresh/compose" $(PACKAGES))
+	@$(call run_tests,,--part runtimes,HEDDLE_RUNTIMES="$(CURDIR)/target/fresh/runtimes" HEDDLE_COMPOSE="$(CURDIR)/target/fresh/compose" $(PACKAGES) $(SHIPPED))
 
 test-firewalls: runtime-deps programs packages ## Machines with ufw, firewalld and nftables.service, beside twins without Heddle
 	@scripts/unpack-programs.sh $(TOOLS)/with-quadlet trixie podman

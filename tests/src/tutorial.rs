@@ -15,6 +15,7 @@ pub const KUBERNETES: &str = "docs/start/kubernetes.md";
 /// The tutorial for the plugins alone.
 pub const PLUGINS: &str = "docs/start/plugins.md";
 const OMISSION: &str = "…";
+const FAILURE: &str = "failed with exit code";
 const TIME_UNITS: [&str; 3] = ["µs", "ms", "s"];
 
 /// A command of a page.
@@ -28,9 +29,10 @@ pub struct Step {
 }
 
 impl Step {
-    /// The command as a script that prints to stdout what a terminal would show.
+    /// The command as a script that prints to stdout what a terminal would show. It reports a failure there too, so that
+    /// [`follow`] can show the message of the command.
     pub fn script(&self) -> String {
-        format!("set +x\nexec 2>&1\n{}", self.command)
+        format!("set +x\nexec 2>&1\n{} || echo {FAILURE} $?", self.command)
     }
 
     /// The step that a line begins, if it has a prompt.
@@ -54,7 +56,7 @@ pub fn follow(page: &str, mut run: impl FnMut(&Step) -> Result<String>) -> Resul
         let output = run(&step).with_context(|| format!("{page}: {}", step.command))?;
         let shown = step.output.join("\n");
         ensure!(
-            agrees(&shown, &output),
+            agrees(&shown, &output) && !output.contains(FAILURE),
             "{page} shows for `{}`:\n{shown}\nbut the output is:\n{output}",
             step.command
         );
