@@ -85,19 +85,17 @@ nav:
       - repository/CHANGELOG.md.md
   - Reference:
       - reference/glossary.md
-      - reference/keys-and-commands.md
-      - reference/exclusions.md
+      - reference/settings.md
+      - reference/commands.md
       - reference/plugins.md
       - reference/ports.md
       - reference/kernels.md
       - reference/privileges.md
       - reference/files.md
-      - reference/state-files.md
       - reference/kernel-objects.md
       - reference/dns.md
       - reference/metrics.md
       - reference/tested.md
-      - reference/drill.md
   - Develop:
       - repository/CONTRIBUTING.md.md
       - develop/architecture.md
@@ -112,4 +110,5 @@ nav:
       - develop/benchmarks/README.md
       - develop/performance.md
       - develop/reliability.md
+      - develop/drill.md
       - develop/decisions/README.md

@@ -1,5 +1,5 @@
 //! Diagnosis tests: what `heddle doctor` and `heddle trace` report for an injected fault, compared with the table in
-//! `docs/reference/drill.md`.
+//! `docs/develop/drill.md`.
 use std::fs;
 
 use anyhow::{Context, bail, ensure};
@@ -71,7 +71,7 @@ pub fn mark_in(json: &str) -> Result<Option<Mark>> {
 }
 
 /// Fails unless the first problem is the cause of the fault, with `text` in its description and `remedy` in its remedy, and the
-/// table in `docs/reference/drill.md` agrees. If `HEDDLE_WRITE_DRILL` is set, the table is updated instead.
+/// table in `docs/develop/drill.md` agrees. If `HEDDLE_WRITE_DRILL` is set, the table is updated instead.
 pub fn names(fault: &str, asked: Asked, mark: Option<Mark>, text: &str, remedy: &str) -> Result {
     let Some(mark) = mark else {
         bail!("{fault}: heddle {} reports no problem", asked.command());
@@ -80,7 +80,7 @@ pub fn names(fault: &str, asked: Asked, mark: Option<Mark>, text: &str, remedy: 
         mark.text.contains(text) && mark.remedy.contains(remedy),
         "{fault}: {mark:#?}"
     );
-    let file = find::workspace().join("docs/reference/drill.md");
+    let file = find::workspace().join("docs/develop/drill.md");
     let table = fs::read_to_string(&file).with_context(|| file.display().to_string())?;
     let key = format!("| {fault} |");
     let row = format!(

@@ -9,22 +9,46 @@ use crate::Result;
 const START: &str = "<!-- written by make bench -->\n";
 const END: &str = "<!-- end of figures -->\n";
 
-/// The ids of rows in the results, with their descriptions in README.
+/// The ids of rows in the results, with their descriptions in README. A direct route is missing, because its peer uses VXLAN.
 const FIGURES: [(&str, &str); 9] = [
-    ("pod.add.v4", "time of ADD with `bridge` and `host-local`"),
-    ("pod.del.v4", "time until their DEL returns"),
-    ("packet.fast_path.tcp.p50", "TCP round trip through VXLAN"),
-    ("packet.direct.tcp.p50", "TCP round trip on a direct route"),
-    ("workloads.http", "CPU time of HTTP without keep-alive"),
-    ("workloads.dns", "CPU time of DNS queries"),
-    ("workloads.calm", "CPU time of 1,000 calm connections"),
-    ("workloads.busy", "CPU time of 100 busy connections"),
-    ("workloads.stream", "CPU time of one stream"),
+    (
+        "pod.add.v4/reference-1.10.0",
+        "attach a container (`bridge`, `host-local`)",
+    ),
+    (
+        "pod.del.v4/reference-1.10.0",
+        "detach it, until the call returns",
+    ),
+    (
+        "pod.finished.v4/reference-1.10.0",
+        "detach it, until the link is freed",
+    ),
+    (
+        "packet.fast_path.tcp.p50",
+        "TCP round trip over VXLAN, with eBPF",
+    ),
+    ("packet.tcp.p50", "TCP round trip over VXLAN, without eBPF"),
+    (
+        "packet.fast_path.stream",
+        "one TCP stream over VXLAN, with eBPF",
+    ),
+    ("served.memory.10", "memory of the daemon with 10 peers"),
+    (
+        "services.100.memory",
+        "memory of the daemon with 100 Services",
+    ),
+    (
+        "start.size/reference-1.10.0",
+        "size of all 17 plugins; of 3 reference ones",
+    ),
 ];
 
 #[derive(Deserialize)]
 struct Row {
     id: String,
+    unit: String,
+    ours: f64,
+    peer: Option<f64>,
     peer_name: Option<String>,
     ratio_peer: Option<f64>,
 }
@@ -34,8 +58,12 @@ struct Row {
 pub struct Figure {
     /// Its description in Markdown.
     pub what: &'static str,
+    /// Heddle's value, with its unit.
+    pub ours: String,
     /// What Heddle is compared with.
     pub peer: String,
+    /// The peer's value, with its unit.
+    pub theirs: String,
     /// How many times better Heddle is.
     pub ratio: f64,
 }
@@ -47,11 +75,22 @@ pub fn figures(results: &str) -> Result<Vec<Figure>> {
         let row = rows.iter().find(|row| row.id == id)?;
         Some(Figure {
             what,
+            ours: with_unit(row.ours, &row.unit),
             peer: row.peer_name.clone()?,
+            theirs: with_unit(row.peer?, &row.unit),
             ratio: row.ratio_peer?,
         })
     };
     Ok(FIGURES.into_iter().filter_map(figure).collect())
+}
+
+/// Large values get a larger unit.
+fn with_unit(value: f64, unit: &str) -> String {
+    match unit {
+        "µs" if value >= 1e3 => format!("{:.1} ms", value / 1e3),
+        "bytes" => format!("{:.1} MB", value / 1e6),
+        _ => format!("{value:.1} {unit}"),
+    }
 }
 
 /// README with these figures.
@@ -62,9 +101,16 @@ pub fn insert(readme: &str, results: &str) -> Result<String> {
     let (_, after) = rest
         .split_once(END)
         .context("README lacks the end of the figures")?;
-    let mut table = "| figure | compared with | × better |\n|---|---|---|\n".to_owned();
-    for Figure { what, peer, ratio } in figures(results)? {
-        writeln!(table, "| {what} | {peer} | {ratio:.1} |")?;
+    let mut table = "| figure | Heddle | compared with |\n|---|---|---|\n".to_owned();
+    for figure in figures(results)? {
+        let Figure {
+            what,
+            ours,
+            peer,
+            theirs,
+            ..
+        } = figure;
+        writeln!(table, "| {what} | {ours} | {theirs}, {peer} |")?;
     }
     Ok(format!("{before}{START}\n{table}\n{END}{after}"))
 }

@@ -4,7 +4,7 @@
 //!              a majority of list n accepts list n+1 (Paxos)       a majority of list n+1 has copied the grants
 //!   list n ───────────────────────────────────────────────▶ handover ──────────────────────────────────────────▶ list n+1
 //! ```
-//! An elector that knows list n+1 grants nothing under n. `docs/concepts/gossip.md` shows why no slot gets two owners.
+//! An elector that knows list n+1 grants nothing under n. `docs/develop/gossip.md` shows why no slot gets two owners.
 
 pub mod handover;
 mod holders;

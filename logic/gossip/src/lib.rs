@@ -3,7 +3,7 @@
 //!
 //! This crate is a state machine without I/O: it opens no socket, reads no clock and writes no file. The driver passes
 //! in datagrams and timer events with the current time, and carries out the returned [`Output`]s in order. The same
-//! code therefore runs in the daemon and in the simulation (`tests/simulation`). `docs/concepts/gossip.md` describes the protocol
+//! code therefore runs in the daemon and in the simulation (`tests/simulation`). `docs/develop/gossip.md` describes the protocol
 //! and why two nodes never own the same CIDR.
 //!
 //! # Layout

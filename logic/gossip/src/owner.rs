@@ -18,7 +18,7 @@
 //!                                                             │        ▼ than half the quarantine
 //!   ───▶ restart with a stored claim: `Held` or `fenced`    `Held`, fenced: no new addresses
 //! ```
-//! `docs/concepts/gossip.md` shows why two owners never assign addresses of the same slot.
+//! `docs/develop/gossip.md` shows why two owners never assign addresses of the same slot.
 
 mod answers;
 pub mod slot_order;

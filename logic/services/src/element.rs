@@ -1,4 +1,4 @@
-//! The elements that express a route. `docs/concepts/services.md` shows the rules that use them.
+//! The elements that express a route. `docs/develop/internals.md` shows the rules that use them.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,4 @@
-//! Admission of new nodes by tokens. `docs/start/hosts.md` describes the commands.
+//! Admission of new nodes by tokens. `docs/operate/hosts.md` describes the commands.
 //!
 //! ```text
 //! new node                                        issuer, on TCP `gossip_port` while it has a token

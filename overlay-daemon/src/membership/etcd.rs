@@ -10,7 +10,7 @@
 //!          the watch ends or is silent, or a write shows a restore
 //! ```
 //! A watch is never resumed: after a restore from a backup, its revision can name another state, and no answer of etcd shows this.
-//! `docs/guides/etcd.md` describes the guarantees.
+//! `docs/develop/internals.md` describes the guarantees.
 
 mod client;
 mod error;

@@ -1,5 +1,5 @@
 //! Chooses the path to each peer that cannot be dialed: through which elector, or directly through the routers of both. The kernel
-//! forwards; `docs/concepts/relays.md` describes its devices and addresses.
+//! forwards; `docs/develop/internals.md` describes its devices and addresses.
 //!
 //! - `event_loop`: the datagrams, the timer and the file
 //! - `paths`: which pairs are probed when, without I/O

@@ -1,4 +1,4 @@
-//! The page of the exclusions, from `node_api::config::EXCLUSIONS`. The test keeps an exclusion from bypassing that table.
+//! The section of the exclusions, from `node_api::config::EXCLUSIONS`. The test keeps an exclusion from bypassing that table.
 use std::fmt::Write;
 use std::path::Path;
 
@@ -35,15 +35,15 @@ const OTHER_SETTINGS: [(&str, &str); 9] = [
     ),
 ];
 
-pub fn page() -> Result<String> {
-    let mut page = String::from(
+pub fn section() -> Result<String> {
+    let mut section = String::from(
         "The daemon and `heddle config check` reject these combinations.\n\n| setting | excludes | remedy |\n|---|---|---|\n",
     );
     for exclusion in EXCLUSIONS {
         let (setting, excluded) = (exclusion.setting.text, exclusion.excludes.text);
-        writeln!(page, "| {setting} | {excluded} | {} |", exclusion.remedy)?;
+        writeln!(section, "| {setting} | {excluded} | {} |", exclusion.remedy)?;
     }
-    Ok(page)
+    Ok(section)
 }
 
 /// Tries each pair of settings with each membership source.

@@ -29,7 +29,7 @@ pub fn sections(command: &[&str]) -> Result<String> {
     let title = [&["heddle"], command].concat().join(" ");
     let text = paragraphs.join("\n\n");
     let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
-    let mut page = format!("\n### {title}\n\n```text\n{}\n```\n", lines.join("\n"));
+    let mut page = format!("\n## {title}\n\n```text\n{}\n```\n", lines.join("\n"));
     let list = paragraphs
         .iter()
         .find_map(|paragraph| paragraph.strip_prefix("Commands:\n"));

@@ -65,7 +65,7 @@ fn section<T: Serialize + DeserializeOwned>(
     let name = std::any::type_name::<T>().rsplit("::").next().unwrap();
     let mut undocumented: BTreeSet<&str> = defaults.keys().map(String::as_str).collect();
     let mut page =
-        format!("\n### {title}\n\n| key | type | default | meaning |\n|---|---|---|---|\n");
+        format!("\n## {title}\n\n| setting | type | default | meaning |\n|---|---|---|---|\n");
     for field in members(source, &format!("pub struct {name} {{\n"))? {
         let declaration = field.declaration.trim_start_matches("pub ");
         let (key, rust_type) = declaration.split_once(": ").context(name)?;

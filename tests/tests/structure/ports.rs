@@ -15,7 +15,7 @@ const OTHER_CONSTANTS: [&str; 2] = ["MIN_SOURCE_PORT", "DNS_PORT"];
 pub fn page() -> Result<String> {
     let defaults = serde_json::to_value(Config::default())?;
     let mut page = String::from(
-        "## The daemon\n\n| port | key | purpose | used | reached by |\n|---|---|---|---|---|\n",
+        "## The daemon\n\n| port | setting | purpose | used | reached by |\n|---|---|---|---|---|\n",
     );
     for (port, purpose) in ports::ALL {
         let (number, key) = match port.number {

@@ -1,4 +1,4 @@
-//! The page of the files in `state_dir`, from `node_api::state_files`. The tests keep a file from bypassing that list or the recordings.
+//! The section of the files in `state_dir`, from `node_api::state_files`. The tests keep a file from bypassing that list or the recordings.
 use std::fmt::Write;
 use std::path::Path;
 
@@ -8,16 +8,16 @@ use node_api::state_files;
 
 use crate::{expect_none, tree};
 
-pub fn page() -> Result<String> {
-    let mut page = format!(
+pub fn section() -> Result<String> {
+    let mut section = format!(
         "The daemon keeps these files in `state_dir`, by default `{}`. Every later release [opens](../../RELEASING.md#two-promises) them.\n\n\
-         | file | content | format since |\n|---|---|---|\n",
+         | file | content |\n|---|---|\n",
         Config::default().state_dir.display()
     );
     for (file, content) in state_files::ALL {
-        writeln!(page, "| `{}` |{content} | {} |", file.name, file.since)?;
+        writeln!(section, "| `{}` |{content} |", file.name)?;
     }
-    Ok(page)
+    Ok(section)
 }
 
 /// The suite `compatibility` opens the recordings.

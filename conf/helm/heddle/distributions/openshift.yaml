@@ -1,5 +1,5 @@
 # OpenShift, where Multus runs first and reads the cluster network's configuration from /run/multus. It assigns no pod CIDRs:
-# see docs/start/kubernetes.md.
+# see docs/operate/kubernetes.md.
 clusterCidrs: [10.128.0.0/14]
 directories:
   plugins: /var/lib/cni/bin

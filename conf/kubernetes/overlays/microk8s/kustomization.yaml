@@ -1,4 +1,4 @@
-# MicroK8s, with its default network plugin disabled. It must be told to assign pod CIDRs: see docs/start/kubernetes.md.
+# MicroK8s, with its default network plugin disabled. It must be told to assign pod CIDRs: see docs/operate/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

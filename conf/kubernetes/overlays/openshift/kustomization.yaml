@@ -1,5 +1,5 @@
 # OpenShift, where Multus runs first and reads the cluster network's configuration from /run/multus. It assigns no pod CIDRs:
-# see docs/start/kubernetes.md.
+# see docs/operate/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -1,4 +1,4 @@
-//! The keys `source_check` and `source_exemptions`. `docs/guides/source-check.md` describes them.
+//! The keys `source_check` and `source_exemptions`. `docs/concepts/guards.md` describes them.
 
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
