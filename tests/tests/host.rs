@@ -9,7 +9,7 @@ mod saved_ruleset;
 use std::net::IpAddr;
 
 use anyhow::Context;
-use lab::overlay::{Cluster, Member, NEEDS, NODES, Placed};
+use lab::overlay::{Cluster, Member, NEEDS, NODES, Placed, gossip_config};
 use lab::{Case, Need, Result, cases, resolved};
 use serde_json::{Value, json};
 
@@ -44,6 +44,13 @@ fn single_node(config: &str) -> Result<Cluster> {
     let mut cluster = Cluster::new(&format!("membership = \"static\"\n{config}"))?;
     cluster.members.truncate(1);
     cluster.write_nodes(&NODES[..1])?;
+    Ok(cluster)
+}
+
+/// The same with the names of containers, which need gossip.
+fn single_node_with_names() -> Result<Cluster> {
+    let mut cluster = Cluster::new(&gossip_config(&["192.0.1.11"], "names = true"))?;
+    cluster.members.truncate(1);
     Ok(cluster)
 }
 

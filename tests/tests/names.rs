@@ -244,7 +244,7 @@ fn expect_refusal(member: &Member, words: &str, text: &str) -> Result {
     Ok(())
 }
 
-fn metrics(member: &Member) -> Result<String> {
+pub fn metrics(member: &Member) -> Result<String> {
     let stream = member
         .node
         .run(|| UnixStream::connect("/run/heddle/heddle.sock"))?;

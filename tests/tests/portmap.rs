@@ -41,7 +41,7 @@ pub fn cases() -> Vec<Case> {
 }
 
 /// The configuration with ports `(hostPort, containerPort, protocol, hostIP)` and other keys.
-fn portmap(ports: &[(u16, u16, &str, &str)], changes: Value) -> Value {
+pub fn portmap(ports: &[(u16, u16, &str, &str)], changes: Value) -> Value {
     let ports: Vec<_> = ports
         .iter()
         .map(|(host, container, protocol, ip)| {

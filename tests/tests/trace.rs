@@ -37,8 +37,8 @@ fn packets_are_traced_to_their_destination() -> Result {
     let beside = member.add_pod("beside")?;
     let v4 = |placed: &Placed| placed.addresses[0].to_string();
     let v6 = |placed: &Placed| placed.addresses[1].to_string();
-    let from_pod = ["route", "veth", "veth", "bridge", "sysctl", "route"];
-    let to_pod = ["route", "sysctl", "bridge", "port", "pod"];
+    let from_pod = ["route", "veth", "veth", "bridge", "forwarding", "route"];
+    let to_pod = ["route", "forwarding", "bridge", "port", "pod"];
     let vxlan = [
         &from_pod[..],
         &["nexthop", "neighbour", "FDB", "vxlan", "veth"],
@@ -255,17 +255,17 @@ fn faults() -> Vec<Fault> {
             "ip address add 10.32.1.1/24 dev cbr0",
         ),
         fault(
-            "sysctl -qw net.ipv4.ip_forward=0",
+            "sysctl -qw net.ipv4.conf.cbr0.forwarding=0",
             2,
-            "sysctl net/ipv4/ip_forward",
+            "sysctl net/ipv4/conf/cbr0/forwarding",
             "does not forward",
-            "sysctl -qw net.ipv4.ip_forward=1",
+            "sysctl -qw net.ipv4.conf.cbr0.forwarding=1",
         ),
         fault(
             "nft 'table ip filter { chain FORWARD { type filter hook forward priority 0; policy drop; }; }'",
             2,
             "iptables chain FORWARD",
-            "it drops or rejects packets that no rule accepts",
+            "the policy of FORWARD drops or rejects forwarded packets",
             "nft delete table ip filter",
         ),
         fault(

@@ -138,13 +138,8 @@ impl ForeignChain {
     /// The refusing rule, as the subject of a sentence.
     pub fn rule(&self) -> String {
         match &self.refusal.rule {
-            None => "its policy".to_owned(),
-            Some(rule) if rule.chain == self.name => format!("its rule {}", rule.number),
-            Some(rule) => format!(
-                "rule {} of the chain {}",
-                rule.number,
-                rule.chain.escape_debug()
-            ),
+            None => format!("the policy of {}", self.name.escape_debug()),
+            Some(rule) => format!("rule {} in {}", rule.number, rule.chain.escape_debug()),
         }
     }
 

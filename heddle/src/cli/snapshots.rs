@@ -23,7 +23,7 @@ use super::{bgp, check, cluster, doctor, events, gc, peers, pods, services, stat
 
 const TERMINAL_WIDTH: usize = 80;
 const ACCEPT_PODS: &str =
-    "iptables -S DOCKER-USER; accept packets from and to the pod CIDRs before that rule";
+    "iptables -I FORWARD -s 10.32.0.0/12 -j ACCEPT; iptables -I FORWARD -d 10.32.0.0/12 -j ACCEPT";
 
 /// Compares an output with its file in `docs/screens/`. If `HEDDLE_WRITE_SCREENS` is set, the file is updated instead.
 fn expect_documented(name: &str, text: &str) {
@@ -234,7 +234,7 @@ fn findings_of_doctor() {
         remedy: Some(ACCEPT_PODS.into()),
         ..ok(
             "forwarding",
-            "iptables chain FORWARD: a rule in DOCKER-USER drops or rejects packets of pods, so pods of different nodes cannot connect",
+            "iptables chain FORWARD: rule 1 in DOCKER-USER drops or rejects forwarding from and to 10.32.0.0/12, so pods of different nodes cannot connect",
         )
     };
     let findings = [forwarding, paths];
@@ -359,8 +359,11 @@ fn connections_of_check() {
     let peer = established("n3", [10, 32, 3, 0], 412);
     let lost = Connection {
         rtt_us: None,
-        reason: Some("a rule in DOCKER-USER drops or rejects packets of pods".into()),
-        remedy: Some(ACCEPT_PODS.into()),
+        reason: Some(
+            "iptables chain FORWARD: rule 1 in DOCKER-USER drops or rejects forwarded packets"
+                .into(),
+        ),
+        remedy: Some("heddle doctor shows the rules that accept them".into()),
         ..peer.clone()
     };
     expect_documented("check", &check::text(&[pod.clone(), peer], TERMINAL_WIDTH));

@@ -110,8 +110,9 @@ fn read() -> BTreeMap<&'static str, u64> {
     let checksum = value_in_column(&text("/proc/net/snmp"), "Udp:", "InCsumErrors")
         + value_in_line(&text("/proc/net/snmp6"), "Udp6InCsumErrors");
     let devices = DEVICES.map(|device| Path::new("/sys/class/net").join(device).join("statistics"));
+    // `tx_dropped` counts frames without an FDB entry. These are the multicasts that the host sends on each interface, such as MLD and LLMNR.
     let vxlan = devices.iter().flat_map(|statistics| {
-        ["rx_dropped", "rx_errors", "tx_dropped", "tx_errors"].map(|name| -> u64 {
+        ["rx_dropped", "rx_errors", "tx_errors"].map(|name| -> u64 {
             let value = fs::read_to_string(statistics.join(name)).unwrap_or_default();
             value.trim().parse().unwrap_or(0)
         })

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io::ErrorKind;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +38,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_FACTOR: u32 = 5;
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 const PAUSE_PER_DATAGRAM: Duration = Duration::from_micros(200);
+/// The kernel joins this group on the bridge when forwarding is switched on there. No pod listens to it.
+const SITE_ROUTERS: IpAddr = IpAddr::V6(Ipv6Addr::new(0xff05, 0, 0, 0, 0, 0, 0, 2));
 
 pub(super) async fn run(
     config: Config,
@@ -210,7 +212,8 @@ impl Worker<'_> {
         let mdb = self.handle.mdb()?;
         let snooped = mdb.iter().filter(|entry| Some(entry.dev) == bridge);
         let groups = snooped.map(|entry| entry.group);
-        let groups: BTreeSet<_> = groups.filter(|group| is_published(*group)).collect();
+        let groups = groups.filter(|group| is_published(*group) && *group != SITE_ROUTERS);
+        let groups: BTreeSet<_> = groups.collect();
         let count = groups.len();
         let own = Interest::of(groups);
         let wants_all = own == Interest::All;

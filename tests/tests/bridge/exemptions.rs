@@ -180,9 +180,9 @@ pub fn exempt_pods_reach_other_nodes_and_commands_name_the_others() -> Result {
 pub fn rules_of_an_earlier_release_are_replaced() -> Result {
     const DOWNGRADE: &str = "
         t='bridge heddle_cni'
-        for chain in '' -check -check-ipv6 -check-target -check-drop; do nft flush chain $t sources$chain; done
-        for chain in ipv6 target drop; do nft delete chain $t sources-check-$chain; done
-        for set in strict_ports source_macs source_drops; do nft delete set $t $set; done
+        for chain in '' -check -check-ipv6 -check-target -check-advertisement -check-drop; do nft flush chain $t sources$chain; done
+        for chain in ipv6 target advertisement drop; do nft delete chain $t sources-check-$chain; done
+        for set in strict_ports source_macs source_targets source_drops; do nft delete set $t $set; done
         nft delete map $t source_ranges
         for rule in 1 2 3 4; do nft add rule $t sources jump sources-check; done";
     let testbed = Testbed::new()?;

@@ -43,7 +43,9 @@ pub fn check_and_doctor_accept_them() -> Result {
 /// A key is ignored only for pods that were added without it, also if nothing is left in the kernel that shows the difference.
 pub fn broken_pods_still_fail() -> Result {
     Release::each_with(SETUP, |release| {
-        let (testbed, new, old) = upgraded(release)?;
+        let (mut testbed, new, old) = upgraded(release)?;
+        // A running daemon would restore the table.
+        testbed.first.stop(false)?;
         sh(
             testbed.first.node.space(),
             "nft delete table bridge heddle_cni",

@@ -114,7 +114,7 @@ pub fn server_coexists_with_others_and_leaves_nothing_behind() -> Result {
 
     testbed.sh("nft 'add table inet host; add chain inet host input { type filter hook input priority 0; policy drop; }'")?;
     let findings = testbed.member.heddle("doctor").output()?.stdout;
-    assert!(findings.contains("DNS server"), "{findings}");
+    assert!(findings.contains("UDP ports 7947, 7954"), "{findings}");
     testbed.sh("nft delete table inet host")?;
 
     // The daemon replaces a keeper that ends.

@@ -86,7 +86,7 @@ fn failed_check(member: &Member) -> Result {
         let text = |key: &str| result[key].as_str().unwrap_or_default();
         ensure!(
             text("address").starts_with("10.32.")
-                && text("reason").contains("a rule in FORWARD drops"),
+                && text("reason").contains("rule 1 in FORWARD drops"),
             "{result:#}"
         );
     }

@@ -6,6 +6,7 @@ use lab::overlay::{Cluster, Internet, Member};
 use lab::{Result, wait};
 use serde_json::Value;
 
+use crate::names::metrics;
 use crate::services::diagnosis::expect_output;
 
 const HEALTHY: &str = "checks found no problem";
@@ -28,6 +29,7 @@ pub fn healthy_hosts_get_no_alarm() -> Result {
     )?;
     let findings = expect_output(&first, "doctor --verbose", true, &["this node has no pods"])?;
     ensure!(!findings.contains("not enforced"), "{findings}");
+    expect_no_drops_for_multicasts(&first)?;
 
     let alone = internet.server("alone", 12)?;
     expect_output(&alone, "doctor", true, &[HEALTHY])?;
@@ -36,6 +38,21 @@ pub fn healthy_hosts_get_no_alarm() -> Result {
         "echo '{“name”: 1}' >/etc/cni/net.d/10-mine.conflist",
     )?;
     expect_output(&alone, "doctor", false, &["10-mine.conflist", "U+201C"]).map(drop)
+}
+
+/// The kernel and services such as systemd-resolved send multicasts on each interface.
+fn expect_no_drops_for_multicasts(member: &Member) -> Result {
+    let count = "cat /sys/class/net/vxlan.heddle/statistics/tx_dropped";
+    wait::until(wait::TIMEOUT, "an MLD report", || {
+        ensure!(sh(member.node.space(), count)?.trim() != "0");
+        Ok(())
+    })?;
+    let metrics = metrics(member)?;
+    ensure!(
+        metrics.contains("heddle_drops_total{reason=\"vxlan\"} 0"),
+        "{metrics}"
+    );
+    Ok(())
 }
 
 pub fn joins_leave_no_refused_flows() -> Result {

@@ -92,7 +92,7 @@ pub fn doctor_names_the_rule_of_its_own_host() -> Result {
     let own = findings(member, "forwarding")?;
     assert_eq!(
         own[0]["text"],
-        "iptables chain INPUT: its rule 2 drops or rejects UDP port 8472, so other nodes cannot reach this one"
+        "iptables chain INPUT: rule 2 in INPUT drops or rejects UDP port 8472, so other nodes cannot reach this one"
     );
     for path in findings(member, "paths")? {
         ensure!(

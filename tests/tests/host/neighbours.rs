@@ -8,7 +8,7 @@ use lab::probe::{TcpEcho, UdpEcho, exchange, ping};
 use lab::resolved::Resolved;
 use lab::{Result, Space, wait};
 
-use super::{single_node, start};
+use super::{single_node, single_node_with_names, start};
 
 /// A query for the root with the reserved bit, as dockerd forwards it.
 const MARKED_QUERY: [u8; 17] = [0, 1, 1, 0x40, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 1];
@@ -46,7 +46,7 @@ fn reaches_server(node: &Space, datagram: &[u8]) -> Result<bool> {
 }
 
 pub fn only_queries_of_docker_are_redirected() -> Result {
-    let mut cluster = single_node("names = true")?;
+    let mut cluster = single_node_with_names()?;
     let node = cluster.members[0].node.space().clone();
     sh(
         &node,
@@ -130,7 +130,7 @@ pub fn routing_rule_of_a_vpn_does_not_take_the_cluster() -> Result {
 
 /// The bridge then has the operational state UNKNOWN.
 pub fn resolved_learns_the_zone_with_the_first_container() -> Result {
-    let mut cluster = single_node("names = true")?;
+    let mut cluster = single_node_with_names()?;
     let resolved = Resolved::start(&cluster.members[0].node, "192.0.1.1")?;
     start(&mut cluster)?;
     cluster.members[0].add_pod_with_args("web", "IgnoreUnknown=1;K8S_POD_NAME=web")?;

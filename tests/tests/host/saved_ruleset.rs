@@ -11,17 +11,19 @@ use crate::services::testbed::{Testbed, service};
 
 /// nftables and iptables of Debian's suite sid with their libraries, from `make deps`.
 pub const CURRENT_PROGRAMS: &str = "with-current-nftables";
-/// Saves and loads the rules with the installed programs, and then with the current ones.
+/// Saves and loads the rules with the installed programs, and then with the current ones. On a kernel without `nft_queue`, the daemon uses the
+/// target of iptables, which nft lists as the statement that this kernel lacks: the script then leaves that statement out.
 const SAVE_AND_LOAD: &str = r#"
 root=$(command -v with-current-nftables).d
 libraries=$root/usr/lib/$(uname -m)-linux-gnu
 current="env XTABLES_LIBDIR=$libraries/xtables $(ls "$libraries"/ld-linux*) --library-path $libraries $root/usr/sbin/"
 for prefix in "" "$current"; do
     ${prefix}nft list ruleset >/run/saved.nft
+    unshare --net nft 'add table t; add chain t c; add rule t c queue' 2>/dev/null || sed -i 's/ queue .*bypass.*//' /run/saved.nft
     unshare --net ${prefix}nft -f /run/saved.nft
     for program in iptables ip6tables; do
         ${prefix}xtables-nft-multi $program-save >/run/saved.rules
-        ! grep -i 'incompatible\|unsupported' /run/saved.rules
+        if grep -i 'incompatible\|unsupported' /run/saved.rules; then exit 1; fi
         unshare --net ${prefix}xtables-nft-multi $program-restore /run/saved.rules
     done
 done"#;
@@ -45,7 +47,6 @@ pub fn rules_of_plain_hosts_load_at_boot() -> Result {
     let features = r#"names = true
         multicast = true
         flow_history = true
-        ingress_policy = "same-bridge"
         source_exemptions = [{ ranges = ["10.8.0.0/16", "fd08::/48"] }]"#;
     let mut cluster = Cluster::new(&gossip_config(&["192.0.1.11"], features))?;
     let node = cluster.members[0].node.space().clone();

@@ -16,11 +16,11 @@ fn for_both_families(member: &Member, script: &str) -> Result<String> {
     sh(member.node.space(), &script)
 }
 
-/// Waits until our rules are the last two of each family, and exist once.
+/// Waits until our rules exist once, and only the jump for published ports follows them.
 fn wait_for_rules(member: &Member) -> Result {
     wait::until(TIMEOUT, "rules at the end of FORWARD", || {
         let all = for_both_families(member, "$ipt -S FORWARD")?;
-        let last = for_both_families(member, "$ipt -S FORWARD | tail -n 2")?;
+        let last = for_both_families(member, "$ipt -S FORWARD | grep -v HOSTPORTS | tail -n 2")?;
         let counts = [&all, &last].map(|rules| rules.matches("heddle: pods").count());
         ensure!(counts == [4, 4], "{all}");
         Ok(())
@@ -87,9 +87,9 @@ pub fn rules_that_drop_packets_of_pods_are_kept_and_reported() -> Result {
     ensure_fails(ping(pods[2].pod.space(), local), Failure::TimedOut)?;
     first.heddle(&format!("trace {local} {remote}")).ok()?;
     let trace = format!("trace {remote} {local}");
-    expect_failure(third, &trace, "packet filter on n1 drops")?;
+    expect_failure(third, &trace, "firewall on n1 drops")?;
     for command in ["doctor", "check"] {
-        expect_failure(first, command, "rule 2 of the chain ADMIN drops")?;
+        expect_failure(first, command, "rule 2 in ADMIN drops")?;
     }
     Ok(())
 }

@@ -218,7 +218,7 @@ pub fn cleanup_restores_the_node() -> Result {
         "vxlan.heddle",
         "10-heddle.conflist",
         "cbr0",
-        "sysctl net/ipv4/ip_forward = 0",
+        "/forwarding = 0",
     ] {
         ensure!(output.contains(removed), "no {removed} in {output}");
     }

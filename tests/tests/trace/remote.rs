@@ -23,7 +23,7 @@ const FAULTS: [Fault; 4] = [
     Fault {
         inject: "nft 'table ip filter { chain FORWARD { type filter hook forward priority 0; drop; }; }'",
         object: "chain FORWARD",
-        reason: "packet filter on n3 drops",
+        reason: "firewall on n3 drops",
         revert: "nft delete table ip filter",
     },
     Fault {

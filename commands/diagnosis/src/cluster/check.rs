@@ -238,14 +238,14 @@ impl<'a> Checker<'a> {
         } else if loss.families.len() < self.families([sender, receiver]).len() {
             (
                 format!(
-                    "no packets arrive, but those of {other} do: a packet filter, a route or a sysctl {place} drops {family}"
+                    "no packets arrive, but those of {other} do: a firewall, a route or a sysctl {place} drops {family}"
                 ),
                 trace,
             )
         } else {
             let port = self.vxlan_port;
             (
-                format!("no packets arrive: a packet filter or a route {place} drops them"),
+                format!("no packets arrive: a firewall or a route {place} drops them"),
                 format!("{trace}; allow UDP port {port} from {sender} to {receiver}"),
             )
         };

@@ -62,7 +62,7 @@ fn explain(reason: &str, count: u64, uplink: &str) -> Option<Problem> {
         VXLAN => Problem::warning(
             DEVICE,
             dropped,
-            "ip -s -s link show type vxlan; heddle trace shows which peer has no FDB entry",
+            "heddle peers shows which peer loses packets, and ip -s -s link show type vxlan the kind of error",
         ),
         _ => return None,
     })

@@ -156,7 +156,7 @@ fn unreachable(name: &str, peer: &Peer, port: u16) -> Problem {
         Response::None => Problem::error(
             name,
             format!(
-                "{state}: no response from {endpoint}: the node is off, disconnected, or behind a packet filter"
+                "{state}: no response from {endpoint}: the node is off, disconnected, or behind a firewall"
             ),
             format!("ping {endpoint}; if {name} was removed for good: heddle forget {name}"),
         ),

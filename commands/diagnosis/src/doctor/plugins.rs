@@ -1,5 +1,6 @@
 //! A host with only the CNI plugins: they are installed, and runtimes can parse the network configurations.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use cni::files;
@@ -9,7 +10,7 @@ use super::conflist::{byte_order_mark, network_configurations};
 use super::context::Context;
 use super::problem::Problem;
 
-pub fn check(_: &mut Context) -> Option<Vec<Problem>> {
+pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     let Ok((_, directory)) = installer::installed_plugins() else {
         return Some(vec![Problem::error(
             "Heddle",
@@ -17,7 +18,11 @@ pub fn check(_: &mut Context) -> Option<Vec<Problem>> {
             "heddle init creates a cluster, heddle join enters one, and heddle install adds only the plugins",
         )]);
     };
-    let problems = network_configurations(&directory)
+    // Nomad has a directory of its own.
+    let directories = BTreeSet::from([&directory, &context.config.cni_conf_dir]);
+    let problems = directories
+        .into_iter()
+        .flat_map(|directory| network_configurations(directory))
         .filter_map(|path| byte_order_mark(&path).or_else(|| syntax_error(&path)));
     Some(problems.collect())
 }

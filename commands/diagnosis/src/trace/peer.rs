@@ -135,9 +135,7 @@ impl Tracer<'_> {
         })?;
         if reply.is_forward_dropped {
             let hop = Hop::new(name, "chain FORWARD", "").lost(
-                format!(
-                    "another program's packet filter on {name} drops or rejects forwarded packets"
-                ),
+                format!("another program's firewall on {name} drops or rejects forwarded packets"),
                 format!("heddle doctor on {name} shows the chain"),
             );
             self.pass(hop)?;

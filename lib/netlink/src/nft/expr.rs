@@ -70,11 +70,15 @@ impl Step {
         Self(step)
     }
 
+    fn name(&self) -> &[u8] {
+        // The headers of the element and of its name precede the name.
+        let text = self.0.get(8..).unwrap_or_default();
+        text.split(|byte| *byte == 0).next().unwrap_or_default()
+    }
+
     /// The module that registers the expression (`MODULE_ALIAS_NFT_EXPR` in net/netfilter); `None` for `nf_tables`.
     fn module(&self) -> Option<&'static str> {
-        // The headers of the element and of its name precede the name.
-        let name = self.0.get(8..)?.split(|byte| *byte == 0).next()?;
-        match name {
+        match self.name() {
             b"ct" | b"notrack" => Some("nft_ct"),
             b"fib" => Some("nft_fib_inet"),
             b"limit" => Some("nft_limit"),

@@ -165,6 +165,7 @@ impl Transaction {
 
     fn push_rule(&mut self, chain: &str, rule: Expr, note: Option<&str>, place: u16) {
         let modules = rule.modules();
+        let compatibility = rule.iptables_protocol();
         let mut attributes = vec![
             RuleAttribute::Table(self.table.name.to_owned()),
             RuleAttribute::Chain(chain.to_owned()),
@@ -173,6 +174,7 @@ impl Transaction {
                 rule.into_bytes(),
             )),
         ];
+        attributes.extend(compatibility.map(RuleAttribute::Other));
         attributes.extend(note.map(comment).map(RuleAttribute::UserData));
         self.push(
             NEW_RULE,

@@ -65,12 +65,12 @@ pub const FAULTS: [Fault; 37] = [
         StoppedNode,
         Doctor,
         [
-            "sysctl -qw net.ipv4.ip_forward=0",
-            "sysctl -qw net.ipv4.ip_forward=1",
+            "sysctl -qw net.ipv4.conf.cbr0.forwarding=0",
+            "sysctl -qw net.ipv4.conf.cbr0.forwarding=1",
         ],
         [
-            "net/ipv4/ip_forward: the value is 0",
-            "sysctl -w net.ipv4.ip_forward=1",
+            "net/ipv4/conf/cbr0/forwarding: the value is 0",
+            "sysctl -w net.ipv4.conf.cbr0.forwarding=1",
         ],
     ),
     fault(
@@ -134,7 +134,7 @@ pub const FAULTS: [Fault; 37] = [
             "nft delete table ip filter",
         ],
         [
-            "iptables chain FORWARD: it drops or rejects packets",
+            "iptables chain FORWARD: the policy of FORWARD drops or rejects forwarding",
             "a running daemon appends rules",
         ],
     ),
@@ -147,8 +147,8 @@ pub const FAULTS: [Fault; 37] = [
             "iptables -F FORWARD",
         ],
         [
-            "iptables chain FORWARD: a rule in FORWARD drops or rejects packets",
-            "iptables -S FORWARD",
+            "iptables chain FORWARD: rule 1 in FORWARD drops or rejects forwarding",
+            "iptables -I FORWARD",
         ],
     ),
     fault(
@@ -160,8 +160,8 @@ pub const FAULTS: [Fault; 37] = [
             "nft delete table inet firewalld",
         ],
         [
-            "nftables chain inet firewalld filter_FORWARD: it drops or rejects forwarded packets",
-            "nft list chain inet firewalld filter_FORWARD",
+            "nftables chain inet firewalld filter_FORWARD: rule 4 in filter_FORWARD drops or rejects forwarding",
+            "firewall-cmd --zone=trusted --add-source=",
         ],
     ),
     fault(
@@ -173,8 +173,8 @@ pub const FAULTS: [Fault; 37] = [
             "nft delete table inet hard",
         ],
         [
-            "it drops or rejects forwarded packets",
-            "nft list chain inet hard f",
+            "the policy of f drops or rejects forwarded packets",
+            "heddle doctor shows the rules",
         ],
     ),
     fault(

@@ -103,7 +103,7 @@ fn lost_packets_are_reported_with_direction_and_family() {
     expect(
         &nodes,
         &[
-            "n1 -> n3 IPv4,IPv6: no packets arrive: a packet filter or a route on n1, on n3 or between them",
+            "n1 -> n3 IPv4,IPv6: no packets arrive: a firewall or a route on n1, on n3 or between them",
             "n3 -> n4 IPv6: no packets arrive, but those of IPv4 do",
         ],
     );
@@ -113,7 +113,7 @@ fn lost_packets_are_reported_with_direction_and_family() {
 fn losses_on_all_paths_of_a_node_are_one_problem() {
     let mut receiver = nodes();
     lose(&mut receiver, &["n1", "n2", "n4"], "n3", &BOTH);
-    let at_n3 = "no packets arrive: a packet filter or a route on n3 or at its uplink drops them";
+    let at_n3 = "no packets arrive: a firewall or a route on n3 or at its uplink drops them";
     expect(&receiver, &[&format!("n1,n2,n4 -> n3 IPv4,IPv6: {at_n3}")]);
     let mut sender = nodes();
     for to in ["n1", "n2", "n4"] {

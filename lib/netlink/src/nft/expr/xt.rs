@@ -2,10 +2,11 @@
 
 use base::Protocol;
 use ipnetwork::IpNetwork;
-use netlink_packet_core::DefaultNla;
+use netlink_packet_core::{DefaultNla, NLA_F_NESTED};
 use netlink_packet_netfilter::nftables::MetaKey;
 
-use super::{Expr, Field, Op, Step, bytes, compare, load_meta};
+use super::{Expr, Field, Op, Step, attribute, bytes, compare, load_meta};
+use crate::nft::message;
 use crate::nft::rule::{DNAT, RELATED_ESTABLISHED, STATE_MASK};
 use crate::request::emit;
 
@@ -64,6 +65,28 @@ impl Expr {
         // `struct xt_tcp`: the ranges of source and destination ports, then options and flags, padded to a multiple of eight bytes.
         let info = [0, u16::MAX, port, port, 0, 0, 0, 0].map(u16::to_ne_bytes);
         protocol.then(Self::extension("match", c"tcp", 0, info.concat()))
+    }
+
+    /// The attribute of a rule with [`Self::iptables_tcp_port`]. The kernel accepts that match only in a rule that declares its protocol.
+    pub(in crate::nft) fn iptables_protocol(&self) -> Option<DefaultNla> {
+        /// `NFTA_RULE_COMPAT`, and in it `NFTA_RULE_COMPAT_PROTO` and `NFTA_RULE_COMPAT_FLAGS`.
+        const COMPATIBILITY: u16 = 5;
+        const PROTOCOL: u16 = 1;
+        const FLAGS: u16 = 2;
+        /// `NFTA_LIST_ELEM`, in it `NFTA_EXPR_DATA`, and in that `NFTA_MATCH_NAME`.
+        const NAME: [u16; 3] = [1, 2, 1];
+        let is_tcp_match = |step: &Step| {
+            step.name() == b"match"
+                && NAME.into_iter().fold(&step.0[..], message::attribute) == b"tcp\0"
+        };
+        self.0.iter().any(is_tcp_match).then(|| {
+            let protocol = u32::from(Protocol::Tcp.number());
+            let fields = [
+                attribute(PROTOCOL, &protocol.to_be_bytes()),
+                attribute(FLAGS, &[0; 4]),
+            ];
+            DefaultNla::new(COMPATIBILITY | NLA_F_NESTED, fields.concat())
+        })
     }
 
     /// `-j NFQUEUE --queue-num NUMBER --queue-bypass`, for kernels without [`Expr::queue`].
