@@ -4,7 +4,7 @@
 
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cni_plugins::repair::{self, Outcome};
 use netlink::nft::{Family, Table};
@@ -25,6 +25,8 @@ const FIREWALLD: (Table, &str) = (
     },
     "filter_FORWARD",
 );
+/// Scripts begin with `iptables -F` and `iptables -X`. The second command would fail if a jump to our chain were back in between.
+const FIREWALL_DELAY: Duration = Duration::from_secs(1);
 /// The delay after the first failure. It doubles with each further one.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
@@ -39,7 +41,7 @@ pub struct PluginRules {
     failures: Vec<String>,
 }
 
-/// What another program has changed. The first value includes the second one.
+/// What another program has changed. The repair for the first value includes that for the second one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Change {
     Tables,
@@ -128,7 +130,23 @@ fn run(changes: &Receiver<Change>, output: &watch::Sender<PluginRules>) {
             Err(RecvTimeoutError::Timeout) => Change::Tables,
             Err(RecvTimeoutError::Disconnected) => return,
         };
+        if change == Change::HostFirewall {
+            change = wait_for_firewall(changes);
+        }
     }
+}
+
+/// Waits for [`FIREWALL_DELAY`], or until one of our tables changes. Returns what has to be repaired.
+fn wait_for_firewall(changes: &Receiver<Change>) -> Change {
+    let end = Instant::now() + FIREWALL_DELAY;
+    while let Some(left) = end.checked_duration_since(Instant::now()) {
+        match changes.recv_timeout(left) {
+            Ok(Change::Tables) => return Change::Tables,
+            Ok(Change::HostFirewall) => {}
+            Err(_) => break,
+        }
+    }
+    Change::HostFirewall
 }
 
 /// Returns the failures.

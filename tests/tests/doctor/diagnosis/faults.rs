@@ -378,7 +378,7 @@ pub const FAULTS: [Fault; 37] = [
         StoppedNode,
         Doctor,
         [
-            "ip link delete vxlan.heddle; ip link add vxlan.heddle type vxlan id 1 dstport 8472 nolearning; mkdir -p /etc/systemd/network; printf '[Link]\\nMACAddressPolicy=persistent\\n' >/etc/systemd/network/99-default.link",
+            "ip link delete vxlan.heddle; ip link add vxlan.heddle type vxlan id 1 dstport 8472 nolearning; sysctl -qw net/ipv4/conf/vxlan.heddle/forwarding=1; mkdir -p /etc/systemd/network; printf '[Link]\\nMACAddressPolicy=persistent\\n' >/etc/systemd/network/99-default.link",
             "ip link delete vxlan.heddle; rm -r /etc/systemd/network",
         ],
         [
