@@ -9,4 +9,7 @@ esac
 case " $* " in
 *" --crate-name heddle_cni "*) set -- "$@" -C lto=fat -C relocation-model=$relocation ;;
 esac
+case " $* " in
+*" --crate-name heddle_cni "*" --target "*"-linux-musl "*) set -- "$@" -C "link-arg=-Wl,--no-eh-frame-hdr" -C "link-arg=-T$(dirname "$0")/without-unwinding.ld" ;;
+esac
 exec ${NEXT_WRAPPER:+"$NEXT_WRAPPER"} "$@"

@@ -122,7 +122,7 @@ firewalls() {
     cp -a "$cache/compose" "$root"
     rm "$root/etc/resolv.conf"
     run chroot "apt-get purge -y systemd-resolved && rm -f /etc/resolv.conf" >"$cache/apt.log" 2>&1 || { tail -n 20 "$cache/apt.log"; exit 1; }
-    run chroot "scripts/require.sh ufw:ufw firewalld:firewalld" >"$cache/apt.log" 2>&1 || { tail -n 20 "$cache/apt.log"; exit 1; }
+    run chroot "scripts/require.sh ufw:ufw sysctl:procps firewalld:firewalld" >"$cache/apt.log" 2>&1 || { tail -n 20 "$cache/apt.log"; exit 1; }
     install -D target/tools/with-quadlet.d/usr/libexec/podman/quadlet "$root/usr/lib/systemd/system-generators/podman-system-generator"
     : >"$root/etc/machine-id"
     mv "$root" "$cache/firewalls"

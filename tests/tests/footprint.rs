@@ -16,14 +16,14 @@ use serde_json::json;
 /// What each plugin of a chain needs for one pod: processes, netlink messages, and system calls ([`Trace::work`]).
 const COUNTS: [(&str, &str, [usize; 3]); 10] = [
     ("ADD", "bridge", [0, 34, 169]),
-    ("ADD", "portmap", [0, 16, 60]),
-    ("ADD", "firewall", [0, 40, 61]),
+    ("ADD", "portmap", [0, 16, 65]),
+    ("ADD", "firewall", [0, 40, 66]),
     ("ADD", "bandwidth", [0, 14, 36]),
     ("ADD", "tuning", [0, 10, 83]),
     ("DEL", "tuning", [0, 6, 51]),
     ("DEL", "bandwidth", [1, 7, 41]),
-    ("DEL", "firewall", [0, 44, 58]),
-    ("DEL", "portmap", [0, 32, 52]),
+    ("DEL", "firewall", [0, 44, 62]),
+    ("DEL", "portmap", [0, 32, 56]),
     ("DEL", "bridge", [1, 26, 81]),
 ];
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use base::IpFamily;
 use ipnetwork::IpNetwork;
 
 use crate::model::{Environment, TrafficPolicy, within};
@@ -58,8 +59,8 @@ pub enum Element {
 /// A value that nftables takes only from a rule. The number of different ones is bounded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Parameter {
-    /// The timeout of an affinity in seconds.
-    Timeout(u32),
+    /// The timeout of an affinity in seconds. A family has the rule only if it needs it: `nft` 1.0.6 cannot load the one for IPv6.
+    Timeout(IpFamily, u32),
     /// The netmask of a source range.
     Mask(IpAddr),
 }
@@ -118,7 +119,10 @@ impl Route {
             .source_ranges()
             .map(|range| Parameter::Mask(range.mask()));
         let parameters = masks
-            .chain(self.affinity.map(Parameter::Timeout))
+            .chain(
+                self.affinity
+                    .map(|seconds| Parameter::Timeout(IpFamily::of(frontend.address), seconds)),
+            )
             .map(Element::Parameter);
         hairpins
             .chain(parameters)

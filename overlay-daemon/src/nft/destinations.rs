@@ -18,23 +18,27 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 struct Map {
     name: &'static str,
+    key: Type,
     value: Type,
     parts: &'static [KeyPart],
 }
 
 const IPV4: &[Map] = &[Map {
     name: "destinations4",
+    key: Type::ExcerptToIpv4,
     value: Type::Ipv4AddressPort,
     parts: &[OriginalDestination, OriginalPort],
 }];
 const IPV6: &[Map] = &[
     Map {
         name: "destinations6",
+        key: Type::ExcerptToIpv6,
         value: Type::Ipv6Address,
         parts: &[OriginalDestination],
     },
     Map {
         name: "destination_ports6",
+        key: Type::ExcerptToPort,
         value: Type::Port,
         parts: &[OriginalPort],
     },
@@ -42,13 +46,11 @@ const IPV6: &[Map] = &[
 
 /// Adds the maps, each for this many packets.
 pub fn add_maps(transaction: &mut Transaction, size: u32) {
-    for &Map { name, value, .. } in IPV4.iter().chain(IPV6) {
-        // The only type of the excerpt's size that all versions of `nft` know.
-        let map = DataMap {
-            name,
-            key: Type::Ipv6Address,
-            value,
-        };
+    for &Map {
+        name, key, value, ..
+    } in IPV4.iter().chain(IPV6)
+    {
+        let map = DataMap { name, key, value };
         transaction.add_dynamic_map(&DynamicMap { map, size });
     }
 }

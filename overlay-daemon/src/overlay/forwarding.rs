@@ -206,7 +206,7 @@ impl Host<'_> {
             .is_ok_and(|found| found == value)
     }
 
-    /// The uplink, and the interfaces of other programs with an address of the family that is valid beyond its link.
+    /// The uplink, the links to BGP routers, and the interfaces of other programs with an address of the family that is valid beyond its link.
     fn interfaces(&mut self, family: IpFamily) -> netlink::Result<Vec<Link>> {
         let is_routable = |address: IpAddr| match address {
             IpAddr::V4(address) => family == IpFamily::Ipv4 && !address.is_loopback(),
@@ -217,7 +217,11 @@ impl Host<'_> {
             .filter(|address| is_routable(address.network.ip()))
             .map(|address| address.index)
             .collect();
-        indices.extend(self.route.link(self.uplink)?.map(|link| link.index));
+        let routers = self.config.bgp.iter().flat_map(|bgp| &bgp.peers);
+        let unnumbered = routers.filter_map(|router| router.address.interface.as_deref());
+        for name in unnumbered.chain([self.uplink]) {
+            indices.extend(self.route.link(name)?.map(|link| link.index));
+        }
         let mut links = Vec::new();
         for index in indices {
             links.extend(self.route.link_by_index(index)?);

@@ -222,7 +222,9 @@ impl Layout {
                 ),
             ]);
             for parameter in &self.parameters {
-                if let Parameter::Timeout(seconds) = *parameter {
+                if let Parameter::Timeout(of, seconds) = *parameter
+                    && of == family
+                {
                     let key = original(family);
                     let has_timeout = key.and(Number(seconds)).in_set(&Set::Timeouts.name(family));
                     let record = key.and(OriginalSource).record_destination(

@@ -12,7 +12,8 @@ use crate::services::testbed::{Testbed, service};
 /// nftables and iptables of Debian's suite sid with their libraries, from `make deps`.
 pub const CURRENT_PROGRAMS: &str = "with-current-nftables";
 /// Saves and loads the rules with the installed programs, and then with the current ones. On a kernel without `nft_queue`, the daemon uses the
-/// target of iptables, which nft lists as the statement that this kernel lacks: the script then leaves that statement out.
+/// target of iptables, which nft lists as the statement that this kernel lacks: the script then leaves that statement out. nft 1.0.6
+/// aborts at each rule that stores a key of more than 16 bytes, as the session affinity for IPv6 must.
 const SAVE_AND_LOAD: &str = r#"
 root=$(command -v with-current-nftables).d
 libraries=$root/usr/lib/$(uname -m)-linux-gnu
@@ -20,6 +21,7 @@ current="env XTABLES_LIBDIR=$libraries/xtables $(ls "$libraries"/ld-linux*) --li
 for prefix in "" "$current"; do
     ${prefix}nft list ruleset >/run/saved.nft
     unshare --net nft 'add table t; add chain t c; add rule t c queue' 2>/dev/null || sed -i 's/ queue .*bypass.*//' /run/saved.nft
+    [ -n "$prefix" ] || sed -i '/update @affinity6/d' /run/saved.nft
     unshare --net ${prefix}nft -f /run/saved.nft
     for program in iptables ip6tables; do
         ${prefix}xtables-nft-multi $program-save >/run/saved.rules
@@ -54,9 +56,10 @@ pub fn rules_of_plain_hosts_load_at_boot() -> Result {
     start(&mut cluster)?;
     let member = &cluster.members[0];
     publishing_pod(member, "web", 8080)?;
+    member.add_pod_with_args("db", "IgnoreUnknown=1;HEDDLE_NETWORKS=shop")?;
     member.add_pod_with_args(
-        "db",
-        "IgnoreUnknown=1;HEDDLE_NETWORKS=shop;ALLOWED_SOURCES=10.8.1.0/24,fd08::/64",
+        "vpn",
+        "IgnoreUnknown=1;ALLOWED_SOURCES=10.8.1.0/24,fd08::/64",
     )?;
     cluster.members[2].add_pod_with_args("app", "IgnoreUnknown=1;HEDDLE_NETWORKS=shop")?;
     let tables = [

@@ -91,7 +91,8 @@ fn container(cluster: &Cluster) -> Result<Pod> {
         node.space(),
         "ip link add c0 type veth peer name eth0 netns container\n\
          ip address add 172.16.0.1/24 dev c0\n\
-         ip link set c0 up",
+         ip link set c0 up\n\
+         sysctl -qw net.ipv4.ip_forward=1",
     )?;
     sh(
         container.space(),

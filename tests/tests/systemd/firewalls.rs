@@ -37,7 +37,9 @@ ExecStart=busybox httpd -p 5432
 WantedBy=multi-user.target
 END
 systemctl enable --now site"#;
-const SERVE: &str = "sh -c 'hostname >/www/index.html; trap exit TERM; httpd -f -h /www & wait'";
+/// podman's containers share their root directory.
+const SERVE: &str =
+    "sh -c 'hostname >/dev/shm/index.html; trap exit TERM; httpd -f -h /dev/shm & wait'";
 
 /// A kind of host. The scripts get its number as `$N`, and the command of a web server as `$SERVE`.
 struct Kind {

@@ -8,7 +8,7 @@ use base::Mac;
 use netlink_packet_netfilter::nftables::{SetAttribute, SetDescription, SetFlags};
 
 use super::message::Table;
-use super::set_typeof::{slot_map, target_set};
+use super::set_typeof::{excerpt_map, slot_map, target_set};
 
 /// `NFT_DATA_VERDICT`.
 const VERDICT: u32 = 0xffff_ff00;
@@ -44,6 +44,12 @@ pub enum Type {
     InterfaceMacIpv6,
     /// `typeof iifname . ether saddr . @th,64,128`: the same keys, for the target of a neighbour advertisement.
     InterfaceMacTarget,
+    /// `typeof @nh,96,128`: 16 bytes of a packet, as the key of a map to [`Self::Ipv4AddressPort`].
+    ExcerptToIpv4,
+    /// The same for a map to [`Self::Ipv6Address`].
+    ExcerptToIpv6,
+    /// The same for a map to [`Self::Port`].
+    ExcerptToPort,
     /// `ipv4_addr . inet_service`.
     Ipv4AddressPort,
     /// `ipv6_addr . inet_service`.
@@ -152,6 +158,7 @@ impl Type {
             Self::InterfaceMacIpv4 => (INTERFACE << 12) | (MAC << 6) | 7,
             Self::InterfaceMacIpv6 => (INTERFACE << 12) | (MAC << 6) | 8,
             Self::InterfaceMacTarget => (INTERFACE << 12) | (MAC << 6) | INTEGER,
+            Self::ExcerptToIpv4 | Self::ExcerptToIpv6 | Self::ExcerptToPort => INTEGER,
             Self::Ipv4AddressPort => (7 << 6) | 13,
             Self::Ipv6AddressPort => (8 << 6) | 13,
             Self::Ipv4Pair => (7 << 6) | 7,
@@ -183,6 +190,9 @@ impl Type {
             Self::Ipv4ServiceSlot => bytes.extend(slot_map(IpFamily::Ipv4)),
             Self::Ipv6ServiceSlot => bytes.extend(slot_map(IpFamily::Ipv6)),
             Self::InterfaceMacTarget => bytes.extend(target_set()),
+            Self::ExcerptToIpv4 => bytes.extend(excerpt_map(Some(IpFamily::Ipv4))),
+            Self::ExcerptToIpv6 => bytes.extend(excerpt_map(Some(IpFamily::Ipv6))),
+            Self::ExcerptToPort => bytes.extend(excerpt_map(None)),
             _ => {}
         }
         bytes
@@ -193,6 +203,7 @@ impl Type {
             Self::Port => 2,
             Self::Ipv4Address | Self::Number => 4,
             Self::Ipv6Address | Self::InterfaceName | Self::Ipv4PairNumbered => 16,
+            Self::ExcerptToIpv4 | Self::ExcerptToIpv6 | Self::ExcerptToPort => 16,
             Self::Service | Self::Ipv4AddressPort | Self::Ipv4Pair | Self::Ipv4Numbered => 8,
             Self::Ipv4Service => 12,
             Self::Ipv4ServiceNumbered | Self::Ipv4ServiceSlot | Self::Ipv4ServiceClient => 16,

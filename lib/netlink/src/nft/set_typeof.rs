@@ -25,10 +25,8 @@ pub(super) fn target_set() -> Vec<u8> {
 
 /// `typeof ip daddr . meta l4proto . th dport . numgen random mod 1 : ip daddr . th dport`.
 pub(super) fn slot_map(family: IpFamily) -> Vec<u8> {
-    // `PROTO_DESC_IP` and `IPHDR_DADDR`, or `PROTO_DESC_IP6` and `IP6HDR_DADDR`.
-    let address = expression(PAYLOAD, &numbers(&family.choose([12, 12], [13, 9])));
-    // `PROTO_DESC_TH` and `THDR_DPORT`.
-    let port = expression(PAYLOAD, &numbers(&[11, 2]));
+    let address = destination(family);
+    let port = destination_port();
     // `NFT_META_L4PROTO`.
     let protocol = expression(META, &numbers(&[16]));
     // `NFT_NG_RANDOM`, modulus and offset.
@@ -36,6 +34,28 @@ pub(super) fn slot_map(family: IpFamily) -> Vec<u8> {
     let key = concatenation(&[&address, &protocol, &port, &slot]);
     let value = concatenation(&[&address, &port]);
     [field(KEY, &key), field(DATA, &value)].concat()
+}
+
+/// `typeof @nh,96,128 : VALUE`, where the value is `ip daddr . th dport` for IPv4, `ip6 daddr` for IPv6, and otherwise `th dport`.
+pub(super) fn excerpt_map(family: Option<IpFamily>) -> Vec<u8> {
+    // No protocol and no field, then `PROTO_BASE_NETWORK_HDR`, and offset and length in bits.
+    let key = expression(PAYLOAD, &numbers(&[0, 0, 2, 96, 128]));
+    let value = match family {
+        Some(IpFamily::Ipv4) => concatenation(&[&destination(IpFamily::Ipv4), &destination_port()]),
+        Some(IpFamily::Ipv6) => destination(IpFamily::Ipv6),
+        None => destination_port(),
+    };
+    [field(KEY, &key), field(DATA, &value)].concat()
+}
+
+fn destination(family: IpFamily) -> Vec<u8> {
+    // `PROTO_DESC_IP` and `IPHDR_DADDR`, or `PROTO_DESC_IP6` and `IP6HDR_DADDR`.
+    expression(PAYLOAD, &numbers(&family.choose([12, 12], [13, 9])))
+}
+
+fn destination_port() -> Vec<u8> {
+    // `PROTO_DESC_TH` and `THDR_DPORT`.
+    expression(PAYLOAD, &numbers(&[11, 2]))
 }
 
 fn concatenation(parts: &[&[u8]]) -> Vec<u8> {

@@ -162,7 +162,12 @@ fn health_check_counts_ready_local_pods_and_timeouts_are_rounded() {
     world.set_slice("s", endpoints.clone());
     assert!(world.update().has_health_checks);
     assert_eq!(world.compiler.health_checks()[&31_000].local_pods, 1);
-    assert!(world.compiler.parameters().eq([Parameter::Timeout(12_400)]));
+    assert!(
+        world
+            .compiler
+            .parameters()
+            .eq([Parameter::Timeout(base::IpFamily::Ipv4, 12_400)])
+    );
 
     endpoints["endpoints"][0]["conditions"] = json!({"ready": false, "terminating": true});
     world.set_slice("s", endpoints);

@@ -43,7 +43,8 @@ pub fn outcome(
                 assert!(slots.insert(index, endpoint).is_none());
             }
             Element::Timeout(frontend, seconds) if frontend == to && is(Element::Sticky(to)) => {
-                timeout = has(Element::Parameter(Parameter::Timeout(seconds))).then_some(seconds);
+                let parameter = Parameter::Timeout(base::IpFamily::of(to.address), seconds);
+                timeout = has(Element::Parameter(parameter)).then_some(seconds);
             }
             _ => {}
         }
