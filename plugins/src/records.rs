@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cni::{AddResult, Attachment, Call, CniArgs, Result, Version, files, identity};
 use netlink::{Handle, Link};
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::error::kernel;
 use crate::lock::io_error;
@@ -58,6 +59,17 @@ pub struct Record {
     pub kind: Kind,
 }
 
+/// The file of a record. It borrows the values, because each ADD writes it.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Content<'a> {
+    container_id: &'a str,
+    ifname: &'a str,
+    args: &'a str,
+    conf: &'a Value,
+    result: &'a Value,
+}
+
 /// Saves the record of an ADD with this result. The pod works without it, so a failure is only a warning.
 pub fn save<'a>(call: &'a Call, kind: Kind, result: &AddResult, undo: &mut Undo<'a>) {
     undo.push("the record of the rules", move || remove(call, kind));
@@ -72,13 +84,13 @@ pub fn save<'a>(call: &'a Call, kind: Kind, result: &AddResult, undo: &mut Undo<
 
 fn write(path: &Path, call: &Call, result: &AddResult) -> io::Result<()> {
     let result = result.to_json(Version::LATEST).map_err(io::Error::other)?;
-    let content = json!({
-        "containerId": call.attachment.container_id,
-        "ifname": call.attachment.ifname,
-        "args": call.args.raw(),
-        "conf": call.conf.raw(),
-        "result": result,
-    });
+    let content = Content {
+        container_id: &call.attachment.container_id,
+        ifname: &call.attachment.ifname,
+        args: call.args.raw(),
+        conf: call.conf.raw(),
+        result: &result,
+    };
     let mut file = match files::create(path, 0o600) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             DirBuilder::new()

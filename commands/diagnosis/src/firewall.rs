@@ -100,8 +100,10 @@ mod tests {
     use super::*;
 
     fn described(change: impl FnOnce(&mut Config)) -> String {
-        let mut config = Config::default();
-        config.cluster_cidrs = vec!["10.32.0.0/12".parse().unwrap()];
+        let mut config = Config {
+            cluster_cidrs: vec!["10.32.0.0/12".parse().unwrap()],
+            ..Config::default()
+        };
         change(&mut config);
         openings(&config).iter().join("; ")
     }
