@@ -29,7 +29,7 @@ const COUNTS: [(&str, &str, [usize; 3]); 10] = [
 
 /// Thousands of instructions for the same calls of the shipped program on x86_64.
 #[cfg(target_arch = "x86_64")]
-const INSTRUCTIONS: [usize; 10] = [754, 394, 779, 326, 388, 233, 220, 854, 417, 504];
+const INSTRUCTIONS: [usize; 10] = [828, 493, 872, 326, 388, 233, 220, 854, 417, 504];
 
 pub fn cases() -> Vec<Case> {
     let shipped = Need::Shipped("heddle-cni");
