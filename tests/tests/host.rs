@@ -21,6 +21,7 @@ pub fn cases() -> Vec<Case> {
     cases![
         NEEDS.into_iter().chain(programs);
         reload::daemon_restores_the_rules_of_the_plugins,
+        reload::forged_flow_ends_with_the_repair,
         reload::one_command_restores_them_without_a_daemon,
         reload::containers_of_the_previous_release_are_restored: [Need::Variable(BEFORE)],
         reload::saved_rules_of_deleted_containers_hold_nothing,

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::core::{State, publish};
+use crate::fast_path::RecordedPaths;
 use crate::nft::{IPTABLES, Monitor, without_held_packets};
 
 const ABOUT: About = About::new("plugins");
@@ -86,9 +87,10 @@ pub fn start(state: &State) -> Result<(), Problem> {
     }
     let output = state.output::<PluginRules>();
     output.send_modify(|rules| rules.is_pending = true);
+    let paths = state.shared::<RecordedPaths>();
     thread::Builder::new()
         .name("plugin-rules".into())
-        .spawn(move || run(&changes, &output))
+        .spawn(move || run(&changes, &paths, &output))
         .map(drop)
         .map_err(|error| {
             Problem::new(
@@ -98,11 +100,11 @@ pub fn start(state: &State) -> Result<(), Problem> {
         })
 }
 
-fn run(changes: &Receiver<Change>, output: &watch::Sender<PluginRules>) {
+fn run(changes: &Receiver<Change>, paths: &RecordedPaths, output: &watch::Sender<PluginRules>) {
     let mut change = Change::Tables;
     let mut retry_delay = MIN_RETRY_DELAY;
     loop {
-        let failures = repair_after(change);
+        let failures = repair_after(change, paths);
         for failure in failures
             .iter()
             .filter(|failure| !output.borrow().failures.contains(failure))
@@ -150,13 +152,17 @@ fn wait_for_firewall(changes: &Receiver<Change>) -> Change {
 }
 
 /// Returns the failures.
-fn repair_after(change: Change) -> Vec<String> {
+fn repair_after(change: Change, paths: &RecordedPaths) -> Vec<String> {
     let mut outcome = Outcome::default();
     if change == Change::Tables {
         match without_held_packets(repair::tables) {
             Ok(repaired) => outcome = repaired,
             Err(error) => outcome.failures.push(error),
         }
+    }
+    if !outcome.restored.is_empty() {
+        // The fast path would repeat for a second what passed while the source check was missing.
+        paths.clear();
     }
     outcome.merge(repair::host_firewalls());
     for object in &outcome.restored {

@@ -278,18 +278,41 @@ impl Ways {
     }
 }
 
-/// The map of recorded paths. Clones share it. It is empty until the programs are loaded.
+/// The map `sources`: each `struct source` that the bridge has passed, with the time at which the record expires.
+type Sources = HashMap<MapData, [u8; 32], u64>;
+
+/// The maps of recorded paths and sources. Clones share them. They are empty until the programs are loaded.
 #[derive(Clone, Debug, Default)]
-pub struct RecordedPaths(Arc<Mutex<Option<Ways>>>);
+pub struct RecordedPaths {
+    ways: Arc<Mutex<Option<Ways>>>,
+    sources: Arc<Mutex<Option<Sources>>>,
+}
 
 impl RecordedPaths {
-    pub(super) fn set(&self, map: Map) -> Result<(), MapError> {
-        *self.lock() = Some(Ways(HashMap::try_from(map)?));
+    pub(super) fn set(&self, ways: Map, sources: Map) -> Result<(), MapError> {
+        *self.lock() = Some(Ways(HashMap::try_from(ways)?));
+        *self.lock_sources() = Some(HashMap::try_from(sources)?);
         Ok(())
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Option<Ways>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ways.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn lock_sources(&self) -> MutexGuard<'_, Option<Sources>> {
+        self.sources.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Makes the next packet of each source and connection pass the bridge, and so the source check.
+    pub fn clear(&self) {
+        if let Some(sources) = self.lock_sources().as_mut() {
+            let keys: Vec<_> = sources.keys().map_while(Result::ok).collect();
+            for key in keys {
+                // It fails only if there is no entry.
+                let _ = sources.remove(&key);
+            }
+        }
+        self.remove(|_, _| true);
     }
 
     /// Removes the paths of packets that `is_refused` selects by protocol number, and by the addresses and ports that the hook `forward`

@@ -19,6 +19,7 @@ static OBJECT: &[u8] = include_bytes_aligned!("../../bpf/fast_path.o");
 
 /// The map with the recorded paths.
 const WAYS: &str = "ways";
+const SOURCES: &str = "sources";
 /// The ring buffer through which the programs report flows.
 const REPORTS: &str = "reports";
 /// The maps for the shortcuts of all connections.
@@ -105,7 +106,8 @@ impl Programs {
             permit: map(PERMIT)?,
             peers: map(PEERS)?,
         };
-        paths.set(ways).map_err(|error| problem(&error))?;
+        let sources = map(SOURCES)?;
+        paths.set(ways, sources).map_err(|error| problem(&error))?;
         let mut called = ProgramArray::try_from(called).map_err(|error| problem(&error))?;
         for (position, (_, name)) in (0..).zip(PROGRAMS) {
             let program = classifier(loaded.program_mut(name)).map_err(|error| problem(&error))?;

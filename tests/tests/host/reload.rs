@@ -1,6 +1,7 @@
 //! A reload of the firewall removes or replaces the rules of the plugins.
 use std::net::UdpSocket;
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use lab::chain::Chain;
@@ -205,4 +206,63 @@ pub fn saved_rules_of_deleted_containers_hold_nothing() -> Result {
     let _server = TcpEcho::start(new.pod.space(), "[::]:80".parse()?)?;
     expect_removed().context("by the first ADD")?;
     expect_open_port(&cluster, 8080)
+}
+
+/// On a busy node, the fast path records the sources that pass while the source check is missing.
+pub fn forged_flow_ends_with_the_repair() -> Result {
+    let cluster = Cluster::fixed("")?;
+    let pods = cluster.pods()?;
+    let member = &cluster.members[0];
+    let victim = member.add_pod("victim")?.addresses[0];
+    let (forger, target) = (&pods[0], (pods[2].addresses[0], 9));
+    // The source check would drop a request for the gateway's MAC that has the forged address.
+    ping(forger.pod.space(), target.0)?;
+    let receiver = pods[2].pod.run(|| UdpSocket::bind(target))?;
+    sh(
+        forger.pod.space(),
+        &format!("ip address add {victim} dev lo"),
+    )?;
+    let forged = forger.pod.run(|| UdpSocket::bind((victim, 0)))?;
+    let flood = |duration: Duration| -> Result {
+        let end = Instant::now() + duration;
+        while Instant::now() < end {
+            for _ in 0..10 {
+                forged.send_to(b"soon", target)?;
+            }
+            thread::sleep(Duration::from_millis(2));
+        }
+        Ok(())
+    };
+    flood(Duration::from_secs(2))?;
+    thread::scope(|scope| -> Result {
+        let flush = scope.spawn(|| sh(member.node.space(), "nft flush ruleset"));
+        let end = Instant::now() + wait::TIMEOUT;
+        while !member.log().contains("table bridge heddle_cni") {
+            ensure!(Instant::now() < end, "the table was not restored");
+            flood(Duration::from_millis(20))?;
+        }
+        flush.join().ok().context("a panic")?.map(drop)
+    })?;
+    // The last datagram needs room in the queue.
+    receiver.set_nonblocking(true)?;
+    while receiver.recv(&mut [0; 8]).is_ok() {}
+    receiver.set_nonblocking(false)?;
+    receiver.set_read_timeout(Some(Duration::from_secs(20)))?;
+
+    forged.send_to(b"late", target)?;
+    let honest = forger
+        .pod
+        .run(|| UdpSocket::bind((forger.addresses[0], 0)))?;
+    honest.send_to(b"last", target)?;
+    loop {
+        let mut text = [0; 4];
+        receiver.recv(&mut text)?;
+        ensure!(
+            &text != b"late",
+            "a forged datagram has arrived after the repair"
+        );
+        if &text == b"last" {
+            return Ok(());
+        }
+    }
 }
