@@ -121,7 +121,8 @@ pub fn repairs_have_a_bounded_rate() -> Result {
         "for i in $(seq 200); do nft flush ruleset; done",
     )?;
     wait_for_listing(member, TABLE.name, &before)?;
-    let repairs = member.log().matches(DRIFT).count() as u128;
+    let message = format!("{DRIFT} table=\"{}\"", TABLE.name);
+    let repairs = member.log().matches(&message).count() as u128;
     let limit = 1 + start.elapsed().as_millis() / 100;
     ensure!(
         (1..=limit).contains(&repairs),

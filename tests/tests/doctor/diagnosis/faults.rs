@@ -478,16 +478,13 @@ pub const FAULTS: [Fault; 37] = [
         ],
     ),
     fault(
-        "the rules of the plugins are missing",
+        "a changed option of a pod's bridge port",
         Node,
         Doctor,
         [
-            "nft list set bridge heddle_cni source_ports | tr -d '\\n' | sed 's/.*elements = //; s/}.*/}/' >/run/ports; nft flush set bridge heddle_cni source_ports",
-            "nft add element bridge heddle_cni source_ports \"$(cat /run/ports)\"",
+            "for port in /sys/class/net/cbr0/brif/*; do bridge link set dev ${port##*/} hairpin off; done",
+            "for port in /sys/class/net/cbr0/brif/*; do bridge link set dev ${port##*/} hairpin on; done",
         ],
-        [
-            "\"sourceCheck\" does not apply to the pod",
-            "delete the pod, so that it is created again",
-        ],
+        ["hairpin", "delete the pod, so that it is created again"],
     ),
 ];
