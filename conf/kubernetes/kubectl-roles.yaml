@@ -53,9 +53,10 @@ rules:
   - apiGroups: [networking.k8s.io]
     resources: [servicecidrs]
     verbs: [list]
+  # Add the name of kube-proxy's ConfigMap if it has another one.
   - apiGroups: [""]
     resources: [configmaps]
-    resourceNames: [heddle, kube-proxy]
+    resourceNames: [heddle, kube-proxy, kube-proxy-config]
     verbs: [get]
   - apiGroups: [apps]
     resources: [daemonsets]

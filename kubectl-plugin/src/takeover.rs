@@ -1,10 +1,11 @@
 //! What would behave differently if Heddle replaced kube-proxy. It only reads from the API server.
 //!
 //! # Layout
-//! - `kube_proxy`: the settings of kube-proxy, from its ConfigMap or its flags
+//! - `kube_proxy`: the settings of kube-proxy; `daemon_set`: where they are
 //! - `settings`: their comparison with Heddle's keys
 //! - `objects`: the Services that Heddle would serve differently
 
+mod daemon_set;
 mod difference;
 mod kube_proxy;
 mod objects;

@@ -3,6 +3,7 @@
 
 mod changes;
 mod continuity;
+mod control_plane;
 pub mod diagnosis;
 mod health_ports;
 mod lifecycle;
@@ -40,6 +41,8 @@ pub fn cases() -> Vec<Case> {
         policies::policies_see_the_endpoint_without_br_netfilter,
         policies::policies_see_the_endpoint_with_br_netfilter: [Need::BridgeNetfilter],
         third_parties::hosts_keep_what_no_service_names,
+        control_plane::its_load_balancer_is_served_and_cannot_be_captured,
+        third_parties::pod_with_another_default_route_is_reached,
         third_parties::replies_of_pods_may_take_another_way,
         third_parties::only_our_translations_pass_a_forward_policy_of_drop: [Need::Program("iptables-nft")],
         third_parties::namespace_above_its_budget_loses_its_largest_service,

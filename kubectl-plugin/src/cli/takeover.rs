@@ -16,7 +16,7 @@ const DEFAULT_NAMESPACE: &str = "heddle";
 /// The options of `check-takeover`.
 #[derive(Debug, Args)]
 pub struct CheckTakeover {
-    /// A KubeProxyConfiguration [default: the ConfigMap or the DaemonSet kube-system/kube-proxy]
+    /// A KubeProxyConfiguration [default: the one that the DaemonSet kube-system/kube-proxy uses]
     #[arg(long, value_name = "FILE")]
     proxy_config: Option<PathBuf>,
     #[command(flatten)]
@@ -30,7 +30,7 @@ impl CheckTakeover {
             kubeconfig,
             ..Login::default()
         };
-        let api = Api::new(login.client().map_err(Failure::configuration)?);
+        let api = Api::new(login.client().await.map_err(Failure::configuration)?);
         self.check(&api, None, config).await
     }
 

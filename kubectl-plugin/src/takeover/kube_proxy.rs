@@ -1,8 +1,11 @@
 //! The settings of kube-proxy.
 
+use std::fmt::Display;
+
 use base::Problem;
 use serde_json::{Value, json};
 
+use super::daemon_set::{self, Source};
 use crate::cluster::Api;
 
 const SUBJECT: &str = "the configuration of kube-proxy";
@@ -56,59 +59,42 @@ impl KubeProxy {
             .ok_or_else(|| invalid("it has no object of the kind KubeProxyConfiguration"))
     }
 
-    /// From the ConfigMap of kubeadm, or else from the flags in the DaemonSet.
+    /// From where its DaemonSet says. Without a DaemonSet, from the ConfigMap of kubeadm.
     pub(super) async fn read(api: &Api) -> Result<Self, Problem> {
-        let get = async |path| {
-            api.get::<Value>(path)
-                .await
-                .map(Option::unwrap_or_default)
-                .map_err(|error| Problem::new(SUBJECT, error))
+        let source = match find_daemon_set(api).await? {
+            Some(set) => daemon_set::source(&set),
+            None => Source::ConfigMap {
+                name: "kube-proxy".into(),
+                key: "config.conf".into(),
+            },
         };
-        let map = get("/api/v1/namespaces/kube-system/configmaps/kube-proxy").await?;
-        if let Some(text) = map["data"]["config.conf"].as_str() {
-            return Self::parse(text);
+        match source {
+            Source::Flags(words) => Ok(Self::from_flags(&words)),
+            Source::File(path) => Err(unknown(format!("its file {path} is in no ConfigMap"))),
+            Source::ConfigMap { name, key } => {
+                let path = format!("/api/v1/namespaces/kube-system/configmaps/{name}");
+                let map: Option<Value> = api.get(&path).await.map_err(unknown)?;
+                let map = map.unwrap_or_default();
+                let text = map["data"][&key].as_str().ok_or_else(|| {
+                    unknown(format!(
+                        "there is no ConfigMap kube-system/{name} with the key {key}"
+                    ))
+                })?;
+                Self::parse(text)
+            }
         }
-        let set = get("/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy").await?;
-        let container = &set["spec"]["template"]["spec"]["containers"][0];
-        let words = ["command", "args"]
-            .into_iter()
-            .filter_map(|field| container[field].as_array())
-            .flatten();
-        // A shell may start it.
-        let words: Vec<&str> = words
-            .filter_map(Value::as_str)
-            .flat_map(str::split_whitespace)
-            .collect();
-        Self::from_flags(&words).ok_or_else(|| {
-            Problem::new(
-                SUBJECT,
-                "neither the ConfigMap nor the DaemonSet kube-system/kube-proxy has it",
-            )
-            .with_remedy("pass a KubeProxyConfiguration with --proxy-config")
-        })
     }
 
-    /// `None` if there are no words, or a file replaces the flags.
-    pub(super) fn from_flags(words: &[&str]) -> Option<Self> {
+    pub(super) fn from_flags(words: &[impl AsRef<str>]) -> Self {
         let mut fields = json!({});
-        for (index, word) in words.iter().enumerate() {
-            let Some(flag) = word.strip_prefix("--") else {
-                continue;
-            };
-            let next = words.get(index + 1).filter(|next| !next.starts_with('-'));
-            let (name, value) = flag
-                .split_once('=')
-                .unwrap_or((flag, next.unwrap_or(&"true")));
-            if name == "config" {
-                return None;
-            }
+        for (name, value) in daemon_set::flags(words) {
             if let Some((_, path)) = FLAGS.iter().find(|(known, _)| *known == name) {
                 *path
                     .split('.')
                     .fold(&mut fields, |parent, key| &mut parent[key]) = value.into();
             }
         }
-        (!words.is_empty()).then_some(Self(fields))
+        Self(fields)
     }
 
     /// A field such as `conntrack.min`, written as in a flag. Empty if it has its default.
@@ -124,4 +110,22 @@ impl KubeProxy {
             other => other.to_string(),
         }
     }
+}
+
+/// The DaemonSet with the usual name, or else with the usual label.
+async fn find_daemon_set(api: &Api) -> Result<Option<Value>, Problem> {
+    const PATH: &str = "/apis/apps/v1/namespaces/kube-system/daemonsets";
+    let named = api.get(&format!("{PATH}/kube-proxy")).await;
+    if let Some(set) = named.map_err(unknown)? {
+        return Ok(Some(set));
+    }
+    // The role of this command has no right to list them.
+    let labelled = api
+        .list(PATH, &[("labelSelector", "k8s-app=kube-proxy")])
+        .await;
+    Ok(labelled.ok().and_then(|sets| sets.into_iter().next()))
+}
+
+fn unknown(cause: impl Display) -> Problem {
+    Problem::new(SUBJECT, cause).with_remedy("pass a KubeProxyConfiguration with --proxy-config")
 }

@@ -10,7 +10,7 @@ use itertools::Itertools;
 use serde::Deserialize;
 use services::Settings;
 use services::api::{ApiService, ApiServiceCidr, ApiSlice};
-use services::{Compiler, Service, ServiceProblem};
+use services::{Compiler, FrontendKind, Service, ServiceProblem};
 
 use super::difference::Difference;
 use crate::cluster::{Api, Error};
@@ -87,7 +87,7 @@ impl Objects {
             .sorted()
             .dedup()
             .join(",");
-        let mut differences = Vec::new();
+        let mut differences = control_plane_endpoints(&compiler);
         for (key, service) in compiler.services() {
             let subject = format!("Service {key}");
             for problem in compiler.problems_of(key) {
@@ -117,9 +117,8 @@ impl Objects {
         for slice in self.slices {
             compiler.set_slice(slice.metadata.key(), slice.into_model().map(Arc::new));
         }
-        let api_servers = api_servers(&compiler, config);
         let environment = compiler.next_environment_mut();
-        environment.api_servers = api_servers;
+        environment.api_servers = api_servers(config);
         environment.service_cidrs = self
             .ranges
             .into_iter()
@@ -138,21 +137,39 @@ impl Objects {
 }
 
 /// Names in `api_servers` are left out: the nodes may resolve them differently.
-fn api_servers(compiler: &Compiler, config: &Settings) -> BTreeSet<SocketAddr> {
+fn api_servers(config: &Settings) -> BTreeSet<SocketAddr> {
     let configured = config.api_servers.iter().filter_map(|url| {
         let url: Uri = url.parse().ok()?;
         format!("{}:{}", url.host()?, url.port_u16().unwrap_or(443))
             .parse()
             .ok()
     });
-    let slice = compiler.store().slices().get("default/kubernetes");
-    let endpoints = slice
-        .into_iter()
-        .flat_map(|slice| slice.endpoints.iter().cartesian_product(&slice.ports));
-    endpoints
-        .map(|(endpoint, port)| SocketAddr::new(endpoint.address, port.number))
-        .chain(configured)
-        .collect()
+    configured.collect()
+}
+
+/// Explains each external address that leads to the API servers, or that they advertise.
+fn control_plane_endpoints(compiler: &Compiler) -> Vec<Difference> {
+    let api = &compiler.environment().api_endpoints;
+    let mut differences = Vec::new();
+    for (frontend, key, route) in compiler.routes() {
+        let address = SocketAddr::new(frontend.address, frontend.port);
+        let served = match route.kind {
+            FrontendKind::ClusterIp | FrontendKind::NodePort => continue,
+            FrontendKind::LoadBalancer => "Heddle keeps serving it",
+            FrontendKind::ExternalIp => "Heddle serves this externalIP unless apiServers lists it",
+        };
+        if !api.contains(&address) && !route.endpoints.iter().any(|target| api.contains(target)) {
+            continue;
+        }
+        let servers = route.endpoints.iter();
+        let servers = servers.map(|server| format!("https://{server}")).join(",");
+        differences.push(Difference::warning(
+            &format!("Service {key}"),
+            &format!("{address} is an endpoint of the control plane: {served}, but the first daemon cannot start with an address that only daemons serve"),
+            &format!("list the API servers themselves: --set 'apiServers={{{servers}}}'"),
+        ));
+    }
+    differences
 }
 
 /// kube-proxy leaves such addresses open to all clients.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use crate::backlog::Backlog;
 use crate::budget::{Budget, Limits};
 use crate::claims::Claims;
+use crate::control_plane::{self, API_SERVICE};
 use crate::element::{Element, Parameter};
 use crate::extract::Extract;
 use crate::model::{Environment, Key, Service, Slice};
@@ -82,6 +83,9 @@ impl Compiler {
 
     /// Adds, replaces or removes an EndpointSlice.
     pub fn set_slice(&mut self, key: Key, slice: Option<Arc<Slice>>) {
+        if &*key == API_SERVICE {
+            self.next_environment.api_endpoints = control_plane::endpoints_in(slice.as_deref());
+        }
         self.changed.extend(self.store.set_slice(key, slice));
     }
 

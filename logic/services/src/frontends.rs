@@ -6,11 +6,10 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 
+use crate::control_plane::{API_SERVICE, is_api_server, may_translate};
 use crate::element::MAX_ENDPOINTS;
 use crate::endpoints::{self, Selection};
-use crate::model::{
-    Environment, Key, Protocol, Service, ServicePort, Slice, TrafficPolicy, is_host, within,
-};
+use crate::model::{Environment, Key, Service, ServicePort, Slice, TrafficPolicy, is_host, within};
 use crate::problem::ServiceProblem;
 use crate::route::{BASE_ELEMENTS, Frontend, FrontendKind, OtherPorts, Route};
 
@@ -19,8 +18,6 @@ const MAX_FRONTENDS: usize = 10_000;
 const MAX_COMBINATIONS: usize = 200_000;
 /// Further problems of a Service are not kept.
 const MAX_PROBLEMS: usize = 100;
-/// The Service of the API servers.
-const API_SERVICE: &str = "default/kubernetes";
 
 /// The result for a Service.
 #[derive(Debug, Default)]
@@ -110,10 +107,20 @@ pub(crate) fn compile(
                     break 'ports;
                 }
                 if let Some(frontend) = frontend(*kind, *address, port) {
+                    let mut api_servers = None;
                     if is_api_server(frontend, environment) && key != API_SERVICE {
-                        problems.push(ServiceProblem::ApiServer(frontend));
-                        continue;
+                        let mut allowed = merged.clone();
+                        allowed.retain(|target, _| {
+                            may_translate(*kind, frontend, *target, environment)
+                        });
+                        let allowed = endpoints::select(&allowed, environment, limit);
+                        if allowed.cluster.is_empty() {
+                            problems.push(ServiceProblem::ApiServer(frontend));
+                            continue;
+                        }
+                        api_servers = Some(allowed);
                     }
+                    let selection = api_servers.as_ref().unwrap_or(&selection);
                     let sources = service
                         .source_ranges
                         .as_ref()
@@ -122,7 +129,7 @@ pub(crate) fn compile(
                         sources: sources
                             .map(|ranges| allowed_sources(ranges, *address, environment, limit)),
                         other_ports: other_ports(*kind, *address, environment),
-                        ..route(service, *kind, &selection)
+                        ..route(service, *kind, selection)
                     });
                 }
             }
@@ -138,13 +145,6 @@ pub(crate) fn compile(
         local_pods: ipv4_pods.max(local_pods.len() - ipv4_pods),
         problems,
     }
-}
-
-fn is_api_server(frontend: Frontend, environment: &Environment) -> bool {
-    frontend.protocol == Protocol::Tcp
-        && environment
-            .api_servers
-            .contains(&(frontend.address, frontend.port).into())
 }
 
 fn other_ports(kind: FrontendKind, address: IpAddr, environment: &Environment) -> OtherPorts {

@@ -13,6 +13,7 @@
 //! - `store`: all objects, and which nodes can serve an address
 //! - `endpoints`: which endpoints a port uses
 //! - `frontends`: the addresses and ports of a Service, with their routes
+//! - `control_plane`: which Service may have the address of an API server
 //! - `compiler`, `claims`: incremental updates, and the owner of each frontend
 //! - `budget`, `backlog`: the share of each namespace in the elements and in the time
 //! - `route`, `element`: the results
@@ -23,6 +24,7 @@ mod backlog;
 mod budget;
 mod claims;
 mod compiler;
+mod control_plane;
 mod element;
 mod endpoints;
 mod extract;

@@ -150,16 +150,23 @@ pub struct Environment {
     pub all_node_addresses: BTreeSet<IpAddr>,
     /// The allowed `externalIPs`; `None` for all.
     pub external_ip_ranges: Option<Vec<IpNetwork>>,
-    /// The addresses at which this node reaches API servers. Only the Service `default/kubernetes` may translate them.
+    /// The addresses at which this node reaches API servers. No Service may lead them elsewhere.
     pub api_servers: BTreeSet<SocketAddr>,
+    /// The current endpoints of `default/kubernetes`, which the compiler takes from their slice.
+    pub api_endpoints: BTreeSet<SocketAddr>,
 }
 
 impl Environment {
     /// Whether an address is that of a node or an API server, or in a subnet of this node. A ServiceCIDR can cover such addresses by mistake.
     pub fn may_be_host(&self, address: IpAddr) -> bool {
         self.all_node_addresses.contains(&address)
-            || self.api_servers.iter().any(|server| server.ip() == address)
+            || self.has_api_server_at(address)
             || within(&self.subnets, address)
+    }
+
+    pub(crate) fn has_api_server_at(&self, address: IpAddr) -> bool {
+        let mut servers = self.api_servers.iter().chain(&self.api_endpoints);
+        servers.any(|server| server.ip() == address)
     }
 
     /// The addresses at which the NodePorts of a Service are served.

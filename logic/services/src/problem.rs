@@ -67,7 +67,9 @@ impl ServiceProblem {
             Self::NodeAddress(_) | Self::OutsideRanges(_) => {
                 "use another address, or add it to \"external_ip_ranges\" (Helm: services.externalIPRanges)"
             }
-            Self::ApiServer(_) => "use another address or port",
+            Self::ApiServer(_) => {
+                "use another address or port; a LoadBalancer in front of the control plane must have the endpoints of default/kubernetes, or be left out of \"api_servers\""
+            }
             Self::OverBudget => {
                 "use fewer addresses, ports or endpoints, or raise \"max_service_elements_per_namespace\" and \"max_service_elements\""
             }

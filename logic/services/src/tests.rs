@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod conflicts;
+mod control_plane;
 mod kernel;
 mod oracle;
 mod properties;

@@ -127,3 +127,22 @@ pub fn namespace_above_its_budget_loses_its_largest_service() -> Result {
         Ok(())
     })
 }
+
+/// As after Multus' annotation `default-route`. The client is a pod of another node.
+pub fn pod_with_another_default_route_is_reached() -> Result {
+    let bed = Testbed::new("")?;
+    bed.set_endpoints(&[2]);
+    bed.objects.set("services", service(&json!({})));
+    sh(
+        bed.pod(2),
+        "ip link add net1 up type veth peer name lan; ip link set lan up
+         ip route replace default dev net1; ip -6 route replace default dev net1",
+    )?;
+    for (family, cluster_ip) in CLUSTER_IPS.into_iter().enumerate() {
+        let client = Some(bed.pods[0].addresses[family]);
+        let pod = SocketAddr::new(bed.pods[2].addresses[family], TARGET_PORT);
+        expect_seen_as(bed.pod(0), pod, client)?;
+        expect_seen_as(bed.pod(0), at(cluster_ip, PORT), client)?;
+    }
+    Ok(())
+}

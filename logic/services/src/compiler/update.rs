@@ -171,9 +171,10 @@ impl Compiler {
             [&previous, &self.environment].map(|environment| &environment.all_node_addresses);
         let affected = self.store.services().iter().filter(|(_, service)| {
             affects_all
-                || service
-                    .addresses()
-                    .any(|address| old.contains(&address) != new.contains(&address))
+                || service.addresses().any(|address| {
+                    old.contains(&address) != new.contains(&address)
+                        || self.environment.has_api_server_at(address)
+                })
         });
         self.changed.extend(affected.map(|(key, _)| key.clone()));
         Some(previous)

@@ -1,0 +1,156 @@
+//! Finds in kube-proxy's DaemonSet where its settings are: in its arguments, or in the file that `--config` names.
+
+use std::path::Path;
+
+use serde_json::Value;
+
+const PROGRAM: &str = "kube-proxy";
+
+/// Where the settings are.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// The words of the command line.
+    Flags(Vec<String>),
+    /// A key of a ConfigMap in the namespace of the DaemonSet.
+    ConfigMap { name: String, key: String },
+    /// A file that no ConfigMap provides, by its path in the container.
+    File(String),
+}
+
+pub(super) fn source(daemon_set: &Value) -> Source {
+    let pod = &daemon_set["spec"]["template"]["spec"];
+    let containers = &pod["containers"];
+    let container = items(containers)
+        .find(|container| container["name"] == PROGRAM)
+        .or_else(|| items(containers).find(|container| runs_kube_proxy(container)))
+        .unwrap_or(&containers[0]);
+    let words = words(container);
+    let Some((_, file)) = flags(&words).filter(|(name, _)| *name == "config").last() else {
+        return Source::Flags(words);
+    };
+    let directory = container["workingDir"].as_str().unwrap_or("/");
+    let path = Path::new(directory).join(file);
+    config_map_at(&path, container, pod).unwrap_or_else(|| Source::File(file.to_owned()))
+}
+
+/// The names and values of `--name=value`, `--name value` and `--name`.
+pub(super) fn flags(words: &[impl AsRef<str>]) -> impl Iterator<Item = (&str, &str)> {
+    words.iter().enumerate().filter_map(|(index, word)| {
+        let flag = word.as_ref().strip_prefix("--")?;
+        let next = words.get(index + 1).map(AsRef::as_ref);
+        let next = next.filter(|next| !next.starts_with('-'));
+        Some(
+            flag.split_once('=')
+                .unwrap_or((flag, next.unwrap_or("true"))),
+        )
+    })
+}
+
+fn runs_kube_proxy(container: &Value) -> bool {
+    let words = words(container);
+    words.iter().any(|word| Path::new(word).ends_with(PROGRAM))
+}
+
+/// The command line with the values of `$(VARIABLE)`. A shell may start the program, so an argument can contain several words, and quotes.
+fn words(container: &Value) -> Vec<String> {
+    let arguments = items(&container["command"]).chain(items(&container["args"]));
+    let arguments: Vec<_> = arguments.filter_map(Value::as_str).collect();
+    let mut line = arguments.join(" ").replace(['"', '\''], "");
+    for variable in items(&container["env"]) {
+        if let (Some(name), Some(value)) = (variable["name"].as_str(), variable["value"].as_str()) {
+            line = line.replace(&format!("$({name})"), value);
+        }
+    }
+    line.split_whitespace().map(str::to_owned).collect()
+}
+
+/// The key of a ConfigMap that the container sees at `path`.
+fn config_map_at(path: &Path, container: &Value, pod: &Value) -> Option<Source> {
+    let containing = items(&container["volumeMounts"]).filter_map(|mount| {
+        let rest = path.strip_prefix(mount["mountPath"].as_str()?).ok()?;
+        Some((mount, rest))
+    });
+    let (mount, rest) = containing.min_by_key(|(_, rest)| rest.components().count())?;
+    let in_volume = Path::new(mount["subPath"].as_str().unwrap_or_default()).join(rest);
+    let volume = items(&pod["volumes"]).find(|volume| volume["name"] == mount["name"])?;
+    let projected = items(&volume["projected"]["sources"]);
+    let maps = projected.chain([volume]).map(|source| &source["configMap"]);
+    let (with_items, whole): (Vec<_>, Vec<_>) = maps.partition(|map| map["items"].is_array());
+    with_items.into_iter().chain(whole).find_map(|map| {
+        Some(Source::ConfigMap {
+            name: map["name"].as_str()?.to_owned(),
+            key: key_at(&in_volume, map)?.to_owned(),
+        })
+    })
+}
+
+/// The key that the volume of a ConfigMap shows at a relative path.
+fn key_at<'a>(path: &'a Path, map: &'a Value) -> Option<&'a str> {
+    let Some(mapped) = map["items"].as_array() else {
+        return path.file_name()?.to_str();
+    };
+    let is_at_path = |item: &&Value| item["path"].as_str().map(Path::new) == Some(path);
+    mapped.iter().find(is_at_path)?["key"].as_str()
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn source_of(container: &Value, volume: &Value) -> Source {
+        let sidecar = json!({"name": "metrics", "args": ["--config=/etc/metrics.yaml"]});
+        let other = json!({"name": "other", "configMap": {"name": "kube-proxy"}});
+        let pod = json!({"containers": [sidecar, container], "volumes": [other, volume]});
+        source(&json!({"spec": {"template": {"spec": pod}}}))
+    }
+
+    #[test]
+    fn file_is_found_by_arguments_and_mounts() {
+        let mounts = json!([{"name": "other", "mountPath": "/etc"}, {"name": "v", "mountPath": "/etc/proxy/"}]);
+        let plain = json!({"name": "v", "configMap": {"name": "settings"}});
+        let renamed = json!({"name": "settings", "items": [{"key": "config", "path": "a/b.yaml"}]});
+        let projected = json!({"sources": [{"configMap": {"name": "ca"}}, {"configMap": renamed}]});
+        for (container, volume) in [
+            (
+                json!({"command": ["/bin/sh", "-c", "exec /bin/kube-proxy --v=2 --config '/etc/proxy/config'"], "volumeMounts": mounts}),
+                &plain,
+            ),
+            (
+                json!({"name": "kube-proxy", "args": ["--config=$(FILE)"], "env": [{"name": "FILE", "value": "/c"}],
+                       "volumeMounts": [{"name": "v", "mountPath": "/c", "subPath": "config"}]}),
+                &plain,
+            ),
+            (
+                json!({"command": ["kube-proxy", "--config=a/b.yaml"], "workingDir": "/etc/proxy", "volumeMounts": mounts}),
+                &json!({"name": "v", "projected": projected}),
+            ),
+        ] {
+            let expected = Source::ConfigMap {
+                name: "settings".into(),
+                key: "config".into(),
+            };
+            assert_eq!(source_of(&container, volume), expected, "{container}");
+        }
+    }
+
+    #[test]
+    fn config_map_that_is_not_used_does_not_count() {
+        let volume = json!({"name": "v", "hostPath": {"path": "/etc/kubernetes"}});
+        let mut container = json!({"command": ["kube-proxy"], "volumeMounts": [{"name": "v", "mountPath": "/host"}]});
+        assert_eq!(
+            source_of(&container, &volume),
+            Source::Flags(vec!["kube-proxy".into()])
+        );
+        container["args"] = json!(["--config=/host/proxy.yaml"]);
+        assert_eq!(
+            source_of(&container, &volume),
+            Source::File("/host/proxy.yaml".into())
+        );
+    }
+}
