@@ -41,7 +41,7 @@ pub enum Ipam {
 
 impl Ipam {
     /// The plugin that `ipam.type` names; `None` if the network has no `ipam`. A bundled plugin is used if `CNI_PATH`
-    /// contains no executable of that name, or a link to this executable.
+    /// contains no executable of that name, or a link or launcher to this executable.
     ///
     /// # Errors
     /// Code 7 if the plugin is neither bundled nor in `CNI_PATH`, or is not an IPAM plugin.
@@ -223,6 +223,8 @@ fn bundled(name: &str) -> Option<&'static dyn Plugin> {
 }
 
 fn is_this_executable(path: &Path) -> bool {
+    let program = cni::launcher::program(path);
+    let path = program.as_deref().unwrap_or(path);
     match (fs::metadata(path), fs::metadata("/proc/self/exe")) {
         (Ok(found), Ok(own)) => (found.dev(), found.ino()) == (own.dev(), own.ino()),
         _ => false,

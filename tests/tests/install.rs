@@ -11,6 +11,7 @@ mod machine;
 mod readme;
 mod restoration;
 mod upgrade;
+mod upkeep;
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
@@ -53,6 +54,9 @@ pub fn cases() -> Vec<Case> {
         foreign_files::symlinks_are_not_followed,
         foreign_files::copies_of_replaced_files_are_not_overwritten,
         foreign_files::changed_files_are_kept,
+        foreign_files::write_to_a_standard_name_changes_no_other_name,
+        upkeep::daemon_restores_the_plugins: [Need::Link("vxlan")],
+        upkeep::daemon_without_a_copy_is_not_ready: [Need::Link("vxlan")],
         upgrade::new_version_replaces_the_old_one,
         upgrade::version_of_the_shell_installer_is_replaced,
         detection::directories_of_each_runtime_are_used,

@@ -1,4 +1,4 @@
-//! `heddle install`: installs `heddle-cni` and a link for each plugin where container runtimes expect them, optionally the daemon, and
+//! `heddle install`: installs `heddle-cni` and the names of its plugins where container runtimes expect them, optionally the daemon, and
 //! removes them.
 //!
 //! An installation first plans all changes, and ends if there are none. It records them in the manifest, stages every file under
@@ -10,6 +10,8 @@
 //! - `runtimes`: finds the directories of the runtimes on this machine
 //! - `drivers`: the network drivers for podman 5 and Docker
 //! - `program`: reads `heddle-cni` and its list of plugins
+//! - `standard_names`: the files that other installers may overwrite
+//! - [`upkeep`]: finds and repairs later damage, for the daemon and `heddle doctor`
 //! - `plan`, `apply`: what has to change, and doing it
 //! - `remove`: `--uninstall`, and the rollback of a failed installation
 //! - `node`: what else `--uninstall` restores on the node
@@ -31,6 +33,8 @@ mod program;
 mod remove;
 mod runtimes;
 mod signals;
+mod standard_names;
+pub mod upkeep;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -63,7 +67,8 @@ pub fn run(options: &Options, report: Report) -> Result<()> {
     for directories in runtimes::directories(options)? {
         let Directories { bin, reasons, .. } = directories.clone();
         report(&Notice::PluginDir(bin, reasons));
-        let files = files(&directories, &program);
+        let launcher = launcher(&directories.bin, options);
+        let files = files(&directories, &program, launcher.as_deref());
         apply::install(&directories, &files, options, report)?;
         if let Some(conf) = &directories.conf {
             report_preceding_conf(conf, report);
@@ -108,9 +113,21 @@ pub fn is_installed(dir: &Path) -> bool {
     dir.join(manifest::NAME).exists()
 }
 
+/// A launcher contains the path by which the runtime knows the directory. Only `--bin-dir` can name another one.
+fn launcher(bin: &Path, options: &Options) -> Option<String> {
+    if options.bin_dir.is_some() && standard_names::may_have_another_path(bin) {
+        return None;
+    }
+    standard_names::launcher_in(bin)
+}
+
 /// The files of the program, and with `--with-conf` the configuration.
-fn files<'a>(directories: &Directories, program: &'a Program) -> Vec<(PathBuf, Content<'a>)> {
-    let mut files = plan::plugin_files(&directories.bin, program);
+fn files<'a>(
+    directories: &Directories,
+    program: &'a Program,
+    launcher: Option<&'a str>,
+) -> Vec<(PathBuf, Content<'a>)> {
+    let mut files = plan::plugin_files(&directories.bin, program, launcher);
     files.extend(directories.conf.as_ref().map(|conf| {
         let content = Content::file(EXAMPLE_CONFLIST.as_bytes(), 0o644);
         (conf.join(CONFLIST_NAME), content)

@@ -28,13 +28,28 @@ pub struct DirectoryLock {
 }
 
 impl DirectoryLock {
-    /// Returns `None` if the directory does not exist.
+    /// Waits for the lock. Returns `None` if the directory does not exist.
     ///
     /// # Errors
     /// If another process holds the lock for a minute, or a terminating signal is pending.
     pub fn new(dir: &Path, signals: &BlockedSignals) -> Result<Option<Self>> {
-        let path = dir.join(NAME);
         let deadline = Instant::now() + LOCK_TIMEOUT;
+        loop {
+            match Self::try_new(dir) {
+                Err(Error::Locked(_)) if Instant::now() <= deadline => {}
+                result => return result,
+            }
+            signals.check()?;
+            thread::sleep(RETRY_INTERVAL);
+        }
+    }
+
+    /// As [`Self::new`], without waiting.
+    ///
+    /// # Errors
+    /// [`Error::Locked`] if another process holds the lock.
+    pub fn try_new(dir: &Path) -> Result<Option<Self>> {
+        let path = dir.join(NAME);
         loop {
             let file = File::options()
                 .write(true)
@@ -59,16 +74,11 @@ impl DirectoryLock {
                     let file = Some(file);
                     return Ok(Some(Self { path, file }));
                 }
-                Ok(()) => continue,
-                Err(TryLockError::WouldBlock) => {}
+                Ok(()) => {}
+                Err(TryLockError::WouldBlock) => return Err(Error::Locked(path)),
                 // This file system has no locks.
                 Err(TryLockError::Error(_)) => return Ok(Some(Self { path, file: None })),
             }
-            signals.check()?;
-            if Instant::now() > deadline {
-                return Err(Error::Locked(path));
-            }
-            thread::sleep(RETRY_INTERVAL);
         }
     }
 }

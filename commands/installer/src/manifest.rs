@@ -68,6 +68,8 @@ pub struct Manifest {
     path: PathBuf,
     exists: bool,
     entries: BTreeSet<Entry>,
+    /// The paths that the directory had for the installations.
+    recorded_dirs: BTreeSet<PathBuf>,
 }
 
 impl Manifest {
@@ -80,16 +82,23 @@ impl Manifest {
             Err(error) => return Err(Error::file("read", &path)(error)),
         };
         let mut entries: Vec<_> = text.lines().filter_map(Entry::parse).collect();
-        relocate(&mut entries, bin);
+        let recorded_dirs = recorded_dirs(&entries);
+        relocate(&mut entries, &recorded_dirs, bin);
         Ok(Self {
             path,
             exists,
             entries: entries.into_iter().collect(),
+            recorded_dirs,
         })
     }
 
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// The paths that the directory had for the installations.
+    pub fn recorded_dirs(&self) -> &BTreeSet<PathBuf> {
+        &self.recorded_dirs
     }
 
     /// Whether the file existed when it was read.
@@ -111,6 +120,13 @@ impl Manifest {
     /// Whether an installation created a file with this path.
     pub fn lists(&self, path: &Path) -> bool {
         self.installed_files().contains(path)
+    }
+
+    /// Whether an installation created a regular file with this path.
+    pub fn lists_regular(&self, path: &Path) -> bool {
+        self.entries.iter().any(
+            |entry| matches!(entry, Entry::Installed(Fingerprint::File(_), listed) if listed == path),
+        )
     }
 
     pub fn has_backup(&self, path: &Path) -> bool {
@@ -144,10 +160,9 @@ impl Manifest {
     }
 }
 
-/// Adapts the paths if the directory has another path than at the time of the installation, for example because a container mounts
-/// it. The program is always in the same directory as the manifest, so its entry shows the previous path.
-fn relocate(entries: &mut [Entry], bin: &Path) {
-    let previous: BTreeSet<PathBuf> = entries
+/// The program is always in the same directory as the manifest, so its entries show the paths of that directory.
+fn recorded_dirs(entries: &[Entry]) -> BTreeSet<PathBuf> {
+    entries
         .iter()
         .filter_map(|entry| match entry {
             Entry::Installed(Fingerprint::File(_), path) if path.ends_with(program::NAME) => {
@@ -156,7 +171,11 @@ fn relocate(entries: &mut [Entry], bin: &Path) {
             _ => None,
         })
         .map(Path::to_owned)
-        .collect();
+        .collect()
+}
+
+/// Adapts the paths if the directory has another path than at the time of the installation, for example because a container mounts it.
+fn relocate(entries: &mut [Entry], previous: &BTreeSet<PathBuf>, bin: &Path) {
     for path in entries.iter_mut().map(Entry::path) {
         if path
             .parent()

@@ -20,6 +20,12 @@ pub enum Content<'a> {
     },
     /// A symbolic link to this target.
     Link(&'static str),
+    /// An executable file with a standard name, which another program may take over.
+    Standard {
+        bytes: &'a [u8],
+        /// The SHA-256 in hex.
+        digest: String,
+    },
 }
 
 impl<'a> Content<'a> {
@@ -32,22 +38,38 @@ impl<'a> Content<'a> {
         }
     }
 
-    /// Whether this is an executable file.
+    /// Whether this is `heddle` or `heddle-cni`.
     pub fn is_program(&self) -> bool {
         matches!(self, Self::File { mode, .. } if mode & 0o100 != 0)
     }
 
     fn has_mode(&self, path: &Path) -> bool {
-        let Self::File { mode, .. } = self else {
-            return true;
+        let mode = match self {
+            Self::File { mode, .. } if self.is_program() => *mode,
+            Self::Standard { .. } => program::MODE,
+            Self::File { .. } | Self::Link(_) => return true,
         };
         let metadata = path.metadata();
-        metadata.is_ok_and(|metadata| metadata.permissions().mode() & 0o777 == *mode)
+        metadata.is_ok_and(|metadata| metadata.permissions().mode() & 0o777 == mode)
+    }
+
+    /// Whether a file with another content is ours all the same.
+    fn owns(&self, state: &State, path: &Path, manifest: &Manifest) -> bool {
+        let is_ours = match self {
+            // Nobody edits the program or its prefixed names, so another content is damage, for example by a full disk.
+            Self::File { .. } => self.is_program() && manifest.lists(path),
+            Self::Link(target) => *target == program::NAME && manifest.lists(path),
+            // Releases before 0.3.0 installed links, and their manifest may be lost.
+            Self::Standard { .. } => *state == State::Present(program::link()),
+        };
+        is_ours || manifest.installed(state, path)
     }
 
     fn fingerprint(&self) -> Fingerprint {
         match self {
-            Self::File { digest, .. } => Fingerprint::File(digest.clone()),
+            Self::File { digest, .. } | Self::Standard { digest, .. } => {
+                Fingerprint::File(digest.clone())
+            }
             Self::Link(target) => Fingerprint::Link((*target).to_owned()),
         }
     }
@@ -82,7 +104,9 @@ impl Step<'_> {
     fn action(&self) -> (Action, PathBuf) {
         match self {
             Self::Backup(path) => (Action::Kept, (*path).to_owned()),
-            Self::Write(path, Content::Link(_)) => (Action::Linked, (*path).to_owned()),
+            Self::Write(path, Content::Link(_) | Content::Standard { .. }) => {
+                (Action::Linked, (*path).to_owned())
+            }
             Self::Write(path, Content::File { .. }) => (Action::Installed, (*path).to_owned()),
         }
     }
@@ -95,20 +119,32 @@ impl Step<'_> {
             Self::Write(_, Content::File { bytes, mode, .. }) => {
                 StagedFile::file(&target, bytes, *mode)
             }
+            Self::Write(_, Content::Standard { bytes, .. }) => {
+                StagedFile::file(&target, bytes, program::MODE)
+            }
         }
     }
 }
 
-/// The program and two links for each plugin, in the directory `bin`.
-pub fn plugin_files<'a>(bin: &Path, program: &'a Program) -> Vec<(PathBuf, Content<'a>)> {
+/// The program and two names for each plugin, in the directory `bin`. Without a `launcher`, the standard names are copies of the program.
+pub fn plugin_files<'a>(
+    bin: &Path,
+    program: &'a Program,
+    launcher: Option<&'a str>,
+) -> Vec<(PathBuf, Content<'a>)> {
     let mut files = vec![(
         bin.join(program::NAME),
-        Content::file(&program.bytes, 0o755),
+        Content::file(&program.bytes, program::MODE),
     )];
+    let bytes = launcher.map_or(&program.bytes[..], str::as_bytes);
+    let standard = Content::Standard {
+        bytes,
+        digest: files::digest(bytes),
+    };
     for name in &program.plugins {
-        for name in [format!("heddle-{name}"), name.clone()] {
-            files.push((bin.join(name), Content::Link(program::NAME)));
-        }
+        let prefixed = format!("{}{name}", program::PREFIX);
+        files.push((bin.join(prefixed), Content::Link(program::NAME)));
+        files.push((bin.join(name), standard.clone()));
     }
     files
 }
@@ -118,13 +154,13 @@ pub fn changes(steps: &[Step]) -> Vec<Change> {
     Change::group(steps.iter().map(Step::action))
 }
 
-/// The manifest entries of the program and of links to it that are missing in the manifest, because it was lost. Configurations
+/// The manifest entries of the program and of its other names that are missing in the manifest, because it was lost. Configurations
 /// with the same content may belong to the operator.
 pub fn unlisted(files: &[(PathBuf, Content)], manifest: &Manifest) -> Result<Vec<Entry>> {
     let mut entries = Vec::new();
     let programs = files
         .iter()
-        .filter(|(_, content)| content.is_program() || matches!(content, Content::Link(_)));
+        .filter(|(_, content)| content.is_program() || !matches!(content, Content::File { .. }));
     for (path, content) in programs {
         let state = State::Present(content.fingerprint());
         if manifest.installed(&state, path) || State::of(path)? != state {
@@ -154,14 +190,12 @@ pub fn plan<'a>(
         let state = State::of(path)?;
         if state == State::Present(content.fingerprint()) {
             // The program is also replaced if it has lost the right to execute it.
-            if content.is_program() && !content.has_mode(path) {
+            if !content.has_mode(path) {
                 steps.push(Step::Write(path, content));
             }
             continue;
         }
-        // Nobody edits the program, so a different content of an installed one is damage, for example by a full disk.
-        let is_damaged = content.is_program() && manifest.lists(path);
-        if state != State::Absent && !is_damaged && !manifest.installed(&state, path) {
+        if state != State::Absent && !content.owns(&state, path, manifest) {
             if !replace || state == State::Other {
                 if content.is_program() {
                     return Err(Error::ForeignProgram(path.clone()));

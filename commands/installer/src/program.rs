@@ -7,9 +7,14 @@ use std::process::{Command, Stdio};
 use cni::files::{Limit, read_up_to};
 
 use super::error::{Error, RunError};
+use super::files::Fingerprint;
 
 /// The name of the program in a plugin directory.
 pub const NAME: &str = "heddle-cni";
+/// The start of the names that no other installer uses.
+pub const PREFIX: &str = "heddle-";
+/// The permissions of the program and of the files with standard names.
+pub const MODE: u32 = 0o755;
 
 #[derive(Debug)]
 pub struct Program {
@@ -49,7 +54,13 @@ pub fn verify(path: &Path) -> Result<(), Error> {
         })
 }
 
-fn default_path() -> PathBuf {
+/// A symbolic link to the program in its directory.
+pub fn link() -> Fingerprint {
+    Fingerprint::Link(NAME.to_owned())
+}
+
+/// `heddle-cni` in the directory of the running program.
+pub fn default_path() -> PathBuf {
     env::current_exe().map_or_else(|_| NAME.into(), |path| path.with_file_name(NAME))
 }
 

@@ -12,7 +12,7 @@ use super::error::{Error, Result};
 use super::options::Options;
 use super::program;
 
-const DEFAULT_BIN: &str = "/opt/cni/bin";
+pub const DEFAULT_BIN: &str = "/opt/cni/bin";
 const DEFAULT_CONF: &str = "/etc/cni/net.d";
 /// The configurations of containerd, each with the path whose existence shows that it is used. Without a table `cni`, containerd has the
 /// default directories. k3s writes that table only while it runs flannel (k3s, `pkg/agent/config/config.go`).

@@ -40,7 +40,7 @@ spec:
         - name: install
           image: localhost/heddle:0.3.0
           imagePullPolicy: IfNotPresent
-          # Copies /heddle-cni to this directory and creates a link for each plugin. It does not replace files of other
+          # Copies /heddle-cni to this directory and creates the names of its plugins. It does not replace files of other
           # programs. The directory has the same path as on the node, because it is stored in the list of installed files.
           args: [install, --from, /heddle-cni, --bin-dir, /opt/cni/bin]
           securityContext:
@@ -102,6 +102,8 @@ spec:
             - {name: plugin-records, mountPath: /run/heddle-cni, readOnly: true}
             - {name: runtime-cache, mountPath: /var/lib/cni/results, readOnly: true}
             - {name: cni-conf, mountPath: /etc/cni/net.d}
+            # To restore plugins that another program removes or overwrites. The daemon expects this path, whichever the node has.
+            - {name: cni-bin, mountPath: /opt/cni/bin}
             - {name: sysctl, mountPath: /host/proc/sys/net}
             - {name: api-access, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
       volumes:

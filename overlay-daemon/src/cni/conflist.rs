@@ -9,7 +9,7 @@ use cni::identity;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::{Handle, features, link};
-use node_api::config::{Config, FastPath, IngressPolicy, MembershipKind, SOCKET, SourceExemption};
+use node_api::config::{Config, FastPath, IngressPolicy, SOCKET, SourceExemption};
 use node_api::{Problem, gateway, same_family};
 use node_host::is_pod_port;
 use serde_json::{Value, json};
@@ -33,8 +33,6 @@ pub struct Conflist {
     status_file: PathBuf,
     ingress_policy: Option<IngressPolicy>,
     cluster_cidrs: Vec<IpNetwork>,
-    /// Whether pods get routes to the cluster CIDRs. Outside of Kubernetes, another network of the container may have its default route.
-    routes_cluster: bool,
     reserved_addresses: u16,
     /// The socket of the daemon, if it enforces NetworkPolicies.
     policy_socket: Option<PathBuf>,
@@ -68,7 +66,6 @@ impl Conflist {
             status_file: StatusFile::new(config).path().clone(),
             ingress_policy: config.ingress_policy,
             cluster_cidrs: config.cluster_cidrs.clone(),
-            routes_cluster: config.membership != MembershipKind::Kubernetes,
             reserved_addresses: config.reserved_addresses,
             policy_socket: config.network_policy.then(|| config.run_dir.join(SOCKET)),
             network_socket: config.names.then(|| config.run_dir.join(SOCKET)),
@@ -135,8 +132,6 @@ impl Conflist {
         };
         fs::create_dir_all(&self.directory).map_err(failed)?;
         self.replace(&content).map_err(failed)?;
-        // If this fails, the next call of `disable` replaces the file.
-        let _ = fs::remove_file(&self.disabled_path);
         Ok(())
     }
 
@@ -155,11 +150,9 @@ impl Conflist {
         Ok(())
     }
 
-    /// The content of the file, also if it is disabled.
+    /// The content of the file.
     fn stored(&self) -> Value {
-        read(&self.path())
-            .or_else(|| read(&self.disabled_path))
-            .unwrap_or_default()
+        read(&self.path()).unwrap_or_default()
     }
 
     /// Runtimes discard the warnings of plugins, so the daemon logs this one. The probe blocks for an RCU grace period.
@@ -189,14 +182,16 @@ impl Conflist {
         moved.and(removed)
     }
 
-    /// Hides the conflist from the runtime, so that it adds no pods. Returns false if there was none.
+    /// Gives the conflist its name back if release 0.2.0 has hidden it from the runtime.
     ///
     /// # Errors
     /// If the file cannot be renamed.
-    pub fn disable(&self) -> Result<bool, Problem> {
-        match fs::rename(self.path(), &self.disabled_path) {
-            Ok(()) => Ok(true),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+    pub fn reveal(&self) -> Result<(), Problem> {
+        if self.exists() || read(&self.disabled_path).is_none() {
+            return Ok(());
+        }
+        match fs::rename(&self.disabled_path, self.path()) {
+            Ok(()) => Ok(()),
             Err(error) => Err(Problem::new(
                 self.path().display(),
                 format!("cannot rename the conflist: {error}"),
@@ -254,13 +249,11 @@ impl Conflist {
             plugins[0]["clsact"] = json!(true);
             plugins[0]["capabilities"]["bandwidth"] = json!(true);
         }
-        if self.routes_cluster {
-            let is_routed = |range: &&IpNetwork| {
-                same_family(pod_cidrs, **range).is_some_and(|own| own != **range)
-            };
-            let routes = self.cluster_cidrs.iter().filter(is_routed);
-            plugins[0]["ipam"]["routes"] = routes.map(|range| json!({"dst": range})).collect();
-        }
+        // Another interface of the pod may get its default route, for example from Multus or a VPN client.
+        let is_routed =
+            |range: &&IpNetwork| same_family(pod_cidrs, **range).is_some_and(|own| own != **range);
+        let routes = self.cluster_cidrs.iter().filter(is_routed);
+        plugins[0]["ipam"]["routes"] = routes.map(|range| json!({"dst": range})).collect();
         if self.reserved_addresses > 0 {
             plugins[0]["ipam"]["reservedAddresses"] = json!(self.reserved_addresses);
         }

@@ -1,9 +1,10 @@
-//! The interface to the CNI plugins of this node: the conflist, the response to STATUS, and the leases, rules and calls of the plugins.
+//! The interface to the CNI plugins of this node: the conflist, the response to STATUS, and the files, leases, rules and calls of the plugins.
 
 mod cleanup;
 pub mod conflist;
 mod foreign_plugins;
 pub(crate) mod plugin_calls;
+mod plugin_files;
 mod plugin_rules;
 mod status_file;
 mod writer;
@@ -21,6 +22,7 @@ use node_host::leases::leases;
 use node_host::source_check;
 
 use self::plugin_calls::CallDurations;
+use self::plugin_files::PluginFiles;
 use self::plugin_rules::PluginRules;
 use self::status_file::StatusFile;
 use self::writer::ConflistState;
@@ -28,7 +30,7 @@ use crate::core::conditions::{Conditions, Impact};
 use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 
-produces!(Cni: ConflistState, CallDurations, PluginRules, crate::fast_path::PluginChain);
+produces!(Cni: ConflistState, CallDurations, PluginFiles, PluginRules, crate::fast_path::PluginChain);
 
 /// The entry point.
 #[derive(Debug)]
@@ -38,9 +40,11 @@ impl Feature for Cni {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let (config, state) = (context.config.clone(), context.state.clone());
         context.track::<ConflistState>();
+        context.track::<PluginFiles>();
         context.track::<PluginRules>();
         plugin_rules::start(&state)?;
         context.spawn_endless(writer::run(config.clone(), state.clone()));
+        context.spawn_endless(plugin_files::run(config.clone(), state.clone()));
         context.spawn_endless(plugin_calls::run(config, state.shared()));
         Ok(())
     }
@@ -56,6 +60,8 @@ impl Feature for Cni {
             conditions.wait(Impact::NoAddresses);
         }
         conditions.fail(Impact::NoAddresses, conflist.path.err());
+        let files = state.watch::<PluginFiles>().borrow().clone();
+        conditions.fail(Impact::NoNewPods, files.problems);
         let rules = state.watch::<PluginRules>().borrow().clone();
         if rules.is_pending {
             conditions.wait(Impact::NoAddresses);

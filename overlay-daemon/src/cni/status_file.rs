@@ -41,7 +41,16 @@ impl StatusFile {
         };
         // Readable by runtimes of other users.
         let response = response.to_string();
-        files::replace(&self.0, response.as_bytes(), 0o644, Durability::None).map_err(|error| {
+        let written = files::replace(&self.0, response.as_bytes(), 0o644, Durability::None);
+        // The old response would let ADD pass. Without the file, the plugin refuses it.
+        if written.is_err()
+            && matches!(verdict, Verdict::Failing(it) if it.impact == Impact::NoAddresses)
+            && let Err(error) = std::fs::remove_file(&self.0)
+            && !files::is_missing(&error)
+        {
+            tracing::warn!(file = %self.0.display(), %error, "cannot delete the outdated status");
+        }
+        written.map_err(|error| {
             let cause = format!("cannot write the response to the CNI command STATUS: {error}");
             Problem::new(self.0.display(), cause).with_remedy("free space in \"run_dir\"")
         })

@@ -12,6 +12,7 @@ use tokio::task::spawn_blocking;
 
 use super::conflist::Conflist;
 use super::status_file::StatusFile;
+use crate::core::conditions::{Condition, Impact};
 use crate::core::events::{EventDetails, EventKind};
 use crate::core::health::{Health, Verdict};
 use crate::core::{State, publish};
@@ -145,20 +146,17 @@ impl FileWriter {
         }
     }
 
-    /// Writes, keeps or disables the conflist. Returns its path, or why there is none.
+    /// Writes or keeps the conflist. Returns its path, or why no pod can start with it.
     async fn update_conflist(&self, inputs: &ConflistInputs) -> Result<String, Problem> {
         let path = self.conflist.path().display().to_string();
         let cidrs = inputs.cidrs.clone();
+        self.conflist.reveal()?;
         if cidrs.is_empty() {
             return missing("not written yet: this node has no pod CIDR");
         }
         if !inputs.may_assign_addresses {
-            let cause = "disabled: this node must not allocate addresses";
-            if self.conflist.disable()? {
-                let remedy = "`heddle status` shows the problem of its claim; the conflist is enabled again when it is solved";
-                self.record_conflist(Severity::Error, cause, Some(remedy));
-            }
-            return missing(cause);
+            // The status file refuses ADD. The runtime needs the conflist for DEL.
+            return Err(fence());
         }
         if inputs.mtu.is_none() {
             // The kernel state stays incomplete while the bridge has the route to a CIDR that now belongs to a peer.
@@ -173,7 +171,7 @@ impl FileWriter {
                 spawn_blocking(move || conflist.write(&cidrs, mtu))
                     .await
                     .map_err(|panic| Problem::new("conflist", panic))??;
-                self.record_conflist(Severity::Ok, "written", None);
+                self.record_written_conflist();
             }
             None if !self.conflist.exists() => {
                 return missing("not written yet: the kernel state is incomplete");
@@ -185,7 +183,14 @@ impl FileWriter {
     }
 
     fn update_status_file(&mut self) {
-        let verdict = self.health.borrow_and_update().addresses.clone();
+        let mut verdict = self.health.borrow_and_update().addresses.clone();
+        // An unknown verdict would keep the last response while other features start.
+        if verdict == Verdict::Unknown && self.is_fenced() {
+            verdict = Verdict::Failing(Condition {
+                impact: Impact::NoAddresses,
+                problem: fence(),
+            });
+        }
         if self.written.as_ref() == Ok(&verdict) && self.status_file.path().is_file() {
             return;
         }
@@ -196,13 +201,18 @@ impl FileWriter {
         self.written = written;
     }
 
-    fn record_conflist(&self, severity: Severity, text: &str, remedy: Option<&str>) {
+    fn is_fenced(&self) -> bool {
+        let membership = self.membership.borrow();
+        !membership.own_cidrs.is_empty() && !membership.may_assign_addresses
+    }
+
+    fn record_written_conflist(&self) {
         self.state.events().record(EventDetails {
             kind: EventKind::Conflist,
-            severity,
+            severity: Severity::Ok,
             object: self.conflist.path().display().to_string(),
-            text: text.to_owned(),
-            remedy: remedy.map(str::to_owned),
+            text: "written".to_owned(),
+            remedy: None,
         });
     }
 
@@ -223,6 +233,11 @@ impl FileWriter {
             remedy: problem.and_then(|problem| problem.remedy.clone()),
         });
     }
+}
+
+fn fence() -> Problem {
+    Problem::new("conflist", "this node must not allocate addresses")
+        .with_remedy("`heddle status` shows the problem of its claim")
 }
 
 fn missing(cause: &str) -> Result<String, Problem> {

@@ -12,7 +12,6 @@ use axum::routing::get;
 use axum::{Json, Router};
 use jiff::Timestamp;
 use nix::errno::Errno;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -38,10 +37,6 @@ pub(super) async fn run(state: State) -> Infallible {
             .wait_for(|progress| progress.is_written)
             .await,
     );
-    // Container runtimes and systemd start with 1,024 files, fewer than a cluster can have ports.
-    if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
-        let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
-    }
     let connections = Connections::new(MAX_CONNECTIONS);
     // Dropping a set ends its task.
     let mut servers: BTreeMap<u16, JoinSet<Infallible>> = BTreeMap::new();

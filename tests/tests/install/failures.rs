@@ -143,6 +143,7 @@ pub fn damaged_installation_is_repaired() -> Result {
         "truncate -s 0 .heddle.manifest",
         "chmod 644 heddle-cni",
         "truncate -s 1000 heddle-cni",
+        "chmod 644 bridge; ln -sf /usr/bin/true heddle-bridge",
     ] {
         run_ok(&node, "")?;
         sh(node.space(), &format!("cd {BIN_DIR} && {damage}")).context(damage)?;

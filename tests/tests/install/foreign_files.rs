@@ -3,6 +3,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 
 use anyhow::ensure;
+use lab::inspect::sh;
 use lab::{Result, find};
 
 use crate::install::machine::*;
@@ -122,14 +123,14 @@ pub fn changed_files_are_kept() -> Result {
     let node = new_machine()?;
     run_ok(&node, "--with-conf")?;
     write(&node, CONFLIST, "changed")?;
-    write(&node, &format!("{BIN_DIR}/heddle-static"), "changed")?;
+    write(&node, &format!("{BIN_DIR}/static"), "changed")?;
     let output = run_ok(&node, "--with-conf")?;
     ensure!(
         output.contains(&format!("skipped: {CONFLIST} belongs to another program")),
         "{output}"
     );
     let output = run_ok(&node, "--uninstall")?;
-    for file in [CONFLIST, "/opt/cni/bin/heddle-static"] {
+    for file in [CONFLIST, "/opt/cni/bin/static"] {
         ensure!(
             output.contains(&format!("skipped: {file} was modified")),
             "{output}"
@@ -138,5 +139,32 @@ pub fn changed_files_are_kept() -> Result {
     }
     let remaining = node.run(|| fs::read_dir(BIN_DIR).map(Iterator::count))?;
     ensure!(remaining == 1, "{:#?}", files(&node, false)?);
+    Ok(())
+}
+
+/// `cp` writes through links of both kinds. The installation follows one with links, whose manifest was lost.
+pub fn write_to_a_standard_name_changes_no_other_name() -> Result {
+    for (options, dir) in [("", BIN_DIR), ("--bin-dir /run/host", "/run/host")] {
+        let node = new_machine()?;
+        let space = node.space();
+        sh(
+            space,
+            &format!(
+                "mkdir /run/host; mount --bind {BIN_DIR} /run/host; ln -s heddle-cni {dir}/bridge"
+            ),
+        )?;
+        run_ok(&node, options)?;
+        sh(
+            space,
+            &format!("umount /run/host; cd {BIN_DIR}; cp /usr/bin/true bridge; echo >portmap"),
+        )?;
+        ensure!(is_installed(&node)?, "heddle-cni was overwritten");
+        for name in ["heddle-bridge", "loopback", "host-local"] {
+            let mut plugin = node.command(format!("{BIN_DIR}/{name}"));
+            plugin.env("CNI_COMMAND", "VERSION");
+            let versions = plugin.stdin(r#"{"cniVersion": "1.0.0"}"#).ok()?;
+            ensure!(versions.contains("supportedVersions"), "{name}: {versions}");
+        }
+    }
     Ok(())
 }

@@ -192,10 +192,15 @@ pub fn read(node: &Node, file: &str) -> Result<String> {
         .with_context(|| file.to_owned())
 }
 
-/// Whether the plugin `name` is a link to `heddle-cni`.
+/// Whether the plugin `name` runs `heddle-cni`: as a link if it has the prefix, otherwise as a launcher.
 pub fn is_linked(node: &Node, name: &str) -> bool {
-    node.run(|| fs::read_link(format!("{BIN_DIR}/{name}")))
-        .is_ok_and(|target| target.as_os_str() == "heddle-cni")
+    let file = format!("{BIN_DIR}/{name}");
+    if name.starts_with("heddle-") {
+        let target = node.run(|| fs::read_link(file));
+        target.is_ok_and(|target| target.as_os_str() == "heddle-cni")
+    } else {
+        read(node, &file).is_ok_and(|text| text == format!("#!{BIN_DIR}/heddle-cni\n"))
+    }
 }
 
 /// Whether `heddle-cni` is that of the release, and executable.

@@ -52,7 +52,7 @@ pub fn version_of_the_shell_installer_is_replaced() -> Result {
     for line in [
         "installed /opt/cni/bin/heddle-cni\n",
         "installed /etc/cni/net.d/10-heddle.conflist\n",
-        "linked 32 files in /opt/cni/bin\n",
+        "linked 33 files in /opt/cni/bin\n",
     ] {
         ensure!(output.contains(line), "no {line:?} in {output}");
     }
