@@ -5,6 +5,7 @@ mod cluster;
 mod diagnosis;
 mod first_steps;
 mod host_settings;
+mod neighbours;
 
 use std::fs;
 
@@ -33,6 +34,7 @@ pub fn cases() -> Vec<Case> {
         host_settings::forwarding_of_one_interface_is_repaired_or_named,
         host_settings::nat_exemptions_of_iptables_nft_are_named: [Need::Program("iptables-nft")],
         host_settings::nat_exemptions_of_iptables_legacy_are_named: [Need::Program("iptables-legacy")],
+        neighbours::virtual_machines_and_moved_default_routes_are_healthy: [Need::Link("macvtap"), Need::Program("tc")],
         gc_removes_remains_of_deleted_pods,
         gc_keeps_running_pods,
         source_validation_is_shown,
@@ -74,7 +76,7 @@ fn faults_outside_of_the_node_are_reported() -> Result {
     )?;
     wait_for_first_problem(
         &cluster.members[0],
-        "n3: unreachable: no reply to probes through the overlay: check that UDP port 8472 is open",
+        "n3: unreachable: no reply to probes through the overlay",
     )?;
     sh(cluster.fabric.space(), "nft delete table inet block")?;
     wait::until(TIMEOUT, "healthy node", || {

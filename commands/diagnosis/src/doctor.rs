@@ -61,6 +61,7 @@ const CHECKS: &[Check] = &[
         masquerade::check,
         "no exemption is overridden",
     ),
+    ("plugins", plugins::check_files, "as they were installed"),
     ("conflist", conflist::check, "the runtime uses Heddle"),
     PODS,
     (

@@ -1,10 +1,19 @@
-//! The runtime uses our network configuration: it takes the file whose name sorts first (libcni, `ConfFiles`). This can be that of Multus,
-//! which creates a pod's first interface with another one.
+//! The runtime uses our network configuration: it takes the file whose name sorts first (libcni, `ConfFiles`). That can be the file of a
+//! neighbour which refers to ours, or contains a copy of it:
+//!
+//! | neighbour | its file | source |
+//! |---|---|---|
+//! | Multus, thin plugin | `00-multus.conflist`, with a copy as the first of its `delegates`, taken when its pod starts | `cmd/thin_entrypoint` |
+//! | Multus, thick plugin | `00-multus.conf`, with our path as `clusterNetwork` | `pkg/server/config` |
+//! | Istio with `istioOwnedCNIConfig` | `02-istio-cni.conflist`, a copy with its plugin, renewed only when a type is missing | `cni/pkg/install` |
+//! | Istio otherwise, Linkerd | none: they append their plugin to the existing files | `cni/pkg/install`; `internal/cni` |
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use cni::files;
+use itertools::Itertools;
 use serde_json::Value;
 
 use super::context::Context;
@@ -15,49 +24,15 @@ const EXTENSIONS: [&str; 3] = ["conf", "conflist", "json"];
 const WAITING: &str = "heddle status shows what the conflist waits for";
 /// The plugins of Multus.
 const MULTUS: [&str; 2] = ["multus", "multus-shim"];
+/// The plugins of service meshes, which are also the names of their pods.
+const MESHES: [&str; 2] = ["istio-cni", "linkerd-cni"];
+/// The key of the conflist that repeats `chained_plugins` (`overlay-daemon/src/cni/foreign_plugins.rs`).
+const CHAINED_PLUGINS: &str = "heddle.dev/chainedPlugins";
 
 pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
-    let directory = &context.config.cni_conf_dir;
-    let own = context.config.conflist_path();
-    let first = network_configurations(directory).min();
-    if let Some(problem) = first.as_deref().and_then(byte_order_mark) {
-        return Some(vec![problem]);
-    }
-    let problem = match first {
-        Some(first) if first == own => return Some(Vec::new()),
-        None => Problem::error(
-            directory.display().to_string(),
-            "no network configuration, so the runtime reports \"cni plugin not initialized\"",
-            WAITING,
-        ),
-        Some(first) if own.is_file() && is_multus(&first) => {
-            if is_used_by_multus(&read(&first), &context.config.network, &own) {
-                return Some(Vec::new());
-            }
-            Problem::error(
-                first.display().to_string(),
-                "Multus does not use Heddle for the first interface of pods",
-                format!("set \"clusterNetwork\" in this file to {}", own.display()),
-            )
-        }
-        Some(first) if own.is_file() => Problem::error(
-            first.display().to_string(),
-            format!(
-                "the runtime uses this file, since its name sorts before {}",
-                own.display()
-            ),
-            format!("mv {0} {0}.disabled", first.display()),
-        ),
-        Some(first) => Problem::error(
-            first.display().to_string(),
-            format!(
-                "the runtime uses this file, since {} does not exist",
-                own.display()
-            ),
-            WAITING,
-        ),
-    };
-    Some(vec![problem])
+    let config = context.config;
+    let problem = problem_in(&config.cni_conf_dir, &config.conflist_path());
+    Some(problem.into_iter().collect())
 }
 
 /// The files that runtimes read, in no particular order.
@@ -77,32 +52,150 @@ pub fn byte_order_mark(path: &Path) -> Option<Problem> {
     ))
 }
 
+fn problem_in(directory: &Path, own: &Path) -> Option<Problem> {
+    let Some(first) = network_configurations(directory).min() else {
+        return Some(Problem::error(
+            directory.display().to_string(),
+            "no network configuration, so the runtime reports \"cni plugin not initialized\"",
+            WAITING,
+        ));
+    };
+    if let Some(problem) = byte_order_mark(&first) {
+        return Some(problem);
+    }
+    if !own.is_file() {
+        let cause = format!(
+            "the runtime uses this file, since {} does not exist",
+            own.display()
+        );
+        return Some(Problem::error(first.display().to_string(), cause, WAITING));
+    }
+    let configuration = read(&first);
+    match multus_in(&configuration) {
+        Some(multus) => problem_of_multus(&first, multus, own),
+        None => problem_of_file(&first, own),
+    }
+}
+
+/// Multus creates the first interface with `clusterNetwork`: a path, possibly in a container, or the name of a network. Without that key, it
+/// uses the first of its `delegates`.
+fn problem_of_multus(file: &Path, multus: &Value, own: &Path) -> Option<Problem> {
+    let current = read(own);
+    let Some(network) = multus["clusterNetwork"].as_str() else {
+        let delegate = &multus["delegates"][0];
+        if !is_copy(delegate, &current) {
+            return Some(unused_by_multus(file, own));
+        }
+        let remedy = "restart Multus' pod on this node, which copies it again; with --cleanup-config-on-exit, Multus follows each change";
+        return outdated_copy(file, delegate, &current, remedy);
+    };
+    let named = own.with_file_name(Path::new(network).file_name().unwrap_or_default());
+    if current["name"] == network {
+        None
+    } else if is_copy(&read(&named), &current) {
+        problem_of_file(&named, own)
+    } else {
+        Some(unused_by_multus(file, own))
+    }
+}
+
+fn unused_by_multus(file: &Path, own: &Path) -> Problem {
+    Problem::error(
+        file.display().to_string(),
+        "Multus does not use Heddle for the first interface of pods",
+        format!(
+            "remove the other network's file and restart Multus' pod on this node, or set its \"clusterNetwork\" to {}",
+            own.display()
+        ),
+    )
+}
+
+/// The problem of a file with which pods get their first interface.
+fn problem_of_file(file: &Path, own: &Path) -> Option<Problem> {
+    if file == own {
+        return None;
+    }
+    let configuration = read(file);
+    let current = read(own);
+    let mesh = MESHES.into_iter().find(|mesh| {
+        let mut plugins = plugins(&configuration);
+        plugins.any(|plugin| plugin["type"] == *mesh)
+    });
+    if is_copy(&configuration, &current) {
+        let is_istios = file.to_string_lossy().contains("istio");
+        let remedy = if is_istios {
+            "restart the pod of istio-cni on this node, which copies it again".to_owned()
+        } else {
+            format!("copy the current entries from {} into it", own.display())
+        };
+        return outdated_copy(file, &configuration, &current, &remedy);
+    }
+    let remedy = match mesh {
+        // New pods would start outside of the mesh until its plugin is in our conflist.
+        Some(mesh) => format!(
+            "cordon this node, remove the other network's files and restart the pod of {mesh} on it, then uncordon it"
+        ),
+        None => format!("mv {0} {0}.disabled", file.display()),
+    };
+    let cause = format!(
+        "the runtime uses this file, since its name sorts before {}",
+        own.display()
+    );
+    Some(Problem::error(file.display().to_string(), cause, remedy))
+}
+
+fn is_copy(configuration: &Value, current: &Value) -> bool {
+    configuration["name"] == current["name"] && !daemons_plugins(configuration).is_empty()
+}
+
+/// Neighbours append their plugins and may set another `cniVersion`, so only the daemon's entries are compared.
+fn outdated_copy(file: &Path, copy: &Value, current: &Value, remedy: &str) -> Option<Problem> {
+    let copied = daemons_plugins(copy);
+    let current = daemons_plugins(current);
+    let mut keys = BTreeSet::new();
+    if copied.len() != current.len() {
+        keys.insert("plugins");
+    }
+    for (copied, current) in copied.into_iter().zip(current) {
+        let all = [copied, current].into_iter().filter_map(Value::as_object);
+        let all = all.flat_map(|plugin| plugin.keys()).map(String::as_str);
+        keys.extend(all.filter(|key| copied[key] != current[key]));
+    }
+    if keys.is_empty() {
+        return None;
+    }
+    let keys = keys.iter().map(|key| format!("{key:?}")).join(", ");
+    let cause =
+        format!("its copy of Heddle's conflist is outdated, so new pods get old values of {keys}");
+    Some(Problem::error(file.display().to_string(), cause, remedy))
+}
+
+/// The entries that the daemon has written.
+fn daemons_plugins(conflist: &Value) -> Vec<&Value> {
+    let chained = conflist[CHAINED_PLUGINS].as_array();
+    let is_daemons = |plugin: &&Value| {
+        let kind = plugin["type"].as_str().unwrap_or_default();
+        kind.starts_with("heddle-") || chained.is_some_and(|chained| chained.contains(plugin))
+    };
+    plugins(conflist).filter(is_daemons).collect()
+}
+
+fn multus_in(configuration: &Value) -> Option<&Value> {
+    let first = plugins(configuration).next()?;
+    MULTUS.contains(&first["type"].as_str()?).then_some(first)
+}
+
+/// The entries of a list, or the configuration of a single plugin.
+fn plugins(configuration: &Value) -> impl Iterator<Item = &Value> {
+    let list = configuration["plugins"].as_array();
+    list.map_or(std::slice::from_ref(configuration), Vec::as_slice)
+        .iter()
+}
+
 /// The content of a network configuration, or `null` if it is malformed.
 fn read(path: &Path) -> Value {
     let text = files::read(path).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
-}
-
-fn is_multus(path: &Path) -> bool {
-    let configuration = read(path);
-    let plugins = [&configuration, &configuration["plugins"][0]];
-    plugins.iter().any(|plugin| {
-        let kind = plugin["type"].as_str();
-        kind.is_some_and(|kind| MULTUS.contains(&kind))
-    })
-}
-
-/// Whether Multus creates the first interface with our conflist. `clusterNetwork` is its path, possibly in a container, or the name of the
-/// network; without it, the first of the `delegates` is used, which is a copy.
-fn is_used_by_multus(configuration: &Value, name: &str, own: &Path) -> bool {
-    let multus = match &configuration["plugins"][0] {
-        Value::Null => configuration,
-        plugin => plugin,
-    };
-    match multus["clusterNetwork"].as_str() {
-        Some(network) => network == name || Path::new(network).file_name() == own.file_name(),
-        None => multus["delegates"][0]["name"] == name,
-    }
 }
 
 fn has_extension(path: &Path) -> bool {
@@ -111,42 +204,4 @@ fn has_extension(path: &Path) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn multus_can_use_our_conflist() {
-        let own = Path::new("/etc/cni/net.d/10-heddle.conflist");
-        let cases = [
-            (
-                json!({"clusterNetwork": "/host/etc/cni/net.d/10-heddle.conflist"}),
-                true,
-            ),
-            (json!({"clusterNetwork": "heddle"}), true),
-            (
-                json!({"clusterNetwork": "/etc/cni/net.d/10-flannel.conflist"}),
-                false,
-            ),
-            (
-                json!({"delegates": [{"name": "heddle", "plugins": []}]}),
-                true,
-            ),
-            (
-                json!({"delegates": [{"name": "cbr0"}, {"name": "heddle"}]}),
-                false,
-            ),
-            (json!({}), false),
-        ];
-        for (configuration, is_used) in cases {
-            assert_eq!(
-                is_used_by_multus(&configuration, "heddle", own),
-                is_used,
-                "{configuration}"
-            );
-            let list = json!({"plugins": [configuration]});
-            assert_eq!(is_used_by_multus(&list, "heddle", own), is_used, "{list}");
-        }
-    }
-}
+mod tests;

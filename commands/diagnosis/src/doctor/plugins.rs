@@ -1,17 +1,40 @@
-//! A host with only the CNI plugins: they are installed, and runtimes can parse the network configurations.
+//! The installed plugins are intact. On a host with only the plugins, runtimes can also parse the network configurations.
 
 use std::collections::BTreeSet;
+use std::env;
 use std::path::Path;
 
 use cni::files;
+use installer::upkeep::{self, Damage};
 use serde_json::Value;
 
 use super::conflist::{byte_order_mark, network_configurations};
 use super::context::Context;
 use super::problem::Problem;
 
+/// Compares the plugins with their manifests. `None` if no known directory has plugins.
+pub fn check_files(context: &mut Context) -> Option<Vec<Problem>> {
+    let remedy = if context.has_kubernetes() {
+        upkeep::REMEDY_ON_KUBERNETES
+    } else {
+        upkeep::REMEDY_ON_HOSTS
+    };
+    let mut directories = upkeep::directories();
+    if let Some(path) = env::var_os("CNI_PATH") {
+        directories.extend(env::split_paths(&path));
+    }
+    directories.retain(|bin| installer::is_installed(bin) || upkeep::program_in(bin).exists());
+    let problems = directories.iter().filter_map(|bin| damage_in(bin, remedy));
+    (!directories.is_empty()).then(|| problems.collect())
+}
+
+/// The check for a host without a daemon.
 pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
+    let mut problems = check_files(context).unwrap_or_default();
     let Ok((_, directory)) = installer::installed_plugins() else {
+        if !problems.is_empty() {
+            return Some(problems);
+        }
         return Some(vec![Problem::error(
             "Heddle",
             "neither the plugins nor the daemon are set up on this host",
@@ -20,11 +43,38 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     };
     // Nomad has a directory of its own.
     let directories = BTreeSet::from([&directory, &context.config.cni_conf_dir]);
-    let problems = directories
+    let malformed = directories
         .into_iter()
         .flat_map(|directory| network_configurations(directory))
         .filter_map(|path| byte_order_mark(&path).or_else(|| syntax_error(&path)));
-    Some(problems.collect())
+    problems.extend(malformed);
+    Some(problems)
+}
+
+/// One problem for all damaged files of a directory.
+fn damage_in(bin: &Path, remedy: &str) -> Option<Problem> {
+    if !installer::is_installed(bin) {
+        upkeep::identify(bin).err()?;
+        let program = upkeep::program_in(bin).display().to_string();
+        let cause = "it does not run as Heddle's plugins, so no pod can start";
+        return Some(Problem::error(program, cause, remedy));
+    }
+    let damaged = match upkeep::examine(bin) {
+        Ok(damaged) => damaged,
+        Err(error) => return Some(Problem::unknown(bin.display().to_string(), error)),
+    };
+    let (first, others) = damaged.split_first()?;
+    let Damage { path, kind } = first;
+    let path = path.display().to_string();
+    let cause = match others.len() {
+        0 => kind.to_string(),
+        count => format!("{kind}, and {count} further plugins are damaged"),
+    };
+    Some(if first.is_essential() {
+        Problem::error(path, cause, remedy)
+    } else {
+        Problem::warning(path, cause, remedy)
+    })
 }
 
 fn syntax_error(path: &Path) -> Option<Problem> {

@@ -1,0 +1,104 @@
+//! The files of Multus, Istio and Linkerd, imitated from their sources.
+#![allow(clippy::unwrap_used)]
+
+use serde_json::json;
+
+use super::*;
+
+const OWN: &str = "10-heddle.conflist";
+const ISTIO: &str = "02-istio-cni.conflist";
+const THIN: &str = "00-multus.conflist";
+const THICK: &str = "00-multus.conf";
+
+fn conflist(mtu: u32) -> Value {
+    json!({"cniVersion": "1.0.0", "name": "heddle", "plugins": [{"type": "heddle-bridge", "mtu": mtu}, {"type": "heddle-portmap"}]})
+}
+
+fn flannel() -> Value {
+    json!({"name": "cbr0", "plugins": [{"type": "flannel"}]})
+}
+
+fn appended(mut conflist: Value, plugin: &str) -> Value {
+    conflist["plugins"]
+        .as_array_mut()
+        .unwrap()
+        .push(json!({"type": plugin}));
+    conflist
+}
+
+fn thin(delegate: &Value) -> Value {
+    json!({"name": "multus-cni-network", "plugins": [{"type": "multus", "delegates": [delegate]}]})
+}
+
+fn thick(network: &str) -> Value {
+    json!({"name": "multus-cni-network", "type": "multus-shim", "clusterNetwork": network})
+}
+
+/// The problem of a directory with these files beside a conflist with the MTU 1450.
+fn problem(files: &[(&str, Value)]) -> Option<Problem> {
+    let directory = tempfile::tempdir().unwrap();
+    for (name, content) in [(OWN, conflist(1450))].iter().chain(files) {
+        fs::write(directory.path().join(name), content.to_string()).unwrap();
+    }
+    problem_in(directory.path(), &directory.path().join(OWN))
+}
+
+#[test]
+fn working_neighbours_are_accepted() {
+    let istio = appended(conflist(1450), "istio-cni");
+    let mut other_version = conflist(1450);
+    other_version["cniVersion"] = json!("0.3.1");
+    for files in [
+        vec![(OWN, appended(conflist(1450), "linkerd-cni"))],
+        vec![(ISTIO, istio.clone())],
+        vec![(THIN, thin(&other_version))],
+        vec![(THIN, appended(thin(&istio), "linkerd-cni"))],
+        vec![(THICK, thick("/host/etc/cni/net.d/10-heddle.conflist"))],
+        vec![(THICK, thick("heddle"))],
+        vec![(THICK, thick(ISTIO)), (ISTIO, istio.clone())],
+    ] {
+        assert_eq!(problem(&files), None, "{files:?}");
+    }
+}
+
+#[test]
+fn outdated_copy_is_named_with_its_owner() {
+    let istio = appended(conflist(1400), "istio-cni");
+    for (files, subject, owner) in [
+        (vec![(THIN, thin(&conflist(1400)))], THIN, "Multus' pod"),
+        (vec![(ISTIO, istio.clone())], ISTIO, "pod of istio-cni"),
+        (
+            vec![(THICK, thick(ISTIO)), (ISTIO, istio.clone())],
+            ISTIO,
+            "pod of istio-cni",
+        ),
+    ] {
+        let problem = problem(&files).unwrap();
+        assert!(problem.subject.ends_with(subject), "{problem}");
+        assert!(
+            problem.cause.ends_with("old values of \"mtu\""),
+            "{problem}"
+        );
+        assert!(problem.remedy.unwrap().contains(owner));
+    }
+    let shorter = json!({"name": "heddle", "plugins": [{"type": "heddle-bridge", "mtu": 1450}]});
+    assert!(problem(&[(THIN, thin(&shorter))]).is_some());
+}
+
+#[test]
+fn only_a_file_without_a_neighbour_is_to_be_moved_away() {
+    for (file, is_moved) in [
+        (("05-flannel.conflist", flannel()), true),
+        ((ISTIO, appended(flannel(), "istio-cni")), false),
+        (
+            ("05-flannel.conflist", appended(flannel(), "linkerd-cni")),
+            false,
+        ),
+        ((THIN, thin(&flannel())), false),
+        ((THICK, thick("/etc/cni/net.d/10-flannel.conflist")), false),
+        ((THICK, json!({"type": "multus"})), false),
+    ] {
+        let remedy = problem(&[file]).unwrap().remedy.unwrap();
+        assert_eq!(remedy.starts_with("mv "), is_moved, "{remedy}");
+    }
+}
