@@ -171,13 +171,16 @@ enum Command {
         #[arg(default_value = ".")]
         directory: PathBuf,
     },
-    /// Release the node CIDRs of a node that was removed for good
+    /// Remove a node for good, and release its node CIDRs
     Forget {
         /// The name of the node
         node: String,
         /// Also forget a node that is connected or unknown
         #[arg(long)]
         force: bool,
+        /// With gossip: remove it also while it runs, and replace the gossip key without it
+        #[arg(long)]
+        stolen: bool,
     },
     #[command(flatten)]
     Gossip(electors::GossipCommand),
@@ -395,7 +398,10 @@ impl Command {
             }
             Self::Gc { dry_run, format } => gc::run(&settings.load_optional()?, dry_run, format),
             Self::Report { directory } => report::run(&settings.load()?, &directory, false).await,
-            Self::Forget { node, force } => {
+            Self::Forget {
+                node, stolen: true, ..
+            } => removal::forget_stolen(&settings.load_optional()?, &node).await,
+            Self::Forget { node, force, .. } => {
                 removal::forget(&settings.load_optional()?, &node, force).await
             }
             Self::Import(ImportCommand::FlannelEtcd {
@@ -413,7 +419,7 @@ impl Command {
             Self::Version { format } => version::run(&settings.load_optional()?, format).await,
             Self::Config(ConfigCommand::Init) => config::init(&settings.config),
             Self::Config(ConfigCommand::Check) => {
-                config::check(&settings.load()?, &settings.config)
+                config::check(&settings.load()?, &settings.config).await
             }
         }
     }

@@ -1,13 +1,19 @@
 //! What commands do with the code of a feature, outside a running daemon.
 
+pub use gossip::Arrival;
+pub use gossip::transit::is_private;
 use node_api::Problem;
 use node_api::config::{Config, MembershipKind};
 
 pub use crate::daemon::cleanup::{CleanupError, check_cleanup, cleanup};
 pub use crate::dns::keep_sockets;
-pub use crate::join::{Admission, InvalidToken, Token, find_public_address, request_admission};
+pub use crate::join::{
+    Admission, AdmittedAs, InvalidToken, Token, find_public_address, request_admission,
+};
 pub use crate::membership::etcd::{Imported, import_flannel};
-pub use crate::membership::gossip::resolve_reach;
+pub use crate::membership::gossip::{
+    Standing, begin_installation, end_installation, resolve_reach, standing,
+};
 use crate::membership::{etcd, static_file};
 use crate::multicast;
 use crate::overlay::wireguard::fail_closed;

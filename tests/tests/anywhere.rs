@@ -1,6 +1,8 @@
 //! Hosts with changing addresses, lost hosts, and public addresses. The suite `relays` has the cases that need WireGuard.
 
 mod electors;
+mod evidence;
+pub mod families;
 mod public_addresses;
 
 use lab::overlay::NEEDS;
@@ -14,6 +16,12 @@ pub fn cases() -> Vec<Case> {
         electors::seat_follows_the_node_and_not_its_address,
         electors::lost_elector_is_replaced_and_returns,
         electors::nodes_choose_three_until_the_operator_does,
+        evidence::busy_port_is_not_taken_for_a_closed_one,
+        evidence::stopped_elector_is_no_port_and_no_key,
+        evidence::private_token_of_a_cloud_server_is_named,
+        families::host_with_both_connects_those_with_one,
+        families::hosts_with_private_ipv4_use_ipv6,
+        families::missing_family_is_named_or_served_by_the_issuer,
         public_addresses::sites_are_connected_without_encryption,
         public_addresses::name_follows_the_router_of_the_first_host,
         public_addresses::nat_is_named_as_the_cause,

@@ -3,6 +3,7 @@
 mod changes;
 mod failures;
 mod hidden_hosts;
+mod lines;
 mod routers;
 
 use std::net::IpAddr;
@@ -37,7 +38,10 @@ pub fn cases() -> Vec<Case> {
         changes::relayed_path_loses_no_packet,
         failures::pair_outlives_its_relay_and_its_public_address,
         failures::ordinary_nodes_are_relayed_while_their_path_fails,
+        failures::narrow_line_without_fragments_carries_tcp,
         failures::host_returns_elsewhere_after_all_keys_were_replaced,
+        lines::relay_connects_the_families,
+        lines::hidden_host_returns_with_an_old_time: [Need::Variable("HEDDLE_KERNEL")],
         routers::hosts_of_one_router_are_direct_and_one_moves,
         routers::router_without_an_input_filter_is_passed,
         routers::pair_returns_after_a_crash_of_either_and_of_the_relay,

@@ -126,7 +126,7 @@ fn write(
     if let Some(nodes) = nodes {
         archive.add("cluster.json", &json(&nodes))?;
         if let (Ok(status), Ok(nodes)) = (&status, &nodes) {
-            let connectivity = cluster::check(status, config.vxlan_port, nodes);
+            let connectivity = cluster::check(status, config, nodes);
             archive.add("cluster-check.json", &pretty(&connectivity))?;
         }
     }

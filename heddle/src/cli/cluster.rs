@@ -24,7 +24,7 @@ pub async fn status(config: &Config, format: Format) -> Result {
 pub async fn check(config: &Config, format: Format) -> Result {
     let status = request(config).await?;
     let nodes = nodes(&status, config.probe_port).await?;
-    let connectivity = evaluate(&status, config.vxlan_port, &nodes);
+    let connectivity = evaluate(&status, config, &nodes);
     format.print(&connectivity, check_text)?;
     Ok(exit_code(connectivity.problems.is_empty()))
 }

@@ -1,4 +1,4 @@
-//! `heddle config`: checks the configuration and the files that it names, or creates it.
+//! `heddle config`: checks the configuration, the files that it names, and whether a reload would accept it; or creates it.
 
 use std::fs;
 use std::io::{self, ErrorKind, Write};
@@ -7,16 +7,28 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use cli_common::output::{Failure, Result, counted, print, print_error};
+use diagnosis::client;
+use hyper::Method;
+use node_api::Problem;
 use node_api::config::{Config, new_configuration};
+use node_api::socket::reload::{CHECK_RELOAD, ReloadVerdict};
 use overlay_daemon::commands::check_membership_files;
 
 /// The verdict is the last line. It is a comment, so that the output is TOML.
-pub fn check(config: &Config, path: &Path) -> Result {
+pub async fn check(config: &Config, path: &Path) -> Result {
     config.check_mistakes().map_err(Failure::configuration)?;
     let mut warnings = config.warnings.clone();
     match config.missing_file().map_err(Failure::configuration)? {
         Some(missing) => warnings.push(missing),
         None => check_membership_files(config).map_err(Failure::configuration)?,
+    }
+    match reload_refusal(config, path).await {
+        Ok(None) => {}
+        Ok(Some(refusal)) => return Err(Failure::configuration(refusal)),
+        Err(error) => warnings.push(Problem::new(
+            "cannot tell whether a reload would be refused",
+            error,
+        )),
     }
     print(&config.to_toml()?)?;
     for warning in &warnings {
@@ -28,6 +40,26 @@ pub fn check(config: &Config, path: &Path) -> Result {
     };
     print(&format!("# {} is valid{reservation}", path.display()))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Why the daemon that runs with this file would not reload it. It listens in the default `run_dir` if that key is the change.
+async fn reload_refusal(
+    config: &Config,
+    path: &Path,
+) -> std::result::Result<Option<String>, client::Error> {
+    for run_dir in [&config.run_dir, &Config::default().run_dir] {
+        let body = match client::request(run_dir, Method::POST, CHECK_RELOAD).await {
+            Ok((status, body)) if status.is_success() => body,
+            // Releases up to 0.2.0 lack the route.
+            Ok(_) | Err(client::Error::Connect { .. }) => continue,
+            Err(error) => return Err(error),
+        };
+        let verdict: ReloadVerdict = serde_json::from_slice(&body)?;
+        if path.canonicalize().is_ok_and(|path| path == verdict.file) {
+            return Ok(verdict.refusal);
+        }
+    }
+    Ok(None)
 }
 
 /// Does not replace an existing file.

@@ -22,7 +22,7 @@ pub async fn run(settings: &Settings) -> Result {
     };
     let config = load().map_err(Failure::configuration)?;
     start_log(config.log_format);
-    match overlay_daemon::run(config, load).await {
+    match overlay_daemon::run(config, &settings.config, load).await {
         Ok(Exit::Stop) => Ok(ExitCode::SUCCESS),
         Ok(Exit::Reload) => Err(execute_again()),
         Err(error) => Err(Failure::fatal(error)),

@@ -5,7 +5,9 @@ mod init;
 mod invitation;
 mod join;
 mod leave;
+mod private_token;
 mod readiness;
+mod rejoin;
 mod service;
 mod token;
 

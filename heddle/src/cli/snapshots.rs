@@ -58,6 +58,7 @@ fn peer(host: u8) -> Peer {
         loss_percent: Some(0),
         reason: None,
         next_probe_s: Some(1),
+        down_since: None,
         is_direct_path_filtered: false,
         unreachable_endpoint: None,
         tunnel: None,
@@ -91,7 +92,7 @@ fn faulty_status() -> Status {
     let silent = status.peers.get_mut("n3").unwrap();
     silent.state = PeerState::Unreachable;
     (silent.mtu, silent.rtt_us, silent.loss_percent) = (None, None, Some(100));
-    let reason = "no reply to probes through the overlay: check that UDP port 8472 is open on n3 and on the path to it";
+    let reason = "no reply to probes through the overlay";
     silent.reason = Some(reason.into());
     let long = "ip-10-0-142-77.eu-central-1.compute.internal";
     status.peers.insert(long.into(), peer(4));
@@ -170,8 +171,12 @@ fn paths_of_a_cluster() {
         node("n2", Received::All, Received::All),
         node("n3", Received::All, Received::All),
     ];
-    let text =
-        |nodes: &[Node]| cluster::check_text(&check_cluster(&status, 8472, nodes), TERMINAL_WIDTH);
+    let text = |nodes: &[Node]| {
+        cluster::check_text(
+            &check_cluster(&status, &node_api::config::Config::default(), nodes),
+            TERMINAL_WIDTH,
+        )
+    };
     expect_documented("cluster-check", &text(&nodes));
     nodes[1] = node("n2", Received::Small, Received::Small);
     nodes[2] = node("n3", Received::All, Received::None);
@@ -260,7 +265,7 @@ fn events_and_leftovers() {
             remedy: remedy.map(str::to_owned),
         },
     };
-    let unreachable = "unreachable: no reply to probes through the overlay: check that UDP port 8472 is open on n3 and on the path to it";
+    let unreachable = "unreachable: no reply to probes through the overlay";
     let remedy = Some("heddle peers; on n3: heddle doctor");
     let events = [
         event(1, Severity::Ok, "established by vxlan", None),

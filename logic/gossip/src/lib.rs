@@ -22,11 +22,13 @@
 //! - [`seal`]: encryption, signature and replay protection of datagrams
 //! - [`wire`]: the messages
 //! - [`election`]: the numbered list of electors, the choice of the next one, and the handover of grants
+//! - [`removals`]: the keys of the nodes that are no members any more
 //! - [`record`], [`node`], [`claim`]: the published data
 //! - [`transit`]: the addresses that follow from a key
 //! - [`signature`]: the key pair of a node
 //! - [`limits`]: sizes and ranges of values
 
+mod appended;
 pub mod claim;
 pub mod election;
 pub mod elector;
@@ -41,6 +43,7 @@ pub mod older_peers;
 pub mod owner;
 pub mod record;
 pub mod record_store;
+pub mod removals;
 pub mod seal;
 pub mod signature;
 pub mod storage;
@@ -51,8 +54,8 @@ pub mod wire;
 
 pub use claim::{Claim, ClaimState, FenceReason, Grant};
 pub use interface::{
-    AbsentNodes, Electors, Input, Member, NameConflict, Output, PersistentState, Refusal,
-    RotationProgress, Settings, Time,
+    AbsentNodes, Arrival, Electors, Input, Member, NameConflict, Newcomer, Output, PersistentState,
+    Predecessor, Refusal, RotationProgress, Settings, Time,
 };
 pub use keyring::Keyring;
 pub use machine::Machine;
@@ -63,7 +66,7 @@ pub use seal::Key;
 pub use signature::{PrivateKey, PublicKey};
 pub use storage::StateWriter;
 pub use transit::{Lane, NodeId};
-pub use transport::{Counters, Gossip};
+pub use transport::{Counters, Gossip, Mismatch};
 
 #[cfg(test)]
 mod tests;

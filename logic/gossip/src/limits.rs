@@ -11,8 +11,8 @@ pub const VERSION: u8 = 4;
 pub const UNSIGNED_VERSION: u8 = 1;
 
 /// A session number is the start of a process in µs since the epoch. One that is further ahead of the receiver's clock than this is
-/// rejected, because it would invalidate all later sessions of the same node.
-pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(24 * 3600);
+/// rejected, so that there is always a higher valid number. The limit is 200 years, because a host without a clock starts in 1970.
+pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(200 * 365 * 24 * 3600);
 
 /// Bytes of the random nonce of XChaCha20-Poly1305.
 pub const NONCE_BYTES: usize = 24;

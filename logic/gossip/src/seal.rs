@@ -84,7 +84,7 @@ pub enum Rejected {
     /// Belongs to a session of the named sender that a later session has replaced.
     #[error("the session of `{0}` has ended")]
     EndedSession(String),
-    /// The session number is more than a day in the future.
+    /// The session number is centuries in the future.
     #[error("session in the future")]
     FutureSession,
     /// Unsupported protocol version.
@@ -300,6 +300,22 @@ impl Seal {
         sealed.is_some_and(|sealed| {
             self.decrypt(sealed, &self.additional_data(receiver))
                 .is_ok()
+        })
+    }
+
+    /// Whether one of the keys has encrypted a datagram, for any cluster and receiver. The result is not authenticated, and serves only
+    /// the diagnosis: a second encryption with the same nonce reveals the header without a check of the tag.
+    pub fn knows_key_of(&self, datagram: &[u8]) -> bool {
+        let sealed = datagram.strip_prefix(&[VERSION]);
+        let Some((nonce, sealed)) = sealed.and_then(<[u8]>::split_first_chunk::<NONCE_BYTES>)
+        else {
+            return false;
+        };
+        self.ciphers.iter().any(|cipher| {
+            let mut body = sealed.to_vec();
+            let revealed = cipher.encrypt_in_place(&XNonce::from(*nonce), &[], &mut body);
+            let header = postcard::take_from_bytes::<(&str, u64, u64, PublicKey)>(&body);
+            revealed.is_ok() && header.is_ok_and(|((sender, ..), _)| !sender.is_empty())
         })
     }
 

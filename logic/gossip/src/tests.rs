@@ -4,8 +4,11 @@
 mod commands;
 mod hostile_member;
 mod identity;
+mod lines;
+mod members;
 mod nat;
 mod older_version;
+mod rest;
 mod untrusted_input;
 
 use std::collections::BTreeMap;
@@ -43,6 +46,8 @@ fn settings(node: u8, keys: &[&str]) -> Settings {
             .collect(),
         slots: 16,
         quarantine: Settings::QUARANTINE,
+        keeps_slots: true,
+        first_version: record::FIRST_VERSION,
         seed: [node; 32],
     }
 }
@@ -362,20 +367,6 @@ fn tombstone_with_a_future_session_is_ignored() {
     net.start(0, &["k"]);
     net.run(3);
     assert_eq!(net.alive(0), 3);
-}
-
-#[test]
-fn forgotten_node_that_still_runs_rejoins() {
-    let mut net = Net::new();
-    (0..3).for_each(|node| net.start(node, &["k"]));
-    net.run(3);
-    let now = net.time();
-    let forget = Input::Forget("node-2".into());
-    let outputs = net.nodes.get_mut(&0).unwrap().handle(forget, now);
-    net.carry_out(0, outputs);
-    net.run(20);
-    assert_eq!((net.alive(0), net.alive(2)), (3, 3));
-    assert!(net.nodes[&2].may_assign_addresses(net.time()));
 }
 
 /// The clock was ahead before the reinstallation, so the old session number is higher than the new one.

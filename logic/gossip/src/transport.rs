@@ -1,5 +1,7 @@
 //! [`Gossip`]: the state machine behind encryption, as the daemon uses it.
 
+mod members;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -16,10 +18,19 @@ use crate::record::Record;
 use crate::seal::{Rejected, Seal};
 use crate::signature::PrivateKey;
 
-/// How long a sender with an unknown key is remembered.
-const UNKNOWN_KEY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the sender of a datagram that cannot be opened is remembered.
+const MISMATCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of such senders: anybody can send datagrams, so the memory is bounded.
-const MAX_UNKNOWN_KEY_SENDERS: usize = 8;
+const MAX_MISMATCHES: usize = 8;
+
+/// Why a datagram cannot be opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mismatch {
+    /// No key in force has encrypted it.
+    Key,
+    /// The key is right, but it is sealed for another cluster or for an address that this node lacks.
+    Receiver,
+}
 
 /// Traffic and rejected datagrams since the start of the process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,8 +88,8 @@ pub struct Gossip {
     machine: Machine,
     seal: Seal,
     counters: Counters,
-    /// Senders whose datagrams no configured key decrypts, with the time of the last one.
-    unknown_key_senders: BTreeMap<IpAddr, Duration>,
+    /// Senders whose datagrams cannot be opened, with the reason and the time of the last one.
+    mismatches: BTreeMap<IpAddr, (Mismatch, Duration)>,
     older_peers: OlderPeers,
 }
 
@@ -99,7 +110,7 @@ impl Gossip {
             machine,
             seal,
             counters: Counters::default(),
-            unknown_key_senders: BTreeMap::new(),
+            mismatches: BTreeMap::new(),
             older_peers: OlderPeers::default(),
         };
         let outputs = gossip.encrypt(outputs);
@@ -108,6 +119,11 @@ impl Gossip {
 
     /// Processes an input. The outputs must be carried out in order.
     pub fn handle(&mut self, input: Input, now: Time) -> Vec<Output> {
+        if let Input::Datagram { from, bytes } = &input
+            && let Some(answer) = self.answer_former_key(*from, bytes, now)
+        {
+            return answer;
+        }
         let (step, address) = (self.keyring().step(), self.record().address);
         let outputs = match input {
             Input::Datagram { from, bytes } => self.receive(from, &bytes, now),
@@ -118,7 +134,7 @@ impl Gossip {
         }
         if self.record().address != address {
             // Peers have sealed their replies for the new address before this node knew it.
-            self.unknown_key_senders.clear();
+            self.mismatches.clear();
         }
         // The machine starts a new session if this node was forgotten.
         self.seal.set_session(self.machine.session());
@@ -142,7 +158,7 @@ impl Gossip {
                 let outputs = self.machine.receive(from, opened, now);
                 if self.seen_at(now).is_some() {
                     // Its earlier datagrams were sealed for the translated address.
-                    self.unknown_key_senders.remove(&from.ip());
+                    self.mismatches.remove(&from.ip());
                 }
                 outputs
             }
@@ -152,7 +168,7 @@ impl Gossip {
                 match &rejected {
                     Rejected::WrongKey => match self.translated_receiver(bytes, now) {
                         Some(address) => self.machine.sighted(address, now),
-                        None => self.remember_unknown_key(from.ip(), now.monotonic),
+                        None => self.remember_mismatch(from.ip(), bytes, now.monotonic),
                     },
                     Rejected::OlderVersion { sender, session } => {
                         self.older_peers.heard(sender, *session, now.monotonic);
@@ -172,14 +188,18 @@ impl Gossip {
             .find(|address| self.seal.is_for(bytes, *address))
     }
 
-    fn remember_unknown_key(&mut self, from: IpAddr, now: Duration) {
-        self.unknown_key_senders
-            .retain(|_, last| now.saturating_sub(*last) < UNKNOWN_KEY_TIMEOUT);
-        if self.unknown_key_senders.len() < MAX_UNKNOWN_KEY_SENDERS
-            || self.unknown_key_senders.contains_key(&from)
-        {
-            self.unknown_key_senders.insert(from, now);
+    fn remember_mismatch(&mut self, from: IpAddr, bytes: &[u8], now: Duration) {
+        self.mismatches
+            .retain(|_, (_, last)| now.saturating_sub(*last) < MISMATCH_TIMEOUT);
+        if self.mismatches.len() >= MAX_MISMATCHES && !self.mismatches.contains_key(&from) {
+            return;
         }
+        let mismatch = if self.seal.knows_key_of(bytes) {
+            Mismatch::Receiver
+        } else {
+            Mismatch::Key
+        };
+        self.mismatches.insert(from, (mismatch, now));
     }
 
     fn encrypt(&mut self, mut outputs: Vec<Output>) -> Vec<Output> {
@@ -196,12 +216,17 @@ impl Gossip {
         outputs
     }
 
-    /// Up to eight addresses that sent a datagram with an unknown key within the last minute.
-    pub fn unknown_key_senders(&self, now: Time) -> impl Iterator<Item = IpAddr> {
-        self.unknown_key_senders
+    /// Up to eight addresses that sent a datagram within the last minute which this node cannot open.
+    pub fn mismatches(&self, now: Time) -> impl Iterator<Item = (IpAddr, Mismatch)> {
+        self.mismatches
             .iter()
-            .filter(move |(_, last)| now.monotonic.saturating_sub(**last) < UNKNOWN_KEY_TIMEOUT)
-            .map(|(address, _)| *address)
+            .filter(move |(_, (_, last))| now.monotonic.saturating_sub(*last) < MISMATCH_TIMEOUT)
+            .map(|(address, (mismatch, _))| (*address, *mismatch))
+    }
+
+    /// Where this node sends gossip for a member: to its gossip address, or to its address of the other family.
+    pub fn dialed_address(&self, member: &Member) -> SocketAddr {
+        self.machine.dialed_address(member)
     }
 
     /// The address by which a peer has known this node within the last minute, if it is neither a local nor the public one.

@@ -10,7 +10,9 @@ mod paths;
 mod reload;
 mod service_manager;
 
-use nix::sys::resource::{Resource, setrlimit};
+use std::path::Path;
+
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use node_api::config::Config;
 use node_api::{Problem, Severity};
 use tokio::signal::unix::{SignalKind, signal};
@@ -41,25 +43,30 @@ pub(crate) const FEATURES: &[&dyn Feature] = &[
     &crate::dns::Dns,
     &crate::join::Join,
     &crate::flows::Flows,
+    &reload::Reload,
     &crate::api::Api,
 ];
 
-/// Runs the daemon until SIGTERM or SIGINT, or until `load` returns a changed configuration after SIGHUP. The kernel objects, the conflist
+/// Runs the daemon until SIGTERM or SIGINT, or until `load` reads a changed configuration from `file` after SIGHUP. The kernel objects, the conflist
 /// and the claim stay in place. After [`Exit::Reload`], the caller has to replace the process.
 ///
 /// # Errors
 /// If the daemon cannot start or continue.
 pub async fn run(
     config: Config,
+    file: &Path,
     load: impl Fn() -> Result<Config, Problem>,
 ) -> Result<Exit, Error> {
     // The memory contains keys. Lowering this limit does not fail.
     let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
+    // Each waiting plugin, each forwarded DNS query and each port of a health check needs a descriptor, and the usual soft limit is 1,024.
+    if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
+        let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
+    }
     paths::check_directories(&config)?;
     paths::check_credentials(&config)?;
     let _lock = lock::lock(&config)?;
     let load = || load().and_then(|new| paths::check_credentials(&new).map(|()| new));
-    let reload = reload::requested(&config, load);
     let mut context = Context::new(config.clone(), FEATURES);
     crate::peers::start(&mut context);
     crate::kube::start(&mut context);
@@ -69,6 +76,7 @@ pub async fn run(
     record_start(&context.config, &context.state.events());
     context.spawn_endless(service_manager::report_health(context.state.watch()));
     let state = context.state.clone();
+    let reload = reload::requested(&config, file, load, &state);
     let result = tokio::select! {
         () = state.reload_requested() => Ok(Exit::Reload),
         problem = state.missing_producer() => Err(problem),

@@ -1,13 +1,14 @@
-//! Finds out whether a new node is behind NAT, and whether others can dial it there: the issuer sends a datagram to each of its ports.
+//! Finds out whether a new node is behind NAT or a firewall, and whether others can dial it there: the issuer sends a datagram to each of its ports.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::time::Duration;
 
-use base::IpFamily;
+use base::Protocol;
 use futures_util::future::join_all;
+use gossip::transit::is_private;
 use itertools::Itertools;
-use netlink::sysctl;
+use netlink::{Handle, sysctl};
 use node_api::Problem;
 use node_api::config::{Config, PublicAddress};
 use node_api::view::printable_name;
@@ -15,8 +16,11 @@ use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
 use super::client::{Session, problem};
+use super::families;
 use super::messages::Admission;
 use super::token::Token;
+use crate::overlay::underlay::Underlay;
+use crate::system::port_holder::bind_error;
 use crate::system::random::random;
 
 /// In case of losses.
@@ -33,6 +37,7 @@ pub async fn find_public_address(
     admission: &Admission,
     config: &Config,
 ) -> Result<Option<PublicAddress>, Problem> {
+    families::check_electors(config)?;
     let address = match &config.public_address {
         None => survey(token, admission, config).await?,
         given => given.clone(),
@@ -65,6 +70,24 @@ async fn survey(
     admission: &Admission,
     config: &Config,
 ) -> Result<Option<PublicAddress>, Problem> {
+    let has_relays = config.relayed_ports().is_some();
+    let ports = config.public_ports();
+    let all_support_nat = admission.older_nodes.as_ref().is_some_and(Vec::is_empty);
+    if let Some(connection) = admission.connection
+        && connection.dialed.is_ipv6()
+        && admission.translated.is_none()
+        && all_support_nat
+    {
+        // Routers do not translate IPv6, but most of them let only answers in.
+        let is_filtered = has_relays
+            && dial_back(token, &[connection.dialed], &ports)
+                .await
+                .is_some_and(|found| !found.closed.is_empty());
+        if is_filtered {
+            return Ok(Some(PublicAddress::Hidden));
+        }
+        return Ok(needs_ipv6(token, admission, config)?.then_some(PublicAddress::Auto));
+    }
     // In the site of an issuer behind NAT, only a connection to its public address passes the router.
     let addresses = if admission.translated.is_some() {
         token.candidates().await
@@ -74,15 +97,29 @@ async fn survey(
     if addresses.is_empty() {
         return Ok(None);
     }
-    let ports = config.public_ports();
-    let closed = match closed_ports(token, &addresses, &ports).await {
-        Some(Survey::NoNat) => return Ok(None),
-        Some(Survey::Closed(closed)) if closed.is_empty() => return Ok(Some(PublicAddress::Auto)),
-        Some(Survey::Closed(closed)) => closed,
-        None => ports,
+    let Some(found) = dial_back(token, &addresses, &ports).await else {
+        return match admission.translated {
+            None => Ok(has_relays.then_some(PublicAddress::Hidden)),
+            Some(_) => Err(problem(
+                "the issuer of the token has stopped answering",
+                "repeat the command",
+            )),
+        };
     };
+    if !found.is_translated {
+        return Ok(None);
+    }
+    if found.closed.is_empty() {
+        return match found.untested {
+            None => Ok(Some(PublicAddress::Auto)),
+            Some(cause) => Err(problem(
+                format!("this host is behind NAT, and its router cannot be tested: {cause}"),
+                "stop that program, or choose with --public-address auto or none",
+            )),
+        };
+    }
     match admission.translated {
-        _ if config.relayed_ports().is_some() => Ok(Some(PublicAddress::Hidden)),
+        _ if has_relays => Ok(Some(PublicAddress::Hidden)),
         None => Ok(None),
         Some(public) => Err(problem(
             format!(
@@ -90,55 +127,59 @@ async fn survey(
             ),
             format!(
                 "forward UDP port {} to this host, or create the cluster with `heddle init --encrypt`",
-                closed.iter().join(" and ")
+                found.closed.iter().join(" and ")
             ),
         )),
     }
 }
 
-enum Survey {
-    NoNat,
-    /// The ports at which no datagram has arrived.
-    Closed(Vec<u16>),
+/// Whether this host has both families, but must be known by its IPv6 address: its IPv4 address or that of the issuer is private.
+fn needs_ipv6(token: &Token, admission: &Admission, config: &Config) -> Result<bool, Problem> {
+    let own = Underlay::find(&mut Handle::new()?, config)?.endpoints;
+    let mut addresses = own.iter().chain(&token.addresses);
+    Ok(admission.is_by_global_ipv6()
+        && own.iter().any(IpAddr::is_ipv4)
+        && addresses.any(|ip| ip.is_ipv4() && is_private(*ip)))
+}
+
+/// The result of the issuer's datagrams.
+struct DialBack {
+    /// Whether a router has translated the source of the connection.
+    is_translated: bool,
+    /// The ports at which this host has listened, and no datagram has arrived.
+    closed: Vec<u16>,
+    /// Why this host could not listen at a port.
+    untested: Option<String>,
 }
 
 /// `None` if the issuer does not answer at these addresses.
-async fn closed_ports(token: &Token, addresses: &[IpAddr], ports: &[u16]) -> Option<Survey> {
+async fn dial_back(token: &Token, addresses: &[IpAddr], ports: &[u16]) -> Option<DialBack> {
     let session = Session::open(token, addresses).await.ok()?;
-    let sockets = join_all(
-        ports
-            .iter()
-            .map(|port| UdpSocket::bind((session.connection.local, *port))),
-    )
-    .await;
+    let mut sockets = Vec::new();
+    let mut untested = None;
+    for &port in ports {
+        match UdpSocket::bind((session.connection.local, port)).await {
+            Ok(socket) => sockets.push((port, socket)),
+            Err(error) => untested = Some(bind_error(Protocol::Udp, port, &error)),
+        }
+    }
     // The leading zero is no valid datagram for another node behind the same router.
     let mut nonce: [u8; 16] = random().ok()?;
     nonce[0] = 0;
-    if session
-        .ask(token, "", Some(nonce))
-        .await
-        .ok()?
-        .ok()?
-        .translated
-        .is_none()
-    {
-        return Some(Survey::NoNat);
-    }
-    let arrivals = join_all(
-        sockets
-            .into_iter()
-            .map(|socket| timeout(ARRIVAL_TIMEOUT, receive(socket, nonce))),
-    )
-    .await;
-    let closed = ports
-        .iter()
-        .zip(arrivals)
-        .filter(|(_, arrival)| !matches!(arrival, Ok(Ok(()))));
-    Some(Survey::Closed(closed.map(|(port, _)| *port).collect()))
+    let answer = session.ask(token, "", Some(nonce)).await.ok()?.ok()?;
+    let closed = sockets.iter().map(|(port, socket)| async move {
+        let arrival = timeout(ARRIVAL_TIMEOUT, receive(socket, nonce)).await;
+        (!matches!(arrival, Ok(Ok(())))).then_some(*port)
+    });
+    Some(DialBack {
+        is_translated: answer.translated.is_some(),
+        closed: join_all(closed).await.into_iter().flatten().collect(),
+        untested,
+    })
 }
 
-async fn receive(socket: io::Result<UdpSocket>, nonce: [u8; 16]) -> io::Result<()> {
-    let (socket, mut bytes) = (socket?, [0; 16]);
+async fn receive(socket: &UdpSocket, nonce: [u8; 16]) -> io::Result<()> {
+    let mut bytes = [0; 16];
     while bytes != nonce {
         socket.recv(&mut bytes).await?;
     }
@@ -147,11 +188,7 @@ async fn receive(socket: io::Result<UdpSocket>, nonce: [u8; 16]) -> io::Result<(
 
 /// The issuer's side. The source port is new, so that no earlier mapping of the router lets the datagrams pass.
 pub(super) async fn send(config: &Config, to: IpAddr, nonce: &[u8; 16]) -> io::Result<()> {
-    let any = IpFamily::of(to).choose(
-        IpAddr::from(Ipv4Addr::UNSPECIFIED),
-        Ipv6Addr::UNSPECIFIED.into(),
-    );
-    let socket = UdpSocket::bind((any, 0)).await?;
+    let socket = UdpSocket::bind((families::any_address(to), 0)).await?;
     for port in config.public_ports().repeat(COPIES) {
         socket.send_to(nonce, (to, port)).await?;
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use base::IpFamily;
 use gossip::NodeId;
 use gossip::transit::is_private;
 use itertools::Itertools;
@@ -15,6 +16,8 @@ pub struct Transit {
     pub peers: BTreeMap<String, TransitNode>,
     /// The electors, with their names.
     pub relays: BTreeMap<NodeId, String>,
+    /// The nodes whose underlay has only one address family.
+    pub only_family: BTreeMap<NodeId, IpFamily>,
 }
 
 /// A node in [`Transit`].
@@ -31,10 +34,19 @@ impl Transit {
             .relays
             .keys()
             .copied()
-            .filter(|relay| ![self.own.id, peer].contains(relay));
+            .filter(|relay| ![self.own.id, peer].contains(relay))
+            .filter(|relay| {
+                self.share_family(*relay, self.own.id) && self.share_family(*relay, peer)
+            });
         others
             .sorted_by_key(|relay| relay.0.wrapping_mul(self.own.id.0 ^ peer.0))
             .collect()
+    }
+
+    /// Whether two nodes have an underlay address of the same family, without which they have no direct path.
+    pub fn share_family(&self, a: NodeId, b: NodeId) -> bool {
+        let families = self.only_family.get(&a).zip(self.only_family.get(&b));
+        families.is_none_or(|(a, b)| a == b)
     }
 
     /// Whether neither this node nor the peer can dial the other one.
@@ -50,4 +62,22 @@ pub(super) fn from_other_site(endpoints: &[IpAddr], public: IpAddr) -> Vec<IpAdd
         .copied()
         .filter(|ip| ip.is_ipv4() != public.is_ipv4() && !is_private(*ip));
     global.chain([public]).sorted().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn relay_has_a_family_of_each_end() {
+        use IpFamily::{Ipv4, Ipv6};
+        let [own, peer, ipv4, ipv6, both] = [0, 1, 2, 3, 4].map(NodeId);
+        let transit = Transit {
+            relays: [ipv4, ipv6, both].map(|id| (id, String::new())).into(),
+            only_family: [(own, Ipv4), (peer, Ipv6), (ipv4, Ipv4), (ipv6, Ipv6)].into(),
+            ..Transit::default()
+        };
+        assert!(!transit.share_family(own, peer));
+        assert_eq!(transit.relays_to(peer), [both]);
+    }
 }

@@ -77,6 +77,8 @@ pub struct Membership {
     pub labeled_nodes: Option<LabeledNodes>,
     /// Liveness by node name, if the source knows it.
     pub states: BTreeMap<String, PeerLiveness>,
+    /// With gossip: the members that are down, also those that are not in `nodes` any more.
+    pub outages: BTreeMap<String, Outage>,
     /// Whether new pods may get addresses of this node's CIDRs.
     pub may_assign_addresses: bool,
     /// Whether no new pods are scheduled to this node (`kubectl cordon`).
@@ -91,6 +93,17 @@ pub struct Membership {
     pub notes: Vec<String>,
     /// Problems that do not affect this node's readiness.
     pub warnings: Vec<Warning>,
+}
+
+/// A member that is down.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outage {
+    /// When this node noticed it.
+    pub since: jiff::Timestamp,
+    /// Its last underlay address, unless another node has it.
+    pub endpoint: Option<IpAddr>,
+    /// The CIDRs that are reserved for it.
+    pub pod_cidrs: Vec<IpNetwork>,
 }
 
 /// Liveness of a peer according to the source.
@@ -113,6 +126,8 @@ pub struct GossipInForce {
     pub electors: Vec<String>,
     /// The same in this node's site, whose router may not return packets to its own public address.
     pub site_electors: Vec<String>,
+    /// For each address of an elector with both families, that of the other family.
+    pub other_addresses: BTreeMap<IpAddr, IpAddr>,
     /// Where a new node of another site finds this one.
     pub public_address: Option<PublicAddress>,
     /// Whether any node is behind NAT.
@@ -145,6 +160,8 @@ pub struct OwnNode {
     pub key: watch::Sender<Option<PrivateKey>>,
     /// Names of the peers that answer its probes through the overlay.
     pub reachable: watch::Sender<BTreeSet<String>>,
+    /// Names of those whose last probe was answered in time, and that have no doubts about the path either.
+    pub confirmed: watch::Sender<BTreeSet<String>>,
     /// The lanes to the peers that answer through a relay.
     pub lanes: watch::Sender<BTreeMap<NodeId, Lane>>,
 }

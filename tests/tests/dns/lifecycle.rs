@@ -93,7 +93,10 @@ pub fn server_coexists_with_others_and_leaves_nothing_behind() -> Result {
     })?;
 
     // The client keeps its port, and would thus keep its conntrack entry.
-    reload(&testbed, "names = true", "names = false")?;
+    edit_configuration(&testbed, "names = true", "names = false")?;
+    // A reload is refused, because the pod loses its name server.
+    testbed.member.stop(false)?;
+    testbed.member.start()?;
     wait_until_gone(&testbed)?;
     wait_for_answer(&client, WEB, OUTSIDE)?;
     let holder = testbed
@@ -176,11 +179,13 @@ fn expect_no_response_from_other_users(testbed: &Testbed) -> Result {
 fn reload(testbed: &Testbed, old: &str, new: &str) -> Result {
     // SIGHUP ends a daemon that has not installed its handler yet.
     testbed.member.wait_ready(0)?;
-    testbed
-        .member
-        .node
-        .run(|| fs::write(CONFIG, fs::read_to_string(CONFIG)?.replace(old, new)))?;
+    edit_configuration(testbed, old, new)?;
     testbed.member.running()?.signal(Signal::SIGHUP)
+}
+
+fn edit_configuration(testbed: &Testbed, old: &str, new: &str) -> Result {
+    let node = &testbed.member.node;
+    Ok(node.run(|| fs::write(CONFIG, fs::read_to_string(CONFIG)?.replace(old, new)))?)
 }
 
 fn wait_until_gone(testbed: &Testbed) -> Result {

@@ -9,7 +9,6 @@ use lab::inspect::sh;
 use lab::overlay::{Cluster, GOSSIP_KEY, Member, gossip_config};
 use lab::wait::TIMEOUT;
 use lab::{Result, wait};
-use serde_json::Value;
 
 use self::faults::{FAULTS, Fault, Location};
 use crate::overlay::observability::on_terminal;
@@ -116,7 +115,7 @@ pub fn lines_fit_a_terminal() -> Result {
     Ok(())
 }
 
-/// A node with another gossip key, and one that was started with a wrong clock.
+/// A node with another gossip key, and one with other ranges.
 pub fn gossip_faults_are_reported_first() -> Result {
     let mut cluster = Cluster::new(&gossip_config(&["192.0.1.11"], ""))?;
     cluster.start()?;
@@ -134,21 +133,13 @@ pub fn gossip_faults_are_reported_first() -> Result {
         "the same \"keys\"",
     )?;
     restart_with(&mut cluster.members[2], config_file, |text| {
-        Ok(text.replace(other_key, GOSSIP_KEY))
-    })?;
-    // The session number is the time of the start in microseconds, and never decreases.
-    let state_file = "/var/lib/heddle/gossip.json";
-    restart_with(&mut cluster.members[2], state_file, |text| {
-        let mut state: Value = serde_json::from_str(&text)?;
-        let session = state["session"].as_u64().context("no session number")?;
-        state["session"] = (session + 3_600_000_000).into();
-        Ok(state.to_string())
+        Ok(text.replace(other_key, GOSSIP_KEY) + "node_prefix_v4 = 23\n")
     })?;
     wait_for_problem(
         &cluster.members[0],
-        "a wrong clock",
-        "n3's clock is ahead of this node's",
-        "timedatectl set-ntp true",
+        "other ranges",
+        "gossip from n3 at 192.0.2.13 is meant for other ranges",
+        "\"node_prefix_v4\"",
     )
 }
 

@@ -95,7 +95,7 @@ pub fn young_cluster_keeps_its_routes_over_a_restart() -> Result {
         .map(drop)
 }
 
-/// SIGHUP applies a usable configuration without losing a packet. The log contains why another one is rejected.
+/// SIGHUP applies a usable configuration without losing a packet. `config check` and the log tell why another one is rejected.
 pub fn changed_configuration_is_reloaded() -> Result {
     let cluster = Cluster::fixed("")?;
     let pods = cluster.pods()?;
@@ -106,9 +106,11 @@ pub fn changed_configuration_is_reloaded() -> Result {
     let config = member.node.run(|| fs::read_to_string(CONFIG))?;
     for (line, message) in [
         ("vnii = 2", "unknown key \"vnii\": did you mean \"vni\"?"),
+        ("bridge = \"br9\"", "to \"br9\" would cut containers off"),
+        ("vni = 2", "from 1 to 2 would cut containers off"),
         (
-            "bridge = \"br9\"",
-            "bridge cannot change while the node is in use",
+            "run_dir = \"/run/other\"",
+            "other\" would cut containers off",
         ),
         ("", "the configuration has not changed"),
         (
@@ -119,6 +121,9 @@ pub fn changed_configuration_is_reloaded() -> Result {
         member
             .node
             .run(|| fs::write(CONFIG, format!("{config}{line}\n")))?;
+        let check = member.heddle("config check").output()?;
+        let is_refused = message.contains("would cut") || message.contains("unknown key");
+        ensure!(check.status.success() != is_refused, "{line}: {check:?}");
         member.running()?.signal(Signal::SIGHUP)?;
         wait::until(TIMEOUT, message, || {
             ensure!(member.log().contains(message), "{}", member.log());

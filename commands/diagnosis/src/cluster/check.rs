@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use base::IpFamily;
 use ipnetwork::IpNetwork;
 use node_api::channel::summary::{Losses, Summary};
+use node_api::config::{Config, Encryption, Routing};
 use node_api::status::Status;
 use serde::Serialize;
 
@@ -56,9 +57,9 @@ struct Loss {
 type Pairs<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
 /// Evaluates the summaries of all nodes. `status` is that of this node.
-pub fn check(status: &Status, vxlan_port: u16, nodes: &[Node]) -> Connectivity {
+pub fn check(status: &Status, config: &Config, nodes: &[Node]) -> Connectivity {
     let checker = Checker {
-        vxlan_port,
+        port: tunnel_port(config),
         cidrs: cidrs(status),
         summaries: summaries(nodes),
     };
@@ -72,6 +73,15 @@ pub fn check(status: &Status, vxlan_port: u16, nodes: &[Node]) -> Connectivity {
         nodes: nodes.len(),
         paths: count(IpFamily::Ipv4) + count(IpFamily::Ipv6),
         problems: checker.problems(nodes),
+    }
+}
+
+/// The UDP port that packets between segments use, unless routers carry them without a tunnel.
+fn tunnel_port(config: &Config) -> Option<u16> {
+    match (config.encryption, config.routing) {
+        (Encryption::Preferred | Encryption::Required, _) => Some(config.wireguard_port),
+        (Encryption::Off, Routing::Native) => None,
+        (Encryption::Off, Routing::Auto | Routing::Vxlan) => Some(config.vxlan_port),
     }
 }
 
@@ -94,7 +104,8 @@ fn summaries(nodes: &[Node]) -> BTreeMap<&str, (&Summary, &Losses)> {
 }
 
 struct Checker<'a> {
-    vxlan_port: u16,
+    /// See [`tunnel_port`].
+    port: Option<u16>,
     cidrs: BTreeMap<&'a str, &'a [IpNetwork]>,
     summaries: BTreeMap<&'a str, (&'a Summary, &'a Losses)>,
 }
@@ -233,7 +244,7 @@ impl<'a> Checker<'a> {
         } else if loss.is_large_only {
             (
                 format!("only small packets arrive: a link {place} has a smaller MTU"),
-                format!("on {sender}: heddle doctor, which shows how to set the MTU of the path"),
+                format!("on {sender}: heddle doctor, which measures the MTU of the path"),
             )
         } else if loss.families.len() < self.families([sender, receiver]).len() {
             (
@@ -243,10 +254,13 @@ impl<'a> Checker<'a> {
                 trace,
             )
         } else {
-            let port = self.vxlan_port;
+            let remedy = match self.port {
+                Some(port) => format!("{trace}; allow UDP port {port} from {sender} to {receiver}"),
+                None => trace,
+            };
             (
                 format!("no packets arrive: a firewall or a route {place} drops them"),
-                format!("{trace}; allow UDP port {port} from {sender} to {receiver}"),
+                remedy,
             )
         };
         Problem {

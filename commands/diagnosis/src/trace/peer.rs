@@ -29,8 +29,10 @@ impl Tracer<'_> {
             PeerState::Unreachable | PeerState::Down | PeerState::Suspect
         );
         let hop = Hop::new(name, format!("pod {}", egress.dst), "").owned(true);
-        let port = self.config.vxlan_port;
-        let check_port = format!("heddle doctor on {name}; is UDP port {port} open on the path?");
+        let check_port = match peer.path.port(self.config) {
+            Some(port) => format!("heddle doctor on {name}; is UDP port {port} open on the path?"),
+            None => format!("heddle doctor on {name}"),
+        };
         let hop = match (overlay, underlay) {
             (QueryResult::Reply(reply), _) => return self.through_peer(name, &query, &reply),
             (_, QueryResult::Reply(reply)) if !is_unreachable => {

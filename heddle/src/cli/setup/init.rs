@@ -12,10 +12,12 @@ use node_api::config::{Config, ConfigText, Encryption, MembershipKind, PublicAdd
 use node_api::names::PROTOCOL;
 use node_api::overlap;
 use overlay_daemon::commands::resolve_reach;
+use overlay_daemon::inspect;
 use toml::Table;
 
 use super::draft::{AUTOMATIC_ELECTORS, Draft};
 use super::invitation::{conditions, invitation};
+use super::private_token;
 use super::readiness::Role;
 use super::service::Start;
 use super::token::Limits;
@@ -62,6 +64,12 @@ impl Init {
         let config = settings.load()?;
         if config.membership == MembershipKind::Gossip {
             print(&conditions(&config))?;
+            if config.public_address.is_none() {
+                let endpoints = inspect::uplink(&mut Handle::new()?, &config)?.endpoints;
+                if let Some(advice) = private_token::advice(&endpoints) {
+                    print(&advice)?;
+                }
+            }
             print(&match status {
                 None => "then: `heddle token create` prints the token for `heddle join` on the other nodes".into(),
                 Some(_) => invitation(&Limits::default().create(&config).await?),
@@ -96,7 +104,7 @@ impl Init {
             "electors".into(),
             elector.map(|ip| ip.to_string()).collect_vec().into(),
         );
-        let (text, config, _) = draft.complete(&values).map_err(Failure::configuration)?;
+        let (text, config) = draft.complete(&values).map_err(Failure::configuration)?;
         if let Some(value @ (PublicAddress::Auto | PublicAddress::Hidden)) = &config.public_address
         {
             return Err(Failure::configuration(format!(

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use cli_common::output::{Failure, Result, print, print_error};
 use diagnosis::firewall::{Blockade, blockades};
 use itertools::Itertools;
-use node_api::config::Config;
+use node_api::config::{Config, MembershipKind};
 use node_api::status::{Peer, PeerState, Received, Status};
 use tokio::time::sleep;
 
@@ -76,7 +76,18 @@ fn failure(
             .problems
             .first()
             .map_or("run `heddle doctor`", String::as_str);
-        return Some(format!("not ready after {} s: {cause}", timeout.as_secs()));
+        let failure = format!("not ready after {} s: {cause}", timeout.as_secs());
+        // The issuer has just answered by TCP, and has passed on its keys.
+        let is_gossip_lost = matches!(role, Role::Joining(1..))
+            && status.peers.is_empty()
+            && status.underlay.is_some();
+        if is_gossip_lost {
+            let port = config.gossip_port;
+            return Some(format!(
+                "{failure}; the issuer of the token answers by TCP, but no gossip arrives: allow UDP port {port} between the nodes"
+            ));
+        }
+        return Some(failure);
     }
     if role == Role::First {
         return None;
@@ -93,14 +104,24 @@ fn failure(
     match (unreached, own_cause) {
         (Some((name, _)), Some(cause)) => Some(format!("{node} does not reach {name}: {cause}")),
         (Some((name, peer)), None) if !reaches_some => Some(format!(
-            "{node} reaches no other node: {}",
-            obstacle(name, peer)
+            "{node} reaches no other node: {}{}",
+            obstacle(name, peer),
+            blocked_port(config, peer).unwrap_or_default()
         )),
         (None, _) if !reaches_some && role != Role::Joining(0) => {
             Some(format!("{node} knows no other node: run `heddle doctor`"))
         }
         _ => None,
     }
+}
+
+/// The advice for a peer whose gossip arrives, while its tunnel carries no probes.
+fn blocked_port(config: &Config, peer: &Peer) -> Option<String> {
+    let port = peer.path.port(config)?;
+    let is_blocked = config.membership == MembershipKind::Gossip
+        && peer.state == PeerState::Unreachable
+        && peer.relay.is_none();
+    is_blocked.then(|| format!("; its gossip arrives, so allow UDP port {port} between the nodes"))
 }
 
 /// With relays, a node can be the one that dials all others.

@@ -4,5 +4,6 @@ pub mod electors;
 pub mod events;
 pub mod names;
 pub mod networks;
+pub mod reload;
 pub mod services;
 pub mod tokens;

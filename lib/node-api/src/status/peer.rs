@@ -6,6 +6,8 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
+use crate::config::Config;
+
 /// The state of a peer.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
@@ -27,6 +29,10 @@ pub struct Peer {
     pub loss_percent: Option<u8>,
     /// The reason for the state, if there is a problem.
     pub reason: Option<String>,
+    /// With gossip: since when it is down, in UTC (RFC 3339); null while it runs.
+    #[serde(default)]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
+    pub down_since: Option<jiff::Timestamp>,
     /// The number of seconds until the next probe.
     pub next_probe_s: Option<u64>,
     /// Whether VXLAN is used because packets with pod addresses are lost on the direct path.
@@ -82,6 +88,8 @@ pub enum RelayCause {
     SmallMtu,
     /// Both nodes are hidden, and one replaces its WireGuard key.
     KeyRotation,
+    /// One node has only IPv4 on the underlay, and the other only IPv6.
+    Families,
 }
 
 /// The encrypted connection to a peer.
@@ -176,6 +184,15 @@ impl fmt::Display for PeerState {
 }
 
 impl PeerPath {
+    /// The UDP port of the tunnel on this path, if it has one.
+    pub fn port(self, config: &Config) -> Option<u16> {
+        match self {
+            Self::Vxlan | Self::DirectAndVxlan => Some(config.vxlan_port),
+            Self::Wireguard => Some(config.wireguard_port),
+            Self::Direct | Self::Native | Self::None => None,
+        }
+    }
+
     /// The word in JSON and metrics.
     pub fn as_str(self) -> &'static str {
         match self {

@@ -6,11 +6,12 @@ use std::time::Duration;
 use rand::RngExt;
 
 use super::Machine;
+use super::families::joined_address;
 use super::name_owners::{Sender, is_accepted, is_moderately_ahead};
 use super::renames::Successor;
 use crate::interface::{Settings, Time};
 use crate::node::Reach;
-use crate::record::{FIRST_VERSION, Identity, Record, name_hash};
+use crate::record::{Identity, Record, name_hash};
 use crate::transit::{Lane, NodeId};
 use crate::wire::Message;
 
@@ -26,7 +27,7 @@ const RESTORED_RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_DISCOVERY_PAUSE: Duration = Duration::from_secs(10);
 
 impl Machine {
-    /// Runs once a second: refreshes the members and sends a digest to a random one.
+    /// Runs once a second, except during a rest: refreshes the members and sends a digest to a random one.
     pub(super) fn round(&mut self, now: Time) {
         self.next_round = now.monotonic + ROUND_INTERVAL.mul_f64(self.rng.random_range(0.9..1.1));
         self.refresh(now);
@@ -46,7 +47,7 @@ impl Machine {
             self.send(identity.addr, &message);
         }
         let active = self.swim.active();
-        if !active.is_empty() {
+        if !active.is_empty() && self.rest.is_digest_due() {
             let to = active[self.rng.random_range(0..active.len())];
             self.send(to, &self.records.digest());
         }
@@ -250,7 +251,8 @@ impl Machine {
         let messages = self.swim.change_identity(identity, now.monotonic);
         self.send_swim(messages);
         self.owner.forgotten(session, now.monotonic);
-        self.change_own(|own| (own.session, own.version) = (session, FIRST_VERSION));
+        let version = self.settings.first_version;
+        self.change_own(|own| (own.session, own.version) = (session, version));
         self.store(now);
     }
 
@@ -318,6 +320,12 @@ impl Machine {
 
 /// The address in the record of a node; unspecified without endpoints.
 pub(super) fn gossip_address(settings: &Settings, id: NodeId) -> SocketAddr {
+    // No router translates IPv6, so there is no public address to discover.
+    if settings.discovers_address
+        && let Some(ip) = joined_address(settings)
+    {
+        return SocketAddr::new(ip, settings.listen_port);
+    }
     let ip = match settings.reach {
         Reach::Local => settings
             .endpoints

@@ -180,7 +180,7 @@ impl Machine {
             let (elector, digest) = (self.locate(seat), self.records.digest());
             if self.settings.discovers_address {
                 // Only a datagram that passes the router reveals the address.
-                self.transmit(elector, elector.ip(), &digest);
+                self.transmit(self.route(elector), elector.ip(), &digest);
             } else {
                 self.send(elector, &digest);
             }
@@ -254,6 +254,11 @@ impl Machine {
                     && (!is_private(own.address.ip()) || is_private(source.ip()))
             }
             Reach::Public(public) if public == source.ip() => true,
+            Reach::Public(public)
+                if public.is_ipv4() != source.is_ipv4() && own.is_at(source.ip()) =>
+            {
+                true
+            }
             Reach::Public(_) | Reach::Hidden => self.nat.shortcut(own.address) == Some(source),
         };
         if !is_expected && !is_transit(source) && own.supports_roaming() {

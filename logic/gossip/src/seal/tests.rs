@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use proptest::prelude::*;
 
 use super::*;
-use crate::limits::SEAL_OVERHEAD;
+use crate::limits::{MAX_CLOCK_SKEW, SEAL_OVERHEAD};
 
 fn private_key(name: &str) -> PrivateKey {
     PrivateKey::new([name.as_bytes()[0]; 32])
@@ -61,8 +61,8 @@ fn clones_use_different_nonces() {
 #[test]
 fn sessions_in_the_future_are_rejected() {
     let now = Duration::from_secs(1_790_000_000);
-    let day = Duration::from_secs(86_400);
-    for (session, is_accepted) in [(now + day, true), (now + 2 * day, false)] {
+    let latest = now + MAX_CLOCK_SKEW;
+    for (session, is_accepted) in [(latest, true), (latest + Duration::from_secs(1), false)] {
         let datagram = seal(&["k"], "a", session.as_micros() as u64).seal_to_receiver(b"x");
         let opened = seal(&["k"], "b", 1).open(&datagram, RECEIVER, now, |_| true);
         assert_eq!(opened.is_ok(), is_accepted, "{opened:?}");

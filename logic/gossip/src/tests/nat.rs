@@ -79,18 +79,17 @@ fn replies_to_a_new_public_address_are_no_unknown_key() {
         ..settings(5, &["k"])
     };
     let (mut moved, outputs) = Gossip::new(settings, None, now);
-    // A datagram that is sealed for another address looks like one with another key.
     answers(
         &mut moved,
         address(0),
         &greeting(6, Reach::Local, "other").1,
     );
-    assert_eq!(moved.unknown_key_senders(now).count(), 1);
+    assert_eq!(moved.mismatches(now).count(), 1);
     for reply in answers(&mut elector, ROUTER, &sent_to(address(0), outputs)[0]) {
         answers(&mut moved, address(0), &reply);
     }
     assert_eq!(moved.record().address.ip(), ROUTER.ip());
-    assert_eq!(moved.unknown_key_senders(now).count(), 0);
+    assert_eq!(moved.mismatches(now).count(), 0);
 }
 
 #[test]
@@ -128,10 +127,12 @@ fn longest_list_fits_a_datagram_and_older_nodes_read_it_without_the_holders() {
             request,
         })
     };
-    let bytes = message(&holders).encode_with(1).unwrap();
+    let bytes = message(&holders)
+        .encode_with(wire::Summary::default())
+        .unwrap();
     assert!(bytes.len() <= MAX_PAYLOAD, "{}", bytes.len());
     assert_eq!(
-        Message::decode_with_number(&bytes).unwrap().0,
+        Message::decode_with_summary(&bytes).unwrap().0,
         message(&holders)
     );
     assert_eq!(

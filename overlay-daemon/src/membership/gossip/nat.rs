@@ -3,14 +3,19 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
+use base::IpFamily;
+use gossip::transit::is_private;
 use gossip::{Electors, Gossip, Lane, Member, NodeId, Reach, Time, transit};
 use itertools::Itertools;
 use node_api::Severity;
 use node_api::config::{Config, PublicAddress};
 use node_api::status::{About, Warning};
+use tokio::io::Interest;
+use tokio::net::UdpSocket;
 
 use crate::membership::sites::{Transit, TransitNode, from_other_site};
 use crate::membership::source::Membership;
+use crate::peers::send_from;
 
 /// Where a datagram of the protocol is sent to. `None` if it needs a tunnel, and the cluster has none.
 pub(super) fn destination(
@@ -30,7 +35,7 @@ pub(super) fn destination(
     }
     let ids = gossip
         .nodes()
-        .filter(|member| member.address == to)
+        .filter(|member| member.address == to || gossip.dialed_address(member) == to)
         .filter_map(|member| member.key);
     Some(
         ids.map(NodeId::of)
@@ -39,11 +44,33 @@ pub(super) fn destination(
     )
 }
 
+/// Sends a datagram, or loses it, which the protocol tolerates. Peers accept this node's record only from the addresses in it, but the
+/// kernel may prefer another IPv6 address as the source, such as a temporary one (RFC 8981).
+pub(super) async fn send(socket: &UdpSocket, gossip: &Gossip, to: SocketAddr, bytes: &[u8]) {
+    let own = gossip.record();
+    let destination = to.ip().to_canonical();
+    let is_direct_ipv6 = destination.is_ipv6() && !transit::PREFIX.contains(destination);
+    let mut endpoints = own.node.endpoints.iter().copied();
+    let source = endpoints
+        .find(|ip| ip.is_ipv6() && is_private(*ip) == is_private(destination))
+        .filter(|_| is_direct_ipv6 && own.reach() != Reach::Hidden);
+    let sent = socket.async_io(Interest::WRITABLE, || send_from(socket, source, to, bytes));
+    if let Err(error) = sent.await {
+        tracing::trace!(%to, %error, "datagram not sent");
+    }
+}
+
 /// The underlay addresses of a member that this node can dial.
 pub(super) fn dialed_endpoints(member: &Member, gossip: &Gossip) -> Vec<IpAddr> {
     let (local, own) = (&member.node.endpoints, gossip.record());
+    let is_private_ipv4 = |ip: &IpAddr| ip.is_ipv4() && is_private(*ip);
+    let dialed = gossip.dialed_address(member).ip();
+    let has_private_ipv4 = local.iter().chain(&own.node.endpoints).any(is_private_ipv4);
+    let has_ipv6 = own.node.endpoints.iter().any(IpAddr::is_ipv6);
     match member.reach {
         Reach::Hidden => Vec::new(),
+        // The nodes gossip by IPv6 because IPv4 does not connect them.
+        Reach::Local if dialed.is_ipv6() && has_ipv6 && has_private_ipv4 => vec![dialed],
         Reach::Public(public) if !member.is_in_site => from_other_site(local, public),
         // Two sites may have the same private range.
         Reach::Local if own.reach() != Reach::Local => local
@@ -53,6 +80,21 @@ pub(super) fn dialed_endpoints(member: &Member, gossip: &Gossip) -> Vec<IpAddr> 
             .collect(),
         Reach::Local | Reach::Public(_) => local.clone(),
     }
+}
+
+/// For each address of an elector, that of the other family.
+pub(super) fn other_addresses(gossip: &Gossip, electors: &Electors) -> BTreeMap<IpAddr, IpAddr> {
+    let mut others = BTreeMap::new();
+    for member in gossip.nodes().filter(|it| electors.includes(&it.node.name)) {
+        let Some(other) = member.other_address() else {
+            continue;
+        };
+        let public = member.address.ip();
+        for ip in member.node.endpoints.iter().chain([&public]) {
+            others.insert(*ip, if *ip == other { public } else { other });
+        }
+    }
+    others
 }
 
 /// For the peers that are in `membership`.
@@ -73,6 +115,9 @@ pub(super) fn transit(gossip: &Gossip, electors: &Electors, membership: &Members
             transit.peers.insert(name.clone(), node);
         } else {
             continue;
+        }
+        if let [only] = member.node.endpoints[..] {
+            transit.only_family.insert(id, IpFamily::of(only));
         }
         if electors.includes(name) && !node.is_hidden {
             transit.relays.insert(id, name.clone());

@@ -25,7 +25,7 @@ use crate::system::port_holder::port_holder;
 
 const KIND: &str = "wireguard";
 /// Some routers drop a mapping after 30 s, and only the hidden side can open it again.
-const KEEPALIVE_SECONDS: u16 = 20;
+pub(super) const KEEPALIVE_SECONDS: u16 = 20;
 
 /// The private keys of this node's WireGuard devices.
 #[derive(Clone, Debug, PartialEq, Eq)]

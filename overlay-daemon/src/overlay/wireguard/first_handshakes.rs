@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 use netlink::wireguard::{Change, Device, PublicKey};
 
+use super::silent_peers::renewal;
+
 /// Longer than the round trip of most underlays.
 const HANDSHAKE_TIME: Duration = Duration::from_millis(250);
 
@@ -43,16 +45,7 @@ impl FirstHandshakes {
                 && peer.last_handshake.is_none()
                 && device.public_key < Some(key)
             {
-                let allowed_ips = peer.allowed_ips.clone();
-                changes.extend([
-                    Change::RemovePeer(key),
-                    Change::SetPeer {
-                        key,
-                        endpoint: peer.endpoint,
-                        keepalive: peer.keepalive,
-                        allowed_ips,
-                    },
-                ]);
+                changes.extend(renewal(key, peer));
             }
             false
         });

@@ -7,6 +7,7 @@ pub mod fail_closed;
 mod first_handshakes;
 pub mod keys;
 mod removals;
+mod silent_peers;
 pub mod state;
 
 use axum::http::StatusCode;
@@ -42,6 +43,9 @@ pub(super) fn start(context: &mut Context) -> Result<(), Error> {
     keys::publish(&state, &own);
     state.output().send_replace(Some(config.encryption));
     context.spawn_endless(counters::run(state.output()));
+    if config.relayed_ports().is_some() {
+        context.spawn_endless(silent_peers::run(state.clone()));
+    }
     // With a static `nodes_file`, peers cannot learn a new key from this node.
     if config.membership != MembershipKind::Static {
         let commands = state.open_queue(1);

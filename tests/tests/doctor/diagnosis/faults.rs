@@ -419,8 +419,8 @@ pub const FAULTS: [Fault; 37] = [
             "nft delete table inet fault",
         ],
         [
-            "n3: unreachable: no reply to probes through the overlay: check that UDP port 8472 is open",
-            "open the port on the path",
+            "n3: unreachable: no reply to probes through the overlay",
+            "open UDP port 8472 on the path",
         ],
     ),
     fault(
@@ -433,7 +433,7 @@ pub const FAULTS: [Fault; 37] = [
         ],
         [
             "but probes of n3 arrive: packets from this node to UDP port 8472 of n3 are lost",
-            "open the port on the path",
+            "open UDP port 8472 on the path",
         ],
     ),
     fault(
@@ -441,12 +441,12 @@ pub const FAULTS: [Fault; 37] = [
         Underlay,
         Doctor,
         [
-            "nft 'table inet fault { chain c { type filter hook forward priority 0; udp dport 8472 meta length > 1400 drop; }; }'",
+            "nft 'table inet fault { chain c { type filter hook forward priority 0; udp dport 8472 meta length > 1300 drop; }; }'",
             "nft delete table inet fault",
         ],
         [
-            "n3: packets of 1450 bytes, which pods send, are lost, but small ones arrive",
-            "mtu N",
+            "n3: packets of 1280 bytes, which pods send, are lost, but small ones arrive",
+            "raise the MTU",
         ],
     ),
     fault(

@@ -69,7 +69,9 @@ fn lose(nodes: &mut [Node], from: &[&str], to: &str, families: &[IpFamily]) {
 
 /// Each problem as `FROM -> TO FAMILIES: CAUSE`.
 fn problems(nodes: &[Node]) -> Vec<String> {
-    let problems = check(&status(), 8472, nodes).problems.into_iter();
+    let problems = check(&status(), &Config::default(), nodes)
+        .problems
+        .into_iter();
     let text = |problem: Problem| {
         let families: Vec<_> = problem.families.iter().map(IpFamily::to_string).collect();
         let [from, to] = [problem.from, problem.to].map(|names| names.join(","));
@@ -90,7 +92,7 @@ const BOTH: [IpFamily; 2] = [IpFamily::Ipv4, IpFamily::Ipv6];
 
 #[test]
 fn all_paths_of_a_healthy_cluster_are_counted() {
-    let result = check(&status(), 8472, &nodes());
+    let result = check(&status(), &Config::default(), &nodes());
     assert_eq!((result.nodes, result.paths), (4, 24));
     assert_eq!(result.problems, []);
 }

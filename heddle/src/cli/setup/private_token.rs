@@ -1,0 +1,63 @@
+//! Tells that hosts in other networks cannot use a token. The evidence for a cloud is local: no metadata service is asked.
+
+use std::fs;
+use std::net::IpAddr;
+use std::path::Path;
+
+use overlay_daemon::commands::is_private;
+
+/// What the firmware says about the machine.
+const FIRMWARE: &str = "/sys/class/dmi/id";
+/// The clouds whose servers often have only a private address, each with a file in [`FIRMWARE`] and a text in it. Azure's tag is the same
+/// on all of its machines.
+const CLOUDS: [(&str, &str, &str); 10] = [
+    ("AWS", "sys_vendor", "Amazon EC2"),
+    ("AWS", "bios_version", "amazon"),
+    ("Google Cloud", "product_name", "Google Compute Engine"),
+    (
+        "Azure",
+        "chassis_asset_tag",
+        "7783-7084-3265-9085-8269-3286-77",
+    ),
+    ("Oracle Cloud", "chassis_asset_tag", "OracleCloud.com"),
+    ("Alibaba Cloud", "sys_vendor", "Alibaba Cloud"),
+    ("Tencent Cloud", "sys_vendor", "Tencent Cloud"),
+    ("Huawei Cloud", "chassis_asset_tag", "HUAWEICLOUD"),
+    ("Scaleway", "sys_vendor", "Scaleway"),
+    ("OpenStack", "product_name", "OpenStack"),
+];
+/// The cloud that cloud-init has detected.
+const CLOUD_ID: &str = "/run/cloud-init/cloud-id";
+/// The values in [`CLOUD_ID`] on a machine that is in no cloud.
+const LOCAL_IDS: [&str; 8] = [
+    "", "none", "unknown", "nocloud", "lxd", "maas", "vmware", "wsl",
+];
+
+/// The text for a node with these underlay addresses and without `public_address`; `None` if one of them is public.
+pub fn advice(endpoints: &[IpAddr]) -> Option<String> {
+    let address = endpoints.first()?;
+    if !endpoints.iter().all(|ip| is_private(*ip)) {
+        return None;
+    }
+    let fact = format!("the token has only the private address {address}");
+    let remedy = "set \"public_address\" (--public-address), restart the daemon, and run `heddle token create`";
+    Some(match cloud() {
+        Some(cloud) => format!(
+            "warning: {fact}, but this is a server in a cloud ({cloud}). To let hosts outside its network join, {remedy}"
+        ),
+        None => format!("{fact}. For hosts in other networks, {remedy}"),
+    })
+}
+
+fn cloud() -> Option<String> {
+    // A machine without such a file gives no evidence.
+    let read = |path: &Path| fs::read_to_string(path).unwrap_or_default();
+    let mut clouds = CLOUDS.into_iter();
+    let found = clouds.find(|(_, file, text)| read(&Path::new(FIRMWARE).join(file)).contains(text));
+    if let Some((cloud, ..)) = found {
+        return Some(cloud.to_owned());
+    }
+    let id = read(Path::new(CLOUD_ID));
+    let id = id.trim();
+    (!LOCAL_IDS.contains(&id)).then(|| id.escape_debug().to_string())
+}

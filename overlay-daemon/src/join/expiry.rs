@@ -1,0 +1,116 @@
+//! The lifetime of a token, on a host whose clock may be wrong or be set: one without a battery starts in 1970.
+//!
+//! The time since boot measures the lifetime. The wall clock only counts the time in which the daemon did not run.
+
+use serde::{Deserialize, Serialize};
+
+use crate::system::clocks::{boot_time, wall_time};
+
+/// The two clocks are read one after the other and rounded, so their difference varies by this many seconds.
+const JITTER: u64 = 2;
+
+/// Both clocks, in seconds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Clocks {
+    pub wall: u64,
+    pub boot: u64,
+}
+
+impl Clocks {
+    pub fn now() -> Self {
+        Self {
+            wall: wall_time().as_secs(),
+            boot: boot_time().as_secs(),
+        }
+    }
+}
+
+/// When a token ends.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Expiry {
+    /// In seconds since the epoch.
+    pub expires: u64,
+    /// The whole lifetime. `None` in a file of a release up to 0.2.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    seconds: Option<u32>,
+    #[serde(skip)]
+    deadline: Deadline,
+}
+
+/// The end in seconds since boot.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+enum Deadline {
+    /// The token has just been read from the file.
+    #[default]
+    Unknown,
+    /// An earlier process has created the token.
+    AtTheLatest(u64),
+    Exactly(u64),
+}
+
+impl Expiry {
+    pub fn new(seconds: u32, now: Clocks) -> Self {
+        Self {
+            expires: now.wall + u64::from(seconds),
+            seconds: Some(seconds),
+            deadline: Deadline::Exactly(now.boot + u64::from(seconds)),
+        }
+    }
+
+    /// The seconds until the end; 0 after it.
+    pub fn remaining(&self, now: Clocks) -> u64 {
+        let by_wall = self.expires.saturating_sub(now.wall);
+        match self.deadline {
+            Deadline::Unknown => by_wall.min(self.seconds.unwrap_or(u32::MAX).into()),
+            Deadline::AtTheLatest(deadline) => by_wall.min(deadline.saturating_sub(now.boot)),
+            Deadline::Exactly(deadline) => deadline.saturating_sub(now.boot),
+        }
+    }
+
+    /// Starts to measure a token from the file, and corrects the stored time after the clock was set.
+    pub fn follow(&mut self, now: Clocks) {
+        let remaining = self.remaining(now);
+        match self.deadline {
+            Deadline::Unknown => self.deadline = Deadline::AtTheLatest(now.boot + remaining),
+            Deadline::Exactly(_) if self.expires.abs_diff(now.wall + remaining) > JITTER => {
+                self.expires = now.wall + remaining;
+            }
+            Deadline::Exactly(_) | Deadline::AtTheLatest(_) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    const TODAY: u64 = 1_790_000_000;
+
+    fn at(wall: u64, boot: u64) -> Clocks {
+        Clocks { wall, boot }
+    }
+
+    fn restart(expiry: Expiry, now: Clocks) -> Expiry {
+        let text = serde_json::to_string(&expiry).unwrap();
+        let mut expiry: Expiry = serde_json::from_str(&text).unwrap();
+        expiry.follow(now);
+        expiry
+    }
+
+    #[test]
+    fn token_of_1970_survives_the_correction_of_the_clock_and_a_restart() {
+        let mut expiry = Expiry::new(100, at(5, 5));
+        expiry.follow(at(TODAY, 15));
+        assert_eq!(expiry.remaining(at(TODAY, 15)), 90);
+        let later = at(TODAY + 10, 0);
+        assert_eq!(restart(expiry, later).remaining(later), 80);
+    }
+
+    #[test]
+    fn token_ends_also_after_a_boot_in_1970() {
+        let expiry = restart(Expiry::new(100, at(TODAY, 5000)), at(0, 0));
+        assert_eq!(expiry.remaining(at(100, 100)), 0);
+        assert_eq!(expiry.remaining(at(TODAY + 60, 10)), 40);
+    }
+}

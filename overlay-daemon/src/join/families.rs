@@ -1,0 +1,187 @@
+//! The addresses by which a new node reaches the issuer and the electors, if it lacks an address family or a route.
+
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
+use base::IpFamily;
+use gossip::transit::is_private;
+use itertools::Itertools;
+use node_api::Problem;
+use node_api::config::Config;
+
+use super::messages::{Admission, Connection};
+use super::token::Token;
+
+/// Any port will do for a lookup of the route. This one is that of the service "discard".
+const LOOKUP_PORT: u16 = 9;
+
+impl Admission {
+    /// Replaces the addresses of the electors that this host cannot use by those of the other family.
+    pub(super) fn received_on(mut self, connection: Connection) -> Self {
+        self.connection = Some(connection);
+        self.adapt_electors(has_route);
+        self
+    }
+
+    /// Whether the issuer has answered at a global IPv6 address. IPv4 is tried first, so it is missing or does not connect the hosts.
+    pub fn is_by_global_ipv6(&self) -> bool {
+        self.connection
+            .is_some_and(|it| it.dialed.is_ipv6() && !is_private(it.dialed))
+    }
+
+    /// Whether this host has a route to an elector, or cannot tell.
+    pub(super) fn has_usable_elector(&self) -> bool {
+        let electors = self
+            .settings
+            .get("electors")
+            .and_then(toml::Value::as_array);
+        let is_usable = |elector: &toml::Value| {
+            let address = elector.as_str().and_then(parse);
+            address.is_none_or(|(ip, _)| has_route(ip))
+        };
+        electors.is_none_or(|electors| electors.iter().any(is_usable))
+    }
+
+    fn adapt_electors(&mut self, has_route: impl Fn(IpAddr) -> bool) {
+        let prefers_ipv6 = self.is_by_global_ipv6();
+        let electors = self.settings.get_mut("electors");
+        for elector in electors
+            .and_then(toml::Value::as_array_mut)
+            .into_iter()
+            .flatten()
+        {
+            let Some((ip, port)) = elector.as_str().and_then(parse) else {
+                continue;
+            };
+            let Some(other) = self.other_addresses.get(&ip).copied() else {
+                continue;
+            };
+            let is_better = prefers_ipv6 && other.is_ipv6() && !is_private(other);
+            if has_route(other) && (is_better || !has_route(ip)) {
+                let with_port = port.map(|port| SocketAddr::new(other, port).to_string());
+                *elector = with_port.unwrap_or_else(|| other.to_string()).into();
+            }
+        }
+    }
+}
+
+/// Checks that this host has the address family of enough electors: of a majority, or of one that relays to the others.
+///
+/// # Errors
+/// If it would never get a pod CIDR.
+pub(super) fn check_electors(config: &Config) -> Result<(), Problem> {
+    let addresses = config.electors.iter().filter_map(|text| parse(text));
+    let missing = addresses
+        .map(|(ip, _)| ip)
+        .filter(|ip| !has_route(*ip))
+        .collect_vec();
+    let needed = match config.relayed_ports() {
+        Some(_) => 1,
+        None => config.electors.len() / 2 + 1,
+    };
+    let Some(first) = missing.first() else {
+        return Ok(());
+    };
+    if config.electors.len() - missing.len() >= needed {
+        return Ok(());
+    }
+    let family = IpFamily::of(*first);
+    let cause = format!(
+        "this host has no {family} route to the electors at {}, which have no other address",
+        missing.iter().join(", ")
+    );
+    Err(Problem::new("cannot join", cause).with_remedy(format!(
+        "give it {family}, or choose electors with both families: run `heddle electors set NODE` on a node of the cluster"
+    )))
+}
+
+/// Why a connection to the issuer has failed, if the routes of this host tell.
+pub(super) fn missing_path(token: &Token, issuer: IpAddr, error: &io::Error) -> Option<Problem> {
+    let family = IpFamily::of(issuer);
+    let has_only_private =
+        token.public.is_none() && token.addresses.iter().all(|ip| is_private(*ip));
+    let (cause, remedy) = match source_for(issuer) {
+        Err(_) if error.kind() == ErrorKind::NetworkUnreachable => (
+            format!("this host has no {family} route to the issuer of the token at {issuer}"),
+            format!("give it {family}, or create the token on a node with both families"),
+        ),
+        Ok(source) if has_only_private && !is_private(source) => (
+            format!(
+                "the token has only the private address {issuer}, at which this host does not reach its issuer"
+            ),
+            "set \"public_address\" on that node, restart its daemon, and run `heddle token create` there".to_owned(),
+        ),
+        _ => return None,
+    };
+    Some(Problem::new("cannot join", cause).with_remedy(remedy))
+}
+
+/// A route that rejects packets counts: the host has the family.
+fn has_route(ip: IpAddr) -> bool {
+    match source_for(ip) {
+        Ok(_) => true,
+        Err(error) => error.kind() == ErrorKind::HostUnreachable,
+    }
+}
+
+/// The address from which this host would send. Connecting a UDP socket sends nothing.
+fn source_for(ip: IpAddr) -> io::Result<IpAddr> {
+    let socket = UdpSocket::bind((any_address(ip), 0))?;
+    socket.connect((ip, LOOKUP_PORT))?;
+    Ok(socket.local_addr()?.ip())
+}
+
+/// The unspecified address in the family of `ip`.
+pub(super) fn any_address(ip: IpAddr) -> IpAddr {
+    IpFamily::of(ip).choose(Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into())
+}
+
+/// The address and the port of an elector; `None` for a name.
+fn parse(elector: &str) -> Option<(IpAddr, Option<u16>)> {
+    match elector.parse::<SocketAddr>() {
+        Ok(address) => Some((address.ip(), Some(address.port()))),
+        Err(_) => Some((elector.parse().ok()?, None)),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn adapted(dialed: &str, has_route: fn(IpAddr) -> bool) -> String {
+        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+        let mut admission = Admission {
+            settings: r#"electors = ["192.0.2.1", "192.0.2.2:1", "192.0.2.3", "name"]"#
+                .parse()
+                .unwrap(),
+            other_addresses: [("192.0.2.1", "2001:db8::1"), ("192.0.2.2", "fd00::2")]
+                .map(|(ipv4, ipv6)| (ip(ipv4), ip(ipv6)))
+                .into(),
+            connection: Some(Connection {
+                local: ip(dialed),
+                dialed: ip(dialed),
+            }),
+            ..Admission::default()
+        };
+        admission.adapt_electors(has_route);
+        let electors = admission.settings["electors"].as_array().unwrap();
+        electors.iter().filter_map(toml::Value::as_str).join(" ")
+    }
+
+    #[test]
+    fn electors_get_the_family_that_works() {
+        assert_eq!(
+            adapted("192.0.2.1", |_| true),
+            "192.0.2.1 192.0.2.2:1 192.0.2.3 name"
+        );
+        assert_eq!(
+            adapted("2001:db8::1", |_| true),
+            "2001:db8::1 192.0.2.2:1 192.0.2.3 name"
+        );
+        assert_eq!(
+            adapted("fd00::2", |ip| ip.is_ipv6()),
+            "2001:db8::1 [fd00::2]:1 192.0.2.3 name"
+        );
+    }
+}

@@ -1,0 +1,109 @@
+//! Messages about keys, ports and clocks. Each names a cause only if something that this node has seen points to it: silence alone may be a
+//! host that is off.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use gossip::{Gossip, Mismatch, Time};
+use itertools::Itertools;
+use node_api::Severity;
+use node_api::status::Warning;
+
+use crate::membership::{ABOUT_CLOCK, ABOUT_KEYS};
+
+/// Clocks without a time server differ by this much.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(30);
+
+/// Datagrams that cannot be opened, and a clock that is behind.
+pub(super) fn warnings(gossip: &Gossip, now: Time) -> Vec<Warning> {
+    let sessions = gossip.nodes().map(|member| member.session).collect_vec();
+    gossip
+        .mismatches(now)
+        .map(|(from, mismatch)| unreadable_gossip(gossip, from, mismatch))
+        .chain(slow_clock(&sessions, now.wall))
+        .collect()
+}
+
+fn unreadable_gossip(gossip: &Gossip, from: IpAddr, mismatch: Mismatch) -> Warning {
+    let mut nodes = gossip.nodes();
+    let member = nodes.find(|it| it.address.ip() == from || it.node.endpoints.contains(&from));
+    // An unknown host may be a new node, or not belong to the cluster at all.
+    let (sender, verdict) = match member {
+        Some(member) => (format!("{} at {from}", member.node.name), Severity::Error),
+        None => (from.to_string(), Severity::Warning),
+    };
+    let (text, remedy) = match mismatch {
+        Mismatch::Key => (
+            format!("cannot decrypt gossip from {sender}: unknown key"),
+            "if that host belongs to this cluster, give it the same \"keys\", which `heddle gossip-key show` prints, and restart its daemon",
+        ),
+        Mismatch::Receiver => (
+            format!(
+                "gossip from {sender} is meant for other ranges, or for another address of this node"
+            ),
+            "compare \"cluster_cidrs\", \"node_prefix_v4\" and \"node_prefix_v6\" on both nodes; behind NAT, set \"public_address\" here",
+        ),
+    };
+    Warning {
+        about: ABOUT_KEYS,
+        verdict,
+        text,
+        remedy: remedy.to_owned(),
+    }
+}
+
+/// A session number is at least the start of its process. A single one in the future does not tell which clock is wrong.
+fn slow_clock(sessions: &[u64], wall: Duration) -> Option<Warning> {
+    let is_ahead = |session: &&u64| Duration::from_micros(**session) > wall + CLOCK_TOLERANCE;
+    let ahead = sessions.iter().filter(is_ahead).count();
+    (ahead > 1 && 2 * ahead > sessions.len()).then(|| Warning {
+        about: ABOUT_CLOCK,
+        verdict: Severity::Warning,
+        text: "this node's clock is behind: it shows a time before most nodes started".into(),
+        remedy: "timedatectl set-ntp true; the cluster works meanwhile".into(),
+    })
+}
+
+/// What to do for a node to which no majority of the electors has granted a CIDR.
+pub(super) fn searching_remedy(gossip: &Gossip, now: Time) -> String {
+    let missing = gossip.electors(now).missing;
+    let own = &gossip.record().node.endpoints;
+    let addresses = missing.iter().map(|elector| elector.ip()).join(", ");
+    let lacks_family = missing
+        .iter()
+        .all(|elector| own.iter().all(|ip| ip.is_ipv4() != elector.is_ipv4()));
+    if let Some((from, mismatch)) = gossip.mismatches(now).next() {
+        let Warning { text, remedy, .. } = unreadable_gossip(gossip, from, mismatch);
+        format!("{text}: {remedy}")
+    } else if missing.is_empty() {
+        "the electors run: if this lasts, run `heddle status` on them".into()
+    } else if lacks_family {
+        format!(
+            "this node has no address of the family of {addresses}: add one, or choose electors with both families by `heddle electors set`"
+        )
+    } else {
+        format!("there is no gossip from {addresses}: run `heddle doctor` there")
+    }
+}
+
+/// What to do about peers that answer probes, but whose gossip is missing.
+pub(super) fn no_gossip_remedy(gossip: &Gossip, port: u16, now: Time) -> String {
+    match gossip.mismatches(now).next() {
+        Some((from, mismatch)) => unreadable_gossip(gossip, from, mismatch).remedy,
+        None => format!("open UDP port {port} between all nodes"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clock_is_blamed_only_if_most_nodes_contradict_it() {
+        let wall = Duration::from_secs(10_000);
+        let (past, future) = (1, 13_600_000_000);
+        assert!(slow_clock(&[future, future, past], wall).is_some());
+        assert!(slow_clock(&[future, past], wall).is_none());
+        assert!(slow_clock(&[future], wall).is_none());
+    }
+}

@@ -1,0 +1,191 @@
+//! Lets WireGuard accept the handshakes of a hidden node whose clock has gone back, as after a boot without a real-time clock.
+//!
+//! The kernel drops an initiation whose timestamp is not later than the last one of that peer (`latest_timestamp`,
+//! drivers/net/wireguard/noise.c). Other nodes recover when this node initiates, but a hidden one cannot be dialed. Adding the peer again
+//! makes the kernel forget the timestamp. That is done when the peer has missed a keepalive, so no packet is lost.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use netlink::Handle;
+use netlink::wireguard::{self, Change, Device};
+use node_api::TunnelKeys;
+use node_api::names::TUNNELS;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tracing::{debug, info};
+
+use super::devices::KEEPALIVE_SECONDS;
+use super::state::{RELAYED, key_of};
+use crate::core::State;
+use crate::membership::{Membership, OwnNode};
+
+const SILENCE: Duration = Duration::from_secs(KEEPALIVE_SECONDS as u64 + 5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The observed peers by name.
+type Suspects = BTreeMap<String, Suspect>;
+
+#[derive(Clone, Debug)]
+struct Suspect {
+    keys: TunnelKeys,
+    /// The received bytes, and when they were first read.
+    received: Option<(u64, Instant)>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    /// The peer sends, or has no timestamp to forget.
+    Clear,
+    Undecided,
+    Silent,
+}
+
+/// Observes the hidden peers that answer no probes. Waits without a timer while all answer.
+pub(super) async fn run(state: State) -> Infallible {
+    let mut membership = state.watch::<Membership>();
+    let mut reachable = state.shared::<OwnNode>().reachable.subscribe();
+    let mut suspects = Suspects::new();
+    loop {
+        if suspects.is_empty() {
+            tokio::select! {
+                Ok(()) = membership.changed() => {}
+                Ok(()) = reachable.changed() => {}
+                else => std::future::pending().await,
+            }
+        } else {
+            sleep(CHECK_INTERVAL).await;
+        }
+        for (name, keys) in hidden_peers(&membership.borrow_and_update()) {
+            if !reachable.borrow().contains(name) {
+                let received = None;
+                suspects
+                    .entry(name.clone())
+                    .or_insert(Suspect { keys, received });
+            }
+        }
+        if suspects.is_empty() {
+            continue;
+        }
+        // The kernel can be busy with other devices for seconds.
+        let observed = suspects.clone();
+        match spawn_blocking(move || check(observed)).await {
+            Ok(Ok(remaining)) => suspects = remaining,
+            Ok(Err(error)) => debug!(%error, "cannot check the silent peers of WireGuard"),
+            Err(error) => debug!(%error, "the check of the silent peers was interrupted"),
+        }
+    }
+}
+
+/// None for a hidden node: two of those initiate through a relay in both directions.
+fn hidden_peers(membership: &Membership) -> impl Iterator<Item = (&String, TunnelKeys)> {
+    membership.nodes.iter().filter_map(|node| {
+        let transit = membership.transit.as_ref()?;
+        let is_hidden = transit.peers.get(&node.name)?.is_hidden;
+        (is_hidden && !transit.own.is_hidden).then_some((&node.name, node.tunnel_keys?))
+    })
+}
+
+/// Adds the silent peers again, and returns the undecided ones.
+fn check(suspects: Suspects) -> netlink::Result<Suspects> {
+    let mut route = Handle::new()?;
+    let mut handle = wireguard::Handle::new()?;
+    let mut indices = Vec::new();
+    let mut devices = Vec::new();
+    for name in &TUNNELS[..RELAYED] {
+        let Some(link) = route.link(name)? else {
+            break;
+        };
+        indices.push(link.index);
+        devices.push(handle.device(link.index)?.unwrap_or_default());
+    }
+    let mut undecided = Suspects::new();
+    for (name, mut suspect) in suspects {
+        match suspect.observe(&devices, Instant::now()) {
+            Verdict::Clear => {}
+            Verdict::Undecided => {
+                undecided.insert(name, suspect);
+            }
+            Verdict::Silent => {
+                info!(
+                    peer = name,
+                    "a node behind NAT is silent: WireGuard forgets its last handshake"
+                );
+                for (number, device) in devices.iter().enumerate() {
+                    let key = *key_of(number, &suspect.keys);
+                    if let Some(peer) = device.peers.get(&key) {
+                        handle.change(indices[number], &renewal(key, peer))?;
+                    }
+                }
+            }
+        }
+    }
+    Ok(undecided)
+}
+
+/// The changes that add a peer again with the same settings.
+pub(super) fn renewal(key: wireguard::PublicKey, peer: &wireguard::Peer) -> [Change; 2] {
+    [
+        Change::RemovePeer(key),
+        Change::SetPeer {
+            key,
+            endpoint: peer.endpoint,
+            keepalive: peer.keepalive,
+            allowed_ips: peer.allowed_ips.clone(),
+        },
+    ]
+}
+
+impl Suspect {
+    fn observe(&mut self, devices: &[Device], now: Instant) -> Verdict {
+        let peers = || {
+            let numbered = devices.iter().enumerate();
+            numbered.filter_map(|(number, device)| device.peers.get(key_of(number, &self.keys)))
+        };
+        if peers().all(|peer| peer.last_handshake.is_none()) {
+            return Verdict::Clear;
+        }
+        let received = peers().map(|peer| peer.received).sum();
+        let (before, since) = *self.received.get_or_insert((received, now));
+        if received != before {
+            Verdict::Clear
+        } else if now < since + SILENCE {
+            Verdict::Undecided
+        } else {
+            Verdict::Silent
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_peer_with_a_handshake_that_misses_a_keepalive_is_silent() {
+        let verdicts = |last_handshake, counters: [u64; 2]| {
+            let mut suspect = Suspect {
+                keys: TunnelKeys::default(),
+                received: None,
+            };
+            let start = Instant::now();
+            [0, 1].map(|step| {
+                let peer = wireguard::Peer {
+                    last_handshake,
+                    received: counters[step as usize],
+                    ..wireguard::Peer::default()
+                };
+                let device = Device {
+                    peers: [([0; 32], peer)].into(),
+                    ..Device::default()
+                };
+                suspect.observe(&[device], start + step * SILENCE)
+            })
+        };
+        use Verdict::{Clear, Silent, Undecided};
+        assert_eq!(verdicts(Some(Duration::ZERO), [9, 9]), [Undecided, Silent]);
+        assert_eq!(verdicts(Some(Duration::ZERO), [9, 41]), [Undecided, Clear]);
+        assert_eq!(verdicts(None, [0, 0]), [Clear, Clear]);
+    }
+}
