@@ -25,6 +25,7 @@ pub fn cases() -> Vec<Case> {
         networks::second_network_takes_over_the_port_after_del_of_the_first,
         traffic::pods_cannot_reach_the_loopback_address_of_the_host,
         traffic::port_on_a_loopback_address_is_closed_to_other_machines,
+        traffic::connection_to_the_ipv6_loopback_address_is_refused,
         traffic::udp_flows_follow_a_changed_mapping,
         traffic::sctp_ports_are_mapped,
         sctp::associations_reach_the_pod: [Need::Sctp],

@@ -88,7 +88,9 @@ fn fill(
                 return Ok(Outcome::Exists);
             }
         }
-        table::upgrade(transaction, &prerouting);
+        if let Some(output) = nft.chain(TABLE, table::OUTPUT)? {
+            table::upgrade(transaction, &prerouting, &output);
+        }
     } else {
         transaction.require_generation(generation);
         table::create(transaction);

@@ -69,8 +69,8 @@ fn check_chains(nft: &mut Handle, plan: &Plan) -> Result<()> {
         .map(|(name, _, rules)| {
             (
                 name.to_owned(),
-                if name == PREROUTING {
-                    table::EARLIER_PREROUTING_RULES
+                if [PREROUTING, table::OUTPUT].contains(&name) {
+                    table::EARLIER_RULES
                 } else {
                     rules.len()
                 },

@@ -12,7 +12,7 @@
 //! The cost of a packet and of an ADD is therefore independent of the number of mappings. Only policies jump to chains,
 //! because the kernel validates all jumps of a table whenever one is added.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use netlink::nft::{
     Chain, ChainInfo, DataMap, Expr, Hook, Key, Op, ServiceKey, Set, Transaction, Type,
@@ -24,8 +24,10 @@ use crate::subnet::LOOPBACK_V4;
 
 /// Base chain for packets from other links. If it exists, all objects of [`create`] exist.
 pub const PREROUTING: &str = "hostports_prerouting";
-/// The number of rules that older releases have written to [`PREROUTING`].
-pub const EARLIER_PREROUTING_RULES: usize = 1;
+/// Base chain for packets of the host itself.
+pub const OUTPUT: &str = "hostports_output";
+/// The number of rules that older releases have written to [`OUTPUT`], and at least to [`PREROUTING`].
+pub const EARLIER_RULES: usize = 1;
 /// The chain with the lookups.
 pub const LOOKUPS: &str = "hostports";
 /// Base chain that masquerades marked packets: it jumps to one chain for each mark bit in use.
@@ -33,9 +35,11 @@ pub const MASQUERADE: &str = "hostports_masquerade";
 /// Set of links on which `route_localnet` was enabled.
 pub const LOCALNET_LINKS: &str = "hostport_devices";
 
-const OUTPUT: &str = "hostports_output";
 const LOCALNET_GUARD: &str = "hostports_guard";
 const CHAIN_PREFIX: &str = "portmap-";
+/// Added to the priority of destination NAT, so that the mappings precede Docker's rules for the same ports. Of chains with equal priority,
+/// the newer one would win.
+const BEFORE_IPTABLES: i32 = -1;
 
 /// The maps for the host ports of one address family, either on all addresses of the host or on a given one.
 #[derive(Debug, PartialEq, Eq)]
@@ -161,12 +165,19 @@ pub fn create(transaction: &mut Transaction) {
     }
 }
 
-/// Completes [`PREROUTING`] if an older release has created it.
-pub fn upgrade(transaction: &mut Transaction, prerouting: &ChainInfo) {
-    if prerouting.uses as usize <= EARLIER_PREROUTING_RULES {
-        transaction.flush_chain(PREROUTING);
-        for rule in prerouting_rules() {
-            transaction.add_rule(PREROUTING, rule, None);
+/// Replaces [`PREROUTING`] and [`OUTPUT`] if an older release has created them. The kernel cannot change the priority of a chain.
+pub fn upgrade(transaction: &mut Transaction, prerouting: &ChainInfo, output: &ChainInfo) {
+    if prerouting.uses.min(output.uses) as usize > EARLIER_RULES {
+        return;
+    }
+    for (name, hook, rules) in fixed_chains() {
+        if [PREROUTING, OUTPUT].contains(&name) {
+            transaction.flush_chain(name);
+            transaction.delete_chain(name);
+            transaction.add_chain(&Chain { name, hook });
+            for rule in rules {
+                transaction.add_rule(name, rule, None);
+            }
         }
     }
 }
@@ -209,8 +220,16 @@ pub fn fixed_chains() -> [(&'static str, Option<Hook>, Vec<Expr>); 5] {
     });
     [
         (LOOKUPS, None, lookups.collect()),
-        (PREROUTING, Some(Hook::DNAT_PREROUTING), prerouting_rules()),
-        (OUTPUT, Some(Hook::DNAT_OUTPUT), vec![local_packets()]),
+        (
+            PREROUTING,
+            Some(Hook::DNAT_PREROUTING.shifted(BEFORE_IPTABLES)),
+            prerouting_rules(),
+        ),
+        (
+            OUTPUT,
+            Some(Hook::DNAT_OUTPUT.shifted(BEFORE_IPTABLES)),
+            output_rules(),
+        ),
         (
             MASQUERADE,
             Some(Hook::EARLY_SNAT_POSTROUTING),
@@ -224,6 +243,12 @@ pub fn fixed_chains() -> [(&'static str, Option<Hook>, Vec<Expr>); 5] {
 /// It drops those for ::1 earlier (`ip6_rcv_core`, net/ipv6/ip6_input.c).
 fn prerouting_rules() -> Vec<Expr> {
     let to_loopback = Expr::destination(LOOPBACK_V4, Op::Equal);
+    vec![to_loopback.then(Expr::accept()), local_packets()]
+}
+
+/// IPv6 has no `route_localnet`, so a translated connection to ::1 would hang. Untranslated, it is refused, and the client tries 127.0.0.1.
+fn output_rules() -> Vec<Expr> {
+    let to_loopback = Expr::destination(IpAddr::from(Ipv6Addr::LOCALHOST).into(), Op::Equal);
     vec![to_loopback.then(Expr::accept()), local_packets()]
 }
 

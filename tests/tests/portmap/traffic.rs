@@ -275,6 +275,36 @@ pub fn port_on_a_loopback_address_is_closed_to_other_machines() -> Result {
     ensure_fails(source_seen(world, port), Failure::TimedOut)
 }
 
+/// A client of `localhost` tries ::1 first, and 127.0.0.1 only after a failure (netavark 790).
+pub fn connection_to_the_ipv6_loopback_address_is_refused() -> Result {
+    let chain = Chain::new()?;
+    let (pod, other) = (chain.attach("pod")?, chain.attach("other")?);
+    let _servers = serve(&pod, 80)?;
+    let conf = portmap(&[(8080, 80, "tcp", "")], json!({}));
+    chain.add(&conf, &pod)?;
+    let node = chain.node.space();
+    let loopback = socket_address("::1", 8080)?;
+    ensure_fails(source_seen(node, loopback), Failure::Refused)?;
+
+    // The chain of 0.2.0 passes CHECK, and the next ADD replaces it.
+    let name = "inet heddle_cni hostports_output";
+    let script = format!(
+        "nft 'flush chain {name}; delete chain {name}'
+         nft 'add chain {name} {{ type nat hook output priority -100; }}; add rule {name} fib daddr type local jump hostports'"
+    );
+    sh(node, &script)?;
+    chain.check(&conf, &pod)?;
+    chain.add(&portmap(&[(8081, 80, "tcp", "")], json!({})), &other)?;
+    ensure_fails(source_seen(node, loopback), Failure::Refused)?;
+
+    // A later chain with the usual priority, such as that of Docker, does not take the port.
+    let script =
+        "nft 'add table ip other; add chain ip other output { type nat hook output priority -100; }
+         add rule ip other output tcp dport 8080 redirect to :9'";
+    sh(node, script)?;
+    source_seen(node, socket_address("127.0.0.1", 8080)?).map(drop)
+}
+
 /// One client keeps its source port and keeps sending while the mapping is added, removed and added
 /// for another pod.
 pub fn udp_flows_follow_a_changed_mapping() -> Result {
