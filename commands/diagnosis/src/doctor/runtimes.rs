@@ -1,30 +1,57 @@
 //! Docker and podman: their versions, and whether they have the network.
 
+use docker_driver::Engine;
 use installer::Podman;
 use node_api::config::{Config, MembershipKind};
 
 use super::context::{Context, wait_for};
 use super::problem::Problem;
 
+/// These versions of dockerd panic when a container leaves the network of a plugin (moby 51554).
+const CRASHING_DOCKERS: [&str; 3] = ["29.0.0", "29.0.1", "29.0.2"];
+
 pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     if context.config.membership == MembershipKind::Kubernetes {
         return None;
     }
-    let problems: Vec<_> = [docker(), podman(context.config)]
-        .into_iter()
-        .flatten()
-        .collect();
+    let mut problems = docker();
+    problems.extend(podman(context.config));
     (!problems.is_empty()).then_some(problems)
 }
 
-fn docker() -> Option<Problem> {
-    let engine = match wait_for(docker_driver::engine()) {
-        Ok(Ok(engine)) => engine?,
-        Ok(Err(error)) => return Some(Problem::unknown("Docker", error)),
-        Err(error) => return Some(Problem::unknown("Docker", error)),
-    };
+fn docker() -> Vec<Problem> {
+    match wait_for(docker_driver::engine()) {
+        Ok(Ok(Some(engine))) => crash(&engine)
+            .into_iter()
+            .chain([driver(&engine)])
+            .collect(),
+        Ok(Ok(None)) => Vec::new(),
+        Ok(Err(error)) => vec![Problem::unknown("Docker", error)],
+        Err(error) => vec![Problem::unknown("Docker", error)],
+    }
+}
+
+fn crash(engine: &Engine) -> Option<Problem> {
+    // Distributions and release candidates add a suffix.
+    let mut parts = engine
+        .version
+        .split(|c: char| !c.is_ascii_digit() && c != '.');
+    let is_affected = parts
+        .next()
+        .is_some_and(|release| CRASHING_DOCKERS.contains(&release));
+    let uses_heddle = engine.has_driver || engine.has_network;
+    (is_affected && uses_heddle).then(|| {
+        Problem::error(
+            format!("Docker {}", engine.version),
+            "versions 29.0.0 to 29.0.2 crash when a container leaves the network of any plugin (moby issue 51554)",
+            "upgrade Docker to 29.0.3 or later",
+        )
+    })
+}
+
+fn driver(engine: &Engine) -> Problem {
     let subject = format!("Docker {}", engine.version);
-    Some(match (engine.has_driver, engine.has_network) {
+    match (engine.has_driver, engine.has_network) {
         (true, true) => Problem::ok(subject, "it has the network \"heddle\""),
         (true, false) => Problem::error(
             subject,
@@ -40,7 +67,7 @@ fn docker() -> Option<Problem> {
             subject,
             "it does not use Heddle; `heddle install --daemon` adds the driver",
         ),
-    })
+    }
 }
 
 fn podman(config: &Config) -> Option<Problem> {
@@ -63,4 +90,28 @@ fn podman(config: &Config) -> Option<Problem> {
             ),
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_crashing_versions_of_docker_are_named() {
+        let is_named = |version: &str, has_driver| {
+            let engine = Engine {
+                version: version.to_owned(),
+                has_network: false,
+                has_driver,
+            };
+            crash(&engine).is_some()
+        };
+        for version in ["29.0.0", "29.0.1+dfsg1", "29.0.2", "29.0.0-rc.2"] {
+            assert!(is_named(version, true), "{version}");
+            assert!(!is_named(version, false), "{version}");
+        }
+        for version in ["28.5.2", "29.0.3", "29.0.10", "29.1.0", "129.0.0", "dev"] {
+            assert!(!is_named(version, true), "{version}");
+        }
+    }
 }
