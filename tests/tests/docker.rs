@@ -2,12 +2,14 @@
 
 mod addresses;
 mod crowd;
+mod internal;
 mod lifecycle;
 mod mistakes;
 mod names;
 pub mod networks;
 mod ports;
 pub mod site;
+mod volumes;
 
 use lab::docker::{self, Release};
 use lab::{Case, Need, Result, cases, overlay, resolved};
@@ -26,6 +28,7 @@ pub fn cases() -> Vec<Case> {
         debians_with_systemd_resolved: resolved::NEEDS,
         networks::current_one_isolates_them: both(),
         networks::debians_isolates_them,
+        internal::debians_resolves_no_outside_name: resolved::NEEDS,
         addresses::node_without_ipv4_has_containers: [Release::NEED],
         addresses::node_without_ipv6_has_containers: [Release::NEED],
         crowd::first_queries_succeed_with_the_current_one: both(),
@@ -59,7 +62,9 @@ fn containers_use_the_overlay(release: Release, resolver: Resolver) -> Result {
     site.host_resolves_names()?;
     site.doctor_asks_as_a_container()?;
     site.registration_follows_the_daemon()?;
-    site.ports_are_chosen_and_held()?;
+    site.docker_knows_the_ports()?;
+    site.restart_keeps_the_addresses()?;
+    site.second_database_is_reported()?;
     site.restarts_keep_containers()?;
     let mut site = site.reboot()?;
     site.removal_leaves_nothing()

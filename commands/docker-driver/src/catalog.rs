@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use cni::files::{self, Durability, Limit};
+use cni::files::Durability;
 use cni::networks::Networks;
 use node_api::config::Config;
 use node_api::state_files::DOCKER_NETWORKS;
@@ -13,34 +13,31 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
+use super::api::Api;
 use super::error::Error;
-use super::network;
+use super::{network, stored};
 
 type Known = BTreeMap<String, Networks>;
 
 #[derive(Clone, Debug)]
 pub struct Catalog {
+    api: Api,
     path: PathBuf,
     known: Arc<Mutex<Known>>,
 }
 
 impl Catalog {
-    pub fn new(config: &Config) -> Self {
+    pub fn new(config: &Config, api: Api) -> Self {
         let path = DOCKER_NETWORKS.path(&config.state_dir);
-        let bytes = files::read_up_to(&path, Limit::Large).unwrap_or_default();
-        Self {
-            path,
-            known: Arc::new(Mutex::new(
-                serde_json::from_slice(&bytes).unwrap_or_default(),
-            )),
-        }
+        let known = Arc::new(Mutex::new(stored::load(&path)));
+        Self { api, path, known }
     }
 
     pub async fn get(&self, id: &str) -> Result<Networks, Error> {
         if let Some(networks) = self.known.lock().await.get(id) {
             return Ok(networks.clone());
         }
-        let networks = network::inspect_id(id)
+        let networks = network::inspect(&self.api, id)
             .await?
             .ok_or(Error::UnknownEndpoint)?
             .in_cluster()?;
@@ -52,25 +49,16 @@ impl Catalog {
 
     pub async fn remove(&self, id: &str) {
         let mut known = self.known.lock().await;
-        if known.remove(id).is_some() {
+        let removed = known.remove(id);
+        if removed.is_some() {
             self.store(known.clone()).await;
         }
     }
 
     async fn store(&self, known: Known) {
         let path = self.path.clone();
-        let write = move || {
-            if known.is_empty() {
-                return files::remove(&path);
-            }
-            files::replace(
-                &path,
-                &serde_json::to_vec(&known)?,
-                0o600,
-                Durability::Fsync,
-            )
-        };
-        if let Ok(Err(error)) = spawn_blocking(write).await {
+        let written = spawn_blocking(move || stored::store(&path, &known, Durability::Fsync)).await;
+        if let Err(error) = written.unwrap_or_else(|error| Err(error.into())) {
             warn!(%error, path = %self.path.display(), "containers of new networks will not start at boot");
         }
     }

@@ -3,14 +3,15 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use base::IpFamily;
 use cni::networks::Networks;
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
-use cni::{AddResult, Attachment, IpConfig, identity};
+use cni::{AddResult, Attachment, IpConfig};
 use ipam::{Lease, Owner};
 use itertools::Itertools;
 use netlink::Mac;
 use netlink::netns::Netns;
-use nix::net::if_::if_nametoindex;
+use node_host::port_mapping::{self, PortMapping};
 use serde::{Deserialize, Serialize};
 
 use super::protocol::PoolId;
@@ -19,6 +20,8 @@ use super::protocol::PoolId;
 const DETAILS: &str = "dev.heddle.docker";
 /// The argument from which `heddle pods` and `heddle trace` take the name.
 const NAME_ARG: &str = "K8S_POD_NAME";
+/// The argument that requests addresses.
+const ADDRESS_ARG: &str = "IP";
 /// The start of the container id of each endpoint.
 pub const ID_PREFIX: &str = "docker-";
 
@@ -50,18 +53,32 @@ pub struct Details {
     pub networks: Networks,
     /// Whether the container had another endpoint when this one joined it.
     pub is_additional: bool,
+    /// Whether Join has named no gateway, because the container has exposed or published ports. Never set by a driver before 0.3.0.
+    pub leaves_ports_to_docker: bool,
+    /// `None` until the container has started.
+    pub description: Option<Description>,
+}
+
+/// What Docker's API has added.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Description {
+    /// Docker's id of the container.
+    pub container: String,
+    /// The name of the container, its aliases in this network, and its hostname.
+    pub names: Vec<String>,
+    /// All networks of the container, also those of other drivers.
+    pub docker_networks: Vec<String>,
+    /// The service of Compose, if the container has a writable volume.
+    pub service_with_volume: Option<String>,
 }
 
 impl Endpoint {
-    /// A new endpoint that requests these addresses.
-    pub fn new(mac: Mac, pool: PoolId, addresses: &[IpAddr]) -> Self {
-        let mut args = vec![
+    pub fn new(mac: Mac, pool: PoolId) -> Self {
+        let args = vec![
             ("IgnoreUnknown".to_owned(), "1".to_owned()),
             ("MAC".to_owned(), mac.to_string()),
         ];
-        if !addresses.is_empty() {
-            args.push(("IP".to_owned(), addresses.iter().join(",")));
-        }
         Self {
             conf: RuntimeConf {
                 attachment: attachment(mac),
@@ -76,18 +93,18 @@ impl Endpoint {
         }
     }
 
-    /// All endpoints of this node.
-    pub fn all(runtime: &Runtime, list: &Conflist) -> Vec<Self> {
-        let mut cached = runtime.attachments(&list.name);
-        cached.retain(|conf| conf.attachment.container_id.starts_with(ID_PREFIX));
-        let endpoints = cached.into_iter().filter_map(|conf| {
+    /// Reads all endpoints of this node.
+    pub fn all(runtime: &Runtime, network: &str) -> Vec<Self> {
+        let mut cached = runtime.results(network);
+        cached.retain(|(conf, _)| conf.attachment.container_id.starts_with(ID_PREFIX));
+        let endpoints = cached.into_iter().map(|(conf, result)| {
             let details = conf.capability_args.get(DETAILS);
             let details = details.and_then(|details| Details::deserialize(details).ok());
-            Some(Self {
-                result: runtime.cached_result(list, &conf).ok()??,
+            Self {
+                result,
                 details: details.unwrap_or_default(),
                 conf,
-            })
+            }
         });
         endpoints.collect()
     }
@@ -107,6 +124,24 @@ impl Endpoint {
         self.details.id.as_deref() == Some(id)
     }
 
+    /// Makes ADD lease these addresses, and any ones of the other families.
+    pub fn request(&mut self, addresses: &[IpAddr]) {
+        self.conf.args.retain(|(key, _)| key != ADDRESS_ARG);
+        if !addresses.is_empty() {
+            let list = addresses.iter().join(",");
+            self.conf.args.push((ADDRESS_ARG.to_owned(), list));
+        }
+    }
+
+    /// Whether `--ip` or `--ip6` has chosen an address.
+    pub fn has_requested_addresses(&self) -> bool {
+        self.conf.args.iter().any(|(key, _)| key == ADDRESS_ARG)
+    }
+
+    pub fn has_address(&self, address: IpAddr) -> bool {
+        self.leased().any(|leased| leased == address)
+    }
+
     /// All leased addresses.
     pub fn leased(&self) -> impl Iterator<Item = IpAddr> {
         self.result.ips.iter().map(|ip| ip.address.ip())
@@ -123,6 +158,26 @@ impl Endpoint {
     pub fn ips(&self) -> impl Iterator<Item = &IpConfig> {
         let ips = self.result.ips.iter();
         ips.filter(|ip| ip.address.is_ipv4() || self.details.has_ipv6)
+    }
+
+    /// The address of a family that Docker configures.
+    pub fn address(&self, family: IpFamily) -> Option<IpAddr> {
+        let mut addresses = self.ips().map(|ip| ip.address.ip());
+        addresses.find(|address| IpFamily::of(*address) == family)
+    }
+
+    /// The host ports that `portmap` leads here.
+    pub fn mappings(&self) -> Vec<PortMapping> {
+        PortMapping::all_of(&self.conf)
+    }
+
+    pub fn set_mappings(&mut self, mappings: &[PortMapping]) {
+        let arguments = &mut self.conf.capability_args;
+        arguments.remove(port_mapping::CAPABILITY);
+        if !mappings.is_empty() {
+            let list = mappings.iter().map(|mapping| mapping.to_argument());
+            arguments.insert(port_mapping::CAPABILITY.to_owned(), list.collect());
+        }
     }
 
     /// The daemon's DNS server for one of these addresses; `None` if names are off.
@@ -148,11 +203,6 @@ impl Endpoint {
         Netns::open(self.details.sandbox.as_ref()?).ok()
     }
 
-    /// Whether the host end of its veth pair exists.
-    pub fn has_link(&self) -> bool {
-        if_nametoindex(identity::host_link_name(&self.conf.attachment).as_str()).is_ok()
-    }
-
     /// A name relative to the cluster's domain. `--hostname` often has that domain.
     pub fn without_domain<'a>(&self, name: &'a str) -> &'a str {
         let mut domains = self.result.dns.search.iter();
@@ -172,9 +222,12 @@ impl Endpoint {
         name.map(|(_, name)| name.as_str())
     }
 
-    pub fn set_name(&mut self, name: &str) {
+    /// The first of the names is also that in `heddle pods`.
+    pub fn set_description(&mut self, description: Description) {
+        let name = description.names.first().cloned().unwrap_or_default();
         self.conf.args.retain(|(key, _)| key != NAME_ARG);
-        self.conf.args.push((NAME_ARG.to_owned(), name.to_owned()));
+        self.conf.args.push((NAME_ARG.to_owned(), name));
+        self.details.description = Some(description);
     }
 }
 

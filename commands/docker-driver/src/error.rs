@@ -1,7 +1,6 @@
 //! The errors of the driver. Docker shows them to its user.
 
 use std::io;
-use std::net::IpAddr;
 use std::path::PathBuf;
 
 use cni::networks::InvalidNetworks;
@@ -56,11 +55,25 @@ pub enum Error {
     AddressOption(String),
     /// A new network has an option that the driver does not have.
     #[error(
-        "a network of Heddle has no option {0:?}, only \"name\": remove it from `--opt`, or from `driver_opts` in Compose"
+        "a network of Heddle has no option {0:?}: remove it from `--opt`, or from `driver_opts` in Compose"
     )]
     UnknownNetworkOption(String),
-    /// The name of a network is valid only for Docker.
-    #[error("{0}; `--opt name=NAME` gives a network another name in the cluster")]
+    /// An option of the bridge driver has a value with which Heddle would behave differently.
+    #[error(
+        "a network of Heddle cannot have {key}={value:?}, only {accepted}: remove it from `--opt`, or from `driver_opts` in Compose"
+    )]
+    NetworkOptionValue {
+        /// One of the known options.
+        key: String,
+        /// What the user has written.
+        value: String,
+        /// The values that make no difference.
+        accepted: String,
+    },
+    /// The option `name` is invalid, or the default network is to be internal.
+    #[error(
+        "{0}; `--opt name=NAME`, or `driver_opts: {{name: NAME}}` in Compose, sets a network's name in the cluster"
+    )]
     NetworkName(#[from] InvalidNetworks),
     /// An endpoint in a network of a user has no IPv4 address.
     #[error(
@@ -93,29 +106,12 @@ pub enum Error {
         "Docker cannot name the interface of a network plugin: remove the option \"com.docker.network.endpoint.ifname\", or `interface_name` in Compose"
     )]
     InterfaceName,
-    /// A published port has a protocol with this number.
-    #[error("cannot publish a port of the IP protocol {0}: use tcp, udp or sctp")]
-    UnknownProtocol(u8),
-    /// This port of the container is to be published on ::1.
-    #[error(
-        "cannot publish port {0} on [::1], because the kernel does not route that address: use 127.0.0.1"
-    )]
-    Ipv6Loopback(u16),
     /// The container publishes more than this number of ports.
     #[error("a container can publish at most {0} ports: reduce the ranges of `-p`")]
     TooManyPorts(usize),
-    /// Another container or a program of the host has a host port, or all ports of a range.
-    #[error(
-        "host port {ports}/{protocol} on {address} is in use by a container or a program of this host: publish another port"
-    )]
-    PortInUse {
-        /// The host address of the mapping.
-        address: IpAddr,
-        /// The host port, or the range.
-        ports: String,
-        /// `tcp` or `udp`.
-        protocol: &'static str,
-    },
+    /// Docker has not prepared the namespace of a container within this number of seconds after Join.
+    #[error("Docker has not started the container within {0} s")]
+    StartTimeout(u64),
 }
 
 impl Error {

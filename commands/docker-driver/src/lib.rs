@@ -4,26 +4,47 @@
 //! a scratch namespace, from which the driver moves the container end to the host, where Docker takes it.
 //!
 //! # Layout
-//! - `server`, `protocol`: the plugin socket, and the calls of Docker
-//! - `driver`, `endpoint`, `ports`: what each call does, and the state that it keeps
-//! - `container`: what the endpoints of a container in several networks share
-//! - `api`, `network`, `catalog`: Docker's API, the driver's networks in it, and what their ids stand for
-//! - `upkeep`: what happens between calls: names, and removal of stale endpoints
-//! - `queries`: how the DNS queries of containers reach the daemon
+//! - `server`, `protocol`, `handler`, `options`: the plugin socket, the calls of Docker, and the responses
+//! - `driver`, `endpoint`, `container`, `locks`: what each call does, and the state that it keeps
+//! - `addresses`, `catalog`, `stored`: the addresses of each network, what its id stands for, and their files
+//! - `api`, `events`, `network`, `inspection`: Docker's API
+//! - `upkeep`, `published`: what happens between calls: names, ports, and removal of stale endpoints
+//! - `host`, `system`: all access to the kernel, the plugins and the daemon, through the following modules
+//! - `sandbox`, `peer_routes`: the interfaces and routes in a container
+//! - `gwbridge`, `ports`: the network in which Docker publishes ports, and the ports that it does not hold
+//! - `queries`, `confinement`: how the DNS queries of containers reach the daemon, and nothing else
+//! - `daemon_files`: what the daemon learns from the driver
 
+mod addresses;
 mod api;
 mod catalog;
+mod confinement;
 mod container;
+mod daemon_files;
 mod driver;
 mod endpoint;
 mod error;
+mod events;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod gwbridge;
+mod handler;
+mod host;
+mod inspection;
+mod locks;
 mod network;
+mod options;
+mod peer_routes;
 mod ports;
 mod protocol;
+mod published;
 mod queries;
+mod sandbox;
 mod server;
+mod stored;
+mod system;
+#[cfg(test)]
+mod tests;
 mod upkeep;
 
 use std::sync::Arc;
@@ -34,17 +55,17 @@ use itertools::Itertools;
 use netlink::netns::Netns;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use node_api::config::Config;
+use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
-use self::catalog::Catalog;
-use self::driver::Driver;
+use self::api::Api;
 use self::endpoint::Endpoint;
 pub use self::endpoint::ID_PREFIX;
 pub use self::error::Error;
+use self::handler::Handler;
 pub use self::queries::RESOLVER;
-use self::server::Server;
-use self::upkeep::Upkeep;
+use self::system::System;
 
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -57,11 +78,11 @@ pub async fn run(config: &Config) -> Result<(), Error> {
     let handle = |kind| signal(kind).map_err(Error::io("handle signals"));
     let mut terminate = handle(SignalKind::terminate())?;
     let mut interrupt = handle(SignalKind::interrupt())?;
-    let (server, upkeep) = start(config)?;
+    let (listener, handler) = start(config)?;
     tracing::info!("serving Docker at {}", server::SOCKET);
     tokio::select! {
-        never = server.serve() => match never {},
-        never = upkeep.run() => match never {},
+        never = server::serve(listener, handler.clone()) => match never {},
+        never = handler.upkeep.run() => match never {},
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
     }
@@ -73,18 +94,22 @@ pub async fn run(config: &Config) -> Result<(), Error> {
 /// # Errors
 /// If the driver runs, because it would create the network again, or if containers use the network.
 pub async fn remove(config: &Config) -> Result<bool, Error> {
+    let api = Api::local();
     let mut has_removed = false;
-    if api::is_running() {
+    if api.is_running() {
         // Docker calls the driver while it removes the network.
-        let (server, _) = start(config)?;
+        let (listener, handler) = start(config)?;
         let removed = tokio::select! {
-            never = server.serve() => match never {},
-            removed = network::remove() => removed,
+            never = server::serve(listener, handler) => match never {},
+            removed = network::remove(&api) => removed,
         };
         has_removed = removed?;
     }
     server::remove_socket()?;
-    queries::publish_servers(&config.run_dir, &[])?;
+    daemon_files::write(&config.run_dir, &[])?;
+    queries::remove_former_table(&[])?;
+    gwbridge::remove()?;
+    addresses::remove(config)?;
     Ok(has_removed)
 }
 
@@ -93,8 +118,9 @@ pub async fn remove(config: &Config) -> Result<bool, Error> {
 /// # Errors
 /// If there is no network after ten seconds.
 pub async fn wait_for_network() -> Result<(), Error> {
+    let api = Api::local();
     let created = async {
-        while api::is_running() && !matches!(network::inspect().await, Ok(Some(_))) {
+        while api.is_running() && !matches!(network::inspect_default(&api).await, Ok(Some(_))) {
             sleep(POLL_INTERVAL).await;
         }
     };
@@ -116,23 +142,20 @@ pub struct Engine {
 
 /// `None` if dockerd does not run.
 pub async fn engine() -> Result<Option<Engine>, Error> {
-    if !api::is_running() {
+    let api = Api::local();
+    if !api.is_running() {
         return Ok(None);
     }
-    let version: serde_json::Value = api::get("/version").await?.unwrap_or_default();
     Ok(Some(Engine {
-        version: version["Version"]
-            .as_str()
-            .unwrap_or("of an unknown version")
-            .to_owned(),
-        has_network: network::inspect().await?.is_some(),
+        version: api.version().await?,
+        has_network: network::inspect_default(&api).await?.is_some(),
         has_driver: server::is_served(),
     }))
 }
 
 /// The names and the namespaces of the running containers that are to resolve the names of the cluster.
 pub fn containers_with_names(runtime: &Runtime, list: &Conflist) -> Vec<(String, Netns)> {
-    let endpoints = Endpoint::all(runtime, list).into_iter();
+    let endpoints = Endpoint::all(runtime, &list.name).into_iter();
     let endpoints =
         endpoints.filter(|endpoint| endpoint.ips().any(|ip| endpoint.name_server(ip).is_some()));
     endpoints
@@ -141,18 +164,15 @@ pub fn containers_with_names(runtime: &Runtime, list: &Conflist) -> Vec<(String,
         .collect()
 }
 
-fn start(config: &Config) -> Result<(Server, Upkeep), Error> {
+fn start(config: &Config) -> Result<(UnixListener, Handler), Error> {
     // First, because it fails if another driver runs, whose scratch namespace must stay.
     let listener = server::listen()?;
-    // Each published port needs two descriptors, and the usual soft limit is 1,024.
-    if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
-        let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
+    // Each held port needs two descriptors, and the usual soft limit is 1,024.
+    let raised = getrlimit(Resource::RLIMIT_NOFILE)
+        .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
+    if let Err(error) = raised {
+        tracing::debug!(%error, "cannot raise the limit of open files");
     }
-    let driver = Arc::new(Driver::new(config)?);
-    let catalog = Catalog::new(config);
-    let upkeep = Upkeep::new(Arc::clone(&driver));
-    Ok((
-        Server::new(listener, driver, upkeep.clone(), catalog),
-        upkeep,
-    ))
+    let host = Arc::new(System::new(config)?);
+    Ok((listener, Handler::new(config, Api::local(), host)?))
 }

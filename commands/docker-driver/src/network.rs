@@ -4,18 +4,21 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::Ipv4Addr;
 
-use cni::networks::{Access, Networks};
-use cni::runtime::Conflist;
+use cni::identity;
+use cni::networks::{Access, InvalidNetworks, Networks};
 use ipnetwork::IpNetwork;
-use node_api::gateway;
 use node_host::resolver_files::parse_servers;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::api;
-use super::endpoint::Endpoint;
+use super::api::Api;
 use super::error::Error;
-use super::protocol::{MANAGED, NAME, NAME_OPTION, PoolId, PoolRequest, nullable};
+use super::protocol::{MANAGED, NAME, NAME_OPTION, PoolRequest, nullable};
+
+const LINK_OPTION: &str = "com.docker.network.bridge.name";
+/// The parts of a name that is derived from one of Docker. With the hyphen, they fill a label in DNS.
+const KEPT_CHARACTERS: usize = 54;
+const DIGEST_DIGITS: usize = 8;
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -33,9 +36,7 @@ pub struct Network {
 }
 
 #[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
 pub struct Member {
-    pub name: String,
     #[serde(rename = "EndpointID")]
     pub endpoint: String,
 }
@@ -43,60 +44,53 @@ pub struct Member {
 impl Network {
     /// The network of the cluster for which it stands.
     pub fn in_cluster(&self) -> Result<Networks, Error> {
-        Ok(Networks::single(
-            self.options.get(NAME_OPTION).unwrap_or(&self.name),
-            Access::of_flag(self.internal),
-        )?)
+        let access = Access::of_flag(self.internal);
+        if let Some(name) = self.options.get(NAME_OPTION) {
+            return Ok(Networks::single(name, access)?);
+        }
+        match Networks::single(&self.name, access) {
+            Err(InvalidNetworks::Name(_)) => Ok(Networks::single(&as_label(&self.name), access)?),
+            networks => Ok(networks?),
+        }
+    }
+
+    /// The link of a network of the bridge driver.
+    pub fn link_name(&self) -> String {
+        let chosen = self.options.get(LINK_OPTION).cloned();
+        chosen.unwrap_or_else(|| format!("br-{:.12}", self.id))
     }
 }
 
-/// `None` if the network `heddle` does not exist. Unlike the inspection of a container, this does not wait for a container that is starting.
-pub async fn inspect() -> Result<Option<Network>, Error> {
-    let network: Option<Network> = api::get(&format!("/networks/{NAME}")).await?;
+/// A valid name for any name of Docker, the same on all hosts. The digest keeps `a.b` and `a-b` apart.
+fn as_label(name: &str) -> String {
+    let valid = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    let kept: String = name
+        .chars()
+        .skip_while(|c| !c.is_ascii_alphanumeric())
+        .map(|c| if valid(c) { c } else { '-' })
+        .take(KEPT_CHARACTERS)
+        .collect();
+    let label = format!("{kept}-{}", identity::digest(name, DIGEST_DIGITS));
+    label.trim_start_matches('-').to_owned()
+}
+
+/// `None` if the network `heddle` does not exist.
+pub async fn inspect_default(api: &Api) -> Result<Option<Network>, Error> {
+    let network = inspect(api, NAME).await?;
     match network.filter(|network| network.name == NAME) {
         Some(network) if network.driver != NAME => Err(Error::ForeignNetwork(network.driver)),
         network => Ok(network),
     }
 }
 
-pub async fn inspect_id(id: &str) -> Result<Option<Network>, Error> {
-    api::get(&format!("/networks/{id}")).await
-}
-
-/// The network of an endpoint.
-pub async fn of(endpoint: &Endpoint) -> Result<Option<Network>, Error> {
-    match &endpoint.details.network_id {
-        Some(id) => inspect_id(id).await,
-        None => inspect().await,
-    }
-}
-
-/// The response to RequestPool.
-pub fn pool(
-    request: &PoolRequest,
-    list: impl FnOnce() -> Result<Conflist, Error>,
-) -> Result<Value, Error> {
-    let is_of_user = !request.options.contains_key(MANAGED);
-    let cidr = if is_of_user {
-        pool_of_user(request, &pod_cidrs(&list()?)?)?
-    } else {
-        request.pool.ok_or(Error::NeedsIpv4)?
-    };
-    let gateway = if cidr.prefix() == 0 {
-        cidr.ip()
-    } else {
-        gateway(cidr)
-    };
-    Ok(json!({
-        "PoolID": PoolId { cidr, is_of_user }.to_string(),
-        "Pool": cidr,
-        "Data": {"com.docker.network.gateway": format!("{gateway}/{}", cidr.prefix())},
-    }))
+/// Unlike the inspection of a container, this does not wait for a container that is starting.
+pub async fn inspect(api: &Api, id_or_name: &str) -> Result<Option<Network>, Error> {
+    api.get(&format!("/networks/{id_or_name}")).await
 }
 
 /// Docker asks again without end if a pool that it has not requested overlaps with an IPv4 route or a name server of the host. The
 /// exception is 0.0.0.0/0 (`RequestPool`, moby's libnetwork/ipams/remote).
-fn pool_of_user(request: &PoolRequest, cidrs: &[IpNetwork]) -> Result<IpNetwork, Error> {
+pub fn pool_of_user(request: &PoolRequest, cidrs: &[IpNetwork]) -> Result<IpNetwork, Error> {
     let own = cidrs
         .iter()
         .copied()
@@ -136,20 +130,9 @@ fn pool_of_user(request: &PoolRequest, cidrs: &[IpNetwork]) -> Result<IpNetwork,
     })
 }
 
-fn pod_cidrs(list: &Conflist) -> Result<Vec<IpNetwork>, Error> {
-    let list: Value = serde_json::from_slice(&list.bytes)?;
-    let sets = list["plugins"][0]["ipam"]["ranges"].as_array();
-    Ok(sets
-        .into_iter()
-        .flatten()
-        .filter_map(|set| set[0]["subnet"].as_str()?.parse().ok())
-        .collect())
-}
-
-/// Creates the network `heddle` with the pod CIDRs of the conflist. They only serve `--ip` and `docker network inspect`: addresses and gateways
+/// Creates the network `heddle` with the pod CIDRs of the node. They only serve `--ip` and `docker network inspect`: addresses and gateways
 /// always come from the plugins.
-pub async fn create(list: &Conflist) -> Result<(), Error> {
-    let cidrs = pod_cidrs(list)?;
+pub async fn create(api: &Api, cidrs: &[IpNetwork]) -> Result<(), Error> {
     let pools = cidrs.iter().map(|cidr| json!({"Subnet": cidr.to_string()}));
     let network = json!({
         "Name": NAME,
@@ -160,30 +143,15 @@ pub async fn create(list: &Conflist) -> Result<(), Error> {
         "EnableIPv6": cidrs.iter().any(IpNetwork::is_ipv6),
         "IPAM": {"Driver": NAME, "Config": Value::from_iter(pools), "Options": {MANAGED: "true"}},
     });
-    api::post("/networks/create", &network).await
+    api.post("/networks/create", &network).await
 }
 
 /// Removes all networks of the driver. Returns whether there was one.
-pub async fn remove() -> Result<bool, Error> {
-    let mut all: Vec<Network> = api::get("/networks").await?.unwrap_or_default();
+pub async fn remove(api: &Api) -> Result<bool, Error> {
+    let mut all: Vec<Network> = api.get("/networks").await?.unwrap_or_default();
     all.retain(|network| network.driver == NAME);
     for network in &all {
-        api::delete(&format!("/networks/{}", network.id)).await?;
+        api.delete(&format!("/networks/{}", network.id)).await?;
     }
     Ok(!all.is_empty())
-}
-
-/// The name of a container, then its aliases, among which is the service of Compose, and its hostname. Waits until it has started.
-pub async fn names_of(container: &str, network: &Network) -> Result<Option<Vec<String>>, Error> {
-    let found: Option<Value> = api::get(&format!("/containers/{container}/json")).await?;
-    Ok(found.map(|found| {
-        let aliases = found["NetworkSettings"]["Networks"][&network.name]["Aliases"].as_array();
-        let names = [&found["Name"]].into_iter();
-        let names = names.chain(aliases.into_iter().flatten());
-        let names = names.chain([&found["Config"]["Hostname"]]);
-        names
-            .filter_map(Value::as_str)
-            .map(|name| name.trim_start_matches('/').to_owned())
-            .collect()
-    }))
 }

@@ -1,4 +1,4 @@
-//! Holds the published ports of a container, and chooses those that Docker leaves to the driver.
+//! Binds host ports. Docker does that itself, except for a container that a driver before 0.3.0 has started.
 //!
 //! `portmap` translates the packets before they reach a socket. Bound sockets make other programs, Docker among them, get "address in use".
 
@@ -9,14 +9,8 @@ use base::Protocol;
 use nix::libc::IPPROTO_SCTP;
 use node_host::port_mapping::PortMapping;
 use socket2::{Domain, Socket, Type};
+use tracing::warn;
 
-use super::error::Error;
-use super::protocol::PortBinding;
-
-/// With more mappings, the cached result could exceed the size limit of its file.
-const MAX_PORTS: usize = 8192;
-/// The kernel chooses a port for one address family, and the other family may be using it.
-const CHOICES: usize = 16;
 const ALL_ADDRESSES: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::UNSPECIFIED),
     IpAddr::V6(Ipv6Addr::UNSPECIFIED),
@@ -30,75 +24,17 @@ pub struct HeldPorts {
 }
 
 impl HeldPorts {
-    /// Takes all of the ports, or none.
-    pub fn take(bindings: &[PortBinding]) -> Result<Self, Error> {
-        if bindings.len() > MAX_PORTS {
-            return Err(Error::TooManyPorts(MAX_PORTS));
-        }
-        let mut held = Self::default();
-        // Fixed ports come first, so that no choice takes one of them.
-        let (fixed, open): (Vec<_>, Vec<_>) = bindings
-            .iter()
-            .partition(|it| it.host_port > 0 && it.host_port_end <= it.host_port);
-        fixed
-            .into_iter()
-            .chain(open)
-            .try_for_each(|binding| held.choose(binding))?;
-        Ok(held)
-    }
-
-    /// Takes the ports that a previous driver has published, as far as they are free.
-    pub fn resume(mappings: Vec<PortMapping>) -> Self {
+    /// Takes the ports that are free. The kernel chooses the host port 0.
+    pub fn take(mappings: &[PortMapping]) -> Self {
         let mut held = Self::default();
         for mapping in mappings {
-            let _ = held.hold(mapping);
+            if let Err(error) = held.hold(*mapping) {
+                warn!(%mapping, %error, "cannot hold the host port of a container");
+            }
         }
         held
     }
 
-    fn choose(&mut self, binding: &PortBinding) -> Result<(), Error> {
-        let protocol =
-            Protocol::from_number(binding.proto).ok_or(Error::UnknownProtocol(binding.proto))?;
-        if binding.host_ip == Some(Ipv6Addr::LOCALHOST.into()) {
-            return Err(Error::Ipv6Loopback(binding.port));
-        }
-        let (first, last) = (
-            binding.host_port,
-            binding.host_port_end.max(binding.host_port),
-        );
-        let attempts = if first == 0 {
-            CHOICES
-        } else {
-            usize::from(last - first) + 1
-        };
-        for host_port in (first..=last).cycle().take(attempts) {
-            match self.hold(PortMapping {
-                host_ip: binding.host_ip,
-                host_port,
-                container_port: binding.port,
-                protocol,
-            }) {
-                Err(error) if error.kind() == ErrorKind::AddrInUse => {}
-                held => {
-                    return held.map_err(Error::io(format!(
-                        "hold host port {host_port}/{}",
-                        protocol.keyword()
-                    )));
-                }
-            }
-        }
-        Err(Error::PortInUse {
-            address: binding.host_ip.unwrap_or(ALL_ADDRESSES[0]),
-            ports: if first == last {
-                first.to_string()
-            } else {
-                format!("{first}-{last}")
-            },
-            protocol: protocol.keyword(),
-        })
-    }
-
-    /// The kernel chooses the host port 0.
     fn hold(&mut self, mut mapping: PortMapping) -> io::Result<()> {
         let mut sockets = Vec::new();
         for address in mapping

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use cni::networks::{Access, Networks};
+use base::Protocol;
 use ipnetwork::IpNetwork;
 use netlink::Mac;
+use node_host::port_mapping::PortMapping;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, de};
 use serde_json::from_slice;
@@ -25,6 +26,8 @@ pub const NAME_OPTION: &str = "name";
 const USER_POOL: &str = "user/";
 /// The maximum size of a call, and of a response of Docker's API. A call that publishes all ports has 8 MB.
 pub const MAX_MESSAGE: usize = 16 << 20;
+/// With more published ports, the cached result of an endpoint could exceed the size limit of its file.
+pub const MAX_PORTS: usize = 8192;
 
 /// A call, by its path.
 #[derive(Debug)]
@@ -34,12 +37,14 @@ pub enum Call {
     IpamCapabilities,
     AddressSpaces,
     RequestPool(PoolRequest),
+    ReleasePool(PoolRelease),
     CreateNetwork(NewNetwork),
     DeleteNetwork(NetworkId),
     RequestAddress(AddressRequest),
     ReleaseAddress(AddressRequest),
     CreateEndpoint(NewEndpoint),
     Join(Join),
+    EndpointInfo(EndpointId),
     Publish(Publication),
     Unpublish(EndpointId),
     DeleteEndpoint(EndpointId),
@@ -62,6 +67,12 @@ pub struct PoolRequest {
 }
 
 #[derive(Debug, Deserialize)]
+pub struct PoolRelease {
+    #[serde(rename = "PoolID", deserialize_with = "parsed")]
+    pub pool: PoolId,
+}
+
+#[derive(Debug, Deserialize)]
 pub struct NewNetwork {
     #[serde(rename = "IPv4Data", default, deserialize_with = "nullable")]
     pub ipv4_pools: Vec<Pool>,
@@ -81,27 +92,6 @@ pub struct NetworkOptions {
     pub is_internal: bool,
 }
 
-impl NewNetwork {
-    pub fn validate(&self) -> Result<(), Error> {
-        if self
-            .ipv4_pools
-            .iter()
-            .chain(&self.ipv6_pools)
-            .any(|pool| pool.address_space != NAME)
-        {
-            return Err(Error::OtherIpam);
-        }
-        for (key, value) in &self.options.generic {
-            if key == NAME_OPTION {
-                Networks::single(value, Access::of_flag(self.options.is_internal))?;
-            } else if !key.starts_with("com.docker.network.enable_ipv") {
-                return Err(Error::UnknownNetworkOption(key.clone()));
-            }
-        }
-        Ok(())
-    }
-}
-
 #[derive(Debug, Deserialize)]
 pub struct NetworkId {
     #[serde(rename = "NetworkID", default)]
@@ -113,6 +103,17 @@ pub struct NetworkId {
 pub struct PoolId {
     pub cidr: IpNetwork,
     pub is_of_user: bool,
+}
+
+impl PoolId {
+    /// The IPv4 pool of a user's network. The number takes the place of the address, so that a driver of 0.2.0 can read the id.
+    pub fn numbered(number: u32) -> Self {
+        let address = IpAddr::from(Ipv4Addr::from_bits(number));
+        Self {
+            cidr: address.into(),
+            is_of_user: true,
+        }
+    }
 }
 
 impl Display for PoolId {
@@ -244,6 +245,15 @@ pub struct PublicationOptions {
     #[serde(rename = "com.docker.network.portmap")]
     #[serde(default, deserialize_with = "nullable")]
     pub ports: Vec<PortBinding>,
+    #[serde(rename = "com.docker.network.endpoint.exposedports")]
+    #[serde(default, deserialize_with = "nullable")]
+    exposed: Vec<IgnoredAny>,
+}
+
+impl PublicationOptions {
+    pub fn has_ports(&self) -> bool {
+        !self.ports.is_empty() || !self.exposed.is_empty()
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -254,11 +264,20 @@ pub struct PortBinding {
     pub port: u16,
     #[serde(rename = "HostIP", default, deserialize_with = "optional")]
     pub host_ip: Option<IpAddr>,
-    /// 0 for any port.
+    /// 0 for any port; the first one of a range.
     pub host_port: u16,
-    /// The end of a range, from which one port is to be chosen.
-    #[serde(default)]
-    pub host_port_end: u16,
+}
+
+impl PortBinding {
+    /// `None` for a protocol without ports.
+    pub fn mapping(&self) -> Option<PortMapping> {
+        Some(PortMapping {
+            host_ip: self.host_ip,
+            host_port: self.host_port,
+            container_port: self.port,
+            protocol: Protocol::from_number(self.proto)?,
+        })
+    }
 }
 
 impl Call {
@@ -279,9 +298,9 @@ impl Call {
             "/NetworkDriver.ProgramExternalConnectivity" => Self::Publish(from_slice(body)?),
             "/NetworkDriver.RevokeExternalConnectivity" => Self::Unpublish(from_slice(body)?),
             "/NetworkDriver.DeleteEndpoint" => Self::DeleteEndpoint(from_slice(body)?),
-            "/IpamDriver.ReleasePool"
-            | "/NetworkDriver.EndpointOperInfo"
-            | "/NetworkDriver.Leave"
+            "/IpamDriver.ReleasePool" => Self::ReleasePool(from_slice(body)?),
+            "/NetworkDriver.EndpointOperInfo" => Self::EndpointInfo(from_slice(body)?),
+            "/NetworkDriver.Leave"
             | "/NetworkDriver.DiscoverNew"
             | "/NetworkDriver.DiscoverDelete" => Self::Notice,
             _ => return Ok(None),
@@ -297,7 +316,7 @@ pub fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
 }
 
 /// Go encodes a missing address as an empty string.
-fn optional<'de, D: Deserializer<'de>, T: FromStr<Err: Display>>(
+pub fn optional<'de, D: Deserializer<'de>, T: FromStr<Err: Display>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
     let text: String = nullable(deserializer)?;

@@ -14,15 +14,12 @@
 //! makes the daemon fail the forwarded query. The table turns Docker's SERVFAIL into a query from the container's own address, and the
 //! daemon's answer into that of Docker's resolver.
 
-use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
-use std::path::Path;
 
-use cni::files::{self, Durability};
 use netlink::nft::{
     Chain, DNS_MARK, DNS_REPEAT_MARK, Expr, Family, Handle, Hook, Op, Table, Transaction,
 };
-use node_host::resolver_files::{ChosenServers, DNS_PORT};
+use node_host::resolver_files::DNS_PORT;
 
 use super::container::Container;
 use super::endpoint::Endpoint;
@@ -134,40 +131,13 @@ pub fn restore(endpoint: &Endpoint) -> Result<(), Error> {
     Ok(())
 }
 
-/// Tells the daemon the servers of `--dns` for these endpoints, which are all of this node.
-pub fn publish_servers(run_dir: &Path, endpoints: &[Endpoint]) -> Result<(), Error> {
-    // The driver of 8ead46c2 has redirected the queries of its containers in the host's namespace.
-    if endpoints
-        .iter()
-        .all(|endpoint| endpoint.details.id.is_none() || endpoint.details.dns.is_some())
-    {
+/// The driver of 8ead46c2 has redirected the queries of its containers in the host's namespace. Deletes that table when they have ended.
+pub fn remove_former_table(containers: &[Container]) -> Result<(), Error> {
+    let mut endpoints = containers.iter().flat_map(Container::endpoints);
+    if endpoints.all(|endpoint| endpoint.details.dns.is_some()) {
         Handle::new()?.delete_table(TABLE)?;
     }
-    let mut chosen = ChosenServers::default();
-    for endpoint in endpoints {
-        if let Some(servers) = endpoint
-            .details
-            .dns
-            .as_ref()
-            .filter(|servers| !servers.is_empty())
-        {
-            chosen.0.extend(
-                endpoint
-                    .name_servers()
-                    .into_iter()
-                    .map(|(own, _)| (own, servers.clone())),
-            );
-        }
-    }
-    let (path, text) = (run_dir.join(ChosenServers::FILE), chosen.to_string());
-    let written = if text.is_empty() {
-        files::remove(&path)
-    } else if fs::read_to_string(&path).is_ok_and(|stored| stored == text) {
-        Ok(())
-    } else {
-        files::replace(&path, text.as_bytes(), 0o644, Durability::None)
-    };
-    written.map_err(Error::io(format!("write {}", path.display())))
+    Ok(())
 }
 
 fn open(endpoint: &Endpoint) -> netlink::Result<Option<Handle>> {

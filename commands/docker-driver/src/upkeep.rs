@@ -1,55 +1,73 @@
 //! The work that needs Docker's API, which must not be used within a call: it does not respond while Docker starts containers at boot.
+//!
+//! An event makes the driver read one container. A pass keeps the network `heddle` in existence, deletes the endpoints that Docker has
+//! forgotten, and reads the containers whose events may have been missed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
-use super::api;
+use super::api::Api;
 use super::driver::Driver;
-use super::endpoint::Endpoint;
 use super::error::Error;
-use super::network::{self, Network};
+use super::events::Events;
+use super::gwbridge::GWBRIDGE;
+use super::inspection::Inspection;
+use super::locks::lock;
+use super::network;
 
-/// The time between two passes. `docker rename` takes effect within it.
+/// The time between two passes.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The minimum time between two passes, which applies while there is no network.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Docker's API shows the container of an endpoint shortly after Join. After the timeout, a pass sets its names.
-const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
-const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
 pub struct Upkeep {
+    api: Api,
     driver: Arc<Driver>,
     wake: Arc<Notify>,
+    /// By the id of the container. The next pass reads one that is missing here.
+    readings: Arc<Mutex<BTreeMap<String, Reading>>>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reading {
+    Running,
+    /// An event has arrived while it was running.
+    Outdated,
+    Done,
+}
+
+/// Logs an error once, however often it occurs in a row.
+#[derive(Default)]
+struct FailureLog(String);
+
 impl Upkeep {
-    pub fn new(driver: Arc<Driver>) -> Self {
-        let wake = Arc::default();
-        Self { driver, wake }
+    pub fn new(api: Api, driver: Arc<Driver>) -> Self {
+        Self {
+            api,
+            driver,
+            wake: Arc::default(),
+            readings: Arc::default(),
+        }
     }
 
-    /// Keeps the network in existence, deletes stale endpoints, and sets missing and changed names.
     pub async fn run(&self) -> Infallible {
-        let mut reported = String::new();
+        let mut failures = FailureLog::default();
         loop {
-            if api::is_running() {
-                match self.pass().await {
-                    Ok(()) => {
-                        reported.clear();
-                        let _ = timeout(INTERVAL, self.wake.notified()).await;
-                    }
-                    Err(error) if error.to_string() != reported => {
-                        reported = error.to_string();
-                        warn!(%error, "cannot maintain Docker's network");
-                    }
-                    Err(_) => {}
+            if let Some(started) = self.api.start_time() {
+                let followed = self.follow_dockerd().await;
+                failures.record(&followed);
+                // This dockerd is exiting. A connection would make systemd start the next one.
+                let end = Instant::now() + INTERVAL;
+                let is_exiting = || self.api.start_time() == Some(started) && Instant::now() < end;
+                while followed.is_ok() && is_exiting() {
+                    sleep(PAUSE).await;
                 }
             }
             sleep(PAUSE).await;
@@ -61,72 +79,130 @@ impl Upkeep {
         self.wake.notify_one();
     }
 
-    /// Sets the names of a new endpoint as soon as Docker knows its container.
-    pub async fn follow_join(self, endpoint: Endpoint) {
-        let start = Instant::now();
-        while start.elapsed() < JOIN_TIMEOUT {
-            sleep(JOIN_POLL_INTERVAL).await;
-            let Ok(Some(network)) = network::of(&endpoint).await else {
-                break;
-            };
-            if self.name(&endpoint, &network).await {
-                return;
-            }
+    /// Returns when dockerd ends its events.
+    async fn follow_dockerd(&self) -> Result<(), Error> {
+        let events = Events::subscribe(&self.api).await?;
+        let version = self.api.version().await?;
+        self.driver.host.set_docker_version(&version);
+        self.forget_readings(|_| true);
+        tokio::select! {
+            ended = self.follow_events(events) => ended,
+            never = self.repeat_passes() => match never {},
         }
-        self.wake();
     }
 
-    async fn pass(&self) -> Result<(), Error> {
-        let Some(network) = network::inspect().await? else {
-            network::create(&self.driver.conflist()?).await?;
-            info!("Docker's network created");
-            return Ok(());
-        };
-        let mut networks = BTreeMap::from([(None, network)]);
-        for id in self.driver.call(Driver::network_ids).await? {
-            networks.extend(
-                network::inspect_id(&id)
-                    .await?
-                    .map(|network| (Some(id), network)),
-            );
-        }
-        let members = networks
-            .values()
-            .flat_map(|network| network.containers.values());
-        let known = members.map(|member| member.endpoint.clone()).collect();
-        for endpoint in self.driver.call(move |it| it.collect(&known)).await? {
-            if let Some(network) = networks.get(&endpoint.details.network_id) {
-                self.name(&endpoint, network).await;
+    async fn follow_events(&self, mut events: Events) -> Result<(), Error> {
+        while let Some(event) = events.next().await? {
+            let id = event.container();
+            let mut readings = lock(&self.readings);
+            if matches!(readings.get(id), Some(Reading::Running | Reading::Outdated)) {
+                readings.insert(id.to_owned(), Reading::Outdated);
+                continue;
+            }
+            // A container that has ended is not read, because dockerd may be exiting.
+            if event.is_join() || self.driver.has_container(id) {
+                readings.insert(id.to_owned(), Reading::Running);
+                tokio::spawn(self.clone().read_until_current(id.to_owned()));
             }
         }
         Ok(())
     }
 
-    /// Returns false if Docker does not list the endpoint's container.
-    async fn name(&self, endpoint: &Endpoint, network: &Network) -> bool {
-        let mut members = network.containers.iter();
-        let found =
-            members.find(|(id, it)| endpoint.has_id(&it.endpoint) && !id.starts_with("ep-"));
-        let Some((container, member)) = found else {
-            return false;
-        };
-        if endpoint.name() == Some(&member.name) {
-            return true;
+    async fn repeat_passes(&self) -> Infallible {
+        let mut failures = FailureLog::default();
+        loop {
+            let passed = self.pass().await;
+            failures.record(&passed);
+            if passed.is_ok() {
+                // The timeout is the usual outcome.
+                let _ = timeout(INTERVAL, self.wake.notified()).await;
+            }
+            sleep(PAUSE).await;
         }
-        let set_names = async {
-            let names = network::names_of(container, network).await?;
-            let (id, names) = (
-                member.endpoint.clone(),
-                names.ok_or(Error::UnknownEndpoint)?,
-            );
-            self.driver.call(move |it| it.set_names(&id, &names)).await
+    }
+
+    async fn pass(&self) -> Result<(), Error> {
+        let Some(default) = network::inspect_default(&self.api).await? else {
+            network::create(&self.api, &self.driver.host.node()?.cidrs).await?;
+            info!("Docker's network created");
+            return Ok(());
         };
-        match set_names.await {
-            Ok(()) => debug!(name = member.name, "names set"),
-            // The container has ended.
-            Err(Error::UnknownEndpoint) => {}
-            Err(error) => warn!(name = member.name, %error, "cannot set the names of a container"),
+        self.find_gwbridge().await?;
+        let mut networks = vec![default];
+        for id in self.driver.network_ids() {
+            networks.extend(network::inspect(&self.api, &id).await?);
         }
-        true
+        let members = || networks.iter().flat_map(|network| &network.containers);
+        let known = members().map(|(_, it)| it.endpoint.clone()).collect();
+        let collected = self.driver.call(move |it| it.collect(&known)).await;
+
+        let containers: BTreeSet<&String> = members().map(|(id, _)| id).collect();
+        self.forget_readings(|id| !containers.contains(id));
+        for id in containers.iter().filter(|id| !id.starts_with("ep-")) {
+            let is_unread = !lock(&self.readings).contains_key(*id);
+            if is_unread {
+                lock(&self.readings).insert((*id).clone(), Reading::Running);
+                // A task, so that the end of this dockerd does not leave it running for ever.
+                let reading = tokio::spawn(self.clone().read_until_current((*id).clone()));
+                let failed = Error::io("read a container");
+                reading.await.map_err(|error| failed(error.into()))?;
+            }
+        }
+        collected
+    }
+
+    async fn find_gwbridge(&self) -> Result<(), Error> {
+        let network = network::inspect(&self.api, GWBRIDGE).await?;
+        let name = network.map_or(GWBRIDGE.to_owned(), |network| network.link_name());
+        let is_new = self.driver.host.set_gwbridge_link(&name);
+        if is_new {
+            self.forget_readings(|_| true);
+        }
+        Ok(())
+    }
+
+    fn forget_readings(&self, is_meant: impl Fn(&String) -> bool) {
+        lock(&self.readings).retain(|id, reading| *reading != Reading::Done || !is_meant(id));
+    }
+
+    /// One task for each container, so that an older inspection cannot overtake a newer one.
+    async fn read_until_current(self, id: String) {
+        loop {
+            let described = self.read(&id).await;
+            let mut readings = lock(&self.readings);
+            let former = readings.remove(&id);
+            match described {
+                _ if former == Some(Reading::Outdated) => {
+                    readings.insert(id.clone(), Reading::Running);
+                }
+                Ok(()) => {
+                    readings.insert(id, Reading::Done);
+                    return;
+                }
+                Err(error) => {
+                    warn!(container = id, %error, "cannot set the names and ports of a container");
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Makes one container what Docker says about it.
+    pub async fn read(&self, id: &str) -> Result<(), Error> {
+        match Inspection::read(&self.api, id).await? {
+            Some(inspection) => self.driver.call(move |it| it.describe(&inspection)).await,
+            None => Ok(()),
+        }
+    }
+}
+
+impl FailureLog {
+    fn record(&mut self, result: &Result<(), Error>) {
+        let text = result.as_ref().err().map(Error::to_string);
+        let text = text.unwrap_or_default();
+        if !text.is_empty() && text != self.0 {
+            warn!(error = text, "cannot maintain Docker's network");
+        }
+        self.0 = text;
     }
 }

@@ -214,6 +214,16 @@ impl Runtime {
         cache::attachments(&self.cache_dir, network)
     }
 
+    /// All cached attachments to `network`, each with its result. Unreadable files are ignored.
+    pub fn results(&self, network: &str) -> Vec<(RuntimeConf, AddResult)> {
+        let with_result = |conf: RuntimeConf| {
+            let result = cache::read(&self.cache_dir, network, &conf.attachment).ok()??;
+            Some((conf, result))
+        };
+        let attachments = self.attachments(network).into_iter();
+        attachments.filter_map(with_result).collect()
+    }
+
     /// The result that [`Runtime::add`] has cached; `None` if there is none.
     ///
     /// # Errors

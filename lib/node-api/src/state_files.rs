@@ -28,7 +28,7 @@ catalog! {
     NODE = file("node.json", "8ead46c2");
     /// The previous values of the sysctls that the daemon has changed, for `heddle cleanup`.
     SYSCTLS = file("sysctls.json", "41f0dad");
-    /// With gossip: the claim, the grants of an elector, the known nodes, and the electors and keys that commands have set.
+    /// With gossip: the claim, the grants of an elector, the known and the removed nodes, and the electors and keys that commands have set.
     GOSSIP = file("gossip.json", "41f0dad; signatures 322f57a; changed electors and keys 8ead46c2; keys of electors 4c1992c0");
     /// With gossip: the hashes of the join tokens that this node has issued, and its key for TLS.
     TOKENS = file("tokens.json", "8ead46c2");
@@ -84,6 +84,8 @@ catalog! {
     MANUAL_NAMES = file("manual-names.json", "8ead46c2");
     /// With Docker: the network for which each of its ids stands, because its API does not answer while containers start at boot.
     DOCKER_NETWORKS = file("docker-networks.json", "4c1992c0");
+    /// With Docker: the addresses that the containers of each network have had, so that they get them again.
+    DOCKER_ADDRESSES = file("docker-addresses.json", "0.3.0");
     /// With `flow_history`: the recorded connections.
     FLOWS = file("flows.json.gz", "8ead46c2");
 }

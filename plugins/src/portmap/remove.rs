@@ -103,7 +103,7 @@ pub fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result
                 Some(Value::Jump(chain)) => {
                     chains.insert(chain);
                 }
-                Some(Value::Packets(_)) | None => {}
+                Some(Value::Address(_) | Value::Packets(_)) | None => {}
             }
         }
         chains

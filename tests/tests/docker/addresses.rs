@@ -9,7 +9,7 @@ use lab::inspect::sh;
 use lab::overlay::{Member, gossip_config};
 use lab::probe::dns::Server;
 use lab::probe::ping_within;
-use lab::{Fabric, Result, shipped};
+use lab::{Fabric, Result, shipped, wait};
 use serde_json::Value;
 
 use super::site::{HEDDLE, MAC, NODE, SERVER, Site, host};
@@ -71,6 +71,28 @@ fn node_with_one_family(range: &str, name_server: &str) -> Result {
 }
 
 impl Site {
+    /// Neighbours that know the previous MAC reach the container at once (moby 36069).
+    pub fn restart_keeps_the_addresses(&self) -> Result {
+        self.start("--name kept")?;
+        self.expect_pods(&["kept", "web"])?;
+        let addresses = self.addresses_of("kept")?;
+        let web = self.docker.network_of("web")?;
+        // An entry that is not updated stays wrong for longer than the test.
+        sh(
+            &web,
+            "sysctl -qw net.ipv4.neigh.eth0.base_reachable_time=3600 net.ipv6.neigh.eth0.base_reachable_time=3600",
+        )?;
+        for _ in ["start", "restart"] {
+            assert_eq!(self.addresses_of("kept")?, addresses);
+            for address in &addresses {
+                ping_within(&web, *address, wait::TIMEOUT)?;
+            }
+            self.docker.run("restart -t 0 kept")?;
+            self.expect_pods(&["kept", "web"])?;
+        }
+        self.docker.run("rm -f kept").map(drop)
+    }
+
     pub fn container_is_connected(&self) -> Result {
         let [ipv4, ipv6] = self.fixed_addresses()?;
         let names = "--name web --hostname www.heddle.internal --network-alias shop";

@@ -16,9 +16,8 @@ impl Site {
             format!("run --rm --network name=heddle,driver-opt={option} {IMAGE} sleep 0")
         };
         for (words, message) in [
-            (run("-p 8080:80"), "host port 8080/tcp on 0.0.0.0 is in use"),
-            (run("-p 2222:22"), "or a program of this host"),
-            (run("-p [::1]:8090:80"), "use 127.0.0.1"),
+            (run("-p 8080:80"), "port is already allocated"),
+            (run("-p 2222:22"), "address already in use"),
             (
                 with_option("colour=red"),
                 r#"no option "colour": remove it"#,

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use anyhow::{Context, ensure};
 use lab::docker::{IMAGE, Release};
 use lab::failure::ensure_fails_with;
+use lab::inspect::sh;
 use lab::probe::{TcpEcho, exchange};
 use lab::{Result, wait};
 use nix::sys::signal::Signal;
@@ -47,6 +48,7 @@ fn networks_are_isolated(mut site: Site) -> Result {
     ])?;
     site.first_instruction_connects(&remote)?;
     site.app_works(&remote, "back:internal,front")?;
+    site.gwbridge_carries_nothing(&remote)?;
     assert_eq!(site.resolve("worker", "db")?, [remote["shop-db"].ipv4()]);
     assert_eq!(
         site.resolve("worker", "linked")?,
@@ -85,11 +87,11 @@ fn networks_are_isolated(mut site: Site) -> Result {
     site.app_works(&remote, "front,blog").context("restart")?;
     site.other_driver_is_reported(&remote)?;
 
-    site.docker.run(&format!("{CREATE} my.net"))?;
-    ensure_fails_with(
-        site.docker.run("network connect my.net worker"),
-        "`--opt name=NAME`",
-    )?;
+    site.run_all(&[
+        &format!("{CREATE} --opt com.docker.network.bridge.enable_icc=true my.net"),
+        "network connect my.net worker",
+    ])?;
+    ensure!(site.heddle("networks")?.contains("my-net-"));
     site.run_all(&["rm -f app worker"])?;
     site.expect_pods(&[])?;
     remote["proxy"].expect_failure("api.heddle.internal", "NXDomain")?;
@@ -135,6 +137,29 @@ impl Site {
         Ok(())
     }
 
+    /// A container that routes through its interface in `docker_gwbridge` reaches neither another network nor the outside.
+    fn gwbridge_carries_nothing(&self, remote: &Containers) -> Result {
+        let app = self.docker.network_of("app")?;
+        let format = "{{(index .IPAM.Config 0).Gateway}}";
+        let mut inspect = self
+            .docker
+            .client("network inspect docker_gwbridge --format");
+        let gateway = inspect.arg(format).ok()?;
+        let plain = remote["plain"].ipv4().to_string();
+        for (address, server) in [
+            (plain.as_str(), remote["plain"].space()),
+            (SERVER.0, self.cluster.fabric.space()),
+        ] {
+            let route = format!("{address} via {} dev eth1", gateway.trim());
+            sh(&app, &format!("ip link set eth1 up; ip route add {route}"))?;
+            expect_datagram(&app, address, server, false)?;
+            sh(&app, &format!("ip route del {route}"))?;
+        }
+        let report = self.docker.command(HEDDLE, "doctor").output()?.stdout;
+        ensure!(!report.contains("another driver's"), "{report}");
+        Ok(())
+    }
+
     /// Its connections, its names and its published port.
     fn app_works(&self, remote: &Containers, networks: &str) -> Result {
         remote["proxy"]
@@ -150,8 +175,11 @@ impl Site {
         assert_eq!(self.resolve("app", "example.com")?, [SERVER.1]);
         let _server = TcpEcho::start(&app, "[::]:80".parse()?)?;
         for client in [self.cluster.fabric.space(), remote["plain"].space()] {
-            exchange(client, format!("{NODE}:8080").parse()?, b"hello")
-                .with_context(|| self.docker.logs())?;
+            let published = format!("{NODE}:8080").parse()?;
+            wait::until(wait::TIMEOUT, "the port", || {
+                exchange(client, published, b"hello")
+            })
+            .with_context(|| self.docker.logs())?;
         }
         expect_datagram(&app, SERVER.0, self.cluster.fabric.space(), true)
     }

@@ -1,63 +1,70 @@
 //! Published ports.
 
 use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 
 use anyhow::{Context, ensure};
-use lab::Result;
 use lab::docker::IMAGE;
+use lab::inspect::sh;
 use lab::probe::{TcpEcho, exchange};
+use lab::{Result, Space, wait};
+use serde_json::Value;
 
 use super::site::{NODE, Site};
 
 impl Site {
-    pub fn ports_are_chosen_and_held(&self) -> Result {
+    pub fn docker_knows_the_ports(&self) -> Result {
         self.expect_held(8080)?;
         let twice = format!("run --rm --network app -p 8080:80 {IMAGE} sleep 0");
         let output = self.docker.client(&twice).output()?;
-        assert!(
-            output.stderr.contains("address already in use"),
-            "{output:?}"
-        );
+        assert!(output.stderr.contains("already allocated"), "{output:?}");
 
-        // A server of the host has just closed a connection to port 8081, which is in TIME-WAIT.
-        let listener = self
-            .local()
-            .node
-            .run(|| TcpListener::bind("0.0.0.0:8081"))?;
-        let client = self
-            .local()
-            .node
-            .run(|| TcpStream::connect("127.0.0.1:8081"))?;
-        drop((listener.accept()?, listener, client));
-
-        self.start("--name any -p 80 -p 8080-8089:81 --expose 82 -P")?;
+        self.start("--name any -p 80 -p 8080-8089:81 -p [::1]:8090:82 --expose 83")?;
         self.docker.run("restart -t 0 any")?;
         self.expect_pods(&["any", "web"])?;
-        let pods = self.pods()?;
-        let pod = pods
-            .as_array()
-            .and_then(|pods| pods.iter().find(|pod| pod["name"] == "any"));
-        let ports = pod
-            .and_then(|pod| pod["ports"].as_array())
-            .context("no ports")?;
-        assert_eq!(ports.len(), 3, "{pods:#}");
+        let inspection: Value = serde_json::from_str(&self.docker.run("inspect any")?)?;
+        let ports = &inspection[0]["NetworkSettings"]["Ports"];
+        assert_eq!(ports.get("83/tcp"), Some(&Value::Null), "{ports:#}");
         let container = self.docker.network_of("any")?;
-        for port in ports {
-            let _server = TcpEcho::start(
-                &container,
-                format!("0.0.0.0:{}", port["container_port"]).parse()?,
-            )?;
-            let published: SocketAddr = format!("{NODE}:{}", port["host_port"]).parse()?;
-            exchange(self.cluster.members[1].node.space(), published, b"hello")?;
-            self.expect_held(published.port())?;
+        for port in [80, 81, 82] {
+            // A server that binds only the container's own addresses (moby 43141).
+            let serve = |address| TcpEcho::start(&container, SocketAddr::new(address, port));
+            let addresses = self.addresses_of("any")?.into_iter();
+            let _servers = addresses.map(serve).collect::<Result<Vec<_>>>()?;
+            let bindings = ports[format!("{port}/tcp")].as_array();
+            for binding in bindings.with_context(|| format!("{ports:#}"))? {
+                self.expect_answers(binding)?;
+            }
         }
         let table = self.heddle("pods")?;
-        assert!(table.contains("8081->81/tcp"), "{table}");
+        let chosen = ports["81/tcp"][0]["HostPort"].as_str();
+        let chosen: u16 = chosen.context("no port")?.parse()?;
+        assert!(table.contains(&format!("{chosen}->81/tcp")), "{table}");
+
+        let host = self.local().node.space();
+        sh(host, "nft delete table inet heddle_gwbridge")?;
+        let _server = TcpEcho::start(&container, "[::]:82".parse()?)?;
+        seen_address(host, "[::1]:8090").context("after the loss of the table")?;
+
         self.docker.run("rm -f any")?;
         self.local()
             .node
-            .run(|| TcpListener::bind("0.0.0.0:8081").map(drop))?;
+            .run(|| TcpListener::bind(("0.0.0.0", chosen)).map(drop))?;
+        Ok(())
+    }
+
+    /// A binding of Docker's API answers on the loopback address. One for all addresses also tells the server its client on another host.
+    fn expect_answers(&self, binding: &Value) -> Result {
+        let port = binding["HostPort"].as_str().context("no port")?;
+        let host = self.local().node.space();
+        let (loopback, node, client) = match binding["HostIp"].as_str() {
+            Some("0.0.0.0") => ("127.0.0.1", NODE, "192.0.1.1"),
+            Some("::") => ("[::1]", "[fd00:1::11]", "fd00:1::1"),
+            _ => return seen_address(host, &format!("[::1]:{port}")).map(drop),
+        };
+        seen_address(host, &format!("{loopback}:{port}"))?;
+        let seen = seen_address(self.cluster.fabric.space(), &format!("{node}:{port}"))?;
+        assert_eq!(seen.to_string(), client);
         Ok(())
     }
 
@@ -75,4 +82,13 @@ impl Site {
         }
         Ok(())
     }
+}
+
+/// The client's address as the server sees it, as soon as the server answers.
+fn seen_address(client: &Space, server: &str) -> Result<IpAddr> {
+    let address: SocketAddr = server.parse()?;
+    let exchanged = wait::until(wait::TIMEOUT, server, || {
+        exchange(client, address, b"hello")
+    })?;
+    Ok(exchanged.seen.ip().to_canonical())
 }

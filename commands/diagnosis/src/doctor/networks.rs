@@ -58,7 +58,9 @@ fn foreign_links(config: &Config, client: &Client) -> netlink::Result<Vec<String
                 .iter()
                 .any(|cidr| cidr.contains(address.network.ip()))
         });
+        // The driver unplugs the interface in `docker_gwbridge`.
         if !is_ours
+            && link.carrier
             && link
                 .kind
                 .as_deref()

@@ -43,6 +43,8 @@ pub struct Element {
 pub enum Value {
     /// Jump to a chain.
     Jump(String),
+    /// Destination address for NAT.
+    Address(IpAddr),
     /// Destination address and port for NAT.
     AddressPort(IpAddr, u16),
     /// The packets that the `counter` of an element of a dynamic set has counted. Only the kernel sets it.
@@ -114,6 +116,7 @@ pub(super) fn encode_with_note(element: &Element, note: Option<&[u8]>) -> Vec<u8
             VerdictAttribute::Code(Verdict::Jump),
             VerdictAttribute::Chain(chain.clone()),
         ])),
+        Value::Address(address) => Some(DataAttribute::Value(Key::from(*address).0)),
         Value::AddressPort(address, port) => {
             let mut bytes = Key::from(*address).0;
             bytes.extend(port.to_be_bytes());
@@ -289,8 +292,11 @@ fn decode(element: ListAttribute<SetElementAttribute>) -> Option<Element> {
     })
 }
 
-/// Encodes an address and a port, each padded to registers of four bytes.
+/// Decodes an address, alone or with a port. Each is padded to registers of four bytes.
 fn target(mut bytes: Vec<u8>) -> Option<Value> {
+    if let Some(address) = Key(bytes.clone()).address() {
+        return Some(Value::Address(address));
+    }
     let port = bytes.split_off(bytes.len().checked_sub(4)?);
     let address = Key(bytes).address()?;
     Some(Value::AddressPort(

@@ -57,6 +57,21 @@ impl Expr {
         let fields: Vec<_> = FIELDS.into_iter().zip(values).collect();
         look_up(map, Register::Reg1).then(Self(vec![untyped("nat", &fields)]))
     }
+
+    /// `dnat ip to ip daddr map @MAP`, for a map from address to address. The port stays.
+    pub fn address_dnat(family: IpFamily, map: &str) -> Self {
+        /// `NFTA_NAT_TYPE`, `_FAMILY`, `_REG_ADDR_MIN`; `NFT_NAT_DNAT`.
+        const FIELDS: [u16; 3] = [1, 2, 3];
+        const DNAT: u32 = 1;
+        let (offset, length) = family.choose((16, 4), (24, 16));
+        let destination = header(Register::Reg1, NETWORK_HEADER, offset, length);
+        let values = [DNAT, family.choose(2, 10), Register::Reg1.into()];
+        let fields: Vec<_> = FIELDS.into_iter().zip(values).collect();
+        Self::of_family(family)
+            .then(Self(vec![destination]))
+            .then(look_up(map, Register::Reg1))
+            .then(Self(vec![untyped("nat", &fields)]))
+    }
 }
 
 impl ServiceKey {

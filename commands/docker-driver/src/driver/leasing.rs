@@ -1,0 +1,142 @@
+//! An endpoint before it has a container.
+
+use std::collections::HashSet;
+use std::net::IpAddr;
+use std::time::Instant;
+
+use base::IpFamily;
+use cni::Code;
+use cni::networks::Networks;
+use ipnetwork::IpNetwork;
+use netlink::Mac;
+
+use super::Driver;
+use crate::endpoint::Endpoint;
+use crate::error::Error;
+use crate::locks::lock;
+use crate::protocol::{NewEndpoint, PoolId};
+
+impl Driver {
+    /// Returns the address of the endpoint with this MAC in the family of `pool`.
+    pub fn request_address(
+        &self,
+        mac: Mac,
+        pool: PoolId,
+        wanted: Option<IpAddr>,
+    ) -> Result<IpNetwork, Error> {
+        let mut leased = self.lease(mac, pool, wanted);
+        if let Err(Error::MacInUse(_) | Error::Cni(_)) = leased {
+            // A container that has ended without a call may have the MAC or the address.
+            let deleted = self.delete_stale(|_| false)?;
+            if deleted > 0 {
+                leased = self.lease(mac, pool, wanted);
+            }
+        }
+        let family = IpFamily::of(pool.cidr.ip());
+        let endpoint = leased?;
+        let mut addresses = endpoint.result.ips.iter().map(|ip| ip.address);
+        addresses
+            .find(|address| IpFamily::of(address.ip()) == family)
+            .ok_or(Error::NoFamily(family.choose("IPv4", "IPv6")))
+    }
+
+    /// Reverts [`Driver::request_address`] if Docker has not created the endpoint.
+    pub fn release_address(&self, pool: PoolId, address: IpAddr) -> Result<(), Error> {
+        self.delete(|it| it.details.id.is_none() && it.has_address(address))?;
+        lock(&self.pools).adopt(pool, address);
+        Ok(())
+    }
+
+    /// `networks` is `None` for Docker's network `heddle`.
+    pub fn create_endpoint(
+        &self,
+        new: NewEndpoint,
+        networks: Option<Networks>,
+    ) -> Result<(), Error> {
+        new.options.validate()?;
+        let mac = new.interface.mac;
+        let endpoint = self.find(|endpoint| endpoint.has_mac(mac));
+        let mut endpoint = endpoint.ok_or(Error::UnknownEndpoint)?;
+        if endpoint.details.id.is_some() && !endpoint.has_id(&new.id) {
+            return Err(Error::MacInUse(mac));
+        }
+        endpoint.details.id = Some(new.id);
+        endpoint.details.network_id = networks.is_some().then_some(new.network_id);
+        endpoint.details.networks = networks.unwrap_or_default();
+        let servers = new.options.name_servers.iter();
+        endpoint.details.dns = Some(servers.filter_map(|server| server.parse().ok()).collect());
+        endpoint.details.has_ipv6 = new.interface.ipv6.is_some();
+        self.save_new(&endpoint)
+    }
+
+    fn lease(&self, mac: Mac, pool: PoolId, wanted: Option<IpAddr>) -> Result<Endpoint, Error> {
+        match (self.find(|endpoint| endpoint.has_mac(mac)), wanted) {
+            (Some(other), _) if other.details.id.is_some() => Err(Error::MacInUse(mac)),
+            // `--ip6` arrives after the request for IPv4, which has leased both addresses.
+            (Some(own), Some(wanted)) if !own.has_address(wanted) => {
+                self.delete(|endpoint| endpoint.has_mac(mac))?;
+                let kept = own.leased().filter(|it| it.is_ipv4() != wanted.is_ipv4());
+                self.add_requested(
+                    Endpoint::new(mac, pool),
+                    &Vec::from_iter(kept.chain([wanted])),
+                )
+            }
+            (Some(own), _) => Ok(own),
+            (None, Some(wanted)) => self.add_requested(Endpoint::new(mac, pool), &[wanted]),
+            (None, None) => self.add_from_pool(Endpoint::new(mac, pool), pool),
+        }
+    }
+
+    fn add_requested(
+        &self,
+        mut endpoint: Endpoint,
+        addresses: &[IpAddr],
+    ) -> Result<Endpoint, Error> {
+        endpoint.request(addresses);
+        let pools = lock(&self.pools);
+        self.add(&mut endpoint)?;
+        drop(pools);
+        self.save_new(&endpoint)?;
+        Ok(endpoint)
+    }
+
+    fn add_from_pool(&self, mut endpoint: Endpoint, pool: PoolId) -> Result<Endpoint, Error> {
+        let node = self.host.node()?;
+        let mut pools = lock(&self.pools);
+        let leased: HashSet<IpAddr> = lock(&self.endpoints)
+            .values()
+            .flat_map(Endpoint::leased)
+            .collect();
+        let is_free = |address| node.is_dynamic(address) && !leased.contains(&address);
+        loop {
+            let slot = pools.choose(pool, is_free, Instant::now());
+            endpoint.request(slot.as_deref().unwrap_or_default());
+            match (self.add(&mut endpoint), slot) {
+                (Err(Error::Cni(error)), Some(slot)) if error.code == Code::InvalidConfig => {
+                    pools.forget(&slot);
+                }
+                (added, _) => break added?,
+            }
+        }
+        pools.assign(pool, endpoint.leased().collect());
+        drop(pools);
+        // Only the request of a user stays in the arguments.
+        endpoint.request(&[]);
+        self.save_new(&endpoint)?;
+        Ok(endpoint)
+    }
+
+    /// The caller has locked the pools. The endpoint is known from here on, so that it is deleted if its file cannot be saved.
+    fn add(&self, endpoint: &mut Endpoint) -> Result<(), Error> {
+        self.host.add(endpoint)?;
+        let attachment = &endpoint.conf.attachment;
+        lock(&self.recent).insert(attachment.clone(), Instant::now());
+        lock(&self.endpoints).insert(attachment.clone(), endpoint.clone());
+        Ok(())
+    }
+
+    fn save_new(&self, endpoint: &Endpoint) -> Result<(), Error> {
+        lock(&self.recent).insert(endpoint.conf.attachment.clone(), Instant::now());
+        self.save(endpoint)
+    }
+}

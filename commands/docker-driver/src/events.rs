@@ -1,0 +1,106 @@
+//! The stream of Docker's events that change the networks or the name of a container.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::UNIX_EPOCH;
+
+use http_body_util::{BodyExt, Empty};
+use hyper::Request;
+use hyper::body::{Bytes, Incoming};
+use hyper::client::conn::http1;
+use hyper::header::HOST;
+use hyper_util::rt::TokioIo;
+use serde::Deserialize;
+use tokio::net::UnixStream;
+
+use super::api::Api;
+use super::error::Error;
+use super::protocol::{MAX_MESSAGE, NAME, nullable};
+
+/// `{"event":["connect","disconnect","rename"]}`
+const FILTERS: &str = "%7B%22event%22:%5B%22connect%22,%22disconnect%22,%22rename%22%5D%7D";
+
+#[derive(Debug)]
+pub struct Events {
+    body: Incoming,
+    /// The bytes that have arrived after the last complete event.
+    pending: Vec<u8>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Event {
+    action: String,
+    actor: Actor,
+}
+
+/// A network, or for `rename` the container.
+#[derive(Debug, Deserialize)]
+struct Actor {
+    #[serde(rename = "ID")]
+    id: String,
+    #[serde(rename = "Attributes", default, deserialize_with = "nullable")]
+    attributes: BTreeMap<String, String>,
+}
+
+impl Events {
+    /// No later event is lost: Docker responds before it subscribes, so the request also asks for the current second.
+    pub async fn subscribe(api: &Api) -> Result<Self, Error> {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let exchange = async {
+            let request = Request::get(format!("/events?since={now}&filters={FILTERS}"))
+                .header(HOST, "localhost")
+                .body(Empty::<Bytes>::new())
+                .map_err(io::Error::other)?;
+            let stream = TokioIo::new(UnixStream::connect(&api.socket).await?);
+            let (mut sender, connection) =
+                http1::handshake(stream).await.map_err(io::Error::other)?;
+            tokio::spawn(connection);
+            sender.send_request(request).await.map_err(io::Error::other)
+        };
+        let response = api.in_time(exchange).await?;
+        if !response.status().is_success() {
+            return Err(Error::Docker(format!("events: {}", response.status())));
+        }
+        Ok(Self {
+            body: response.into_body(),
+            pending: Vec::new(),
+        })
+    }
+
+    /// `None` when dockerd has closed the connection, in whatever way.
+    pub async fn next(&mut self) -> Result<Option<Event>, Error> {
+        loop {
+            if let Some(end) = self.pending.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = self.pending.drain(..=end).collect();
+                return Ok(Some(serde_json::from_slice(&line)?));
+            }
+            if self.pending.len() > MAX_MESSAGE {
+                return Err(Error::Docker("an event has no end".to_owned()));
+            }
+            let Some(Ok(frame)) = self.body.frame().await else {
+                return Ok(None);
+            };
+            if let Some(data) = frame.data_ref() {
+                self.pending.extend_from_slice(data);
+            }
+        }
+    }
+}
+
+impl Event {
+    /// The id of the container.
+    pub fn container(&self) -> &str {
+        let attributes = &self.actor.attributes;
+        match attributes.get("container") {
+            Some(container) if self.action != "rename" => container,
+            _ => &self.actor.id,
+        }
+    }
+
+    /// Whether the container has joined a network of this driver.
+    pub fn is_join(&self) -> bool {
+        let driver = self.actor.attributes.get("type");
+        self.action == "connect" && driver.is_some_and(|driver| driver == NAME)
+    }
+}

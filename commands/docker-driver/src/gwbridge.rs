@@ -1,0 +1,234 @@
+//! The table `inet heddle_gwbridge` of the host, for the containers that have an interface in Docker's network `docker_gwbridge`.
+//!
+//! Docker shows only the ports that its own bridge driver has published. It uses `docker_gwbridge` for a container whose networks name no
+//! gateway (moby's libnetwork/default_gateway.go). That interface would be a way around networks, guards and flows, so `sandbox` unplugs it:
+//!
+//! ```text
+//!  client ─────────────────────── portmap, before Docker's NAT ──┐
+//!  client on ::1 ─► docker-proxy ─► 172.18.0.2 ─── this table ───┴─► the container's address in the cluster
+//! ```
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Mutex;
+
+use base::IpFamily;
+use ipnetwork::IpNetwork;
+use netlink::nft::{
+    Chain, Concatenation, DataMap, Element, Expr, Family, Handle, Hook, Key, KeyPart, Op, Set,
+    Table, Transaction, Type, Value,
+};
+
+use super::endpoint::Endpoint;
+use super::error::Error;
+use super::locks::lock;
+
+/// The name of the network, and of its link unless an administrator has created the network.
+pub const GWBRIDGE: &str = "docker_gwbridge";
+const TABLE: Table = Table {
+    family: Family::Inet,
+    name: "heddle_gwbridge",
+};
+const GUARD: &str = "guard";
+const PROXY: &str = "proxy";
+const PROXY_SOURCE: &str = "proxy_source";
+const EARLY_CLIENTS: &str = "early_clients";
+
+#[derive(Debug)]
+pub struct Gwbridge {
+    cluster_cidrs: Vec<IpNetwork>,
+    content: Mutex<Content>,
+}
+
+#[derive(Debug)]
+struct Content {
+    /// Whether a container has needed the table.
+    is_needed: bool,
+    link_name: String,
+    /// From the address in `docker_gwbridge` to that in the cluster.
+    translations: BTreeMap<IpAddr, IpAddr>,
+}
+
+impl Gwbridge {
+    /// Takes over the table of the previous driver.
+    pub fn resume(cluster_cidrs: &[IpNetwork]) -> Result<Self, Error> {
+        let mut nft = Handle::new()?;
+        let mut content = Content {
+            is_needed: nft.has_table(TABLE)?,
+            link_name: GWBRIDGE.to_owned(),
+            translations: BTreeMap::new(),
+        };
+        for family in IpFamily::ALL.into_iter().filter(|_| content.is_needed) {
+            for element in nft.elements(TABLE, targets(family))? {
+                if let Some(address) = element.key.address()
+                    && let Some(Value::Address(target)) = element.value
+                {
+                    content.translations.insert(address, target);
+                }
+            }
+        }
+        Ok(Self {
+            cluster_cidrs: cluster_cidrs.to_vec(),
+            content: Mutex::new(content),
+        })
+    }
+
+    pub fn link_name(&self) -> String {
+        lock(&self.content).link_name.clone()
+    }
+
+    /// Returns whether the name has changed. [`Self::repair`] adapts the table.
+    pub fn set_link_name(&self, name: &str) -> bool {
+        let mut content = lock(&self.content);
+        let is_new = content.link_name != name;
+        name.clone_into(&mut content.link_name);
+        is_new
+    }
+
+    /// Creates the table if it is missing.
+    pub fn guard(&self) -> Result<(), Error> {
+        let mut content = lock(&self.content);
+        content.is_needed = true;
+        let mut nft = Handle::new()?;
+        if !nft.has_table(TABLE)? {
+            self.replace(&mut nft, &content)?;
+        }
+        Ok(())
+    }
+
+    /// Replaces the translations that lead to these endpoints.
+    pub fn lead(&self, endpoints: &[Endpoint], wanted: &[(IpAddr, IpAddr)]) -> Result<(), Error> {
+        let mut content = lock(&self.content);
+        let mut new = content.translations.clone();
+        new.retain(|_, target| !endpoints.iter().any(|it| it.has_address(*target)));
+        // Docker may have given an address to the next container before the driver has deleted the previous one.
+        new.extend(wanted.iter().copied());
+        if new == content.translations {
+            return Ok(());
+        }
+        let mut transaction = Transaction::new(TABLE);
+        for (address, _) in difference(&content.translations, &new) {
+            let family = IpFamily::of(address);
+            for set in [targets(family), unplugged(family)] {
+                transaction.delete_elements(set, &[Key::from(address).into()]);
+            }
+        }
+        for (address, target) in difference(&new, &content.translations) {
+            add_translation(&mut transaction, address, target);
+        }
+        content.translations = new;
+        content.is_needed = true;
+        let mut nft = Handle::new()?;
+        match nft.commit(&transaction) {
+            Err(error) if error.is_not_found() => self.replace(&mut nft, &content),
+            committed => Ok(committed?),
+        }
+    }
+
+    /// Writes the table again if its rules are not the wanted ones, as after `nft flush ruleset`.
+    pub fn repair(&self) -> Result<(), Error> {
+        let content = lock(&self.content);
+        if !content.is_needed {
+            return Ok(());
+        }
+        let mut wanted = Transaction::new(TABLE);
+        self.define(&mut wanted, &content.link_name);
+        let mut nft = Handle::new()?;
+        let existing = nft.definitions(TABLE)?;
+        if !existing.has_definitions_of(&wanted.fingerprint()) {
+            self.replace(&mut nft, &content)?;
+        }
+        Ok(())
+    }
+
+    fn replace(&self, nft: &mut Handle, content: &Content) -> Result<(), Error> {
+        let mut transaction = Transaction::new(TABLE);
+        transaction.add_table();
+        transaction.delete_table();
+        self.define(&mut transaction, &content.link_name);
+        for (address, target) in &content.translations {
+            add_translation(&mut transaction, *address, *target);
+        }
+        Ok(nft.commit(&transaction)?)
+    }
+
+    fn define(&self, transaction: &mut Transaction, link_name: &str) {
+        transaction.add_table();
+        for (name, hook) in [
+            (GUARD, Hook::MANGLE_PREROUTING),
+            (PROXY, Hook::DNAT_OUTPUT.shifted(-2)),
+            (PROXY_SOURCE, Hook::EARLY_SNAT_POSTROUTING),
+            (EARLY_CLIENTS, Hook::LAST_POSTROUTING),
+        ] {
+            let hook = Some(hook);
+            transaction.add_chain(&Chain { name, hook });
+        }
+        // For the moment in which the interface is not unplugged yet. Docker itself separates the containers on this bridge.
+        let reply = Expr::ct_direction_reply().then(Expr::accept());
+        transaction.add_rule(GUARD, reply, None);
+        for cidr in &self.cluster_cidrs {
+            for side in [Expr::source, Expr::destination] {
+                let packets =
+                    Expr::input_interface(link_name, Op::Equal).then(side(*cidr, Op::Equal));
+                transaction.add_rule(GUARD, packets.then(Expr::drop_packet()), None);
+            }
+        }
+        for family in IpFamily::ALL {
+            let key = family.choose(Type::Ipv4Address, Type::Ipv6Address);
+            transaction.add_map(&DataMap {
+                name: targets(family),
+                key,
+                value: key,
+            });
+            transaction.add_set(&Set {
+                name: unplugged(family),
+                key,
+                verdicts: false,
+            });
+            let is_unplugged = |part| Concatenation::new(family, &[part]).in_set(unplugged(family));
+            transaction.add_rule(PROXY, Expr::address_dnat(family, targets(family)), None);
+            // The container would send its reply to the proxy's address through the unplugged interface.
+            let from_proxy = is_unplugged(KeyPart::OriginalDestination);
+            transaction.add_rule(PROXY_SOURCE, from_proxy.then(Expr::masquerade()), None);
+            // Until `portmap` has a port, Docker's NAT takes its packets. A dropped one leaves no conntrack entry, so its repetition arrives.
+            let early = is_unplugged(KeyPart::Destination);
+            transaction.add_rule(EARLY_CLIENTS, early.then(Expr::drop_packet()), None);
+        }
+    }
+}
+
+/// Deletes the table.
+pub fn remove() -> Result<(), Error> {
+    Handle::new()?.delete_table(TABLE)?;
+    Ok(())
+}
+
+fn add_translation(transaction: &mut Transaction, address: IpAddr, target: IpAddr) {
+    let family = IpFamily::of(address);
+    let element = Element {
+        value: Some(Value::Address(target)),
+        ..Key::from(address).into()
+    };
+    transaction.add_elements(targets(family), &[element]);
+    transaction.add_elements(unplugged(family), &[Key::from(address).into()]);
+}
+
+/// The entries of `these` that `others` lacks.
+fn difference(
+    these: &BTreeMap<IpAddr, IpAddr>,
+    others: &BTreeMap<IpAddr, IpAddr>,
+) -> Vec<(IpAddr, IpAddr)> {
+    let entries = these.iter().map(|(address, target)| (*address, *target));
+    let missing = entries.filter(|(address, target)| others.get(address) != Some(target));
+    missing.collect()
+}
+
+/// The map of the translations.
+fn targets(family: IpFamily) -> &'static str {
+    family.choose("targets4", "targets6")
+}
+
+/// The set of that map's keys. Old kernels do not use a map as a set.
+fn unplugged(family: IpFamily) -> &'static str {
+    family.choose("unplugged4", "unplugged6")
+}

@@ -1,0 +1,146 @@
+//! What the driver needs from the kernel, the plugins and the daemon. `system` implements it, and the tests have a fake.
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use cni::runtime::Conflist;
+use ipnetwork::IpNetwork;
+use node_api::gateway;
+use node_host::port_mapping::PortMapping;
+use serde_json::Value;
+
+use super::container::Container;
+use super::endpoint::Endpoint;
+use super::error::Error;
+use super::queries::Existing;
+
+/// All functions may block. Those for one container are called one at a time, and so is [`Host::add`].
+pub trait Host: Debug + Send + Sync {
+    /// Fails while the node must not allocate addresses.
+    fn node(&self) -> Result<NodeNetwork, Error>;
+
+    /// Reads the files of all endpoints.
+    fn endpoints(&self) -> Vec<Endpoint>;
+
+    /// The names of all links in the host's namespace.
+    fn links(&self) -> Result<BTreeSet<String>, Error>;
+
+    /// ADD, which sets the endpoint's result. Its interface is then in the host's namespace, where Docker takes it.
+    fn add(&self, endpoint: &mut Endpoint) -> Result<(), Error>;
+
+    fn save(&self, endpoint: &Endpoint) -> Result<(), Error>;
+
+    /// DEL, which also ends all that leads to the endpoint.
+    fn del(&self, endpoint: &Endpoint) -> Result<(), Error>;
+
+    /// Whether CHECK succeeds.
+    fn passes_check(&self, endpoint: &Endpoint) -> bool;
+
+    /// Stores the networks beside the leases, and waits until the daemon has put the rules for the `new` endpoint in force.
+    fn admit(&self, container: &Container, new: &Endpoint) -> Result<(), Error>;
+
+    /// Waits until a running daemon has withdrawn the rules of the networks that the container has left.
+    fn await_rules(&self, container: &Container);
+
+    /// Returns false if the container's namespace does not exist.
+    fn redirect_queries(&self, container: &Container, existing: Existing) -> Result<bool, Error>;
+
+    /// Reverts [`Host::redirect_queries`] for a container that has lost this endpoint, its last one.
+    fn restore_queries(&self, endpoint: &Endpoint) -> Result<(), Error>;
+
+    /// Adds the interfaces and routes that Docker does not add. Returns false if Docker has yet to add the first interface.
+    fn add_interfaces(&self, container: &Container) -> Result<bool, Error>;
+
+    /// Closes the way from `docker_gwbridge` into the cluster, before a container gets an interface there.
+    fn guard_gwbridge(&self) -> Result<(), Error>;
+
+    /// Makes the container's interface in `docker_gwbridge` carry nothing. `None` if Docker has yet to set a gateway.
+    fn unplug_gwbridge(
+        &self,
+        container: &Container,
+        phase: Phase,
+    ) -> Result<Option<Gateway>, Error>;
+
+    /// Waits until Docker may have made progress with a starting container. Returns the time that has passed.
+    fn await_progress(&self, container: &Container) -> Result<Duration, Error>;
+
+    /// Passes the endpoint's mappings to `portmap`: by ADD, or by DEL if there are none.
+    fn map_ports(&self, endpoint: &Endpoint) -> Result<(), Error>;
+
+    /// Replaces the host ports that are bound for the endpoint. Returns those that were free.
+    fn hold_ports(&self, endpoint: &Endpoint, wanted: &[PortMapping]) -> Vec<PortMapping>;
+
+    /// Whether no program has the host port.
+    fn is_free(&self, mapping: &PortMapping) -> bool;
+
+    /// Gives the endpoint's addresses these names in the cluster.
+    fn store_names(&self, endpoint: &Endpoint, names: &[String]) -> Result<(), Error>;
+
+    /// Writes the files that tell the daemon about `--dns` and volumes. These are all endpoints of the node.
+    fn inform_daemon(&self, endpoints: &[&Endpoint]) -> Result<(), Error>;
+
+    fn set_docker_version(&self, version: &str);
+
+    /// Tells the name of the link of Docker's network `docker_gwbridge`. Returns whether it has changed.
+    fn set_gwbridge_link(&self, name: &str) -> bool;
+
+    /// Restores what is missing in a container, but not its default routes: its program may have changed those.
+    fn repair_container(&self, container: &Container) -> Result<(), Error>;
+
+    /// Restores what other programs have removed on the host. These are all containers of the node.
+    fn repair_host(&self, containers: &[Container]) -> Result<(), Error>;
+}
+
+/// How far Docker is with the networks of a container.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    Joining,
+    Joined,
+}
+
+/// Where Docker has put the IPv4 gateway of a container, and thus its ports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Gateway {
+    Gwbridge,
+    OtherDriver,
+    /// Nowhere, so that the driver's default route applies.
+    Own,
+}
+
+/// What the conflist says about the addresses of this node.
+#[derive(Clone, Debug)]
+pub struct NodeNetwork {
+    pub cidrs: Vec<IpNetwork>,
+    /// The number of addresses after each gateway that only `--ip` assigns.
+    pub reserved: u64,
+    pub mtu: u64,
+}
+
+impl NodeNetwork {
+    pub fn of(list: &Conflist) -> Result<Self, Error> {
+        let list: Value = serde_json::from_slice(&list.bytes)?;
+        let bridge = &list["plugins"][0];
+        let sets = bridge["ipam"]["ranges"].as_array().into_iter().flatten();
+        Ok(Self {
+            cidrs: sets
+                .filter_map(|set| set[0]["subnet"].as_str()?.parse().ok())
+                .collect(),
+            reserved: bridge["ipam"]["reservedAddresses"].as_u64().unwrap_or(0),
+            mtu: bridge["mtu"].as_u64().unwrap_or(0),
+        })
+    }
+
+    /// Whether a container without `--ip` may get the address.
+    pub fn is_dynamic(&self, address: IpAddr) -> bool {
+        let number = |address| match address {
+            IpAddr::V4(address) => u128::from(address.to_bits()),
+            IpAddr::V6(address) => address.to_bits(),
+        };
+        self.cidrs.iter().any(|cidr| {
+            let offset = number(address).saturating_sub(number(gateway(*cidr)));
+            cidr.contains(address) && offset > self.reserved.into()
+        })
+    }
+}

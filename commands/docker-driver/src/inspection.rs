@@ -1,0 +1,153 @@
+//! What Docker's API tells about a container, and no call to the driver does.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use base::Protocol;
+use node_host::port_mapping::PortMapping;
+use serde::Deserialize;
+
+use super::api::Api;
+use super::endpoint::Description;
+use super::error::Error;
+use super::protocol::{nullable, optional};
+
+const SERVICE_LABEL: &str = "com.docker.compose.service";
+
+/// By the container's port, such as `80/tcp`.
+type PortMap = BTreeMap<String, Option<Vec<HostPort>>>;
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Inspection {
+    id: String,
+    name: String,
+    config: ContainerConfig,
+    host_config: HostConfig,
+    #[serde(deserialize_with = "nullable")]
+    mounts: Vec<Mount>,
+    network_settings: NetworkSettings,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct ContainerConfig {
+    hostname: String,
+    #[serde(deserialize_with = "nullable")]
+    labels: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct HostConfig {
+    #[serde(deserialize_with = "nullable")]
+    port_bindings: PortMap,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct NetworkSettings {
+    #[serde(deserialize_with = "nullable")]
+    ports: PortMap,
+    #[serde(deserialize_with = "nullable")]
+    networks: BTreeMap<String, Connection>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Connection {
+    #[serde(rename = "EndpointID")]
+    endpoint: String,
+    /// The service of Compose is among them.
+    #[serde(deserialize_with = "nullable")]
+    aliases: Vec<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct HostPort {
+    #[serde(deserialize_with = "optional")]
+    host_ip: Option<IpAddr>,
+    /// In a request, it can be empty or a range.
+    host_port: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Mount {
+    r#type: String,
+    source: PathBuf,
+    #[serde(rename = "RW")]
+    is_writable: bool,
+}
+
+impl Inspection {
+    /// Docker responds when the container has started, and its networks have changed. `None` if it has been removed.
+    pub async fn read(api: &Api, container: &str) -> Result<Option<Self>, Error> {
+        api.get(&format!("/containers/{container}/json")).await
+    }
+
+    /// Docker's ids of the endpoints, of all drivers.
+    pub fn endpoint_ids(&self) -> impl Iterator<Item = &str> {
+        let connections = self.network_settings.networks.values();
+        connections.map(|connection| connection.endpoint.as_str())
+    }
+
+    /// `None` if the container has no endpoint with this id.
+    pub fn description(&self, endpoint: &str) -> Option<Description> {
+        let networks = &self.network_settings.networks;
+        let connection = networks.values().find(|it| it.endpoint == endpoint)?;
+        let mut names = vec![self.name.trim_start_matches('/').to_owned()];
+        names.extend(connection.aliases.iter().cloned());
+        names.push(self.config.hostname.clone());
+        let service = self.config.labels.get(SERVICE_LABEL);
+        let has_volume = self.mounts.iter().any(Mount::can_hold_data);
+        Some(Description {
+            container: self.id.clone(),
+            names,
+            docker_networks: networks.keys().cloned().collect(),
+            service_with_volume: service.filter(|_| has_volume).cloned(),
+        })
+    }
+
+    /// The ports that Docker has published, each for one address family.
+    pub fn bound_ports(&self) -> Vec<PortMapping> {
+        mappings(&self.network_settings.ports)
+    }
+
+    /// The ports of `-p`. The host port is 0 if Docker has to choose it.
+    pub fn requested_ports(&self) -> Vec<PortMapping> {
+        mappings(&self.host_config.port_bindings)
+    }
+}
+
+impl Mount {
+    /// A single file or a socket, such as Docker's own, is no place for a database.
+    fn can_hold_data(&self) -> bool {
+        let is_file = || fs::metadata(&self.source).is_ok_and(|source| !source.is_dir());
+        match self.r#type.as_str() {
+            "volume" => self.is_writable,
+            "bind" => self.is_writable && !is_file(),
+            _ => false,
+        }
+    }
+}
+
+fn mappings(ports: &PortMap) -> Vec<PortMapping> {
+    let mapping = |key: &str, host: &HostPort| {
+        let (port, protocol) = key.split_once('/').unwrap_or((key, "tcp"));
+        Some(PortMapping {
+            host_ip: host.host_ip,
+            host_port: host.host_port.parse().unwrap_or(0),
+            container_port: port.parse().ok()?,
+            protocol: Protocol::from_keyword(protocol)?,
+        })
+    };
+    ports
+        .iter()
+        .flat_map(|(key, hosts)| hosts.iter().flatten().map(move |host| (key, host)))
+        .filter_map(|(key, host)| mapping(key, host))
+        .collect()
+}

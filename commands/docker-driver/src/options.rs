@@ -1,0 +1,77 @@
+//! Checks the options of a new network. Those of the bridge driver are accepted where Heddle behaves as they say.
+
+use cni::networks::{Access, Networks};
+
+use super::error::Error;
+use super::protocol::{NAME, NAME_OPTION, NewNetwork};
+
+const PREFIX: &str = "com.docker.network.";
+/// The words of Go's `strconv.ParseBool`.
+const TRUE: &[&str] = &["true", "1", "t", "T", "TRUE", "True"];
+const FALSE: &[&str] = &["false", "0", "f", "F", "FALSE", "False"];
+/// After [`PREFIX`]. Docker applies these itself, or they only name a link.
+const ANY_VALUE: [&str; 5] = [
+    "enable_ipv4",
+    "enable_ipv6",
+    "advertise_addr_nmsgs",
+    "advertise_addr_ms",
+    "bridge.name",
+];
+/// After [`PREFIX`], with the values that make no difference.
+const SOME_VALUES: [(&str, &[&str]); 8] = [
+    ("bridge.enable_icc", TRUE),
+    ("bridge.enable_ip_masquerade", TRUE),
+    ("bridge.default_bridge", FALSE),
+    ("bridge.inhibit_ipv4", FALSE),
+    ("bridge.host_binding_ipv4", &["0.0.0.0"]),
+    ("bridge.gateway_mode_ipv4", &["nat"]),
+    ("bridge.gateway_mode_ipv6", &["nat"]),
+    ("container_iface_prefix", &["eth"]),
+];
+
+/// `mtu` returns that of this node's containers.
+pub fn validate(network: &NewNetwork, mtu: impl Fn() -> Result<u64, Error>) -> Result<(), Error> {
+    let mut pools = network.ipv4_pools.iter().chain(&network.ipv6_pools);
+    if pools.any(|pool| pool.address_space != NAME) {
+        return Err(Error::OtherIpam);
+    }
+    for (key, value) in &network.options.generic {
+        if key == NAME_OPTION {
+            Networks::single(value, Access::of_flag(network.options.is_internal))?;
+        } else {
+            validate_bridge_option(key, value, &mtu)?;
+        }
+    }
+    Ok(())
+}
+
+fn validate_bridge_option(
+    key: &str,
+    value: &str,
+    mtu: impl Fn() -> Result<u64, Error>,
+) -> Result<(), Error> {
+    let refuse = |accepted| {
+        Err(Error::NetworkOptionValue {
+            key: key.to_owned(),
+            value: value.to_owned(),
+            accepted,
+        })
+    };
+    let name = key.strip_prefix(PREFIX).unwrap_or_default();
+    if ANY_VALUE.contains(&name) {
+        return Ok(());
+    }
+    if name == "driver.mtu" {
+        // Smaller packets than the option allows pass as well. For Docker, 0 is the default.
+        let own = mtu()?;
+        return match value.parse::<u64>() {
+            Ok(wanted) if wanted == 0 || wanted >= own => Ok(()),
+            _ => refuse(format!("{own} or more (the setting \"mtu\" lowers that)")),
+        };
+    }
+    match SOME_VALUES.iter().find(|(known, _)| *known == name) {
+        Some((_, values)) if values.contains(&value) => Ok(()),
+        Some((_, values)) => refuse(format!("{:?}", values[0])),
+        None => Err(Error::UnknownNetworkOption(key.to_owned())),
+    }
+}

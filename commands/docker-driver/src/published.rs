@@ -1,0 +1,81 @@
+//! Selects the ports that `portmap` leads to an endpoint.
+
+use std::collections::HashSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use base::IpFamily;
+use itertools::Itertools;
+use node_host::port_mapping::PortMapping;
+
+use super::endpoint::Endpoint;
+use super::host::Gateway;
+use super::inspection::Inspection;
+
+const ANY_IPV4: Option<IpAddr> = Some(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+const ANY_IPV6: Option<IpAddr> = Some(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
+
+/// `is_free` says whether no program of the host has a port.
+pub fn mappings(
+    container: &Inspection,
+    gateway: Gateway,
+    endpoint: &Endpoint,
+    is_free: impl Fn(&PortMapping) -> bool,
+) -> Vec<PortMapping> {
+    let bound = container.bound_ports();
+    let mappings = match gateway {
+        Gateway::OtherDriver => Vec::new(),
+        Gateway::Gwbridge if !bound.is_empty() => bound,
+        Gateway::Gwbridge | Gateway::Own => {
+            let left = left_for_ipv4(&container.requested_ports(), &bound);
+            left.into_iter().filter(is_free).collect()
+        }
+    };
+    for_endpoint(mappings, endpoint)
+}
+
+/// Docker publishes nothing for IPv4 if the container's gateway is in an IPv6-only network, or, in old versions, in an internal one.
+fn left_for_ipv4(requested: &[PortMapping], bound: &[PortMapping]) -> Vec<PortMapping> {
+    let fixed = requested
+        .iter()
+        .filter(|request| request.host_port > 0 && request.host_ip.is_none_or(|ip| ip.is_ipv4()))
+        .map(|request| PortMapping {
+            host_ip: request.host_ip.or(ANY_IPV4),
+            ..*request
+        });
+    let with_address: HashSet<_> = requested
+        .iter()
+        .filter(|request| request.host_ip.is_some())
+        .map(|request| (request.protocol, request.container_port))
+        .collect();
+    let chosen = bound
+        .iter()
+        .filter(|port| port.host_ip == ANY_IPV6)
+        .filter(|port| !with_address.contains(&(port.protocol, port.container_port)))
+        .map(|port| PortMapping {
+            host_ip: ANY_IPV4,
+            ..*port
+        });
+    fixed.chain(chosen).collect()
+}
+
+/// Leaves to Docker's proxy what NAT cannot do: `::1`, and a family that the endpoint lacks. A port of all families becomes one mapping.
+fn for_endpoint(mut mappings: Vec<PortMapping>, endpoint: &Endpoint) -> Vec<PortMapping> {
+    mappings.retain(|mapping| {
+        mapping.host_ip.is_some_and(|ip| {
+            ip != Ipv6Addr::LOCALHOST && endpoint.address(IpFamily::of(ip)).is_some()
+        })
+    });
+    let ports = |it: &PortMapping| (it.protocol, it.host_port, it.container_port);
+    let all: HashSet<_> = mappings.iter().map(|it| (it.host_ip, ports(it))).collect();
+    for mapping in &mut mappings {
+        let mut wildcards = endpoint
+            .leased()
+            .map(|address| IpFamily::of(address).choose(ANY_IPV4, ANY_IPV6));
+        let is_wildcard = mapping.host_ip.is_some_and(|ip| ip.is_unspecified());
+        if is_wildcard && wildcards.all(|any| all.contains(&(any, ports(mapping)))) {
+            mapping.host_ip = None;
+        }
+    }
+    let distinct = mappings.into_iter().unique_by(|it| (it.host_ip, ports(it)));
+    distinct.collect()
+}

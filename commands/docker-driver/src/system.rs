@@ -1,0 +1,300 @@
+//! The real [`Host`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use cni::admission::{self, Admission};
+use cni::runtime::{Conflist, Runtime, RuntimeConf};
+use cni::{Attachment, daemon, identity};
+use ipam::NameStore;
+use netlink::netns::Netns;
+use netlink::{Handle, link};
+use node_api::config::{Config, SOCKET};
+use node_host::port_mapping::{self, PortMapping};
+use node_host::{leases, runtime};
+use serde_json::json;
+use tracing::warn;
+
+use super::confinement::Confinement;
+use super::container::Container;
+use super::daemon_files;
+use super::endpoint::Endpoint;
+use super::error::Error;
+use super::gwbridge::Gwbridge;
+use super::host::{Gateway, Host, NodeNetwork, Phase};
+use super::locks::lock;
+use super::peer_routes::PeerRoutes;
+use super::ports::HeldPorts;
+use super::queries::{self, Existing};
+use super::sandbox::{self, Sandbox};
+
+const SCRATCH: &str = "/run/heddle-docker/netns";
+
+#[derive(Debug)]
+pub struct System {
+    network: String,
+    conflist: PathBuf,
+    disabled_conflist: PathBuf,
+    run_dir: PathBuf,
+    names_port: u16,
+    runtime: Runtime,
+    names: NameStore,
+    scratch: Netns,
+    gwbridge: Gwbridge,
+    confinement: Confinement,
+    peer_routes: PeerRoutes,
+    held_ports: Mutex<BTreeMap<Attachment, HeldPorts>>,
+}
+
+impl System {
+    pub fn new(config: &Config) -> Result<Self, Error> {
+        Netns::remove(Path::new(SCRATCH))?;
+        Ok(Self {
+            network: config.network.clone(),
+            conflist: config.conflist_path(),
+            disabled_conflist: config.disabled_conflist_path(),
+            run_dir: config.run_dir.clone(),
+            names_port: config.names_port,
+            runtime: runtime::local(),
+            names: NameStore::new(&leases::directory(&config.network)),
+            scratch: Netns::create(Path::new(SCRATCH))?,
+            gwbridge: Gwbridge::resume(&config.cluster_cidrs)?,
+            confinement: Confinement::default(),
+            peer_routes: PeerRoutes::start(&config.run_dir)?,
+            held_ports: Mutex::default(),
+        })
+    }
+
+    fn conflist(&self) -> Result<Conflist, Error> {
+        if !self.conflist.exists() {
+            return Err(Error::NoConflist(self.conflist.clone()));
+        }
+        Ok(Conflist::load(&self.conflist)?)
+    }
+
+    /// The conflist, also while the node must not allocate addresses: it may be waiting for the deletion of its pods.
+    fn stored_conflist(&self) -> Result<Conflist, Error> {
+        self.conflist()
+            .or_else(|error| Conflist::load(&self.disabled_conflist).map_err(|_| error))
+    }
+
+    fn add_and_move(&self, list: &Conflist, endpoint: &mut Endpoint) -> Result<(), Error> {
+        endpoint.result = self.runtime.add(list, &in_scratch(endpoint))?;
+        let mut scratch = Handle::in_netns(&self.scratch)?;
+        let link = scratch.link(&endpoint.conf.attachment.ifname)?;
+        let index = link.ok_or(Error::UnknownEndpoint)?.index;
+        let host = Netns::current()?;
+        let request = link::move_to_netns(index, &host, &endpoint.link_name(), "");
+        Ok(scratch.execute(vec![request])?)
+    }
+}
+
+impl Host for System {
+    fn node(&self) -> Result<NodeNetwork, Error> {
+        NodeNetwork::of(&self.conflist()?)
+    }
+
+    fn endpoints(&self) -> Vec<Endpoint> {
+        Endpoint::all(&self.runtime, &self.network)
+    }
+
+    fn links(&self) -> Result<BTreeSet<String>, Error> {
+        let links = Handle::new()?.links()?;
+        Ok(links.into_iter().map(|link| link.name).collect())
+    }
+
+    fn add(&self, endpoint: &mut Endpoint) -> Result<(), Error> {
+        let list = self.conflist()?;
+        let added = self.add_and_move(&list, endpoint);
+        if added.is_err() {
+            let reverted = self.runtime.del(&list, &in_scratch(endpoint));
+            if let Err(error) = reverted {
+                warn!(%error, "cannot revert a failed ADD");
+            }
+        }
+        added
+    }
+
+    fn save(&self, endpoint: &Endpoint) -> Result<(), Error> {
+        Ok(endpoint.save(&self.runtime, &self.stored_conflist()?)?)
+    }
+
+    fn del(&self, endpoint: &Endpoint) -> Result<(), Error> {
+        self.gwbridge.lead(std::slice::from_ref(endpoint), &[])?;
+        let conf = RuntimeConf {
+            // Without its host end, `bridge` would delete eth0 in the container, which can belong to another network by now.
+            netns: None,
+            ..endpoint.conf.clone()
+        };
+        self.runtime.del(&self.stored_conflist()?, &conf)?;
+        lock(&self.held_ports).remove(&conf.attachment);
+        Ok(())
+    }
+
+    fn passes_check(&self, endpoint: &Endpoint) -> bool {
+        let check = |list| self.runtime.check(&list, &endpoint.conf).is_ok();
+        self.stored_conflist().is_ok_and(check)
+    }
+
+    fn admit(&self, container: &Container, new: &Endpoint) -> Result<(), Error> {
+        if container.is_only_in_default_network() {
+            return Ok(());
+        }
+        let sandbox = new.details.sandbox.clone().unwrap_or_default();
+        let key = identity::digest(&sandbox.to_string_lossy(), 32);
+        // An endpoint of the default network has no key until the container has another one.
+        let is_outdated = |endpoint: &&Endpoint| {
+            endpoint.conf.attachment == new.conf.attachment
+                || endpoint.details.networks.are_default()
+        };
+        for endpoint in container.endpoints().iter().filter(is_outdated) {
+            for address in endpoint.leased() {
+                let stored = self.names.change(&endpoint.lease(address), |details| {
+                    details.networks = endpoint.details.networks.clone();
+                    details.container.clone_from(&key);
+                });
+                stored.map_err(Error::io("store the networks of a container"))?;
+            }
+        }
+        Ok(admission_of(new).request(&self.run_dir.join(SOCKET))?)
+    }
+
+    fn await_rules(&self, container: &Container) {
+        // The daemon reads all leases and writes the rules before any response. A stopped one must not delay `docker stop`.
+        let request = json!(admission_of(container.first()));
+        let response = daemon::post(
+            &self.run_dir.join(SOCKET),
+            admission::PATH,
+            &request,
+            Duration::ZERO,
+        );
+        if let Err(error) = response {
+            warn!(%error, "a container keeps the network that it has left until the daemon runs");
+        }
+    }
+
+    fn redirect_queries(&self, container: &Container, existing: Existing) -> Result<bool, Error> {
+        let redirected = queries::redirect(container, self.names_port, existing);
+        self.confinement.apply(container)?;
+        redirected
+    }
+
+    fn restore_queries(&self, endpoint: &Endpoint) -> Result<(), Error> {
+        queries::restore(endpoint)
+    }
+
+    fn add_interfaces(&self, container: &Container) -> Result<bool, Error> {
+        let mut endpoints = container.endpoints().iter();
+        let has_additional = endpoints.any(|endpoint| endpoint.details.is_additional);
+        if has_additional || container.leaves_ports_to_docker() {
+            let Some(mut sandbox) = Sandbox::open(container)? else {
+                return Ok(false);
+            };
+            let is_complete = sandbox.add_interfaces()?;
+            if !is_complete {
+                return Ok(false);
+            }
+        }
+        self.peer_routes.follow(container);
+        Ok(true)
+    }
+
+    fn guard_gwbridge(&self) -> Result<(), Error> {
+        self.gwbridge.guard()
+    }
+
+    fn unplug_gwbridge(
+        &self,
+        container: &Container,
+        phase: Phase,
+    ) -> Result<Option<Gateway>, Error> {
+        match Sandbox::open(container)? {
+            Some(mut sandbox) => sandbox.unplug(&self.gwbridge, phase),
+            None => Ok(None),
+        }
+    }
+
+    fn await_progress(&self, container: &Container) -> Result<Duration, Error> {
+        sandbox::await_progress(container)
+    }
+
+    fn map_ports(&self, endpoint: &Endpoint) -> Result<(), Error> {
+        let list = self.stored_conflist()?;
+        let conf = in_scratch(endpoint);
+        let capability = port_mapping::CAPABILITY;
+        Ok(self.runtime.apply_capability(&list, &conf, capability)?)
+    }
+
+    fn hold_ports(&self, endpoint: &Endpoint, wanted: &[PortMapping]) -> Vec<PortMapping> {
+        let mut all = lock(&self.held_ports);
+        all.remove(&endpoint.conf.attachment);
+        let held = HeldPorts::take(wanted);
+        let mappings = held.mappings.clone();
+        all.insert(endpoint.conf.attachment.clone(), held);
+        mappings
+    }
+
+    fn is_free(&self, mapping: &PortMapping) -> bool {
+        !HeldPorts::take(&[*mapping]).mappings.is_empty()
+    }
+
+    fn store_names(&self, endpoint: &Endpoint, names: &[String]) -> Result<(), Error> {
+        let relative = names.iter().map(|name| endpoint.without_domain(name));
+        let relative: Vec<_> = relative.map(str::to_owned).collect();
+        let named = endpoint
+            .ips()
+            .filter(|ip| endpoint.name_server(ip).is_some());
+        for ip in named {
+            let stored = self.names.set(&endpoint.lease(ip.address.ip()), &relative);
+            stored.map_err(Error::io("store the names of a container"))?;
+        }
+        Ok(())
+    }
+
+    fn inform_daemon(&self, endpoints: &[&Endpoint]) -> Result<(), Error> {
+        daemon_files::write(&self.run_dir, endpoints)
+    }
+
+    fn set_docker_version(&self, version: &str) {
+        self.confinement.set_docker_version(version);
+    }
+
+    fn set_gwbridge_link(&self, name: &str) -> bool {
+        self.gwbridge.set_link_name(name)
+    }
+
+    fn repair_container(&self, container: &Container) -> Result<(), Error> {
+        self.peer_routes.follow(container);
+        self.redirect_queries(container, Existing::Keep).map(drop)
+    }
+
+    fn repair_host(&self, containers: &[Container]) -> Result<(), Error> {
+        queries::remove_former_table(containers)?;
+        self.gwbridge.repair()
+    }
+}
+
+impl Drop for System {
+    fn drop(&mut self) {
+        // The next driver tries again.
+        let _ = Netns::remove(Path::new(SCRATCH));
+        let _ = Path::new(SCRATCH).parent().map(fs::remove_dir);
+    }
+}
+
+fn admission_of(endpoint: &Endpoint) -> Admission {
+    Admission {
+        addresses: endpoint.leased().collect(),
+        networks: endpoint.details.networks.clone(),
+    }
+}
+
+fn in_scratch(endpoint: &Endpoint) -> RuntimeConf {
+    RuntimeConf {
+        netns: Some(SCRATCH.into()),
+        ..endpoint.conf.clone()
+    }
+}

@@ -1,0 +1,125 @@
+//! Warns of a service of Compose that keeps data on this node, and also runs on another one. `depends_on` starts such a second database
+//! without a word, and Docker's resolver prefers the local one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
+
+use cni::files::{self, Limit};
+use itertools::Itertools;
+use names::Index;
+use node_api::status::Warning;
+use node_host::volumes::ServiceWithVolume;
+
+use super::directory::Directory;
+use super::scope::ScopedName;
+use super::warning;
+
+/// The file that Docker's driver writes; `None` while the feature is off.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct VolumesFile(pub Option<PathBuf>);
+
+impl VolumesFile {
+    pub fn warnings(&self, directory: &Directory, node: &str) -> Vec<Warning> {
+        let Some(path) = &self.0 else {
+            return Vec::new();
+        };
+        let read = || -> io::Result<Vec<ServiceWithVolume>> {
+            let bytes = files::read_up_to(path, Limit::Default)?;
+            Ok(serde_json::from_slice(&bytes)?)
+        };
+        match read() {
+            Ok(services) => duplicates(&services, &directory.read().index, node),
+            Err(error) if files::is_missing(&error) => Vec::new(),
+            Err(error) => {
+                let text = format!("cannot read {}: {error}", path.display());
+                vec![warning(text, "systemctl restart heddle-docker")]
+            }
+        }
+    }
+}
+
+/// A duplicate has the same container name in the same network. The name of the service alone can be that of another project.
+fn duplicates(services: &[ServiceWithVolume], index: &Index, node: &str) -> Vec<Warning> {
+    let Some(own) = index.get(node) else {
+        return Vec::new();
+    };
+    let by_address: BTreeMap<_, _> = services.iter().map(|it| (it.address, it)).collect();
+    let mut found: BTreeMap<(&str, &str), BTreeSet<&str>> = BTreeMap::new();
+    for record in own.records() {
+        let Some(local) = by_address.get(&record.address) else {
+            continue;
+        };
+        let name = ScopedName::parse(record.name);
+        if !name.is_some_and(|it| it.name.eq_ignore_ascii_case(&local.container)) {
+            continue;
+        }
+        let addresses = index.addresses(record.name).into_iter();
+        for address in addresses.filter(|address| !own.owns(*address)) {
+            let owners = index.entries().filter(|(_, entry)| entry.owns(address));
+            let nodes = found.entry((&local.service, &local.container)).or_default();
+            nodes.extend(owners.map(|(node, _)| node));
+        }
+    }
+    let describe = |((service, container), nodes): ((&str, &str), BTreeSet<&str>)| {
+        let nodes = nodes.iter().join(", ");
+        warning(
+            format!(
+                "service {service:?} has a volume, and its container {container} also runs on {nodes}: each host has its own data"
+            ),
+            "remove the unwanted container, and start other services with `docker compose up --no-deps`; for intended copies, set another `container_name` on each host",
+        )
+    };
+    found.into_iter().map(describe).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use names::{Entry, Origin, Record, Table};
+
+    use super::*;
+
+    /// The node n1 has `shop-db-1` with a volume in the network `shop`, and n2 has these records.
+    fn warnings_with(remote: &[&str]) -> Vec<String> {
+        let mut index = Index::default();
+        let own = ["shop-db-1.shop.-name", "db.shop.-name"];
+        for (number, names) in [(1, &own[..]), (2, remote)] {
+            let records = names.iter().map(|name| Record {
+                name,
+                address: [10, 32, number, 2].into(),
+                origin: Origin::Manual,
+            });
+            let entry = Entry {
+                cidrs: vec![format!("10.32.{number}.0/24").parse().unwrap()],
+                is_hidden: false,
+                table: Arc::new(Table::new(records).0),
+            };
+            index.insert(&format!("n{number}"), entry);
+        }
+        let service = ServiceWithVolume {
+            address: [10, 32, 1, 2].into(),
+            container: "shop-db-1".to_owned(),
+            service: "db".to_owned(),
+        };
+        let warnings = duplicates(&[service], &index, "n1");
+        warnings.into_iter().map(|warning| warning.text).collect()
+    }
+
+    #[test]
+    fn same_container_on_another_node_is_reported() {
+        assert_eq!(
+            warnings_with(&["shop-db-1.shop.-name", "db.shop.-name"]),
+            [
+                r#"service "db" has a volume, and its container shop-db-1 also runs on n2: each host has its own data"#
+            ]
+        );
+    }
+
+    #[test]
+    fn other_project_or_network_is_not_reported() {
+        assert!(warnings_with(&["blog-db-1.shop.-name", "db.shop.-name"]).is_empty());
+        assert!(warnings_with(&["shop-db-1.test.-name", "shop-db-1"]).is_empty());
+    }
+}
