@@ -22,6 +22,7 @@ pin() {
     netavark) echo 1.17.2-h37fd7d6_0 240b8d4c252adb6043b24cb5f2651bb3648f3b73647b6f42ffd8fc229c862e5e ;;
     nomad) echo 1.11.3-h7c397b8_0 c74ba7ce3b5a9c420276cadcc49cd996f628b513d950450cf798ddc1852f7dc1 ;;
     podman) echo 5.8.2-hf8544fe_1 29d903e7f73223ddaca01e91af8e63b7d0afb64415bce25bb9cc9b9726a38f25 ;;
+    traefik) echo 3.7.1-h1266ff2_0 3b807f754028a8c3df7e3f3abc88c441b33dc6d85601ec14faaca91b106a448a ;;
     *) echo "$0 has no version of $1: add one" >&2 && exit 1 ;;
     esac
 }

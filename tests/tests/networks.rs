@@ -1,12 +1,15 @@
 //! Networks, with containers that `cnitool` adds. The suites of the runtimes have their drivers.
 
+mod addresses;
 pub mod boundaries;
 mod changes;
 mod commands;
 pub mod containers;
+mod without_names;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use anyhow::ensure;
 use lab::etcd::Store;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, NEEDS, gossip_config};
@@ -25,11 +28,16 @@ pub fn cases() -> Vec<Case> {
         boundaries::hosts_and_published_ports_are_open_except_to_internal_networks: [Need::BridgeNetfilter],
         boundaries::no_frame_bypasses_the_rules: [Need::BridgeNetfilter],
         changes::disconnecting_ends_busy_connections,
+        changes::disconnecting_ends_what_only_the_server_sends: [Need::Program("conntrack")],
         changes::rules_hold_without_the_daemon_and_after_a_boot,
         changes::addresses_reused_during_a_partition_inherit_nothing,
         commands::names_belong_to_networks: [Need::Program("dig")],
         commands::refusals_are_explained,
         commands::mistakes_leave_nothing,
+        addresses::udp_replies_come_from_the_asked_address,
+        addresses::hosts_connect_from_each_of_their_addresses,
+        without_names::switching_them_off_closes_nothing,
+        without_names::internal_container_reaches_no_other_server,
     ]
 }
 
@@ -89,6 +97,14 @@ fn change_randomly(seed: u64, steps: usize) -> Result {
             all.expect_matrix()?;
             cluster.ready()?;
         }
+    }
+    // A replacement of the table hides a defect of its incremental updates.
+    for member in &cluster.members {
+        let log = member.log();
+        ensure!(
+            !log.contains("cannot update the rules of networks"),
+            "{log}"
+        );
     }
     Ok(())
 }

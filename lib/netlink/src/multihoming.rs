@@ -3,12 +3,19 @@
 //! The source check drops a packet that leaves by another interface than the one with its source address. So a rule selects a routing table
 //! by that address, and each interface uses only its own addresses in ARP. In the main table, the routes have a high metric: they take
 //! over when the first interface is removed.
+//!
+//! With one subnet for all networks, the main table gives each packet the address of the first interface. [`route_peers`] corrects that for
+//! new connections, and `replies` for the replies of UDP servers.
+
+mod peers;
+mod replies;
 
 use std::net::IpAddr;
 
 use base::IpFamily;
 use ipnetwork::IpNetwork;
 
+pub use self::peers::{PeerRoute, PeerRoutes, route_peers};
 use crate::error::Result;
 use crate::handle::Handle;
 use crate::netns::Netns;
@@ -45,7 +52,7 @@ impl AdditionalInterface {
         let rules = handle
             .rules()?
             .into_iter()
-            .filter(|rule| rule.protocol == Some(PROTOCOL));
+            .filter(|rule| rule.protocol == Some(PROTOCOL) && rule.priority == Some(PRIORITY));
         let (rules, stale): (Vec<_>, Vec<_>) = rules.partition(|rule| exists(rule.source.ip()));
         let mut batch = vec![link::set_up_by_name("lo"), link::set_up(link.index)];
         batch.extend(stale.iter().map(Rule::delete));
@@ -84,9 +91,18 @@ impl AdditionalInterface {
                 priority: Some(PRIORITY),
                 protocol: Some(PROTOCOL),
             };
-            batch.extend((!rules.contains(&rule)).then(|| rule.create()));
+            if !rules.contains(&rule) {
+                batch.push(rule.create());
+            }
         }
-        handle.execute(batch)
+        handle.execute(batch)?;
+        let has_other_interface = existing
+            .iter()
+            .any(|address| address.index != link.index && !address.network.ip().is_loopback());
+        if has_other_interface {
+            replies::keep_asked_address(netns)?;
+        }
+        Ok(())
     }
 
     fn set_sysctls(&self, name: &str) -> Result<()> {

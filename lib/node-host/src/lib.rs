@@ -3,6 +3,7 @@
 pub mod forwarding;
 pub mod leases;
 mod links;
+pub mod network_members;
 pub mod pod_name;
 pub mod port_mapping;
 pub mod resolver_files;
@@ -10,5 +11,6 @@ pub mod routing_rules;
 pub mod runtime;
 pub mod source_check;
 pub mod tables;
+pub mod volumes;
 
 pub use links::{host_addresses, is_pod_port};

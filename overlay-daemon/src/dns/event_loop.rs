@@ -211,9 +211,11 @@ async fn maintain_table(
     }
 }
 
+/// Docker creates a link at its start, and for each container.
 async fn wait_for_docker() {
+    let mut links = crate::system::link_events::LinkEvents::subscribe();
     while Docker::detect() == Docker::Absent {
-        sleep(RETRY_DELAY).await;
+        links.wait(Duration::from_secs(10)).await;
     }
 }
 

@@ -29,7 +29,6 @@ mod zone;
 use std::sync::Arc;
 
 use netlink::nft::Table;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use node_api::config::Config;
 use node_api::status::{About, Status, Warning};
 use node_api::{Problem, Severity};
@@ -69,10 +68,6 @@ impl Feature for Dns {
                 store.replace(&[]);
             }
             return Ok(());
-        }
-        // Each connection and each forwarded query needs a descriptor, and the usual soft limit is 1,024.
-        if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
-            let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
         }
         let random = StdRng::try_from_rng(&mut SysRng)
             .map_err(|error| Problem::new("random numbers", error))?;

@@ -13,14 +13,11 @@ use netlink::Handle;
 use netlink::address::Address;
 use nix::libc::{AF_INET, AF_INET6};
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 use tracing::{debug, warn};
 
 const SERVICE: &str = "org.freedesktop.resolve1";
 /// The runtime directory of systemd-resolved.
 const DIRECTORY: &str = "/run/systemd/resolve";
-/// The first container creates the bridge, and the last one takes its carrier away.
-const BRIDGE_INTERVAL: Duration = Duration::from_secs(1);
 /// systemd-resolved may start later, or lose its settings. It ignores a call that changes nothing.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -36,6 +33,7 @@ impl Registration {
     pub async fn maintain(&self, gateways: &[IpAddr]) -> Infallible {
         let mut last: Option<(Bridge, Instant)> = None;
         let mut reported = None;
+        let mut links = crate::system::link_events::LinkEvents::subscribe();
         loop {
             let is_due = |bridge: &Bridge| {
                 last.is_none_or(|(known, time)| {
@@ -61,7 +59,8 @@ impl Registration {
                 }
                 (last, reported) = (Some((bridge, Instant::now())), error);
             }
-            sleep(BRIDGE_INTERVAL).await;
+            // The first container creates the bridge, and the last one takes its carrier away.
+            links.wait(REPEAT_INTERVAL).await;
         }
     }
 

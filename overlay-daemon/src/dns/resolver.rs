@@ -1,17 +1,20 @@
 //! Produces the response to a query: at once, or after waiting for other nodes or for the host's servers.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cni::admission;
 use hickory_proto::op::ResponseCode;
 use ipnetwork::IpNetwork;
-use node_api::config::Config;
+use node_api::config::{Config, SOCKET};
 use node_api::{gateway, overlay_addresses};
 use node_host::resolver_files::{ChosenServers, DNS_PORT, parse_servers};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::counters::{Outcome, QueryCounters};
@@ -20,6 +23,7 @@ use super::host_files::{Followed, Hosts, MAX_SERVERS};
 use super::message::Query;
 use super::zone::{Lookup, Zone, look_up_in_hosts};
 use crate::core::State;
+use crate::names::outputs::LocalMembers;
 use crate::names::scope::Viewer;
 
 /// How long a query for an unknown name waits for the names of the other nodes, after the start of the daemon.
@@ -31,6 +35,8 @@ pub struct Resolver {
     zone: Zone,
     /// The cluster CIDRs with the prefix length of a node CIDR.
     node_prefixes: Vec<(IpNetwork, u8)>,
+    local_members: watch::Receiver<LocalMembers>,
+    socket: PathBuf,
     servers: Mutex<Followed<Vec<SocketAddr>>>,
     chosen_servers: Mutex<Followed<ChosenServers>>,
     hosts: Mutex<Followed<Hosts>>,
@@ -61,6 +67,8 @@ impl Resolver {
                 .copied()
                 .zip(node_cidrs.map(|cidr| cidr.prefix()))
                 .collect(),
+            local_members: state.watch(),
+            socket: config.run_dir.join(SOCKET),
             servers: Mutex::new(Followed::new("/etc/resolv.conf", parse_servers)),
             chosen_servers: Mutex::new(
                 Followed::new(
@@ -86,7 +94,9 @@ impl Resolver {
         if query.is_to_be_repeated() {
             return Ok(query.error(ResponseCode::ServFail));
         }
-        let viewer = self.viewer(query, client);
+        let Some(viewer) = self.viewer(query, client) else {
+            return Ok(self.failure(query));
+        };
         let lookup = match self.zone.look_up(query, &viewer) {
             // As with Docker's own internal networks.
             Lookup::Foreign if viewer.is_internal() => return Ok(self.failure(query)),
@@ -125,15 +135,30 @@ impl Resolver {
         query.error(ResponseCode::ServFail)
     }
 
-    /// A marked query from the host is that of some container in the default network.
-    fn viewer(&self, query: &Query, client: IpAddr) -> Viewer {
+    /// A marked query from the host is that of some container in the default network. `None` if the client's networks are unknown.
+    fn viewer(&self, query: &Query, client: IpAddr) -> Option<Viewer> {
         let is_host = self
             .node_cidr(client)
             .is_none_or(|cidr| overlay_addresses(cidr).any(|own| own == client));
         if is_host && !query.is_marked() {
-            return Viewer::Host;
+            return Some(Viewer::Host);
         }
-        Viewer::Container(self.zone.directory.read().networks(client))
+        // The directory lacks the local members while this node does not know its CIDRs.
+        let local_members = self.local_members.borrow();
+        if let Some(local) = local_members.0.as_ref().and_then(|all| all.get(&client)) {
+            return Some(Viewer::Container(local.member.networks.clone()));
+        }
+        let are_leases_readable = local_members.0.is_some();
+        drop(local_members);
+        let networks = self.zone.directory.read().networks(client);
+        if networks.are_default() && !are_leases_readable && self.may_have_rules(client) {
+            return None;
+        }
+        Some(Viewer::Container(networks))
+    }
+
+    fn may_have_rules(&self, client: IpAddr) -> bool {
+        admission::ruled_addresses(&self.socket).map_or(true, |ruled| ruled.contains_key(&client))
     }
 
     async fn wait_for_names(&self, query: &Query, client: IpAddr) -> Option<Vec<u8>> {

@@ -138,6 +138,30 @@ fn marked_queries_are_neither_truncated_nor_forwarded_with_the_mark() {
 }
 
 #[test]
+fn reverse_names_for_docker_are_those_of_its_own_resolver() {
+    let zone = zone();
+    let record = names::Record {
+        name: "db.shop.-name",
+        address: [10, 32, 1, 2].into(),
+        origin: names::Origin::Container,
+    };
+    let entry = names::Entry {
+        cidrs: zone.cluster_cidrs.clone(),
+        is_hidden: false,
+        table: names::Table::new([record].into_iter()).0.into(),
+    };
+    zone.directory.update(|content| content.insert("n2", entry));
+    let viewer = Viewer::Container("shop".parse().unwrap());
+    for (mark, name) in [(0, "db.shop.heddle.internal"), (0x40, "db.shop")] {
+        let mut bytes = encode("2.1.32.10.in-addr.arpa.", RecordType::PTR);
+        bytes[3] |= mark;
+        let query = Query::parse(&bytes, Protocol::Udp).unwrap();
+        let found = format!("{:?}", zone.look_up(&query, &viewer));
+        assert_eq!(found, format!("Found([Pointer({name:?})])"));
+    }
+}
+
+#[test]
 fn incomplete_directory_denies_no_name() {
     let zone = zone();
     zone.directory.update(|content| content.is_complete = false);

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use cni::networks::DEFAULT;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{DNSClass, RecordType};
 use ipnetwork::IpNetwork;
@@ -10,7 +11,7 @@ use names::is_valid_name;
 use super::host_files::Hosts;
 use super::message::{Data, Query};
 use crate::names::directory::{Content, Directory};
-use crate::names::scope::Viewer;
+use crate::names::scope::{ScopedName, Viewer};
 
 const LOCALHOST: &str = "localhost";
 const LOOPBACK: [IpAddr; 2] = [
@@ -111,14 +112,24 @@ impl Zone {
     ) -> Lookup {
         match reverse.address() {
             Some(address) => {
-                let relative = viewer.names(&names.index, address).into_iter();
-                let name = relative
-                    .map(|name| format!("{name}.{}", self.domain))
+                let records = names.index.names(address);
+                let name = viewer
+                    .visible(&records)
+                    .map(|name| self.pointer_target(query, name))
                     .find(|name| is_valid_name(name));
                 name.map_or_else(|| unknown(names), |name| pointer_record(query, name))
             }
             None if reverse.has_other_labels => Lookup::Missing,
             None => Lookup::Found(Vec::new()),
+        }
+    }
+
+    /// Docker's resolver calls a local container `NAME.NETWORK`, and access rules must match wherever the container runs.
+    fn pointer_target(&self, query: &Query, name: ScopedName) -> String {
+        if query.is_marked() && name.network != DEFAULT {
+            name.to_string()
+        } else {
+            format!("{name}.{}", self.domain)
         }
     }
 

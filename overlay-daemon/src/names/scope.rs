@@ -110,16 +110,12 @@ impl Viewer {
                 .any(|scoped| index.has_descendants(&scoped.record()))
     }
 
-    /// The listed names of an address, the first name of its container first.
-    pub fn names(&self, index: &Index, address: IpAddr) -> Vec<String> {
-        let records = index.names(address);
-        let names = records
+    /// The names among these records that this viewer finds.
+    pub fn visible<'a>(&self, records: &'a [String]) -> impl Iterator<Item = ScopedName<'a>> {
+        records
             .iter()
-            .filter_map(|record| ScopedName::parse(record));
-        names
+            .filter_map(|record| ScopedName::parse(record))
             .filter(|scoped| self.sees(scoped.network))
-            .map(|scoped| scoped.to_string())
-            .collect()
     }
 
     /// Whether it must not resolve names outside the cluster.

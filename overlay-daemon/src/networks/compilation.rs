@@ -48,26 +48,22 @@ impl Compilation {
     }
 
     pub fn set_members(&mut self, remote: BTreeMap<String, Arc<Members>>, ledger: &Ledger) {
-        let local = ledger
-            .members()
-            .iter()
-            .map(|(address, local)| {
-                (
-                    *address,
-                    (
-                        Arc::clone(local),
-                        ledger.unaware_nodes(*address).cloned().collect(),
-                    ),
-                )
-            })
-            .collect();
+        let mut local = BTreeMap::new();
+        for (address, member) in ledger.members() {
+            // Only an outdated record of a member could open a wrong connection.
+            let unaware = ledger
+                .unaware_nodes(*address)
+                .filter(|node| remote.contains_key(*node));
+            local.insert(*address, (Arc::clone(member), unaware.cloned().collect()));
+        }
         let mut changed: BTreeSet<IpAddr> = differences(&self.local, &local).copied().collect();
         for node in differences(&self.remote, &remote) {
             let [old, new] =
                 [&self.remote, &remote].map(|all| all.get(node).cloned().unwrap_or_default());
             changed.extend(differences(&old, &new));
         }
-        (self.remote, self.local) = (remote, local);
+        self.remote = remote;
+        self.local = local;
         for address in changed {
             let member = match self.local.get(&address) {
                 Some((local, unaware)) => Some(isolation::Member {

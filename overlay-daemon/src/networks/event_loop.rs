@@ -11,14 +11,17 @@ use node_api::{Problem, overlay_addresses};
 use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::Topology;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::compilation::Compilation;
-use super::kernel::{Kernel, KernelEvent};
+use super::kernel::Kernel;
 use super::ledger::Ledger;
 use super::limits::{self, Refusal};
+use super::peer_file::PeerFile;
+use super::table::Surroundings;
 use crate::core::{State, publish};
 use crate::membership::Membership;
+use crate::membership::source::OwnNode;
 use crate::names::directory::{Content, Directory};
 use crate::names::outputs::{Acknowledged, LocalMembers};
 
@@ -48,11 +51,11 @@ pub(super) struct EventLoop {
     local: watch::Receiver<LocalMembers>,
     acknowledged: watch::Receiver<Acknowledged>,
     requests: mpsc::Receiver<NetworkRequest>,
-    events: (
-        mpsc::UnboundedSender<KernelEvent>,
-        mpsc::UnboundedReceiver<KernelEvent>,
-    ),
+    endpoints: watch::Receiver<Vec<IpAddr>>,
+    drift_sender: mpsc::UnboundedSender<()>,
+    drift: mpsc::UnboundedReceiver<()>,
     ledger: Ledger,
+    peer_file: PeerFile,
     compilation: Compilation,
     /// `None` until the cluster has a member.
     kernel: Option<Kernel>,
@@ -61,6 +64,7 @@ pub(super) struct EventLoop {
 
 impl EventLoop {
     pub fn new(config: &Config, state: &State) -> Result<Self, Problem> {
+        let (drift_sender, drift) = mpsc::unbounded_channel();
         let mut event_loop = Self {
             config: config.clone(),
             state: state.clone(),
@@ -69,8 +73,11 @@ impl EventLoop {
             local: state.watch(),
             acknowledged: state.watch(),
             requests: state.open_queue(MAX_QUEUED_REQUESTS),
-            events: mpsc::unbounded_channel(),
+            endpoints: state.shared::<OwnNode>().endpoints.subscribe(),
+            drift_sender,
+            drift,
             ledger: Ledger::new(config),
+            peer_file: PeerFile::new(config.run_dir.clone()),
             compilation: Compilation::default(),
             kernel: None,
             has_inherited_rules: netlink::nft::Handle::new()?.has_table(NETWORKS_TABLE)?,
@@ -98,26 +105,43 @@ impl EventLoop {
             requests
                 .drain(..)
                 .for_each(|request| self.answer(request, &result));
-            // An unreadable directory is a warning of `names`, as long as no rule depends on it.
-            publish(
-                &self.state.output(),
-                RulesProblem(result.clone().err().filter(|_| self.has_rules())),
-            );
+            publish(&self.state.output(), RulesProblem(self.problem(&result)));
             let has_rules = self.has_rules();
+            let sweep_at = self.sweep_if_due();
             tokio::select! {
                 1.. = self.requests.recv_many(&mut requests, MAX_QUEUED_REQUESTS) => {}
                 Ok(()) = members.changed() => {}
                 Ok(()) = self.local.changed() => {}
                 Ok(()) = self.membership.changed(), if has_rules => {}
                 Ok(()) = self.acknowledged.changed(), if self.ledger.awaits_acknowledgements() => {}
-                Some(event) = self.events.1.recv() => {
-                    if let (KernelEvent::UdpConnections(listed), Some(kernel)) = (event, &mut self.kernel) {
-                        kernel.end_refused_udp(listed, self.compilation.isolation.rules());
-                    }
-                }
+                Ok(()) = self.endpoints.changed(), if has_rules => {}
+                Some(()) = self.drift.recv() => {}
+                () = sleep_until(sweep_at.unwrap_or_else(Instant::now)), if sweep_at.is_some() => {}
                 () = sleep(RETRY_DELAY), if result.is_err() => {}
             }
         }
+    }
+
+    fn problem(&self, round: &Result<(), Problem>) -> Option<Problem> {
+        match round {
+            // An unreadable directory is a warning of `names`, as long as no rule depends on it.
+            Err(problem) => self.has_rules().then(|| problem.clone()),
+            Ok(()) if self.config.names || self.ledger.members().is_empty() => None,
+            Ok(()) => {
+                let cause = r#""names" is false, but containers have other networks than "heddle""#;
+                let remedy = "set it to true, or remove these containers";
+                Some(Problem::new("networks", cause).with_remedy(remedy))
+            }
+        }
+    }
+
+    /// Returns the time of a sweep that is still to come.
+    fn sweep_if_due(&mut self) -> Option<Instant> {
+        let connections = &mut self.kernel.as_mut()?.connections;
+        if connections.sweep_due_at()? <= Instant::now() {
+            connections.sweep(self.compilation.isolation.rules());
+        }
+        connections.sweep_due_at()
     }
 
     fn has_rules(&self) -> bool {
@@ -174,6 +198,7 @@ impl EventLoop {
     fn write(&mut self) -> Result<(), Problem> {
         let mut remote = self.directory.read().members().clone();
         remote.remove(&self.config.node_name);
+        self.peer_file.update(self.ledger.members(), &remote);
         self.compilation.set_members(remote, &self.ledger);
         if !self.has_rules() && self.kernel.is_none() {
             return self.ledger.commit(|| Ok(()));
@@ -184,17 +209,19 @@ impl EventLoop {
             .get(&self.config.node_name)
             .cloned()
             .unwrap_or_default();
+        let surroundings = Surroundings {
+            cluster_cidrs: self.config.cluster_cidrs.clone(),
+            pod_cidrs,
+            endpoints: self.endpoints.borrow().clone(),
+            names_port: self.config.names_port,
+        };
         let changes = self.compilation.isolation.take_changes(topology);
         let kernel = match &mut self.kernel {
             Some(kernel) => kernel,
-            none => none.insert(Kernel::new(
-                &self.config,
-                &self.state,
-                self.events.0.clone(),
-            )?),
+            none => none.insert(Kernel::new(&self.config, &self.state, &self.drift_sender)?),
         };
         self.ledger.commit(|| {
-            kernel.write_rules(pod_cidrs, self.compilation.isolation.rules(), &changes)?;
+            kernel.write_rules(surroundings, self.compilation.isolation.rules(), &changes)?;
             Ok(kernel.write_ports(self.compilation.ports(), &self.compilation.isolation)?)
         })?;
         self.has_inherited_rules = false;

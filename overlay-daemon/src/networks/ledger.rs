@@ -1,8 +1,8 @@
 //! Keeps a reused address from inheriting a network.
 //!
 //! On its own node, a file tells the plugin which addresses have rules, so that their next owners wait for the daemon. Between nodes, a
-//! wrong connection needs outdated records on both, as after a partition. So a new interface is closed to each node until that node has
-//! acknowledged its networks.
+//! wrong connection needs outdated records on both, as after a partition. So a new interface outside the default network is closed
+//! to the containers of each node until that node has acknowledged its networks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

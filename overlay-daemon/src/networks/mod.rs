@@ -3,33 +3,34 @@
 //!
 //! ```text
 //! names/ ── members ──▶ event_loop ───▶ compilation ──────▶ kernel ─▶ table    inet heddle_networks
-//!   ▲ │ acknowledgements  ▲    │                              └─────▶ segment  bridge heddle_networks
-//!   │ └─▶ ledger ◀────────┼────┘
+//!   ▲ │ acknowledgements  ▲    │                              ├─────▶ segment  bridge heddle_networks
+//!   │ └─▶ ledger ◀────────┼────┤                              └─────▶ connections
+//!   │                     │    └─▶ peer_file ─▶ Docker's driver
 //!   └──────── routes ─────┘◀── plugin, Docker's driver, commands
 //! ```
 
 mod compilation;
+mod connections;
 mod event_loop;
 mod kernel;
 mod ledger;
 mod limits;
 mod listing;
+mod peer_file;
 mod routes;
 mod segment;
 mod table;
 
 use axum::Router;
-use cni::{admission, files};
-use ipam::NameStore;
+use cni::admission;
 use netlink::nft::Table;
 use node_api::Problem;
 use node_api::config::Config;
-use node_host::leases;
 use node_host::tables::NETWORKS_TABLE;
 
 use self::event_loop::{EventLoop, NetworkRequest, RulesProblem};
 use crate::core::conditions::{Conditions, Impact};
-use crate::core::{Cleanup, Context, Error, Feature, State, produces, publish};
+use crate::core::{Cleanup, Context, Error, Feature, State, produces};
 use crate::nft::delete_table;
 
 produces!(NetworksFeature: NetworkRequest, RulesProblem);
@@ -42,19 +43,15 @@ impl Feature for NetworksFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let config = context.config.clone();
         context.track::<RulesProblem>();
-        if config.names {
+        // Without `names`, running containers keep their networks.
+        if config.names || config.run_dir.join(admission::FILE).exists() {
             let event_loop = EventLoop::new(&config, &context.state)?;
-            context.spawn_endless(event_loop.run());
-        } else if has_members(&config) {
-            let problem = Problem::new("networks", "\"names\" is false, but containers have other networks than \"heddle\", whose rules stay as they are")
-                .with_remedy("set it to true, or remove these containers and restart the daemon");
-            publish(&context.state.output(), RulesProblem(Some(problem)));
+            // A write to the kernel can block for seconds.
+            context.spawn_thread("networks", event_loop.run())?;
         } else {
             for table in self.tables() {
                 delete_table(*table).map_err(Problem::from)?;
             }
-            // Without `names`, no plugin reads it.
-            let _ = files::remove(&config.run_dir.join(admission::FILE));
         }
         Ok(())
     }
@@ -82,12 +79,4 @@ impl Feature for NetworksFeature {
             );
         }
     }
-}
-
-fn has_members(config: &Config) -> bool {
-    let store = NameStore::new(&leases::directory(&config.network));
-    config.run_dir.join(admission::FILE).exists()
-        && !store
-            .read_all()
-            .is_ok_and(|all| all.values().all(|details| details.networks.are_default()))
 }

@@ -153,7 +153,9 @@ impl Segment {
         let mut all = BTreeSet::new();
         for (name, port) in &self.ports {
             all.insert((CLASSES, name.as_str(), Some(port.class.as_str())));
-            all.extend(port.is_closed.then_some((CLOSED, name.as_str(), None)));
+            if port.is_closed {
+                all.insert((CLOSED, name.as_str(), None));
+            }
         }
         for (class, ports) in &self.reached {
             all.extend(

@@ -1,30 +1,47 @@
 //! The table `inet heddle_networks`: the fixed rules around the [`compiled`] ones.
 //!
-//! Its one hook is before destination NAT. So a connection to a published port is one to a host, which only internal networks must not
+//! Packets are evaluated before destination NAT. So a connection to a published port is one to a host, which only internal networks must not
 //! reach, and what the host itself sends is not evaluated.
+//!
+//! The table lasts as long as the isolation, whatever the state of the DNS server is. So it also stops the queries that `inet heddle_dns`
+//! has not redirected, which another name server would resolve.
 
-use std::net::Ipv6Addr;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv6Addr};
 
 use base::Protocol;
 use cni::networks::NAME_SERVERS;
 use ipnetwork::IpNetwork;
-use itertools::Itertools;
-use netlink::nft::{Chain, Expr, Hook, IpFamily, Op, Transaction};
+use netlink::nft::{Chain, Element, Expr, Hook, IpFamily, Key, Op, Set, Transaction, Type};
 use node_api::gateway;
 use node_host::resolver_files::DNS_PORT;
-use policy::RuleSet;
 use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
+use policy::{Changes, RuleSet};
 
-use crate::enforcement::compiled::{self, DENY};
+use crate::enforcement::compiled::{self, DENY, Operation};
 use crate::nft::log_limit;
 
 const PREROUTING: &str = "prerouting";
+const UNSERVED_QUERIES: &str = "unserved-queries";
+const DOCKER_QUERIES: &str = "docker-queries";
+const HOST_SOURCES: &str = "host-sources";
+const CHAINS: [(&str, Option<Hook>); 6] = [
+    (log_limit::CHAIN, None),
+    (DENY, None),
+    (PREROUTING, Some(Hook::MANGLE_PREROUTING)),
+    // Between the chain of `inet heddle_dns` and published ports. A NAT chain sees only the connections that no earlier one has translated.
+    (UNSERVED_QUERIES, Some(Hook::DNAT_PREROUTING.shifted(-5))),
+    (DOCKER_QUERIES, Some(Hook::OUTPUT)),
+    (HOST_SOURCES, Some(Hook::EARLY_SNAT_POSTROUTING)),
+];
 
 /// What the fixed rules depend on.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) struct Surroundings {
     pub cluster_cidrs: Vec<IpNetwork>,
     pub pod_cidrs: Vec<IpNetwork>,
+    /// The underlay addresses by which the peers know this host.
+    pub endpoints: Vec<IpAddr>,
     pub names_port: u16,
 }
 
@@ -35,21 +52,31 @@ pub(super) fn fill(
     rules: &RuleSet,
     log_group: Option<u16>,
 ) {
-    for (name, hook) in [
-        (log_limit::CHAIN, None),
-        (DENY, None),
-        (PREROUTING, Some(Hook::MANGLE_PREROUTING)),
-    ] {
+    for (name, hook) in CHAINS {
         transaction.add_chain(&Chain { name, hook });
     }
     compiled::add(transaction, rules);
+    for family in IpFamily::ALL {
+        transaction.add_set(&Set {
+            name: members(family),
+            key: family.choose(Type::Ipv4Address, Type::Ipv6Address),
+            verdicts: false,
+        });
+    }
+    change_members(transaction, Operation::Add, &rules.known);
+
     // Each packet of the original direction is evaluated, so that a change ends existing connections, too.
-    let replies = [Expr::ct_direction_reply().then(Expr::accept())];
-    for rule in replies
-        .into_iter()
-        .chain(IpFamily::ALL.into_iter().flat_map(compiled::jumps))
-    {
+    transaction.add_rule(
+        PREROUTING,
+        Expr::ct_direction_reply().then(Expr::accept()),
+        None,
+    );
+    add_query_rules(transaction, node);
+    for rule in IpFamily::ALL.into_iter().flat_map(compiled::jumps) {
         transaction.add_rule(PREROUTING, rule, None);
+    }
+    for cidr in &node.pod_cidrs {
+        transaction.add_rule(HOST_SOURCES, host_source_rule(*cidr, &node.endpoints), None);
     }
     for packets in exceptions(node) {
         transaction.add_rule(DENY, packets.then(Expr::accept()), None);
@@ -69,6 +96,71 @@ pub(super) fn fill(
     }
 }
 
+/// Fills the transaction for changes of the rules. `rules` is the new rule set.
+pub(super) fn update(transaction: &mut Transaction, changes: &Changes, rules: &RuleSet) {
+    compiled::update(transaction, changes, rules);
+    change_members(transaction, Operation::Delete, &changes.removed_known);
+    change_members(transaction, Operation::Add, &changes.added_known);
+}
+
+/// The set with the addresses of all members.
+fn members(family: IpFamily) -> &'static str {
+    family.choose("members4", "members6")
+}
+
+fn change_members(
+    transaction: &mut Transaction,
+    operation: Operation,
+    addresses: &BTreeSet<IpAddr>,
+) {
+    for family in IpFamily::ALL {
+        let elements: Vec<Element> = addresses
+            .iter()
+            .filter(|address| IpFamily::of(**address) == family)
+            .map(|address| Key::from(*address).into())
+            .collect();
+        compiled::change(transaction, operation, members(family), &elements);
+    }
+}
+
+/// A query to port 53 of the name server is evaluated only if it has not been redirected.
+fn add_query_rules(transaction: &mut Transaction, node: &Surroundings) {
+    for server in gateways(node).chain([NAME_SERVERS.into()]) {
+        for query in to_port(server, DNS_PORT) {
+            for jump in compiled::jumps(IpFamily::of(server.ip())) {
+                transaction.add_rule(UNSERVED_QUERIES, query.clone().then(jump), None);
+            }
+            transaction.add_rule(PREROUTING, query.then(Expr::accept()), None);
+        }
+    }
+    // Before version 26, dockerd forwards the queries of internal containers from here: see `commands/docker-driver/src/queries.rs`.
+    let mut forwarded = Expr::output_interface("lo", Op::Equal)
+        .then(Expr::udp_destination_port(DNS_PORT))
+        .then(Expr::dns_message_to_be_repeated());
+    if node.names_port == DNS_PORT {
+        forwarded = forwarded.then(Expr::ct_status_without_dnat());
+    }
+    transaction.add_rule(DOCKER_QUERIES, forwarded.then(Expr::drop_packet()), None);
+}
+
+/// The peers know a host only by its endpoints and its addresses in the overlay. So its connections to their members from other addresses,
+/// such as the temporary ones of IPv6, get the address of its VXLAN device.
+fn host_source_rule(pod_cidr: IpNetwork, endpoints: &[IpAddr]) -> Expr {
+    let family = IpFamily::of(pod_cidr.ip());
+    let mut rule = family
+        .choose(
+            Expr::destination_v4_in_set(members(family)),
+            Expr::destination_v6_in_set(members(family)),
+        )
+        .then(Expr::destination(pod_cidr, Op::NotEqual))
+        .then(Expr::source(pod_cidr, Op::NotEqual));
+    for endpoint in endpoints.iter().filter(|it| IpFamily::of(**it) == family) {
+        rule = rule.then(Expr::source((*endpoint).into(), Op::NotEqual));
+    }
+    rule.then(Expr::source_is_local(Op::Equal))
+        .then(Expr::snat_to(pod_cidr.network()))
+}
+
 /// What passes whatever the networks are.
 fn exceptions(node: &Surroundings) -> Vec<Expr> {
     let mut all = vec![Expr::ct_state_related()];
@@ -82,23 +174,19 @@ fn exceptions(node: &Surroundings) -> Vec<Expr> {
                 .map(|packets| Expr::destination(range, Op::Equal).then(packets)),
         );
     }
-    let gateways = node
-        .pod_cidrs
-        .iter()
-        .map(|cidr| IpNetwork::from(gateway(*cidr)));
-    for (server, port) in gateways
-        .cartesian_product([DNS_PORT, node.names_port])
-        .chain([(NAME_SERVERS.into(), DNS_PORT)])
-    {
-        all.extend([Protocol::Udp, Protocol::Tcp].map(|protocol| {
-            Expr::destination(server, Op::Equal).then(Expr::destination_ports(
-                protocol.number(),
-                port,
-                port,
-            ))
-        }));
-    }
+    all.extend(gateways(node).flat_map(|server| to_port(server, node.names_port)));
     all
+}
+
+fn gateways(node: &Surroundings) -> impl Iterator<Item = IpNetwork> {
+    node.pod_cidrs.iter().map(|cidr| gateway(*cidr).into())
+}
+
+fn to_port(server: IpNetwork, port: u16) -> [Expr; 2] {
+    [Protocol::Udp, Protocol::Tcp].map(|protocol| {
+        let ports = Expr::destination_ports(protocol.number(), port, port);
+        Expr::destination(server, Op::Equal).then(ports)
+    })
 }
 
 fn log_rules(cluster_cidrs: &[IpNetwork], group: u16) -> Vec<Expr> {

@@ -78,6 +78,53 @@ pub fn disconnecting_ends_busy_connections() -> Result {
     Ok(())
 }
 
+/// The container keeps the address of its connections, but only an internal network. The servers are outside, and behind a published port.
+pub fn disconnecting_ends_what_only_the_server_sends() -> Result {
+    let cluster = cluster("")?;
+    let member = &cluster.members[1];
+    let mut all = Containers::default();
+    let ports =
+        r#"{"portMappings": [{"hostPort": 7000, "containerPort": 7000, "protocol": "udp"}]}"#;
+    all.connect_with(member, "feed", "blog", "", ports)?;
+    all.connect(member, "app", "back:internal")?;
+    all.connect(member, "app", "front")?;
+    let app = all["app"].space().clone();
+    let own = all["app"].ipv4();
+
+    let source = all["feed"].pod.run(|| UdpSocket::bind("0.0.0.0:7000"))?;
+    source.set_read_timeout(Some(wait::TIMEOUT))?;
+    let client = app.run(|| UdpSocket::bind((own, 0)))?;
+    client.send_to(b"subscribe", "192.0.1.12:7000")?;
+    source.connect(source.recv_from(&mut [0; 16])?.1)?;
+    client.set_read_timeout(Some(wait::TIMEOUT))?;
+    source.send(b"news")?;
+    uninterrupted(|| client.recv(&mut [0; 8]))?;
+
+    let listener = cluster
+        .fabric
+        .space()
+        .run(|| TcpListener::bind("192.0.1.1:0"))?;
+    let stream = app.run(|| TcpStream::connect(listener.local_addr()?))?;
+    assert_eq!(stream.local_addr()?.ip(), own);
+    let (server, _) = listener.accept()?;
+    pass_byte(&server, &stream)?;
+
+    all.disconnect("app", "front")?;
+    wait::until(wait::TIMEOUT, "the end of the conntrack entries", || {
+        let entries = sh(member.node.space(), &format!("conntrack -L --src {own}"))?;
+        ensure!(entries.is_empty(), "{entries}");
+        Ok(())
+    })?;
+    stream.set_read_timeout(Some(SILENCE))?;
+    ensure_fails(pass_byte(&server, &stream), Failure::TimedOut)?;
+    client.set_read_timeout(Some(SILENCE))?;
+    source.send(b"news")?;
+    ensure_fails(
+        uninterrupted(|| client.recv(&mut [0; 8])),
+        Failure::TimedOut,
+    )
+}
+
 fn pass_byte(mut from: &TcpStream, mut to: &TcpStream) -> Result {
     from.write_all(&[1])?;
     Ok(to.read_exact(&mut [0])?)

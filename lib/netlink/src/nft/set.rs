@@ -84,6 +84,14 @@ pub enum Type {
     Ipv4ServiceClientNumbered,
     /// `ipv6_addr . inet_proto . inet_service . ipv6_addr . mark`.
     Ipv6ServiceClientNumbered,
+    /// `ipv4_addr . inet_service . inet_service`.
+    Ipv4AddressPorts,
+    /// `ipv6_addr . inet_service . inet_service`.
+    Ipv6AddressPorts,
+    /// `ipv4_addr . inet_service . inet_service . ipv4_addr`.
+    Ipv4Flow,
+    /// `ipv6_addr . inet_service . inet_service . ipv6_addr`.
+    Ipv6Flow,
 }
 
 /// A new set or verdict map.
@@ -161,6 +169,10 @@ impl Type {
             Self::ExcerptToIpv4 | Self::ExcerptToIpv6 | Self::ExcerptToPort => INTEGER,
             Self::Ipv4AddressPort => (7 << 6) | 13,
             Self::Ipv6AddressPort => (8 << 6) | 13,
+            Self::Ipv4AddressPorts => (Self::Ipv4AddressPort.number() << 6) | 13,
+            Self::Ipv6AddressPorts => (Self::Ipv6AddressPort.number() << 6) | 13,
+            Self::Ipv4Flow => (Self::Ipv4AddressPorts.number() << 6) | 7,
+            Self::Ipv6Flow => (Self::Ipv6AddressPorts.number() << 6) | 8,
             Self::Ipv4Pair => (7 << 6) | 7,
             Self::Ipv6Pair => (8 << 6) | 8,
             Self::Ipv4PairNumbered => (Self::Ipv4Pair.number() << 12) | (MARK << 6) | MARK,
@@ -205,7 +217,10 @@ impl Type {
             Self::Ipv6Address | Self::InterfaceName | Self::Ipv4PairNumbered => 16,
             Self::ExcerptToIpv4 | Self::ExcerptToIpv6 | Self::ExcerptToPort => 16,
             Self::Service | Self::Ipv4AddressPort | Self::Ipv4Pair | Self::Ipv4Numbered => 8,
-            Self::Ipv4Service => 12,
+            Self::Ipv4Service | Self::Ipv4AddressPorts => 12,
+            Self::Ipv4Flow => 16,
+            Self::Ipv6AddressPorts => 24,
+            Self::Ipv6Flow => 40,
             Self::Ipv4ServiceNumbered | Self::Ipv4ServiceSlot | Self::Ipv4ServiceClient => 16,
             Self::Ipv6AddressPort | Self::Ipv6Numbered | Self::Ipv4ServiceClientNumbered => 20,
             Self::Ipv6Service | Self::ServiceInterface | Self::InterfaceMac => 24,

@@ -39,6 +39,7 @@ pub struct Member {
     /// Whether it runs on the node that the rules are for.
     pub is_local: bool,
     /// The nodes that have not acknowledged the networks of this local address. This node's records of their addresses may be just as old.
+    /// Of two containers without a common network, one is outside the default network, so only such an address is closed to these nodes.
     pub unaware_nodes: BTreeSet<String>,
 }
 
@@ -102,14 +103,14 @@ pub fn policies<'a>(
             "Deny",
             [vec![], vec![hosts(), outside]],
         ),
+        policy(1, "hosts", &[WITHOUT_DEFAULT], "Accept", both(hosts())),
         policy(
-            2,
+            3,
             "decided for the local end",
             &[REMOTE, WITHOUT_DEFAULT],
             "Accept",
             both(pods(&[LOCAL])),
         ),
-        policy(3, "hosts", &[WITHOUT_DEFAULT], "Accept", both(hosts())),
         policy(
             4,
             &format!("{NO_COMMON_NETWORK} with a member"),
@@ -135,12 +136,13 @@ pub fn policies<'a>(
             .filter(|cidrs| !cidrs.is_empty())
         {
             let label = node_label(node);
-            all.push(policy(1, &label, &[&label], "Deny", both(blocks(cidrs))));
+            let subject = [WITHOUT_DEFAULT, &label];
+            all.push(policy(2, &label, &subject, "Deny", both(blocks(cidrs))));
         }
     }
     for label in networks.into_iter().map(|name| network_label(name)) {
         all.push(policy(
-            2,
+            3,
             &label,
             &[LOCAL, &label],
             "Accept",

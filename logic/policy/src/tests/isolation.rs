@@ -130,6 +130,20 @@ fn new_address_is_closed_to_a_node_that_has_not_acknowledged_it() {
 }
 
 #[test]
+fn missing_acknowledgement_closes_neither_hosts_nor_the_default_network() {
+    let mut isolation = Isolation::default();
+    let mut members = members(&[2, DEFAULT, 2 | DEFAULT]);
+    for member in members.values_mut() {
+        member.unaware_nodes.insert("n1".into());
+    }
+    update(&mut isolation, members);
+    for (one, other) in [(HOST.into(), address(0)), (address(1), address(2))] {
+        assert_eq!(isolation.refusal(one, other), None);
+        assert_eq!(isolation.refusal(other, one), None);
+    }
+}
+
+#[test]
 fn networks_of_other_nodes_add_no_chain_and_no_set() {
     let size = |networks: u16| {
         let (mut isolation, mut members) = (Isolation::default(), members(&[2]));

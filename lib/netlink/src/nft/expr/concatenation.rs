@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use base::IpFamily;
 use netlink_packet_core::NLA_F_NESTED;
-use netlink_packet_netfilter::nftables::{MetaKey, Register};
+use netlink_packet_netfilter::nftables::{Expressions, Lookup, MetaKey, Register};
 
-use super::rewrite::{load_original, load_reply};
+use super::rewrite::{IPV4_SOURCE, IPV6_SOURCE, load_original, load_reply};
 use super::{Expr, NETWORK_HEADER, Step, TRANSPORT_HEADER, attribute, bytes, untyped};
 
 /// A part of a key. Each one is padded to a multiple of four bytes.
@@ -23,6 +23,8 @@ pub enum KeyPart {
     Protocol,
     /// `th dport`.
     Port,
+    /// `th sport`.
+    SourcePort,
     /// `@nh,96,128`, or `@nh,256,128` for IPv6: the `excerpt` of a logged packet.
     Excerpt,
     /// `ct original ip saddr`.
@@ -89,6 +91,18 @@ impl Concatenation {
         self.loaded().0.then(Expr::dnat_by_map(self.family, map))
     }
 
+    /// `ip saddr set KEY map @MAP`. Recent kernels reject it in user namespaces.
+    pub fn set_source(&self, map: &str) -> Expr {
+        let lookup = Expressions::Lookup(vec![
+            Lookup::Set(map.to_owned()),
+            Lookup::SourceRegister(Register::Reg1),
+            Lookup::DestinationRegister(Register::Reg1),
+        ]);
+        let source = self.family.choose(IPV4_SOURCE, IPV6_SOURCE);
+        let steps = vec![lookup.into(), source.store()];
+        self.loaded().0.then(Expr(steps))
+    }
+
     /// `update @MAP { KEY timeout TIMEOUT : ct reply ip saddr . ct reply proto-src }`. An existing element keeps its value.
     ///
     /// With `th dport` as the value, `nft` would omit the match of the protocol from its listing, which it needs to load the key.
@@ -148,6 +162,7 @@ impl Concatenation {
                 }
                 KeyPart::Protocol => (at.meta(MetaKey::L4Proto), 4),
                 KeyPart::Port => (at.payload(TRANSPORT_HEADER, 2, 2), 4),
+                KeyPart::SourcePort => (at.payload(TRANSPORT_HEADER, 0, 2), 4),
                 KeyPart::OriginalSource => (at.original(ct_source), length),
                 KeyPart::Excerpt => {
                     let offset = KeyPart::excerpt_offset(self.family);

@@ -62,6 +62,16 @@ impl Expr {
         ]))
     }
 
+    /// `meta l4proto udp @th,80,16 & 0x0440 == 0x0440`: a message with both marks, whatever else it contains.
+    pub fn dns_message_to_be_repeated() -> Self {
+        let marks = (DNS_MARK | DNS_REPEAT_MARK).to_be_bytes();
+        Self::udp().then(Self(vec![
+            load_flags(),
+            mask(marks.into()),
+            compare(marks.into()),
+        ]))
+    }
+
     /// Turns an IPv4 response with SERVFAIL into a marked query to `server`, from `source` and the port of the client. It has the id and the
     /// question of the client's query.
     pub fn repeat_failed_dns_query(source: Ipv4Addr, server: SocketAddrV4) -> Self {

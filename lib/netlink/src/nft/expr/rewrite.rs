@@ -25,6 +25,10 @@ pub(super) const IPV4_DESTINATION: HeaderField = HeaderField {
     length: 4,
     checksum: Some(10),
 };
+pub(super) const IPV6_SOURCE: HeaderField = HeaderField {
+    offset: 8,
+    ..IPV6_DESTINATION
+};
 const IPV6_DESTINATION: HeaderField = HeaderField {
     header: NETWORK_HEADER,
     offset: 24,

@@ -1,0 +1,106 @@
+//! Keeps an old dockerd from resolving outside names for an internal container.
+//!
+//! Before version 26, dockerd forwards the queries of such a container to a loopback resolver of the host, from the host's namespace
+//! (CVE-2024-29018). The host stops those that [`queries`](super::queries) has marked. So this table lets no others reach Docker's
+//! resolver: none by TCP, and none to the resolver's real port.
+
+use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use netlink::nft::{Chain, Expr, Family, Handle, Hook, Op, Table, Transaction};
+use node_host::resolver_files::parse_servers;
+
+use super::container::Container;
+use super::error::Error;
+use super::queries::RESOLVER;
+
+const TABLE: Table = Table {
+    family: Family::Inet,
+    name: "heddle_internal",
+};
+const INPUT: &str = "input";
+const FIRST_SAFE_VERSION: u32 = 26;
+
+#[derive(Debug, Default)]
+pub struct Confinement {
+    /// False while the version is unknown: Docker's API does not respond while containers start at boot.
+    is_docker_safe: AtomicBool,
+}
+
+impl Confinement {
+    pub fn set_docker_version(&self, version: &str) {
+        self.is_docker_safe
+            .store(is_safe(version), Ordering::Relaxed);
+    }
+
+    /// Adds or deletes the table, if the container's namespace exists.
+    pub fn apply(&self, container: &Container) -> Result<(), Error> {
+        let Some(netns) = container.first().sandbox() else {
+            return Ok(());
+        };
+        // The servers of `--dns` are asked from the container, where the rules of its networks apply.
+        let chosen_servers = &container.first().details.dns;
+        let may_leak = container.is_internal()
+            && !self.is_docker_safe.load(Ordering::Relaxed)
+            && chosen_servers.as_ref().is_none_or(Vec::is_empty);
+        let mut nft = Handle::in_netns(&netns)?;
+        nft.commit_with_retry(TABLE, |nft, transaction| {
+            let generation = nft.generation()?;
+            let exists = nft.has_table(TABLE)?;
+            if exists && !may_leak {
+                transaction.require_generation(generation);
+                transaction.delete_table();
+            }
+            // An existing table stays when the host's resolver changes, because Docker keeps that of the container's start.
+            if !exists && may_leak && has_loopback_resolver() {
+                transaction.require_generation(generation);
+                fill(transaction);
+            }
+            Ok(())
+        })?;
+        Ok(())
+    }
+}
+
+fn is_safe(version: &str) -> bool {
+    let major = version.split('.').next().and_then(|it| it.parse().ok());
+    major.is_some_and(|major: u32| major >= FIRST_SAFE_VERSION)
+}
+
+/// An unreadable file counts as one with such a resolver.
+fn has_loopback_resolver() -> bool {
+    let servers = parse_servers(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
+    servers.iter().any(|server| server.ip().is_loopback())
+}
+
+/// The hook `input` also sees what a packet socket sends.
+fn fill(transaction: &mut Transaction) {
+    transaction.add_table();
+    transaction.add_chain(&Chain {
+        name: INPUT,
+        hook: Some(Hook::LATE_INPUT),
+    });
+    for rule in [
+        Expr::dns_message_to_be_repeated().then(Expr::accept()),
+        Expr::reject_tcp(),
+        Expr::udp().then(Expr::drop_packet()),
+    ] {
+        let to_resolver = Expr::destination(RESOLVER.into(), Op::Equal);
+        transaction.add_rule(INPUT, to_resolver.then(rule), None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_known_version_from_26_is_safe() {
+        for version in ["26.0.0", "28.5.2+dfsg4", "100.1"] {
+            assert!(is_safe(version), "{version}");
+        }
+        for version in ["20.10.24+dfsg1", "25.0.4", "dev", ""] {
+            assert!(!is_safe(version), "{version}");
+        }
+    }
+}

@@ -1,0 +1,287 @@
+//! Makes a container in several networks connect from its address in the server's network, as with the subnets of Docker's bridges.
+//!
+//! The daemon lists the members of these networks in a file. A thread follows the file, and keeps a route to each member in the containers.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::IpAddr;
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use cni::networks::{DEFAULT, Networks};
+use ipnetwork::IpNetwork;
+use netlink::Handle;
+use netlink::multihoming::{self, PeerRoute};
+use netlink::netns::Netns;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use node_host::network_members::{self, NetworkMembers};
+use tracing::{debug, warn};
+
+use super::container::Container;
+use super::endpoint::Endpoint;
+use super::error::Error;
+
+/// In milliseconds: failed updates are repeated at this interval.
+const RETRY_INTERVAL: u16 = 10_000;
+/// The interval at which the file is read while its directory cannot be watched.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Clones share the containers.
+#[derive(Clone, Debug)]
+pub struct PeerRoutes {
+    run_dir: PathBuf,
+    /// By the path of the namespace.
+    containers: Arc<Mutex<BTreeMap<PathBuf, Followed>>>,
+}
+
+#[derive(Debug, Default)]
+struct Followed {
+    interfaces: Vec<Interface>,
+    /// The hash of the routes that the container has.
+    applied: Option<u64>,
+}
+
+#[derive(Debug, PartialEq)]
+struct Interface {
+    networks: Networks,
+    is_additional: bool,
+    /// Each address with the prefix length of the subnet, and its gateway.
+    addresses: Vec<(IpNetwork, IpAddr)>,
+    cluster_cidrs: Vec<IpNetwork>,
+}
+
+impl PeerRoutes {
+    /// Starts the thread, which runs until the process exits.
+    pub fn start(run_dir: &Path) -> Result<Self, Error> {
+        let routes = Self {
+            run_dir: run_dir.to_owned(),
+            containers: Arc::default(),
+        };
+        let follower = routes.clone();
+        thread::Builder::new()
+            .name("peer-routes".into())
+            .spawn(move || follower.follow_file())
+            .map_err(Error::io("start a thread"))?;
+        Ok(routes)
+    }
+
+    /// Sets the routes for the current endpoints of a container, and keeps them current. Without them, it connects from another address.
+    pub fn follow(&self, container: &Container) {
+        let Some(sandbox) = container.first().details.sandbox.clone() else {
+            return;
+        };
+        let endpoints = container.endpoints();
+        let mut containers = self.lock();
+        let followed = match containers.entry(sandbox.clone()) {
+            Entry::Vacant(_) if endpoints.len() == 1 => return,
+            entry => entry.or_default(),
+        };
+        let interfaces: Vec<Interface> = endpoints.iter().map(Interface::of).collect();
+        if followed.interfaces == interfaces && followed.applied.is_some() {
+            return;
+        }
+        followed.interfaces = interfaces;
+        followed.applied = None;
+        if let Some(members) = self.read_members() {
+            followed.update(&sandbox, &members);
+        }
+    }
+
+    fn follow_file(&self) {
+        let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)
+            .inspect_err(|error| debug!(%error, "cannot watch the members of networks"))
+            .ok();
+        let changes = AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_DELETE;
+        loop {
+            let watch = inotify
+                .as_ref()
+                .filter(|inotify| inotify.add_watch(&self.run_dir, changes).is_ok());
+            self.update_all();
+            wait_for_change(watch);
+        }
+    }
+
+    fn update_all(&self) {
+        let mut containers = self.lock();
+        containers.retain(|sandbox, _| sandbox.exists());
+        if containers.is_empty() {
+            return;
+        }
+        let Some(members) = self.read_members() else {
+            return;
+        };
+        for (sandbox, followed) in containers.iter_mut() {
+            followed.update(sandbox, &members);
+        }
+    }
+
+    fn read_members(&self) -> Option<NetworkMembers> {
+        network_members::read(&self.run_dir)
+            .inspect_err(|error| warn!(%error, "cannot read {}", network_members::FILE))
+            .ok()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Followed>> {
+        self.containers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns when the file has changed, or after an interval.
+fn wait_for_change(inotify: Option<&Inotify>) {
+    let Some(inotify) = inotify else {
+        return thread::sleep(POLL_INTERVAL);
+    };
+    let mut descriptors = [PollFd::new(inotify.as_fd(), PollFlags::POLLIN)];
+    while poll(&mut descriptors, PollTimeout::from(RETRY_INTERVAL)) == Ok(1) {
+        let Ok(events) = inotify.read_events() else {
+            return;
+        };
+        // An event without a name tells of lost events, or of the end of the directory.
+        let mut names = events.iter().map(|event| event.name.as_deref());
+        if names.any(|name| name.is_none_or(|name| name == network_members::FILE)) {
+            return;
+        }
+    }
+}
+
+impl Followed {
+    /// After a failure, the next call tries again.
+    fn update(&mut self, sandbox: &Path, members: &NetworkMembers) {
+        let routes = routes(&self.interfaces, members);
+        let mut hasher = DefaultHasher::new();
+        routes.hash(&mut hasher);
+        let hash = hasher.finish();
+        if self.applied == Some(hash) {
+            return;
+        }
+        let apply = || {
+            let mut handle = Handle::in_netns(&Netns::open(sandbox)?)?;
+            multihoming::route_peers(&mut handle, &routes)
+        };
+        self.applied = match apply() {
+            Ok(is_complete) => is_complete.then_some(hash),
+            // The container may be starting or ending.
+            Err(error) => {
+                debug!(%error, "cannot set the routes to the peers of a container");
+                None
+            }
+        };
+    }
+}
+
+/// The main table leads through the first interface, so its members need routes only if those of the default network would hide it.
+fn routes(interfaces: &[Interface], members: &NetworkMembers) -> multihoming::PeerRoutes {
+    let mut routes = multihoming::PeerRoutes::new();
+    let default = interfaces
+        .iter()
+        .find(|interface| interface.is_additional && interface.networks.contains(DEFAULT));
+    if let Some(interface) = default {
+        // An address that is in no other network is in the default one.
+        let subnets = interface
+            .addresses
+            .iter()
+            .filter_map(|(own, _)| IpNetwork::new(own.network(), own.prefix()).ok());
+        for destination in subnets.chain(interface.cluster_cidrs.iter().copied()) {
+            interface.add_route(destination, &mut routes);
+        }
+    }
+    for interface in interfaces {
+        if interface.is_additional || default.is_some() {
+            let networks = interface.networks.names();
+            for address in networks.filter_map(|name| members.get(name)).flatten() {
+                interface.add_route((*address).into(), &mut routes);
+            }
+        }
+    }
+    routes
+}
+
+impl Interface {
+    fn of(endpoint: &Endpoint) -> Self {
+        let destinations = endpoint.result.routes.iter().map(|route| route.dst);
+        Self {
+            networks: endpoint.details.networks.clone(),
+            is_additional: endpoint.details.is_additional,
+            addresses: endpoint
+                .ips()
+                .filter_map(|ip| Some((ip.address, ip.gateway?)))
+                .collect(),
+            cluster_cidrs: destinations.filter(|range| range.prefix() > 0).collect(),
+        }
+    }
+
+    /// Adds nothing if the interface lacks the address family, or if the destination has a route.
+    fn add_route(&self, destination: IpNetwork, routes: &mut multihoming::PeerRoutes) {
+        let mut addresses = self.addresses.iter();
+        let own = addresses.find(|(own, _)| own.is_ipv4() == destination.is_ipv4());
+        if let Some(&(source, gateway)) = own {
+            let is_on_link =
+                source.prefix() <= destination.prefix() && source.contains(destination.ip());
+            let gateway = (!is_on_link).then_some(gateway);
+            routes
+                .entry(destination)
+                .or_insert(PeerRoute { source, gateway });
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    /// The routes of a container with these networks, whose addresses are 10.32.0.2 and so on.
+    fn described(networks: &[&str]) -> Vec<String> {
+        let interface = |(number, network): (usize, &&str)| Interface {
+            networks: network.parse().unwrap(),
+            is_additional: number > 0,
+            addresses: vec![(
+                format!("10.32.0.{}/24", number + 2).parse().unwrap(),
+                [10, 32, 0, 1].into(),
+            )],
+            cluster_cidrs: vec!["10.32.0.0/16".parse().unwrap()],
+        };
+        let interfaces: Vec<_> = networks.iter().enumerate().map(interface).collect();
+        let members = r#"{"back": ["10.32.0.9", "10.32.1.9", "fd32::9"], "front": ["10.32.1.8"]}"#;
+        let routes = routes(&interfaces, &serde_json::from_str(members).unwrap());
+        let describe = |(to, route): (&IpNetwork, &PeerRoute)| {
+            let via = if route.gateway.is_some() {
+                "routed"
+            } else {
+                "on link"
+            };
+            format!("{to} {via} from {}", route.source.ip())
+        };
+        routes.iter().map(describe).collect()
+    }
+
+    #[test]
+    fn members_of_further_networks_get_routes() {
+        assert_eq!(
+            described(&["front", "back"]),
+            [
+                "10.32.0.9/32 on link from 10.32.0.3",
+                "10.32.1.9/32 routed from 10.32.0.3"
+            ]
+        );
+    }
+
+    #[test]
+    fn further_default_network_gets_all_other_addresses() {
+        assert_eq!(
+            described(&["front", "heddle"]),
+            [
+                "10.32.0.0/16 routed from 10.32.0.3",
+                "10.32.0.0/24 on link from 10.32.0.3",
+                "10.32.1.8/32 routed from 10.32.0.2",
+            ]
+        );
+    }
+}

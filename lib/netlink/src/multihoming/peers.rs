@@ -1,0 +1,105 @@
+//! Routes that lead to each peer through the interface in the peer's network, so that a new connection has that interface's address.
+//!
+//! They must not apply to a packet that has a source already:
+//!
+//! ```text
+//! 32000: from ADDRESS lookup TABLE    for each additional interface
+//! 32001: from SUBNET lookup main      the first interface
+//! 32002: from all lookup 1999         these routes
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use base::IpFamily;
+use ipnetwork::IpNetwork;
+
+use super::{BASE, PRIORITY, PROTOCOL};
+use crate::error::Result;
+use crate::handle::Handle;
+use crate::route::{MAIN_TABLE, Route, RouteFilter};
+use crate::rule::Rule;
+
+const TABLE: u32 = BASE - 1;
+
+/// How a container reaches a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct PeerRoute {
+    /// The address of the outgoing interface, with the prefix length of the subnet.
+    pub source: IpNetwork,
+    /// `None` within the subnet.
+    pub gateway: Option<IpAddr>,
+}
+
+/// Routes by destination.
+pub type PeerRoutes = BTreeMap<IpNetwork, PeerRoute>;
+
+/// Makes these the only such routes of the container in which `handle` is. Returns false if some were left out, because their interface
+/// has yet to be added.
+///
+/// # Errors
+/// The kernel's error.
+pub fn route_peers(handle: &mut Handle, wanted: &PeerRoutes) -> Result<bool> {
+    let addresses = handle.addresses(None)?.into_iter();
+    let interfaces: BTreeMap<IpAddr, u32> = addresses
+        .map(|address| (address.network.ip(), address.index))
+        .collect();
+    let filter = RouteFilter {
+        table: Some(TABLE),
+        ..RouteFilter::default()
+    };
+    let existing = handle.routes(filter)?.into_iter();
+    let mut stale: BTreeMap<IpNetwork, Route> = existing.map(|route| (route.dst, route)).collect();
+    let mut batch = Vec::new();
+    let mut sources = BTreeSet::new();
+    let mut is_complete = true;
+    for (destination, peer) in wanted {
+        let Some(index) = interfaces.get(&peer.source.ip()) else {
+            is_complete = false;
+            continue;
+        };
+        sources.insert(peer.source);
+        let route = Route {
+            gw: peer.gateway,
+            dev: Some(*index),
+            table: Some(TABLE),
+            ..Route::to(*destination)
+        };
+        let existing = stale.remove(destination);
+        if existing.is_none_or(|existing| existing.gw != route.gw || existing.dev != route.dev) {
+            batch.push(route.replace());
+        }
+    }
+    batch.extend(stale.values().map(Route::delete));
+    let mut existing_rules = handle.rules()?;
+    for rule in sources.into_iter().flat_map(rules) {
+        if !existing_rules.contains(&rule) {
+            batch.push(rule.create());
+            existing_rules.push(rule);
+        }
+    }
+    handle.execute(batch)?;
+    Ok(is_complete)
+}
+
+/// In the order in which they must be added.
+fn rules(source: IpNetwork) -> impl Iterator<Item = Rule> {
+    let any = IpFamily::of(source.ip()).choose(
+        IpAddr::from(Ipv4Addr::UNSPECIFIED),
+        IpAddr::from(Ipv6Addr::UNSPECIFIED),
+    );
+    let rules = [
+        (source.network(), source.prefix(), MAIN_TABLE, PRIORITY + 1),
+        (any, 0, TABLE, PRIORITY + 2),
+    ];
+    rules
+        .into_iter()
+        .filter_map(|(address, prefix, table, priority)| {
+            Some(Rule {
+                source: IpNetwork::new(address, prefix).ok()?,
+                table,
+                priority: Some(priority),
+                protocol: Some(PROTOCOL),
+            })
+        })
+}

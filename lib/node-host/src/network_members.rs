@@ -1,0 +1,38 @@
+//! The file from which the Docker driver learns which interface of a container leads to which peer. The daemon writes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+use std::path::Path;
+
+use cni::files::{self, Durability, Limit};
+
+/// The name of the file in `run_dir`.
+pub const FILE: &str = "network-members.json";
+
+/// The addresses in each network of the local containers with several interfaces, on all nodes. The default network is left out.
+pub type NetworkMembers = BTreeMap<String, BTreeSet<IpAddr>>;
+
+/// A missing file has no networks.
+///
+/// # Errors
+/// If the file cannot be read or is damaged.
+pub fn read(run_dir: &Path) -> io::Result<NetworkMembers> {
+    match files::read_up_to(&run_dir.join(FILE), Limit::Large) {
+        Err(error) if files::is_missing(&error) => Ok(NetworkMembers::new()),
+        bytes => Ok(serde_json::from_slice(&bytes?)?),
+    }
+}
+
+/// Replaces the file, or removes it if there are no networks.
+///
+/// # Errors
+/// Those of the file system.
+pub fn write(run_dir: &Path, members: &NetworkMembers) -> io::Result<()> {
+    let path = run_dir.join(FILE);
+    if members.is_empty() {
+        return files::remove(&path);
+    }
+    let bytes = serde_json::to_vec(members)?;
+    files::replace(&path, &bytes, 0o644, Durability::None)
+}

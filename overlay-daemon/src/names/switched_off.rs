@@ -1,0 +1,89 @@
+//! The table of a node whose names were switched off: the members of networks, and no names.
+//!
+//! Such a node goes on replicating. Its peers cannot tell silence from a fault, so they would keep its last members for ever.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use cni::admission;
+use names::{Origin, Record, Table};
+use node_api::config::Config;
+use node_api::state_files;
+use tracing::debug;
+
+use super::directory::Directory;
+use super::leases::{LeaseWatch, Leases};
+use super::members;
+use super::outputs::LocalMembers;
+use super::own::OwnTable;
+use crate::core::{State, publish};
+
+/// Whether this node has had names, so that its peers may hold a table of it.
+pub(super) fn is_known_to_peers(config: &Config) -> bool {
+    state_files::NAMES.path(&config.state_dir).exists()
+        || config.run_dir.join(admission::FILE).exists()
+}
+
+/// Takes the place of [`OwnNames`](super::own::OwnNames).
+#[derive(Debug)]
+pub(super) struct OwnMembers {
+    state: State,
+    watch: LeaseWatch,
+}
+
+impl OwnMembers {
+    pub fn new(config: &Config, state: &State) -> Self {
+        // The stored table stands in until the leases can be read.
+        if let Some(stored) = state
+            .shared::<Directory>()
+            .read()
+            .index
+            .get(&config.node_name)
+        {
+            let (table, _) = Table::new(stored.table.essential_records());
+            publish(&state.output(), OwnTable(Arc::new(table)));
+        }
+        let own = Self {
+            state: state.clone(),
+            watch: LeaseWatch::new(&config.network),
+        };
+        own.publish(own.watch.read_blocking());
+        own
+    }
+
+    pub async fn run(mut self) -> Infallible {
+        loop {
+            let leases = self.watch.read().await;
+            self.publish(leases);
+            self.watch.changed().await;
+        }
+    }
+
+    fn publish(&self, leases: io::Result<Leases>) {
+        match leases {
+            Ok(leases) => {
+                publish(&self.state.output(), OwnTable(Arc::new(table_of(&leases))));
+                publish(&self.state.output(), LocalMembers(Some(leases.members)));
+            }
+            Err(error) => {
+                debug!(%error, "cannot read the networks of containers");
+                publish(&self.state.output(), LocalMembers(None));
+            }
+        }
+    }
+}
+
+fn table_of(leases: &Leases) -> Table {
+    let mut names: Vec<(String, IpAddr)> = Vec::new();
+    for (address, local) in &leases.members {
+        names.extend(members::encode(&local.member).map(|name| (name, *address)));
+    }
+    let records = names.iter().map(|(name, address)| Record {
+        name,
+        address: *address,
+        origin: Origin::Manual,
+    });
+    Table::new(records).0
+}

@@ -1,0 +1,109 @@
+//! Writes the file [`network_members`]. The daemon cannot change the routes of a container itself: it lacks `CAP_SYS_ADMIN`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use cni::networks::DEFAULT;
+use node_host::network_members::{self, NetworkMembers};
+use tracing::warn;
+
+use crate::names::members::Members;
+use crate::names::outputs::LocalMember;
+
+#[derive(Debug)]
+pub(super) struct PeerFile {
+    run_dir: PathBuf,
+    /// `None` if the content is unknown.
+    written: Option<NetworkMembers>,
+}
+
+impl PeerFile {
+    pub fn new(run_dir: PathBuf) -> Self {
+        Self {
+            run_dir,
+            written: None,
+        }
+    }
+
+    /// After a failure, connections have another address of the same container, and the next call tries again.
+    pub fn update(
+        &mut self,
+        local: &BTreeMap<IpAddr, Arc<LocalMember>>,
+        remote: &BTreeMap<String, Arc<Members>>,
+    ) {
+        let content = content(local, remote);
+        if self.written.as_ref() == Some(&content) {
+            return;
+        }
+        match network_members::write(&self.run_dir, &content) {
+            Ok(()) => self.written = Some(content),
+            Err(error) => warn!(%error, "cannot write {}", network_members::FILE),
+        }
+    }
+}
+
+fn content(
+    local: &BTreeMap<IpAddr, Arc<LocalMember>>,
+    remote: &BTreeMap<String, Arc<Members>>,
+) -> NetworkMembers {
+    let local = local
+        .iter()
+        .map(|(address, local)| (address, &local.member));
+    let mut networks: NetworkMembers = local
+        .clone()
+        .filter(|(_, member)| member.attached != member.networks)
+        .flat_map(|(_, member)| member.attached.names())
+        .filter(|name| *name != DEFAULT)
+        .map(|name| (name.to_owned(), BTreeSet::new()))
+        .collect();
+    if networks.is_empty() {
+        return networks;
+    }
+    for (address, member) in local.chain(remote.values().flat_map(|members| members.iter())) {
+        for name in member.attached.names() {
+            if let Some(addresses) = networks.get_mut(name) {
+                addresses.insert(*address);
+            }
+        }
+    }
+    networks
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::names::members::Member;
+
+    fn member(last: u8, attached: &str, networks: &str) -> (IpAddr, Member) {
+        let member = Member {
+            attached: attached.parse().unwrap(),
+            networks: networks.parse().unwrap(),
+        };
+        ([10, 32, 0, last].into(), member)
+    }
+
+    #[test]
+    fn only_the_networks_of_local_containers_with_several_interfaces_are_listed() {
+        let local = [
+            member(2, "shop", "shop,heddle"),
+            member(3, "heddle", "shop,heddle"),
+            member(4, "blog", "blog"),
+        ];
+        let local = local.map(|(address, member)| {
+            let port = String::new();
+            (address, Arc::new(LocalMember { member, port }))
+        });
+        let remote = [
+            member(5, "shop", "shop,wiki"),
+            member(6, "wiki", "shop,wiki"),
+        ];
+        let remote = [("n2".to_owned(), Arc::new(remote.into()))];
+        assert_eq!(
+            format!("{:?}", content(&local.into(), &remote.into())),
+            r#"{"shop": {10.32.0.2, 10.32.0.5}}"#
+        );
+    }
+}
