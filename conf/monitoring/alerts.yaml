@@ -38,7 +38,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: more than 2 % of the probes through the overlay are lost"
-          description: "Run `heddle peers` on the node to see the affected peers. If only small probes are answered, the MTU of the path is smaller than configured."
+          description: "Run `heddle peers` on the node to see the affected peers."
       - alert: HeddleRoundTripSlow
         expr: >-
           histogram_quantile(0.99, sum by (instance, le) (rate(heddle_probe_round_trip_seconds_bucket[10m]))) > 0.25

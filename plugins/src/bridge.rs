@@ -8,6 +8,7 @@ mod conf;
 mod description;
 mod device;
 mod gateway;
+mod mtu;
 mod networks;
 mod node_status;
 mod port;

@@ -11,7 +11,9 @@ mod forward;
 mod gossip;
 pub mod guards;
 mod identity;
+mod idle;
 mod monitoring;
+pub mod mtu;
 mod netem;
 pub mod observability;
 mod repair;
@@ -31,6 +33,10 @@ pub fn cases() -> Vec<Case> {
         connectivity::nodes_and_pods_reach_each_other,
         connectivity::ipv6_underlay_carries_both_families,
         connectivity::path_mtu_applies_to_one_peer,
+        mtu::pods_survive_a_changed_uplink_in_both_directions,
+        mtu::path_without_fragments_carries_tcp_and_recovers,
+        idle::cluster_falls_quiet_and_still_misses_a_dead_node,
+        idle::previous_release_misses_nothing_of_quiet_nodes: [Need::Variable(crate::compatibility::programs::BEFORE)],
         guards::connections::connections_of_a_pod_are_limited: [Need::Program("conntrack")],
         guards::connections::only_open_connections_of_the_pod_itself_count,
         guards::ports::ports_of_pods_and_other_hosts_are_ordinary,

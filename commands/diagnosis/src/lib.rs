@@ -24,7 +24,6 @@ pub mod firewall;
 pub mod fuzzing;
 pub mod gc;
 mod inventory;
-mod namespaces;
 mod packet_filter;
 pub mod pods;
 pub mod report;

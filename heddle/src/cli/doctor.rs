@@ -11,6 +11,7 @@ use node_api::Severity;
 use node_api::config::Config;
 
 pub async fn run(config: &Config, options: Doctor) -> Result {
+    client::measure_mtus(&config.run_dir).await;
     let status = client::get(&config.run_dir, "/status").await;
     let mut findings = doctor::examine(config, status)?;
     if options.fix {

@@ -14,6 +14,13 @@ pub fn every(period: Duration) -> Interval {
     ticks
 }
 
+/// Waits until a timer of [`every`] with this period expires next.
+pub async fn next(period: Duration) {
+    let elapsed = START.elapsed().as_nanos();
+    let periods = elapsed / period.as_nanos().max(1) + 1;
+    sleep_until(*START + period.saturating_mul(periods.try_into().unwrap_or(u32::MAX))).await;
+}
+
 /// Waits for a deadline, or forever without one.
 pub async fn until(deadline: Option<Instant>) {
     match deadline {

@@ -1,5 +1,7 @@
 //! Opens and compares network namespaces, and runs code in them.
 
+mod listing;
+
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
@@ -14,6 +16,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statfs::{FsType, fstatfs};
 use nix::unistd::{getpid, gettid};
 
+pub use self::listing::all;
 use crate::error::{Error, Result};
 use crate::request::emit;
 use crate::socket::Socket;

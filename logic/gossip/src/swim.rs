@@ -3,6 +3,7 @@
 mod codec;
 
 use std::cmp::Reverse;
+use std::collections::binary_heap::PeekMut;
 use std::collections::{BinaryHeap, HashMap};
 use std::net::SocketAddr;
 use std::num::{NonZeroU32, NonZeroUsize};
@@ -40,6 +41,9 @@ impl foca::Identity for Identity {
 /// The minimum time between two attempts to rejoin with a generation that others may reject.
 const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The time that a member has to answer [`Swim::probe`]: the second half of foca's period.
+pub const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// A timer of foca with its due time. Timers that are due at the same time keep foca's order.
 type DueTimer = Reverse<(Duration, Timer<Identity>)>;
 
@@ -52,6 +56,11 @@ pub struct Swim {
     next_rejoin: Option<Duration>,
     runtime: AccumulatingRuntime<Identity>,
     timers: BinaryHeap<DueTimer>,
+    /// The timers that repeat for ever. None of them expires before `rest_end`.
+    routine: BinaryHeap<DueTimer>,
+    rest_end: Duration,
+    /// Whether other members were asked to probe one, since the last refresh.
+    has_missed_reply: bool,
     /// Cluster size for which foca is configured.
     configured_size: u32,
     /// Whether foca's membership may differ from `states`.
@@ -97,6 +106,9 @@ impl Swim {
             next_rejoin: None,
             runtime: AccumulatingRuntime::new(),
             timers: BinaryHeap::new(),
+            routine: BinaryHeap::new(),
+            rest_end: Duration::ZERO,
+            has_missed_reply: false,
             configured_size: 1,
             stale: false,
             states: HashMap::new(),
@@ -112,13 +124,81 @@ impl Swim {
 
     /// When the next timer is due.
     pub fn next_tick(&self) -> Option<Duration> {
-        let timer = self.timers.peek().map(|Reverse((due, _))| *due);
-        timer.into_iter().chain(self.next_rejoin).min()
+        let due = |timers: &BinaryHeap<DueTimer>| timers.peek().map(|Reverse((due, _))| *due);
+        let routine = due(&self.routine).map(|due| due.max(self.rest_end));
+        [due(&self.timers), routine, self.next_rejoin]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
-    fn is_timer_due(&self, now: Duration) -> bool {
-        let next = self.timers.peek();
-        next.is_some_and(|Reverse((due, _))| *due <= now)
+    /// Postpones the probes and the other periodic work until this time.
+    pub fn rest_until(&mut self, end: Duration) {
+        self.rest_end = end;
+    }
+
+    /// Whether a probe is failing, or a change of a member has yet to be spread or read.
+    pub fn is_busy(&self) -> bool {
+        let has_news = self.stale || self.foca.updates_backlog() > 0;
+        self.has_missed_reply || has_news && !self.active.is_empty()
+    }
+
+    /// Probes a member that has just missed another kind of probe, directly and through others at once. For the end of a rest only: foca
+    /// is run until it chooses this member, which would use up the transmissions of pending updates.
+    pub fn probe(&mut self, id: u64, now: Duration) -> SwimMessages {
+        let is_probe = |timer: &Timer<Identity>| matches!(timer, Timer::ProbeRandomMember(_));
+        let mut routine = self.routine.iter().map(|Reverse((_, timer))| timer);
+        let Some(next_probe) = routine.find(|timer| is_probe(timer)).cloned() else {
+            return Vec::new();
+        };
+        // Foca probes each member once, and then shuffles them.
+        for _ in 0..2 * self.active.len() {
+            // The error means that the previous probe is abandoned.
+            let _ = self
+                .foca
+                .handle_timer(next_probe.clone(), &mut self.runtime);
+            let mut is_chosen = false;
+            while let Some((after, timer)) = self.runtime.to_schedule() {
+                match &timer {
+                    Timer::SendIndirectProbe { probed_id, .. } if probed_id.id == id => {
+                        is_chosen = true;
+                        self.schedule(now, timer);
+                    }
+                    Timer::SendIndirectProbe { .. } | Timer::ProbeRandomMember(_) => {}
+                    _ => self.schedule(now + after, timer),
+                }
+            }
+            if is_chosen {
+                self.routine.retain(|Reverse((_, timer))| !is_probe(timer));
+                self.schedule(now + PROBE_TIMEOUT, next_probe);
+                break;
+            }
+            while self.runtime.to_send().is_some() {}
+        }
+        self.drain(now)
+    }
+
+    fn schedule(&mut self, due: Duration, timer: Timer<Identity>) {
+        let timers = match timer {
+            Timer::ProbeRandomMember(_)
+            | Timer::PeriodicAnnounce(_)
+            | Timer::PeriodicAnnounceDown(_)
+            | Timer::PeriodicGossip(_) => &mut self.routine,
+            _ => &mut self.timers,
+        };
+        timers.push(Reverse((due, timer)));
+    }
+
+    fn take_due_timer(&mut self, now: Duration) -> Option<Timer<Identity>> {
+        // An earlier timer is greater.
+        let timers = if self.rest_end <= now && self.routine.peek() > self.timers.peek() {
+            &mut self.routine
+        } else {
+            &mut self.timers
+        };
+        let next = timers.peek_mut().filter(|next| next.0.0 <= now)?;
+        let Reverse((_, timer)) = PeekMut::pop(next);
+        Some(timer)
     }
 
     /// Processes the timers that are due.
@@ -128,12 +208,13 @@ impl Swim {
             self.rejoin(now);
             sends.extend(self.drain(now));
         }
-        while self.is_timer_due(now)
-            && let Some(Reverse((_, timer))) = self.timers.pop()
-        {
+        while let Some(timer) = self.take_due_timer(now) {
+            let is_deadline = matches!(timer, Timer::SendIndirectProbe { .. });
             // Errors mean that a timer is late or out of order, which happens after a suspend.
             let _ = self.foca.handle_timer(timer, &mut self.runtime);
-            sends.extend(self.drain(now));
+            let messages = self.drain(now);
+            self.has_missed_reply |= is_deadline && !messages.is_empty();
+            sends.extend(messages);
         }
         sends
     }
@@ -212,6 +293,7 @@ impl Swim {
     /// Reads the state of all members from foca and returns the ids of those that changed. Costs O(members), so the caller
     /// limits it to once a second, except for the first member.
     pub fn refresh(&mut self, now: Duration) -> Vec<u64> {
+        self.has_missed_reply = false;
         if !self.stale && self.foca.updates_backlog() == 0 {
             return Vec::new();
         }
@@ -303,7 +385,7 @@ impl Swim {
             }
         }
         while let Some((after, timer)) = self.runtime.to_schedule() {
-            self.timers.push(Reverse((now + after, timer)));
+            self.schedule(now + after, timer);
         }
         let mut sends = Vec::new();
         while let Some((to, body)) = self.runtime.to_send() {

@@ -35,7 +35,7 @@ use crate::message::{Body, Message};
 use crate::table::Table;
 
 /// One peer is queried in each such interval, which finds those that have stopped replicating.
-const IDLE_INTERVAL: Duration = Duration::from_secs(2);
+const IDLE_INTERVAL: Duration = Duration::from_secs(20);
 /// Missing tables are overdue if no part of any has arrived for this time: their nodes may not have the feature.
 const PATIENCE: Duration = Duration::from_secs(3);
 

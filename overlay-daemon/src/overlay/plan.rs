@@ -320,24 +320,35 @@ impl Desired {
                     (Path::Vxlan, mtu)
                 }
             };
-            self.routes.insert(*cidr, PeerRoute { nexthop: id, mtu });
-            paths.paths.push((*cidr, path));
-            let mtu = mtu.unwrap_or_else(|| match nexthop.interface {
+            let full = mtu.unwrap_or_else(|| match nexthop.interface {
                 Interface::Uplink | Interface::Tunnel(_) => overlay_mtu,
                 Interface::Vxlan(device) => overlay_mtu.min(underlay.device_mtu(device)),
             });
-            paths.mtu = paths.mtu.min(Some(mtu)).or(Some(mtu));
+            let measured = underlay.findings.route_mtu(&peer.name, cidr);
+            let mtu = measured.filter(|measured| *measured < full).or(mtu);
+            self.routes.insert(*cidr, PeerRoute { nexthop: id, mtu });
+            paths.paths.push((*cidr, path));
+            paths.mtu = paths.mtu.min(Some(full)).or(Some(full));
         }
         if let Some((state, mut tunnel_peer)) = tunnels {
             tunnel_peer.pod_cidrs = allowed_ips;
-            self.add_transit_routes(peer, &tunnel_peer, state);
+            let mtu = underlay.findings.transit_mtu(&peer.name);
+            // The MTU of a relayed peer says nothing about its direct path.
+            let mtu = mtu.filter(|_| tunnel_peer.pair == DIRECT);
+            self.add_transit_routes(peer, &tunnel_peer, state, mtu);
             self.tunnel_peers.insert(peer.name.clone(), tunnel_peer);
         }
         paths.paths.sort_by_key(|(cidr, _)| *cidr);
         paths
     }
 
-    fn add_transit_routes(&mut self, node: &Node, peer: &TunnelPeer, state: &TunnelState) {
+    fn add_transit_routes(
+        &mut self,
+        node: &Node,
+        peer: &TunnelPeer,
+        state: &TunnelState,
+        mtu: Option<u32>,
+    ) {
         if let Some(device) = state
             .device(DIRECT, peer)
             .filter(|_| !peer.transit_ips.is_empty())
@@ -348,7 +359,7 @@ impl Desired {
             };
             let route = PeerRoute {
                 nexthop: self.add_nexthop(&node.name, "transit", nexthop),
-                mtu: None,
+                mtu,
             };
             self.routes
                 .extend(peer.transit_ips.iter().map(|range| (*range, route)));

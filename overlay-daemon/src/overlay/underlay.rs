@@ -1,6 +1,6 @@
 //! This node's connection to the underlay: the uplink, its addresses, and the destinations behind it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -48,6 +48,31 @@ pub struct ProbeFindings {
     pub unreachable: BTreeSet<IpAddr>,
     /// Addresses of routers with NAT, which pass no packets with pod addresses. The membership source knows them.
     pub translated: BTreeSet<IpAddr>,
+    /// The size in bytes of the largest packet of a pod that reaches a peer, by its name, if that is less than the uplink suggests.
+    pub path_mtus: BTreeMap<String, u32>,
+}
+
+impl ProbeFindings {
+    /// The MTU that probes have found for the route to a pod CIDR of a peer.
+    pub fn route_mtu(&self, peer: &str, cidr: &IpNetwork) -> Option<u32> {
+        Some(min_route_mtu(cidr).max(*self.path_mtus.get(peer)?))
+    }
+
+    /// The MTU of the routes to the transit addresses behind a peer, if relayed packets of [`MIN_IPV6_MTU`] do not fit into its path. The
+    /// kernel then fragments them inside the tunnel, where no router can drop the fragments.
+    pub fn transit_mtu(&self, peer: &str) -> Option<u32> {
+        let needed = MIN_IPV6_MTU + tunnel_overhead(gossip::transit::PREFIX.ip());
+        self.route_mtu(peer, &gossip::transit::PREFIX)
+            .filter(|mtu| *mtu < needed)
+    }
+}
+
+/// The lowest MTU in bytes that a route to this range may have.
+pub fn min_route_mtu(cidr: &IpNetwork) -> u32 {
+    match cidr {
+        IpNetwork::V4(_) => MIN_IPV4_MTU,
+        IpNetwork::V6(_) => MIN_IPV6_MTU,
+    }
 }
 
 /// The underlay address of a peer that VXLAN uses.
@@ -76,7 +101,9 @@ pub struct UplinkRoute {
 const VXLAN_OVERHEAD_V4: u32 = 20 + 8 + 8 + 14;
 const VXLAN_OVERHEAD_V6: u32 = 40 + 8 + 8 + 14;
 /// RFC 8200, section 5.
-const MIN_IPV6_MTU: u32 = 1280;
+pub const MIN_IPV6_MTU: u32 = 1280;
+/// RFC 791, section 3.1. Linux ignores ICMP messages that report much less.
+const MIN_IPV4_MTU: u32 = 576;
 
 impl Underlay {
     /// Reads the uplink that the VXLAN devices use, or else the one that a daemon would choose without a membership source.

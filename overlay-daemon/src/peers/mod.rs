@@ -25,7 +25,7 @@ use tokio::task::yield_now;
 
 pub use self::roster::{Roster, Signer};
 pub use self::signed::{SignedInbox, SignedMessage, sign};
-pub use self::sockets::Sockets;
+pub use self::sockets::{Sockets, send_from};
 use crate::core::Context;
 use crate::core::SharedLayer;
 use crate::core::ports::{Binding, UnavailablePorts};
@@ -129,6 +129,13 @@ impl Channel {
     pub async fn send(&self, source: Option<IpAddr>, to: SocketAddr, bytes: &[u8]) {
         if let Some(sockets) = self.0.sockets.get() {
             sockets.send(source, to, bytes).await;
+        }
+    }
+
+    /// The same for [`Sockets::send_unfragmented`].
+    pub async fn send_unfragmented(&self, source: Option<IpAddr>, to: SocketAddr, bytes: &[u8]) {
+        if let Some(sockets) = self.0.sockets.get() {
+            sockets.send_unfragmented(source, to, bytes).await;
         }
     }
 

@@ -3,16 +3,37 @@
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
-use nix::libc::{in_addr, in_pktinfo, in6_addr, in6_pktinfo};
-use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrStorage, sendmsg};
+use nix::libc::{self, in_addr, in_pktinfo, in6_addr, in6_pktinfo};
+use nix::sys::socket::sockopt::SetStruct;
+use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrStorage, sendmsg, setsockopt};
 use tokio::io::{Interest, ReadBuf};
 use tokio::net::UdpSocket;
 
 use crate::system::sockets::bind_udp_v6;
+
+#[derive(Clone, Copy, Debug)]
+struct MtuDiscoveryV4;
+nix::setsockopt_impl!(
+    MtuDiscoveryV4,
+    libc::IPPROTO_IP,
+    libc::IP_MTU_DISCOVER,
+    i32,
+    SetStruct<i32>
+);
+
+#[derive(Clone, Copy, Debug)]
+struct MtuDiscoveryV6;
+nix::setsockopt_impl!(
+    MtuDiscoveryV6,
+    libc::IPPROTO_IPV6,
+    libc::IPV6_MTU_DISCOVER,
+    i32,
+    SetStruct<i32>
+);
 
 /// Sockets for all addresses of this host.
 #[derive(Debug)]
@@ -54,6 +75,21 @@ impl Sockets {
         }
     }
 
+    /// As [`Self::send`], in one packet even if that exceeds the MTU of the route (ip(7), `IP_PMTUDISC_PROBE`).
+    pub async fn send_unfragmented(&self, source: Option<IpAddr>, to: SocketAddr, bytes: &[u8]) {
+        if let Some(socket) = self.socket(to) {
+            let send = || {
+                set_mtu_discovery(socket, to, libc::IP_PMTUDISC_PROBE)?;
+                let sent = send_from(socket, source, to, bytes);
+                set_mtu_discovery(socket, to, libc::IP_PMTUDISC_WANT)?;
+                sent
+            };
+            if let Err(error) = socket.async_io(Interest::WRITABLE, send).await {
+                tracing::debug!(%error, %to, "cannot send an unfragmented datagram");
+            }
+        }
+    }
+
     /// As [`Self::send`], without waiting. Returns whether the kernel has taken the datagram.
     pub fn try_send(&self, source: Option<IpAddr>, to: SocketAddr, bytes: &[u8]) -> bool {
         self.socket(to)
@@ -86,8 +122,19 @@ impl Sockets {
     }
 }
 
-/// ip(7), `IP_PKTINFO`. Fails if this host does not have the address `source`.
-fn send_from(
+/// The modes have the same numbers in both families.
+fn set_mtu_discovery(socket: &impl AsFd, to: SocketAddr, mode: i32) -> nix::Result<()> {
+    match to {
+        SocketAddr::V4(_) => setsockopt(socket, MtuDiscoveryV4, &mode),
+        SocketAddr::V6(_) => setsockopt(socket, MtuDiscoveryV6, &mode),
+    }
+}
+
+/// Sends a datagram from the address `source`, or from the one that the kernel selects (ip(7), `IP_PKTINFO`).
+///
+/// # Errors
+/// Also if this host does not have the address `source`.
+pub fn send_from(
     socket: &UdpSocket,
     source: Option<IpAddr>,
     to: SocketAddr,

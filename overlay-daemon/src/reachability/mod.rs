@@ -1,18 +1,27 @@
-//! Finds out by probes which peers answer, and on which paths. The overlay chooses endpoints and closes direct paths by the results.
+//! Finds out by probes which peers answer, and on which paths. The overlay chooses endpoints, closes direct paths and lowers MTUs by the results.
 
 mod peers;
 mod probe;
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use axum::http::StatusCode;
+use axum::routing::post;
+use axum::{Router, extract};
 use node_api::status::Status;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 pub use self::peers::TroubledPeers;
-use self::probe::ProbeTable;
+use self::probe::{MeasureMtus, ProbeTable};
 use crate::core::{Context, Error, Feature, Metrics, State, produces};
 use crate::overlay::underlay::ProbeFindings;
 
-produces!(Reachability: ProbeTable, TroubledPeers, Arc<ProbeFindings>);
+produces!(Reachability: ProbeTable, TroubledPeers, Arc<ProbeFindings>, MeasureMtus);
+
+/// Enough for the search on a path with a smaller MTU, and less than the timeout of the commands.
+const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The entry point. It tells the overlay which paths lose packets, and the membership source which peers answer.
 #[derive(Debug)]
@@ -29,6 +38,10 @@ impl Feature for Reachability {
 
     fn status(&self, state: &State, status: &mut Status) {
         peers::add_results(state, status);
+    }
+
+    fn routes(&self) -> Router<State> {
+        Router::new().route("/measure-mtus", post(measure_mtus))
     }
 
     fn metrics(&self, state: &State, _: &Status, metrics: &mut Metrics) {
@@ -52,5 +65,17 @@ impl Feature for Reachability {
         );
         let help = "Ratio of lost probes, observed once for each ten probes of a peer";
         metrics.add("probe_loss_ratio", help, probes.loss_ratios.0.clone());
+    }
+}
+
+/// An idle node rarely sends large probes, so `heddle doctor` asks for them.
+async fn measure_mtus(extract::State(state): extract::State<State>) -> StatusCode {
+    let (end, ended) = oneshot::channel();
+    if state.queue().try_send(MeasureMtus(end)).is_err() {
+        return StatusCode::SERVICE_UNAVAILABLE;
+    }
+    match timeout(MEASUREMENT_TIMEOUT, ended).await {
+        Ok(_) => StatusCode::NO_CONTENT,
+        Err(_) => StatusCode::ACCEPTED,
     }
 }

@@ -15,24 +15,24 @@ use crate::membership::OwnNode;
 use crate::overlay::Report;
 use crate::overlay::underlay::ProbeFindings;
 
-/// The names of the encrypted peers to which all probes are lost, or the large ones.
+/// The names of the encrypted peers to which all probes are lost, or packets of the minimum MTU.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct TroubledPeers(pub BTreeSet<String>);
 
 pub(super) async fn publish_results(state: State) -> Infallible {
     let mut probes = state.watch::<ProbeTable>();
-    let (findings, reachable) = (state.output(), state.shared::<OwnNode>().reachable);
+    let own = state.shared::<OwnNode>();
+    let findings = state.output();
     let troubled = state.output();
     while probes.changed().await.is_ok() {
         let probes = probes.borrow_and_update();
-        publish(&reachable, probes.reachable().cloned().collect());
-        publish(
-            &troubled,
-            TroubledPeers(probes.troubled().cloned().collect()),
-        );
+        publish(&own.reachable, probes.reachable());
+        publish(&own.confirmed, probes.confirmed());
+        publish(&troubled, TroubledPeers(probes.troubled()));
         let found = ProbeFindings {
             filtered: probes.filtered(),
             unreachable: probes.unreachable_endpoints().clone(),
+            path_mtus: probes.path_mtus(),
             ..ProbeFindings::default()
         };
         publish(&findings, Arc::new(found));
@@ -52,7 +52,7 @@ pub(super) fn add_results(state: &State, status: &mut Status) {
             .and_then(|paths| paths.other_endpoint)
             .filter(|ip| probes.unreachable_endpoints().contains(ip));
         let addresses = || peer.pod_cidrs.iter().map(IpNetwork::network);
-        let received = |address: Option<IpAddr>| probes.received_from(address?);
+        let received = |address: Option<IpAddr>| probes.received_from(name, address?);
         peer.received_ipv4 = received(addresses().find(IpAddr::is_ipv4));
         peer.received_ipv6 = received(addresses().find(IpAddr::is_ipv6));
         add_probe(&probes, name, peer, now);
@@ -63,7 +63,7 @@ fn add_probe(probes: &ProbeTable, name: &str, peer: &mut Peer, now: Instant) {
     let Some(probe) = probes.get(name) else {
         return;
     };
-    peer.mtu = probe.mtu;
+    peer.mtu = probe.mtu();
     peer.rtt_us = probe
         .rtt
         .map(|rtt| rtt.as_micros().try_into().unwrap_or(u64::MAX));
@@ -74,8 +74,7 @@ fn add_probe(probes: &ProbeTable, name: &str, peer: &mut Peer, now: Instant) {
     }
     if probe.is_reachable() {
         peer.state = PeerState::Established;
-        peer.reason = probe.is_mtu_too_small().then(|| {
-            let size = probe.target_mtu;
+        peer.reason = probe.lost_size().map(|size| {
             format!("packets of {size} bytes, which pods send, are lost, but small ones arrive")
         });
     } else if !probe.is_new() {
@@ -99,8 +98,7 @@ fn unreachable_reason(probes: &ProbeTable, name: &str, path: PeerPath) -> String
         _ if probes.receives_from(name) => format!(
             "no reply to probes through the overlay, but probes of {name} arrive: packets from this node to UDP port {port} of {name} are lost"
         ),
-        _ => format!(
-            "no reply to probes through the overlay: check that UDP port {port} is open on this node, on {name}, and between them"
-        ),
+        // The peer may be off. `heddle doctor` finds out whether a port is the cause.
+        _ => "no reply to probes through the overlay".to_owned(),
     }
 }

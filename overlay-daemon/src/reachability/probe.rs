@@ -1,11 +1,17 @@
 //! Probes: UDP datagrams to the VXLAN device of each peer, which its daemon returns.
 //!
-//! They use the path and the source addresses that packets of pods would use, and have the largest size that this path should carry.
-//! The number of probes per second does not depend on the number of peers. [One-way probes](one_way) accompany them.
+//! They use the path and the source addresses that packets of pods would use. They are as small as possible, and their [pace](pace) is
+//! limited for any number of peers. [One-way probes](one_way) accompany them. Large ones only [measure the MTU](path_mtu).
 
+mod bridge;
 mod direct_paths;
 mod endpoints;
 mod one_way;
+mod opinion;
+mod pace;
+mod path_mtu;
+mod peer;
+mod schedule;
 mod table;
 
 use std::convert::Infallible;
@@ -17,13 +23,16 @@ use async_util::ticks;
 use ipnetwork::IpNetwork;
 use node_api::channel::probe::{self, headers, payload};
 use node_api::channel::{HEADER_LENGTH, Kind};
-use node_api::config::Config;
+use node_api::config::{Config, MembershipKind};
 use rand::TryRng;
 use rand::rngs::SysRng;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
+use self::bridge::Bridge;
+use self::opinion::Opinion;
 pub use self::table::ProbeTable;
 use crate::core::State;
+use crate::membership::{Membership, PeerLiveness};
 use crate::overlay::Report;
 use crate::overlay::plan::Peers;
 use crate::peers::{Channel, Datagram};
@@ -41,8 +50,13 @@ const KINDS: [Kind; 4] = [
 ];
 /// The task takes a datagram without delay, and a probe can have 64 KiB.
 const MAX_QUEUED_DATAGRAMS: usize = 32;
-/// Payload of a small probe in bytes.
+/// Payload in bytes of the test of a direct path, and of a small probe before 0.3.0.
 const SMALL_PAYLOAD: u32 = 64;
+const MAX_QUEUED_REQUESTS: usize = 8;
+
+/// A request to measure the MTUs of the paths now, with the channel for its end.
+#[derive(Debug)]
+pub struct MeasureMtus(pub(super) oneshot::Sender<()>);
 
 /// The id of a datagram with this number. It ends with random bits, so that only a host that receives the datagram can reply to it.
 fn random_id(number: u64) -> u64 {
@@ -62,8 +76,11 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
     let (channel, mut report) = (state.shared::<Channel>(), state.watch::<Report>());
     let mut datagrams = channel.register(&KINDS, MAX_QUEUED_DATAGRAMS);
     channel.opened().await;
-    let ports = (config.vxlan_port, config.wireguard_port);
+    let mut requests = state.open_queue::<MeasureMtus>(MAX_QUEUED_REQUESTS);
+    let mut membership = state.watch::<Membership>();
+    let has_gossip = config.membership == MembershipKind::Gossip;
     let mut prober = Prober {
+        bridge: Bridge::new(&config.bridge),
         cluster_cidrs: config.cluster_cidrs,
         sources: Vec::new(),
         peers: Arc::default(),
@@ -71,8 +88,13 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
         channel,
         budget: MAX_PROBES_PER_SECOND,
         table: state.output(),
+        waiting: Vec::new(),
     };
-    prober.update(|table| (table.vxlan_port, table.wireguard_port) = ports);
+    prober.update(|table| {
+        table.vxlan_port = config.vxlan_port;
+        table.wireguard_port = config.wireguard_port;
+        table.has_gossip = has_gossip;
+    });
     let mut interval = ticks::every(SEND_INTERVAL);
     loop {
         tokio::select! {
@@ -81,13 +103,22 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
                 prober.set_peers(&report.borrow_and_update());
                 prober.send_probes().await;
             }
+            Ok(()) = membership.changed(), if has_gossip => {
+                prober.hurry_suspects(&membership.borrow_and_update());
+            }
+            Some(request) = requests.recv() => {
+                prober.update(|table| table.measure_mtus(Instant::now()));
+                prober.waiting.push(request);
+            }
             _ = interval.tick() => {
                 prober.budget = MAX_PROBES_PER_SECOND;
+                prober.note_traffic();
                 prober.send_probes().await;
             }
             () = ticks::until(prober.next_test().map(Into::into)) => {}
         }
         prober.send_tests().await;
+        prober.finish_requests();
     }
 }
 
@@ -102,6 +133,8 @@ struct Prober {
     budget: u32,
     /// The table is updated within the channel, to save the memory of a copy.
     table: watch::Sender<ProbeTable>,
+    bridge: Bridge,
+    waiting: Vec<MeasureMtus>,
 }
 
 impl Prober {
@@ -140,16 +173,25 @@ impl Prober {
         };
         match kind {
             Kind::ProbeRequest => {
-                let announces_change = endpoints::announces_change(&bytes);
-                self.update(|table| table.record_request(from.ip(), announces_change, now));
-                self.send(from, &probe::reply(&bytes)).await;
+                self.update(|table| {
+                    table.record_request(from.ip(), &bytes, now);
+                    table.one_way.record(from.ip(), &bytes, now);
+                });
+                let size = u64::from(headers(from.ip())) + bytes.len() as u64;
+                let reply = match Opinion::of(&bytes) {
+                    Opinion::Missing => probe::reply(&bytes),
+                    // The sender has to fragment for these pods. ICMP does not suffice: br_netfilter joins the fragments of its pods.
+                    Opinion::Test if !self.bridge.carries(size) => return,
+                    _ => Kind::ProbeReply.header(id),
+                };
+                self.send(from, &reply).await;
             }
             Kind::ProbeReply => {
                 // The id identifies the peer, not the address: on a direct path, the reply has its underlay address.
                 self.update(|table| table.record_reply(id, now));
             }
             Kind::OneWayProbe => {
-                self.update(|table| table.one_way.record(from.ip(), bytes.len(), now));
+                self.update(|table| table.one_way.record(from.ip(), &bytes, now));
             }
             Kind::DirectTest => self.handle_direct_test(id, &bytes, from.ip()).await,
             _ => {}
@@ -175,40 +217,57 @@ impl Prober {
     async fn send_probes(&mut self) {
         while self.budget > 0 {
             let probe = self.update(|table| table.next_probe(Instant::now()));
-            let Some((address, bytes)) = probe.flatten() else {
+            let Some(datagrams) = probe.flatten() else {
                 break;
             };
             self.budget -= 1;
-            self.send(SocketAddr::new(address, self.port), &bytes).await;
-            for (address, bytes) in self.one_way_probes() {
+            for (address, bytes) in datagrams {
                 self.send(SocketAddr::new(address, self.port), &bytes).await;
             }
         }
     }
 
-    /// The one-way probes of the peer that was probed last.
-    fn one_way_probes(&self) -> Vec<(IpAddr, Vec<u8>)> {
-        let table = self.table.borrow();
-        let Some((name, is_small)) = table.last_probed() else {
-            return Vec::new();
-        };
-        let paths = self.peers.get(name.as_str());
-        paths.map_or_else(Vec::new, |paths| {
-            one_way::datagrams(paths, &self.sources, is_small)
-        })
+    /// Another node has missed these peers. They stay up as long as they count as reachable.
+    fn hurry_suspects(&self, membership: &Membership) {
+        let states = membership.states.iter();
+        for (name, _) in states.filter(|(_, state)| **state != PeerLiveness::Up) {
+            self.update(|table| table.hurry(name));
+        }
+    }
+
+    fn note_traffic(&mut self) {
+        let has_sent = self.bridge.poll_traffic();
+        if has_sent {
+            self.update(|table| table.last_traffic = Some(Instant::now()));
+        }
+    }
+
+    fn finish_requests(&mut self) {
+        let is_measuring = self.table.borrow().is_measuring_mtus();
+        // A dropped channel ends the wait of its request.
+        self.waiting
+            .retain(|MeasureMtus(end)| is_measuring && !end.is_closed());
     }
 
     fn next_test(&self) -> Option<Instant> {
         self.table.borrow().next_test()
     }
 
-    /// Sends the datagrams of the tests of underlay addresses and direct paths.
+    /// Sends the datagrams of the tests of underlay addresses, path MTUs and direct paths.
     async fn send_tests(&self) {
         let now = Instant::now();
         if self.next_test().is_none_or(|next| next > now) {
             return;
         }
-        let datagrams = self.update(|table| table.advance_tests(now));
+        self.update(|table| table.mark_overdue(now));
+        let datagrams = self.update(|table| table.advance_mtu_tests(now));
+        for (address, bytes) in datagrams.into_iter().flatten() {
+            let source = self.channel.overlay_address(address);
+            self.channel
+                .send_unfragmented(source, SocketAddr::new(address, self.port), &bytes)
+                .await;
+        }
+        let datagrams = self.update(|table| table.advance_endpoint_tests(now));
         for (address, bytes) in datagrams.into_iter().flatten() {
             self.send(SocketAddr::new(address, self.port), &bytes).await;
         }

@@ -1,6 +1,6 @@
 //! Connects [`Paths`] to the channel, the other features and the state file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,6 +25,7 @@ use crate::core::{State, publish};
 use crate::membership::{Membership, OwnNode};
 use crate::overlay::Report;
 use crate::overlay::detours::Detours;
+use crate::overlay::underlay::MIN_IPV6_MTU;
 use crate::peers::{Channel, Datagram};
 use crate::reachability::TroubledPeers;
 
@@ -38,6 +39,10 @@ pub(super) struct EventLoop {
     paths: Paths,
     file: Cache<Choices>,
     stored: Choices,
+    /// See [`OwnNode::confirmed`].
+    confirmed: BTreeSet<String>,
+    /// The length of a large probe in bytes.
+    large_length: usize,
     /// The sources of the peers' WireGuard packets, if they were read in this second.
     sources: Option<BTreeMap<NodeId, SocketAddr>>,
 }
@@ -59,6 +64,8 @@ impl EventLoop {
             paths,
             file,
             stored,
+            confirmed: BTreeSet::new(),
+            large_length: LENGTH,
             sources: None,
         };
         event_loop.publish();
@@ -73,6 +80,7 @@ impl EventLoop {
             self.state.watch::<Membership>(),
             self.state.watch::<TroubledPeers>(),
         );
+        let mut confirmed = self.state.shared::<OwnNode>().confirmed.subscribe();
         let mut seconds = ticks::every(Duration::from_secs(1));
         loop {
             tokio::select! {
@@ -82,6 +90,11 @@ impl EventLoop {
                 }
                 _ = seconds.tick() => {
                     self.tick().await;
+                    continue;
+                }
+                Ok(()) = confirmed.changed() => {
+                    let names = confirmed.borrow_and_update().clone();
+                    self.set_confirmed(names).await;
                     continue;
                 }
                 Ok(()) = membership.changed() => {}
@@ -107,20 +120,31 @@ impl EventLoop {
             .map(|it| (it.endpoints.clone(), it.tunnel_mtu()));
         let Some((local, mtu)) = underlay else { return };
         self.paths.local = local;
-        let full = mtu.saturating_sub(headers(transit::PREFIX.ip())) as usize;
-        for probe in self.paths.tick() {
-            self.send(
-                Kind::LaneProbe,
-                probe,
-                if probe.size == Size::Full {
-                    full
-                } else {
-                    LENGTH
-                },
-            )
-            .await;
-        }
+        let large = mtu.min(MIN_IPV6_MTU);
+        self.large_length = large.saturating_sub(headers(transit::PREFIX.ip())) as usize;
+        let probes = self.paths.tick();
+        self.send_probes(probes).await;
         self.publish();
+    }
+
+    async fn set_confirmed(&mut self, confirmed: BTreeSet<String>) {
+        let doubted = self.confirmed.difference(&confirmed);
+        let doubted = doubted
+            .filter_map(|name| Some(self.paths.transit.peers.get(name)?.id))
+            .collect();
+        self.confirmed = confirmed;
+        let probes = self.paths.raise_doubts(&doubted);
+        self.send_probes(probes).await;
+    }
+
+    async fn send_probes(&self, probes: Vec<Probe>) {
+        for probe in probes {
+            let length = match probe.size {
+                Size::Small => LENGTH,
+                Size::Large => self.large_length,
+            };
+            self.send(Kind::LaneProbe, probe, length).await;
+        }
     }
 
     async fn receive(&mut self, Datagram { kind, from, bytes }: Datagram) {
@@ -129,7 +153,7 @@ impl EventLoop {
             return;
         };
         let size = if bytes.len() > LENGTH {
-            Size::Full
+            Size::Large
         } else {
             Size::Small
         };

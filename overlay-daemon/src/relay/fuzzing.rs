@@ -35,6 +35,7 @@ pub fn lanes(bytes: &[u8]) {
         own: hidden(2),
         peers: [1, 3].map(|id| (id.to_string(), hidden(id))).into(),
         relays: [(relay, "relay".into())].into(),
+        ..Transit::default()
     };
     let mut paths = Paths::new(&Config::default(), Choices::new());
     paths.set_nodes(&Arc::new(transit), &BTreeSet::new());

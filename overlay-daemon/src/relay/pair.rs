@@ -4,8 +4,10 @@
 //!             three rounds: a relay answers, the direct path does not
 //!   direct ───────────────────────────────────────────────────────────▶ relayed ──┐ another relay answers,
 //!          ◀───────────────────────────────────────────────────────────         ◀─┘ this one does not
-//!             two rounds: the direct path carries full-size probes
+//!             two rounds: the direct path carries large probes
 //! ```
+//!
+//! A pair gets a round each second only after a change or a doubt. Otherwise the overlay's probes watch its path.
 
 use std::collections::BTreeSet;
 
@@ -22,6 +24,8 @@ const ROUNDS_TO_RELAY: u8 = 3;
 const ROUNDS_TO_RETURN: u8 = 2;
 /// How long the peer's doubts count.
 const DOUBT_SECONDS: u64 = 5;
+/// How long a pair is urgent after a change.
+const CHANGE_SECONDS: u64 = 3;
 
 /// What is stored about a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +37,15 @@ pub(super) struct Choice {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Size {
     Small,
-    Full,
+    /// The minimum MTU of IPv6. On a path that carries this, the overlay's probes find the exact MTU.
+    Large,
+}
+
+/// Which relays a round tests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Relays {
+    Chosen,
+    All,
 }
 
 /// The probes of one second.
@@ -57,7 +69,10 @@ pub(super) struct Pair {
     is_leader: bool,
     /// The last message of the peer.
     peer: Message,
+    /// The message of the last round.
+    own: Message,
     doubted_until: u64,
+    changed_until: u64,
     round: Option<Round>,
     /// The number of successive rounds in which the other path was better.
     streak: u8,
@@ -83,6 +98,7 @@ impl Pair {
             detour.is_relayed |= detour.endpoint.is_none();
         } else {
             (detour.endpoint, *stage) = (None, None);
+            detour.is_relayed |= !transit.share_family(transit.own.id, peer.id);
             detour.is_relayed &= !self.relays.is_empty();
         }
         if !detour
@@ -105,7 +121,29 @@ impl Pair {
     /// Whether a decision may be near.
     pub fn is_urgent(&self, now: u64) -> bool {
         let is_suspect = !self.choice.detour.is_relayed && self.is_doubted(now);
-        is_suspect || self.is_attempting() || self.streak > 0 || !self.has_working_relay
+        is_suspect
+            || self.is_attempting()
+            || self.streak > 0
+            || !self.has_working_relay
+            || now < self.changed_until
+    }
+
+    /// Makes the pair urgent if this node has news for the peer.
+    pub fn note_own_message(&mut self, candidates: Candidates, now: u64) {
+        let message = self.message(candidates);
+        if message != self.own {
+            self.own = message;
+            self.changed_until = now + CHANGE_SECONDS;
+        }
+    }
+
+    /// Makes the pair urgent, because the overlay has lost a probe on its path. Returns the probes of an early round with all relays.
+    pub fn raise_doubt(&mut self, now: u64) -> Vec<(Lane, Size)> {
+        self.changed_until = now + CHANGE_SECONDS;
+        if self.round.is_some() && !self.has_working_relay {
+            return Vec::new();
+        }
+        self.begin_round_with(Relays::All, now)
     }
 
     pub fn is_attempting(&self) -> bool {
@@ -130,25 +168,35 @@ impl Pair {
 
     /// The probes to be sent.
     pub fn begin_round(&mut self, now: u64) -> Vec<(Lane, Size)> {
+        let relays = if self.has_working_relay {
+            Relays::Chosen
+        } else {
+            Relays::All
+        };
+        self.begin_round_with(relays, now)
+    }
+
+    fn begin_round_with(&mut self, wanted: Relays, now: u64) -> Vec<(Lane, Size)> {
         let detour = self.choice.detour;
         let relays = self
             .relays
             .iter()
-            .filter(|relay| !self.has_working_relay || detour.relay.is_none_or(|it| it == **relay));
+            .filter(|relay| wanted == Relays::All || detour.relay.is_none_or(|it| it == **relay));
         let mut sent: Vec<_> = relays
             .map(|relay| (Lane::through(*relay), Size::Small))
             .collect();
         if !self.are_both_hidden || detour.endpoint.is_some() {
             sent.push((Lane::DIRECT, Size::Small));
-            sent.extend(self.is_doubted(now).then_some((Lane::DIRECT, Size::Full)));
+            // While small probes are lost, large ones would only add traffic.
+            if self.is_doubted(now) && (self.cause != RelayCause::Blocked || self.is_urgent(now)) {
+                sent.push((Lane::DIRECT, Size::Large));
+            }
         }
-        (self.round, self.last_round) = (
-            Some(Round {
-                sent: sent.clone(),
-                ..Round::default()
-            }),
-            now,
-        );
+        self.round = Some(Round {
+            sent: sent.clone(),
+            ..Round::default()
+        });
+        self.last_round = now;
         sent
     }
 
@@ -160,7 +208,14 @@ impl Pair {
 
     /// Processes a probe or a reply of the peer.
     pub fn heard(&mut self, lane: Lane, message: Message, port: u16, now: u64) {
-        self.peer = message;
+        let message = Message {
+            seen: None,
+            ..message
+        };
+        if message != self.peer {
+            self.peer = message;
+            self.changed_until = now + CHANGE_SECONDS;
+        }
         if message.has_doubts {
             self.doubted_until = now + DOUBT_SECONDS;
         }

@@ -21,8 +21,12 @@ use crate::membership::sites::Transit;
 const MAX_URGENT: usize = 64;
 const MAX_CALM: usize = 4;
 const MAX_ATTEMPTS: usize = 8;
-/// Interval at which a hidden node asks each relay for its mapping.
+/// The interval of the rounds of a pair that is not urgent, and at which a hidden node asks each relay for its mapping.
+const CALM_SECONDS: u64 = 20;
+/// The interval of those requests while a pair is urgent.
 const MAPPING_SECONDS: u64 = 5;
+/// A mapping is forgotten after this number of requests without a reply.
+const MAX_MAPPING_REQUESTS: u8 = 3;
 
 pub(super) type Choices = BTreeMap<NodeId, Choice>;
 
@@ -36,14 +40,26 @@ pub(super) struct Probe {
     pub message: Message,
 }
 
+impl Probe {
+    fn all(peer: NodeId, round: Vec<(Lane, Size)>, message: Message) -> impl Iterator<Item = Self> {
+        round.into_iter().map(move |(lane, size)| Self {
+            peer,
+            lane,
+            size,
+            message,
+        })
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Paths {
     pub transit: Arc<Transit>,
     /// The underlay addresses of this node.
     pub local: Vec<IpAddr>,
     pairs: BTreeMap<NodeId, Pair>,
-    /// Where each relay has seen this node, and when.
-    mappings: BTreeMap<NodeId, (SocketAddr, u64)>,
+    /// Where each relay has seen this node, and the number of requests since.
+    mappings: BTreeMap<NodeId, (SocketAddr, u8)>,
+    last_mapping_request: u64,
     /// For each lane, the time of the first probe since its last reply.
     unanswered: BTreeMap<Lane, u64>,
     cluster_cidrs: Vec<IpNetwork>,
@@ -62,6 +78,7 @@ impl Paths {
                 .map(|(id, choice)| (id, choice.into()))
                 .collect(),
             mappings: BTreeMap::new(),
+            last_mapping_request: 0,
             unanswered: BTreeMap::new(),
             cluster_cidrs: config.cluster_cidrs.clone(),
             port: config.wireguard_port,
@@ -90,8 +107,6 @@ impl Paths {
     pub fn tick(&mut self) -> Vec<Probe> {
         self.now += 1;
         let now = self.now;
-        self.mappings
-            .retain(|_, (_, seen)| now < *seen + 3 * MAPPING_SECONDS);
         let own = self.candidates();
         let mut attempts = self
             .pairs
@@ -113,6 +128,7 @@ impl Paths {
         };
         for pair in self.pairs.values_mut() {
             pair.has_working_relay &= !pair.choice.detour.relay.is_some_and(is_silent);
+            pair.note_own_message(own, now);
         }
         let watched = self
             .pairs
@@ -121,50 +137,71 @@ impl Paths {
         let (urgent, calm): (Vec<_>, Vec<_>) = watched
             .sorted_by_key(|(_, pair)| pair.last_round)
             .partition(|(_, pair)| pair.is_urgent(now));
-        // Each relay in use gets a round, also if the pairs that are due use other ones.
-        let mut relays = BTreeSet::new();
+        let has_urgent = !urgent.is_empty();
         let calm = calm
             .into_iter()
-            .enumerate()
-            .filter_map(|(rank, (peer, pair))| {
-                (relays.insert(pair.choice.detour.relay) || rank < MAX_CALM).then_some((peer, pair))
-            });
+            .take_while(|(_, pair)| pair.last_round + CALM_SECONDS <= now)
+            .take(MAX_CALM);
         let mut probes = Vec::new();
         for (&peer, pair) in urgent.into_iter().take(MAX_URGENT).chain(calm) {
-            for (lane, size) in pair.begin_round(now) {
-                self.unanswered.entry(lane).or_insert(now);
-                probes.push(Probe {
-                    peer,
-                    lane,
-                    size,
-                    message: pair.message(own),
-                });
-            }
+            let round = pair.begin_round(now);
+            probes.extend(Probe::all(peer, round, pair.message(own)));
         }
-        probes.extend(self.mapping_requests(own));
+        for probe in &probes {
+            self.unanswered.entry(probe.lane).or_insert(now);
+        }
+        let interval = match own.mapped {
+            None => 1,
+            Some(_) if has_urgent => MAPPING_SECONDS,
+            Some(_) => CALM_SECONDS,
+        };
+        if self.last_mapping_request + interval <= now {
+            probes.extend(self.request_mappings(own));
+        }
         probes
     }
 
-    fn mapping_requests(&self, own: Candidates) -> impl Iterator<Item = Probe> {
-        let is_needed = self
-            .transit
-            .peers
-            .values()
-            .any(|peer| self.transit.are_both_hidden(*peer));
-        let is_due =
-            is_needed && (own.mapped.is_none() || self.now.is_multiple_of(MAPPING_SECONDS));
-        self.transit
-            .relays
-            .keys()
-            .filter(move |_| is_due)
-            .filter_map(move |&peer| {
-                Some(Probe {
-                    peer,
-                    lane: Lane::DIRECT,
-                    size: Size::Small,
-                    message: self.pairs.get(&peer)?.message(own),
-                })
+    /// Tests the paths to peers that have missed a probe of the overlay, and all paths that have a relay in common with those. The
+    /// rounds end with the next tick.
+    pub fn raise_doubts(&mut self, peers: &BTreeSet<NodeId>) -> Vec<Probe> {
+        let own = self.candidates();
+        let relay_of = |pair: &Pair| {
+            let detour = pair.choice.detour;
+            detour.relay.filter(|_| detour.is_relayed)
+        };
+        let mut nodes = peers.clone();
+        nodes.extend(peers.iter().filter_map(|id| relay_of(self.pairs.get(id)?)));
+        let concerned = self.pairs.iter_mut().filter(|(id, pair)| {
+            let has_doubted_relay = relay_of(pair).is_some_and(|relay| nodes.contains(&relay));
+            pair.is_watched(self.now) && (peers.contains(id) || has_doubted_relay)
+        });
+        let mut probes = Vec::new();
+        for (&peer, pair) in concerned.take(MAX_URGENT) {
+            let round = pair.raise_doubt(self.now);
+            probes.extend(Probe::all(peer, round, pair.message(own)));
+        }
+        probes
+    }
+
+    fn request_mappings(&mut self, own: Candidates) -> Vec<Probe> {
+        self.last_mapping_request = self.now;
+        self.mappings.retain(|_, (_, requests)| {
+            *requests += 1;
+            *requests <= MAX_MAPPING_REQUESTS
+        });
+        let mut peers = self.transit.peers.values();
+        if !peers.any(|peer| self.transit.are_both_hidden(*peer)) {
+            return Vec::new();
+        }
+        let request = |&peer| {
+            Some(Probe {
+                peer,
+                lane: Lane::DIRECT,
+                size: Size::Small,
+                message: self.pairs.get(&peer)?.message(own),
             })
+        };
+        self.transit.relays.keys().filter_map(request).collect()
     }
 
     /// Returns the reply.
@@ -183,7 +220,7 @@ impl Paths {
             && reply.lane == Lane::DIRECT
             && self.transit.relays.contains_key(&reply.peer)
         {
-            self.mappings.insert(reply.peer, (seen, self.now));
+            self.mappings.insert(reply.peer, (seen, 0));
         }
     }
 

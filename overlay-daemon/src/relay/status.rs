@@ -33,7 +33,11 @@ pub(super) fn fill(state: &State, status: &mut Status) {
         else {
             continue;
         };
-        let found = causes.by_peer.get(&node.id).copied();
+        let found = if transit.share_family(transit.own.id, node.id) {
+            causes.by_peer.get(&node.id).copied()
+        } else {
+            Some(RelayCause::Families)
+        };
         let cause = found
             .or(is_rotating.then_some(RelayCause::KeyRotation))
             .unwrap_or_default();
@@ -46,10 +50,8 @@ pub(super) fn fill(state: &State, status: &mut Status) {
             reason: reason(cause, causes.port, dialed),
         });
         if peer.state == PeerState::Unreachable && (relay.is_some() || node.is_hidden) {
-            let (port, dialed) = (causes.port, relay.map_or(dialed, String::as_str));
-            peer.reason = Some(format!(
-                "no reply to probes through the overlay: check that {name} runs, and that UDP port {port} is open on {dialed}"
-            ));
+            let path = relay.map_or("the overlay".into(), |relay| format!("the relay {relay}"));
+            peer.reason = Some(format!("no reply to probes through {path}"));
         }
     }
 }
@@ -67,6 +69,7 @@ fn reason(cause: RelayCause, port: u16, dialed: &str) -> String {
         RelayCause::Blocked => {
             format!("direct packets to or from UDP port {port} of {dialed} are lost")
         }
+        RelayCause::Families => "one node has only IPv4, and the other only IPv6".into(),
         RelayCause::SmallMtu => "the direct path has a smaller MTU, and loses large packets".into(),
         RelayCause::KeyRotation => {
             "both nodes are behind NAT, and one replaces its WireGuard key".into()

@@ -63,6 +63,7 @@ impl Net {
                 .map(|it| (it.to_string(), node(it)))
                 .collect(),
             relays: (0..A).map(|it| (id(it), it.to_string())).collect(),
+            ..Transit::default()
         };
         self.nodes[own].set_nodes(
             &Arc::new(transit),
@@ -103,22 +104,33 @@ impl Net {
             .collect();
         let mut count = 0;
         for from in running.repeat(seconds) {
-            for probe in self.nodes[from].tick() {
-                let to = (probe.peer.0 >> 32) as usize - 1;
-                count += 1;
-                if self.passes(from, to, probe) {
-                    let mut message = self.nodes[to]
-                        .probed(Probe {
-                            peer: id(from),
-                            ..probe
-                        })
-                        .unwrap();
-                    message.seen = Some(mapping(from));
-                    self.nodes[from].answered(Probe { message, ..probe });
-                }
-            }
+            let probes = self.nodes[from].tick();
+            count += probes.len();
+            self.deliver(from, probes);
         }
         count
+    }
+
+    /// The overlay of a node misses a reply of this peer.
+    fn doubt(&mut self, node: usize, peer: usize) {
+        let probes = self.nodes[node].raise_doubts(&[id(peer)].into());
+        self.deliver(node, probes);
+    }
+
+    fn deliver(&mut self, from: usize, probes: Vec<Probe>) {
+        for probe in probes {
+            let to = (probe.peer.0 >> 32) as usize - 1;
+            if self.passes(from, to, probe) {
+                let mut message = self.nodes[to]
+                    .probed(Probe {
+                        peer: id(from),
+                        ..probe
+                    })
+                    .unwrap();
+                message.seen = Some(mapping(from));
+                self.nodes[from].answered(Probe { message, ..probe });
+            }
+        }
     }
 }
 
@@ -136,8 +148,8 @@ fn ordinary_pair_is_relayed_only_while_its_direct_path_fails() {
         let [a, b] = net.both();
         assert!(a.is_relayed && a == b, "{a:?} {b:?}");
         assert_eq!(net.nodes[B].causes()[&id(A)], cause);
-        net.direct = Some(Size::Full);
-        net.run(10);
+        net.direct = Some(Size::Large);
+        net.run(35);
         assert!(net.both().iter().all(|it| !it.is_relayed));
         assert_eq!(net.run(5), 0);
     }
@@ -146,7 +158,7 @@ fn ordinary_pair_is_relayed_only_while_its_direct_path_fails() {
 #[test]
 fn stopped_and_restarted_daemons_change_no_path() {
     for stopped in [A, B] {
-        let mut net = Net::new(4, true, Some(Size::Full));
+        let mut net = Net::new(4, true, Some(Size::Large));
         net.run(8);
         let before = net.both();
         assert!(before.iter().all(|it| !it.is_relayed), "{before:?}");
@@ -172,12 +184,12 @@ fn failed_attempt_is_followed_by_silence_and_by_another_one() {
             .all(|it| it.endpoint.is_some() && it.is_relayed)
     );
     net.run(10);
-    net.direct = Some(Size::Full);
+    net.direct = Some(Size::Large);
     for _ in 0..35 {
         assert!(net.both().iter().all(|it| it.endpoint.is_none()));
         net.run(1);
     }
-    net.run(10);
+    net.run(30);
     assert!(net.both().iter().all(|it| !it.is_relayed));
 }
 
@@ -196,6 +208,21 @@ fn all_pairs_of_many_nodes_leave_a_failed_relay_within_seconds() {
     };
     assert!((3000..7000).contains(&users(&net)), "{}", users(&net));
     net.failed_relay = Some(id(0));
+    (A..102).for_each(|node| net.doubt(node, 0));
     net.run(7);
     assert_eq!(users(&net), 0);
+}
+
+#[test]
+fn settled_pair_is_quiet_and_leaves_its_relay_after_one_doubt() {
+    let mut net = Net::new(4, true, None);
+    net.run(20);
+    // Each node has one round, and asks both relays for its mapping.
+    assert_eq!(net.run(20), 2 * 3);
+    let relay = net.detour(A, B).relay;
+    net.failed_relay = relay;
+    net.doubt(A, B);
+    net.run(1);
+    let [a, b] = net.both();
+    assert!(a.relay != relay && a.relay == b.relay, "{a:?} {b:?}");
 }

@@ -19,13 +19,18 @@ pub fn check(call: &Call, conf: &BridgeConf) -> Result<()> {
     let result = previous(call)?;
     let mut host = Handle::new().map_err(kernel)?;
     let bridge = check_bridge(&mut host, conf)?;
-    check_port(&mut host, call, conf, &bridge)?;
+    let port = check_port(&mut host, call, conf, &bridge)?;
+    let (mac, mut expected_result) = accept_other_macs(call, conf, result);
+    // A later ADD may have changed the MTU of the bridge and of its pods.
+    let common_mtu = Some(port.mtu).filter(|mtu| *mtu == bridge.mtu);
+    for entry in &mut expected_result.interfaces {
+        entry.mtu = entry.mtu.map(|mtu| common_mtu.unwrap_or(mtu));
+    }
     let expected = Expected {
         kind: Some("veth"),
-        mtu: conf.mtu,
+        mtu: conf.mtu.map(|mtu| common_mtu.unwrap_or(mtu)),
         up: !conf.disable_container_interface,
     };
-    let (mac, expected_result) = accept_other_macs(call, conf, result);
     let (_, eth) = compare(call, &expected_result, expected)?;
     if conf.is_gateway && conf.vlans.access.is_none() {
         check_gateways(&mut host, conf, &bridge, result)?;
@@ -81,7 +86,7 @@ fn check_bridge(host: &mut Handle, conf: &BridgeConf) -> Result<Link> {
     Ok(bridge)
 }
 
-fn check_port(host: &mut Handle, call: &Call, conf: &BridgeConf, bridge: &Link) -> Result<()> {
+fn check_port(host: &mut Handle, call: &Call, conf: &BridgeConf, bridge: &Link) -> Result<Link> {
     let name = identity::host_link_name(&call.attachment);
     let veth = require_link(host.link(&name), &format!("host interface {name}"))?;
     if veth.alias.as_deref() != Some(&veth::alias(&call.conf.name, &call.attachment)) {
@@ -117,7 +122,7 @@ fn check_port(host: &mut Handle, call: &Call, conf: &BridgeConf, bridge: &Link) 
     if conf.vlans.any() {
         check_vlans(host, &veth, conf)?;
     }
-    Ok(())
+    Ok(veth)
 }
 
 fn check_vlans(host: &mut Handle, port: &Link, conf: &BridgeConf) -> Result<()> {

@@ -94,11 +94,10 @@ fn adapt(host: &mut Handle, call: &Call, conf: &BridgeConf, link: Link) -> Resul
     let is_own = link.alias.as_deref() == Some(MARK);
     let settings = link.bridge.unwrap_or_default();
     let mut changes = Vec::new();
-    let mut mtu = link.mtu;
-    if let Some(expected) = conf.mtu.filter(|expected| is_own && *expected != mtu) {
-        changes.push(link::set_mtu(link.index, expected));
-        mtu = expected;
-    }
+    let mtu = match conf.mtu.filter(|mtu| is_own && *mtu != link.mtu) {
+        Some(mtu) => super::mtu::change(host, &call.conf.name, &link, mtu)?,
+        None => link.mtu,
+    };
     if is_own && conf.vlans.any() && !settings.vlan_filtering {
         changes.push(link::set_vlan_filtering(link.index, true));
     }

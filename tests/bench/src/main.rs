@@ -23,6 +23,7 @@ mod flanneld;
 mod floor;
 mod flows;
 mod foreign;
+mod idle;
 mod leases;
 mod lock;
 mod names;
@@ -56,7 +57,7 @@ use crate::side::Side;
 type Section = fn(&[Side]) -> Result<Findings>;
 
 /// The sections, in the order of the table.
-const SECTIONS: [(&str, Section); 30] = [
+const SECTIONS: [(&str, Section); 32] = [
     ("start", start::run),
     ("pod", pod::run),
     ("leases", leases::run),
@@ -77,6 +78,8 @@ const SECTIONS: [(&str, Section); 30] = [
     ("checks", |_| packet::checks::run()),
     ("encryption", |_| packet::encrypted::run()),
     ("relay", |_| packet::relayed::run()),
+    ("idle", |_| idle::run()),
+    ("idle_nat", |_| idle::nat::run()),
     ("policy", |_| policy::run()),
     ("flows", |_| flows::run()),
     ("services", |_| services::run()),

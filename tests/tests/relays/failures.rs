@@ -7,6 +7,7 @@ use lab::overlay::{Internet, wait_for_route};
 
 use super::{Homes, Traffic, block, expect_output, lose_tunnels};
 use crate::anywhere::expect_connectivity;
+use crate::overlay::mtu::{drop_fragments, expect_transfers};
 
 pub fn pair_outlives_its_relay_and_its_public_address() -> Result {
     let mut homes = Homes::new(Nat::Random)?;
@@ -67,9 +68,30 @@ pub fn ordinary_nodes_are_relayed_while_their_path_fails() -> Result {
     block(n3.node.space(), "")?;
     wait_for_route(&n2, &n3, &[])?;
     traffic.expect_no_loss("the return to the direct path")?;
-    block(n3.node.space(), &format!("{from_n2} meta length > 1400"))?;
+    block(n3.node.space(), &format!("{from_n2} meta length > 1300"))?;
     wait_for_route(&n2, &n3, &["n1"])?;
     expect_output(&n2, "doctor --json", "the direct path has a smaller MTU")
+}
+
+/// A mobile line leaves too little for IPv6 in two tunnels.
+pub fn narrow_line_without_fragments_carries_tcp() -> Result {
+    let mut homes = Homes::new(Nat::Random)?;
+    let internet = homes.internet.fabric.space();
+    sh(internet, "ip link set sw2 mtu 1400")?;
+    for site in &homes.sites {
+        sh(site.router(), "ip link set wan mtu 1400")?;
+        drop_fragments(site.router())?;
+    }
+    drop_fragments(internet)?;
+    homes.form_cluster()?;
+    wait_for_route(&homes.a, &homes.b, &["server"])?;
+    let server = homes.server.add_pod("pod")?;
+    let a = homes.a.add_pod("pod")?;
+    let b = homes.b.add_pod("pod")?;
+    for (from, to) in [(&server, &a), (&a, &server), (&a, &b), (&b, &a)] {
+        expect_transfers(from, to)?;
+    }
+    Ok(())
 }
 
 /// A laptop that was switched off knows neither the relay's WireGuard key nor that of its peer.

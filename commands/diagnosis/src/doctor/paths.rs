@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use node_api::channel::Kind;
 use node_api::channel::probe::payload;
+use node_api::config::{Config, MembershipKind};
 use node_api::status::{Peer, PeerState, Relay, RelayCause, Status};
 
 use super::context::Context;
 use super::problem::Problem;
 
-const LOWER_MTU: &str =
-    "ip link set dev IFACE mtu N on the underlay, with the smallest MTU of the path";
+/// IPv6 needs 1280 bytes, and the headers of the tunnel up to 80.
+const RAISE_MTU: &str = "raise the MTU of that link to 1360 or more, or let it pass fragments";
 const UNDERLAY_TIMEOUT: Duration = Duration::from_millis(400);
 /// The number of unreachable peers that are probed over the underlay, to bound the duration of the check.
 const MAX_PROBED: usize = 3;
@@ -47,9 +48,14 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
                 format!("{}: the {} of this host refuses its packets", peer.state, blockade.chain()),
                 blockade.commands().join("; "),
             )),
+            // The daemon has removed its routes, and another host may have its address.
+            PeerState::Down if peer.down_since.is_some() && peer.pod_cidrs.is_empty() => {
+                let remedy = format!("start {name}; if it will never return: heddle forget {name}");
+                Some(Problem::error(name, peer.reason.as_deref().unwrap_or("down"), remedy))
+            }
             PeerState::Unreachable | PeerState::Down if probed < MAX_PROBED => {
                 probed += 1;
-                Some(unreachable(name, peer, context.config.probe_port))
+                Some(unreachable(name, peer, context.config))
             }
             PeerState::Unreachable | PeerState::Down => Some(Problem::error(
                 name,
@@ -73,10 +79,11 @@ fn relayed(name: &str, relay: &Relay) -> Problem {
         RelayCause::Blocked => {
             Problem::warning(name, text, "open this port and the next one on the path")
         }
-        RelayCause::SmallMtu => Problem::warning(name, text, LOWER_MTU),
+        RelayCause::SmallMtu => Problem::warning(name, text, RAISE_MTU),
         RelayCause::Untested
         | RelayCause::Nat
         | RelayCause::RandomNat
+        | RelayCause::Families
         | RelayCause::KeyRotation => Problem::ok(name, text),
     }
 }
@@ -90,16 +97,13 @@ fn unreachable_endpoint(name: &str, peer: &Peer) -> Option<Problem> {
     ))
 }
 
-/// Large packets are lost, or need fragmentation or path MTU discovery.
+/// Packets of the minimum MTU are lost, or pods learn a lower MTU from their node.
 fn small_mtu(name: &str, peer: &Peer, status: &Status) -> Option<Problem> {
     if let Some(reason) = &peer.reason {
-        let route = |endpoint| {
-            format!("ip route add {endpoint} via GATEWAY mtu N, with the smallest MTU of the path")
-        };
         return Some(Problem::error(
             name,
-            format!("{reason}: a link on the path has a smaller MTU, and no router reports it"),
-            peer.endpoint.map_or_else(|| LOWER_MTU.to_owned(), route),
+            format!("{reason}: the MTU of a link on the path is too small"),
+            RAISE_MTU,
         ));
     }
     let (path, own) = (peer.mtu?, status.mtu?);
@@ -110,15 +114,13 @@ fn small_mtu(name: &str, peer: &Peer, status: &Status) -> Option<Problem> {
         false => own,
     };
     (path < own).then(|| {
-        Problem::warning(
-            name,
-            format!("the path carries packets of up to {path} bytes, but pods send up to {own}"),
-            LOWER_MTU,
-        )
+        let text =
+            format!("the path carries packets of up to {path} bytes, so its routes have that MTU");
+        Problem::ok(name, text)
     })
 }
 
-fn unreachable(name: &str, peer: &Peer, port: u16) -> Problem {
+fn unreachable(name: &str, peer: &Peer, config: &Config) -> Problem {
     let reason = peer
         .reason
         .as_deref()
@@ -128,16 +130,22 @@ fn unreachable(name: &str, peer: &Peer, port: u16) -> Problem {
         let remedy = format!("heddle doctor on {name}");
         return Problem::error(name, format!("{state}: {reason}"), remedy);
     };
-    match probe_underlay(endpoint, port) {
+    // A port is suspected only if the peer's daemon is known to run, and its tunnel loses the probes.
+    let has_direct_tunnel = *state == PeerState::Unreachable && peer.relay.is_none();
+    let port = peer.path.port(config).filter(|_| has_direct_tunnel);
+    let port_remedy = port.map_or_else(String::new, |port| {
+        format!("; open UDP port {port} on the path")
+    });
+    let sends_gossip =
+        config.membership == MembershipKind::Gossip && *state == PeerState::Unreachable;
+    match probe_underlay(endpoint, config.probe_port) {
         Response::Daemon => {
             let address = peer.pod_cidrs.first().map(ipnetwork::IpNetwork::network);
             let address = address.map_or_else(|| "ADDRESS".to_owned(), |ip| ip.to_string());
             Problem::error(
                 name,
                 format!("{state}: {reason} (its daemon responds at {endpoint})"),
-                format!(
-                    "heddle trace node {address}; heddle doctor on {name}; open the port on the path"
-                ),
+                format!("heddle trace node {address}; heddle doctor on {name}{port_remedy}"),
             )
         }
         Response::PortUnreachable => Problem::error(
@@ -146,13 +154,11 @@ fn unreachable(name: &str, peer: &Peer, port: u16) -> Problem {
             format!("systemctl start heddle on {name}; journalctl -u heddle shows why it ended"),
         ),
         // Across the internet, the port of the probes is usually closed.
-        Response::None if peer.tunnel.is_some() && peer.state == PeerState::Unreachable => {
-            Problem::error(
-                name,
-                format!("{state}: {reason}"),
-                format!("open the port on the path to {endpoint}; heddle doctor on {name}"),
-            )
-        }
+        Response::None if peer.tunnel.is_some() && sends_gossip => Problem::error(
+            name,
+            format!("{state}: {reason}"),
+            format!("heddle doctor on {name}{port_remedy}"),
+        ),
         Response::None => Problem::error(
             name,
             format!(

@@ -13,7 +13,6 @@ use node_host::pod_name::PodName;
 use node_host::runtime;
 
 use crate::directory::MIN_ID_PREFIX;
-use crate::namespaces;
 
 /// The name of the node itself as the source of a trace.
 pub const NODE: &str = "node";
@@ -147,7 +146,7 @@ fn by_lease(network: &str, attachment: &Attachment) -> Option<Netns> {
 }
 
 fn by_address(address: IpAddr) -> Option<Netns> {
-    let mut all = namespaces::all().map(|(_, netns)| netns);
+    let mut all = netlink::netns::all().map(|(_, netns)| netns);
     all.find(|netns| addresses(netns).is_ok_and(|own| own.contains(&address)))
 }
 

@@ -35,7 +35,7 @@ pub struct PeerPaths {
     /// Its underlay address of the other address family, which is used if `endpoint` does not respond. `None` if one of the nodes has only
     /// one family.
     pub other_endpoint: Option<IpAddr>,
-    /// The size in bytes of the largest packet that fits all paths and the interface of a pod.
+    /// The size in bytes of the largest packet that fits all paths and the interface of a pod. Probes may find that less arrives.
     pub mtu: Option<u32>,
     /// Why some of its pod CIDRs are not reachable.
     pub problem: Option<String>,

@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 
 use node_api::channel::Kind;
 
-use super::{HEADER_LENGTH, SMALL_PAYLOAD, headers, payload, random_id};
+use super::opinion::Opinion;
+use super::{HEADER_LENGTH, random_id};
 
 /// The number of times that datagrams are sent in a test.
 const ROUNDS: u32 = 3;
@@ -144,8 +145,7 @@ impl EndpointTests {
                 *last_id += 1;
                 let id = ID_BIT | random_id(*last_id);
                 test.sent.insert(id, address);
-                let size = headers(address) + SMALL_PAYLOAD;
-                let mut datagram = payload(Kind::ProbeRequest, id, address, size);
+                let mut datagram = Opinion::Test.datagram(Kind::ProbeRequest, id, address, 0);
                 if test.reason == Reason::OwnChange {
                     datagram[HEADER_LENGTH] = ADDRESSES_CHANGED;
                 }

@@ -1,8 +1,10 @@
 //! Datagrams without a reply, which show the direction and the address family in which a path loses packets.
 //!
-//! Replies to probes cannot show this: if one direction is interrupted, both nodes get none. Each node therefore sends datagrams from the
-//! VXLAN device to that of the peer by each address family, alternately large and small ones, and the receiver records when they arrive.
-//! `heddle cluster check` collects the results from all nodes.
+//! Replies to probes cannot show this: if one direction is interrupted, both nodes get none. Each node therefore records when datagrams
+//! arrive from the VXLAN device of a peer, for each address family. `heddle cluster check` collects the results from all nodes.
+//!
+//! While a path works, the probes themselves stand for the first family. Nodes before 0.3.0 get what they expect: datagrams of both
+//! families with each probe, alternately large and small ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,11 +15,26 @@ use ipnetwork::IpNetwork;
 use node_api::channel::Kind;
 use node_api::status::Received;
 
-use super::{MAX_PROBES_PER_SECOND, SMALL_PAYLOAD, headers, payload};
+use super::SMALL_PAYLOAD;
+use super::opinion::Opinion;
+use super::pace::Pace;
 use crate::overlay::plan::{PeerPaths, Peers, changed_peers};
 
-/// In a small cluster, a peer sends three datagrams of each family within this time.
-const MIN_TIMEOUT: Duration = Duration::from_secs(7);
+/// The minimum time between two datagrams of the second family on a path that works. Slightly more than two intervals of probes.
+pub(super) const SECOND_FAMILY_INTERVAL: Duration = Duration::from_millis(4200);
+/// A family is lost after this number of missing datagrams.
+const MAX_MISSING: u32 = 3;
+
+/// The datagrams that accompany a probe.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Round {
+    /// A small one for the family that the probe does not have.
+    SecondFamily(Opinion),
+    /// A small one for each family.
+    All(Opinion),
+    /// One of this size in bytes for each family.
+    Large(u32),
+}
 
 /// The datagrams of all peers.
 #[derive(Debug)]
@@ -78,56 +95,78 @@ impl OneWayProbes {
         }
     }
 
-    /// Records a datagram. Those of unknown senders are ignored.
-    pub(super) fn record(&mut self, from: IpAddr, length: usize, now: Instant) {
+    /// Records a probe of either kind. Those of unknown senders are ignored.
+    pub(super) fn record(&mut self, from: IpAddr, datagram: &[u8], now: Instant) {
         let now = self.seconds(now);
+        let carries_large = match Opinion::of(datagram) {
+            Opinion::Missing => datagram.len() > SMALL_PAYLOAD as usize,
+            Opinion::Works | Opinion::Doubtful => true,
+            Opinion::Test | Opinion::LosesLargePackets => false,
+        };
         if let Some(arrivals) = self.arrivals.get_mut(&from) {
             arrivals.last = now;
             arrivals.is_tested = true;
-            if length > SMALL_PAYLOAD as usize {
+            if carries_large {
                 arrivals.last_large = now;
             }
         }
     }
 
     /// Which packets arrive from an address. `None` if no peer has it, or if this node has no address of its family.
-    pub(super) fn received(&self, from: IpAddr, now: Instant) -> Option<Received> {
+    pub(super) fn received(
+        &self,
+        from: IpAddr,
+        pace: Pace,
+        is_reachable: bool,
+        now: Instant,
+    ) -> Option<Received> {
         let arrivals = self.arrivals.get(&from)?;
         let now = self.seconds(now);
-        // Each peer sends to as many nodes as this one.
-        let peers = u32::try_from(self.peers.len()).unwrap_or(u32::MAX);
-        let round = Duration::from_secs(1) / MAX_PROBES_PER_SECOND * peers;
-        let timeout = MIN_TIMEOUT.max(round * 3).as_secs();
-        let is_lost = |last: u32, timeout| u64::from(now.saturating_sub(last)) > timeout;
-        Some(if is_lost(arrivals.last, timeout) {
+        let longest_gap = pace.gap() + SECOND_FAMILY_INTERVAL;
+        let gap = if !arrivals.is_tested {
+            pace.gap_in_doubt()
+        } else if is_reachable {
+            longest_gap
+        } else {
+            pace.gap()
+        };
+        let is_lost = |last: u32, gap: Duration| {
+            u64::from(now.saturating_sub(last)) > (gap * MAX_MISSING).as_secs() + 1
+        };
+        Some(if is_lost(arrivals.last, gap) {
             Received::None
         } else if !arrivals.is_tested {
             Received::Untested
-        } else if is_lost(arrivals.last_large, timeout * 2) {
+        } else if is_lost(arrivals.last_large, longest_gap) {
             Received::Small
         } else {
             Received::All
         })
     }
 
+    /// The datagrams to a peer whose probes go to `probed`, with their destinations.
+    pub(super) fn datagrams(
+        &self,
+        name: &str,
+        probed: IpAddr,
+        round: Round,
+    ) -> Vec<(IpAddr, Vec<u8>)> {
+        let (opinion, size) = match round {
+            Round::SecondFamily(opinion) | Round::All(opinion) => (opinion, 0),
+            Round::Large(size) => (Opinion::Works, size),
+        };
+        let paths = self.peers.get(name).into_iter();
+        paths
+            .flat_map(|paths| common(paths, &self.own))
+            .filter(|to| *to != probed || !matches!(round, Round::SecondFamily(_)))
+            .map(|to| (to, opinion.datagram(Kind::OneWayProbe, 0, to, size)))
+            .collect()
+    }
+
     fn seconds(&self, now: Instant) -> u32 {
         let seconds = now.saturating_duration_since(self.start).as_secs();
         u32::try_from(seconds).unwrap_or(u32::MAX)
     }
-}
-
-/// The datagrams to a peer, with their destinations. `own` are the addresses of this node's VXLAN device.
-pub(super) fn datagrams(
-    paths: &PeerPaths,
-    own: &[IpAddr],
-    is_small: bool,
-) -> Vec<(IpAddr, Vec<u8>)> {
-    let datagram = |address| {
-        let small = headers(address) + SMALL_PAYLOAD;
-        let size = paths.mtu.filter(|_| !is_small).unwrap_or(small);
-        (address, payload(Kind::OneWayProbe, 0, address, size))
-    };
-    common(paths, own).map(datagram).collect()
 }
 
 /// The addresses of a peer's VXLAN device, one for each address family that both nodes have.
@@ -150,6 +189,9 @@ mod tests {
         IpAddr::V6(std::net::Ipv6Addr::new(0xfd32, 0, 0, 1, 0, 0, 0, 0)),
     ];
 
+    const V4: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 32, 3, 0));
+    const V6: IpAddr = IpAddr::V6(std::net::Ipv6Addr::new(0xfd32, 0, 0, 3, 0, 0, 0, 0));
+
     fn peer() -> PeerPaths {
         let cidrs = ["10.32.3.0/24", "10.32.4.0/24", "fd32:0:0:3::/64"];
         let cidrs = cidrs.map(|cidr| (cidr.parse().expect("a CIDR"), Path::Vxlan));
@@ -160,48 +202,67 @@ mod tests {
         }
     }
 
+    fn probes(own: &[IpAddr], now: Instant) -> OneWayProbes {
+        let mut probes = OneWayProbes::default();
+        let peers = Arc::new(Peers::from([("n3".into(), peer().into())]));
+        probes.set_peers(&peers, own, now);
+        probes
+    }
+
     #[test]
     fn datagrams_are_sent_by_each_common_family() {
-        let sent = |own, is_small| {
-            let datagrams = datagrams(&peer(), own, is_small).into_iter();
-            datagrams
-                .map(|(to, bytes)| (to.to_string(), bytes.len()))
-                .collect::<Vec<_>>()
+        let sent = |own, round| {
+            let datagrams = probes(own, Instant::now()).datagrams("n3", V4, round);
+            let lengths = datagrams.into_iter().map(|(to, bytes)| (to, bytes.len()));
+            lengths.collect::<Vec<_>>()
         };
-        let (v4, v6) = ("10.32.3.0".to_owned(), "fd32:0:0:3::".to_owned());
-        assert_eq!(sent(&OWN, false), [(v4, 1422), (v6.clone(), 1402)]);
-        assert_eq!(sent(&OWN[1..], true), [(v6, 64)]);
-        assert_eq!(sent(&[], true), []);
+        let all = Round::All(Opinion::Works);
+        assert_eq!(sent(&OWN, Round::Large(1450)), [(V4, 1422), (V6, 1402)]);
+        assert_eq!(sent(&OWN, Round::SecondFamily(Opinion::Works)), [(V6, 14)]);
+        assert_eq!(sent(&OWN[1..], all), [(V6, 14)]);
+        assert_eq!(sent(&[], all), []);
     }
 
     #[test]
     fn lost_datagrams_are_noticed_for_each_family_and_size() {
-        let mut probes = OneWayProbes::default();
-        let start = Instant::now();
-        let peers = Arc::new(Peers::from([("n3".into(), peer().into())]));
-        probes.set_peers(&peers, &OWN, start);
-        let [v4, v6] = ["10.32.3.0", "fd32:0:0:3::"].map(|ip| ip.parse().expect("an address"));
-        assert_eq!(probes.received(v4, start), Some(Received::Untested));
-        assert_eq!(probes.received(OWN[0], start), None);
-        let mut now = start;
-        for second in 0..30 {
-            now = start + Duration::from_secs(second);
-            probes.record(v4, 64 + usize::from(second < 10), now);
+        let pace = Pace {
+            peers: 1,
+            has_gossip: true,
+        };
+        let datagram = |opinion: Opinion, size| opinion.datagram(Kind::OneWayProbe, 0, V4, size);
+        for (large, small) in [
+            (
+                datagram(Opinion::Missing, 93),
+                datagram(Opinion::Missing, 92),
+            ),
+            (
+                datagram(Opinion::Works, 0),
+                datagram(Opinion::LosesLargePackets, 0),
+            ),
+        ] {
+            let start = Instant::now();
+            let mut probes = probes(&OWN, start);
+            let peers = Arc::clone(&probes.peers);
+            let untested = probes.received(V4, pace, true, start);
+            assert_eq!(untested, Some(Received::Untested));
+            assert_eq!(probes.received(OWN[0], pace, true, start), None);
+            let now = start + Duration::from_secs(30);
+            let received =
+                |probes: &OneWayProbes| [V4, V6].map(|from| probes.received(from, pace, true, now));
+            probes.record(V4, &large, start);
+            probes.record(V4, &small, now);
+            // Unknown addresses are ignored.
+            probes.record(OWN[0], &large, now);
+            let expected = [Some(Received::Small), Some(Received::None)];
+            assert_eq!(received(&probes), expected);
+            probes.set_peers(&peers, &OWN, now);
+            probes.record(V4, &large, now);
+            probes.record(V6, &large, now);
+            assert_eq!(received(&probes), [Some(Received::All); 2]);
+            probes.set_peers(&peers, &OWN[1..], now);
+            assert_eq!(received(&probes), [None, Some(Received::All)]);
+            probes.set_peers(&Arc::default(), &OWN[1..], now);
+            assert_eq!(received(&probes), [None; 2]);
         }
-        // The second address and unknown ones are ignored.
-        probes.record(OWN[0], 64, now);
-        assert_eq!(probes.received(v4, now), Some(Received::Small));
-        assert_eq!(probes.received(v6, now), Some(Received::None));
-        probes.set_peers(&peers, &OWN, now);
-        probes.record(v4, 1422, now);
-        probes.record(v6, 1402, now);
-        for address in [v4, v6] {
-            assert_eq!(probes.received(address, now), Some(Received::All));
-        }
-        probes.set_peers(&peers, &OWN[1..], now);
-        assert_eq!(probes.received(v4, now), None);
-        assert_eq!(probes.received(v6, now), Some(Received::All));
-        probes.set_peers(&Arc::default(), &OWN[1..], now);
-        assert_eq!(probes.received(v6, now), None);
     }
 }

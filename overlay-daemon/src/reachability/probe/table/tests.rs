@@ -1,4 +1,6 @@
 //! The order of probes, losses and replies, with times that the tests choose.
+use node_api::channel::Kind;
+
 use super::super::id_of;
 use super::*;
 use crate::overlay::plan::Path;
@@ -22,17 +24,22 @@ fn paths_of<'a>(peers: &'a mut Arc<Peers>, name: &str) -> &'a mut PeerPaths {
     Arc::make_mut(Arc::make_mut(peers).get_mut(name).expect("the peer"))
 }
 
+/// Without the one-way probes.
+fn next_probe(table: &mut ProbeTable, now: Instant) -> Option<(IpAddr, Vec<u8>)> {
+    table.next_probe(now)?.into_iter().next()
+}
+
 #[test]
 fn each_peer_is_probed_once_per_interval() {
     let mut table = ProbeTable::default();
     let start = Instant::now();
     table.set_peers(&peers(&["a", "b", "c"]), start);
     let sent: Vec<IpAddr> = (0..38)
-        .filter_map(|step| table.next_probe(start + STEP * step))
+        .filter_map(|step| next_probe(&mut table, start + STEP * step))
         .map(|(address, _)| address)
         .collect();
     assert_eq!(sent.len(), 3, "{sent:?}");
-    assert!(table.next_probe(start + PROBE_INTERVAL).is_some());
+    assert!(next_probe(&mut table, start + MIN_INTERVAL).is_some());
 }
 
 #[test]
@@ -40,11 +47,11 @@ fn two_lost_probes_change_the_state() {
     let mut table = ProbeTable::default();
     let start = Instant::now();
     table.set_peers(&peers(&["a"]), start);
-    assert!(table.next_probe(start).is_some());
-    assert!(table.next_probe(start + REPLY_TIMEOUT + STEP).is_none());
+    assert!(next_probe(&mut table, start).is_some());
+    assert!(next_probe(&mut table, start + REPLY_TIMEOUT + STEP).is_none());
     assert_eq!((table.lost, table.state_changes), (1, 0));
-    assert!(table.next_probe(start + PROBE_INTERVAL).is_some());
-    table.next_probe(start + PROBE_INTERVAL + REPLY_TIMEOUT + STEP);
+    assert!(next_probe(&mut table, start + MIN_INTERVAL).is_some());
+    next_probe(&mut table, start + MIN_INTERVAL + REPLY_TIMEOUT + STEP);
     assert_eq!((table.lost, table.state_changes), (2, 1));
     let peer = table.get("a").expect("the peer");
     assert!(!peer.is_reachable() && !peer.is_new());
@@ -56,7 +63,7 @@ fn replies_without_a_pending_probe_are_ignored() {
     let mut table = ProbeTable::default();
     let start = Instant::now();
     table.set_peers(&peers(&["a"]), start);
-    let (_, datagram) = table.next_probe(start).expect("a probe");
+    let (_, datagram) = next_probe(&mut table, start).expect("a probe");
     let id = id_of(&datagram);
     table.record_reply(id ^ 1, start + STEP);
     assert_eq!(table.get("a").and_then(|peer| peer.rtt), None);
@@ -77,12 +84,12 @@ fn new_peers_are_probed_first_and_removed_ones_no_longer() {
     let mut table = ProbeTable::default();
     let start = Instant::now();
     table.set_peers(&peers(&["a"]), start);
-    table.next_probe(start);
+    next_probe(&mut table, start);
     table.set_peers(&peers(&["b"]), start);
     assert!(table.get("a").is_none());
-    let next = table.next_probe(start + STEP).map(|(address, _)| address);
-    assert_eq!(next, table.get("b").map(|peer| peer.address));
-    assert_eq!((table.queue.len(), table.pending.len()), (1, 1));
+    let next = next_probe(&mut table, start + STEP).map(|(address, _)| address);
+    assert_eq!(next, table.get("b").map(|peer| peer.target.address));
+    assert_eq!((table.peers.len(), table.pending.len()), (1, 1));
 }
 
 #[test]
@@ -90,14 +97,14 @@ fn results_are_kept_unless_the_target_of_the_probes_changes() {
     let (mut table, mut peers) = (ProbeTable::default(), peers(&["a", "b", "c"]));
     let start = Instant::now();
     table.set_peers(&peers, start);
-    while let Some((_, datagram)) = table.next_probe(start) {
+    while let Some((_, datagram)) = next_probe(&mut table, start) {
         table.record_reply(id_of(&datagram), start + STEP);
     }
     paths_of(&mut peers, "a").endpoint = Some([192, 0, 2, 9].into());
     paths_of(&mut peers, "b").mtu = Some(1280);
     table.set_peers(&peers, start + STEP);
-    assert_eq!(table.reachable().collect::<Vec<_>>(), ["a", "c"]);
-    assert_eq!((table.queue.len(), &*table.queue[0]), (3, "b"));
+    assert_eq!(Vec::from_iter(table.reachable()), ["a", "c"]);
+    assert_eq!(table.schedule.due(start).as_deref(), Some("b"));
 }
 
 /// Sends a probe every two seconds. The peer replies to those with underlay addresses if `runs`, and to others if `is_open` too.
@@ -111,10 +118,10 @@ fn probe_direct_path(
     let underlay = IpAddr::from([192, 0, 2, 9]);
     for step in steps {
         let now = start + 2 * step * Duration::from_secs(1);
-        let (address, datagram) = table.next_probe(now).expect("a probe");
+        let (address, datagram) = next_probe(table, now).expect("a probe");
         if runs && (is_open || address == underlay) {
             table.record_reply(id_of(&datagram), now + STEP);
-            table.record_request(address, false, now + STEP);
+            table.record_request(address, &datagram, now + STEP);
         }
     }
 }
@@ -169,15 +176,118 @@ fn a_slow_direct_path_is_not_filtered() {
     table.set_peers(&peers, start);
     for step in 0..24 {
         let now = start + 2 * step * Duration::from_secs(1);
-        let (address, datagram) = table.next_probe(now).expect("a probe");
+        let (address, datagram) = next_probe(&mut table, now).expect("a probe");
         let delay = if address == underlay {
             STEP
         } else {
             REPLY_TIMEOUT + STEP
         };
-        assert!(table.next_probe(now + delay).is_none());
+        assert!(next_probe(&mut table, now + delay).is_none());
         table.record_reply(id_of(&datagram), now + delay);
-        table.record_request(address, false, now + delay);
+        table.record_request(address, &datagram, now + delay);
         assert_eq!(table.filtered().len(), 0, "after probe {step}");
     }
+}
+
+/// A table whose peers all reply, and the time.
+struct Cluster {
+    table: ProbeTable,
+    now: Instant,
+}
+
+impl Cluster {
+    /// Half a minute after the start.
+    fn settled(count: usize, has_gossip: bool) -> Self {
+        let names: Vec<_> = (0..count).map(|number| format!("n{number}")).collect();
+        let mut cluster = Self {
+            table: ProbeTable {
+                has_gossip,
+                ..ProbeTable::default()
+            },
+            now: Instant::now(),
+        };
+        let peers = peers(&names.iter().map(String::as_str).collect::<Vec<_>>());
+        let own = [IpAddr::from([10, 32, 255, 0])];
+        cluster.table.set_peers(&peers, cluster.now);
+        cluster.table.one_way.set_peers(&peers, &own, cluster.now);
+        cluster.run(30);
+        cluster
+    }
+
+    /// Returns all datagrams.
+    fn run(&mut self, seconds: u32) -> Datagrams {
+        let mut sent = Vec::new();
+        for _ in 0..seconds {
+            self.now += Duration::from_secs(1);
+            loop {
+                let mut datagrams = self.table.advance_mtu_tests(self.now);
+                datagrams.extend(self.table.next_probe(self.now).into_iter().flatten());
+                if datagrams.is_empty() {
+                    break;
+                }
+                for (_, bytes) in &datagrams {
+                    self.table.record_reply(id_of(bytes), self.now);
+                }
+                sent.extend(datagrams);
+            }
+        }
+        sent
+    }
+
+    fn receive_from_first(&mut self, opinion: Opinion) {
+        let request = opinion.datagram(Kind::ProbeRequest, 1, FIRST, 0);
+        self.table.record_request(FIRST, &request, self.now);
+    }
+}
+
+const FIRST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 32, 0, 0));
+
+fn count_large(datagrams: &Datagrams) -> usize {
+    datagrams.iter().filter(|(_, it)| it.len() > 1000).count()
+}
+
+#[test]
+fn large_probes_are_sent_only_after_traffic_or_a_change() {
+    let mut cluster = Cluster::settled(2, true);
+    assert_eq!(count_large(&cluster.run(60)), 0);
+    cluster.table.last_traffic = Some(cluster.now);
+    assert_eq!(count_large(&cluster.run(60)), 2);
+    let mut peers = Arc::clone(&cluster.table.paths);
+    paths_of(&mut peers, "n0").relay = Some(gossip::NodeId(1));
+    cluster.table.set_peers(&peers, cluster.now);
+    assert_eq!(count_large(&cluster.run(4)), 1);
+}
+
+#[test]
+fn probes_are_rarer_only_if_gossip_spreads_failures() {
+    assert_eq!(Cluster::settled(19, false).run(80).len(), 19 * 40);
+    let count = Cluster::settled(19, true).run(80).len();
+    assert!((19 * 5..19 * 17).contains(&count), "{count}");
+}
+
+#[test]
+fn peer_with_doubts_and_older_peer_are_probed_every_two_seconds() {
+    for (opinion, large) in [(Opinion::Doubtful, 0), (Opinion::Missing, 5)] {
+        let mut cluster = Cluster::settled(19, true);
+        cluster.receive_from_first(opinion);
+        let is_confirmed = cluster.table.confirmed().contains("n0");
+        assert_eq!(is_confirmed, opinion == Opinion::Missing);
+        let mut one_way = cluster.run(20);
+        one_way.retain(|(to, it)| *to == FIRST && Kind::of(it) == Some(Kind::OneWayProbe));
+        assert_eq!((one_way.len(), count_large(&one_way)), (10, large));
+    }
+}
+
+#[test]
+fn overdue_reply_raises_doubts_before_it_is_lost() {
+    let Cluster { mut table, now } = Cluster::settled(1, true);
+    let now = now + MIN_INTERVAL;
+    let (_, datagram) = next_probe(&mut table, now).expect("a probe");
+    let overdue = table.next_test().expect("a deadline");
+    assert!(overdue < now + REPLY_TIMEOUT);
+    table.mark_overdue(overdue);
+    assert_eq!((table.confirmed().len(), table.reachable().len()), (0, 1));
+    assert_eq!(table.next_test(), None);
+    table.record_reply(id_of(&datagram), overdue);
+    assert_eq!((table.confirmed().len(), table.lost), (1, 0));
 }

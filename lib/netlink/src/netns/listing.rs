@@ -1,26 +1,31 @@
-//! The network namespaces of this node's pods, found by name (`ip netns`) or by process.
+//! The network namespaces of this host's containers, found by name (`ip netns`, Docker) or by process.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use netlink::netns::Netns;
+use super::Netns;
 
 /// All namespaces except that of this process, each once, with a path that refers to it.
 pub fn all() -> impl Iterator<Item = (PathBuf, Netns)> {
     let own = Netns::current().ok();
     let mut seen = BTreeSet::new();
     let named = entries(Path::new("/run/netns"));
-    named.chain(of_processes()).filter_map(move |path| {
-        let inode = fs::metadata(&path).ok()?.ino();
-        if !seen.insert(inode) {
-            return None;
-        }
-        let netns = Netns::open(&path).ok()?;
-        let is_own = netns.is_same(own.as_ref()?).ok()?;
-        (!is_own).then_some((path, netns))
-    })
+    // Without CAP_SYS_PTRACE, which Docker's driver lacks, the namespaces of most processes cannot be opened.
+    let of_docker = entries(Path::new("/run/docker/netns"));
+    named
+        .chain(of_processes())
+        .chain(of_docker)
+        .filter_map(move |path| {
+            let inode = fs::metadata(&path).ok()?.ino();
+            if !seen.insert(inode) {
+                return None;
+            }
+            let netns = Netns::open(&path).ok()?;
+            let is_own = netns.is_same(own.as_ref()?).ok()?;
+            (!is_own).then_some((path, netns))
+        })
 }
 
 fn of_processes() -> impl Iterator<Item = PathBuf> {

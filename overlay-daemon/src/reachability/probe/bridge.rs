@@ -1,0 +1,43 @@
+//! What the pods' bridge tells about the size and the amount of their packets. Unlike netlink, sysfs does not wait for the RTNL lock.
+
+use std::fs;
+use std::path::PathBuf;
+
+/// Less than one large packet, and more than the neighbour discovery of an idle pod.
+const THRESHOLD_BYTES: u64 = 1200;
+
+#[derive(Debug)]
+pub(super) struct Bridge {
+    directory: PathBuf,
+    received_bytes: u64,
+}
+
+impl Bridge {
+    pub(super) fn new(name: &str) -> Self {
+        Self {
+            directory: format!("/sys/class/net/{name}").into(),
+            received_bytes: 0,
+        }
+    }
+
+    /// Returns whether pods have sent since this last returned true. The fast path, too, passes the bridge once a second.
+    pub(super) fn poll_traffic(&mut self) -> bool {
+        let bytes = self.read("statistics/rx_bytes").unwrap_or(0);
+        let has_sent = self.received_bytes.abs_diff(bytes) >= THRESHOLD_BYTES;
+        if has_sent {
+            self.received_bytes = bytes;
+        }
+        has_sent
+    }
+
+    /// Whether the pods can receive a packet of `size` bytes. They keep their MTU for a while after that of the uplink was raised.
+    pub(super) fn carries(&self, size: u64) -> bool {
+        self.read("mtu").is_none_or(|mtu| size <= mtu)
+    }
+
+    /// `None` before the first pod.
+    fn read(&self, attribute: &str) -> Option<u64> {
+        let text = fs::read_to_string(self.directory.join(attribute)).ok()?;
+        text.trim().parse().ok()
+    }
+}

@@ -1,0 +1,47 @@
+//! The byte with which a probe tells what its sender thinks of the path. Nodes before 0.3.0 leave it zero, and ignore it.
+
+use std::net::IpAddr;
+
+use node_api::channel::probe::{headers, payload};
+use node_api::channel::{HEADER_LENGTH, Kind};
+
+/// The position in a datagram, behind the byte that announces a change of addresses.
+const POSITION: usize = HEADER_LENGTH + 1;
+
+/// The numbers are part of the protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Opinion {
+    /// The sender is a command or an older daemon, which expects its whole request in the reply.
+    Missing = 0,
+    /// The datagram belongs to a test, and says nothing about the path.
+    Test = 1,
+    Works = 2,
+    /// The sender has just lost a probe or has just started, and asks the receiver to probe too.
+    Doubtful = 3,
+    /// The path carries less than the minimum MTU of the pods.
+    LosesLargePackets = 4,
+}
+
+impl Opinion {
+    pub(super) fn of(datagram: &[u8]) -> Self {
+        match datagram.get(POSITION) {
+            None | Some(0) => Self::Missing,
+            Some(2) => Self::Works,
+            Some(3) => Self::Doubtful,
+            Some(4) => Self::LosesLargePackets,
+            Some(_) => Self::Test,
+        }
+    }
+
+    /// The payload of a packet of `size` bytes, or of the smallest possible one.
+    pub(super) fn datagram(self, kind: Kind, id: u64, to: IpAddr, size: u32) -> Vec<u8> {
+        let mut bytes = payload(kind, id, to, size.max(smallest_size(to)));
+        bytes[POSITION] = self as u8;
+        bytes
+    }
+}
+
+/// The size in bytes of a packet that ends with the opinion.
+pub(super) fn smallest_size(to: IpAddr) -> u32 {
+    headers(to) + POSITION as u32 + 1
+}

@@ -1,0 +1,270 @@
+//! Measures the largest packet that a path carries, without relying on ICMP or on fragments (as RFC 8899 does).
+//!
+//! ```text
+//! ┌───────┐  the size in use is lost, or a larger one passes   ┌────────┐◀─┐ each round divides the range between
+//! │ CHECK ├───────────────────────────────────────────────────▶│ SEARCH ├──┘ the largest reply and the next size
+//! └───┬───┘                                                    └───┬────┘
+//!     └─▶ the result is unchanged                                  └─▶ the largest size with a reply
+//! ```
+//!
+//! Each round also has the full size, whose reply ends the test, and the smallest one, without whose reply the round says nothing.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use node_api::channel::Kind;
+
+use super::opinion::{Opinion, smallest_size};
+use super::random_id;
+
+const MIN_ROUND_TIME: Duration = Duration::from_millis(600);
+/// The number of parts into which a round divides the range.
+const PARTS: u32 = 8;
+/// With two probes of the full size in each round, random loss does not pass for a smaller MTU.
+const MIN_SEARCH_ROUNDS: u32 = 3;
+/// Enough for a range of 64 KiB.
+const MAX_SEARCH_ROUNDS: u32 = 6;
+/// A check tries this many bytes above a limit. WireGuard pads packets to multiples of 16.
+const RAISE: u32 = 32;
+const MAX_TESTS: usize = 16;
+/// This bit distinguishes the ids from those of other probes.
+const ID_BIT: u64 = 1 << 62;
+
+/// What a test has to know about a path. Sizes are in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Subject {
+    pub address: IpAddr,
+    /// The size that the path should carry.
+    pub full: u32,
+    /// The last result, if it was less.
+    pub limit: Option<u32>,
+    pub rtt: Duration,
+}
+
+/// The end of a test.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Measurement {
+    pub peer: String,
+    /// `None` if the path carries the full size.
+    pub limit: Option<u32>,
+}
+
+/// The running tests.
+#[derive(Debug, Default)]
+pub(super) struct MtuTests {
+    /// By the name of the peer.
+    tests: BTreeMap<String, Test>,
+    last_id: u64,
+}
+
+#[derive(Debug)]
+struct Test {
+    subject: Subject,
+    /// The number of rounds that have begun, including the check.
+    rounds: u32,
+    next_round: Instant,
+    /// The sizes of the current round, by the ids of the datagrams.
+    sent: BTreeMap<u64, u32>,
+    has_reply: bool,
+    /// The largest size with a reply.
+    passed: u32,
+}
+
+/// What follows a round.
+enum Step {
+    Send(Vec<u32>),
+    Finish,
+    GiveUp,
+}
+
+impl MtuTests {
+    /// Starts a test, unless there is one for this peer or there are too many.
+    pub(super) fn start(&mut self, name: &str, subject: Subject, now: Instant) {
+        if self.tests.len() < MAX_TESTS && !self.tests.contains_key(name) {
+            let test = Test {
+                subject,
+                rounds: 0,
+                next_round: now,
+                sent: BTreeMap::new(),
+                has_reply: false,
+                passed: 0,
+            };
+            self.tests.insert(name.to_owned(), test);
+        }
+    }
+
+    /// Ends the test of a path that has changed.
+    pub(super) fn cancel(&mut self, name: &str) {
+        self.tests.remove(name);
+    }
+
+    /// When [`Self::advance`] is due; `None` if no test runs.
+    pub(super) fn next_round(&self) -> Option<Instant> {
+        self.tests.values().map(|test| test.next_round).min()
+    }
+
+    /// Returns the datagrams that are due, with their destinations, and the results of the tests that have ended.
+    pub(super) fn advance(&mut self, now: Instant) -> (Vec<(IpAddr, Vec<u8>)>, Vec<Measurement>) {
+        let mut datagrams = Vec::new();
+        let mut results = Vec::new();
+        self.tests.retain(|name, test| {
+            if test.next_round > now {
+                return true;
+            }
+            match test.next_step() {
+                Step::Send(sizes) => {
+                    test.begin_round(now);
+                    for size in sizes {
+                        self.last_id += 1;
+                        datagrams.push(test.probe(ID_BIT | random_id(self.last_id), size));
+                    }
+                    true
+                }
+                Step::Finish => {
+                    results.push(Measurement {
+                        peer: name.clone(),
+                        limit: Some(test.passed),
+                    });
+                    false
+                }
+                Step::GiveUp => false,
+            }
+        });
+        (datagrams, results)
+    }
+
+    /// Records a reply, if it belongs to a test. Returns the result if that test ends.
+    pub(super) fn record_reply(&mut self, id: u64) -> Option<Measurement> {
+        let mut tests = self.tests.iter_mut();
+        let (name, test) = tests.find(|(_, test)| test.sent.contains_key(&id))?;
+        test.has_reply = true;
+        test.passed = test.passed.max(test.sent[&id]);
+        if test.passed < test.subject.full {
+            return None;
+        }
+        let peer = name.clone();
+        self.tests.remove(&peer);
+        Some(Measurement { peer, limit: None })
+    }
+}
+
+impl Test {
+    fn next_step(&self) -> Step {
+        let Subject { full, limit, .. } = self.subject;
+        let smallest = smallest_size(self.subject.address);
+        if self.rounds == 0 {
+            let known = limit.into_iter().flat_map(|limit| [limit, limit + RAISE]);
+            let known = known.filter(|size| *size < full);
+            return Step::Send(known.chain([full, smallest]).collect());
+        }
+        if !self.has_reply {
+            return Step::GiveUp;
+        }
+        let larger = self.sent.values().filter(|size| **size > self.passed);
+        let range = larger.min().unwrap_or(&full) - self.passed;
+        let is_found = match self.rounds - 1 {
+            0 => limit == Some(self.passed),
+            1..MIN_SEARCH_ROUNDS => false,
+            MIN_SEARCH_ROUNDS..MAX_SEARCH_ROUNDS => range == 1,
+            MAX_SEARCH_ROUNDS.. => true,
+        };
+        if is_found {
+            return Step::Finish;
+        }
+        let mut sizes = vec![full];
+        sizes.extend((1..=PARTS).map(|part| self.passed + (range * part).div_ceil(PARTS)));
+        sizes.dedup();
+        sizes.extend([full, smallest]);
+        Step::Send(sizes)
+    }
+
+    fn begin_round(&mut self, now: Instant) {
+        self.rounds += 1;
+        self.next_round = now + MIN_ROUND_TIME.max(self.subject.rtt * 2);
+        self.sent.clear();
+        self.has_reply = false;
+    }
+
+    fn probe(&mut self, id: u64, size: u32) -> (IpAddr, Vec<u8>) {
+        let to = self.subject.address;
+        self.sent.insert(id, size);
+        (to, Opinion::Test.datagram(Kind::ProbeRequest, id, to, size))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{headers, id_of};
+    use super::*;
+
+    /// Runs a test on a path that carries the sizes that `passes` accepts. Returns the limit and the number of datagrams.
+    fn measure(
+        full: u32,
+        limit: Option<u32>,
+        mut passes: impl FnMut(u32) -> bool,
+    ) -> (Option<Option<u32>>, usize) {
+        let subject = Subject {
+            address: [10, 32, 3, 0].into(),
+            full,
+            limit,
+            rtt: Duration::ZERO,
+        };
+        let mut tests = MtuTests::default();
+        tests.start("n3", subject, Instant::now());
+        let mut results = Vec::new();
+        let mut count = 0;
+        while let Some(now) = tests.next_round() {
+            let (datagrams, ended) = tests.advance(now);
+            results.extend(ended);
+            count += datagrams.len();
+            for (to, bytes) in datagrams {
+                if passes(headers(to) + bytes.len() as u32) {
+                    results.extend(tests.record_reply(id_of(&bytes)));
+                }
+            }
+        }
+        (results.pop().map(|result| result.limit), count)
+    }
+
+    #[test]
+    fn the_exact_limit_is_found_from_any_earlier_one() {
+        for full in [1440, 8950, 65_000] {
+            for carried in [600, 1124, 1280, 1424, 1439] {
+                for earlier in [None, Some(576), Some(1438)] {
+                    let (limit, _) = measure(full, earlier, |size| size <= carried);
+                    let kept = earlier.filter(|it| (*it..it + RAISE).contains(&carried));
+                    assert_eq!(limit, Some(kept.or(Some(carried))), "{full}, {earlier:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn an_unchanged_path_needs_one_round() {
+        assert_eq!(measure(1440, None, |_| true), (Some(None), 2));
+        let limited = measure(1440, Some(1300), |size| size <= 1300);
+        assert_eq!(limited, (Some(Some(1300)), 4));
+    }
+
+    #[test]
+    fn a_limit_ends_when_the_full_size_passes() {
+        assert_eq!(measure(1440, Some(1300), |_| true).0, Some(None));
+    }
+
+    #[test]
+    fn loss_and_outages_cause_no_limit() {
+        let mut lost = 0;
+        let lossy = |size| {
+            lost += u32::from(size == 1440);
+            size < 1440 || lost > 5
+        };
+        assert_eq!(measure(1440, None, lossy).0, Some(None));
+        let mut sent = 0;
+        let interrupted = |_| {
+            sent += 1;
+            sent == 2
+        };
+        assert_eq!(measure(1440, None, interrupted).0, None);
+    }
+}

@@ -1,0 +1,280 @@
+//! The probes of one peer: what is sent next, and what follows from the replies.
+
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use node_api::channel::Kind;
+
+use super::endpoints::Addresses;
+use super::one_way::{Round, SECOND_FAMILY_INTERVAL};
+use super::opinion::Opinion;
+use super::path_mtu::Subject;
+use crate::overlay::plan::{Path, PeerPaths};
+use crate::overlay::underlay::min_route_mtu;
+
+/// The number of probes from which the loss of a peer is computed.
+const LOSS_WINDOW: u32 = 10;
+/// A missing reply raises doubts after this time, as in SWIM, unless the path is known to be slow.
+const OVERDUE: Duration = Duration::from_millis(500);
+/// If this number of probes is lost on a direct path, but probes with underlay addresses arrive in both directions, the underlay drops
+/// packets with pod addresses. The first number applies if the path has never worked.
+const FILTERED_THRESHOLD: [u32; 2] = [2, 4];
+/// A path is doubtful until this number of probes in a row have had a reply.
+const DOUBTFUL_PROBES: u32 = 3;
+/// The time between two checks of the path MTU while pods send, or while the path is too small for them.
+const MTU_INTERVAL: Duration = Duration::from_secs(10);
+/// The same otherwise, for the packets of the host itself.
+const IDLE_MTU_INTERVAL: Duration = Duration::from_secs(120);
+
+/// Where the probes of a peer go. Results hold for one target only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Target {
+    /// The first address of the peer's first pod CIDR, which is that of its VXLAN device.
+    pub address: IpAddr,
+    /// Its underlay address, if the path is direct.
+    pub direct: Option<IpAddr>,
+    /// The size in bytes of the largest packet that the path should carry.
+    pub mtu: u32,
+    /// The size in bytes below which a route to the peer cannot go.
+    pub min_mtu: u32,
+}
+
+impl Target {
+    pub(super) fn of(paths: &PeerPaths) -> Option<Self> {
+        let ((cidr, path), mtu) = paths.paths.first().zip(paths.mtu)?;
+        Some(Self {
+            address: cidr.network(),
+            direct: paths.endpoint.filter(|_| *path == Path::Direct),
+            mtu,
+            min_mtu: paths.cidrs().map(min_route_mtu).max()?.min(mtu),
+        })
+    }
+}
+
+/// The probes of one peer.
+#[derive(Clone, Debug)]
+pub struct PeerProbe {
+    pub(super) target: Target,
+    /// Its underlay addresses, if known.
+    pub(super) addresses: Option<Addresses>,
+    /// When the next probe is due; `None` for the first one.
+    pub(super) due: Option<Instant>,
+    pub(super) last_sent: Option<Instant>,
+    /// Whether the last probe was sent to the underlay address.
+    pub(super) is_underlay_probe: bool,
+    /// Whether there was a reply to the last such probe.
+    has_underlay_reply: bool,
+    /// Whether the peer has sent such a probe, so that it knows this node.
+    pub(super) has_underlay_request: bool,
+    /// The number of other probes lost since `has_underlay_reply` is true.
+    pub(super) direct_lost: u32,
+    /// The last of these probes.
+    pub(super) lost_id: Option<u64>,
+    /// The last round trip time.
+    pub rtt: Option<Duration>,
+    /// One bit for each of the last probes, the newest lowest: whether there was a reply.
+    replies: u16,
+    /// The number of valid bits in `replies`.
+    window: u32,
+    /// The number of probes since the last entry in the histogram of loss ratios.
+    uncounted: u32,
+    pub(super) is_overdue: bool,
+    /// What the peer's last probe has said.
+    pub(super) opinion: Opinion,
+    /// When the peer last sent a probe to this node.
+    pub(super) last_request: Option<Instant>,
+    last_one_way: Option<(Instant, Round)>,
+    /// The size in bytes of the largest packet that the path carries, if that is less than the target's.
+    pub(super) limit: Option<u32>,
+    /// When `limit` was measured; `None` if the path has changed since.
+    pub(super) measured: Option<Instant>,
+}
+
+impl PeerProbe {
+    pub(super) fn new(target: Target) -> Self {
+        Self {
+            target,
+            addresses: None,
+            due: None,
+            last_sent: None,
+            is_underlay_probe: false,
+            has_underlay_reply: false,
+            has_underlay_request: false,
+            direct_lost: 0,
+            lost_id: None,
+            rtt: None,
+            replies: 0,
+            window: 0,
+            uncounted: 0,
+            is_overdue: false,
+            opinion: Opinion::Works,
+            last_request: None,
+            last_one_way: None,
+            limit: None,
+            measured: None,
+        }
+    }
+
+    /// Whether there was a reply to one of the last two probes.
+    pub fn is_reachable(&self) -> bool {
+        self.replies & 0b11 != 0
+    }
+
+    /// Whether the last probe has had a reply in time, and the peer has no doubts either.
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.has_replies(1) && !self.is_overdue && self.opinion != Opinion::Doubtful
+    }
+
+    /// Whether fewer than two probes have been sent, which is not enough for a result.
+    pub fn is_new(&self) -> bool {
+        self.window < 2
+    }
+
+    /// The percentage of lost probes in the window.
+    pub fn loss_percent(&self) -> u8 {
+        let lost = self.window - self.replies.count_ones();
+        u8::try_from(lost * 100 / self.window.max(1)).unwrap_or(100)
+    }
+
+    /// The time until the next probe is due.
+    pub fn due_in(&self, now: Instant) -> Duration {
+        self.due
+            .map_or(Duration::ZERO, |due| due.saturating_duration_since(now))
+    }
+
+    /// The path MTU in bytes; `None` before the first reply.
+    pub fn mtu(&self) -> Option<u32> {
+        self.rtt.map(|_| self.limit.unwrap_or(self.target.mtu))
+    }
+
+    /// The size in bytes of packets that are lost although pods send them, because no route can have a lower MTU.
+    pub fn lost_size(&self) -> Option<u32> {
+        let is_too_small = self.limit.is_some_and(|limit| limit < self.target.min_mtu);
+        (is_too_small && self.is_reachable()).then_some(self.target.min_mtu)
+    }
+
+    /// Whether the underlay drops packets with pod addresses.
+    pub(super) fn is_filtered(&self) -> bool {
+        let threshold = FILTERED_THRESHOLD[usize::from(self.rtt.is_some())];
+        self.has_underlay_reply && self.has_underlay_request && self.direct_lost >= threshold
+    }
+
+    /// What other features and the status learn without delay.
+    pub(super) fn state(&self) -> impl PartialEq + use<> {
+        (
+            self.is_new(),
+            self.is_reachable(),
+            self.is_confirmed(),
+            self.is_filtered(),
+            self.limit,
+        )
+    }
+
+    /// Whether the next probe may be late. One more probe follows the doubtful ones, to tell the peer that the path works.
+    pub(super) fn is_settled(&self) -> bool {
+        self.has_replies(DOUBTFUL_PROBES)
+            && !matches!(self.opinion, Opinion::Doubtful | Opinion::Missing)
+    }
+
+    /// When the pending probe raises doubts.
+    pub(super) fn overdue_at(&self) -> Option<Instant> {
+        let is_fast = self.rtt? < OVERDUE / 2;
+        (is_fast && self.is_confirmed()).then_some(self.last_sent? + OVERDUE)
+    }
+
+    /// The test of the path MTU that is due. `last_traffic` is when pods have sent last.
+    pub(super) fn due_mtu_test(
+        &self,
+        last_traffic: Option<Instant>,
+        now: Instant,
+    ) -> Option<Subject> {
+        let interval = if last_traffic > self.measured || self.lost_size().is_some() {
+            MTU_INTERVAL
+        } else {
+            IDLE_MTU_INTERVAL
+        };
+        let is_due = self.measured.is_none_or(|time| time + interval <= now);
+        (is_due && self.has_replies(1)).then_some(Subject {
+            address: self.target.address,
+            full: self.target.mtu,
+            limit: self.limit,
+            rtt: self.rtt?,
+        })
+    }
+
+    /// The next probe and its destination. After losses on a direct path, every second probe is sent to the underlay address, to
+    /// distinguish filtered pod addresses from a missing node.
+    pub(super) fn begin_probe(&mut self, id: u64, now: Instant) -> (IpAddr, Vec<u8>) {
+        let was_lost = self.window > 0 && !self.has_replies(1);
+        let underlay = self
+            .target
+            .direct
+            .filter(|_| was_lost && !self.is_underlay_probe);
+        self.is_underlay_probe = underlay.is_some();
+        self.last_sent = Some(now);
+        let to = underlay.unwrap_or(self.target.address);
+        let datagram = self.own_opinion().datagram(Kind::ProbeRequest, id, to, 0);
+        (to, datagram)
+    }
+
+    /// The one-way probes that accompany the next probe.
+    pub(super) fn begin_one_way_round(&mut self, now: Instant) -> Option<Round> {
+        let opinion = self.own_opinion();
+        let round = match self.last_one_way {
+            Some((_, Round::All(_))) if self.opinion == Opinion::Missing => {
+                Round::Large(self.limit.unwrap_or(self.target.mtu))
+            }
+            _ if !self.is_settled() => Round::All(opinion),
+            Some((time, _)) if now < time + SECOND_FAMILY_INTERVAL => return None,
+            _ => Round::SecondFamily(opinion),
+        };
+        self.last_one_way = Some((now, round));
+        Some(round)
+    }
+
+    /// Records the result of the last probe. Returns the ratio of lost probes when a window is complete.
+    pub(super) fn record(&mut self, has_reply: bool) -> Option<f64> {
+        self.is_overdue = false;
+        if self.is_underlay_probe {
+            // This says nothing about the path of pods. Without a reply, the node or its daemon does not run.
+            self.has_underlay_reply = has_reply;
+            if !has_reply {
+                self.direct_lost = 0;
+            }
+            return None;
+        }
+        self.has_underlay_reply &= !has_reply;
+        self.direct_lost = if self.has_underlay_reply {
+            self.direct_lost + 1
+        } else {
+            0
+        };
+        if has_reply && self.replies == 0 {
+            // The daemon of the peer may just have started, so earlier losses do not count.
+            self.window = 0;
+        }
+        if !self.is_reachable() {
+            // The path may return by other links.
+            self.measured = None;
+        }
+        self.replies = ((self.replies << 1) | u16::from(has_reply)) & ((1 << LOSS_WINDOW) - 1);
+        self.window = (self.window + 1).min(LOSS_WINDOW);
+        self.uncounted = (self.uncounted + 1) % LOSS_WINDOW;
+        (self.uncounted == 0).then(|| f64::from(self.loss_percent()) / 100.0)
+    }
+
+    fn own_opinion(&self) -> Opinion {
+        if !self.has_replies(DOUBTFUL_PROBES) {
+            Opinion::Doubtful
+        } else if self.lost_size().is_some() {
+            Opinion::LosesLargePackets
+        } else {
+            Opinion::Works
+        }
+    }
+
+    /// Whether this number of the last probes have all had a reply.
+    fn has_replies(&self, count: u32) -> bool {
+        self.replies.trailing_ones() >= count
+    }
+}

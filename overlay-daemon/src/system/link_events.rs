@@ -1,0 +1,58 @@
+//! Waits for changes of this host's links, so that an idle daemon need not poll them.
+
+use std::io::{self, ErrorKind};
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use netlink::Monitor;
+use tokio::io::Interest;
+use tokio::net::UnixDatagram;
+use tokio::time::{sleep, timeout};
+use tracing::debug;
+
+/// A change is reported after this time, in which a plugin completes the link, and further changes are collected.
+const DELAY: Duration = Duration::from_millis(500);
+
+#[derive(Debug)]
+pub struct LinkEvents {
+    /// With a duplicate of its descriptor, only for its readiness: `AsyncFd` has no safe constructor. `None` if it cannot be opened.
+    monitor: Option<(Monitor, UnixDatagram)>,
+}
+
+impl LinkEvents {
+    pub fn subscribe() -> Self {
+        let monitor = open().inspect_err(|error| debug!(%error, "cannot follow the links"));
+        Self {
+            monitor: monitor.ok(),
+        }
+    }
+
+    /// Returns after a change, or after `limit`.
+    pub async fn wait(&mut self, limit: Duration) {
+        let Some((monitor, descriptor)) = &mut self.monitor else {
+            return sleep(limit).await;
+        };
+        let read = || {
+            let mut has_changed = false;
+            monitor
+                .drain(|_| has_changed = true)
+                .map_err(io::Error::other)?;
+            if has_changed {
+                Ok(())
+            } else {
+                Err(ErrorKind::WouldBlock.into())
+            }
+        };
+        let event = timeout(limit, descriptor.async_io(Interest::READABLE, read)).await;
+        // An error may hide a change.
+        if event.is_ok() {
+            sleep(DELAY).await;
+        }
+    }
+}
+
+fn open() -> io::Result<(Monitor, UnixDatagram)> {
+    let monitor = Monitor::links().map_err(io::Error::other)?;
+    let descriptor = UnixDatagram::from_std(monitor.as_fd().try_clone_to_owned()?.into())?;
+    Ok((monitor, descriptor))
+}

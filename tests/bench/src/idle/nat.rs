@@ -1,0 +1,111 @@
+//! The same for two hosts behind NAT and their server, and the interruption by a failed relay.
+
+use std::time::Duration;
+
+use lab::nat::{Nat, Site};
+use lab::overlay::{Internet, Member, Placed, wait_for_route};
+use lab::probe::{LossMeter, UdpEcho, ping_within};
+use lab::{Need, Result, wait};
+
+use super::{FAILURES, Label, both_programs, costs, form_cluster, mean_of_failures};
+use crate::progress;
+use crate::release::Programs;
+use crate::row::Findings;
+
+const PING_INTERVAL: Duration = Duration::from_millis(50);
+
+pub fn run() -> Result<Findings> {
+    let mut findings = Findings::default();
+    if let Some(why) = Need::Link("wireguard").missing() {
+        let reason = format!("idle_nat (see `make bench-encryption`): {why}");
+        findings.skipped.push(reason);
+        return Ok(findings);
+    }
+    let Some([ours, released]) = both_programs("idle_nat", &mut findings)? else {
+        return Ok(findings);
+    };
+    let both = |relays, nat| -> Result<_> {
+        Ok([
+            Homes::new(&ours, relays, nat)?,
+            Homes::new(&released, relays, nat)?,
+        ])
+    };
+    let label = |id: &str, what: &str| Label {
+        id: format!("idle_nat.{id}"),
+        what: format!("idle behind NAT, {what}"),
+    };
+    for (nat, path) in [(Nat::Preserving, "direct"), (Nat::Random, "relayed")] {
+        progress(&format!("idle behind NAT: {path}"));
+        let homes = both(&["r1"], nat)?;
+        let hosts = homes.each_ref().map(|it| it.members[1..].iter().collect());
+        let servers = homes.each_ref().map(|it| vec![&it.members[0]]);
+        findings.rows.extend(costs(&[
+            (&label(path, path), hosts),
+            (
+                &label(&format!("{path}.server"), &format!("{path}, the server")),
+                servers,
+            ),
+        ])?);
+    }
+    let mut homes = both(&["r1", "r2"], Nat::Random)?;
+    let seconds = mean_of_failures(&mut homes, Homes::fail_relay)?.map(|[seconds]| seconds);
+    let row =
+        label("failover", "two relays").row("gap", "interruption by a failed one", "s", seconds);
+    findings.rows.push(row.runs(FAILURES as usize));
+    Ok(findings)
+}
+
+struct Homes {
+    /// The relays, then the two hosts.
+    members: Vec<Member>,
+    relays: &'static [&'static str],
+    pods: [Placed; 2],
+    internet: Internet,
+    _sites: [Site; 2],
+}
+
+impl Homes {
+    /// With [`Nat::Random`], the two hosts have no direct path.
+    fn new(programs: &Programs, relays: &'static [&'static str], nat: Nat) -> Result<Self> {
+        let internet = Internet::new()?;
+        let servers = relays.iter().zip(11..);
+        let servers = servers.map(|(name, number)| internet.server(name, number));
+        let mut members = servers.collect::<Result<Vec<_>>>()?;
+        let is_relayed = matches!(nat, Nat::Random);
+        let (a, first) = internet.home("a", 10, Nat::Preserving)?;
+        let (b, second) = internet.home("b", 20, nat)?;
+        members.extend([a, b]);
+        form_cluster(programs, &mut members, "--encrypt")?;
+        for relay in &relays[1..] {
+            members[0].heddle(&format!("electors add {relay}")).ok()?;
+        }
+        let hosts = &members[relays.len()..];
+        wait_for_route(&hosts[0], &hosts[1], if is_relayed { relays } else { &[] })?;
+        let pods = [hosts[0].add_pod("pod")?, hosts[1].add_pod("pod")?];
+        ping_within(pods[0].pod.space(), pods[1].addresses[0], wait::TIMEOUT)?;
+        Ok(Self {
+            members,
+            relays,
+            pods,
+            internet,
+            _sites: [first, second],
+        })
+    }
+
+    /// Unplugs the relay in use for a while. Returns the longest time without an echo, in seconds.
+    fn fail_relay(&mut self) -> Result<[f64; 1]> {
+        let (servers, hosts) = self.members.split_at(self.relays.len());
+        let used = wait_for_route(&hosts[0], &hosts[1], self.relays)?;
+        let relay = &servers[usize::from(used != self.relays[0])];
+        let [client, server] = &self.pods;
+        let echo = UdpEcho::start(server.pod.space(), (server.addresses[0], 0).into())?;
+        let mut meter = LossMeter::start_at(PING_INTERVAL, client.pod.space(), echo.address())?;
+        meter.wait_for_echo()?;
+        self.internet.fabric.plugged(&relay.node, false)?;
+        meter.wait_for_echo()?;
+        let gap = meter.stop()?.longest_gap;
+        self.internet.fabric.plugged(&relay.node, true)?;
+        relay.wait_ready(self.members.len() - 1)?;
+        Ok([gap.as_secs_f64()])
+    }
+}

@@ -1,0 +1,57 @@
+//! A cluster without traffic. The benchmark `idle` measures its bytes and its wake-ups.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::ensure;
+use lab::overlay::{Cluster, GOSSIP_KEY, gossip_config};
+use lab::probe::Capture;
+use lab::{Result, wait};
+
+use super::gossip::ALL_NODES;
+use crate::compatibility::programs::{BEFORE, Programs};
+
+/// Each node probes both peers within this time.
+const WINDOW: Duration = Duration::from_secs(5);
+/// Gossip rests after 10 s, and a node of 0.2.0 misses large probes after 14 s.
+const SETTLING: Duration = Duration::from_secs(25);
+
+pub fn cluster_falls_quiet_and_still_misses_a_dead_node() -> Result {
+    // With the lab's short quarantine, each node would confirm its claim every second.
+    let config = format!("electors = {ALL_NODES:?}\nkeys = [\"{GOSSIP_KEY}\"]");
+    let mut cluster = Cluster::new(&config)?;
+    cluster.start()?;
+    cluster.ready()?;
+    // Each late reply on a busy machine is a doubt, which postpones the rest.
+    wait::until(wait::TIMEOUT * 5, "a quiet node", || {
+        let capture = Capture::start(cluster.fabric.space(), Some("n1"))?;
+        sleep(WINDOW);
+        let lengths: Vec<_> = capture.stop()?.iter().map(|it| it.length).collect();
+        // Version 0.2.0 has 57,000 bytes in both directions.
+        let bytes: usize = lengths.iter().sum();
+        ensure!((1..5000).contains(&bytes), "{lengths:?}");
+        Ok(())
+    })?;
+    cluster.members[2].stop(true)?;
+    for member in &cluster.members[..2] {
+        member.wait_for("n3 as down", |status| {
+            status["peers"]["n3"]["state"] == "down"
+        })?;
+    }
+    Ok(())
+}
+
+pub fn previous_release_misses_nothing_of_quiet_nodes() -> Result {
+    let mut cluster = Cluster::new(&gossip_config(&ALL_NODES, ""))?;
+    Programs::of_release(BEFORE)?.install(&cluster.members[0])?;
+    cluster.start()?;
+    cluster.ready()?;
+    sleep(SETTLING);
+    cluster.ready()?;
+    for member in &cluster.members[..2] {
+        wait::until(wait::TIMEOUT, "packets of all sizes on all paths", || {
+            member.heddle("cluster check").ok()
+        })?;
+    }
+    Ok(())
+}
