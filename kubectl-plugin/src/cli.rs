@@ -47,7 +47,7 @@ async fn connect(call: Call) -> Result {
         return version::run(None, None, format).await;
     }
     let options = &call.options;
-    let client = options.login().client();
+    let client = options.login().client().await;
     let api = Api::new(client.map_err(Failure::configuration)?);
     if let Some(OfPlugin::CheckTakeover(takeover)) = &call.own {
         return takeover

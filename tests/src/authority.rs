@@ -1,5 +1,6 @@
 //! A certificate authority for the TLS connections of a test.
 use std::fmt;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -35,7 +36,18 @@ impl Authority {
     /// Issues a certificate for a server and client with these addresses and DNS names. Returns it with its private key, both as PEM.
     pub fn issue(&self, common_name: &str, names: &[&str]) -> Result<(String, String)> {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        let mut params = CertificateParams::new(names)?;
+        self.sign(common_name, CertificateParams::new(names)?)
+    }
+
+    /// The same without addresses and names, for a certificate that expires after `lifetime`.
+    pub fn issue_for(&self, common_name: &str, lifetime: Duration) -> Result<(String, String)> {
+        let mut params = CertificateParams::default();
+        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH)?;
+        params.not_after = rcgen::date_time_ymd(1970, 1, 1) + since_1970 + lifetime;
+        self.sign(common_name, params)
+    }
+
+    fn sign(&self, common_name: &str, mut params: CertificateParams) -> Result<(String, String)> {
         params
             .distinguished_name
             .push(DnType::CommonName, common_name);

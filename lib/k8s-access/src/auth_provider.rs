@@ -1,6 +1,6 @@
 //! The token of an `auth-provider`, which credential plugins have superseded. No message contains its settings, which can be secret.
 
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use base::Problem;
 use jiff::{SignedDuration, Timestamp};
@@ -8,15 +8,19 @@ use serde_json::Value;
 
 use crate::credential_plugin::Issued;
 use crate::kubeconfig::AuthProvider;
+use crate::subprocess::{self, Supervision};
 
 /// A stored token of the provider `gcp` is not used if it expires within this time.
 const MARGIN: SignedDuration = SignedDuration::from_secs(60);
 
 /// The token that kubectl has stored in the kubeconfig, or else that of the command of the provider `gcp`.
-pub fn issue(provider: &AuthProvider) -> Result<Issued, Problem> {
+pub async fn issue(provider: &AuthProvider, supervision: Supervision) -> Result<Issued, Problem> {
     let issued = match provider.config.get("id-token") {
         Some(token) => Some(Issued::token(token, None)),
-        None if provider.name == "gcp" => stored(provider).or_else(|| run_command(provider)),
+        None if provider.name == "gcp" => match stored(provider) {
+            None => run_command(provider, supervision).await,
+            stored => stored,
+        },
         None => None,
     };
     issued.ok_or_else(|| {
@@ -32,7 +36,7 @@ fn stored(provider: &AuthProvider) -> Option<Issued> {
     is_valid.then(|| Issued::token(token, Some(expiry)))
 }
 
-fn run_command(provider: &AuthProvider) -> Option<Issued> {
+async fn run_command(provider: &AuthProvider, supervision: Supervision) -> Option<Issued> {
     let setting = |key: &str| provider.config.get(key).map(String::as_str);
     let words = |key: &str| setting(key).unwrap_or_default().split_whitespace();
     let token_key = setting("token-key")?;
@@ -41,11 +45,10 @@ fn run_command(provider: &AuthProvider) -> Option<Issued> {
     for variable in words("cmd-drop-env") {
         command.env_remove(variable);
     }
-    let output = command.args(words("cmd-args")).output().ok()?;
-    if !output.status.success() {
-        return None;
-    }
-    let document: Value = serde_json::from_slice(&output.stdout).ok()?;
+    command.args(words("cmd-args"));
+    command.stdin(Stdio::null()).stderr(Stdio::null());
+    let output = subprocess::output(command, supervision).await.ok()?;
+    let document: Value = serde_json::from_slice(&output).ok()?;
     let expiry = match setting("expiry-key") {
         Some(key) => Some(text_at(&document, key)?.parse().ok()?),
         None => None,
@@ -70,24 +73,27 @@ mod tests {
 
     use super::*;
 
-    fn token_of(name: &str, config: Value) -> Option<String> {
+    async fn token_of(name: &str, config: Value) -> Option<String> {
         let provider = serde_json::from_value(json!({"name": name, "config": config})).unwrap();
-        issue(&provider).ok()?.token
+        issue(&provider, Supervision::Timer).await.ok()?.token
     }
 
-    #[test]
-    fn stored_token_is_used_until_it_expires() {
+    #[tokio::test]
+    async fn stored_token_is_used_until_it_expires() {
         let gcp = |expiry: &str| {
             json!({
                 "access-token": "stored", "expiry": expiry, "cmd-path": "echo",
                 "cmd-args": r#"{"credential": {"tokens": ["new"]}}"#, "token-key": "{.credential.tokens[0]}",
             })
         };
-        let token = token_of("gcp", gcp("2999-01-01T00:00:00Z"));
+        let token = token_of("gcp", gcp("2999-01-01T00:00:00Z")).await;
         assert_eq!(token.unwrap(), "stored");
-        let token = token_of("gcp", gcp("2000-01-01T00:00:00Z"));
+        let token = token_of("gcp", gcp("2000-01-01T00:00:00Z")).await;
         assert_eq!(token.unwrap(), "new");
-        assert_eq!(token_of("azure", gcp("2999-01-01T00:00:00Z")), None);
-        assert_eq!(token_of("oidc", json!({"id-token": "id"})).unwrap(), "id");
+        assert_eq!(token_of("azure", gcp("2999-01-01T00:00:00Z")).await, None);
+        assert_eq!(
+            token_of("oidc", json!({"id-token": "id"})).await.unwrap(),
+            "id"
+        );
     }
 }

@@ -1,59 +1,112 @@
 //! The client certificate. It is not parsed, because rustls refuses one of X.509 version 1, which the API server accepts.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base::Problem;
+use rustls::SignatureScheme;
+use rustls::client::ResolvesClientCert;
+use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, InconsistentKeys};
+use rustls::sign::CertifiedKey;
 use secrecy::ExposeSecret;
 
 use crate::kubeconfig::{User, data_or_file};
+use crate::x509;
 
 const CERTIFICATE: &str = "client-certificate";
 const KEY: &str = "client-key";
 
-pub fn present(user: &User, settings: &mut ClientConfig) -> Result<(), Problem> {
-    let Some(chain) = data_or_file(
-        CERTIFICATE,
-        user.client_certificate_data.as_deref(),
-        user.client_certificate.as_deref(),
-    )?
-    else {
-        return Ok(());
-    };
-    let chain: Vec<_> = CertificateDer::pem_slice_iter(&chain)
-        .map_while(Result::ok)
-        .collect();
-    if chain.is_empty() {
-        return Err(Problem::new(CERTIFICATE, "it contains no certificate")
-            .with_remedy("use the format PEM"));
+/// The certificate for the next handshake. Clones share it, so that a renewal reaches the dialers of all servers.
+#[derive(Clone, Debug, Default)]
+pub struct ClientCertificate(Arc<Mutex<Current>>);
+
+#[derive(Debug, Default)]
+struct Current {
+    certified: Option<Arc<CertifiedKey>>,
+    generation: u64,
+}
+
+impl ClientCertificate {
+    /// Changes with the certificate. A connection keeps the certificate of its handshake, so it must not get later requests.
+    pub fn generation(&self) -> u64 {
+        self.lock().generation
     }
-    let key = data_or_file(
-        KEY,
-        user.client_key_data
+
+    /// Reads the certificate of `user`. After an error, the former one stays.
+    pub(crate) fn load(&self, user: &User) -> Result<(), Problem> {
+        let chain = data_or_file(
+            CERTIFICATE,
+            user.client_certificate_data.as_deref(),
+            user.client_certificate.as_deref(),
+        )?;
+        let Some(chain) = chain else {
+            self.clear();
+            return Ok(());
+        };
+        let key_data = user.client_key_data.as_ref();
+        let key = data_or_file(
+            KEY,
+            key_data.map(ExposeSecret::expose_secret),
+            user.client_key.as_deref(),
+        )?;
+        self.set(&chain, &key.unwrap_or_default())
+    }
+
+    /// Both arguments are PEM. After an error, the former certificate stays.
+    pub(crate) fn set(&self, chain: &[u8], key: &[u8]) -> Result<(), Problem> {
+        let chain: Vec<_> = CertificateDer::pem_slice_iter(chain)
+            .map_while(Result::ok)
+            .collect();
+        let Some(leaf) = chain.first() else {
+            return Err(Problem::new(CERTIFICATE, "it contains no certificate")
+                .with_remedy("use the format PEM"));
+        };
+        let mut current = self.lock();
+        if current
+            .certified
             .as_ref()
-            .map(ExposeSecret::expose_secret),
-        user.client_key.as_deref(),
-    )?;
-    let key = key
-        .and_then(|key| PrivateKeyDer::from_pem_slice(&key).ok())
-        .and_then(|key| {
-            settings
-                .crypto_provider()
-                .key_provider
-                .load_private_key(key)
-                .ok()
-        })
-        .ok_or_else(|| {
-            Problem::new(KEY, "there is no usable key")
-                .with_remedy("use PEM with RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519")
-        })?;
-    let identity = CertifiedKey::new(chain, key);
-    if identity.keys_match() == Err(InconsistentKeys::KeyMismatch.into()) {
-        return Err(Problem::new(KEY, "it belongs to another certificate"));
+            .is_some_and(|old| old.cert == chain)
+        {
+            return Ok(());
+        }
+        let key = PrivateKeyDer::from_pem_slice(key)
+            .ok()
+            .and_then(|key| any_supported_type(&key).ok())
+            .ok_or_else(|| {
+                Problem::new(KEY, "there is no usable key")
+                    .with_remedy("use PEM with RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519")
+            })?;
+        if !x509::certifies(leaf, &*key) {
+            return Err(Problem::new(KEY, "it belongs to another certificate"));
+        }
+        if current.certified.is_some() {
+            tracing::info!("the client certificate for the API server has been renewed");
+        }
+        current.certified = Some(Arc::new(CertifiedKey::new(chain, key)));
+        current.generation += 1;
+        Ok(())
     }
-    settings.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
-    Ok(())
+
+    pub(crate) fn clear(&self) {
+        let mut current = self.lock();
+        if current.certified.is_some() {
+            current.certified = None;
+            current.generation += 1;
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Current> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ResolvesClientCert for ClientCertificate {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.lock().certified.clone()
+    }
+
+    fn has_certs(&self) -> bool {
+        self.lock().certified.is_some()
+    }
 }

@@ -1,12 +1,14 @@
 //! The server, the trust in it, and the user: from a kubeconfig, or from the service account of a pod.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::{env, fs};
 
 use base::Problem;
 use hyper::Uri;
 
+use crate::certificate::ClientCertificate;
 use crate::kubeconfig::{Kubeconfig, SUBJECT, User};
+use crate::trust::Trust;
 
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const DEFAULT_NAMESPACE: &str = "default";
@@ -28,19 +30,8 @@ pub struct Config {
     pub disable_compression: bool,
     /// The credentials.
     pub user: User,
-}
-
-/// Which certificates of a server are accepted.
-#[derive(Clone, Debug)]
-pub enum Trust {
-    /// Those of the operating system's certificate authorities.
-    System,
-    /// Those of the certificate authorities in this PEM text.
-    Authorities(Vec<u8>),
-    /// Those of the certificate authorities in a PEM file, which can be rotated.
-    File(PathBuf),
-    /// All: `insecure-skip-tls-verify`.
-    Anyone,
+    /// Empty until [`crate::Credentials`] has loaded that of `user`.
+    pub certificate: ClientCertificate,
 }
 
 impl Config {
@@ -54,6 +45,7 @@ impl Config {
             proxy_url: None,
             disable_compression: false,
             user: User::default(),
+            certificate: ClientCertificate::default(),
         }
     }
 
@@ -67,20 +59,28 @@ impl Config {
             Problem::new(SUBJECT, format!("the server is no URL ({error})"))
                 .with_remedy("use https://HOST:PORT")
         })?;
-        let trust = match selection.authorities {
-            _ if selection.skips_verification => Trust::Anyone,
-            Some(pem) => Trust::Authorities(pem),
-            None => Trust::System,
-        };
         Ok(Self {
             url,
             namespace: selection.namespace.unwrap_or(DEFAULT_NAMESPACE.to_owned()),
-            trust,
+            trust: selection.trust,
             tls_server_name: selection.tls_server_name,
             proxy_url: selection.proxy_url,
             disable_compression: selection.disable_compression,
             user: selection.user,
+            certificate: ClientCertificate::default(),
         })
+    }
+
+    /// Leaves only the impersonated user. client-go reads no credentials for a server without TLS.
+    pub fn remove_credentials(&mut self) {
+        let user = std::mem::take(&mut self.user);
+        self.user = User {
+            impersonate: user.impersonate,
+            impersonate_uid: user.impersonate_uid,
+            impersonate_groups: user.impersonate_groups,
+            impersonate_extra: user.impersonate_extra,
+            ..User::default()
+        };
     }
 
     /// The settings that the kubelet gives to a pod.

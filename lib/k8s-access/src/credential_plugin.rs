@@ -10,6 +10,7 @@ use serde_json::json;
 
 use crate::documents;
 use crate::kubeconfig::{CredentialPlugin, InteractiveMode};
+use crate::subprocess::{self, Error, Supervision};
 
 #[derive(Deserialize)]
 struct ExecCredential {
@@ -37,47 +38,41 @@ impl Issued {
     }
 }
 
-pub fn run(plugin: &CredentialPlugin) -> Result<Issued, Problem> {
+pub async fn run(plugin: &CredentialPlugin, supervision: Supervision) -> Result<Issued, Problem> {
     let program = plugin.command.as_deref().unwrap_or_default();
-    let failed = |cause: String| Problem::new(format!("the credential plugin {program:?}"), cause);
-    let is_interactive =
-        plugin.interactive_mode != Some(InteractiveMode::Never) && io::stdin().is_terminal();
+    let subject = format!("the credential plugin {program:?}");
+    let output = subprocess::output(command(program, plugin, supervision), supervision).await;
+    let output = output.map_err(|error| {
+        let remedy = match error {
+            Error::Io(_) => plugin.install_hint.as_deref().unwrap_or("install it"),
+            Error::Failed(_) => "log in again",
+            Error::TimedOut => "run it in a terminal to see what it waits for",
+        };
+        Problem::new(&subject, error).with_remedy(remedy.trim())
+    })?;
+    let credentials = documents::parse::<ExecCredential>(&output).unwrap_or_default();
+    let first = credentials.into_iter().next();
+    first
+        .map(|credential| credential.status)
+        .ok_or_else(|| Problem::new(subject, "its output is no ExecCredential with a status"))
+}
+
+fn command(program: &str, plugin: &CredentialPlugin, supervision: Supervision) -> Command {
+    let is_interactive = supervision == Supervision::Person
+        && plugin.interactive_mode != Some(InteractiveMode::Never)
+        && io::stdin().is_terminal();
     let request = json!({"apiVersion": plugin.api_version, "kind": "ExecCredential", "spec": {"interactive": is_interactive, "cluster": plugin.cluster}});
     #[allow(clippy::disallowed_methods, reason = "the kubeconfig asks for it")]
-    let output = Command::new(program)
-        .args(plugin.args.iter().flatten())
-        .envs(plugin.env.iter().flatten().filter_map(|variable| {
-            Some((
-                variable.name.as_ref()?,
-                variable.value.as_deref().unwrap_or_default(),
-            ))
-        }))
-        .env("KUBERNETES_EXEC_INFO", request.to_string())
-        .stdin(if is_interactive {
-            Stdio::inherit()
-        } else {
-            Stdio::null()
-        })
-        .stderr(Stdio::inherit())
-        .output()
-        .map_err(|error| {
-            failed(format!("cannot run it: {error}")).with_remedy(
-                plugin
-                    .install_hint
-                    .as_deref()
-                    .unwrap_or("install it")
-                    .trim(),
-            )
-        })?;
-    if !output.status.success() {
-        return Err(
-            failed(format!("it has failed ({})", output.status)).with_remedy("log in again")
-        );
+    let mut command = Command::new(program);
+    command.args(plugin.args.iter().flatten());
+    for variable in plugin.env.iter().flatten() {
+        if let Some(name) = &variable.name {
+            command.env(name, variable.value.as_deref().unwrap_or_default());
+        }
     }
-    let credential = documents::parse::<ExecCredential>(&output.stdout)
-        .ok()
-        .and_then(|all| all.into_iter().next());
-    credential
-        .map(|credential| credential.status)
-        .ok_or_else(|| failed("its output is no ExecCredential with a status".into()))
+    command.env("KUBERNETES_EXEC_INFO", request.to_string());
+    if !is_interactive {
+        command.stdin(Stdio::null());
+    }
+    command
 }

@@ -1,131 +1,140 @@
-//! The header `Authorization`, from a password, a token, a file, an `auth-provider` or a credential plugin.
+//! Keeps the credentials of a client up to date: each request reads the files again, and runs the credential plugin if necessary.
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use base::Problem;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use hyper::header::HeaderValue;
-use jiff::{SignedDuration, Timestamp};
-use secrecy::ExposeSecret;
-use tower::BoxError;
+use hyper::Uri;
+use tokio::sync::Mutex;
 
-use crate::credential_plugin::{self, Issued};
-use crate::kubeconfig::{AuthProvider, CredentialPlugin, User};
-use crate::{auth_provider, documents};
+use crate::config::Config;
+use crate::identity::{Identity, Presentation};
+use crate::subprocess::Supervision;
+use crate::{documents, kubeconfig};
 
-/// A token is replaced this long before it expires.
-const MARGIN: SignedDuration = SignedDuration::from_secs(10);
+/// The credentials of one client. Clones share them. The default is an anonymous user.
+#[derive(Clone, Debug, Default)]
+pub struct Credentials(Arc<Mutex<State>>);
 
-/// A token, and its source.
 #[derive(Default)]
-#[allow(missing_debug_implementations, reason = "it contains secrets")]
-pub struct Credentials {
-    header: Option<HeaderValue>,
-    /// The file is read for each request, so that it can be rotated. While it is missing, the last token is used.
-    file: Option<PathBuf>,
-    /// The issuer of a token that expires, and the time at which it does.
-    renewal: Option<(Issuer, Timestamp)>,
+struct State {
+    identity: Identity,
+    supervision: Supervision,
+    origin: Option<Origin>,
+    /// Why the files were not usable for the last request.
+    reload_problem: Option<Problem>,
 }
 
-#[derive(Clone)]
-enum Issuer {
-    Plugin(CredentialPlugin),
-    Provider(AuthProvider),
-}
-
-impl Issuer {
-    fn issue(&self) -> Result<Issued, Problem> {
-        match self {
-            Self::Plugin(plugin) => credential_plugin::run(plugin),
-            Self::Provider(provider) => auth_provider::issue(provider),
-        }
-    }
+/// A kubeconfig whose user is followed. `kubeadm certs renew` replaces the certificate within the file.
+struct Origin {
+    path: PathBuf,
+    /// Credentials for another server must not reach this one.
+    server: Uri,
+    /// The content from which the identity was loaded; empty until the first request.
+    content: Vec<u8>,
 }
 
 impl Credentials {
-    /// Reads the token of `user`, or runs its credential plugin. A certificate of the plugin becomes that of `user`.
-    pub fn take(user: &mut User) -> Result<Self, Problem> {
-        if let Some(provider) = user.auth_provider.take() {
-            return Self::issued_by(Issuer::Provider(provider), user);
-        }
-        let mut credentials = Self::default();
-        if let Some((name, password)) = user.username.as_ref().zip(user.password.as_ref()) {
-            let pair = STANDARD.encode(format!("{name}:{}", password.expose_secret()));
-            credentials.header = authorization("Basic", &pair)?;
-            return Ok(credentials);
-        }
-        credentials.file = user.token_file.take().map(Into::into);
-        let has_certificate = (user.client_certificate.is_some()
-            || user.client_certificate_data.is_some())
-            && (user.client_key.is_some() || user.client_key_data.is_some());
-        let has_identity = user.username.is_some() || has_certificate;
-        if let Some(token) = user.token.take() {
-            credentials.header = bearer(token.expose_secret())?;
-        } else if let Some(file) = &credentials.file {
-            credentials.header = bearer_of_file(file)?;
-        } else if !has_identity && let Some(plugin) = user.exec.take() {
-            return Self::issued_by(Issuer::Plugin(plugin), user);
-        }
-        Ok(credentials)
+    /// Reads the files of the user, and fills [`Config::certificate`]. A credential plugin runs with the first request.
+    ///
+    /// # Errors
+    /// If a file cannot be read, or a value is invalid.
+    pub fn load(config: &Config) -> Result<Self, Problem> {
+        State::load(config).map(Self::from)
     }
 
-    fn issued_by(issuer: Issuer, user: &mut User) -> Result<Self, Problem> {
-        let issued = issuer.issue()?;
-        let header = bearer(&issued.token.unwrap_or_default())?;
-        let expiry = issued.expiration_timestamp.filter(|_| header.is_some());
-        if let Some((certificate, key)) = issued
-            .client_certificate_data
-            .filter(|text| !text.is_empty())
-            .zip(issued.client_key_data)
-        {
-            user.client_certificate_data = Some(STANDARD.encode(certificate));
-            user.client_key_data = Some(STANDARD.encode(key).into());
-        }
+    /// As [`Self::load`], and later the user in the kubeconfig at `path`, as long as the file names `server`.
+    ///
+    /// # Errors
+    /// As for [`Self::load`].
+    pub fn following(config: &Config, path: &Path, server: Uri) -> Result<Self, Problem> {
+        let mut state = State::load(config)?;
+        state.origin = Some(Origin {
+            path: path.to_owned(),
+            server,
+            content: Vec::new(),
+        });
+        Ok(state.into())
+    }
+
+    /// As [`Self::load`], for a command that a person may have started.
+    pub(crate) fn of_command(config: &Config) -> Result<Self, Problem> {
+        let mut state = State::load(config)?;
+        state.supervision = Supervision::of_command();
+        Ok(state.into())
+    }
+
+    /// Whether requests wait for the credential plugin.
+    pub fn are_being_issued(&self) -> bool {
+        self.0.try_lock().is_err()
+    }
+
+    /// The credentials for the next request. One plugin runs at a time, and its run outlasts a request that gives up.
+    pub(crate) async fn refresh(&self) -> Result<Presentation, Problem> {
+        let mut state = Arc::clone(&self.0).lock_owned().await;
+        let refresh = tokio::spawn(async move { state.refresh().await });
+        refresh
+            .await
+            .map_err(|error| Problem::new("credentials", error))?
+    }
+}
+
+impl From<State> for Credentials {
+    fn from(state: State) -> Self {
+        Self(Arc::new(Mutex::new(state)))
+    }
+}
+
+impl State {
+    fn load(config: &Config) -> Result<Self, Problem> {
         Ok(Self {
-            header,
-            file: None,
-            renewal: expiry.map(|time| (issuer, time)),
+            identity: Identity::load(config.user.clone(), config.certificate.clone())?,
+            ..Self::default()
         })
     }
 
-    /// The header for a request. Renews the token if it has been rotated, or is about to expire.
-    pub(crate) async fn refresh(&mut self) -> Result<Option<HeaderValue>, BoxError> {
-        if let Some(file) = self.file.as_deref().filter(|file| file.is_file())
-            && let Ok(Some(header)) = bearer_of_file(file)
+    async fn refresh(&mut self) -> Result<Presentation, Problem> {
+        let kubeconfig = self.reload_kubeconfig();
+        let files = self.identity.reload_files();
+        let problem = kubeconfig.and(files).err();
+        if let Some(new) = &problem
+            && problem != self.reload_problem
         {
-            self.header = Some(header);
+            tracing::warn!("the former credentials for the API server stay: {new}");
         }
-        if let Some((issuer, expiry)) = &mut self.renewal
-            && expiry.duration_since(Timestamp::now()) < MARGIN
-        {
-            let issuer = issuer.clone();
-            let issued = tokio::task::spawn_blocking(move || issuer.issue()).await??;
-            self.header = bearer(&issued.token.unwrap_or_default())?;
-            *expiry = issued.expiration_timestamp.unwrap_or(Timestamp::MAX);
+        self.reload_problem = problem;
+        self.identity.present(self.supervision).await
+    }
+
+    fn reload_kubeconfig(&mut self) -> Result<(), Problem> {
+        let Some(origin) = self.origin.as_mut().filter(|origin| origin.path.is_file()) else {
+            return Ok(());
+        };
+        let subject = origin.path.display();
+        let content =
+            documents::load(&origin.path).map_err(|error| Problem::new(&subject, error))?;
+        if content == origin.content {
+            return Ok(());
         }
-        Ok(self.header.clone())
+        let config = Config::from_kubeconfig(&kubeconfig::read(&origin.path)?)?;
+        if config.url != origin.server {
+            return Err(
+                Problem::new(subject, "it names another server than at the start")
+                    .with_remedy("restart Heddle to use it"),
+            );
+        }
+        self.identity = Identity::load(config.user, self.identity.certificate().clone())?;
+        origin.content = content;
+        Ok(())
     }
 }
 
-fn bearer_of_file(file: &Path) -> Result<Option<HeaderValue>, Problem> {
-    let content = documents::load(file).map_err(|error| Problem::new(file.display(), error))?;
-    bearer(&String::from_utf8_lossy(&content))
-}
-
-fn bearer(token: &str) -> Result<Option<HeaderValue>, Problem> {
-    authorization("Bearer", token.trim_start_matches('\u{feff}').trim())
-}
-
-/// `None` for an empty token.
-fn authorization(scheme: &str, token: &str) -> Result<Option<HeaderValue>, Problem> {
-    let mut value = HeaderValue::try_from(format!("{scheme} {token}")).map_err(|_| {
-        Problem::new(
-            "the token",
-            "it contains a line break or a control character",
-        )
-        .with_remedy("write it in one line")
-    })?;
-    value.set_sensitive(true);
-    Ok((!token.is_empty()).then_some(value))
+/// Shows no secret.
+impl std::fmt::Debug for State {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("State").finish_non_exhaustive()
+    }
 }

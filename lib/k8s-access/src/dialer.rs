@@ -11,6 +11,7 @@ use hyper::http::uri::Scheme;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
 use hyper_util::rt::TokioIo;
+use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 use tower::{BoxError, ServiceExt, service_fn};
@@ -18,7 +19,7 @@ use tower::{BoxError, ServiceExt, service_fn};
 use super::config::Config;
 use super::link::{Dial, Link, Protocol, Stream};
 use super::proxy::{Proxy, ProxyProtocol, host, port};
-use super::{certificate, trust};
+use super::trust;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ALPN_HTTP2: &[u8] = b"h2";
@@ -135,7 +136,9 @@ impl Tls {
     /// As in client-go, an HTTPS proxy is verified with the certificate authorities of the cluster, too.
     fn new(config: &Config, name: &str, protocols: &[&[u8]]) -> Result<Self, BoxError> {
         let mut settings = trust::client_config(&config.trust)?;
-        certificate::present(&config.user, &mut settings)?;
+        settings.client_auth_cert_resolver = Arc::new(config.certificate.clone());
+        // A resumed session would keep the client certificate of its first handshake.
+        settings.resumption = Resumption::disabled();
         settings.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
         Ok(Self {
             connector: Arc::new(settings).into(),

@@ -3,8 +3,9 @@
 //! # Layout
 //! - `login`: the client of the plugin
 //! - `sender`: completes each request
-//! - [`dialer`], [`proxy`], [`link`], `trust`: TCP, proxies and TLS
-//! - `credentials`, `credential_plugin`, `auth_provider`, `certificate`: what a client presents
+//! - [`dialer`], [`proxy`], [`link`], `trust`, [`x509`]: TCP, proxies and TLS
+//! - `credentials`: keeps the `identity` and the `certificate` of the client up to date
+//! - `credential_plugin`, `auth_provider`, `subprocess`: programs that issue credentials
 //! - `config`: the server and the user
 //! - [`kubeconfig`], [`documents`]: the files
 
@@ -15,14 +16,19 @@ mod credential_plugin;
 mod credentials;
 pub mod dialer;
 pub mod documents;
+mod identity;
 pub mod kubeconfig;
 pub mod link;
 mod login;
 pub mod proxy;
 mod sender;
+mod subprocess;
 mod trust;
+pub mod x509;
 
-pub use config::{Config, Trust};
+pub use certificate::ClientCertificate;
+pub use config::Config;
 pub use credentials::Credentials;
 pub use login::{Client, Login};
 pub use sender::{Sender, sender};
+pub use trust::Trust;

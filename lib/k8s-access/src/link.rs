@@ -4,7 +4,8 @@ use futures_util::future::BoxFuture;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1;
-use hyper::header::{HOST, HeaderValue, PROXY_AUTHORIZATION};
+use hyper::header::{AUTHORIZATION, HOST, HeaderValue, PROXY_AUTHORIZATION};
+use hyper::http::uri::Scheme;
 use hyper::{Request, Response, Uri};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -45,12 +46,15 @@ pub enum Protocol {
     Http1Proxy(Option<HeaderValue>),
 }
 
-/// The connection is closed when the response has been read or dropped.
+/// The connection is closed when the response has been read or dropped. A server without TLS gets no credentials.
 pub async fn send_http1(
     link: Link,
     mut request: Request<Full<Bytes>>,
 ) -> Result<Response<Incoming>, BoxError> {
     let uri = request.uri().clone();
+    if uri.scheme() != Some(&Scheme::HTTPS) {
+        request.headers_mut().remove(AUTHORIZATION);
+    }
     if let Some(authority) = uri.authority() {
         request
             .headers_mut()

@@ -14,7 +14,7 @@ use tower::BoxError;
 use super::config::Config;
 use super::credentials::Credentials;
 use super::dialer;
-use super::kubeconfig::{self, SUBJECT, User, invalid};
+use super::kubeconfig::{self, SUBJECT, invalid};
 use super::link::{Dial, send_http1};
 use super::proxy::Proxy;
 use super::sender::{Sender, sender};
@@ -44,26 +44,22 @@ impl Login {
     ///
     /// # Errors
     /// If there is no valid kubeconfig, or its credential plugin fails.
-    pub fn client(&self) -> Result<Client, Problem> {
+    pub async fn client(&self) -> Result<Client, Problem> {
         let mut config = self.config(env::var_os("KUBECONFIG"))?;
         if let Some(user) = &self.impersonate {
             config.user.impersonate = Some(user.clone());
         }
         if config.url.scheme_str() != Some("https") {
-            // kubectl sends no credentials without TLS.
-            config.user = User {
-                impersonate: config.user.impersonate,
-                impersonate_groups: config.user.impersonate_groups,
-                ..User::default()
-            };
+            config.remove_credentials();
         }
-        let credentials = Credentials::take(&mut config.user)?;
+        let credentials = Credentials::of_command(&config)?;
+        credentials.refresh().await?;
         let variable = |name: &str| env::var(name).ok();
         let proxy = Proxy::choose(&config.url, config.proxy_url.as_deref(), variable)?;
         let dial = Arc::new(dialer::http1(&config, proxy).map_err(|error| invalid(&*error))?);
         let send = move |request| send(Arc::clone(&dial), request);
         Ok(Client {
-            sender: sender(&config, credentials, send)?,
+            sender: sender(config.url, credentials, send),
             namespace: config.namespace,
         })
     }

@@ -6,27 +6,39 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use base::Problem;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{self, WebPkiSupportedAlgorithms};
+use rustls::crypto;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use rustls_platform_verifier::BuilderVerifierExt;
 
-use crate::config::Trust;
 use crate::documents;
+use crate::x509::{Authorities, algorithms};
+
+/// Which certificates of a server are accepted.
+#[derive(Clone, Debug)]
+pub enum Trust {
+    /// Those of the operating system's certificate authorities.
+    System,
+    /// Those of the certificate authorities in this PEM text.
+    Authorities(Vec<u8>),
+    /// Those of the certificate authorities in a PEM file, which can be rotated.
+    File(PathBuf),
+    /// All: `insecure-skip-tls-verify`.
+    Anyone,
+}
 
 /// The TLS settings of a client without a certificate.
 pub fn client_config(trust: &Trust) -> Result<ClientConfig, Box<dyn Error + Send + Sync>> {
     let provider = Arc::new(crypto::ring::default_provider());
-    let algorithms = provider.signature_verification_algorithms;
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    let with_file = |file: Option<RotatedFile>| Arc::new(Verifier { file, algorithms });
+    let with_file = |file: Option<RotatedFile>| Arc::new(Verifier { file });
     let builder = match trust {
         Trust::System => builder.with_platform_verifier()?,
-        Trust::Authorities(pem) => builder.with_root_certificates(parse(pem)?),
+        Trust::Authorities(pem) => builder
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(parse(pem)?)),
         Trust::File(path) => builder
             .dangerous()
             .with_custom_certificate_verifier(with_file(Some(RotatedFile::open(path)?))),
@@ -37,14 +49,14 @@ pub fn client_config(trust: &Trust) -> Result<ClientConfig, Box<dyn Error + Send
     Ok(builder.with_no_client_auth())
 }
 
-fn parse(pem: &[u8]) -> Result<RootCertStore, Problem> {
+fn parse(pem: &[u8]) -> Result<Authorities, Problem> {
     let invalid = |error: &dyn Error| {
         Problem::new("certificate-authority", error).with_remedy("use certificates in PEM")
     };
-    let mut roots = RootCertStore::empty();
+    let mut roots = Authorities::default();
     for certificate in CertificateDer::pem_slice_iter(pem) {
         let certificate = certificate.map_err(|error| invalid(&error))?;
-        roots.add(certificate).map_err(|error| invalid(&error))?;
+        roots.trust(certificate).map_err(|error| invalid(&error))?;
     }
     Ok(roots)
 }
@@ -54,7 +66,7 @@ fn parse(pem: &[u8]) -> Result<RootCertStore, Problem> {
 struct RotatedFile {
     path: PathBuf,
     /// The last valid content, which is used while the file is missing or invalid.
-    roots: Mutex<RootCertStore>,
+    roots: Mutex<Authorities>,
 }
 
 impl RotatedFile {
@@ -65,7 +77,7 @@ impl RotatedFile {
         })
     }
 
-    fn read(path: &Path) -> Result<RootCertStore, Problem> {
+    fn read(path: &Path) -> Result<Authorities, Problem> {
         let pem = documents::load(path).map_err(|error| Problem::new(path.display(), error))?;
         let roots = parse(&pem)?;
         if roots.is_empty() {
@@ -74,7 +86,7 @@ impl RotatedFile {
         Ok(roots)
     }
 
-    fn reload(&self) -> RootCertStore {
+    fn reload(&self) -> Authorities {
         let mut roots = self.roots.lock().unwrap_or_else(PoisonError::into_inner);
         match Self::read(&self.path) {
             Ok(current) => *roots = current,
@@ -88,7 +100,6 @@ impl RotatedFile {
 struct Verifier {
     /// Without a file, each certificate is accepted.
     file: Option<RotatedFile>,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ServerCertVerifier for Verifier {
@@ -97,17 +108,14 @@ impl ServerCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        _ocsp_response: &[u8],
+        ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if let Some(file) = &self.file {
-            let leaf = ParsedCertificate::try_from(leaf)?;
-            let roots = file.reload();
-            let all = self.algorithms.all;
-            verify_server_cert_signed_by_trust_anchor(&leaf, &roots, intermediates, now, all)?;
-            verify_server_name(&leaf, name)?;
-        }
-        Ok(ServerCertVerified::assertion())
+        let Some(file) = &self.file else {
+            return Ok(ServerCertVerified::assertion());
+        };
+        file.reload()
+            .verify_server_cert(leaf, intermediates, name, ocsp_response, now)
     }
 
     fn verify_tls12_signature(
@@ -120,7 +128,7 @@ impl ServerCertVerifier for Verifier {
         if self.file.is_none() {
             return Ok(HandshakeSignatureValid::assertion());
         }
-        crypto::verify_tls12_signature(message, leaf, signature, &self.algorithms)
+        crypto::verify_tls12_signature(message, leaf, signature, &algorithms())
     }
 
     fn verify_tls13_signature(
@@ -132,11 +140,11 @@ impl ServerCertVerifier for Verifier {
         if self.file.is_none() {
             return Ok(HandshakeSignatureValid::assertion());
         }
-        crypto::verify_tls13_signature(message, leaf, signature, &self.algorithms)
+        crypto::verify_tls13_signature(message, leaf, signature, &algorithms())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        algorithms().supported_schemes()
     }
 }
 
@@ -156,7 +164,6 @@ mod tests {
         fs::write(&path, first.pem()).unwrap();
         let verifier = Verifier {
             file: Some(RotatedFile::open(&path).unwrap()),
-            algorithms: crypto::ring::default_provider().signature_verification_algorithms,
         };
         let accepts = |certificate: &rcgen::Certificate, name: &'static str| {
             let name = name.try_into().unwrap();

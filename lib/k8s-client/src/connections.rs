@@ -9,6 +9,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http2;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use k8s_access::ClientCertificate;
 use k8s_access::link::{Link, Protocol, send_http1};
 use node_api::error_chain;
 use tokio::time::{Instant, timeout};
@@ -33,6 +34,8 @@ struct Current {
     /// Only with HTTP/2.
     sender: Option<http2::SendRequest<Full<Bytes>>>,
     turn: Option<Turn>,
+    /// The [generation](ClientCertificate::generation) of the client certificate before the handshake.
+    certificate: u64,
 }
 
 impl Current {
@@ -81,6 +84,7 @@ impl Current {
 
 pub(super) struct Connections {
     target: Target,
+    certificate: ClientCertificate,
     current: Mutex<Current>,
     /// Held while dialling, so that concurrent requests share the connection or the error. It contains the last error.
     dialling: tokio::sync::Mutex<Option<(Instant, String)>>,
@@ -95,9 +99,10 @@ impl std::fmt::Debug for Connections {
 }
 
 impl Connections {
-    pub fn new(target: Target) -> Self {
+    pub fn new(target: Target, certificate: ClientCertificate) -> Self {
         Self {
             target,
+            certificate,
             current: Mutex::default(),
             dialling: tokio::sync::Mutex::default(),
         }
@@ -144,10 +149,15 @@ impl Connections {
         if let Some(current) = self.open_connection() {
             return Ok((current, None));
         }
+        let certificate = self.certificate.generation();
         let (link, turn) = self.open_link().await.inspect_err(|error| {
             *last_error = Some((Instant::now(), error_chain(&**error)));
         })?;
-        let mut current = Current { sender: None, turn };
+        let mut current = Current {
+            sender: None,
+            turn,
+            certificate,
+        };
         let link = if link.protocol == Protocol::Http2 {
             current.sender = Some(start_http2(link).await.inspect_err(|_| current.fail())?);
             None
@@ -164,8 +174,11 @@ impl Connections {
             .map_err(|_| format!("no connection within {} seconds", DIAL_TIMEOUT.as_secs()))?
     }
 
+    /// The server checks the certificate of the connection for each request. Open watches are not checked again, and stay on the old one.
     fn open_connection(&self) -> Option<Current> {
-        Some(self.current().clone()).filter(Current::is_open)
+        let current = self.current().clone();
+        let is_usable = current.is_open() && current.certificate == self.certificate.generation();
+        is_usable.then_some(current)
     }
 
     fn current(&self) -> MutexGuard<'_, Current> {

@@ -94,7 +94,7 @@ impl Action<'_> {
         };
         error.problem.remedy = match error.kind {
             ErrorKind::Unauthorized => Some(
-                "check that the service account's token, or that in \"kubeconfig\", is valid"
+                "check that the service account's token or the credentials in \"kubeconfig\" are valid, and that the server's URL has https://"
                     .into(),
             ),
             ErrorKind::Forbidden => Some(format!(

@@ -97,7 +97,7 @@ fn access_by(
     keys: &Config,
     failover: Failover,
 ) -> Result<Access, Problem> {
-    let credentials = Credentials::take(&mut config.user)?;
+    let named_server = config.url.clone();
     let cluster_ip = keys.kubeconfig.is_none().then(|| config.url.clone());
     let mut urls: Vec<Uri> = keys
         .api_servers
@@ -108,6 +108,7 @@ fn access_by(
         Some(first) => config.url = first.clone(),
         None => urls.push(config.url.clone()),
     }
+    let credentials = credentials(&mut config, &urls, keys, named_server)?;
     let url = &config.url;
     if !matches!(url.scheme_str(), Some("http" | "https")) {
         return Err(
@@ -157,8 +158,26 @@ fn access_by(
             config: config.clone(),
             proxy,
         }),
-        transport: Transport::new(&config, credentials, target)?,
+        transport: Transport::new(&config, credentials, target),
     })
+}
+
+/// `named_server` is that of the kubeconfig, which `urls` may have replaced.
+fn credentials(
+    config: &mut k8s_access::Config,
+    urls: &[Uri],
+    keys: &Config,
+    named_server: Uri,
+) -> Result<Credentials, Problem> {
+    if urls.iter().all(|url| url.scheme_str() != Some("https")) {
+        tracing::info!("the API server is reached without TLS, so it gets no credentials");
+        config.remove_credentials();
+        return Credentials::load(config);
+    }
+    match &keys.kubeconfig {
+        Some(path) => Credentials::following(config, path, named_server),
+        None => Credentials::load(config),
+    }
 }
 
 fn invalid(error: &dyn std::error::Error) -> Problem {

@@ -84,15 +84,15 @@ impl Server {
         configure: impl FnOnce(&mut k8s_access::Config),
     ) -> (Self, Client) {
         let (server, acceptor) = Self::new();
-        let mut config = k8s_access::Config::new("http://api.test".parse().unwrap());
+        let mut config = k8s_access::Config::new("https://api.test".parse().unwrap());
         configure(&mut config);
-        let credentials = k8s_access::Credentials::take(&mut config.user).unwrap();
+        let credentials = k8s_access::Credentials::load(&config).unwrap();
         let transport = Transport::new(
             &config,
             credentials,
             crate::servers::Target::One(acceptor.dial(protocol)),
         );
-        (server, Client::new(transport.unwrap(), "http://api.test/"))
+        (server, Client::new(transport, "http://api.test/"))
     }
 
     pub async fn request(&mut self) -> Exchange {

@@ -13,7 +13,7 @@ use hyper::header::{
 use hyper::http::request::Builder;
 use hyper::{Request, Response, Version};
 use k8s_access::{Credentials, Sender};
-use node_api::{Problem, error_chain};
+use node_api::error_chain;
 use tokio::time::timeout;
 use tower::ServiceExt;
 
@@ -42,31 +42,29 @@ const AGENT: &str = concat!("heddle/", env!("CARGO_PKG_VERSION"));
 #[derive(Clone, Debug)]
 pub(super) struct Transport {
     service: Sender,
+    credentials: Credentials,
     connections: Arc<Connections>,
     accepted_encoding: &'static str,
 }
 
 impl Transport {
-    pub fn new(
-        config: &k8s_access::Config,
-        credentials: Credentials,
-        target: Target,
-    ) -> Result<Self, Problem> {
-        let connections = Arc::new(Connections::new(target));
+    pub fn new(config: &k8s_access::Config, credentials: Credentials, target: Target) -> Self {
+        let connections = Arc::new(Connections::new(target, config.certificate.clone()));
         let shared = Arc::clone(&connections);
         let send = move |request| {
             let connections = Arc::clone(&shared);
             async move { connections.send(request).await }
         };
-        Ok(Self {
-            service: k8s_access::sender(config, credentials, send)?,
+        Self {
+            service: k8s_access::sender(config.url.clone(), credentials.clone(), send),
+            credentials,
             connections,
             accepted_encoding: if config.disable_compression {
                 "identity"
             } else {
                 "gzip"
             },
-        })
+        }
     }
 
     /// Whether the last connection uses HTTP/2, whose pings detect a dead peer.
@@ -165,7 +163,7 @@ impl Transport {
             .map_err(|error| action.unreachable(error))?;
         let response = timeout(limit, self.service.clone().oneshot(request))
             .await
-            .map_err(|_| self.unanswered(action, limit))?
+            .map_err(|_| self.timed_out(action, limit))?
             .map_err(|error| action.unreachable(error_chain(&*error)))?;
         let code = response.status();
         if code.is_success() {
@@ -214,6 +212,15 @@ impl Transport {
         writer.flush().map_err(invalid)?;
         drop(writer);
         Ok(content.bytes.into())
+    }
+
+    /// A request that has waited for its credentials says nothing about the server.
+    fn timed_out(&self, action: Action<'_>, limit: Duration) -> ApiError {
+        if self.credentials.are_being_issued() {
+            return action
+                .unreachable("the credential plugin of \"kubeconfig\" has not answered yet");
+        }
+        self.unanswered(action, limit)
     }
 
     /// The connection may be dead, or lead to a server that hangs: the next request opens another.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::certificates::{Certificates, kubeconfig, token_file};
 use super::{API_SERVER_IP, CONFIG_DIR, Kubectl, Programs};
 use crate::inspect::sh;
-use crate::{Daemon, Disk, Fabric, Node, Result, find, wait};
+use crate::{Authority, Daemon, Disk, Fabric, Node, Result, find, wait};
 
 const API_SERVER_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -153,19 +153,25 @@ impl ControlPlane {
 
     /// Starts the API server and waits until it is ready.
     pub fn start_api_server(&mut self) -> Result {
-        self.api_server = Some(self.api_server_at(6443, "lease")?);
+        self.api_server = Some(self.api_server_at(6443, "--endpoint-reconciler-type=lease")?);
         Ok(())
     }
 
     /// A further API server at another port, which is no endpoint of the Service `kubernetes`. It stops when dropped.
     pub fn further_api_server(&self, port: u16) -> Result<Daemon> {
-        self.api_server_at(port, "none")
+        self.api_server_at(port, "--endpoint-reconciler-type=none")
     }
 
-    fn api_server_at(&self, port: u16, reconciler: &str) -> Result<Daemon> {
-        let own = format!(
-            "--advertise-address={API_SERVER_IP} --secure-port={port} --endpoint-reconciler-type={reconciler}"
-        );
+    /// The same for a server that also accepts the client certificates of an authority.
+    pub fn api_server_for_clients_of(&self, authority: &Authority, port: u16) -> Result<Daemon> {
+        let file = format!("{CONFIG_DIR}/clients.crt");
+        self.node.run(|| fs::write(&file, &authority.certificate))?;
+        let flags = format!("--endpoint-reconciler-type=none --client-ca-file={file}");
+        self.api_server_at(port, &flags)
+    }
+
+    fn api_server_at(&self, port: u16, flags: &str) -> Result<Daemon> {
+        let own = format!("--advertise-address={API_SERVER_IP} --secure-port={port} {flags}");
         let server = self.start_program(
             "kube-apiserver",
             API_SERVER_FLAGS.into_iter().chain(own.split(' ')),

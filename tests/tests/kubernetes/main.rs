@@ -16,6 +16,7 @@ mod bandwidth;
 mod cluster_policies;
 mod conformance;
 mod connectivity;
+mod credentials;
 mod diagnosis;
 mod dns;
 mod domain_names;
@@ -206,6 +207,11 @@ fn groups() -> Vec<Group> {
             cases: cases![NEEDS; allocation::addresses_stay_unique_while_the_leader_changes],
         },
         Group {
+            name: "credentials",
+            start: None,
+            cases: cases![NEEDS; credentials::daemons_follow_changes_while_their_certificates_are_renewed],
+        },
+        Group {
             name: "migration",
             start: None,
             cases: cases![
@@ -216,7 +222,10 @@ fn groups() -> Vec<Group> {
         Group {
             name: "tutorial",
             start: None,
-            cases: cases![NEEDS; tutorial::pods_of_two_nodes_are_connected],
+            cases: cases![
+                lab::kubernetes::kubeadm::needs().chain(HELM);
+                tutorial::cluster_of_kubeadm_survives_the_takeover_and_reboots,
+            ],
         },
         Group {
             name: "publishing",

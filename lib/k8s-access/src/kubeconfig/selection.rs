@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::format::{Cluster, Context, Kubeconfig, User};
 use super::{SUBJECT, data_or_file};
+use crate::trust::Trust;
 
 /// The extension of a cluster that a credential plugin receives.
 const PLUGIN_EXTENSION: &str = "client.authentication.k8s.io/exec";
@@ -18,9 +19,7 @@ const PLUGIN_EXTENSION: &str = "client.authentication.k8s.io/exec";
 pub(crate) struct Selection {
     pub server: String,
     pub namespace: Option<String>,
-    /// The certificate authorities, in PEM.
-    pub authorities: Option<Vec<u8>>,
-    pub skips_verification: bool,
+    pub trust: Trust,
     pub tls_server_name: Option<String>,
     pub proxy_url: Option<String>,
     pub disable_compression: bool,
@@ -86,8 +85,7 @@ impl Kubeconfig {
         Ok(Selection {
             server,
             namespace: context.namespace.clone().filter(|name| !name.is_empty()),
-            authorities,
-            skips_verification: cluster.insecure_skip_tls_verify == Some(true),
+            trust: trust(cluster, authorities),
             tls_server_name: cluster.tls_server_name.clone(),
             proxy_url: cluster.proxy_url.clone(),
             disable_compression: cluster.disable_compression == Some(true),
@@ -121,6 +119,20 @@ impl Kubeconfig {
         let named = self.users.iter().find(|named| named.name == *name)?;
         named.user.as_ref()
     }
+}
+
+/// `authorities` is the content of `certificate-authority-data`, or else of the file.
+fn trust(cluster: &Cluster, authorities: Option<Vec<u8>>) -> Trust {
+    if cluster.insecure_skip_tls_verify == Some(true) {
+        return Trust::Anyone;
+    }
+    if cluster.certificate_authority_data.is_none()
+        && let Some(file) = &cluster.certificate_authority
+        && Path::new(file).is_file()
+    {
+        return Trust::File(file.into());
+    }
+    authorities.map_or(Trust::System, Trust::Authorities)
 }
 
 /// The cluster as a credential plugin receives it: the type `Cluster` of `client.authentication.k8s.io`.

@@ -42,8 +42,7 @@ fn client_of(servers: &Arc<Servers>) -> Client {
             &config,
             Default::default(),
             crate::servers::Target::Several(servers.clone()),
-        )
-        .unwrap(),
+        ),
         "",
     )
 }

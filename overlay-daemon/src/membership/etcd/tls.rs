@@ -1,12 +1,12 @@
 //! The TLS settings of the client: the certificate authority, and the client's own certificate.
 
 mod handshake;
-mod verifier;
 
 use std::path::Path;
 use std::sync::Arc;
 
 use cni::files;
+use k8s_access::x509::{self, Authorities};
 use node_api::Problem;
 use node_api::config::Config;
 use rustls::ClientConfig;
@@ -16,14 +16,13 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 pub(super) use self::handshake::HandshakeError;
-use self::verifier::Verifier;
 
 const NAME_PEM: &str = "name a readable file in PEM format";
 
 /// Without `etcd_ca`, no server certificate is accepted; the configuration requires it for `https` endpoints.
 pub(super) fn client_config(config: &Config) -> Result<ClientConfig, Problem> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut verifier = Verifier::new(provider.signature_verification_algorithms);
+    let mut verifier = Authorities::default();
     if let Some(path) = &config.etcd_ca {
         let file = File {
             key: "etcd_ca",
@@ -78,10 +77,9 @@ fn identity(
             "issue a certificate for a new key: `openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out NEW`",
         )
     })?;
-    let is_certified = private.public_key().is_none_or(|public| {
-        let leaf = chain.first().map_or(&[][..], |leaf| leaf.as_ref());
-        leaf.windows(public.len()).any(|part| part == &*public)
-    });
+    let is_certified = chain
+        .first()
+        .is_some_and(|leaf| x509::certifies(leaf, &*private));
     if !is_certified {
         let cause = format!(
             "it is not the key of the first certificate in {}",

@@ -39,8 +39,7 @@ fn signed(params: &CertificateParams) -> (Certificate, Certificate) {
 }
 
 fn verify(leaf: &Certificate, trusted: &Certificate) -> Result<(), HandshakeError> {
-    let provider = rustls::crypto::ring::default_provider();
-    let mut verifier = Verifier::new(provider.signature_verification_algorithms);
+    let mut verifier = Authorities::default();
     verifier.trust(trusted.clone()).unwrap();
     let name = "etcd".try_into().unwrap();
     let verified = verifier.verify_server_cert(leaf, &[], &name, &[], UnixTime::now());

@@ -1,0 +1,149 @@
+//! The rules of Go for certificates, where those of rustls are stricter. Kubernetes and etcd are written in Go.
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{self, WebPkiSupportedAlgorithms};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::sign::SigningKey;
+use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+
+/// Accepts a server by the chain of its certificate, or because the certificate itself is trusted.
+///
+/// rustls alone rejects the result of `openssl req -x509` as a server's certificate, because it is marked as that of an authority.
+#[derive(Clone, Debug)]
+pub struct Authorities {
+    roots: RootCertStore,
+    trusted: Vec<CertificateDer<'static>>,
+}
+
+impl Default for Authorities {
+    fn default() -> Self {
+        Self {
+            roots: RootCertStore::empty(),
+            trusted: Vec::new(),
+        }
+    }
+}
+
+impl Authorities {
+    /// Adds a certificate.
+    ///
+    /// # Errors
+    /// If it is malformed.
+    pub fn trust(&mut self, certificate: CertificateDer<'static>) -> Result<(), Error> {
+        self.roots.add(certificate.clone())?;
+        self.trusted.push(certificate);
+        Ok(())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.trusted.is_empty()
+    }
+}
+
+impl ServerCertVerifier for Authorities {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let parsed = ParsedCertificate::try_from(leaf)?;
+        let all = algorithms().all;
+        match verify_server_cert_signed_by_trust_anchor(
+            &parsed,
+            &self.roots,
+            intermediates,
+            now,
+            all,
+        ) {
+            Err(error) if lacks_only_chain(&error) && self.trusted.contains(leaf) => {}
+            chain => chain?,
+        }
+        verify_server_name(&parsed, name)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        crypto::verify_tls12_signature(message, leaf, signature, &algorithms())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        crypto::verify_tls13_signature(message, leaf, signature, &algorithms())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        algorithms().supported_schemes()
+    }
+}
+
+/// Whether a certificate was issued for a key. It is not parsed, because rustls refuses X.509 version 1.
+pub fn certifies(certificate: &CertificateDer<'_>, key: &dyn SigningKey) -> bool {
+    key.public_key().is_none_or(|public| {
+        let mut parts = certificate.windows(public.len());
+        parts.any(|part| part == &*public)
+    })
+}
+
+pub(crate) fn algorithms() -> WebPkiSupportedAlgorithms {
+    crypto::ring::default_provider().signature_verification_algorithms
+}
+
+/// webpki reports these errors only after it has checked the period of validity.
+fn lacks_only_chain(error: &Error) -> bool {
+    match error {
+        Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature,
+        ) => true,
+        Error::InvalidCertificate(CertificateError::Other(other)) => {
+            other.0.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity)
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, date_time_ymd};
+
+    use super::*;
+
+    /// As `openssl req -x509` writes it.
+    fn self_signed(last_year: i32) -> CertificateDer<'static> {
+        let mut params = CertificateParams::new(["api.test".to_owned()]).unwrap();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_after = date_time_ymd(last_year, 1, 1);
+        let certificate = params.self_signed(&KeyPair::generate().unwrap());
+        certificate.unwrap().into()
+    }
+
+    #[test]
+    fn trusted_certificate_of_the_server_itself_needs_only_its_name_and_its_period() {
+        let [trusted, expired, other] = [2999, 2000, 2999].map(self_signed);
+        let mut authorities = Authorities::default();
+        authorities.trust(trusted.clone()).unwrap();
+        authorities.trust(expired.clone()).unwrap();
+        let accepts = |leaf, name: &'static str| {
+            let name = name.try_into().unwrap();
+            let verified = authorities.verify_server_cert(leaf, &[], &name, &[], UnixTime::now());
+            verified.is_ok()
+        };
+        assert!(accepts(&trusted, "api.test"));
+        assert!(!accepts(&trusted, "other.test"));
+        assert!(!accepts(&expired, "api.test"));
+        assert!(!accepts(&other, "api.test"));
+    }
+}
