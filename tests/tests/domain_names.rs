@@ -14,6 +14,7 @@ pub fn cases() -> Vec<Case> {
         NEEDS.into_iter().chain(["dnsmasq", "dig"].map(Need::Program));
         rules::answers_open_their_addresses_for_the_pod_that_asked,
         rules::only_trusted_resolvers_open_anything,
+        rules::changed_dns_service_is_trusted_before_its_first_answer,
         rules::connections_outlive_the_ttl_but_not_the_name,
         rules::address_stays_open_while_any_rule_allows_it,
         rules::ten_thousand_addresses_displace_no_open_connection,

@@ -3,11 +3,11 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use hickory_proto::op::{Header, Message, MessageType, OpCode, ResponseCode};
-use hickory_proto::rr::{DNSClass, Name, RData};
-use hickory_proto::serialize::binary::BinDecodable;
+use hickory_proto::op::{Header, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::rr::{DNSClass, Name, RecordType};
+use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 
-/// In all sections together.
+/// Further records of the answer section are not read.
 const MAX_RECORDS: usize = 512;
 /// More than recursive resolvers follow.
 const MAX_CHAIN: usize = 17;
@@ -21,41 +21,53 @@ pub struct Answer {
     pub addresses: Vec<(IpAddr, u32)>,
 }
 
+/// A record of the answer section.
+struct AnswerRecord {
+    owner: Name,
+    ttl: u32,
+    data: Data,
+}
+
+enum Data {
+    Address(IpAddr),
+    Alias(Name),
+    /// Another type or class, or damaged data.
+    Other,
+}
+
 impl Answer {
-    /// `None` if the message is malformed or too large, or has no address for its question.
+    /// `None` if the message has no address for its question.
+    ///
+    /// glibc, musl and Go do not validate the records behind the answer section, and musl uses those before a damaged or cut one. So
+    /// the message is not decoded as a whole.
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
-        let Header { metadata, counts } = Header::from_bytes(bytes).ok()?;
-        let total: usize = [counts.answers, counts.authorities, counts.additionals]
-            .map(usize::from)
-            .iter()
-            .sum();
-        let kind = (
-            metadata.message_type,
-            metadata.op_code,
-            metadata.response_code,
-        );
-        if kind != (MessageType::Response, OpCode::Query, ResponseCode::NoError)
-            || counts.queries != 1
-            || counts.answers == 0
-            || total > MAX_RECORDS
-        {
+        let mut decoder = BinDecoder::new(bytes);
+        let Header { metadata, counts } = Header::read(&mut decoder).ok()?;
+        let is_success = metadata.message_type == MessageType::Response
+            && metadata.op_code == OpCode::Query
+            && metadata.response_code == ResponseCode::NoError;
+        if !is_success || counts.queries != 1 {
             return None;
         }
-        let message = Message::from_vec(bytes).ok()?;
-        let (mut name, mut names) = (message.queries.first()?.name(), Vec::new());
+        let question = Query::read(&mut decoder).ok()?;
+        let count = usize::from(counts.answers).min(MAX_RECORDS);
+        let records: Vec<_> = (0..count)
+            .map_while(|_| AnswerRecord::read(&mut decoder))
+            .collect();
+        Self::follow(question.name(), &records)
+    }
+
+    fn follow<'a>(mut name: &'a Name, records: &'a [AnswerRecord]) -> Option<Self> {
+        let mut names = Vec::new();
         for _ in 0..MAX_CHAIN {
             names.extend(text(name));
-            let (mut alias, mut addresses) = (None, Vec::new());
-            for record in message
-                .answers
-                .iter()
-                .filter(|record| record.dns_class == DNSClass::IN && record.name == *name)
-            {
-                // A TTL with the highest bit counts as zero (RFC 2181, section 8).
-                let ttl = record.ttl.cast_signed().max(0).cast_unsigned();
+            let mut alias = None;
+            let mut addresses = Vec::new();
+            for record in records.iter().filter(|record| record.owner == *name) {
                 match &record.data {
-                    RData::CNAME(target) => alias = Some(&target.0),
-                    data => addresses.extend(data.ip_addr().map(|address| (address, ttl))),
+                    Data::Alias(target) => alias = Some(target),
+                    Data::Address(address) => addresses.push((*address, record.ttl)),
+                    Data::Other => {}
                 }
             }
             let Some(alias) = alias else {
@@ -68,6 +80,45 @@ impl Answer {
         }
         None
     }
+}
+
+impl AnswerRecord {
+    /// `None` if the end of the record cannot be found (RFC 1035, section 4.1.3).
+    fn read(decoder: &mut BinDecoder) -> Option<Self> {
+        let owner = Name::read(decoder).ok()?;
+        let kind = RecordType::from(decoder.read_u16().ok()?.unverified());
+        let class = DNSClass::from(decoder.read_u16().ok()?.unverified());
+        // A TTL with the highest bit counts as zero (RFC 2181, section 8).
+        let ttl = decoder.read_i32().ok()?.unverified().max(0).cast_unsigned();
+        let length = decoder.read_u16().ok()?.unverified();
+        let start = u16::try_from(decoder.index()).ok()?;
+        let bytes = decoder.read_slice(length.into()).ok()?.unverified();
+        let data = match (class, kind) {
+            (DNSClass::IN, RecordType::A) => address::<4>(bytes),
+            (DNSClass::IN, RecordType::AAAA) => address::<16>(bytes),
+            (DNSClass::IN, RecordType::CNAME) => alias(decoder.clone(start), decoder.index()),
+            _ => None,
+        };
+        Some(Self {
+            owner,
+            ttl,
+            data: data.unwrap_or(Data::Other),
+        })
+    }
+}
+
+fn address<const LENGTH: usize>(bytes: &[u8]) -> Option<Data>
+where
+    IpAddr: From<[u8; LENGTH]>,
+{
+    let octets: [u8; LENGTH] = bytes.try_into().ok()?;
+    Some(Data::Address(octets.into()))
+}
+
+/// `end` is the position of the next record.
+fn alias(mut decoder: BinDecoder, end: usize) -> Option<Data> {
+    let target = Name::read(&mut decoder).ok()?;
+    (decoder.index() <= end).then_some(Data::Alias(target))
 }
 
 /// `None` if a label has other characters than a rule can have. With a dot in it, the name would seem to be of another domain.
@@ -85,9 +136,9 @@ fn text(name: &Name) -> Option<Arc<str>> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use hickory_proto::op::Query;
+    use hickory_proto::op::Message;
     use hickory_proto::rr::rdata::CNAME;
-    use hickory_proto::rr::{Record, RecordType};
+    use hickory_proto::rr::{RData, Record};
 
     use super::*;
 
@@ -135,9 +186,50 @@ mod tests {
         );
         assert_eq!(parse("a.test", &[("b.test", "192.0.2.1")]), None);
         assert_eq!(parse("a,git.test", &[("a,git.test", "192.0.2.1")]), None);
-        assert_eq!(
-            parse("a.test", &[("a.test", "192.0.2.1"); MAX_RECORDS]),
-            None
-        );
+        let long = parse("a.test", &[("a.test", "192.0.2.1"); 2 * MAX_RECORDS]);
+        assert_eq!(long.unwrap().matches("192.0.2.1").count(), MAX_RECORDS);
+    }
+
+    /// The last bytes of the addresses in a response for `a.test` with these counts and records.
+    fn hosts(answers: u8, additionals: u8, records: &[&[u8]]) -> Vec<u8> {
+        let header = [0, 1, 0x81, 0x80, 0, 1, 0, answers, 0, 0, 0, additionals];
+        let question = b"\x01a\x04test\0\0\x01\0\x01";
+        let message = [&header[..], question, &records.concat()].concat();
+        let addresses = Answer::parse(&message).map_or(Vec::new(), |answer| answer.addresses);
+        let host = |address: IpAddr| address.to_string().rsplit('.').next()?.parse().ok();
+        addresses
+            .iter()
+            .filter_map(|(address, _)| host(*address))
+            .collect()
+    }
+
+    fn record(kind: RecordType, data: &[u8]) -> Vec<u8> {
+        let [high, low] = u16::from(kind).to_be_bytes();
+        let length = u8::try_from(data.len()).unwrap();
+        [&[0xc0, 12, high, low, 0, 1, 0, 0, 0, 5, 0, length], data].concat()
+    }
+
+    #[test]
+    fn damaged_and_cut_records_do_not_hide_the_others() {
+        let [first, second] = [1, 2].map(|host| record(RecordType::A, &[192, 0, 2, host]));
+        for length in 0..second.len() {
+            assert_eq!(hosts(2, 0, &[&first, &second[..length]]), [1], "{length}");
+            assert_eq!(hosts(1, 1, &[&first, &second[..length]]), [1], "{length}");
+        }
+        for kind in [
+            RecordType::A,
+            RecordType::AAAA,
+            RecordType::CNAME,
+            RecordType::HTTPS,
+            RecordType::OPT,
+        ] {
+            let damaged = record(kind, &[9, 9, 9]);
+            assert_eq!(hosts(3, 0, &[&first, &damaged, &second]), [1, 2], "{kind}");
+            assert_eq!(hosts(1, 2, &[&first, &damaged, &second]), [1], "{kind}");
+        }
+        let pointer_to_itself = [0xc0, 24 + 16];
+        assert_eq!(hosts(3, 0, &[&first, &pointer_to_itself, &second]), [1]);
+        // The text of a record is never taken for a record.
+        assert_eq!(hosts(2, 0, &[&record(RecordType::TXT, &first)]), [0; 0]);
     }
 }

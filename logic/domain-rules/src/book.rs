@@ -3,6 +3,7 @@
 //! An expired answer stays, for open connections and for the names in flows, until its pod has used up its share of the memory.
 
 mod entry;
+mod eviction;
 #[cfg(test)]
 mod tests;
 
@@ -18,13 +19,11 @@ use self::entry::{Entry, Resolution};
 use crate::answer::Answer;
 use crate::grant::{self, Grant, GrantChanges};
 
-/// The bytes for an address of a pod with rules, about 2,000 answered addresses, and for one whose names only flows need.
+/// The bytes for an address of a pod with rules, about 2,000 pairs of a name and an address, and for one whose names only flows need.
 const SHARE: usize = 512 << 10;
 const SMALL_SHARE: usize = 64 << 10;
 /// With this multiple of its share, a pod learns no further address. That happens if open connections use them all.
 const MAX_SHARES: usize = 4;
-/// The time in which a pod connects after an answer.
-const MIN_AGE: Duration = Duration::from_secs(1);
 /// How long a refusal mentions an untrusted resolver.
 const UNTRUSTED_PERIOD: Duration = Duration::from_secs(300);
 
@@ -200,34 +199,28 @@ impl Book {
         self.pods_with(|pod| pod.size > pod.share())
     }
 
-    /// Frees a quarter of a pod's share: first what allows no new connection, then the oldest. Addresses with open connections stay,
-    /// and so do those that the pod is about to use.
+    /// Frees a quarter of a pod's share. Addresses with open connections keep their grants, and so do those that the pod is about to use.
     pub fn evict(&mut self, own: IpAddr, now: Instant, is_open: impl Fn(IpAddr) -> bool) {
         let Some(pod) = self.pods.get_mut(&own) else {
             return;
         };
         let target = pod.share() / 4 * 3;
-        let mut unused: Vec<_> = pod
-            .entries
-            .iter_mut()
-            .filter(|(address, _)| !is_open(**address))
-            .collect();
-        unused.sort_by_key(|(_, entry)| {
-            (
-                !entry.written.iter().copied().all(Domains::is_expired),
-                entry.resolutions.last().map(|last| last.received),
-            )
-        });
-        for (address, entry) in unused {
-            let is_new = entry
-                .resolutions
-                .last()
-                .is_some_and(|last| now < last.received + MIN_AGE);
-            if pod.size > target && !is_new {
-                pod.size -= entry.size();
-                entry.resolutions.clear();
-                self.changed.insert((own, *address));
+        let mut evicted: BTreeMap<IpAddr, BTreeSet<usize>> = BTreeMap::new();
+        for candidate in eviction::candidates(&pod.entries, &pod.lists, now, is_open) {
+            if pod.size <= target {
+                break;
             }
+            pod.size -= candidate.size;
+            evicted
+                .entry(candidate.address)
+                .or_default()
+                .insert(candidate.position);
+        }
+        for (address, positions) in evicted {
+            pod.entries
+                .entry(address)
+                .and_modify(|entry| entry.remove(&positions));
+            self.changed.insert((own, address));
         }
     }
 
@@ -299,7 +292,7 @@ impl Book {
         let lookup = pod
             .entries
             .get(&address)
-            .map(Entry::lookup)
+            .map(|entry| entry.short_lookup(&pod.lists))
             .unwrap_or_default();
         Lookup {
             untrusted_resolver: pod
@@ -345,10 +338,7 @@ impl Book {
 impl Pod {
     fn add(&mut self, address: IpAddr, resolution: Resolution) {
         self.next_expiry = self.next_expiry.into_iter().chain(resolution.expiry).min();
-        let entry = self.entries.entry(address).or_default();
-        self.size -= entry.size();
-        entry.add(resolution, &self.lists);
-        self.size += entry.size();
+        self.size += self.entries.entry(address).or_default().add(resolution);
     }
 
     fn share(&self) -> usize {

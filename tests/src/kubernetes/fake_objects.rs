@@ -25,12 +25,17 @@ pub struct ObjectRequest {
     pub is_watch: bool,
     /// The node of `fieldSelector=spec.nodeName=NODE`; `None` for all objects.
     pub node: Option<String>,
+    /// The namespace in the path; `None` for all objects.
+    pub namespace: Option<String>,
 }
 
 impl ObjectRequest {
     fn selects(&self, plural: &str, object: &Value) -> bool {
         let is_on = |node: &String| object["spec"]["nodeName"] == **node;
-        self.plural == plural && self.node.as_ref().is_none_or(is_on)
+        let is_in = |namespace: &String| object["metadata"]["namespace"] == **namespace;
+        self.plural == plural
+            && self.node.as_ref().is_none_or(is_on)
+            && self.namespace.as_ref().is_none_or(is_in)
     }
 }
 
@@ -248,12 +253,17 @@ impl Inner {
     }
 }
 
-async fn system_services(State(objects): State<FakeObjects>) -> Json<Value> {
-    let mut items = objects.all("services");
-    items.retain(|service| service["metadata"]["namespace"] == "kube-system");
-    Json(
-        json!({"metadata": {"resourceVersion": objects.version("services").to_string()}, "items": items}),
+async fn system_services(
+    State(objects): State<FakeObjects>,
+    Query(query): Query<HashMap<String, String>>,
+) -> Response {
+    respond(
+        objects,
+        Some("kube-system".into()),
+        "services".into(),
+        query,
     )
+    .await
 }
 
 async fn create_event(State(objects): State<FakeObjects>, Json(event): Json<Value>) -> StatusCode {
@@ -280,6 +290,15 @@ async fn list_or_watch(
     Path(plural): Path<String>,
     Query(query): Query<HashMap<String, String>>,
 ) -> Response {
+    respond(objects, None, plural, query).await
+}
+
+async fn respond(
+    objects: FakeObjects,
+    namespace: Option<String>,
+    plural: String,
+    query: HashMap<String, String>,
+) -> Response {
     let node = query
         .get("fieldSelector")
         .and_then(|selector| selector.strip_prefix("spec.nodeName="));
@@ -287,6 +306,7 @@ async fn list_or_watch(
         plural: plural.clone(),
         is_watch: query.contains_key("watch"),
         node: node.map(str::to_owned),
+        namespace,
     };
     objects.locked(|inner| inner.requests.push(request.clone()));
     if objects.locked(|inner| inner.forbidden.contains(&plural)) {

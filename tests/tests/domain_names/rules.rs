@@ -132,7 +132,7 @@ pub fn only_trusted_resolvers_open_anything() -> Result {
         nft 'table ip cache {{ chain i {{ type filter hook prerouting priority raw; ip daddr {CACHE} notrack; }}
             chain o {{ type filter hook output priority raw; ip saddr {CACHE} notrack; }}; }}'"))?;
     let cache = dnsmasq(node)?;
-    site.wait_for_resolver(CACHE)?;
+    // Even the first answer of the new cache counts.
     for question in [host(4), format!("+tcp {}", host(5))] {
         expect(client, &site.dig(CACHE, &question)?, Connected)?;
     }
@@ -141,10 +141,13 @@ pub fn only_trusted_resolvers_open_anything() -> Result {
     let cache = wait::until(TIMEOUT, "the free port", || {
         Ok(node.run(|| UdpSocket::bind((CACHE, 53)))?)
     })?;
+    // The header announces a second record, which is cut.
+    let mut cut = [&answer[..length], &[0xc0]].concat();
+    cut[7] += 1;
     for (bytes, outcome) in [
         (&answer[..length - 1], Refused),
         (&[0xc0; 60_000], Refused),
-        (&answer[..length], Connected),
+        (&cut, Connected),
     ] {
         let mut received = vec![0; bytes.len() + 1];
         cache.send_to(bytes, (client.addresses[0], 5353))?;
@@ -157,6 +160,21 @@ pub fn only_trusted_resolvers_open_anything() -> Result {
         expect(client, &[[198, 18, 0, 3].into()], outcome)?;
     }
     Ok(())
+}
+
+pub fn changed_dns_service_is_trusted_before_its_first_answer() -> Result {
+    let site = Site::new(1, "")?;
+    site.allow(&["*.git.test"])?;
+    let address = site.resolver.addresses[0].to_string();
+    let metadata =
+        json!({"namespace": "kube-system", "name": "coredns", "labels": {"k8s-app": "kube-dns"}});
+    let service = json!({"metadata": metadata, "spec": {"clusterIPs": [address]}});
+    site.testbed.objects.set("services", service);
+    let stored = format!("grep -F {address} /var/lib/heddle/resolvers.json");
+    wait::until(TIMEOUT, "the new Service", || {
+        sh(site.node().node.space(), &stored)
+    })?;
+    expect(&site.client, &site.dig(&address, &host(1))?, Connected)
 }
 
 pub fn connections_outlive_the_ttl_but_not_the_name() -> Result {

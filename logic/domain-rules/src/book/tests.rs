@@ -3,6 +3,7 @@
 
 use std::net::Ipv4Addr;
 
+use super::eviction::MIN_AGE;
 use super::*;
 
 const POD: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));
@@ -37,7 +38,7 @@ fn later_answers_neither_shorten_nor_displace_a_grant() {
     }
     book.expire(now + Duration::from_secs(99));
     assert_eq!(book.take_changes(), GrantChanges::default());
-    assert_eq!(book.names(POD, host(1)).len(), 8);
+    assert_eq!(book.names(POD, host(1)).len(), 101);
     book.expire(now + Duration::from_secs(100));
     let GrantChanges { added, removed } = book.take_changes();
     assert!(Domains::is_expired(added[0].number) && !Domains::is_expired(removed[0].number));
@@ -65,6 +66,98 @@ fn a_full_pod_keeps_its_open_connections_and_leaves_others_their_room() {
             && (1_500..2_000).contains(&grants.len())
             && grants[0].address == host(0)
     );
+}
+
+#[test]
+fn each_name_of_an_address_lasts_for_its_ttl() {
+    let mut book = with_rule(Book::default(), "*.store.test");
+    let now = Instant::now();
+    for number in 0..1_000 {
+        book.learn(
+            POD,
+            &answer(&format!("{number}.store.test"), 1, 100 + number),
+            now,
+        );
+    }
+    assert!(book.overfull().is_empty());
+    assert_eq!(book.lookups(POD).addresses[&host(1)].names.len(), 1_000);
+    let mut book = with_rule(book, "0.store.test");
+    assert_eq!(book.take_all().added[0].comment, "100 0.store.test");
+    let of_flow = book.lookup(POD, host(1)).names;
+    assert_eq!(of_flow.len(), 17);
+    assert_eq!(
+        [&*of_flow[0], &*of_flow[16]],
+        ["999.store.test", "0.store.test"]
+    );
+    book.expire(now + Duration::from_secs(100));
+    assert!(Domains::is_expired(book.take_changes().added[0].number));
+}
+
+#[test]
+fn countless_names_of_an_open_address_displace_no_grant() {
+    let mut book = with_rule(Book::default(), "*.git.test");
+    let mut now = Instant::now();
+    book.learn(POD, &answer("idle.git.test", 1, 600), now);
+    book.learn(POD, &answer("open.git.test", 2, 0), now);
+    for number in 0..6_000 {
+        now += Duration::from_millis(10);
+        let domain = ["git", "other"][number % 2];
+        assert!(book.learn(
+            POD,
+            &answer(&format!("{number}.{domain}.test"), 3, 600),
+            now
+        ));
+        assert!(book.learn(POD, &answer(&format!("{number}.other.test"), 2, 600), now));
+        if number % 100 == 99 {
+            book.expire(now);
+            for pod in book.overfull() {
+                book.evict(pod, now, |address| address != host(1));
+            }
+            assert!(book.overfull().is_empty());
+        }
+    }
+    let grants = book.take_changes().added;
+    let comments = Vec::from_iter(grants.iter().map(|grant| grant.comment.as_str()));
+    assert_eq!(
+        comments,
+        ["600 idle.git.test", "0 open.git.test", "600 5998.git.test"]
+    );
+}
+
+#[test]
+fn flows_have_the_name_of_the_question_unless_it_is_one_of_the_cluster() {
+    for (chain, expected) in [
+        ("index.svc.vendor.test lb.cloud.test", 0),
+        ("db.default.svc.vendor.test lb.cloud.test", 0),
+        ("a.svc.cluster.local.vendor.test lb.cloud.test", 0),
+        ("a.test.edge.cdn.test a.test", 0),
+        ("db.shop.svc.cluster.local", 0),
+        (
+            "db.shop.svc.cluster.local db.svc.vendor.test lb.cloud.test",
+            1,
+        ),
+        (
+            "a.git.test.shop.svc.k8s.example a.git.test lb.cloud.test",
+            1,
+        ),
+        (
+            "db.b.a.svc.cluster.local db.b.svc.cluster.local db.vendor.test",
+            2,
+        ),
+    ] {
+        let names: Arc<[Arc<str>]> = chain.split(' ').map(Arc::from).collect();
+        let mut book = with_rule(Book::default(), "*.git.test");
+        let answer = Answer {
+            names: Arc::clone(&names),
+            addresses: vec![(host(1), 9)],
+        };
+        book.learn(POD, &answer, Instant::now());
+        assert_eq!(
+            book.lookup(POD, host(1)).names,
+            names[expected..=expected],
+            "{chain}"
+        );
+    }
 }
 
 #[test]

@@ -1,37 +1,45 @@
 //! The addresses of the trusted resolvers: those of `trusted_resolvers`, or else of the DNS Service and a node-local cache.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::future::pending;
 use std::net::IpAddr;
-use std::time::Duration;
 
-use k8s_client::{ApiError, Client, Kind};
+use k8s_client::{Client, Event, Kind, Resource};
+use nix::net::if_::if_nametoindex;
 use node_api::config::Config;
 use node_api::names::DNS_CACHE_INTERFACE;
 use node_api::state_files;
 use node_api::status::PolicyState;
 use serde::Deserialize;
 use serde_json::Value;
-use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep};
+use tokio::sync::watch;
+use tracing::debug;
 
 use crate::core::State;
 use crate::core::cache::Cache;
 
-const SERVICES: Kind = Kind::new("/api/v1/namespaces/kube-system/services");
-/// The answer of an unknown resolver makes the daemon look again, at most at these intervals.
-const LOCAL_INTERVAL: Duration = Duration::from_secs(2);
-const LIST_INTERVAL: Duration = Duration::from_secs(300);
-
 pub struct Resolvers {
+    /// The configured addresses, or those of the DNS Service.
     addresses: watch::Sender<BTreeSet<IpAddr>>,
-    /// Why the last list of the Services had no result.
+    /// The addresses of the node-local cache, as last read.
+    local: watch::Sender<BTreeSet<IpAddr>>,
+    /// Why `addresses` may be empty.
     failure: watch::Sender<Option<String>>,
     /// `None` if the addresses are configured.
     cache: Option<Cache<BTreeSet<IpAddr>>>,
     has_history: bool,
-    miss: Notify,
+}
+
+#[derive(Deserialize)]
+struct SystemService {
+    metadata: Value,
+    #[serde(default)]
+    spec: Value,
+}
+
+impl Resource for SystemService {
+    const KIND: Kind = Kind::new("/api/v1/namespaces/kube-system/services");
 }
 
 impl Resolvers {
@@ -45,7 +53,7 @@ impl Resolvers {
             )
         });
         let addresses = match &cache {
-            Some(cache) => &cache.load().unwrap_or_default() | &local_cache().unwrap_or_default(),
+            Some(cache) => cache.load().unwrap_or_default(),
             None => config.trusted_resolvers.iter().flatten().copied().collect(),
         };
         let failure = cache
@@ -53,31 +61,33 @@ impl Resolvers {
             .then(|| "\"trusted_resolvers\" is empty".to_owned());
         Self {
             addresses: watch::Sender::new(addresses),
+            local: watch::Sender::default(),
             failure: watch::Sender::new(failure),
             cache,
             has_history: config.flow_history,
-            miss: Notify::new(),
         }
     }
 
+    /// An unknown resolver may be a cache that has just started, and its first answer must count.
     pub(super) fn contains(&self, resolver: IpAddr) -> bool {
-        let is_trusted = self.addresses.borrow().contains(&resolver);
-        if !is_trusted {
-            self.miss.notify_one();
+        if self.addresses.borrow().contains(&resolver) || self.local.borrow().contains(&resolver) {
+            return true;
         }
-        is_trusted
+        self.reload_local();
+        self.local.borrow().contains(&resolver)
     }
 
     pub(super) fn problem(&self) -> Option<String> {
-        let failure = self
-            .failure
-            .borrow()
-            .clone()
-            .filter(|_| self.addresses.borrow().is_empty())?;
-        Some(format!("no resolver is trusted: {failure}"))
+        let failure = self.failure.borrow().clone()?;
+        if !self.addresses.borrow().is_empty() {
+            return None;
+        }
+        self.reload_local();
+        let has_none = self.local.borrow().is_empty();
+        has_none.then(|| format!("no resolver is trusted: {failure}"))
     }
 
-    /// Begins when a policy has domain names, before its pods come to this node.
+    /// Follows the DNS Service. The watch begins when any policy has domain names, which is before its pods come to this node.
     pub async fn discover(
         &self,
         client: &Client,
@@ -86,73 +96,71 @@ impl Resolvers {
         let Some(cache) = &self.cache else {
             return pending().await;
         };
-        drop(
-            policies
-                .wait_for(|state| {
-                    self.has_history
-                        || state
-                            .as_ref()
-                            .is_some_and(|state| !state.domain_policies.is_empty())
-                })
-                .await,
-        );
-        let (mut services, mut next_list, mut delay) = (
-            cache.load().unwrap_or_default(),
-            Instant::now(),
-            LOCAL_INTERVAL,
-        );
+        let has_names = |state: &PolicyState| !state.domain_policies.is_empty();
+        let is_needed =
+            |state: &Option<_>| self.has_history || state.as_ref().is_some_and(has_names);
+        // The daemon's state has the sender.
+        drop(policies.wait_for(is_needed).await);
+        let mut subscription = client.subscribe::<SystemService>();
+        let mut services = BTreeMap::new();
+        let mut is_complete = false;
         loop {
-            if Instant::now() >= next_list {
-                (next_list, delay) = (Instant::now() + delay, LIST_INTERVAL.min(delay * 2));
-                match dns_services(client).await {
-                    Ok(found) => {
-                        self.failure.send_replace(
-                            found
-                                .is_empty()
-                                .then(|| "kube-system has no Service kube-dns".to_owned()),
-                        );
-                        if found != services {
-                            cache.store(found.clone());
-                            services = found;
-                        }
-                    }
-                    Err(error) => _ = self.failure.send_replace(Some(error.to_string())),
+            match subscription.next().await {
+                Event::Set { key, object, .. } => _ = services.insert(key, object.dns_addresses()),
+                Event::Remove { key, .. } => _ = services.remove(&key),
+                Event::Listing { .. } => is_complete = false,
+                Event::Synced { .. } => is_complete = true,
+                Event::Failed(failure) => {
+                    self.failure.send_replace(Some(failure.error.to_string()));
+                    continue;
                 }
+                _ => {}
             }
-            self.addresses
-                .send_replace(&services | &local_cache().unwrap_or_default());
-            sleep(LOCAL_INTERVAL).await;
-            self.miss.notified().await;
+            if is_complete {
+                self.set_addresses(services.values().flatten().copied().collect(), cache);
+            }
+        }
+    }
+
+    fn set_addresses(&self, found: BTreeSet<IpAddr>, cache: &Cache<BTreeSet<IpAddr>>) {
+        let absence = "kube-system has no Service kube-dns";
+        self.failure
+            .send_replace(found.is_empty().then(|| absence.to_owned()));
+        if found != *self.addresses.borrow() {
+            cache.store(found.clone());
+            self.addresses.send_replace(found);
+        }
+    }
+
+    fn reload_local(&self) {
+        if self.cache.is_none() {
+            return;
+        }
+        match local_cache() {
+            Ok(addresses) => _ = self.local.send_replace(addresses),
+            Err(error) => debug!(%error, "cannot read the addresses of the node-local DNS cache"),
         }
     }
 }
 
-/// RKE2 and Kubespray give the Service another name, but the same label.
-async fn dns_services(client: &Client) -> Result<BTreeSet<IpAddr>, ApiError> {
-    let mut addresses = BTreeSet::new();
-    client
-        .list(SERVICES, |key, service: Value| {
-            if &*key == "kube-system/kube-dns"
-                || service["metadata"]["labels"]["k8s-app"] == "kube-dns"
-            {
-                addresses.extend(
-                    Vec::<IpAddr>::deserialize(&service["spec"]["clusterIPs"]).unwrap_or_default(),
-                );
-            }
-        })
-        .await?;
-    Ok(addresses)
+impl SystemService {
+    /// Empty for other Services than that of DNS. RKE2 and Kubespray give it another name, but the same label.
+    fn dns_addresses(&self) -> Vec<IpAddr> {
+        if self.metadata["name"] != "kube-dns" && self.metadata["labels"]["k8s-app"] != "kube-dns" {
+            return Vec::new();
+        }
+        Vec::deserialize(&self.spec["clusterIPs"]).unwrap_or_default()
+    }
 }
 
-fn local_cache() -> Option<BTreeSet<IpAddr>> {
-    let mut handle = netlink::Handle::new().ok()?;
-    let link = handle.link(DNS_CACHE_INTERFACE).ok()??;
-    Some(
-        handle
-            .addresses(Some(link.index))
-            .ok()?
-            .iter()
-            .map(|address| address.network.ip())
-            .collect(),
-    )
+fn local_cache() -> netlink::Result<BTreeSet<IpAddr>> {
+    // Unlike a query by netlink, this does not wait for the RTNL lock.
+    let Ok(index) = if_nametoindex(DNS_CACHE_INTERFACE) else {
+        return Ok(BTreeSet::new());
+    };
+    let addresses = netlink::Handle::new()?.addresses(Some(index))?;
+    Ok(addresses
+        .iter()
+        .map(|address| address.network.ip())
+        .collect())
 }
