@@ -11,7 +11,7 @@ use crate::error::{Failures, ignore_missing, kernel};
 use crate::link_removal;
 
 /// Time until a worker of the kernel must have completed a new address or link. It takes microseconds, or seconds if many pods start at once.
-const WORKER_TIMEOUT: Duration = Duration::from_secs(20);
+pub const WORKER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns a link that an earlier step of the same call created.
 ///

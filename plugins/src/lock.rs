@@ -25,7 +25,8 @@ const DIRECTORY_MODE: u32 = 0o700;
 /// Maximum number of processes that wait for the kernel to free deleted links. Each waits about 30 ms, so this allows 4,000 DELs per second.
 const DELETION_SLOTS: u32 = 128;
 
-const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+/// The first pods of a node take the exclusive lock one after the other, and after a reboot there are hundreds.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay before the second attempt; doubled for each further one, up to [`MAX_RETRY_DELAY`].
 const MIN_RETRY_DELAY: Duration = Duration::from_micros(200);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -40,7 +41,7 @@ impl Lock {
     /// Prevents other calls from taking the exclusive lock of the host.
     ///
     /// # Errors
-    /// Code 11 if the lock is not available within 10 seconds, code 5 if its file cannot be opened.
+    /// Code 11 if the lock is not available within a minute, code 5 if its file cannot be opened.
     pub fn host_shared() -> Result<Self> {
         Self::shared(HOST_FILE)
     }

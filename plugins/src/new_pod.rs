@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use cni::daemon::{self, POD_PATIENCE};
 use cni::{Call, Code, Error, Result};
 use ipnetwork::IpNetwork;
 use netlink::sysctl;
@@ -20,7 +21,7 @@ pub fn needs_isolated_port() -> bool {
 /// Sends the addresses of the pod to the daemon and waits until its policies are in force.
 ///
 /// # Errors
-/// Code 11 if the daemon does not run, or if they are not in force within a few seconds: the runtime tries again.
+/// Code 11 if the daemon stays away for [`POD_PATIENCE`], or if the policies are not in force within that time: the runtime tries again.
 pub fn announce(socket: &Path, call: &Call, addresses: &[IpNetwork]) -> Result<()> {
     // Without Kubernetes, the arguments can contain anything.
     let args = call.args.parse(&IDENTITY).unwrap_or_default();
@@ -36,11 +37,14 @@ pub fn announce(socket: &Path, call: &Call, addresses: &[IpNetwork]) -> Result<(
             ),
         )
     };
-    match cni::daemon::post(socket, "/pods", &pod).map_err(|error| failed(&error))? {
+    match daemon::post(socket, "/pods", &pod, POD_PATIENCE).map_err(|error| failed(&error))? {
         (204, _) => Ok(()),
         (503, cause) => Err(failed(&cause)),
-        _ => Err(failed(
+        (404, _) => Err(failed(
             &"the heddle daemon does not support NetworkPolicies",
         )),
+        (status, body) => Err(failed(&format_args!(
+            "the daemon responds with status {status}: {body}"
+        ))),
     }
 }

@@ -5,6 +5,7 @@
 mod answers;
 pub mod attempt;
 pub mod cluster_policies;
+mod crowd;
 mod ipvs;
 mod kube_proxy;
 mod lifecycle;
@@ -106,6 +107,9 @@ pub fn cases() -> Vec<Case> {
         node_peers_follow_labels_and_survive_a_restart,
         selectors_that_share_a_set_have_their_own_results,
         first_connections_have_the_final_result,
+        crowd::waiting_pods_start_after_a_restart_of_the_daemon,
+        crowd::full_node_starts_behind_a_slow_api_server,
+        crowd::failed_add_names_its_cause,
         reused_addresses_have_no_old_policies,
         released_addresses_are_unknown_until_the_next_admission,
         only_own_pods_are_requested_without_selector_peers,
@@ -242,9 +246,9 @@ fn blocks_contain_other_nodes_by_their_own_addresses() -> Result {
     Ok(())
 }
 
-/// The plugin returns when the policies are in force, and fails if the daemon does not run.
+/// The plugin returns when the policies are in force.
 fn new_pods_are_isolated_from_the_start() -> Result {
-    let mut testbed = Testbed::new()?;
+    let testbed = Testbed::new()?;
     let server = testbed.add(1, "server", "app=server")?;
     let _service = testbed.serve(&server, &[80])?;
     let spec = json!({"podSelector": {"matchLabels": {"app": "job"}}, "policyTypes": ["Egress"]});
@@ -257,10 +261,6 @@ fn new_pods_are_isolated_from_the_start() -> Result {
             ensure!(outcome == Outcome::Refused, "job {number}: {outcome:?}");
         }
     }
-    testbed.members[0].stop(true)?;
-    let error = testbed.add(0, "late", "app=job").unwrap_err();
-    let text = format!("{error:#}");
-    ensure!(text.contains("policySocket"), "{text}");
     Ok(())
 }
 

@@ -12,7 +12,7 @@ use cni::{Code, Error, Result, files};
 const FILE: &str = "lock";
 /// Mode of the lock file, as in the reference plugin.
 const MODE: u32 = 0o750;
-/// Maximum time to wait for the lock; less than the timeout of any runtime for ADD.
+/// Maximum time to wait for the lock while no lease changes; less than the timeout of any runtime for ADD.
 const LEASE_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before the first retry, shorter than most calls hold the lock. It doubles up to [`MAX_RETRY_DELAY`].
 const MIN_RETRY_DELAY: Duration = Duration::from_micros(100);
@@ -36,7 +36,7 @@ pub fn acquire(directory: &Path) -> Result<File> {
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(file),
-            Err(TryLockError::WouldBlock) if Instant::now() < *deadline => {
+            Err(TryLockError::WouldBlock) if Instant::now() < *deadline || is_in_use(directory) => {
                 sleep(delay);
                 delay = (delay * 2).min(MAX_RETRY_DELAY);
             }
@@ -49,6 +49,12 @@ pub fn acquire(directory: &Path) -> Result<File> {
             }
         }
     }
+}
+
+/// Whether other calls make progress. Each of them adds or removes a file.
+fn is_in_use(directory: &Path) -> bool {
+    let modified = fs::metadata(directory).and_then(|metadata| metadata.modified());
+    modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age < LEASE_LOCK_TIMEOUT))
 }
 
 fn timeout_error(file: &File, path: &Path) -> Error {

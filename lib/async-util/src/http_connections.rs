@@ -2,15 +2,17 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, yield_now};
 
 /// The maximum time until the header of a request is complete, also for the next request on the same connection.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,11 +42,18 @@ impl Listener for UnixListener {
     }
 }
 
-/// The open connections of one or several listeners. Above the limit, the oldest is closed for each new one.
+/// The open connections of one or several listeners. Above the limit, the oldest is closed for each new one. A connection whose request
+/// is being handled neither counts nor is closed: its client waits for this process, as each new pod does for its policies.
 #[derive(Clone, Debug)]
 pub struct Connections {
-    open: Arc<Mutex<VecDeque<AbortHandle>>>,
+    open: Arc<Mutex<VecDeque<Connection>>>,
     limit: usize,
+}
+
+#[derive(Debug)]
+struct Connection {
+    task: AbortHandle,
+    is_handled: Arc<AtomicBool>,
 }
 
 impl Connections {
@@ -60,7 +69,14 @@ impl Connections {
     pub async fn serve(self, listener: impl Listener, routes: Router) -> Infallible {
         loop {
             match listener.accept_stream().await {
-                Ok(stream) => self.spawn(serve_connection(stream, routes.clone())),
+                Ok(stream) => {
+                    let is_handled = Arc::default();
+                    let connection =
+                        serve_requests(stream, routes.clone(), Arc::clone(&is_handled));
+                    self.add(connection, is_handled);
+                    // The connections of a burst must read their requests before later ones displace them.
+                    yield_now().await;
+                }
                 Err(error) => {
                     tracing::debug!(%error, "cannot accept a connection");
                     // Usually the process is out of file descriptors.
@@ -73,23 +89,34 @@ impl Connections {
 
     /// Runs the task of a new connection, of any protocol.
     pub fn spawn(&self, connection: impl Future<Output = ()> + Send + 'static) {
-        self.close_oldest_of(self.limit);
-        let task = tokio::spawn(connection);
-        self.lock().push_back(task.abort_handle());
+        self.add(connection, Arc::default());
     }
 
-    /// Closes one if at least `count` are open.
+    fn add(
+        &self,
+        connection: impl Future<Output = ()> + Send + 'static,
+        is_handled: Arc<AtomicBool>,
+    ) {
+        self.close_oldest_of(self.limit);
+        let task = tokio::spawn(connection).abort_handle();
+        self.lock().push_back(Connection { task, is_handled });
+    }
+
+    /// Closes one if at least `count` wait for their clients.
     fn close_oldest_of(&self, count: usize) {
         let mut open = self.lock();
-        open.retain(|connection| !connection.is_finished());
-        if open.len() >= count
-            && let Some(oldest) = open.pop_front()
-        {
-            oldest.abort();
+        open.retain(|connection| !connection.task.is_finished());
+        let is_idle = |connection: &Connection| !connection.is_handled.load(Ordering::Relaxed);
+        if open.iter().filter(|connection| is_idle(connection)).count() < count {
+            return;
+        }
+        let position = open.iter().position(is_idle);
+        if let Some(oldest) = position.and_then(|position| open.remove(position)) {
+            oldest.task.abort();
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<AbortHandle>> {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Connection>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -106,10 +133,67 @@ pub async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     routes: Router,
 ) {
+    serve_requests(stream, routes, Arc::default()).await;
+}
+
+/// `is_handled` is true from the header of a request until that of its response.
+async fn serve_requests(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    routes: Router,
+    is_handled: Arc<AtomicBool>,
+) {
+    let routes = TowerToHyperService::new(routes);
+    let service = service_fn(move |request| {
+        is_handled.store(true, Ordering::Relaxed);
+        let response = routes.call(request);
+        let is_handled = Arc::clone(&is_handled);
+        async move {
+            let response = response.await;
+            is_handled.store(false, Ordering::Relaxed);
+            response
+        }
+    });
     let connection = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(64 << 10)
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(routes));
+        .serve_connection(TokioIo::new(stream), service);
     drop(connection.await);
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::routing::get;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
+    use tokio::sync::Barrier;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn waiting_requests_are_not_displaced_but_idle_connections_are() {
+        const LIMIT: usize = 8;
+        const CLIENTS: usize = 100;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut idle = Vec::new();
+        for _ in 0..LIMIT {
+            idle.push(TcpStream::connect(address).await.unwrap());
+        }
+        let mut waiting = Vec::new();
+        for _ in 0..CLIENTS {
+            let mut stream = TcpStream::connect(address).await.unwrap();
+            stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await.unwrap();
+            waiting.push(stream);
+        }
+        let all = Arc::new(Barrier::new(CLIENTS));
+        let routes = Router::new().route("/", get(move || async move { _ = all.wait().await }));
+        tokio::spawn(Connections::new(LIMIT).serve(listener, routes));
+        for mut stream in waiting {
+            let mut response = String::new();
+            stream.read_to_string(&mut response).await.unwrap();
+            assert!(response.starts_with("HTTP/1.0 200"), "{response:?}");
+        }
+        assert_eq!(idle[0].read(&mut [0]).await.unwrap(), 0);
+    }
 }

@@ -1,14 +1,15 @@
 //! How a new attachment waits until the daemon has put the rules of its networks in force.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::IpAddr;
 use std::path::Path;
-use std::time::{Duration, Instant};
-use std::{io, thread};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::daemon::NoResponse;
 use crate::networks::Networks;
 use crate::{Code, Error, Result, daemon, files};
 
@@ -20,7 +21,6 @@ pub const FILE: &str = "networks.json";
 pub const UNAVAILABLE: &str = "other networks than \"heddle\" need \"names = true\" and \"source_check = true\" in the daemon's configuration: set them, and restart the daemon";
 /// How long a restarting daemon is waited for.
 const PATIENCE: Duration = Duration::from_secs(5);
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The local addresses to which the kernel's rules may give other networks than the default one, each with the nodes that have not
 /// acknowledged these networks. The next owner of such an address needs an admission, so that it inherits no network.
@@ -67,16 +67,15 @@ impl Admission {
     /// # Errors
     /// Code 7 if the daemon refuses the attachment, code 11 if it does not run or cannot write the rules.
     pub fn request(&self, socket: &Path) -> Result<()> {
-        let start = Instant::now();
-        let cause = loop {
-            match daemon::post(socket, PATH, &json!(self)) {
-                Ok((204, _)) => return Ok(()),
-                Ok((409, sentence)) => return Err(Error::invalid_config(sentence)),
-                Ok((503, cause)) => break cause,
-                Ok((0, _)) | Err(_) if start.elapsed() < PATIENCE => thread::sleep(RETRY_DELAY),
-                Ok(_) => break "the heddle daemon has another version".to_owned(),
-                Err(error) => break format!("no daemon answers at {}: {error}", socket.display()),
+        let cause = match daemon::post(socket, PATH, &json!(self), PATIENCE) {
+            Ok((204, _)) => return Ok(()),
+            Ok((409, sentence)) => return Err(Error::invalid_config(sentence)),
+            Ok((503, cause)) => cause,
+            Ok(_) => "the heddle daemon has another version".to_owned(),
+            Err(NoResponse::Absent(error)) => {
+                format!("no daemon answers at {}: {error}", socket.display())
             }
+            Err(error) => error.to_string(),
         };
         Err(Error::new(
             Code::TryAgainLater,

@@ -1,37 +1,105 @@
 //! Requests to the Unix socket of the node's daemon.
 
-use std::io::{self, Read, Write};
+use std::cell::LazyCell;
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-/// Slightly more than the time after which the daemon gives up.
-const TIMEOUT: Duration = Duration::from_secs(6);
+/// How long a new pod waits for its NetworkPolicies, and for a daemon that restarts. kubelet allows four minutes for a sandbox.
+pub const POD_PATIENCE: Duration = Duration::from_secs(30);
+/// A daemon that has accepted the connection is waited for this many times as long: hundreds of starting pods leave it little processor time.
+const OVERLOAD_FACTOR: u32 = 4;
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Maximum length of a response in bytes.
 const MAX_RESPONSE: u64 = 64 * 1024;
 
-/// Sends a document, and returns the HTTP status and the body of the response. The status of a malformed response is 0.
+/// Why a request has no response.
+#[derive(Debug, thiserror::Error)]
+pub enum NoResponse {
+    /// Nobody listens on the socket, or the connection has broken.
+    #[error("no daemon answers: {0}")]
+    Absent(io::Error),
+    /// The connection is open.
+    #[error("the daemon hangs or is overloaded")]
+    Silent,
+}
+
+/// Sends a document, and returns the HTTP status and the body of the response. The request must be idempotent: it is repeated while the
+/// daemon restarts. `patience` limits that, and must not be zero.
 ///
 /// # Errors
-/// If the daemon does not run, or does not respond in time.
-pub fn post(socket: &Path, path: &str, document: &Value) -> io::Result<(u16, String)> {
-    let mut stream = UnixStream::connect(socket)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.set_write_timeout(Some(TIMEOUT))?;
+/// If the daemon does not return or does not respond in time.
+pub fn post(
+    socket: &Path,
+    path: &str,
+    document: &Value,
+    patience: Duration,
+) -> Result<(u16, String), NoResponse> {
     let body = document.to_string();
     let request = format!(
         "POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
+    // The time begins with the first failure.
+    let deadline = LazyCell::new(|| Instant::now() + patience);
+    loop {
+        match exchange(socket, &request, patience * OVERLOAD_FACTOR) {
+            Ok(response) => return Ok(response),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return Err(NoResponse::Silent),
+            Err(_) if Instant::now() < *deadline => thread::sleep(RETRY_DELAY),
+            Err(error) => return Err(NoResponse::Absent(error)),
+        }
+    }
+}
+
+fn exchange(socket: &Path, request: &str, limit: Duration) -> io::Result<(u16, String)> {
+    let mut stream = UnixStream::connect(socket)?;
+    stream.set_read_timeout(Some(limit))?;
+    stream.set_write_timeout(Some(limit))?;
     stream.write_all(request.as_bytes())?;
     let mut response = String::new();
     stream.take(MAX_RESPONSE).read_to_string(&mut response)?;
     let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
-    let status = head
-        .split(' ')
-        .nth(1)
-        .and_then(|status| status.parse().ok());
-    Ok((status.unwrap_or_default(), body.to_owned()))
+    let status = head.split(' ').nth(1).and_then(|code| code.parse().ok());
+    let status =
+        status.ok_or_else(|| io::Error::other("the connection was closed without a response"))?;
+    Ok((status, body.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+
+    #[test]
+    fn absent_daemon_differs_from_a_silent_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("socket");
+        let error = || post(&socket, "/", &Value::Null, Duration::from_millis(1)).unwrap_err();
+        assert!(matches!(error(), NoResponse::Absent(_)));
+        let _listener = UnixListener::bind(&socket).unwrap();
+        assert!(matches!(error(), NoResponse::Silent));
+    }
+
+    #[test]
+    fn request_is_repeated_after_a_closed_connection_and_a_missing_socket() {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("socket");
+        thread::scope(|scope| {
+            let client = scope.spawn(|| post(&socket, "/", &Value::Null, 4 * POD_PATIENCE));
+            for response in ["", "HTTP/1.1 20", "HTTP/1.1 503 Busy\r\n\r\ncause"] {
+                let listener = UnixListener::bind(&socket).unwrap();
+                let (mut stream, _) = listener.accept().unwrap();
+                assert!(stream.read(&mut [0; 1024]).unwrap() > 0);
+                std::fs::remove_file(&socket).unwrap();
+                stream.write_all(response.as_bytes()).unwrap();
+            }
+            assert_eq!(client.join().unwrap().unwrap(), (503, "cause".to_owned()));
+        });
+    }
 }

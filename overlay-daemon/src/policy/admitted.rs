@@ -164,7 +164,7 @@ impl AdmittedPods {
     }
 }
 
-/// The container ids in the leases of this node. They are empty in leases that were damaged by a power failure.
+/// The container ids in the leases of this node.
 fn lease_owners(network: &str) -> Result<BTreeMap<IpAddr, String>, Problem> {
     let owners = leases(network)?.into_iter().map(|lease| {
         let owner = lease.owner.map(|owner| owner.0.container_id);

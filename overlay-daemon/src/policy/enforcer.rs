@@ -1,7 +1,9 @@
 //! The handle of the policy thread.
 
-use std::time::Duration;
+use std::future::pending;
+use std::pin::pin;
 
+use cni::daemon::POD_PATIENCE;
 use node_api::Problem;
 use node_api::status::PolicyState;
 use policy::description::Description;
@@ -10,9 +12,6 @@ use tokio::time::timeout;
 
 use super::input::Input;
 use super::new_pod::{AdmissionRequest, NewPod};
-
-/// How long ADD waits for the policies of its pod. The watch normally reports the pod before the runtime calls the plugin.
-const ADMISSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
 pub(super) struct Enforcer {
@@ -26,24 +25,42 @@ impl Enforcer {
     /// Returns when the policies for a new pod are in force.
     ///
     /// # Errors
-    /// If they are not within [`ADMISSION_TIMEOUT`].
+    /// If something else than the load of this node still prevents that after [`POD_PATIENCE`].
     pub async fn admit(&self, request: AdmissionRequest) -> Result<(), Problem> {
         let pod = request.pod.clone();
-        let reply = self.request(|admitted| Input::Admit { request, admitted });
-        if let Ok(Some(())) = timeout(ADMISSION_TIMEOUT, reply).await {
-            if pod.is_in_kubernetes() {
-                // If the queue is full, peers learn the addresses from the API server.
-                let _ = self.new_pods.try_send(pod);
+        let mut reply = pin!(self.request(|admitted| Input::Admit { request, admitted }));
+        loop {
+            match timeout(POD_PATIENCE, &mut reply).await {
+                Ok(Some(())) => break,
+                // The daemon is exiting. After the closed connection, the plugin asks the next one.
+                Ok(None) => return pending().await,
+                Err(_) => {}
             }
-            return Ok(());
+            if let Some(cause) = self.obstacle(&pod).await {
+                let cause = format!("the policies for the pod are not in force: {cause}");
+                return Err(Problem::new("NetworkPolicy", cause));
+            }
         }
-        let state = self.state.borrow();
-        let cause = state
-            .as_ref()
-            .and_then(|state| state.problem.as_deref())
-            .unwrap_or("the API server has not reported this pod to the daemon yet");
-        let cause = format!("the policies for the pod are not in force: {cause}");
-        Err(Problem::new("NetworkPolicy", cause))
+        if pod.is_in_kubernetes() {
+            // If the queue is full, peers learn the addresses from the API server.
+            let _ = self.new_pods.try_send(pod);
+        }
+        Ok(())
+    }
+
+    /// Why a pod cannot be admitted; `None` if the policy thread has only been busy.
+    async fn obstacle(&self, pod: &NewPod) -> Option<String> {
+        let inquiry = self.request(|reply| Input::IsUnreported(pod.clone(), reply));
+        let is_unreported = inquiry.await?;
+        let state = self.state.borrow().clone()?;
+        if state.problem.is_some() || !is_unreported {
+            return state.problem;
+        }
+        let unreported = "the API server has not reported this pod to the daemon yet";
+        Some(match state.outdated {
+            Some(failure) => format!("{unreported}: {failure}"),
+            None => unreported.to_owned(),
+        })
     }
 
     pub async fn describe(&self) -> Option<Description> {
@@ -60,5 +77,36 @@ impl Enforcer {
     pub fn send(&self, input: Input) {
         // This fails only if the thread has ended, which ends the daemon.
         let _ = self.inputs.send(input);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn busy_policy_thread_is_waited_for() {
+        let (inputs, mut received) = mpsc::unbounded_channel();
+        let enforcer = Enforcer {
+            inputs,
+            state: watch::channel(Some(PolicyState::default())).1,
+            new_pods: mpsc::channel(1).0,
+        };
+        let thread = async {
+            let Some(Input::Admit { admitted, .. }) = received.recv().await else {
+                panic!("no admission");
+            };
+            let Some(Input::IsUnreported(_, reply)) = received.recv().await else {
+                panic!("no inquiry");
+            };
+            sleep(POD_PATIENCE).await;
+            reply.send(false).unwrap();
+            sleep(POD_PATIENCE / 2).await;
+            admitted.send(()).unwrap();
+        };
+        let (result, ()) = tokio::join!(enforcer.admit(AdmissionRequest::default()), thread);
+        assert_eq!(result, Ok(()));
     }
 }

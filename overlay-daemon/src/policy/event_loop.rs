@@ -149,6 +149,9 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
                 self.admissions
                     .request(request, admitted, &mut self.inventory);
             }
+            Input::IsUnreported(pod, reply) => {
+                let _ = reply.send(pod.is_in_kubernetes() && !self.inventory.is_local(&pod.uid));
+            }
             Input::RemotePods { node, pods } => self.inventory.set_remote_addresses(&node, pods),
             Input::UdpConnections(connections) => {
                 self.host

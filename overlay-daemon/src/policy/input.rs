@@ -28,6 +28,8 @@ pub(super) enum Input {
         request: AdmissionRequest,
         admitted: oneshot::Sender<()>,
     },
+    /// Whether the admission of a pod needs a report of the API server that has not arrived.
+    IsUnreported(NewPod, oneshot::Sender<bool>),
     /// A verified notification from the node that runs these new pods.
     RemotePods {
         node: String,

@@ -1,7 +1,6 @@
 //! The host end of the veth pair as a port of the bridge: its settings, its VLANs and its forwarding state.
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use cni::{Call, Code, Error, Result, Route};
 use netlink::netns::Netns;
@@ -14,9 +13,6 @@ use crate::links;
 use crate::source_check::PortOptions;
 use crate::undo::Undo;
 use crate::veth::{self, VethPair};
-
-/// Time until a new port must be forwarding. It normally takes one run of a kernel worker (`linkwatch`).
-const FORWARDING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Creates the veth pair with the container end in `netns` and the host end as a port of the bridge, down.
 ///
@@ -124,10 +120,10 @@ fn set_vlans(host: &mut Handle, port: &str, conf: &BridgeConf) -> Result<()> {
 /// Waits until the port is forwarding, which is when the pod becomes reachable.
 ///
 /// # Errors
-/// Code 11 if it is not forwarding within 2 seconds.
+/// Code 11 if it is not forwarding within 20 seconds.
 pub fn wait_until_forwarding(host: &mut Handle, port: &str) -> Result<()> {
     match host
-        .wait_forwarding(port, FORWARDING_TIMEOUT)
+        .wait_forwarding(port, links::WORKER_TIMEOUT)
         .map_err(kernel)?
     {
         true => Ok(()),

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::thread;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use lab::failure::ensure_fails_with;
 use lab::inspect::sh;
 use lab::overlay::Placed;
@@ -187,12 +187,10 @@ pub fn released_addresses_are_unknown_until_the_next_admission() -> Result {
             !late.is_finished(),
             "the address was known during the admission"
         );
-        ensure_fails_with(
-            late.join().unwrap(),
-            "the API server has not reported this pod",
-        )
-        .context("admitted without a pod")?;
-        Ok(())
+        let metadata = json!({"name": "late", "namespace": "default", "uid": "uid-late"});
+        let object = json!({"metadata": metadata, "spec": {"nodeName": "n1"}});
+        testbed.objects.set("pods", object);
+        expect(&late.join().unwrap()?, true)
     })
 }
 

@@ -344,8 +344,11 @@ async fn a_pod_is_admitted_after_its_report_and_a_successful_write() {
     let admit = || daemon.enforcer.admit(request("new", "10.0.1.3"));
     let error = admit().await.unwrap_err().to_string();
     assert!(error.contains("has not reported this pod"), "{error}");
+    daemon.fail(Source::Pods, FailureKind::Unavailable, 3);
+    let error = admit().await.unwrap_err().to_string();
+    assert!(error.ends_with("to the daemon yet: Unavailable"), "{error}");
     let report = async {
-        sleep(Duration::from_secs(1)).await;
+        sleep(Duration::from_secs(20)).await;
         assert!(!daemon.knows("10.0.1.3"));
         daemon.table.fail_writes(2);
         daemon.set_pod("new", "n1", "", Some(6));
