@@ -333,6 +333,21 @@ fn container_restarted_after_a_reboot_keeps_its_address() {
 }
 
 #[test]
+fn empty_leases_and_those_of_an_earlier_boot_are_not_current() {
+    let data_dir = DataDir::new();
+    let conf = data_dir.conf(json!({"subnet": "10.0.0.0/24"}));
+    add("old", &conf);
+    add("new", &conf);
+    simulate_reboot(&data_dir, &["10.0.0.2"]);
+    data_dir.write("10.0.0.4", "");
+    data_dir.write("10.0.0.5", "of-the-reference-plugin\r\neth0");
+    let leases = ipam::read_current_leases(&data_dir.leases()).unwrap();
+    let mut current: Vec<_> = leases.iter().map(|it| it.address.to_string()).collect();
+    current.sort();
+    assert_eq!(current, ["10.0.0.3", "10.0.0.5"]);
+}
+
+#[test]
 fn leases_of_an_earlier_boot_are_reclaimed_when_the_range_is_exhausted() {
     let data_dir = DataDir::new();
     let conf = data_dir.conf(json!({"subnet": "10.0.0.0/29"}));

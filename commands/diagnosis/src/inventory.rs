@@ -97,6 +97,13 @@ impl Inventory {
         leased.chain(linked).collect()
     }
 
+    /// Whether an attachment has a lease or a link. Otherwise it has ended, and the path of its namespace may be that of another one.
+    pub fn has_attachment(&self, attachment: &Attachment) -> bool {
+        let mut owners = self.leases.iter().filter_map(|lease| lease.owner.as_ref());
+        owners.any(|owner| owner.0 == *attachment)
+            || self.has_link(&identity::host_link_name(attachment))
+    }
+
     /// Whether this is a link of our network.
     pub fn has_link(&self, name: &str) -> bool {
         self.labels.contains_key(name)

@@ -84,7 +84,7 @@ impl DataDir {
 
     /// The directory of the index.
     pub fn index(&self) -> PathBuf {
-        self.path.join(PRIVATE_DIRECTORY).join(&self.network)
+        index_directory(&self.leases())
     }
 
     /// Fails with code 7 if a path contains a symbolic link of another user. The default directory is not checked, because only
@@ -128,6 +128,12 @@ impl DataDir {
             )
         })
     }
+}
+
+/// The directory of the index that belongs to the directory `leases`.
+pub fn index_directory(leases: &Path) -> PathBuf {
+    let all_networks = leases.with_file_name(PRIVATE_DIRECTORY);
+    all_networks.join(leases.file_name().unwrap_or_default())
 }
 
 /// The directory of the names that belong to the directory `leases`.

@@ -20,7 +20,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use cni::identity;
 use nix::fcntl::OFlag;
 
-use super::lease::{Lease, Owner, remove_if_exists};
+use super::conf::index_directory;
+use super::lease::{self, Lease, Owner, remove_if_exists};
 
 /// The boot id of the kernel. It is the same in all namespaces and does not depend on the clock.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -92,11 +93,7 @@ impl Index {
     }
 
     pub fn get(&self, owner: &Owner) -> io::Result<Option<Entry>> {
-        match fs::read_link(self.link(owner)) {
-            Ok(target) => Ok(Entry::parse(&target)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        Entry::read(&self.link(owner))
     }
 
     /// Replaces the addresses of `owner`, with the id of the current boot.
@@ -156,11 +153,7 @@ impl Index {
     }
 
     fn link(&self, owner: &Owner) -> PathBuf {
-        let Owner(attachment) = owner;
-        self.path.join(identity::digest(
-            &format!("{}\n{}", attachment.container_id, attachment.ifname),
-            32,
-        ))
+        link_in(&self.path, owner)
     }
 
     fn write(&self, owner: &Owner, entry: &Entry) -> io::Result<()> {
@@ -173,6 +166,30 @@ impl Index {
             outcome => outcome,
         }
     }
+}
+
+/// Reads the leases in the directory `leases` whose pods may exist. The others, which are from an earlier boot or were emptied by a
+/// power failure, count as free. Takes no lock and writes nothing.
+///
+/// # Errors
+/// If the directory, a lease or the index cannot be read.
+pub fn read_current_leases(leases: &Path) -> io::Result<Vec<Lease>> {
+    let boot_id = read_boot_id()?;
+    let index = index_directory(leases);
+    let mut current = Vec::new();
+    for lease in lease::read_all(leases)? {
+        let Some(owner) = &lease.owner else { continue };
+        let entry = Entry::read(&link_in(&index, owner))?;
+        if entry.is_none_or(|entry| entry.boot_id == boot_id) {
+            current.push(lease);
+        }
+    }
+    Ok(current)
+}
+
+fn link_in(index: &Path, Owner(attachment): &Owner) -> PathBuf {
+    let key = format!("{}\n{}", attachment.container_id, attachment.ifname);
+    index.join(identity::digest(&key, 32))
 }
 
 /// Reads the boot id with one system call; `fs::read_to_string` needs three.
@@ -189,6 +206,14 @@ fn nanos_of_boot(boot_id: &str) -> u32 {
 }
 
 impl Entry {
+    fn read(link: &Path) -> io::Result<Option<Self>> {
+        match fs::read_link(link) {
+            Ok(target) => Ok(Self::parse(&target)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
     pub(super) fn parse(target: &Path) -> Option<Self> {
         let (boot_id, addresses) = target.to_str()?.split_once(' ')?;
         let addresses = addresses

@@ -13,13 +13,13 @@ pub fn directory(network: &str) -> PathBuf {
     Path::new(LEASE_DIRECTORY).join(network)
 }
 
-/// Reads the leases of a network. There are none before the first pod.
+/// Reads the leases of a network, without those of earlier boots, which count as free. There are none before the first pod.
 ///
 /// # Errors
 /// If the directory cannot be read.
 pub fn leases(network: &str) -> Result<Vec<Lease>, Problem> {
     let directory = directory(network);
-    match ipam::read_leases(&directory) {
+    match ipam::read_current_leases(&directory) {
         Ok(leases) => Ok(leases),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(Problem::new(

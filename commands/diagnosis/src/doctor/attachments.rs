@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::context::Context;
 use super::problem::Problem;
+use crate::inventory::Inventory;
 
 /// The number of pods that are listed.
 const LISTED: usize = 5;
@@ -17,13 +18,20 @@ const LISTED: usize = 5;
 const PROTECTIONS: [&str; 2] = ["sourceCheck", "policySocket"];
 
 pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
-    let list = Conflist::load(&context.config.conflist_path()).ok()?;
+    let mut list = Conflist::load(&context.config.conflist_path()).ok()?;
+    // The remedy would not help against a failure of a neighbour's plugin.
+    list.plugins
+        .retain(|plugin| plugin.plugin_type.starts_with("heddle-"));
+    let rearranged = super::pods::rearranged(context);
     let runtime = runtime::local();
     let mut attachments = runtime.attachments(&context.config.network);
-    attachments.retain(has_netns);
+    // The check `leases` reports a failure.
+    let inventory = Inventory::read(&mut context.route, context.config).ok()?;
+    attachments.retain(|conf| inventory.has_attachment(&conf.attachment) && has_netns(conf));
     let mut is_checked = false;
     let mut problems = Vec::new();
-    for attachment in &attachments {
+    let is_as_created = |pod: &&RuntimeConf| !rearranged.contains(&pod.attachment.container_id);
+    for attachment in attachments.iter().filter(is_as_created) {
         match runtime.check(&list, attachment) {
             Ok(()) => is_checked = true,
             Err(error) if error.code == Code::Internal => problems.push(Problem::error(

@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 
 use super::context::wait_for;
 use crate::client;
+use crate::inventory::Inventory;
 
 pub struct Client {
     pub name: String,
@@ -61,7 +62,10 @@ pub fn clients(config: &Config) -> Option<Vec<Client>> {
         netns,
         server: docker_driver::RESOLVER,
     });
+    // The check `leases` reports a failure.
+    let inventory = Inventory::read(&mut Handle::new().ok()?, config).ok()?;
     let others = runtime.attachments(&list.name).into_iter();
+    let others = others.filter(|conf| inventory.has_attachment(&conf.attachment));
     let others = others.filter(|conf| {
         !conf
             .attachment
