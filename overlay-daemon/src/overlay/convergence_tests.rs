@@ -183,6 +183,7 @@ fn apply(kernel: &mut Observed, desired: &Desired, change: &Change) {
         }
         Change::DeleteDevice(id) => delete_device(kernel, number(id.index)),
         Change::SetUp(id) => link(kernel, id.index).up = true,
+        Change::SetDown(id) => link(kernel, id.index).up = false,
         Change::SetMtu(id, mtu) => link(kernel, id.index).mtu = *mtu,
         Change::SetMac(id, mac) => link(kernel, id.index).mac = Some(*mac),
         Change::AddAddress(id, network) => {

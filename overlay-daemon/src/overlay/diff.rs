@@ -23,6 +23,8 @@ pub enum Change {
     DeleteDevice(DeviceId),
     /// Sets a VXLAN device up.
     SetUp(DeviceId),
+    /// Sets a VXLAN device down.
+    SetDown(DeviceId),
     /// Sets the MTU of a VXLAN device.
     SetMtu(DeviceId, u32),
     /// Sets the MAC address of a VXLAN device.
@@ -77,13 +79,17 @@ pub fn devices(desired: &Desired, observed: &Observed) -> Vec<Change> {
                     name,
                     index: link.index,
                 };
-                if link.mac != Some(wanted.mac) {
+                let has_other_mac = link.mac != Some(wanted.mac);
+                if has_other_mac {
+                    // A device that stays up keeps the link-local address of its old MAC. After a clone was renamed, that address is the
+                    // gateway to the original, and the kernel refuses a nexthop with a local gateway.
+                    changes.push(Change::SetDown(id));
                     changes.push(Change::SetMac(id, wanted.mac));
                 }
                 if link.mtu != wanted.mtu {
                     changes.push(Change::SetMtu(id, wanted.mtu));
                 }
-                if !link.up {
+                if has_other_mac || !link.up {
                     changes.push(Change::SetUp(id));
                 }
             }
@@ -306,7 +312,9 @@ impl Change {
     pub fn kind(&self) -> &'static str {
         match self {
             Change::CreateDevice(_) | Change::DeleteDevice(_) => "device",
-            Change::SetUp(_) | Change::SetMtu(..) | Change::SetMac(..) => "device setting",
+            Change::SetUp(_) | Change::SetDown(_) | Change::SetMtu(..) | Change::SetMac(..) => {
+                "device setting"
+            }
             Change::AddAddress(..) | Change::DeleteAddress(..) => "address",
             Change::ReplaceFdb(_) | Change::DeleteFdb(_) => "fdb",
             Change::ReplaceNeighbour(_) | Change::DeleteNeighbour(_) => "neighbour",
@@ -336,6 +344,7 @@ impl Change {
         match self {
             Change::CreateDevice(_)
             | Change::SetUp(_)
+            | Change::SetDown(_)
             | Change::SetMtu(..)
             | Change::SetMac(..) => {}
             Change::DeleteDevice(id) => {
@@ -408,6 +417,7 @@ impl Change {
             }
             Change::DeleteDevice(id) => link::delete(id.index),
             Change::SetUp(id) => link::set_up(id.index),
+            Change::SetDown(id) => link::set_down(id.index),
             Change::SetMtu(id, mtu) => link::set_mtu(id.index, *mtu),
             Change::SetMac(id, mac) => link::set_mac(id.index, *mac),
             Change::AddAddress(id, network) => address::add(id.index, *network, flags),
@@ -434,6 +444,7 @@ impl fmt::Display for Change {
             Change::CreateDevice(number) => write!(f, "link add {}", DEVICES[*number]),
             Change::DeleteDevice(id) => write!(f, "link delete {}", id.name),
             Change::SetUp(id) => write!(f, "link set {} up", id.name),
+            Change::SetDown(id) => write!(f, "link set {} down", id.name),
             Change::SetMtu(id, mtu) => write!(f, "link set {} mtu {mtu}", id.name),
             Change::SetMac(id, mac) => write!(f, "link set {} address {mac}", id.name),
             Change::AddAddress(id, network) => write!(f, "address add {network} dev {}", id.name),
