@@ -1,6 +1,7 @@
 //! Files that root reads and writes: in directories where other users may have created symbolic links, and at paths from a
 //! configuration.
 
+mod aside;
 mod pasted;
 mod read;
 
@@ -11,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
 
+pub use self::aside::set_aside;
 pub use self::pasted::{Lookalike, explain_json_error};
 pub use self::read::{
     Limit, read, read_own, read_stream, read_text, read_text_up_to, read_up_to,

@@ -4,7 +4,6 @@ use std::io::{BufWriter, Write};
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 
-use cni::files::{self, Limit};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::warn;
@@ -12,16 +11,12 @@ use tracing::warn;
 use super::State;
 use super::state_files::{self, PendingWrites};
 
-/// Reads the file of an earlier daemon. A damaged file is ignored, because the server has the same data.
+/// Reads a file that the caller does not write. A damaged file is ignored.
 pub fn load<T: DeserializeOwned>(path: &Path) -> Option<T> {
-    let bytes = match files::read_up_to(path, Limit::Large) {
-        Err(error) if files::is_missing(&error) => return None,
-        bytes => bytes,
-    };
-    bytes
-        .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
-        .inspect_err(|error| warn!("{} is damaged and ignored: {error}", path.display()))
-        .ok()
+    state_files::read(path).unwrap_or_else(|error| {
+        warn!("{} is damaged and ignored: {error}", path.display());
+        None
+    })
 }
 
 /// Has a file deleted within two seconds or at exit. Does not block.
@@ -52,9 +47,12 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Cache<T> {
         }
     }
 
-    /// As [`load`].
+    /// Reads the file of an earlier daemon. A damaged file is [set aside](state_files::set_aside).
     pub fn load(&self) -> Option<T> {
-        load(&self.path)
+        state_files::read(&self.path).unwrap_or_else(|error| {
+            state_files::set_aside(&self.path, error);
+            None
+        })
     }
 
     /// Has the value written within two seconds or at exit, unless a newer one replaces it. Does not block.
@@ -104,5 +102,20 @@ mod tests {
         assert_eq!(reader.load(), None);
         context.exit(Exit::Stop).await;
         assert_eq!(reader.load(), Some(2));
+    }
+
+    #[tokio::test]
+    async fn a_damaged_file_is_not_overwritten() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("cache");
+        std::fs::write(&path, "[1,").unwrap();
+        let context = Context::new(Config::default(), &[]);
+        let cache = Cache::new(&context.state, path.clone(), "");
+        assert_eq!(cache.load(), None);
+        cache.store(1);
+        context.exit(Exit::Stop).await;
+        assert_eq!(cache.load(), Some(1));
+        let kept = std::fs::read(path.with_extension("damaged")).unwrap();
+        assert_eq!(kept, b"[1,");
     }
 }

@@ -14,6 +14,7 @@ use node_api::names::{DEVICE, TUNNEL};
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
+use super::state_files;
 use crate::system::clocks::boot_id;
 
 /// Held while a thread changes the file.
@@ -41,12 +42,15 @@ impl SavedValue {
 /// The sysctls that the daemon has changed, by their keys. Those of earlier boots are left out: the administrator may have set them since.
 pub fn changed(config: &Config) -> BTreeMap<String, SavedValue> {
     // A missing or damaged file means that nothing is restored.
-    let bytes = files::read(&file(config)).unwrap_or_default();
+    read(config).unwrap_or_default()
+}
+
+fn read(config: &Config) -> io::Result<BTreeMap<String, SavedValue>> {
     let mut saved: BTreeMap<String, SavedValue> =
-        serde_json::from_slice(&bytes).unwrap_or_default();
+        state_files::read(&file(config))?.unwrap_or_default();
     let boot = boot_id();
     saved.retain(|_, value| value.boot.is_none() || value.boot == boot);
-    saved
+    Ok(saved)
 }
 
 /// Sets a sysctl, if it exists.
@@ -81,7 +85,10 @@ pub fn ensure(config: &Config, key: &str, value: &str) -> Result<(), Problem> {
 
 fn save(config: &Config, key: &str, before: String, now: &str) -> io::Result<()> {
     let _saving = SAVING.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut saved = changed(config);
+    let mut saved = read(config).unwrap_or_else(|error| {
+        state_files::set_aside(&file(config), error);
+        BTreeMap::new()
+    });
     // The settings of an interface end with it.
     let tree = Tree::new(&config.sysctl_dir);
     saved.retain(|key, _| !tree.get(key).is_err_and(|error| error.is_not_found()));

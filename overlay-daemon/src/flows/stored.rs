@@ -69,10 +69,10 @@ impl HistoryFile {
         match files::read_up_to(&self.path, Limit::Large).and_then(|bytes| decode(&bytes)) {
             Ok((history, coverage)) => self.records.lock().resume(history, coverage),
             Err(error) if files::is_missing(&error) => {}
-            Err(error) => warn!(
-                "{} is damaged and ignored: {error}: the history of flows begins again",
-                self.path.display()
-            ),
+            Err(error) => {
+                let cause = format!("{error}: the history of flows begins again");
+                state_files::set_aside(&self.path, cause);
+            }
         }
     }
 

@@ -49,6 +49,9 @@ pub(super) async fn record(config: Config, state: State) -> Infallible {
         let is_member = membership.borrow_and_update().may_assign_addresses;
         if is_member && !current.endpoints.is_empty() && stored.as_ref() != Some(&current) {
             let path = Identity::path(&config.state_dir);
+            if let Err(error) = state_files::read::<Identity>(&path) {
+                state_files::set_aside(&path, error);
+            }
             let bytes = serde_json::to_vec(&current).unwrap_or_default();
             if let Err(error) = state_files::write(path.clone(), bytes).await {
                 tracing::warn!(file = %path.display(), %error, "cannot store the node's name");

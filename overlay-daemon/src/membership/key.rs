@@ -10,7 +10,7 @@ use rand::rngs::SysRng;
 
 use crate::core::state_files;
 
-/// Reads the key, or creates it at the first start. A damaged file is replaced: peers get the new public key from the membership source.
+/// Reads the key, or creates it at the first start. A damaged file is set aside: peers get the new public key from the membership source.
 ///
 /// # Errors
 /// If the file cannot be read or written.
@@ -28,6 +28,7 @@ pub(super) fn load(config: &Config) -> Result<PrivateKey, Problem> {
     if let Some(key) = stored {
         return Ok(key);
     }
+    state_files::set_aside(&path, "it contains no key");
     let mut random = [0; 32];
     SysRng
         .try_fill_bytes(&mut random)

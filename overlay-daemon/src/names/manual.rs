@@ -18,6 +18,13 @@ pub(super) struct Manual {
 }
 
 impl Manual {
+    pub const fn new() -> Self {
+        Self {
+            added: BTreeSet::new(),
+            removed: BTreeSet::new(),
+        }
+    }
+
     /// Restores a removed name of a container, or else adds a record.
     pub fn add(&mut self, name: &str, address: IpAddr, leases: &LeaseNames) {
         let key = (name.to_owned(), address);

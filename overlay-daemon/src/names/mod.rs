@@ -11,6 +11,7 @@ pub mod directory;
 mod leases;
 mod listing;
 mod manual;
+mod manual_file;
 pub mod members;
 pub mod outputs;
 mod own;
@@ -19,6 +20,8 @@ mod replication;
 mod routes;
 pub mod scope;
 mod stored;
+mod switched_off;
+mod volumes;
 
 use axum::Router;
 use names::Counters;
@@ -30,16 +33,17 @@ use self::directory::Directory;
 use self::own::{OwnNames, OwnReport};
 use self::replication::{RefusedRecords, Replication};
 use self::stored::Stored;
+use self::volumes::VolumesFile;
 use crate::core::conditions::Conditions;
-use crate::core::produces;
 use crate::core::{Context, Error, Feature, Metrics, State};
+use crate::core::{produces, publish};
 use crate::peers::Channel;
 
 /// The subject of this feature's warnings.
 const ABOUT: About = About::new("names");
 
 produces!(NamesFeature: Directory, Counters, OwnReport, RefusedRecords, own::OwnTable, own::NameCommand);
-produces!(NamesFeature: outputs::LocalMembers, outputs::Acknowledged, outputs::Refresh);
+produces!(NamesFeature: outputs::LocalMembers, outputs::Acknowledged, outputs::Refresh, VolumesFile);
 
 /// The entry point. Its output is the [`Directory`], which has the stored names before any task runs.
 #[derive(Debug)]
@@ -48,17 +52,21 @@ pub struct NamesFeature;
 impl Feature for NamesFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let (config, state) = (context.config.clone(), context.state.clone());
-        if !config.names {
-            stored::remove(&config);
+        if !config.names && !switched_off::is_known_to_peers(&config) {
             return Ok(());
         }
         let stored = Stored::new(&config, &state);
         stored.load();
-        let own = OwnNames::new(&config, &state);
+        if config.names {
+            context.spawn_endless(OwnNames::new(&config, &state).run());
+        } else {
+            context.spawn_endless(switched_off::OwnMembers::new(&config, &state).run());
+        }
         let replication = Replication::new(&config, &state, stored)?;
+        let volumes = config.run_dir.join(node_host::volumes::FILE);
+        publish(&state.output(), VolumesFile(Some(volumes)));
         context.track::<OwnReport>();
         context.track::<RefusedRecords>();
-        context.spawn_endless(own.run());
         context.spawn_endless(replication.run());
         context.at_exit(async move { Stored::new(&config, &state).store() });
         Ok(())
@@ -67,6 +75,12 @@ impl Feature for NamesFeature {
     fn conditions(&self, state: &State, conditions: &mut Conditions) {
         conditions.warn(state.watch::<OwnReport>().borrow().warnings.clone());
         conditions.warn(state.watch::<RefusedRecords>().borrow().warning());
+    }
+
+    fn status(&self, state: &State, status: &mut Status) {
+        let file = state.watch::<VolumesFile>();
+        let warnings = file.borrow().warnings(&state.shared(), &status.node);
+        status.warnings.extend(warnings);
     }
 
     fn metrics(&self, state: &State, _: &Status, metrics: &mut Metrics) {

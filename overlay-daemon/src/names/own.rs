@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
@@ -13,23 +13,24 @@ use names::{Entry, MAX_TABLE_SIZE, Origin, Record, Table, is_valid_name};
 use node_api::Problem;
 use node_api::config::Config;
 use node_api::socket::names::{ListedName, NameState, Selection};
-use node_api::state_files::StateFile;
 use node_api::status::Warning;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::sleep;
 use tracing::warn;
 
 use super::directory::Directory;
 use super::leases::{LeaseWatch, Leases};
 use super::listing::listed_name;
 use super::manual::Manual;
+use super::manual_file::ManualFile;
 use super::outputs::{LocalMembers, Refresh};
 use super::scope::{self, ScopedName};
 use super::{members, warning};
-use crate::core::cache::Cache;
-use crate::core::{State, publish, state_files};
+use crate::core::{State, publish};
 use crate::membership::Membership;
 
-const MANUAL_FILE: StateFile = node_api::state_files::MANUAL_NAMES;
+/// The interval at which an unreadable file of the operator's changes is read again.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 const MAX_QUEUED_COMMANDS: usize = 8;
 
 /// The output for the replication.
@@ -70,8 +71,7 @@ pub(super) struct OwnNames {
     leases: Leases,
     /// Why `leases` may be outdated.
     read_error: Option<io::Error>,
-    manual: Manual,
-    manual_file: PathBuf,
+    manual: ManualFile,
     commands: mpsc::Receiver<NameCommand>,
     refreshes: mpsc::Receiver<Refresh>,
 }
@@ -85,9 +85,6 @@ impl OwnNames {
             .index
             .get(&config.node_name)
             .map(|entry| entry.cidrs.clone());
-        let manual_file = MANUAL_FILE.path(&config.state_dir);
-        // Only read as a cache: a command waits for its write.
-        let manual = Cache::new(state, manual_file.clone(), "").load();
         let mut own = Self {
             state: state.clone(),
             directory,
@@ -97,8 +94,7 @@ impl OwnNames {
             watch: LeaseWatch::new(&config.network),
             leases: Leases::default(),
             read_error: None,
-            manual: manual.unwrap_or_default(),
-            manual_file,
+            manual: ManualFile::open(&config.state_dir),
             commands: state.open_queue(MAX_QUEUED_COMMANDS),
             refreshes: state.open_queue(MAX_QUEUED_COMMANDS),
         };
@@ -115,7 +111,7 @@ impl OwnNames {
         let mut membership = self.state.watch::<Membership>();
         let mut waiting = Vec::new();
         loop {
-            self.read_leases().await;
+            self.read_files().await;
             self.publish();
             for Refresh(reply) in waiting.drain(..) {
                 let _ = reply.send(());
@@ -137,11 +133,12 @@ impl OwnNames {
             };
             tokio::select! {
                 () = self.watch.changed() => {}
+                () = sleep(RETRY_DELAY), if self.manual.expect_readable().is_err() => {}
                 1.. = self.refreshes.recv_many(&mut waiting, MAX_QUEUED_COMMANDS) => {}
                 Some(cidrs) = cidrs => self.cidrs = cidrs,
                 Some(command) = self.commands.recv() => {
                     // The command may be for a container that has just started.
-                    self.read_leases().await;
+                    self.read_files().await;
                     let result = self.execute(command.action, &command.selection).await;
                     self.publish();
                     let _ = command.reply.send(result);
@@ -150,24 +147,28 @@ impl OwnNames {
         }
     }
 
-    async fn read_leases(&mut self) {
+    async fn read_files(&mut self) {
+        self.manual.read_if_unknown();
         self.read_error = self
             .watch
             .read()
             .await
             .map(|leases| self.leases = leases)
             .err();
-        if self.read_error.is_none()
-            && self.manual.expire(&self.leases.names)
-            && let Err(problem) = self.save(&self.manual).await
-        {
+        if self.read_error.is_some() {
+            return;
+        }
+        let expire = |manual: &mut Manual| manual.expire(&self.leases.names);
+        let written = self.manual.update(expire).await;
+        if let Err(problem) = written {
             warn!("{problem}");
         }
     }
 
     async fn execute(&mut self, action: Action, selection: &Selection) -> Result<(), Problem> {
         let name = self.relative_name(&selection.name)?;
-        let mut manual = self.manual.clone();
+        self.manual.expect_readable()?;
+        let mut manual = self.manual.content().clone();
         match action {
             Action::Add => {
                 let address = self.own_address(&name, selection.address)?;
@@ -201,9 +202,7 @@ impl OwnNames {
                 }
             }
         }
-        self.save(&manual).await?;
-        self.manual = manual;
-        Ok(())
+        self.manual.replace(manual).await
     }
 
     /// Removes a name without a network from the networks of each container, as `names add` has put it there. Returns whether one had it.
@@ -256,20 +255,8 @@ impl OwnNames {
         self.cidrs.iter().any(|cidr| cidr.contains(address))
     }
 
-    async fn save(&self, manual: &Manual) -> Result<(), Problem> {
-        let write = async {
-            state_files::write(self.manual_file.clone(), serde_json::to_vec(manual)?).await
-        };
-        write.await.map_err(|error| {
-            Problem::new(
-                self.manual_file.display(),
-                format!("cannot write it: {error}"),
-            )
-        })
-    }
-
     fn publish(&self) {
-        let records = self.manual.records(&self.leases.names);
+        let records = self.manual.content().records(&self.leases.names);
         let (records, mut foreign): (Vec<_>, Vec<_>) =
             records.partition(|record| self.owns(record.address));
         if self.cidrs.is_empty() {
@@ -290,7 +277,7 @@ impl OwnNames {
             .is_none()
             .then(|| self.leases.members.clone());
         publish(&self.state.output(), LocalMembers(members));
-        let removed = self.manual.removed(&self.leases.names);
+        let removed = self.manual.content().removed(&self.leases.names);
         let report = OwnReport {
             removed: removed
                 .map(|record| listed_name(record, &self.node, NameState::Removed))
@@ -353,7 +340,7 @@ impl OwnNames {
             );
             warning(text, "make it a directory that belongs to root")
         });
-        [foreign, excess, unreadable]
+        [self.manual.warning(), foreign, excess, unreadable]
             .into_iter()
             .flatten()
             .collect()

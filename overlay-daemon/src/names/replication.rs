@@ -27,8 +27,6 @@ use crate::peers::{Channel, Datagram};
 use crate::system::random::random;
 
 const MAX_QUEUED_DATAGRAMS: usize = 256;
-/// The file grows with the cluster, and a large one changes all the time. With 1,000 peers it is written once per minute.
-const STORE_INTERVAL_PER_PEER: Duration = Duration::from_millis(60);
 
 /// The number of records with foreign addresses, for each peer that has any.
 #[derive(Debug, Default)]
@@ -67,8 +65,6 @@ pub(super) struct Replication {
     refused: watch::Sender<RefusedRecords>,
     acknowledged: watch::Sender<Acknowledged>,
     stored: Stored,
-    is_stored: bool,
-    next_store: Duration,
 }
 
 impl Replication {
@@ -92,8 +88,6 @@ impl Replication {
             refused: state.output(),
             acknowledged: state.output(),
             stored,
-            is_stored: true,
-            next_store: Duration::ZERO,
         })
     }
 
@@ -103,6 +97,7 @@ impl Replication {
         let mut report = self.state.watch::<Report>();
         let counters = self.state.output::<Counters>();
         loop {
+            let store_at = self.stored.due_at();
             tokio::select! {
                 Some(Datagram { from, bytes, .. }) = self.datagrams.recv() => {
                     // A peer that has no route yet repeats its request.
@@ -113,17 +108,17 @@ impl Replication {
                 }
                 Ok(()) = own.changed() => {
                     self.replica.publish(Arc::clone(&own.borrow_and_update().0), self.start.elapsed());
-                    self.is_stored = false;
+                    self.stored.mark_outdated();
                 }
                 Ok(()) = membership.changed() => self.set_peers(&membership.borrow(), &report.borrow()),
                 Ok(()) = report.changed() => self.set_peers(&membership.borrow(), &report.borrow()),
                 () = sleep_until(self.start + self.replica.next_timer()) => {}
-                () = sleep_until(self.start + self.next_store), if !self.is_stored => {}
+                () = sleep_until(store_at.unwrap_or(self.start)), if store_at.is_some() => {}
             }
             self.replica.advance(self.start.elapsed());
             self.handle_outputs().await;
             self.update_completeness();
-            self.store();
+            self.stored.store_if_due(self.peers.len());
             counters.send_replace(self.replica.counters());
         }
     }
@@ -189,7 +184,7 @@ impl Replication {
                 .send_if_modified(|all| all.0.remove(&node).is_some());
             self.refused
                 .send_if_modified(|refused| refused.0.remove(&node).is_some());
-            self.is_stored = false;
+            self.stored.mark_outdated();
         }
     }
 
@@ -242,7 +237,7 @@ impl Replication {
             });
         self.directory
             .update(|content| content.insert(&node.name, entry));
-        self.is_stored = false;
+        self.stored.mark_outdated();
     }
 
     /// Never resets `is_complete`: otherwise every join would make lookups of unknown names fail on the other nodes.
@@ -252,16 +247,7 @@ impl Replication {
             && self.replica.is_complete(self.start.elapsed())
         {
             self.directory.update(|content| content.is_complete = true);
-            self.is_stored = false;
-        }
-    }
-
-    fn store(&mut self) {
-        let now = self.start.elapsed();
-        if !self.is_stored && now >= self.next_store {
-            self.stored.store();
-            self.is_stored = true;
-            self.next_store = now + STORE_INTERVAL_PER_PEER * self.peers.len() as u32;
+            self.stored.mark_outdated();
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The directory on disk, so that a restarted daemon answers at once.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -10,12 +11,15 @@ use node_api::config::Config;
 use node_api::state_files::StateFile;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::directory::Directory;
 use crate::core::State;
 use crate::core::cache::Cache;
 
 const FILE: StateFile = node_api::state_files::NAMES;
+/// The file grows with the cluster, and a large one changes all the time. With 1,000 peers, changed names are written once per minute.
+const INTERVAL_PER_PEER: Duration = Duration::from_millis(60);
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Snapshot {
@@ -40,6 +44,9 @@ pub(super) struct Stored {
     directory: Directory,
     cache: Cache<Snapshot>,
     members: watch::Receiver<()>,
+    is_outdated: bool,
+    /// The earliest time of the next write for a change of names.
+    next_write: Instant,
 }
 
 impl Stored {
@@ -50,6 +57,8 @@ impl Stored {
             directory: state.shared(),
             members: state.shared::<Directory>().read().watch_members(),
             cache: Cache::new(state, FILE.path(&config.state_dir), consequence),
+            is_outdated: false,
+            next_write: Instant::now(),
         }
     }
 
@@ -87,9 +96,34 @@ impl Stored {
         });
     }
 
-    /// Has the directory written soon; at once if members have changed, because the rules after a crash depend on them.
-    pub fn store(&mut self) {
-        let (node, directory) = (self.node.clone(), self.directory.clone());
+    /// Records that the directory has changed.
+    pub fn mark_outdated(&mut self) {
+        self.is_outdated = true;
+    }
+
+    /// When [`Self::store_if_due`] has to be called; `None` if the file is current.
+    pub fn due_at(&self) -> Option<Instant> {
+        self.is_outdated.then_some(self.next_write)
+    }
+
+    /// Writes changed members at once, because the rules after a crash depend on them, and other changes at intervals.
+    pub fn store_if_due(&mut self, peers: usize) {
+        let now = Instant::now();
+        let have_members_changed = self.members.borrow_and_update().has_changed();
+        if have_members_changed || self.due_at().is_some_and(|due| due <= now) {
+            self.store();
+            self.is_outdated = false;
+            self.next_write = now + INTERVAL_PER_PEER * peers as u32;
+        }
+        if have_members_changed {
+            self.cache.hurry();
+        }
+    }
+
+    /// Has the directory written soon, or at exit.
+    pub fn store(&self) {
+        let node = self.node.clone();
+        let directory = self.directory.clone();
         self.cache.store_with(move || {
             let content = directory.read();
             let nodes = content.index.entries().map(|(name, entry)| StoredNode {
@@ -104,13 +138,51 @@ impl Stored {
                 nodes: nodes.collect(),
             })
         });
-        if self.members.borrow_and_update().has_changed() {
-            self.cache.hurry();
-        }
     }
 }
 
-/// The file would be outdated when the feature is enabled again.
-pub(super) fn remove(config: &Config) {
-    let _ = std::fs::remove_file(FILE.path(&config.state_dir));
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use names::{Origin, Record};
+
+    use super::super::members::{self, Member};
+    use super::*;
+    use crate::core::Context;
+
+    /// A node whose only container has these records.
+    fn entry(names: &[String]) -> Entry {
+        let records = names.iter().map(|name| Record {
+            name,
+            address: [10, 32, 1, 2].into(),
+            origin: Origin::Manual,
+        });
+        Entry {
+            cidrs: vec!["10.32.1.0/24".parse().unwrap()],
+            is_hidden: false,
+            table: Arc::new(Table::new(records).0),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn names_wait_for_the_interval_but_members_do_not() {
+        let context = Context::new(Config::default(), &[]);
+        let directory = context.state.shared::<Directory>();
+        let mut stored = Stored::new(&context.config, &context.state);
+        let mut is_written_at_once = |names: &[String]| {
+            directory.update(|content| content.insert("n2", entry(names)));
+            stored.mark_outdated();
+            stored.store_if_due(1000);
+            stored.due_at().is_none()
+        };
+        assert!(is_written_at_once(&["web".into()]));
+        assert!(!is_written_at_once(&["db".into()]));
+        let member = Member {
+            networks: "shop".parse().unwrap(),
+            attached: "shop".parse().unwrap(),
+        };
+        assert!(is_written_at_once(&Vec::from_iter(members::encode(
+            &member
+        ))));
+    }
 }

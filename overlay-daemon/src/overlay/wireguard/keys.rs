@@ -44,7 +44,7 @@ const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// The delay after the file could not be written.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// Reads the keys, or creates them at the first start. A damaged file is replaced: peers get the new public key from this node. `None` if
+/// Reads the keys, or creates them at the first start. A damaged file is set aside: peers get the new public key from this node. `None` if
 /// encryption is off.
 ///
 /// # Errors
@@ -69,6 +69,9 @@ pub fn load_keys(config: &Config) -> Result<Option<OwnKeys>, Problem> {
         Some([key]) => [*key, *key],
         Some([first, second]) => [*first, *second],
         _ => {
+            if !is_copied {
+                state_files::set_aside(&path, "it contains no key");
+            }
             let key = new_key(config)?;
             [key, key]
         }

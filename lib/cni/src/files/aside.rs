@@ -1,0 +1,58 @@
+//! Keeps a file that cannot be read from being overwritten.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::is_missing;
+
+/// Renames an unreadable file to `NAME.damaged`, or to `NAME.damaged.2` and so on if that exists. Returns the new path; `None` if the
+/// file is missing or empty, so that there is nothing to keep.
+///
+/// # Errors
+/// If the file cannot be renamed.
+pub fn set_aside(path: &Path) -> io::Result<Option<PathBuf>> {
+    match fs::symlink_metadata(path) {
+        Err(error) if is_missing(&error) => return Ok(None),
+        Ok(metadata) if metadata.is_file() && metadata.len() == 0 => return Ok(None),
+        _ => {}
+    }
+    let mut kept = with_suffix(path, ".damaged");
+    let mut number = 1;
+    while fs::symlink_metadata(&kept).is_ok() {
+        number += 1;
+        kept = with_suffix(path, &format!(".damaged.{number}"));
+    }
+    fs::rename(path, &kept)?;
+    Ok(Some(kept))
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_content_is_kept() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("state.json");
+        assert_eq!(set_aside(&path).unwrap(), None);
+        fs::write(&path, "").unwrap();
+        assert_eq!(set_aside(&path).unwrap(), None);
+        let names = ["state.json.damaged", "state.json.damaged.2"];
+        for name in names {
+            fs::write(&path, name).unwrap();
+            assert_eq!(set_aside(&path).unwrap(), Some(path.with_file_name(name)));
+            assert!(!path.exists());
+        }
+        for name in names {
+            assert_eq!(fs::read_to_string(path.with_file_name(name)).unwrap(), name);
+        }
+    }
+}
