@@ -1,6 +1,7 @@
 //! Virtual nodes that run `heddle daemon` on a fabric.
 mod cluster;
 mod hosts;
+mod machine;
 
 use std::fs;
 use std::net::IpAddr;
@@ -11,6 +12,7 @@ use serde_json::Value;
 
 pub use cluster::{Cluster, GOSSIP_KEY, NODES, gossip_config};
 pub use hosts::{Internet, wait_for_route};
+pub use machine::{Machine, Place};
 
 use crate::{Command, Daemon, Fabric, Need, Node, Plugins, Pod, Result, find, shipped, wait};
 

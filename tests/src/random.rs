@@ -10,6 +10,11 @@ use crate::Result;
 pub struct Random(u64);
 
 impl Random {
+    /// Starts with this seed.
+    pub fn new(seed: u64) -> Self {
+        Self(seed)
+    }
+
     /// Starts with the seed in `HEDDLE_SEED`, or with 1, and prints it.
     pub fn from_environment() -> Result<Self> {
         let seed = env::var("HEDDLE_SEED").map_or(Ok(1), |seed| seed.parse());
@@ -24,6 +29,16 @@ impl Random {
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         ((mixed ^ (mixed >> 31)) % limit as u64) as usize
+    }
+
+    /// One of the items; `None` if there is none.
+    pub fn choose<T>(&mut self, items: impl IntoIterator<Item = T>) -> Option<T> {
+        self.shuffled(items).pop()
+    }
+
+    /// True in one of `count` cases.
+    pub fn one_in(&mut self, count: usize) -> bool {
+        self.below(count) == 0
     }
 
     /// Each power of two up to `2^bits` is equally likely.

@@ -5,6 +5,7 @@ mod configurations;
 mod docker_networks;
 mod feature_state;
 mod interface;
+mod joined_cluster;
 mod journals;
 mod older_gossip;
 mod older_pods;
@@ -68,6 +69,7 @@ pub fn cases() -> Vec<Case> {
         older_pods::doctor_accepts_ports_that_a_policy_isolates,
         older_gossip::signed_datagrams_of_all_releases_are_accepted,
         older_gossip::only_authentic_datagrams_keep_routes,
+        joined_cluster::upgrade_under_traffic_keeps_every_feature: [BEFORE],
         upgrade::cluster_is_upgraded_and_returns_without_loss: [BEFORE],
         upgrade::nat_and_recovery_are_refused_until_the_last_node_is_upgraded: [OLDER],
         upgrade::plugins_check_and_delete_each_others_pods: [BEFORE, Need::Program("nft")],
