@@ -221,28 +221,12 @@ fn cluster_from_files_admits_nodes_with_its_settings() -> Result {
             .starts_with("n1 is ready")
     );
 
-    // A reinstalled elector has lost its grants. It keeps its name once another node has replaced it.
+    // The only elector is reinstalled.
     n1.stop(false)?;
     n1.node
         .run(|| fs::rename("/etc/heddle", "/etc/heddle.old"))?;
     expect_refusal(n1, &join(&second, "n1"), "contains the state of a node")?;
-    n1.node
-        .run(|| fs::rename("/var/lib/heddle", "/var/lib/heddle.old"))?;
-    expect_refusal(
-        n1,
-        &join(&second, "n1"),
-        "192.0.1.11 is the address of an elector",
-    )?;
-    sh(
-        n1.node.space(),
-        "mv /etc/heddle.old /etc/heddle; mv /var/lib/heddle.old /var/lib/heddle",
-    )?;
-    n1.start()?;
-    n1.wait_ready(1)?;
-    n3.wait_ready(1)?;
-    n3.heddle("electors set n3").ok()?;
-    n1.stop(true)?;
-    sh(n1.node.space(), "rm -r /etc/heddle /var/lib/heddle")?;
+    sh(n1.node.space(), "rm -r /var/lib/heddle")?;
     n1.heddle(&join(&second, "n1")).ok()?;
     n1.start()?;
     n1.wait_ready(1).map(drop)

@@ -23,8 +23,8 @@ use super::Settings;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a command waits for the handover of the grants.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
-const RISK: &str = "warning: the grants are rebuilt from what the nodes hold, and the CIDRs of absent nodes stay reserved for \
-\"quarantine_seconds\". If the lost electors still run elsewhere, both parts can give away the same CIDR; when they meet, one node loses it, \
+const RISK: &str = "warning: the grants are rebuilt from what the nodes hold, and the CIDRs of absent nodes stay \
+reserved. If the lost electors still run elsewhere, both parts can give away the same CIDR; when they meet, one node loses it, \
 and its containers have to be recreated.";
 const FORCE_QUESTION: &str = "--force is only for electors that are lost for good. If they are merely switched off or cut off from this \
 node, two nodes can get the same CIDR. Are the electors lost for good? Type yes to continue:";
@@ -78,7 +78,7 @@ pub enum KeyCommand {
     Show,
     /// Replace the key on all nodes, or finish a replacement that was interrupted
     Rotate {
-        /// Leave out nodes that are down; they cannot return until their configuration has the new key
+        /// Leave out nodes that are down; they cannot return until `heddle join` or their configuration gives them the new key
         #[arg(long)]
         force: bool,
     },
@@ -104,7 +104,12 @@ impl GossipCommand {
                 let keys = keys_in_force(&config)?;
                 print(&keys.iter().map(|key| key.reveal()).join("\n"))?;
             }
-            Self::GossipKey(KeyCommand::Rotate { force }) => rotate(&config, force).await?,
+            Self::GossipKey(KeyCommand::Rotate { force }) => {
+                rotate(&config, if force { "?force" } else { "" }).await?;
+                print(
+                    "the gossip key is replaced: `heddle gossip-key show` prints it\nearlier tokens have ended, except on nodes with version 0.1.0",
+                )?;
+            }
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -237,17 +242,28 @@ fn text(status: &ElectorsStatus, columns: usize) -> String {
     table(columns, &rows) + &wrapped(columns, "", &summary)
 }
 
-async fn rotate(config: &Config, force: bool) -> Result<()> {
-    let query = if force { "?force" } else { "" };
+/// Removes a node, and replaces the gossip key without it. Nodes that are down get the key when they return.
+pub(super) async fn expel(config: &Config, node: &str) -> Result<()> {
+    call::<()>(config, Method::POST, &format!("/expel/{node}")).await?;
+    print(&format!("{node} is removed from the cluster"))?;
+    // The first rotation may finish an interrupted one, whose key the node knows.
+    for _ in 0..2 {
+        rotate(config, "?defer").await.inspect_err(|_| {
+            print_error(&format!(
+                "warning: {node} still knows the gossip key, and can return under another name"
+            ));
+        })?;
+    }
+    Ok(())
+}
+
+/// `query` says what becomes of the nodes that are down.
+async fn rotate(config: &Config, query: &str) -> Result<()> {
     call::<()>(config, Method::POST, &format!("{ROTATION}{query}")).await?;
     let cause = loop {
         match call(config, Method::GET, ROTATION).await? {
             RotationProgress::Running => sleep(POLL_INTERVAL).await,
-            RotationProgress::Done => {
-                return print(
-                    "the gossip key is replaced: `heddle gossip-key show` prints it\nearlier tokens have ended, except on nodes with version 0.1.0",
-                );
-            }
+            RotationProgress::Done => return Ok(()),
             RotationProgress::Stalled(nodes) => {
                 break format!("no confirmation from {}", nodes.join(", "));
             }

@@ -44,6 +44,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("Make three running nodes the electors", "electors set n1 n2 n3"),
     ("Show what would be removed", "gc --dry-run"),
     ("Release the addresses of the node n3, which will not return", "forget n3"),
+    ("Lock out a stolen host, also while it runs", "forget n3 --stolen"),
 ];
 
 /// Appends the examples of a command to its help.

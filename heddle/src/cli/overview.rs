@@ -45,7 +45,7 @@ const GROUPS: [Group; 5] = [
         ("gossip-key", "Show or replace the key of gossip"),
         ("rotate-key", "Replace the WireGuard key of this node"),
         ("gc", "Remove what deleted pods have left behind"),
-        ("forget", "Release the node CIDRs of a removed node"),
+        ("forget", "Remove a dead or stolen node for good"),
         ("leave", "Remove this node from its cluster"),
         ("cleanup", "Remove everything that the daemon created"),
     ]),

@@ -107,10 +107,14 @@ pub fn nodes_text(status: &Status, columns: usize) -> String {
             join(&peer.pod_cidrs),
         ]
     });
-    table(
-        columns,
-        &[header, own].into_iter().chain(peers).collect_vec(),
-    )
+    let rows = [header, own].into_iter().chain(peers).collect_vec();
+    let mut text = table(columns, &rows);
+    for (name, peer) in &status.peers {
+        if let Some(since) = peer.down_since {
+            let _ = writeln!(text, "{name}: down since {since}");
+        }
+    }
+    text
 }
 
 fn row(name: &str, peer: &Peer) -> [String; 8] {

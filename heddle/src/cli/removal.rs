@@ -5,10 +5,12 @@ use std::process::ExitCode;
 use cli_common::output::{Failure, Result, print};
 use diagnosis::client;
 use hyper::{Method, StatusCode};
-use node_api::config::{Config, MembershipKind};
-use node_api::status::Status;
+use itertools::Itertools;
+use node_api::config::{Config, Encryption, MembershipKind};
+use node_api::status::{PeerState, Status};
+use node_api::view::printable_name;
 
-use super::firewall;
+use super::{electors, firewall};
 
 pub async fn forget(config: &Config, node: &str, force: bool) -> Result {
     let status = client::get(&config.run_dir, "/status").await;
@@ -36,6 +38,47 @@ pub async fn forget(config: &Config, node: &str, force: bool) -> Result {
             "cannot forget {node}: the daemon responded {status}"
         ))),
     }
+}
+
+/// `heddle forget --stolen`.
+pub async fn forget_stolen(config: &Config, node: &str) -> Result {
+    let obstacle = if config.membership != MembershipKind::Gossip {
+        Some(
+            "--stolen requires \"membership\" = \"gossip\": revoke the node's credentials at the membership source",
+        )
+    } else if node == config.node_name {
+        Some("this is the node itself: run the command on another one")
+    } else if node.is_empty() || printable_name(node) != node {
+        Some("this is not a node name: write one that `heddle nodes` lists")
+    } else {
+        None
+    };
+    if let Some(obstacle) = obstacle {
+        return Err(Failure::new(format!("cannot forget {node:?}: {obstacle}")));
+    }
+    electors::expel(config, node).await?;
+    let status = client::get(&config.run_dir, "/status").await;
+    let status: Status = status.map_err(Failure::unavailable)?;
+    let (down, running): (Vec<_>, Vec<_>) = status
+        .peers
+        .keys()
+        .partition(|name| status.peers[*name].state == PeerState::Down);
+    print(&format!(
+        "the gossip key is replaced, and all tokens have ended; these nodes have the new key: {}",
+        [&status.node].into_iter().chain(running).join(", ")
+    ))?;
+    if !down.is_empty() {
+        print(&format!(
+            "these nodes are down, and get it when they return: {}",
+            down.into_iter().join(", ")
+        ))?;
+    }
+    if config.encryption != Encryption::Required {
+        print(
+            "warning: this cluster does not require encryption, so a host that can forge the address of a node can still send packets to containers",
+        )?;
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Why a node must not be forgotten.

@@ -31,6 +31,13 @@ pub struct Grant {
     /// Key of the owner; all zeros in a state file of an earlier version.
     #[serde(default)]
     pub key: PublicKey,
+    /// Whether the elector has promised that the grant does not expire.
+    #[serde(
+        default,
+        with = "crate::appended",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub is_kept: bool,
 }
 
 /// State of this node's claim.

@@ -31,7 +31,7 @@ pub struct ElectorList {
     /// Those of the list before, which hand over their grants. Empty after a forced change.
     pub previous: Vec<SocketAddr>,
     /// The holders of both.
-    #[serde(default, with = "holders")]
+    #[serde(default, with = "crate::appended")]
     pub holders: Holders,
 }
 
@@ -135,7 +135,7 @@ pub struct Proposal {
     /// The proposed electors.
     pub addresses: Vec<SocketAddr>,
     /// Their holders.
-    #[serde(default, with = "holders")]
+    #[serde(default, with = "crate::appended")]
     pub holders: Holders,
 }
 

@@ -8,6 +8,8 @@
 //!                                      │
 //!                                      └─ quarantine since the owner's last claim is over: claim by another node is granted
 //! ```
+//! A *kept* grant has no quarantine: the elector has promised its owner that it does not expire.
+//!
 //! After a handover, a slot can be *contested*: the copies name several owners, of which at most one has a majority. None of them is
 //! answered, and all other nodes are denied, until the others have given the slot up or the quarantine is over.
 
@@ -53,7 +55,11 @@ impl Elector {
                 Reverse((it.attempt, it.session)),
             )
         });
-        grants.dedup_by(|older, newer| is_owner(older, &newer.owner, newer.instance, newer.key));
+        grants.dedup_by(|older, newer| {
+            let is_same_owner = is_owner(older, &newer.owner, newer.instance, newer.key);
+            newer.is_kept |= is_same_owner && older.is_kept && older.slot == newer.slot;
+            is_same_owner
+        });
         let mut elector = Self {
             grants: BTreeMap::new(),
             contested: grants,
@@ -68,6 +74,26 @@ impl Elector {
     pub fn grants(&self) -> impl Iterator<Item = &Grant> {
         let grants = self.grants.values().map(|(grant, _)| grant);
         grants.chain(&self.contested)
+    }
+
+    /// The grant of a slot, unless it is contested.
+    pub fn grant(&self, slot: u32) -> Option<&Grant> {
+        self.grants.get(&slot).map(|(grant, _)| grant)
+    }
+
+    /// The grants whose owners have sent no claim during the quarantine.
+    pub fn silent(&self, now: Duration) -> impl Iterator<Item = &Grant> {
+        let grants = self.grants.values();
+        grants
+            .filter(move |(_, last_claim)| now.saturating_sub(*last_claim) > self.quarantine)
+            .map(|(grant, _)| grant)
+    }
+
+    /// Promises that the grant of a slot does not expire. It must be stored before the answer is sent.
+    pub fn keep(&mut self, slot: u32) {
+        if let Some((grant, _)) = self.grants.get_mut(&slot) {
+            grant.is_kept = true;
+        }
     }
 
     /// Decides on a new or repeated claim that is signed with `key`.
@@ -92,12 +118,16 @@ impl Elector {
     ) -> (Decision, &'static str) {
         let is_owner = |grant: &Grant| is_owner(grant, &claim.owner, claim.instance, key);
         if now.saturating_sub(self.contested_since) > self.quarantine {
-            self.contested.clear();
+            self.contested.retain(|grant| grant.is_kept);
         }
         let own = self.grants().find(|grant| is_owner(grant));
-        if own.is_some_and(|own| own.attempt > claim.attempt || own.session > claim.session) {
+        // A later session with an earlier attempt runs on a restored backup.
+        if own.is_some_and(|own| (own.session, own.attempt) > (claim.session, claim.attempt)) {
             return (Decision::Stale, "older than the owner's last claim");
         }
+        // Only the owner can release the elector from its promise, in a later session.
+        let is_kept =
+            claim.terms.keep && own.is_some_and(|own| own.is_kept && own.slot == claim.slot);
         self.contested
             .retain(|grant| !is_owner(grant) || grant.attempt == claim.attempt);
         self.settle();
@@ -118,7 +148,7 @@ impl Elector {
                 return (Decision::Confirmed, "granted before");
             }
             if !is_owner(grant) {
-                if now.saturating_sub(*last_claim) <= self.quarantine {
+                if grant.is_kept || now.saturating_sub(*last_claim) <= self.quarantine {
                     return (Decision::Denied, "owned by another node");
                 }
                 reason = "the quarantine of the previous owner is over";
@@ -133,6 +163,7 @@ impl Elector {
             session: claim.session,
             attempt: claim.attempt,
             key,
+            is_kept,
         };
         self.grants.insert(claim.slot, (grant, now));
         (Decision::Granted, reason)
@@ -174,7 +205,8 @@ impl Elector {
         grant.map(|grant| grant.owner = name.to_owned()).is_some()
     }
 
-    fn remove(&mut self, matches: impl Fn(&Grant) -> bool) -> bool {
+    /// Removes the matching grants; returns whether there were any.
+    pub fn remove(&mut self, matches: impl Fn(&Grant) -> bool) -> bool {
         let before = self.grants().count();
         self.grants.retain(|_, (grant, _)| !matches(grant));
         self.contested.retain(|grant| !matches(grant));
@@ -208,6 +240,7 @@ fn is_owner(grant: &Grant, name: &str, instance: u64, key: PublicKey) -> bool {
 mod tests {
     use super::*;
     use crate::signature::PrivateKey;
+    use crate::wire::Terms;
 
     const DAY: Duration = Duration::from_secs(86_400);
 
@@ -220,6 +253,7 @@ mod tests {
             attempt,
             sent: 0,
             elector: ([10, 0, 0, 1], 1).into(),
+            terms: Terms::default(),
         }
     }
 
@@ -262,6 +296,34 @@ mod tests {
         // The quarantine starts again after a restart.
         let mut restarted = Elector::new(stored, DAY, Duration::ZERO);
         assert_eq!(restarted.claimed(&claim("b", 1, 1), DAY), Decision::Denied);
+    }
+
+    #[test]
+    fn kept_grant_expires_only_after_its_owner_has_waived_the_promise() {
+        let mut elector = elector(&[claim("a", 1, 1)]);
+        elector.keep(1);
+        // A late copy of the first claim, and a restart of the owner.
+        let mut own = claim("a", 1, 1);
+        assert_eq!(elector.claimed(&own, DAY), Decision::Confirmed);
+        own.session = 2;
+        own.terms.keep = true;
+        assert_eq!(elector.claimed(&own, DAY), Decision::Granted);
+        let other = claim("b", 1, 1);
+        assert_eq!(elector.claimed(&other, 999 * DAY), Decision::Denied);
+        own.session = 3;
+        own.terms.keep = false;
+        assert_eq!(elector.claimed(&own, 999 * DAY), Decision::Granted);
+        assert_eq!(elector.claimed(&other, 1001 * DAY), Decision::Granted);
+    }
+
+    #[test]
+    fn owner_with_a_restored_backup_is_answered() {
+        let mut elector = elector(&[claim("a", 2, 5), claim("b", 1, 1)]);
+        let restored = ClaimRequest {
+            session: 2,
+            ..claim("a", 1, 4)
+        };
+        assert_eq!(elector.claimed(&restored, DAY), Decision::Denied);
     }
 
     #[test]

@@ -31,6 +31,8 @@ fn settings() -> Settings {
         keys: vec![Key::from_secret(b"the lab's")],
         slots: 256,
         quarantine: Settings::QUARANTINE,
+        keeps_slots: true,
+        first_version: crate::record::FIRST_VERSION,
         seed: [9; 32],
     }
 }
@@ -51,7 +53,7 @@ pub fn datagram(bytes: &[u8]) {
         1,
         "an unauthenticated datagram added a node"
     );
-    assert!(gossip.unknown_key_senders(NOW).count() <= 1);
+    assert!(gossip.mismatches(NOW).count() <= 1);
 
     let (mut machine, _) = Machine::new(settings(), None, NOW);
     let datagram = Opened {

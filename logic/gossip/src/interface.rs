@@ -1,6 +1,6 @@
 //! What the driver and the state machine exchange: settings, inputs, outputs and persistent state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use crate::keyring::Rotation;
 use crate::limits::MAX_ELECTORS;
 use crate::node::{Liveness, Node, Reach, TunnelKeys};
 use crate::record::Record;
+use crate::removals::Removal;
 use crate::seal::Key;
 use crate::signature::{PrivateKey, PublicKey};
 
@@ -49,8 +50,12 @@ pub struct Settings {
     pub keys: Vec<Key>,
     /// Number of node CIDRs in the cluster CIDR.
     pub slots: u32,
-    /// How long an elector reserves a slot after the owner's last claim.
+    /// How long an elector reserves a slot after the owner's last claim, unless it has promised to keep it.
     pub quarantine: Duration,
+    /// Whether this node asks the electors to keep its slot without expiry, and promises that as an elector.
+    pub keeps_slots: bool,
+    /// [`crate::record::FIRST_VERSION`]. With that of an earlier release, peers treat this node as one of that release.
+    pub first_version: u32,
     /// Seed for random choices (peers, delays). Must be unpredictable and new at each start.
     pub seed: [u8; 32],
 }
@@ -94,12 +99,67 @@ pub struct PersistentState {
     /// The last rotation of the encryption key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation: Option<Rotation>,
-    /// The public address that peers have reported: see [`Settings::discovers_address`].
+    /// The last public address: that of a name, or the one that peers have reported (see [`Settings::discovers_address`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub discovered_address: Option<IpAddr>,
     /// The local addresses of the peers in this node's site, by their public ones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub site: BTreeMap<SocketAddr, SocketAddr>,
+    /// Whether a majority of the electors has promised to keep the claim.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_claim_kept: bool,
+    /// How this installation has come to the cluster.
+    #[serde(default, skip_serializing_if = "Arrival::is_configured")]
+    pub arrival: Arrival,
+    /// The slot in which this host has pods from before it lost its state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_slot: Option<u32>,
+    /// The nodes that have left or were removed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removals: Vec<Removal>,
+    /// See [`Member::down_since`]; by node name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub down_since: BTreeMap<String, u64>,
+}
+
+/// How an installation has come to its cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Arrival {
+    /// By its configuration. If that names it as an elector, it is one.
+    #[default]
+    Configured,
+    /// By a token. A configured seat at its address is that of an earlier installation.
+    Joined,
+    /// It replaces an installation on the same host whose state is lost. The same holds for its seat.
+    Lost,
+}
+
+impl Arrival {
+    /// Whether this is [`Arrival::Configured`].
+    pub fn is_configured(&self) -> bool {
+        *self == Self::Configured
+    }
+}
+
+/// A host that joins with a token and has no state. It may be the new installation of a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Newcomer {
+    /// Its node name.
+    pub name: String,
+    /// Its address, unless a router translates it.
+    pub address: Option<IpAddr>,
+}
+
+/// The member with the name of a [`Newcomer`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Predecessor {
+    /// There is none.
+    None,
+    /// It answers.
+    Running,
+    /// It does not answer.
+    Gone,
 }
 
 /// Both clocks at one moment.
@@ -138,14 +198,20 @@ pub enum Input {
     SetPublicAddress(IpAddr),
     /// Replace the encryption keys of all nodes by this one, or finish an interrupted rotation. See [`crate::Gossip::check_rotation`].
     RotateKey(Key, AbsentNodes),
+    /// The names of the peers about which the overlay's probes have no doubt. While these are the running ones, gossip is rare.
+    SetConfirmed(BTreeSet<String>),
     /// The underlay addresses of this node changed.
     SetEndpoints(Vec<IpAddr>),
     /// The node CIDRs that correspond to the owned slot.
     SetPodCidrs(Vec<IpNetwork>),
     /// The public keys of this node's WireGuard devices changed.
     SetTunnelKeys(Option<TunnelKeys>),
-    /// Remove the named node and its grants permanently. Not for a node that may return with its disk.
+    /// Remove the named node for good, also if it runs. Its slot is granted again only if no other one is left.
     Forget(String),
+    /// Test whether the members that a newcomer would replace still answer. See [`crate::Gossip::predecessor`].
+    Examine(Newcomer),
+    /// Let an examined newcomer replace those that do not.
+    Admit(Newcomer),
     /// The process is about to exit: notify peers. The claim is kept.
     Leave,
     /// Leave the cluster permanently: give up the claim, let all peers forget this node, and fall silent.
@@ -159,6 +225,8 @@ pub enum AbsentNodes {
     Wait,
     /// It excludes them from the cluster.
     Exclude,
+    /// They get the key when they return, unless they were removed.
+    Defer,
 }
 
 /// Why the electors or the key cannot be changed now.
@@ -251,6 +319,8 @@ pub struct Electors {
     pub missing: Vec<SocketAddr>,
     /// Whether no majority has answered the last claims of this node's slot.
     pub is_confirmation_overdue: bool,
+    /// Whether they have promised to keep this node's slot, so that it needs no further confirmation.
+    pub keep_own_slot: bool,
     /// Whether this node is an elector.
     pub includes_this_node: bool,
     /// Whether this node is asking them to accept another list.
@@ -284,6 +354,8 @@ pub struct Member {
     pub state: Liveness,
     /// Start of that state, by the monotonic clock.
     pub since: Duration,
+    /// When this node found it down, in seconds since the epoch. It outlasts restarts.
+    pub down_since: Option<u64>,
     /// Slot that the node publishes as owned.
     pub slot: Option<u32>,
     /// Address and port for gossip.

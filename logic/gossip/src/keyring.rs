@@ -9,6 +9,8 @@ use crate::seal::Key;
 
 /// Each rotation that is overtaken leaves a key. Beyond this number, the oldest one that does not encrypt is dropped.
 const MAX_KEYS: usize = 16;
+/// A node that has missed more deferred rotations than this needs a token.
+const MAX_FORMER_KEYS: usize = 4;
 
 /// What a node does with the new key. The order of the variants is part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -32,6 +34,15 @@ pub struct Step {
     pub phase: Phase,
 }
 
+/// What becomes of the keys that a complete rotation drops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DroppedKeys {
+    /// Nothing remains of them, or of earlier ones.
+    Discard,
+    /// See [`Rotation::former`].
+    Remember,
+}
+
 /// What a node stores about the last rotation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotation {
@@ -43,6 +54,9 @@ pub struct Rotation {
     pub keys: Vec<Key>,
     /// Fingerprints of the configured keys, which stand for `keys` from then on.
     pub replaced: Vec<u64>,
+    /// The keys that deferred rotations have replaced, the newest first. They only serve to give absent members the current key.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former: Vec<Key>,
 }
 
 /// See the module.
@@ -83,6 +97,11 @@ impl Keyring {
         &self.keys
     }
 
+    /// See [`Rotation::former`].
+    pub fn former(&self) -> &[Key] {
+        self.rotation.as_ref().map_or(&[], |it| &it.former)
+    }
+
     /// The last rotation, to be stored.
     pub fn rotation(&self) -> Option<&Rotation> {
         self.rotation.as_ref()
@@ -94,10 +113,19 @@ impl Keyring {
     }
 
     /// Moves to a step with this new key, if it is higher; returns whether it was.
-    pub fn advance(&mut self, step: Step, key: Key) -> bool {
+    pub fn advance(&mut self, step: Step, key: Key, dropped: DroppedKeys) -> bool {
         if Some(step) <= self.step() || key.fingerprint() != step.fingerprint {
             return false;
         }
+        let former = match (step.phase, dropped) {
+            (Phase::Added | Phase::Used, _) => self.former().to_vec(),
+            (Phase::Complete, DroppedKeys::Discard) => Vec::new(),
+            (Phase::Complete, DroppedKeys::Remember) => {
+                let all = self.keys.iter().chain(self.former());
+                let others = all.filter(|other| **other != key);
+                others.take(MAX_FORMER_KEYS).cloned().collect()
+            }
+        };
         match step.phase {
             Phase::Added if self.keys.contains(&key) => {}
             Phase::Added => self.keys.push(key.clone()),
@@ -115,6 +143,7 @@ impl Keyring {
             key,
             keys: self.keys.clone(),
             replaced: self.configured.clone(),
+            former,
         });
         true
     }
@@ -144,7 +173,7 @@ mod tests {
                 fingerprint: key.fingerprint(),
                 phase,
             };
-            keyring.advance(step, key.clone());
+            keyring.advance(step, key.clone(), DroppedKeys::Discard);
             assert_eq!(keyring.keys(), keys(expected));
         }
         for (file, expected) in [

@@ -4,15 +4,20 @@ mod automatic_electors;
 mod discovery;
 mod elector_change;
 mod electors;
+mod families;
+mod grants;
 mod key_rotation;
 mod members;
 mod name_conflicts;
 mod name_owners;
 mod nat;
 mod recovery;
+mod removal;
 mod renames;
+mod rest;
 mod seats;
 mod start;
+mod succession;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -22,23 +27,27 @@ use rand::rngs::SmallRng;
 
 use crate::claim::{Claim, ClaimState};
 use crate::election::Election;
-use crate::elector::{Decision, Elector};
-use crate::interface::{Input, Member, Output, PersistentState, RotationProgress, Settings, Time};
-use crate::keyring::Keyring;
+use crate::elector::Elector;
+use crate::interface::{
+    Arrival, Input, Member, Output, PersistentState, RotationProgress, Settings, Time,
+};
+use crate::keyring::{Keyring, Phase};
 use crate::node::{Liveness, Reach};
-use crate::owner::{ElectorMessages, OwnedSlots, Owner};
+use crate::owner::{ElectorMessages, Owner};
 use crate::record::{Record, name_hash};
 use crate::record_store::RecordStore;
+use crate::removals::Removals;
 use crate::seal::{Opened, Rejected};
 use crate::signature::PrivateKey;
 use crate::swim::{Swim, SwimMessages};
-use crate::wire::{ClaimRequest, Message};
+use crate::wire::{ClaimRequest, KeyMessage, Message, Summary};
 use elector_change::Change;
+use grants::owned_slots;
 use key_rotation::Coordinator;
 use name_conflicts::{Duplicate, Probation};
 use name_owners::{Check, Sender, is_accepted};
 use nat::Nat;
-use renames::Successor;
+use recovery::Recovery;
 
 /// Interval between two rounds of updates.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
@@ -54,12 +63,20 @@ pub struct Machine {
     records: RecordStore,
     /// Stored records of the previous process that no peer has confirmed yet.
     restored: BTreeMap<String, Record>,
+    removals: Removals,
+    /// See [`Member::down_since`].
+    down_since: BTreeMap<String, u64>,
+    arrival: Arrival,
+    /// Whether this process has taken a configured seat without any state, as the electors of a new cluster do.
+    is_founder: bool,
+    recovery: Option<Recovery>,
     elector: Elector,
     election: Election,
     change: Change,
     /// Until when this node takes no seat.
     resigned_until: Duration,
     nat: Nat,
+    rest: rest::Rest,
     keyring: Keyring,
     coordinator: Option<Coordinator>,
     rotation_progress: RotationProgress,
@@ -136,7 +153,11 @@ impl Machine {
             Input::Resign => self.resign(now),
             Input::SetPublicAddress(address) => self.set_public_address(address, now),
             Input::RotateKey(key, absent) => self.rotate_key(key, absent, now),
-            Input::Retire => self.retire(now),
+            Input::Retire => {
+                self.announce_departure();
+                self.retire(now);
+            }
+            Input::SetConfirmed(names) => self.set_confirmed(names, now),
             Input::SetEndpoints(endpoints) => self.set_endpoints(endpoints, now),
             Input::SetPodCidrs(cidrs) => {
                 self.change_own(|own| own.node.pod_cidrs = cidrs);
@@ -144,7 +165,12 @@ impl Machine {
             Input::SetTunnelKeys(keys) => {
                 self.change_own(|own| own.node.tunnel_keys = keys);
             }
-            Input::Forget(name) => self.forget(&name, now),
+            Input::Forget(name) => self.expel(&name, now),
+            Input::Examine(newcomer) => self.examine(&newcomer, now),
+            Input::Admit(newcomer) => {
+                self.admit(&newcomer, now);
+                self.serve_family(&newcomer, now);
+            }
             Input::Leave => {
                 let messages = self.swim.leave(now.monotonic);
                 self.send_swim(messages);
@@ -163,20 +189,22 @@ impl Machine {
             session: datagram.session,
             key: datagram.key,
         };
+        if self.removals.contains(sender.key) {
+            self.wrong_sender += 1;
+            self.notify_removed(from, sender.key, now);
+            return self.finish(now);
+        }
         if !self.may_use_name(&sender.name, sender.key, now) {
             self.wrong_sender += 1;
             self.notify_duplicate(from, &sender.name, now);
             return self.finish(now);
         }
+        self.follow_reinstallation(&sender, now);
         self.owner_answered(&sender, None, now);
         self.heard_from(&sender, now);
-        match Message::decode_with_number(&datagram.payload) {
-            Ok((message, number)) if !self.has_left => {
-                let is_digest = matches!(message, Message::Digest { .. });
-                self.process(&sender, message, now);
-                if is_digest {
-                    self.has_same_number(&sender, number);
-                }
+        match Message::decode_with_summary(&datagram.payload) {
+            Ok((message, summary)) if !self.has_left => {
+                self.process_with_summary(&sender, message, summary, now);
             }
             Ok(_) => {}
             Err(_) => self.malformed += 1,
@@ -200,7 +228,7 @@ impl Machine {
         if self.has_left {
             return Duration::MAX;
         }
-        let updates = if self.records.has_updates() {
+        let updates = if self.has_updates() {
             self.next_updates
         } else {
             Duration::MAX
@@ -244,6 +272,31 @@ impl Machine {
         self.malformed
     }
 
+    fn process_with_summary(
+        &mut self,
+        sender: &Sender,
+        message: Message,
+        summary: Summary,
+        now: Time,
+    ) {
+        match &message {
+            Message::Digest { .. } => {
+                self.process(sender, message, now);
+                self.has_same_number(sender, summary.number);
+                if self.has_other_removals(sender, summary) {
+                    self.exchange_removals(sender);
+                }
+            }
+            // A node that had the new key before it knew of a removal would pass the key to the removed node.
+            Message::Key(KeyMessage { step, .. })
+                if step.phase != Phase::Complete && self.has_other_removals(sender, summary) =>
+            {
+                self.exchange_removals(sender);
+            }
+            _ => self.process(sender, message, now),
+        }
+    }
+
     fn process(&mut self, sender: &Sender, message: Message, now: Time) {
         match message {
             Message::Swim(body) => match self.swim.receive(&body, now) {
@@ -259,6 +312,7 @@ impl Machine {
             }
             Message::Updates(records) => {
                 for record in records {
+                    self.notice_predecessor(&record, now);
                     let name = record.node.name.clone();
                     if self.record_received(record, false, sender, now) {
                         self.records.schedule_update(name);
@@ -285,6 +339,7 @@ impl Machine {
             } => {
                 let mut has_new = false;
                 for (record, is_down) in records {
+                    self.notice_predecessor(&record, now);
                     has_new |= self.record_received(record, is_down, sender, now);
                 }
                 // As for a digest, the answer goes to the authenticated address.
@@ -304,6 +359,15 @@ impl Machine {
             Message::Answer { of, granted } => self.answer_received(sender, 0, &of, granted, now),
             Message::List(message) => self.list_message(sender, message, now),
             Message::Key(message) => self.key_message(sender, &message, now),
+            Message::Removals {
+                removals,
+                wants_reply,
+            } => {
+                self.merge_removals(&removals, now);
+                if wants_reply {
+                    self.reply_with_removals(sender);
+                }
+            }
             Message::Release {
                 instance,
                 slot,
@@ -317,34 +381,6 @@ impl Machine {
                     self.store(now);
                 }
             }
-        }
-    }
-
-    fn claim_received(&mut self, sender: &Sender, number: u64, claim: ClaimRequest, now: Time) {
-        if sender.name != claim.owner || claim.slot >= self.settings.slots {
-            self.malformed += 1;
-            return;
-        }
-        if !self.has_same_number(sender, number) || !self.is_serving() {
-            return;
-        }
-        let successor = Successor {
-            name: &sender.name,
-            key: sender.key,
-            session: claim.session,
-            endpoints: &[sender.address.ip()],
-        };
-        self.follow_rename(successor, now);
-        let decision = self.elector.claim(&claim, sender.key, now.monotonic);
-        if decision == Decision::Granted {
-            self.store(now);
-        }
-        if decision != Decision::Stale {
-            let answer = Message::Answer {
-                of: claim,
-                granted: decision != Decision::Denied,
-            };
-            self.send(self.address_of(sender), &answer.under_list(number));
         }
     }
 
@@ -381,6 +417,7 @@ impl Machine {
         self.send_swim(messages);
         if self.next_round <= at {
             self.round(now);
+            self.begin_rest_if_idle(now);
         }
         if self.records.has_updates() && self.next_updates <= at {
             self.next_updates = at + UPDATE_INTERVAL;
@@ -393,8 +430,11 @@ impl Machine {
         // A claim may be sent to this node itself, and its answer may lead to the next claim.
         loop {
             self.advance_change(now);
-            let (records, restored, swim) = (&self.records, &self.restored, &self.swim);
-            let messages = self.owner.tick(|| owned_slots(records, restored, swim), at);
+            let owned = || {
+                let records = self.records.others().chain(self.restored.values());
+                owned_slots(records, &self.removals, &self.swim)
+            };
+            let messages = self.owner.tick(owned, at);
             self.send_to_electors(messages, now);
             let Some(message) = self.to_self.pop_front() else {
                 break;
@@ -441,8 +481,8 @@ impl Machine {
         address == own.address
             || self.is_local(address)
                 && match own.reach() {
-                    Reach::Local => true,
-                    Reach::Public(_) => self
+                    Reach::Local if own.address == own.local_address() => true,
+                    Reach::Local | Reach::Public(_) => self
                         .member_records()
                         .all(|record| record.address != address),
                     Reach::Hidden => false,
@@ -469,12 +509,17 @@ impl Machine {
         if self.is_self(to) {
             self.to_self.push_back(message.clone());
         } else {
-            self.transmit(self.nat.shortcut(to).unwrap_or(to), to.ip(), message);
+            let route = self.nat.shortcut(to).unwrap_or_else(|| self.route(to));
+            self.transmit(route, to.ip(), message);
         }
     }
 
     fn transmit(&mut self, to: SocketAddr, receiver: IpAddr, message: &Message) {
-        if let Ok(bytes) = message.encode_with(self.election.list.number) {
+        let summary = Summary {
+            number: self.election.list.number,
+            removals: self.removals.hash(),
+        };
+        if let Ok(bytes) = message.encode_with(summary) {
             self.outputs.push(Output::Send {
                 to,
                 receiver,
@@ -528,31 +573,13 @@ impl Machine {
             known,
             election: self.election.clone(),
             rotation: self.keyring.rotation().cloned(),
-            discovered_address: self
-                .settings
-                .reach
-                .public()
-                .filter(|_| self.settings.discovers_address),
+            discovered_address: self.settings.reach.public(),
             site: self.nat.site(),
+            is_claim_kept: self.owner.is_kept(),
+            arrival: self.arrival,
+            former_slot: self.owner.former_slot(),
+            removals: self.removals.iter().copied().collect(),
+            down_since: self.down_since.clone(),
         })));
     }
-}
-
-/// Slots that are owned according to the records, with whether the owner is alive.
-fn owned_slots(
-    records: &RecordStore,
-    restored: &BTreeMap<String, Record>,
-    swim: &Swim,
-) -> OwnedSlots {
-    let mut owned = OwnedSlots::new();
-    let records = records.others().chain(restored.values());
-    for record in records.filter(|record| !record.forgotten) {
-        if let Some(slot) = record.slot {
-            let is_alive = swim
-                .state(name_hash(&record.node.name))
-                .is_some_and(|(state, _)| state == Liveness::Alive);
-            *owned.entry(slot).or_default() |= is_alive;
-        }
-    }
-    owned
 }

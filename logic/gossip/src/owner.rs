@@ -18,6 +18,7 @@
 //!                                                             │        ▼ than half the quarantine
 //!   ───▶ restart with a stored claim: `Held` or `fenced`    `Held`, fenced: no new addresses
 //! ```
+//! A held claim is *kept* once a majority has promised that its grant does not expire, and is then never fenced.
 //! `docs/develop/gossip.md` shows why two owners never assign addresses of the same slot.
 
 mod answers;
@@ -31,9 +32,14 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::claim::{Claim, ClaimState, FenceReason};
-use crate::wire::{ClaimRequest, Message};
+use crate::wire::{ClaimRequest, Message, Terms};
 use answers::Answers;
 use slot_order::SlotOrder;
+
+/// The first pause between two requests for a promise. It doubles up to the interval of confirmations.
+const FIRST_PROMISE_PAUSE: Duration = Duration::from_millis(10);
+/// A change of the electors also ends an attempt, so one is not enough for the slot in which this host has pods.
+const RESUME_ATTEMPTS: u32 = 3;
 
 /// Identity of the owner and parameters of the cluster.
 #[derive(Clone, Debug)]
@@ -50,6 +56,10 @@ pub struct OwnerSettings {
     pub slots: u32,
     /// How long electors reserve a slot after the owner's last claim.
     pub quarantine: Duration,
+    /// See [`crate::Settings::keeps_slots`].
+    pub keeps_slot: bool,
+    /// See [`crate::PersistentState::former_slot`].
+    pub former_slot: Option<u32>,
 }
 
 /// A claim of the previous process.
@@ -59,6 +69,8 @@ pub struct StoredClaim {
     pub claim: Claim,
     /// Time since a majority confirmed it, or why that is unknown.
     pub age: Result<Duration, FenceReason>,
+    /// Whether the electors' promise to keep it still applies.
+    pub is_kept: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,8 +88,19 @@ enum Phase {
     Held(Claim),
 }
 
-/// Slots that are owned according to the records, with whether the owner is alive.
-pub type OwnedSlots = BTreeMap<u32, bool>;
+/// Why a slot is not free. Slots are requested in this order, after the free ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SlotUse {
+    /// Its owner is not alive, so the grant may have expired.
+    Silent,
+    /// It was taken away by the removal with this number. Its former owner may not know that.
+    TakenAway(u64),
+    /// Its owner is alive. It is never requested.
+    Alive,
+}
+
+/// The slots that are not free according to the records and the removals.
+pub type OwnedSlots = BTreeMap<u32, SlotUse>;
 
 /// Messages with their destinations.
 pub type ElectorMessages = Vec<(SocketAddr, Message)>;
@@ -94,6 +117,11 @@ pub struct Owner {
     stored_until: Option<Duration>,
     /// Time of the stored confirmation, in µs relative to the start of this process (negative: before it).
     stored_at: Option<i64>,
+    /// Whether a majority has promised that the grant does not expire.
+    is_kept: bool,
+    /// When this process obtained the slot. Only later claims request a promise.
+    held_since: Option<Duration>,
+    promise_pause: Duration,
     fence_reason: FenceReason,
     fenced_since: Option<Duration>,
     /// Position in the [`SlotOrder`].
@@ -129,6 +157,9 @@ impl Owner {
             answers: Answers::default(),
             stored_until: None,
             stored_at: None,
+            is_kept: false,
+            held_since: None,
+            promise_pause: FIRST_PROMISE_PAUSE,
             fence_reason: FenceReason::NoMajority,
             fenced_since: None,
             position: 0,
@@ -146,11 +177,12 @@ impl Owner {
         owner
     }
 
-    fn restore(&mut self, StoredClaim { claim, age }: StoredClaim, now: Duration) {
-        self.phase = Phase::Held(claim);
+    fn restore(&mut self, stored: StoredClaim, now: Duration) {
+        self.phase = Phase::Held(stored.claim);
+        self.is_kept = stored.is_kept && self.settings.keeps_slot;
         // Half of the usual validity: the age is measured with the wall clock, which may have been set back.
         let validity = self.settings.quarantine / 4;
-        match age {
+        match stored.age {
             Ok(age) if age <= validity => {
                 self.stored_until = Some(now + validity - age);
                 self.stored_at = Some(micros(now) - micros(age));
@@ -168,6 +200,16 @@ impl Owner {
             Phase::Held(claim) => Some(claim),
             _ => None,
         }
+    }
+
+    /// Whether the held claim needs no further confirmation.
+    pub fn is_kept(&self) -> bool {
+        self.is_kept
+    }
+
+    /// The slot to request first, to be stored.
+    pub fn former_slot(&self) -> Option<u32> {
+        self.settings.former_slot
     }
 
     /// The number of the last attempt, to be stored.
@@ -188,7 +230,7 @@ impl Owner {
     /// Whether new pods may get addresses of the slot.
     pub fn may_assign_addresses(&self, now: Duration) -> bool {
         matches!(self.phase, Phase::Held(_))
-            && self.usable_until().is_some_and(|until| now <= until)
+            && (self.is_kept || self.usable_until().is_some_and(|until| now <= until))
     }
 
     /// Whether no majority has answered the last three claims of the held slot.
@@ -232,7 +274,9 @@ impl Owner {
             } => deadline.min(self.next_request),
             Phase::Requesting { .. } => self.next_request,
             Phase::Held(_) => match (self.fenced_since, self.usable_until()) {
-                (None, Some(until)) => self.next_request.min(until + Duration::from_micros(1)),
+                (None, Some(until)) if !self.is_kept => {
+                    self.next_request.min(until + Duration::from_micros(1))
+                }
                 _ => self.next_request,
             },
         }
@@ -257,12 +301,8 @@ impl Owner {
                 if self.next_request > now {
                     return ElectorMessages::new();
                 }
-                let interval = self.confirmation_interval();
-                let pause = if self.fenced_since.is_some() {
-                    interval.min(Duration::from_secs(5))
-                } else {
-                    interval
-                };
+                self.promise_pause = self.promise_pause.saturating_mul(2);
+                let pause = self.confirmation_pause();
                 self.next_request = now + self.with_jitter(pause);
                 self.requests(claim, now)
             }
@@ -290,6 +330,9 @@ impl Owner {
             return ElectorMessages::new();
         }
         self.answers.insert(of.elector, elector, sent, granted);
+        if of.terms.keep {
+            self.answers.mark_promise(of.elector, sent);
+        }
         self.evaluate_answers(now)
     }
 
@@ -318,6 +361,26 @@ impl Owner {
         self.next_request = now;
     }
 
+    /// Asks again for the promise to keep the slot, because an elector may have been upgraded.
+    pub fn seek_promise(&mut self, now: Duration) {
+        if self.lacks_promise() {
+            self.promise_pause = FIRST_PROMISE_PAUSE;
+            self.repeat_claim(now);
+        }
+    }
+
+    /// Ends the pause after all slots were owned, because one may have become free.
+    pub fn search_again(&mut self, now: Duration) {
+        if let Phase::Idle {
+            until,
+            exhausted: true,
+        } = &mut self.phase
+        {
+            // The electors have to learn of it too.
+            *until = (*until).min(now + Duration::from_secs(1));
+        }
+    }
+
     /// The node was forgotten by the cluster: continues with another session. The electors may have granted the slot to another
     /// node, so a majority must confirm the claim.
     pub fn forgotten(&mut self, session: u64, now: Duration) {
@@ -329,6 +392,8 @@ impl Owner {
     pub fn distrust(&mut self, reason: FenceReason, now: Duration) {
         self.answers.clear();
         (self.stored_at, self.stored_until, self.last_stored) = (None, None, None);
+        self.is_kept = false;
+        self.promise_pause = FIRST_PROMISE_PAUSE;
         self.fence_reason = reason;
         self.needs_store = true;
         self.next_request = now;
@@ -360,6 +425,7 @@ impl Owner {
                 self.lose("denied by a majority of the electors", now);
             }
             Phase::Held(_) => {
+                self.update_promise();
                 self.update_fence(now);
                 self.store_confirmation();
             }
@@ -375,7 +441,22 @@ impl Owner {
         self.fenced_since = None;
         self.needs_store = true;
         self.last_stored = self.confirmed_at();
-        self.next_request = now + self.with_jitter(self.confirmation_interval());
+        self.settings.former_slot = None;
+        self.held_since = Some(now);
+        self.promise_pause = FIRST_PROMISE_PAUSE;
+        self.next_request = now + self.with_jitter(self.confirmation_pause());
+    }
+
+    /// One elector without a promise restores the expiry: it may have returned to a release that knows none.
+    fn update_promise(&mut self) {
+        let is_kept = (self.is_kept || self.answers.promises() >= self.majority())
+            && !self.answers.lacks_promise(self.held_since);
+        self.needs_store |= is_kept != self.is_kept;
+        self.is_kept = is_kept;
+    }
+
+    fn lacks_promise(&self) -> bool {
+        self.settings.keeps_slot && self.claim().is_some() && !self.is_kept
     }
 
     /// Schedules a write of the last confirmation, but not for every one of them.
@@ -452,6 +533,7 @@ impl Owner {
         );
         self.answers.clear();
         (self.stored_at, self.stored_until, self.last_stored) = (None, None, None);
+        self.is_kept = false;
         (self.fenced_since, self.fence_reason) = (None, FenceReason::NoMajority);
         (self.position, self.tried) = (0, 0);
         self.needs_store = true;
@@ -472,6 +554,11 @@ impl Owner {
             attempt: claim.attempt,
             sent: now.as_micros() as u64,
             elector: *elector,
+            terms: Terms {
+                // A minority must not keep the slot of a request that fails.
+                keep: self.settings.keeps_slot && self.claim().is_some(),
+                resume: self.settings.former_slot == Some(claim.slot),
+            },
         };
         self.settings
             .electors
@@ -480,20 +567,28 @@ impl Owner {
             .collect()
     }
 
-    /// The next slot in this node's order: first those without a known owner, then those whose owner is not alive.
+    /// The next slot: the former one of this host, the free ones in this node's order, then the others by their [`SlotUse`].
     fn next_slot(&mut self, owned: &OwnedSlots) -> Option<u32> {
-        let slots = u64::from(self.settings.slots);
-        let order = SlotOrder::new(&self.settings.name, slots)?;
-        while u64::from(self.position) < 2 * slots {
-            let position = u64::from(self.position);
-            let slot = order.slot(position % slots);
+        let slots = self.settings.slots;
+        let is_candidate = |slot: &u32| *slot < slots && owned.get(slot) != Some(&SlotUse::Alive);
+        if self.tried < RESUME_ATTEMPTS
+            && let Some(former) = self.settings.former_slot.filter(is_candidate)
+        {
+            return Some(former);
+        }
+        let order = SlotOrder::new(&self.settings.name, slots.into())?;
+        while self.position < slots {
+            let slot = order.slot(self.position.into());
             self.position += 1;
-            let wanted = if position < slots { None } else { Some(&false) };
-            if owned.get(&slot) == wanted {
+            if !owned.contains_key(&slot) {
                 return Some(slot);
             }
         }
-        None
+        let mut others: Vec<u32> = owned.keys().copied().filter(is_candidate).collect();
+        others.sort_by_key(|slot| owned.get(slot));
+        let slot = others.get((self.position - slots) as usize)?;
+        self.position += 1;
+        Some(*slot)
     }
 
     fn majority(&self) -> usize {
@@ -519,6 +614,18 @@ impl Owner {
             tracing::debug!(reason = %self.fence_reason, "claim fenced");
             self.fenced_since = Some(now);
         }
+    }
+
+    /// The time until the next claim of the held slot.
+    fn confirmation_pause(&self) -> Duration {
+        let mut pause = self.confirmation_interval();
+        if self.fenced_since.is_some() {
+            pause = pause.min(Duration::from_secs(5));
+        }
+        if self.lacks_promise() {
+            pause = pause.min(self.promise_pause);
+        }
+        pause
     }
 
     fn confirmation_interval(&self) -> Duration {

@@ -13,7 +13,9 @@ pub const BUCKETS: usize = 64;
 
 /// The first [`Record::version`] of a session. Released versions reject a record with further fields, because these would not be
 /// signed, so this number shows what a node can do. Release 322f57a starts at 0.
-pub const FIRST_VERSION: u32 = 3 << 26;
+pub const FIRST_VERSION: u32 = 1 << 28;
+/// The same for release 0.2.0.
+pub const FIRST_VERSION_WITH_ROAMING: u32 = 3 << 26;
 /// The same for release 8ead46c2.
 const FIRST_VERSION_WITH_COMMANDS: u32 = 1 << 27;
 
@@ -63,6 +65,11 @@ impl Record {
 
     /// Whether the node knows electors by their keys, and supports public addresses and relays.
     pub fn supports_roaming(&self) -> bool {
+        self.version >= FIRST_VERSION_WITH_ROAMING
+    }
+
+    /// Whether the node has release 0.3.0 or a later one, which knows kept grants and removals.
+    pub fn is_since_0_3(&self) -> bool {
         self.version >= FIRST_VERSION
     }
 

@@ -2,11 +2,13 @@
 
 use std::net::SocketAddr;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::election::{ElectorList, Holders, Reply, Request};
 use crate::keyring::Step;
 use crate::record::{BUCKETS, Identity, Record};
+use crate::removals::Removal;
 use crate::transit::NodeId;
 
 /// A message. The order of the variants is part of the protocol, because postcard encodes their index.
@@ -23,7 +25,7 @@ pub enum Message {
     },
     /// Records that changed recently. Each receiver to which a record is new forwards it.
     Updates(Vec<Record>),
-    /// Hashes of all records that the sender has, for comparison. Followed by the number of its list of electors, unless that is 0.
+    /// Hashes of all records that the sender has, for comparison. Followed by its [`Summary`].
     Digest {
         /// The sender's own record.
         own: Box<Record>,
@@ -64,12 +66,28 @@ pub enum Message {
     },
     /// Concerns a list of electors that a command sets. Followed by the [`Holders`] of each list and proposal in it.
     List(ListMessage),
-    /// The sender's step in a rotation of the key.
+    /// The sender's step in a rotation of the key. Followed by its [`Summary`].
     Key(KeyMessage),
     /// Tests whether a node receives at an address. It is smaller than the digest that causes it.
     Ping(Challenge),
     /// Returns the content of a ping to its source.
     Pong(Challenge),
+    /// Nodes that are no members any more. Only for receivers since release 0.3.0.
+    Removals {
+        /// Some or all of the sender's.
+        removals: Vec<Removal>,
+        /// Whether the receiver has to reply with all of its own.
+        wants_reply: bool,
+    },
+}
+
+/// What shows that a node has missed a change. What the sender's release does not know is 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// The number of its list of electors.
+    pub number: u64,
+    /// [`crate::removals::Removals::hash`].
+    pub removals: u64,
 }
 
 /// The content of a [`Message::Ping`].
@@ -155,6 +173,9 @@ pub struct KeyMessage {
     pub members: usize,
     /// Whether the receiver has to reply with its step.
     pub wants_reply: bool,
+    /// See [`crate::AbsentNodes::Defer`]. It follows the message.
+    #[serde(skip)]
+    pub is_deferred: bool,
 }
 
 /// A claim, as sent to an elector and returned in its answer.
@@ -174,6 +195,18 @@ pub struct ClaimRequest {
     pub sent: u64,
     /// Configured address of the elector.
     pub elector: SocketAddr,
+    /// They follow the message, so an elector of release 0.2.0 neither sees nor returns them.
+    #[serde(skip)]
+    pub terms: Terms,
+}
+
+/// What an owner requests besides the slot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Terms {
+    /// The grant shall not expire. In an answer, this is the elector's promise.
+    pub keep: bool,
+    /// The owner's host has pods in the slot, from an earlier installation.
+    pub resume: bool,
 }
 
 /// One hash per bucket of records.
@@ -241,33 +274,69 @@ impl Message {
         }
     }
 
-    /// Encodes the message of a node whose list of electors has this number.
+    /// Encodes the message, followed by what earlier releases do not know: holders or the sender's summary, then the flags.
     ///
     /// # Errors
     /// As [`Message::encode`].
-    pub fn encode_with(&self, number: u64) -> postcard::Result<Vec<u8>> {
-        match self {
-            Self::Digest { .. } if number > 0 => postcard::to_allocvec(&(self, number)),
-            Self::List(message) => postcard::to_allocvec(&(self, message.clone().holders())),
-            _ => self.encode(),
+    pub fn encode_with(&self, summary: Summary) -> postcard::Result<Vec<u8>> {
+        let mut bytes = self.encode()?;
+        let mut message = self.clone();
+        match &mut message {
+            Self::Digest { .. } | Self::Key(_) => {
+                bytes = postcard::to_extend(&(summary.number, summary.removals), bytes)?;
+            }
+            Self::List(list) => bytes = postcard::to_extend(&list.holders(), bytes)?,
+            _ => {}
         }
+        let flags = message.flags();
+        if flags.is_empty() {
+            return Ok(bytes);
+        }
+        postcard::to_extend(&flags, bytes)
     }
 
-    /// Decodes the result of [`Message::encode_with`]. The number is 0 if the datagram has none.
+    /// Decodes the result of [`Message::encode_with`]. What the datagram lacks has its default value.
     ///
     /// # Errors
     /// As [`Message::decode`].
-    pub fn decode_with_number(bytes: &[u8]) -> postcard::Result<(Self, u64)> {
-        let (mut message, rest) = postcard::take_from_bytes(bytes)?;
-        if let Self::List(list) = &mut message {
-            let appended: Vec<Holders> = postcard::from_bytes(rest).unwrap_or_default();
-            for (holders, appended) in list.holders().into_iter().zip(appended) {
-                *holders = appended;
+    pub fn decode_with_summary(bytes: &[u8]) -> postcard::Result<(Self, Summary)> {
+        let (mut message, mut rest) = postcard::take_from_bytes::<Self>(bytes)?;
+        let mut summary = Summary::default();
+        match &mut message {
+            Self::Digest { .. } | Self::Key(_) => {
+                summary.number = take_appended(&mut rest);
+                summary.removals = take_appended(&mut rest);
             }
-            return Ok((message, 0));
+            Self::List(list) => {
+                let appended: Vec<Holders> = take_appended(&mut rest);
+                for (holders, appended) in list.holders().into_iter().zip(appended) {
+                    *holders = appended;
+                }
+            }
+            _ => {}
         }
-        let number = postcard::take_from_bytes(rest).map_or(0, |(number, _)| number);
-        Ok((message, number))
+        let appended: Vec<bool> = take_appended(&mut rest);
+        for (flag, appended) in message.flags().into_iter().zip(appended) {
+            *flag = appended;
+        }
+        Ok((message, summary))
+    }
+
+    /// The fields that release 0.2.0 does not know.
+    fn flags(&mut self) -> Vec<&mut bool> {
+        match self {
+            Self::Claim(claim)
+            | Self::Answer { of: claim, .. }
+            | Self::List(
+                ListMessage::Claim { claim, .. } | ListMessage::Answer { of: claim, .. },
+            ) => vec![&mut claim.terms.keep, &mut claim.terms.resume],
+            Self::List(ListMessage::Reply {
+                reply: Reply::Grants(page),
+                ..
+            }) => page.grants.iter_mut().map(|it| &mut it.is_kept).collect(),
+            Self::Key(message) => vec![&mut message.is_deferred],
+            _ => Vec::new(),
+        }
     }
 
     /// Encodes the message.
@@ -285,4 +354,11 @@ impl Message {
     pub fn decode(bytes: &[u8]) -> postcard::Result<Self> {
         postcard::take_from_bytes(bytes).map(|(message, _)| message)
     }
+}
+
+/// Takes the next value from the bytes after a message.
+fn take_appended<T: DeserializeOwned + Default>(rest: &mut &[u8]) -> T {
+    let (value, remaining) = postcard::take_from_bytes(rest).unwrap_or_default();
+    *rest = remaining;
+    value
 }

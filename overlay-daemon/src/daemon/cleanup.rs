@@ -14,8 +14,7 @@ pub struct CleanupError(pub Vec<Problem>);
 
 /// Removes the conflist, the kernel objects and the files of the daemon, and restores the sysctls. Returns what was removed.
 ///
-/// The claim of the node CIDR is deleted with the files. The electors release the node CIDR after its quarantine, or after
-/// `heddle forget`.
+/// The claim of the node CIDR is deleted with the files. The electors release the node CIDR after `heddle forget`.
 ///
 /// # Errors
 /// If there are pods on the bridge: a runtime needs the conflist to delete them, so nothing is removed. Otherwise everything

@@ -64,6 +64,7 @@ impl Admission {
             settings,
             nodes: peers + 1,
             older_nodes: Some(in_force.older_nodes),
+            other_addresses: in_force.other_addresses,
             ..Self::of_connection(connection, source)
         })
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use gossip::PublicKey;
 use itertools::Itertools;
 use node_api::Problem;
 use node_api::config::shorten;
@@ -23,18 +24,48 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The lead of each address of the issuer over the next one (RFC 8305). It includes one retransmission.
 const HEAD_START: Duration = Duration::from_millis(1500);
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(20);
+const SEAT_WAIT: Duration = Duration::from_secs(1);
+const SEAT_WAITS: usize = 10;
 const MAX_PUBLIC_ADDRESSES: usize = 4;
 const NEW_TOKEN: &str = "run `heddle token create` on a node of the cluster for a new one";
 
 /// Fetches the settings of the cluster for the node with this name. The secret is sent only to the owner of the key that the token names.
+/// `node_key` is that of a host with the state of a node, which only its own cluster admits.
 ///
 /// # Errors
 /// If the issuer cannot be reached, is another one, or refuses.
-pub async fn request_admission(token: &Token, node_name: &str) -> Result<Admission, Problem> {
-    let session = Session::open(token, &token.candidates().await).await?;
-    let issuer = SocketAddr::new(session.connection.dialed, token.port);
+pub async fn request_admission(
+    token: &Token,
+    node_name: &str,
+    node_key: Option<PublicKey>,
+) -> Result<Admission, Problem> {
+    let mut admission = request_once(token, node_name, node_key).await?;
+    // An issuer with both address families becomes an elector for a host that reaches no other one.
+    for _ in 0..SEAT_WAITS {
+        if token.addresses.len() < 2 || admission.has_usable_elector() {
+            break;
+        }
+        sleep(SEAT_WAIT).await;
+        admission = request_once(token, node_name, node_key).await?;
+    }
+    Ok(admission)
+}
+
+async fn request_once(
+    token: &Token,
+    node_name: &str,
+    node_key: Option<PublicKey>,
+) -> Result<Admission, Problem> {
+    let mut session = Session::open(token, &token.candidates().await).await?;
+    session.node_key = node_key;
+    let connection = session.connection;
+    let issuer = SocketAddr::new(connection.dialed, token.port);
     match session.ask(token, node_name, None).await {
-        Ok(Ok(admission)) => check(admission, issuer),
+        // An issuer of release 0.2.0 ignores the key.
+        Ok(Ok(admission)) if node_key.is_some() && admission.admitted_as.is_none() => {
+            Err(refused(token, node_name, issuer, Refusal::UnknownNode))
+        }
+        Ok(Ok(admission)) => check(admission.received_on(connection), issuer),
         Ok(Err(refusal)) => Err(refused(token, node_name, issuer, refusal)),
         Err(error) => Err(failed(token, issuer, &error)),
     }
@@ -72,6 +103,8 @@ impl Token {
 pub(super) struct Session {
     stream: TlsStream<TcpStream>,
     pub connection: Connection,
+    /// See [`Request::node_key`].
+    node_key: Option<PublicKey>,
 }
 
 impl Session {
@@ -94,9 +127,10 @@ impl Session {
                 () = sleep(HEAD_START) => {}
             }
         }
-        let clearest = failures
-            .into_iter()
-            .min_by_key(|(ip, _)| (token.addresses.contains(ip), ip.is_ipv6()));
+        let clearest = failures.into_iter().min_by_key(|(ip, error)| {
+            let has_no_route = error.kind() == ErrorKind::NetworkUnreachable;
+            (has_no_route, token.addresses.contains(ip), ip.is_ipv6())
+        });
         Err(clearest.map_or_else(
             || problem("the token names no issuer", NEW_TOKEN),
             |(ip, error)| failed(token, (ip, token.port).into(), &error),
@@ -111,7 +145,11 @@ impl Session {
             dialed,
         };
         let stream = timeout(EXCHANGE_TIMEOUT, connector.connect(dialed.into(), stream)).await??;
-        Ok(Self { stream, connection })
+        Ok(Self {
+            stream,
+            connection,
+            node_key: None,
+        })
     }
 
     pub async fn ask(
@@ -125,6 +163,7 @@ impl Session {
             node_name: node_name.into(),
             connection: Some(self.connection),
             dial_back,
+            node_key: self.node_key,
         };
         let exchange = async {
             messages::send(&mut self.stream, &request).await?;
@@ -159,6 +198,10 @@ fn refused(token: &Token, node_name: &str, issuer: SocketAddr, refusal: Refusal)
             format!("a running node of the cluster has the name {node_name}"),
             "choose another one with --node-name",
         ),
+        Refusal::UnknownNode => problem(
+            "this host is a node of another cluster",
+            "run `heddle leave` first",
+        ),
         Refusal::IssuerFailed => problem(
             format!("the node at {issuer} cannot admit nodes"),
             "run `journalctl -u heddle` there",
@@ -173,15 +216,13 @@ fn failed(token: &Token, issuer: SocketAddr, error: &io::Error) -> Problem {
         let cause =
             format!("the node at {issuer} has not issued this token, which is for another cluster");
         problem(cause, NEW_TOKEN)
+    } else if let Some(problem) = super::families::missing_path(token, issuer.ip(), error) {
+        problem
     } else if error.kind() == ErrorKind::ConnectionRefused {
         let cause = format!(
             "{issuer} refuses the connection, so the token was revoked, is used up or is older than the gossip key, or the daemon there does not run, or a firewall rejects the connection"
         );
-        let port = issuer.port();
-        problem(
-            cause,
-            format!("{NEW_TOKEN}, and allow TCP port {port} in the firewall of that node"),
-        )
+        problem(cause, NEW_TOKEN)
     } else {
         problem(
             format!("no answer from the issuer of the token at {issuer} ({error})"),

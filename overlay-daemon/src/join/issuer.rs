@@ -9,31 +9,31 @@ use std::time::Duration;
 
 use async_util::http_connections::Connections;
 use base::Protocol;
-use cni::files;
 use node_api::Problem;
 use node_api::config::{Config, PublicAddress};
 use node_api::socket::tokens::ListedToken;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tracing::{debug, info, warn};
 
-use super::messages::{self, Admission, Answer, MAX_REQUEST, Refusal, Request};
+use super::expiry::{Clocks, Expiry};
+use super::messages::{self, Admission, AdmittedAs, Answer, MAX_REQUEST, Refusal, Request};
 use super::store::{Applicant, Store};
-use super::token::{self, Token};
-use super::{dial_back, tls};
+use super::token::{self, SecretHash, Token};
+use super::{applicant, dial_back, tls};
 use crate::core::{State, state_files};
+use crate::membership::gossip::newcomers;
 use crate::membership::source::{GossipInForce, Membership, OwnNode, PeerLiveness};
-use crate::system::clocks::wall_time;
 use crate::system::port_holder::bind_error;
 use crate::system::random::random;
 use crate::system::sockets::listen_tcp;
 
 const MAX_TOKENS: usize = 256;
 const MAX_CONNECTIONS: usize = 64;
-/// For the handshake, the request and the answer together.
-const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// For the handshake, the request, the examination and the answer together.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
 /// While there is a token, the interval at which the expiry is checked, and the port is tried again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -42,8 +42,13 @@ pub(super) enum Command {
     Create(Limits, oneshot::Sender<Result<Token, Problem>>),
     List(oneshot::Sender<Vec<ListedToken>>),
     Revoke(String, oneshot::Sender<Result<(), Problem>>),
-    Admit(Request, IpAddr, oneshot::Sender<Answer>),
+    /// Whether a token is valid.
+    Check(SecretHash, oneshot::Sender<bool>),
+    Admit(Request, IpAddr, Examination, oneshot::Sender<Answer>),
 }
+
+/// The result of [`applicant::examine`].
+type Examination = Result<AdmittedAs, Refusal>;
 
 /// When a token ends.
 pub(super) struct Limits {
@@ -85,12 +90,11 @@ impl Issuer {
             problem: None,
         };
         let path = issuer.path();
-        let bytes = files::read_up_to(&path, files::Limit::Large);
-        match bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
-            Ok(store) => issuer.store = store,
-            Err(error) if files::is_missing(&error) => {}
+        match state_files::read(&path) {
+            Ok(store) => issuer.store = store.unwrap_or_default(),
             Err(error) => {
-                warn!(file = %path.display(), %error, "cannot read the tokens: they are not valid any more")
+                let cause = format!("{error}: its tokens are not valid any more");
+                state_files::set_aside(&path, cause);
             }
         }
         issuer
@@ -106,7 +110,7 @@ impl Issuer {
                 (stream, from, acceptor) = accept(self.listener.as_ref()) => {
                     self.connections.spawn(serve(stream, from, acceptor, self.state.clone()));
                 }
-                () = sleep(CHECK_INTERVAL), if has_tokens => {}
+                () = async_util::ticks::next(CHECK_INTERVAL), if has_tokens => {}
             }
         }
     }
@@ -116,10 +120,11 @@ impl Issuer {
         self.prune().await;
         match command {
             Command::Create(limits, result) => _ = result.send(self.create(limits).await),
-            Command::List(result) => _ = result.send(self.store.list(wall_time().as_secs())),
+            Command::List(result) => _ = result.send(self.store.list(Clocks::now())),
             Command::Revoke(id, result) => _ = result.send(self.revoke(&id).await),
-            Command::Admit(request, from, result) => {
-                _ = result.send(self.admit(request, from).await)
+            Command::Check(hash, result) => _ = result.send(self.store.contains(&hash)),
+            Command::Admit(request, from, examination, result) => {
+                _ = result.send(self.admit(request, from, examination).await)
             }
         }
     }
@@ -129,7 +134,7 @@ impl Issuer {
         if store.count() > 0 {
             store.follow_keys(&self.in_force().keys);
         }
-        store.prune(wall_time().as_secs(), |name| {
+        store.prune(Clocks::now(), |name| {
             self.membership.borrow().states.get(name) == Some(&PeerLiveness::Up)
         });
         if store != self.store {
@@ -192,16 +197,16 @@ impl Issuer {
         let (_, fingerprint) = tls::acceptor(&private_key).map_err(tls_problem)?;
         self.listen(&private_key).await?;
         let secret = random()?;
-        let expires = wall_time().as_secs() + u64::from(limits.seconds);
+        let expiry = Expiry::new(limits.seconds, Clocks::now());
         store.follow_keys(&keys);
-        store.add(token::secret_hash(&secret), expires, limits.uses);
+        store.add(token::secret_hash(&secret), expiry, limits.uses);
         self.replace(store).await?;
         Ok(Token {
             addresses,
             port: self.config.gossip_port,
             fingerprint,
             secret,
-            expires,
+            expires: expiry.expires,
             public,
             cluster_tag: token::cluster_tag(&secret, key.reveal()),
         })
@@ -216,7 +221,13 @@ impl Issuer {
         self.replace(store).await
     }
 
-    async fn admit(&mut self, request: Request, address: IpAddr) -> Answer {
+    async fn admit(
+        &mut self,
+        request: Request,
+        address: IpAddr,
+        examination: Examination,
+    ) -> Answer {
+        let newcomer = applicant::newcomer(&request, address);
         let (hash, name) = (token::secret_hash(&request.secret), request.node_name);
         let mut store = self.store.clone();
         // The keys may have changed while the pruned tokens were written.
@@ -233,32 +244,24 @@ impl Issuer {
             local: request.connection.map(|connection| connection.local),
         };
         store.admit(&hash, applicant)?;
-        if self.is_name_in_use(&name, address) {
+        let admitted_as = examination?;
+        if name == self.config.node_name && admitted_as != AdmittedAs::Member {
             return Err(Refusal::NameInUse);
         }
         let mut admission = Admission::new(&self.config, &self.state, request.connection, address);
         if admission.is_ok() && store != self.store {
             admission = self.replace(store).await.and(admission);
         }
-        let admission = admission.map_err(|problem| {
+        if admission.is_ok() && admitted_as != AdmittedAs::Member {
+            admission = newcomers::admit(&self.state, newcomer).await.and(admission);
+        }
+        let mut admission = admission.map_err(|problem| {
             warn!(node = name, %address, "cannot admit a node: {problem}");
             Refusal::IssuerFailed
         })?;
+        admission.admitted_as = Some(admitted_as);
         info!(node = name, %address, token = token::id(&hash), "a node was admitted");
         Ok(admission)
-    }
-
-    /// A reinstalled node keeps its name: it has the same address, or its predecessor is down.
-    fn is_name_in_use(&self, name: &str, address: IpAddr) -> bool {
-        let membership = self.membership.borrow();
-        let is_running = membership
-            .states
-            .get(name)
-            .is_some_and(|state| *state != PeerLiveness::Down);
-        let mut nodes = membership.nodes.iter();
-        name == self.config.node_name
-            || is_running
-                && nodes.any(|node| node.name == name && !node.endpoints.contains(&address))
     }
 
     fn in_force(&self) -> GossipInForce {
@@ -308,9 +311,18 @@ async fn accept(
 async fn serve(stream: TcpStream, from: SocketAddr, acceptor: TlsAcceptor, state: State) {
     let exchange = async {
         let mut stream = acceptor.accept(stream).await?;
-        let request = messages::receive(&mut stream, MAX_REQUEST).await?;
+        let request: Request = messages::receive(&mut stream, MAX_REQUEST).await?;
+        let source = from.ip().to_canonical();
+        let hash = token::secret_hash(&request.secret);
+        let is_valid = ask(&state, |result| Command::Check(hash, result)).await;
+        // Here, because other hosts must not wait for it.
+        let examination = if is_valid == Some(true) && request.dial_back.is_none() {
+            applicant::examine(&state, &request, source).await
+        } else {
+            Err(Refusal::UnknownToken)
+        };
         let answer = ask(&state, |result| {
-            Command::Admit(request, from.ip().to_canonical(), result)
+            Command::Admit(request, source, examination, result)
         });
         let answer = answer.await.unwrap_or(Err(Refusal::IssuerFailed));
         messages::send(&mut stream, &answer).await

@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 
+use gossip::PublicKey;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -43,6 +44,9 @@ pub(super) struct Request {
     /// Asks only for a datagram with these bytes to each port of a node. It is no use of the token, and yields no settings.
     #[serde(default)]
     pub dial_back: Option<[u8; 16]>,
+    /// The key of a host that has the state of a node, and lacks the gossip key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_key: Option<PublicKey>,
 }
 
 /// The addresses of the TCP connection at the new node.
@@ -62,12 +66,32 @@ pub struct Admission {
     pub settings: toml::Table,
     /// The number of running nodes.
     pub nodes: usize,
+    /// What the host is to the cluster; `None` if the issuer has release 0.2.0.
+    #[serde(default)]
+    pub admitted_as: Option<AdmittedAs>,
     /// The source of the connection, if a router has translated it.
     #[serde(default)]
     pub(super) translated: Option<IpAddr>,
     /// Some of the nodes whose version supports no NAT; `None` if the issuer is one.
     #[serde(default)]
     pub(super) older_nodes: Option<Vec<String>>,
+    /// For each address of an elector with both families, that of the other family.
+    #[serde(default)]
+    pub(super) other_addresses: std::collections::BTreeMap<IpAddr, IpAddr>,
+    /// The connection on which the new node has received this answer.
+    #[serde(skip)]
+    pub(super) connection: Option<Connection>,
+}
+
+/// What an admitted host is to the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AdmittedAs {
+    /// A new node. Any state that it has is void.
+    New,
+    /// The same, and it replaces the node with its name, which does not answer.
+    Successor,
+    /// The member whose key it has presented.
+    Member,
 }
 
 impl Admission {
@@ -84,6 +108,8 @@ pub(super) enum Refusal {
     UnknownToken,
     UsedUp,
     NameInUse,
+    /// Only for a request with `node_key`.
+    UnknownNode,
     /// The issuer's log has the reason.
     IssuerFailed,
 }

@@ -11,13 +11,18 @@
 //! # Layout
 //! - `routes`: the requests of `heddle token` and `heddle leave` to their own daemon
 //! - `issuer`, `store`, `admission`: the listener, the tokens of this node, and its answer
+//! - `applicant`: whether a host is new, replaces a node, or is one
 //! - `client`: the side of the new node
-//! - `dial_back`: whether the new node is behind NAT
+//! - `dial_back`, `families`: whether the new node is behind NAT, and by which addresses it reaches the electors
+//! - `expiry`: the lifetime of a token
 //! - `messages`, `tls`, `token`: what both sides use
 
 mod admission;
+mod applicant;
 mod client;
 mod dial_back;
+mod expiry;
+mod families;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod issuer;
@@ -33,7 +38,7 @@ use node_api::config::MembershipKind;
 pub use self::client::request_admission;
 pub use self::dial_back::find_public_address;
 use self::issuer::Issuer;
-pub use self::messages::Admission;
+pub use self::messages::{Admission, AdmittedAs};
 pub use self::token::{InvalidToken, Token};
 use crate::core::produces;
 use crate::core::{Context, Error, Feature, State};

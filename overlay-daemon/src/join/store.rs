@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use node_api::socket::tokens::ListedToken;
 use serde::{Deserialize, Serialize};
 
+use super::expiry::{Clocks, Expiry};
 use super::messages::Refusal;
 use super::token::{self, SecretHash};
 
@@ -26,8 +27,8 @@ pub(super) struct Store {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Issued {
     hash: SecretHash,
-    /// In seconds since the epoch.
-    expires: u64,
+    #[serde(flatten)]
+    expiry: Expiry,
     /// `None` for any number.
     uses_left: Option<u16>,
     pending: Vec<Applicant>,
@@ -48,10 +49,10 @@ impl Store {
         self.tokens.len()
     }
 
-    pub fn add(&mut self, hash: SecretHash, expires: u64, uses: Option<u16>) {
+    pub fn add(&mut self, hash: SecretHash, expiry: Expiry, uses: Option<u16>) {
         self.tokens.push(Issued {
             hash,
-            expires,
+            expiry,
             uses_left: uses,
             pending: Vec::new(),
         });
@@ -80,20 +81,22 @@ impl Store {
         self.count() < before
     }
 
-    pub fn list(&self, now: u64) -> Vec<ListedToken> {
+    pub fn list(&self, now: Clocks) -> Vec<ListedToken> {
         let listed = self.tokens.iter().map(|issued| ListedToken {
             id: token::id(&issued.hash),
-            expires_in_s: issued.expires.saturating_sub(now),
+            expires_in_s: issued.expiry.remaining(now),
             uses_left: issued.uses_left,
         });
         listed.collect()
     }
 
     /// Completes the uses of nodes that are members, and removes the tokens that no node can use any more.
-    pub fn prune(&mut self, now: u64, is_member: impl Fn(&str) -> bool) {
+    pub fn prune(&mut self, now: Clocks, is_member: impl Fn(&str) -> bool) {
         self.tokens.retain_mut(|issued| {
             issued.pending.retain(|node| !is_member(&node.name));
-            now < issued.expires && (issued.uses_left != Some(0) || !issued.pending.is_empty())
+            issued.expiry.follow(now);
+            issued.expiry.remaining(now) > 0
+                && (issued.uses_left != Some(0) || !issued.pending.is_empty())
         });
     }
 
@@ -122,6 +125,13 @@ impl Store {
 mod tests {
     use super::*;
 
+    fn at(seconds: u64) -> Clocks {
+        Clocks {
+            wall: seconds,
+            boot: seconds,
+        }
+    }
+
     fn node(name: &str, host: u8) -> Applicant {
         Applicant {
             name: name.into(),
@@ -133,26 +143,26 @@ mod tests {
     #[test]
     fn use_can_be_repeated_from_its_address_until_the_node_is_a_member() {
         let mut store = Store::default();
-        store.add([1; 32], 100, Some(1));
+        store.add([1; 32], Expiry::new(100, at(0)), Some(1));
         assert_eq!(
             store.admit(&[2; 32], node("a", 1)),
             Err(Refusal::UnknownToken)
         );
         assert_eq!(store.admit(&[1; 32], node("a", 1)), Ok(()));
-        store.prune(0, |_| false);
+        store.prune(at(0), |_| false);
         assert_eq!(store.admit(&[1; 32], node("a", 2)), Err(Refusal::UsedUp));
         assert_eq!(store.admit(&[1; 32], node("b", 1)), Ok(()));
-        store.prune(0, |name| name == "b");
+        store.prune(at(0), |name| name == "b");
         assert_eq!(store.count(), 0);
     }
 
     #[test]
     fn token_ends_at_its_expiry() {
         let mut store = Store::default();
-        store.add([1; 32], 100, None);
-        store.prune(99, |_| true);
+        store.add([1; 32], Expiry::new(100, at(0)), None);
+        store.prune(at(99), |_| true);
         assert_eq!(store.admit(&[1; 32], node("a", 1)), Ok(()));
-        store.prune(100, |_| false);
+        store.prune(at(100), |_| false);
         assert_eq!(
             store.admit(&[1; 32], node("a", 1)),
             Err(Refusal::UnknownToken)

@@ -2,12 +2,16 @@
 
 pub(super) mod api;
 mod dns_names;
+mod evidence;
 mod in_force;
+mod installation;
 mod nat;
+pub mod newcomers;
 mod orders;
 mod report;
 mod state_file;
 mod warnings;
+mod without_uplink;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -26,9 +30,11 @@ use node_api::{Problem, TunnelKeys};
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 
+pub use self::api::KeyStanding;
 use self::api::Order;
 pub use self::dns_names::resolve_reach;
-use self::dns_names::{RESOLVE_INTERVAL, resolve_electors};
+use self::dns_names::{RESOLVE_INTERVAL, electors_at_start, reach_at_start};
+pub use self::installation::{Standing, begin_installation, end_installation, standing};
 use self::state_file::{Datagram, RETRY_INTERVAL, StateFile};
 use super::reachability::Reachability;
 use super::source::{
@@ -58,6 +64,11 @@ pub fn keys_in_force(config: &Config) -> Result<Vec<Key>, Problem> {
     Ok(keyring.keys().to_vec())
 }
 
+/// Whether CIDRs stay with their nodes. The files of earlier releases all contain the default, so only another value chooses expiry.
+fn keeps_slots(config: &Config) -> bool {
+    Duration::from_secs(config.quarantine_seconds) == Settings::QUARANTINE
+}
+
 fn configured_keys(config: &Config) -> Vec<Key> {
     let secrets = config.keys.iter().map(|key| key.reveal().as_bytes());
     secrets.map(Key::from_secret).collect()
@@ -75,10 +86,16 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         out,
         ..
     } = inputs;
-    let own_endpoints = wait_for_endpoint(&mut endpoints).await;
-    let socket = bind(config.gossip_port).await?;
     let path = GOSSIP.path(&config.state_dir);
-    let state = wait_for_state(&path, &out).await;
+    let state = match wait_for_state(&path, &out).await {
+        None => installation::replace_missing_state(&config)?,
+        stored => stored,
+    };
+    let own_endpoints = tokio::select! {
+        endpoints = wait_for_endpoint(&mut endpoints) => endpoints,
+        never = without_uplink::use_kept_cidrs(&config, state.as_ref(), &out) => match never {},
+    };
+    let socket = bind(config.gossip_port).await?;
     // The first record contains the keys: peers delete the routes to a node whose record lacks keys or pod CIDRs.
     let mut settings = loop {
         let keys = *tunnel_keys.borrow();
@@ -122,6 +139,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         electors,
         reach,
         reachable,
+        confirmed: own.confirmed.subscribe(),
         commands,
         orders: daemon.open_queue(MAX_QUEUED_ORDERS),
         exit: daemon.exit_guard(),
@@ -129,6 +147,9 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     driver.carry_out(outputs).await;
     // The first state contains the number of this session.
     driver.finish_writes().await;
+    if driver.state_file.problem().is_none() {
+        installation::forget_other_source(&driver.config);
+    }
     driver.publish();
     tokio::select! {
         () = driver.serve(events, published_cidrs) => {}
@@ -159,7 +180,7 @@ async fn settings(
 ) -> Result<Settings, Problem> {
     // The names of electors that a command has replaced may not exist any more.
     let electors = if state.is_none_or(|state| state.election.depends_on(&config.electors)) {
-        resolve_electors(config, &[]).await?
+        electors_at_start(config, state).await?
     } else {
         Vec::new()
     };
@@ -167,7 +188,7 @@ async fn settings(
         name: config.node_name.clone(),
         listen_port: config.gossip_port,
         endpoints,
-        reach: resolve_reach(config, None).await?,
+        reach: reach_at_start(config, state).await?,
         discovers_address: config.public_address == Some(PublicAddress::Auto),
         has_automatic_electors: config.automatic_electors,
         vtep_mac: vtep_mac(&config.node_name),
@@ -179,6 +200,8 @@ async fn settings(
         keys: configured_keys(config),
         slots: config.slots(),
         quarantine: Duration::from_secs(config.quarantine_seconds),
+        keeps_slots: keeps_slots(config),
+        first_version: gossip::record::FIRST_VERSION,
         seed: random()?,
     })
 }
@@ -228,6 +251,7 @@ struct Events {
     electors: watch::Receiver<Vec<SocketAddr>>,
     reach: watch::Receiver<Reach>,
     reachable: watch::Receiver<BTreeSet<String>>,
+    confirmed: watch::Receiver<BTreeSet<String>>,
     commands: mpsc::Receiver<Command>,
     orders: mpsc::Receiver<Order>,
     exit: ExitGuard,
@@ -236,6 +260,8 @@ struct Events {
 impl Driver {
     async fn serve(&mut self, mut events: Events, mut published_cidrs: Vec<IpNetwork>) {
         let mut buffer = vec![0; BUFFER_SIZE];
+        // Also a node without peers may rest.
+        events.confirmed.mark_changed();
         loop {
             let due = self.gossip.next_tick().saturating_sub(self.now().monotonic);
             let input = tokio::select! {
@@ -260,6 +286,9 @@ impl Driver {
                 }
                 Ok(()) = events.reach.changed() => {
                     events.reach.borrow_and_update().public().map_or(Input::Tick, Input::SetPublicAddress)
+                }
+                Ok(()) = events.confirmed.changed() => {
+                    Input::SetConfirmed(events.confirmed.borrow_and_update().clone())
                 }
                 Ok(()) = events.reachable.changed() => {
                     let reachable = events.reachable.borrow_and_update().clone();
@@ -345,8 +374,7 @@ impl Driver {
             else {
                 continue;
             };
-            // The protocol tolerates lost datagrams.
-            let _ = self.socket.send_to(&bytes, self.socket_address(to)).await;
+            nat::send(&self.socket, &self.gossip, self.socket_address(to), &bytes).await;
         }
     }
 

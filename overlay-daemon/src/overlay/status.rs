@@ -10,6 +10,7 @@ use super::underlay::Underlay;
 use super::wireguard::counters::TunnelCounters;
 use crate::core::conditions::{Conditions, Impact};
 use crate::core::{Metrics, State};
+use crate::membership::source::Outage;
 use crate::membership::{Membership, PeerLiveness};
 
 /// A peer that cannot be programmed is no condition: otherwise one invalid node would make all others unready.
@@ -67,6 +68,9 @@ pub(super) fn fill(state: &State, status: &mut Status) {
             (name.to_string(), peer(paths, liveness, &counters))
         })
         .collect();
+    for (name, outage) in &membership.outages {
+        add_outage(status, name, outage);
+    }
     if let Some(underlay) = &report.underlay {
         status.underlay = Some(underlay.name.clone());
         status.endpoints.clone_from(&underlay.endpoints);
@@ -82,6 +86,21 @@ pub(super) fn fill(state: &State, status: &mut Status) {
     status.changes = changes
         .map(|(kind, count)| ((*kind).to_owned(), *count))
         .collect();
+}
+
+/// A member that is down stays in the list after its routes are gone.
+fn add_outage(status: &mut Status, name: &str, outage: &Outage) {
+    let mut reason = format!("down since {}", outage.since);
+    if !outage.pod_cidrs.is_empty() {
+        reason += &format!("; it owns {}", outage.pod_cidrs.iter().join(", "));
+    }
+    let peer = status.peers.entry(name.to_owned()).or_insert_with(|| Peer {
+        state: PeerState::Down,
+        endpoint: outage.endpoint,
+        reason: Some(reason),
+        ..Peer::default()
+    });
+    peer.down_since = Some(outage.since);
 }
 
 /// A programmed peer is `probing` until the results of the probes are added.

@@ -87,8 +87,9 @@ pub fn lost_elector_is_replaced_and_returns() -> Result {
     assert_eq!(n3.wait_ready(1)?["pod_cidrs"], lost);
 
     internet.fabric.plugged(&n1.node, true)?;
-    n1.wait_for("the loss of the CIDR", is_exhausted)?;
-    wait_for_list(&n1, &["n2"])?;
+    n1.wait_for("the removal", |status| {
+        status["problems"].to_string().contains("was removed")
+    })?;
     assert_eq!(
         [
             n3.wait_ready(1)?["pod_cidrs"].take(),

@@ -75,7 +75,7 @@ pub fn node_with_another_key_is_ignored() -> Result {
 }
 
 /// A node keeps its CIDR over a restart without the elector. After half of the quarantine time without the elector it
-/// rejects new pods, because its claim could expire, until the elector is back.
+/// rejects new pods, because its claim could expire, until the elector is back. It still deletes pods.
 pub fn claim_survives_an_outage_of_the_elector() -> Result {
     let mut cluster = Cluster::new(&gossip_config(&FIRST_NODE, ""))?;
     cluster.start()?;
@@ -88,7 +88,7 @@ pub fn claim_survives_an_outage_of_the_elector() -> Result {
         status["ready"] == true
     })?;
     ensure!(status["pod_cidrs"] == cidrs, "{status:#}");
-    cluster.members[2].add_pod("accepted")?;
+    let accepted = cluster.members[2].add_pod("accepted")?;
     let status = wait::until(2 * wait::TIMEOUT, "unconfirmed claim", || {
         let status = cluster.members[2].status()?;
         let problems = status["problems"].to_string();
@@ -101,9 +101,10 @@ pub fn claim_survives_an_outage_of_the_elector() -> Result {
     ensure!(status["pod_cidrs"] == cidrs, "{status:#}");
     ensure_fails_with(
         cluster.members[2].attach(&cluster.members[2].node.pod("rejected")?, ""),
-        "no net configurations found",
+        "must not allocate addresses",
     )
     .context("a node with an unconfirmed claim added a pod")?;
+    cluster.members[2].delete_pod(&accepted.pod)?;
     cluster.members[0].start()?;
     cluster.members[2].wait_for("the confirmed claim", |status| {
         status["ready"] == true && status["pod_cidrs"] == cidrs
@@ -113,7 +114,7 @@ pub fn claim_survives_an_outage_of_the_elector() -> Result {
 
 pub fn missing_elector_is_a_warning() -> Result {
     let config = gossip_config(&FIRST_NODE, "");
-    let mut cluster = Cluster::new(&config.replace("seconds = 60", "seconds = 86400"))?;
+    let mut cluster = Cluster::new(&config.replace("seconds = 60", "seconds = 86401"))?;
     cluster.start()?;
     cluster.ready()?;
     cluster.members[0].stop(true)?;
@@ -154,7 +155,7 @@ pub fn electors_change_in_single_steps() -> Result {
     Ok(())
 }
 
-/// A node that left is removed as a peer. Its CIDR is in quarantine, so a new node gets another one.
+/// The routes to a dead node are removed. Its CIDR is in quarantine, so a new node gets another one.
 pub fn unreachable_node_is_removed() -> Result {
     let mut cluster = Cluster::new(&gossip_config(&FIRST_NODE, "grace_seconds = 1"))?;
     cluster.start()?;
@@ -165,7 +166,7 @@ pub fn unreachable_node_is_removed() -> Result {
     let first = &cluster.members[0];
     wait::until(wait::TIMEOUT, "removal of n3", || {
         let status = first.status()?;
-        ensure!(status["peers"]["n3"].is_null(), "{status:#}");
+        ensure!(status["peers"]["n3"]["path"] == "none", "{status:#}");
         let objects = sh(
             first.node.space(),
             "ip route show protocol 176; bridge fdb show dev vxlan.heddle",
@@ -181,7 +182,7 @@ pub fn unreachable_node_is_removed() -> Result {
     fourth.start()?;
     let status = fourth.wait_ready(2)?;
     ensure!(status["pod_cidrs"] != cidrs, "{status:#}");
-    first.heddle("forget n3 --force").ok().map(drop)
+    first.heddle("forget n3").ok().map(drop)
 }
 
 /// A firewall blocks gossip, but not VXLAN. The peers answer probes, so they are kept after the grace period, too.

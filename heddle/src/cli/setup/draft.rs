@@ -57,11 +57,11 @@ impl Draft {
         })
     }
 
-    /// The configuration with the keys of the cluster, if a daemon can run with it on this host. Returns the underlay addresses too.
+    /// The configuration with the keys of the cluster, if a daemon can run with it on this host.
     pub fn complete(
         mut self,
         values: &Table,
-    ) -> std::result::Result<(ConfigText, Config, Vec<IpAddr>), Problem> {
+    ) -> std::result::Result<(ConfigText, Config), Problem> {
         self.text.set(values)?;
         let config = self.text.parse(host_addresses)?;
         let mut handle = Handle::new()?;
@@ -71,7 +71,7 @@ impl Draft {
             let problem = Problem::new("\"encryption\"", "this kernel has no WireGuard");
             return Err(problem.with_remedy(features::WIREGUARD.remedy()));
         }
-        Ok((self.text, config, endpoints))
+        Ok((self.text, config))
     }
 }
 

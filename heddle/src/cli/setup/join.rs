@@ -1,18 +1,17 @@
 //! `heddle join`: a further node of a cluster.
 
 use std::io::{self, BufRead, IsTerminal, Read};
-use std::net::{IpAddr, SocketAddr};
 use std::process::ExitCode;
 
 use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
 use node_api::Problem;
-use node_api::config::{Config, ConfigText, PublicAddress, Secret};
+use node_api::config::{Config, ConfigText, PublicAddress};
 use overlay_daemon::commands::{Token, find_public_address, request_admission, resolve_reach};
-use overlay_daemon::inspect::keys_in_force;
 
-use super::draft::{Draft, expect_unchanged, set_public_address};
+use super::draft::{Draft, set_public_address};
 use super::readiness::Role;
+use super::rejoin;
 use super::service::Start;
 use crate::cli::{Settings, firewall};
 
@@ -23,8 +22,9 @@ const MAX_INPUT: u64 = 4096;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Fetches the settings of the cluster from the node that issued the token, and continues as `heddle init`. On a node of this cluster the \
-command can be repeated, also with an expired token. Without --public-address, the command finds out whether this host is behind NAT; \
+Fetches the settings of the cluster from the node that issued the token, and continues as `heddle init`. A reinstalled host replaces \
+the node with its name. On a node of this cluster the command can be repeated, also with an expired token; it brings back a node that was \
+removed, has lost its state or lacks the key. Without --public-address, the command finds out whether this host is behind NAT; \
 the option also accepts auto (where its packets come from) and none (it cannot be dialed).")]
 pub struct Join {
     /// The output of `heddle token create` on a node of the cluster; - reads it from standard input, which no process list shows
@@ -40,22 +40,18 @@ impl Join {
         let token = read_token(&self.token.join(" "))?;
         let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
         if text.names_cluster() {
-            expect_same_cluster(&token, settings)?;
-            expect_unchanged(settings, &self.start, None)?;
-            self.start.run(settings, None, Role::Joining(0)).await?;
+            rejoin::run(&token, text, settings, &self.start).await?;
             return Ok(ExitCode::SUCCESS);
         }
         let draft = Draft::new(text, settings, &self.start)?;
-        let admission = request_admission(&token, &draft.node_name).await?;
-        let (mut text, config, endpoints) =
-            draft.complete(&admission.settings).map_err(unsuitable)?;
+        let admission = request_admission(&token, &draft.node_name, None).await?;
+        rejoin::print_succession(&admission, &draft.node_name)?;
+        let (mut text, config) = draft.complete(&admission.settings).map_err(unsuitable)?;
         resolve_reach(&config, None).await.map_err(unsuitable)?;
         // Before the issuer dials back: a closed port would make this host count as hidden behind NAT.
         let result = async {
             self.start.open_firewall(&config)?;
-            let public = find_public_address(&token, &admission, &config).await?;
-            expect_no_elector(&config, &endpoints, public.as_ref())?;
-            Ok(public)
+            Ok(find_public_address(&token, &admission, &config).await?)
         };
         let public = result
             .await
@@ -69,6 +65,12 @@ impl Join {
             )
             .await?;
         match public {
+            Some(PublicAddress::Auto) if admission.is_by_global_ipv6() => {
+                print("the other nodes reach this host by IPv6")?
+            }
+            Some(PublicAddress::Hidden) if admission.is_by_global_ipv6() => print(
+                "this host cannot be dialed by IPv6: it dials the other nodes, or reaches them through an elector",
+            )?,
             Some(PublicAddress::Auto) => {
                 print("this host is behind NAT, and its router forwards the ports")?
             }
@@ -104,39 +106,6 @@ fn read_token(argument: &str) -> Result<Token> {
     }
 }
 
-fn expect_same_cluster(token: &Token, settings: &Settings) -> Result<()> {
-    let config = settings.load()?;
-    // Those of the file may have been replaced, but they identify the token with which this node joined.
-    let in_force = keys_in_force(&config)?;
-    let keys = config.keys.iter().map(Secret::reveal);
-    if token.is_for_cluster_with(keys.chain(in_force.iter().map(|key| key.reveal()))) {
-        return Ok(());
-    }
-    Err(Failure::new(format!(
-        "cannot join: by {}, this host is a node of another cluster: run `heddle leave` first",
-        settings.config.display()
-    )))
-}
-
-fn expect_no_elector(
-    config: &Config,
-    endpoints: &[IpAddr],
-    public: Option<&PublicAddress>,
-) -> Result<()> {
-    let is_elector = |ip: &&IpAddr| {
-        config
-            .electors
-            .iter()
-            .any(|elector| address(elector) == Some(**ip))
-    };
-    match endpoints.iter().find(is_elector) {
-        Some(own) if public != Some(&PublicAddress::Hidden) => Err(Failure::new(format!(
-            "cannot join: {own} is the address of an elector, whose state this host lacks: run `heddle electors set` without it on another node first"
-        ))),
-        _ => Ok(()),
-    }
-}
-
 /// A join that fails before it has written the configuration leaves nothing open.
 fn close_firewall(config: &Config) {
     if let Err(error) = firewall::close(config) {
@@ -152,9 +121,4 @@ fn unsuitable(mut problem: Problem) -> Failure {
         );
     }
     Failure::configuration(format!("cannot join: {problem}"))
-}
-
-fn address(elector: &str) -> Option<IpAddr> {
-    let with_port = elector.parse::<SocketAddr>().map(|address| address.ip());
-    with_port.or_else(|_| elector.parse()).ok()
 }

@@ -12,6 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use node_api::config::{Config, ConfigText, PublicAddress, SOCKET};
 use node_api::status::Status;
+use overlay_daemon::commands::{Arrival, begin_installation};
 use tokio::net::UnixStream;
 use tokio::time::sleep;
 
@@ -65,6 +66,13 @@ impl Start {
             print(&format!("wrote {}", settings.config.display()))?;
         }
         let config = settings.load()?;
+        if new.is_some() {
+            let arrival = match role {
+                Role::First => Arrival::Configured,
+                Role::Joining(_) => Arrival::Joined,
+            };
+            begin_installation(&config, arrival)?;
+        }
         self.open_firewall(&config)?;
         if has_unit(settings) {
             systemctl(&["daemon-reload"])?;
@@ -103,6 +111,19 @@ pub async fn stop(settings: &Settings, config: &Config) -> Result<()> {
         }
         systemctl(&["disable", "--now", "heddle"])?;
     }
+    terminate(config).await
+}
+
+/// Stops the daemon until its next start.
+pub async fn stop_daemon(settings: &Settings, config: &Config) -> Result<()> {
+    if has_unit(settings) && is_running(config).await {
+        systemctl(&["stop", "heddle"])?;
+    }
+    terminate(config).await
+}
+
+/// Ends a daemon that systemd has not started.
+async fn terminate(config: &Config) -> Result<()> {
     let socket = UnixStream::connect(config.run_dir.join(SOCKET)).await;
     let process = socket
         .and_then(|socket| socket.peer_cred())
@@ -116,7 +137,7 @@ pub async fn stop(settings: &Settings, config: &Config) -> Result<()> {
     while is_running(config).await {
         if Instant::now() >= deadline {
             return Err(Failure::new(
-                "the daemon still runs: stop it, then run `heddle leave --force`",
+                "the daemon still runs: stop it, then repeat the command, `heddle leave` with --force",
             ));
         }
         sleep(POLL_INTERVAL).await;

@@ -17,7 +17,7 @@ impl Config {
         self.cni_conf_dir.join("10-heddle.conflist")
     }
 
-    /// The conflist while the node must not allocate addresses. Runtimes ignore this extension.
+    /// The name that release 0.2.0 gives the conflist while the node must not allocate addresses.
     pub fn disabled_conflist_path(&self) -> PathBuf {
         self.conflist_path().with_extension("conflist.fenced")
     }

@@ -128,7 +128,7 @@ pub struct Config {
     pub keys: Vec<Secret>,
     /// `gossip`: UDP port.
     pub gossip_port: u16,
-    /// `gossip` and `etcd`: time without contact after which a node's CIDR may be granted to another node; at least 60.
+    /// `gossip` and `etcd`: time without contact after which a node's CIDR may be granted to another node; at least 60. With `gossip`, the default means never.
     pub quarantine_seconds: u64,
     /// Time after which the kernel state for a failed node is removed.
     pub grace_seconds: u64,

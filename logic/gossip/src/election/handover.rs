@@ -156,6 +156,8 @@ pub fn page<'a>(grants: impl Iterator<Item = &'a Grant>, serves: u64, from: u32)
     let mut size = 64;
     for slot in rest.chunk_by(|a, b| a.slot == b.slot) {
         size += postcard::to_allocvec(slot).map_or(MAX_PAYLOAD, |bytes| bytes.len());
+        // `Grant::is_kept` follows the message.
+        size += slot.len();
         if size > MAX_PAYLOAD && !page.grants.is_empty() {
             page.next = slot.first().map(|grant| grant.slot);
             break;
@@ -182,6 +184,7 @@ mod tests {
             session: u64::MAX,
             attempt: 1,
             key: PublicKey::default(),
+            is_kept: false,
         }
     }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use crate::transit::NodeId;
 
@@ -18,6 +18,9 @@ pub struct Holders {
 }
 
 impl Holders {
+    /// The holder of a seat at this node's address that belongs to an earlier installation, whose grants this node lacks.
+    pub const PREDECESSOR: NodeId = NodeId(u64::MAX);
+
     /// The holder of a seat, if it is known.
     pub fn of(&self, seat: SocketAddr) -> Option<NodeId> {
         self.by_seat.get(&seat).copied()
@@ -26,21 +29,5 @@ impl Holders {
     /// Whether the seat may be that of this node.
     pub fn admits(&self, seat: SocketAddr, node: NodeId) -> bool {
         self.of(seat).is_none_or(|holder| holder == node)
-    }
-}
-
-pub(super) fn serialize<S: Serializer>(holders: &Holders, to: S) -> Result<S::Ok, S::Error> {
-    if to.is_human_readable() {
-        holders.serialize(to)
-    } else {
-        to.serialize_unit()
-    }
-}
-
-pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Holders, D::Error> {
-    if from.is_human_readable() {
-        Holders::deserialize(from)
-    } else {
-        Ok(Holders::default())
     }
 }

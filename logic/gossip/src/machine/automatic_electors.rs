@@ -1,4 +1,5 @@
-//! Keeps three electors until the operator chooses some. A node that is only down keeps its seat.
+//! Keeps three electors until the operator chooses some, and passes the seat of a reinstalled host on to its new installation. A node
+//! that is only down keeps its seat.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -23,25 +24,59 @@ impl Machine {
 
     /// Proposes a complete list if a seat is vacant.
     pub(super) fn fill_seats(&mut self, now: Time) {
-        if !self.has_automatic_electors() || !self.is_serving() || self.seated().count() >= WANTED {
+        self.advance_recovery(now);
+        // If the seat at this node's address has never had a holder, the others cannot tell that it is vacant.
+        let mut holders = self.election.list.holders.by_seat.values();
+        let awaits_seat =
+            holders.any(|holder| *holder == Holders::PREDECESSOR) && self.election.list.number == 0;
+        if self.is_serving() {
+            self.remove_nameless_owners(now);
+        } else if !awaits_seat {
             return;
         }
-        // A new elector may not know all holders yet.
-        let is_known = |seat: &SocketAddr| {
-            self.holder(*seat).is_some()
-                || self
-                    .records
-                    .others()
-                    .any(|it| self.election.list.holders.of(*seat) == Some(it.id()))
+        let next = if self.has_automatic_electors() {
+            self.completed_list()
+        } else {
+            self.list_with_successors()
         };
-        let addresses = self.best_electors(|_| true);
-        if addresses.len() == WANTED
-            && self.election.list.addresses.iter().all(is_known)
+        if let Some((addresses, holders)) = next
             && self.member_records().all(Record::supports_roaming)
             && self.check_electors(&addresses, now).is_ok()
         {
-            self.propose_automatic(addresses, now);
+            self.propose(addresses, holders, now);
         }
+    }
+
+    fn completed_list(&self) -> Option<(Vec<SocketAddr>, Holders)> {
+        // A new elector may not know all holders yet.
+        let is_known = |seat: &SocketAddr| self.holder(*seat).is_some() || self.is_vacant(*seat);
+        if self.seated().count() >= WANTED || !self.election.list.addresses.iter().all(is_known) {
+            return None;
+        }
+        let addresses = self.best_electors(|_| true);
+        let holders = self.automatic_holders(&addresses);
+        (addresses.len() == WANTED).then_some((addresses, holders))
+    }
+
+    /// The operator's list, in which successors have the vacant seats; `None` if there is no successor.
+    fn list_with_successors(&self) -> Option<(Vec<SocketAddr>, Holders)> {
+        let list = &self.election.list;
+        let heir = |seat: SocketAddr| {
+            let successor = self.is_vacant(seat).then(|| self.successor(seat))?;
+            successor.filter(|record| !self.has_seat(record.id()))
+        };
+        list.addresses.iter().find_map(|seat| heir(*seat))?;
+        let mut addresses = Vec::new();
+        let mut holders = Holders::default();
+        for seat in list.addresses.iter().copied() {
+            let record = heir(seat).or_else(|| self.holder(seat));
+            let address = record.map_or(seat, |record| record.address);
+            addresses.push(address);
+            if let Some(id) = record.map(Record::id).or(list.holders.of(seat)) {
+                holders.by_seat.insert(address, id);
+            }
+        }
+        Some((addresses, holders))
     }
 
     pub(super) fn resign(&mut self, now: Time) {
@@ -50,20 +85,35 @@ impl Machine {
             let own = self.records.own().id();
             let addresses =
                 self.best_electors(|record| record.id() != own && self.is_running(record));
-            self.propose_automatic(addresses, now);
+            let holders = self.automatic_holders(&addresses);
+            self.propose(addresses, holders, now);
         }
     }
 
-    fn seated(&self) -> impl Iterator<Item = &Record> {
+    /// The holders of the seats that are not vacant.
+    pub(super) fn seated(&self) -> impl Iterator<Item = &Record> {
         self.election
             .list
             .addresses
             .iter()
+            .filter(|seat| !self.is_vacant(**seat))
             .filter_map(|seat| self.holder(*seat))
     }
 
     /// The current electors, then the nodes that have run longest: three, or else one.
     fn best_electors(&self, is_available: impl Fn(&Record) -> bool) -> Vec<SocketAddr> {
+        let candidates = self.candidates().filter(|record| record.slot.is_some());
+        let best = self
+            .seated()
+            .chain(candidates)
+            .filter(|record| is_available(record));
+        let mut addresses: Vec<SocketAddr> = best.map(|record| record.address).collect();
+        addresses.truncate(if addresses.len() < WANTED { 1 } else { WANTED });
+        addresses
+    }
+
+    /// The running members that could take a seat, in the order in which they have started.
+    pub(super) fn candidates(&self) -> impl Iterator<Item = &Record> {
         let has_sites = self
             .member_records()
             .any(|record| record.reach() != Reach::Local);
@@ -72,30 +122,24 @@ impl Machine {
             Reach::Public(_) => true,
             Reach::Hidden => false,
         };
-        let mut others: Vec<&Record> = self
+        let has_kept_slots = self.has_kept_slots();
+        let mut candidates: Vec<&Record> = self
             .member_records()
             .filter(|record| {
-                record.slot.is_some()
-                    && self.is_running(record)
+                self.is_running(record)
                     && is_dialable(record)
                     && !self.has_seat(record.id())
+                    && (record.is_since_0_3() || !has_kept_slots)
             })
             .collect();
-        others.sort_by_key(|record| record.session);
-        let best = self
-            .seated()
-            .chain(others)
-            .filter(|record| is_available(record));
-        let mut addresses: Vec<SocketAddr> = best.map(|record| record.address).collect();
-        addresses.truncate(if addresses.len() < WANTED { 1 } else { WANTED });
-        addresses
+        candidates.sort_by_key(|record| record.session);
+        candidates.into_iter()
     }
 
-    fn propose_automatic(&mut self, addresses: Vec<SocketAddr>, now: Time) {
-        let holders = Holders {
+    fn automatic_holders(&self, addresses: &[SocketAddr]) -> Holders {
+        Holders {
             is_automatic: true,
-            ..self.holders_at(&addresses)
-        };
-        self.propose(addresses, holders, now);
+            ..self.holders_at(addresses)
+        }
     }
 }

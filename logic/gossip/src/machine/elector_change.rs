@@ -98,6 +98,7 @@ impl Machine {
         for tombstone in self.records.others().filter(|record| record.forgotten) {
             self.elector.forget(&tombstone.node.name, tombstone.session);
         }
+        self.release_removed_grants();
         self.election.serves = self.election.list.number;
         self.change.handover = None;
         self.store(now);
@@ -202,6 +203,11 @@ impl Machine {
                 return (self.resigned_until <= now.monotonic).then_some(Reply::Present);
             }
             Request::Prepare(ballot) if may_vote => self.election.prepare(ballot),
+            Request::Accept(proposal)
+                if self.has_kept_slots() && self.adds_older_elector(&proposal) =>
+            {
+                return None;
+            }
             Request::Accept(proposal) if may_vote && is_valid_list(&proposal.addresses) => {
                 self.election.accept(proposal)
             }

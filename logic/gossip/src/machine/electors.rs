@@ -28,6 +28,7 @@ impl Machine {
             are_automatic: self.has_automatic_electors(),
             missing: missing.map(|(address, _)| address).collect(),
             is_confirmation_overdue: self.owner.is_confirmation_overdue(now.monotonic),
+            keep_own_slot: self.owner.is_kept(),
             includes_this_node: self.is_elector(),
             is_proposing: self.change.proposer.is_some(),
             is_handing_over: election.is_handing_over,
@@ -71,6 +72,13 @@ impl Machine {
             match self.member_at(*address) {
                 Some(record) if record.reach() == Reach::Hidden => {
                     return Err(Refusal::Hidden(record.node.name.clone()));
+                }
+                Some(record)
+                    if !record.is_since_0_3()
+                        && !self.has_seat(record.id())
+                        && self.has_kept_slots() =>
+                {
+                    return Err(Refusal::OlderNodes(vec![record.node.name.clone()]));
                 }
                 Some(record) if self.is_running(record) => {}
                 _ => absent.push(*address),

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use super::Machine;
 use super::name_owners::Sender;
-use crate::interface::{AbsentNodes, Member, Refusal, RotationProgress, Time};
-use crate::keyring::{Keyring, Phase, Step};
+use crate::interface::{AbsentNodes, Member, Output, Refusal, RotationProgress, Time};
+use crate::keyring::{DroppedKeys, Keyring, Phase, Step};
 use crate::node::Liveness;
-use crate::seal::Key;
+use crate::seal::{Header, Key, Opened};
 use crate::signature::PublicKey;
+use crate::transit::{Lane, NodeId};
 use crate::wire::{KeyMessage, Message};
 
 /// Interval between two rounds of requests.
@@ -49,6 +50,10 @@ impl Machine {
     /// See [`crate::Gossip::check_rotation`].
     pub fn check_rotation(&self, absent: AbsentNodes) -> Result<(), Refusal> {
         self.check_versions()?;
+        if absent == AbsentNodes::Defer {
+            // A node that knows no removals would pass the new key to a removed one.
+            self.check_members(|record| record.is_since_0_3() || !self.is_running(record))?;
+        }
         let down = self.nodes().filter(|member| member.state == Liveness::Down);
         let down: Vec<String> = down.map(|member| member.node.name.clone()).collect();
         if absent == AbsentNodes::Wait && !down.is_empty() {
@@ -113,7 +118,11 @@ impl Machine {
             Phase::Complete => return RotationProgress::Done,
         };
         if let Some(key) = self.keyring.rotation().map(|it| it.key.clone()) {
-            self.take_step(Step { phase, ..step }, key, now);
+            let dropped = match coordinator.absent {
+                AbsentNodes::Defer => DroppedKeys::Remember,
+                AbsentNodes::Wait | AbsentNodes::Exclude => DroppedKeys::Discard,
+            };
+            self.take_step(Step { phase, ..step }, key, dropped, now);
         }
         RotationProgress::Running
     }
@@ -133,7 +142,7 @@ impl Machine {
                 fingerprint: coordinator.key.fingerprint(),
                 phase: Phase::Added,
             };
-            self.take_step(step, coordinator.key.clone(), now);
+            self.take_step(step, coordinator.key.clone(), DroppedKeys::Discard, now);
             step
         });
         if coordinator.step.replace(step) != Some(step) {
@@ -143,8 +152,8 @@ impl Machine {
         step
     }
 
-    fn take_step(&mut self, step: Step, key: Key, now: Time) {
-        if self.keyring.advance(step, key) {
+    fn take_step(&mut self, step: Step, key: Key, dropped: DroppedKeys, now: Time) {
+        if self.keyring.advance(step, key, dropped) {
             tracing::info!(phase = ?step.phase, "the gossip key is being replaced");
             self.changed = true;
             self.store(now);
@@ -152,19 +161,51 @@ impl Machine {
     }
 
     fn send_step(&mut self, to: SocketAddr, receiver: PublicKey, role: Role) {
-        let Some(rotation) = self.keyring.rotation() else {
-            return;
-        };
-        let (step, secret) = (rotation.step, rotation.key.reveal().as_bytes());
-        if let Some(masked_key) = self.private_key.mask(receiver, step.fingerprint, secret) {
-            let message = KeyMessage {
-                step,
-                masked_key,
-                members: self.members.len(),
-                wants_reply: role == Role::Coordinator,
-            };
-            self.send(to, &Message::Key(message));
+        if let Some(message) = self.step_message(receiver, role) {
+            self.send(to, &message);
         }
+    }
+
+    fn step_message(&self, receiver: PublicKey, role: Role) -> Option<Message> {
+        let rotation = self.keyring.rotation()?;
+        let secret = rotation.key.reveal().as_bytes();
+        let fingerprint = rotation.step.fingerprint;
+        Some(Message::Key(KeyMessage {
+            step: rotation.step,
+            masked_key: self.private_key.mask(receiver, fingerprint, secret)?,
+            members: self.members.len(),
+            wants_reply: role == Role::Coordinator,
+            is_deferred: !rotation.former.is_empty(),
+        }))
+    }
+
+    /// Whether a datagram with a [former key](crate::keyring::Rotation::former) gets an answer. Anybody may know such a key, so the
+    /// sender's own key decides.
+    pub fn is_present_or_former_member(&self, sender: Header<'_>) -> bool {
+        let known = self.known_record(sender.sender);
+        self.removals.contains(sender.key)
+            || known.is_some_and(|record| record.key == sender.key && !record.forgotten)
+    }
+
+    /// Gives such a sender the current key, or tells it that it was removed.
+    pub fn answer_former_key(
+        &mut self,
+        from: SocketAddr,
+        datagram: &Opened,
+        now: Time,
+    ) -> Vec<Output> {
+        let sender = datagram.key;
+        // Otherwise two nodes with the current key would answer each other for ever.
+        let is_answer = matches!(Message::decode(&datagram.payload), Ok(Message::Key(_)));
+        if self.removals.contains(sender) {
+            self.notify_removed(from, sender, now);
+        } else if !is_answer
+            && self.keyring.step().map(|step| step.phase) == Some(Phase::Complete)
+            && let Some(message) = self.step_message(sender, Role::Member)
+        {
+            self.transmit(from, NodeId::of(sender).address(Lane::ANY), &message);
+        }
+        self.finish(now)
     }
 
     pub(super) fn key_message(&mut self, sender: &Sender, message: &KeyMessage, now: Time) {
@@ -172,7 +213,12 @@ impl Machine {
         if Some(step) > self.keyring.step()
             && let Some(secret) = self.private_key.mask(sender.key, step.fingerprint, masked)
         {
-            self.take_step(step, Key::from_secret(&secret), now);
+            let dropped = if message.is_deferred {
+                DroppedKeys::Remember
+            } else {
+                DroppedKeys::Discard
+            };
+            self.take_step(step, Key::from_secret(&secret), dropped, now);
         }
         // A node that has just joined must not leave out the members that it does not know yet.
         if let Some(coordinator) = &mut self.coordinator

@@ -8,12 +8,18 @@ use crate::node::Liveness;
 use crate::record::{Record, name_hash};
 use crate::signature::PublicKey;
 
+/// Outages that begin or end within this time are stored together.
+const OUTAGE_STORE_DELAY: Duration = Duration::from_secs(10);
+
 impl Machine {
     /// Updates the members after an input and returns the collected outputs.
     pub(super) fn finish(&mut self, now: Time) -> Vec<Output> {
         self.changed |= !self.outdated.is_empty();
+        self.end_rest_if_busy(now);
         for name in std::mem::take(&mut self.outdated) {
-            match self.member(&name, now) {
+            let mut member = self.member(&name, now);
+            self.track_outage(&name, member.as_mut(), now);
+            match member {
                 Some(member) => self.members.insert(name, member),
                 None => self.members.remove(&name),
             };
@@ -22,6 +28,26 @@ impl Machine {
             self.outputs.push(Output::Changed);
         }
         std::mem::take(&mut self.outputs)
+    }
+
+    /// Notes since when a member is down. A restored member is a suspect at first, which does not end its outage.
+    fn track_outage(&mut self, name: &str, member: Option<&mut Member>, now: Time) {
+        let before = self.down_since.get(name).copied();
+        match member {
+            Some(member) if member.state == Liveness::Down => {
+                let since = before.unwrap_or(now.wall.as_secs());
+                self.down_since.insert(name.to_owned(), since);
+                member.down_since = Some(since);
+            }
+            Some(_) if self.restored.contains_key(name) => {}
+            _ => {
+                self.down_since.remove(name);
+            }
+        }
+        if self.down_since.get(name).copied() != before {
+            self.records_store_due
+                .get_or_insert(now.monotonic + OUTAGE_STORE_DELAY);
+        }
     }
 
     /// The records of all nodes that are not forgotten. This node's is the first.
@@ -53,6 +79,7 @@ impl Machine {
             node: record.node.clone(),
             state,
             since,
+            down_since: None,
             slot: record.slot,
             address: record.address,
             reach: record.reach(),

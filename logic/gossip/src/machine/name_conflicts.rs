@@ -134,10 +134,18 @@ impl Machine {
     }
 
     pub(super) fn send_notice(&mut self, to: SocketAddr, notice: &Message, now: Time) {
-        if self.next_duplicate_notice <= now.monotonic {
-            self.next_duplicate_notice = now.monotonic + NOTICE_INTERVAL;
+        if self.is_notice_due(now) {
+            self.postpone_notices(now);
             self.send(to, notice);
         }
+    }
+
+    pub(super) fn is_notice_due(&self, now: Time) -> bool {
+        self.next_duplicate_notice <= now.monotonic
+    }
+
+    pub(super) fn postpone_notices(&mut self, now: Time) {
+        self.next_duplicate_notice = now.monotonic + NOTICE_INTERVAL;
     }
 
     /// Ends the probation, and the report of a duplicate that has not been seen for a while.

@@ -15,6 +15,8 @@ use crate::wire::Message;
 
 /// If a node has not answered for this time, it may be removed, or another key may use its name.
 const RELEASE_TIME: Duration = Duration::from_secs(5);
+/// The same for a node that is known to be down, and that a token replaces.
+const ANSWER_TIME: Duration = Duration::from_secs(1);
 /// How long the result of such a check is valid.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// After its start, a node may have received forged records before the real ones.
@@ -26,6 +28,12 @@ pub(super) struct Check {
     since: Duration,
     /// Address of a process that has the node's key.
     pretender: Option<SocketAddr>,
+}
+
+impl Check {
+    fn is_over(&self, now: Time) -> bool {
+        now.monotonic.saturating_sub(self.since) >= RELEASE_TIME
+    }
 }
 
 /// The member that sent a message.
@@ -132,19 +140,33 @@ impl Machine {
         if name == self.settings.name {
             return false;
         }
-        let since = match self.checked.get(name) {
-            Some(check) => check.since,
-            None => {
-                let check = Check {
-                    since: now.monotonic,
-                    pretender: None,
-                };
-                self.checked.insert(name.to_owned(), check);
-                self.request_answer(name, now);
-                now.monotonic
+        self.begin_check(name, now);
+        self.checked
+            .get(name)
+            .is_some_and(|check| check.is_over(now))
+    }
+
+    pub(super) fn begin_check(&mut self, name: &str, now: Time) {
+        if !self.checked.contains_key(name) {
+            let check = Check {
+                since: now.monotonic,
+                pretender: None,
+            };
+            self.checked.insert(name.to_owned(), check);
+            self.request_answer(name, now);
+        }
+    }
+
+    /// Whether a member whose check has begun is down or has failed to answer; `None` while that is open.
+    pub(super) fn is_silent(&self, record: &Record, now: Time) -> Option<bool> {
+        match self.checked.get(&record.node.name) {
+            None => Some(false),
+            Some(check) if check.is_over(now) => Some(true),
+            Some(check) => {
+                let has_had_time = now.monotonic >= check.since + ANSWER_TIME;
+                (has_had_time && !self.is_running(record)).then_some(true)
             }
-        };
-        now.monotonic.saturating_sub(since) >= RELEASE_TIME
+        }
     }
 
     /// Repeats the requests to nodes that are being checked. Called once a second.
@@ -180,6 +202,10 @@ impl Machine {
 
     /// Whether a record is newer than the known one. If two nodes use one name, the electors decide for nodes that have just joined.
     pub(super) fn is_newer(&self, record: &Record, sender: &Sender, now: Time) -> bool {
+        let restored = self.restored.get(&record.node.name);
+        if restored.is_some_and(|stored| stored.forgotten && stored.stamp() > record.stamp()) {
+            return false;
+        }
         let known = self.records.get(&record.node.name);
         let is_other_node = known.is_some_and(|known| known.key != record.key);
         self.records.is_newer(record) || (is_other_node && self.is_decided_by(sender, now))
@@ -188,7 +214,10 @@ impl Machine {
     /// Whether a record was signed by the node that it describes, and may replace the known one.
     pub(super) fn is_authentic(&mut self, record: &Record, sender: &Sender, now: Time) -> bool {
         let name = &record.node.name;
-        let is_permitted = if record.forgotten {
+        let is_permitted = if self.removals.contains(record.key) {
+            let is_successor = |known: &Record| known.key != record.key && !known.forgotten;
+            record.forgotten && !self.known_record(name).is_some_and(is_successor)
+        } else if record.forgotten {
             (sender.name == *name && sender.key == record.key) || self.is_gone(name, now)
         } else {
             let process = Header {

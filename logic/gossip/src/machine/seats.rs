@@ -1,12 +1,14 @@
 //! Binds the seats of the electors to keys, and finds their holders at their current addresses.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use super::Machine;
 use super::name_owners::Sender;
 use crate::election::Holders;
-use crate::interface::{PersistentState, Settings, Time};
-use crate::record::Record;
+use crate::interface::{Arrival, PersistentState, Settings, Time};
+use crate::node::Reach;
+use crate::record::{Record, name_hash};
 use crate::transit::NodeId;
 
 impl Machine {
@@ -36,6 +38,51 @@ impl Machine {
             Some(id) => self.member_records().find(|record| record.id() == id),
             None => self.member_at(seat),
         }
+    }
+
+    /// Whether the holder of a seat is known not to come back to it.
+    pub(super) fn is_vacant(&self, seat: SocketAddr) -> bool {
+        let Some(id) = self.election.list.holders.of(seat) else {
+            return false;
+        };
+        match self.holder(seat) {
+            Some(holder) => !self.is_running(holder) && self.successor(seat).is_some(),
+            None => self.former_name(id).is_some(),
+        }
+    }
+
+    /// The running member that has the name or the address of a seat's holder.
+    pub(super) fn successor(&self, seat: SocketAddr) -> Option<&Record> {
+        let id = self.election.list.holders.of(seat)?;
+        let candidates = || {
+            self.member_records().filter(|record| {
+                record.id() != id && record.reach() != Reach::Hidden && self.is_running(record)
+            })
+        };
+        if let Some(holder) = self.holder(seat) {
+            return candidates().find(|record| record.address == holder.address);
+        }
+        let name = self.former_name(id)?;
+        candidates()
+            .find(|record| name_hash(&record.node.name) == name)
+            .or_else(|| candidates().find(|record| record.is_at(seat.ip())))
+    }
+
+    /// The hash of the name of a node that is no member any more.
+    fn former_name(&self, id: NodeId) -> Option<u64> {
+        if id == Holders::PREDECESSOR {
+            return Some(name_hash(&self.settings.name));
+        }
+        if let Some(removal) = self.removals.of_id(id) {
+            return Some(removal.name);
+        }
+        let mut records = self.records.others();
+        let tombstone = records.find(|record| record.forgotten && record.id() == id);
+        let mut grants = self.elector.grants();
+        let grant = grants.find(|grant| NodeId::of(grant.key) == id && self.has_lost_name(grant));
+        let name = tombstone.map(|record| &record.node.name);
+        name.or(grant.map(|grant| &grant.owner))
+            .map(|name| name_hash(name))
     }
 
     /// A running member may have the address of one that is gone.
@@ -73,13 +120,15 @@ impl Machine {
         self.election.list.holders.admits(seat, node)
     }
 
-    /// Takes the seats with this node's addresses that have no holder.
+    /// Takes the seats with this node's addresses that have no holder. Under list 0 no handover precedes the first grant, so a seat there
+    /// is only for a node that was configured for it from the start.
     pub(super) fn take_own_seats(&mut self) {
-        let (id, seats) = (
-            self.records.own().id(),
-            self.election.list.addresses.clone(),
-        );
-        for seat in seats {
+        let id = if self.election.list.number > 0 || self.arrival.is_configured() {
+            self.records.own().id()
+        } else {
+            Holders::PREDECESSOR
+        };
+        for seat in self.election.list.addresses.clone() {
             if self.is_self(seat) {
                 self.election.list.holders.by_seat.entry(seat).or_insert(id);
             }
@@ -102,21 +151,28 @@ impl Machine {
         }
     }
 
+    /// Binds the seats if one of the named members holds one only by its address.
+    pub(super) fn bind_seats_of(&mut self, names: &[String]) {
+        let is_named = |record: &Record| names.contains(&record.node.name);
+        let has_unbound_seat = self
+            .unbound_seats()
+            .any(|seat| self.holder(seat).is_some_and(is_named));
+        if has_unbound_seat {
+            self.bind_seats();
+        }
+    }
+
     /// Prepares the seats for a new version of a peer's record.
     pub(super) fn follow_holder(&mut self, record: &Record) {
         let Some(known) = self.known_record(&record.node.name) else {
             return;
         };
-        if known.key != record.key && self.election.list.number == 0 {
-            // A reinstalled host whose file names it as an elector grants slots in any case, so it has to learn the claims.
-            let former = known.id();
-            self.election
-                .list
-                .holders
-                .by_seat
-                .retain(|seat, holder| *holder != former || !record.is_at(seat.ip()));
-        } else if known.address != record.address {
+        let is_upgraded = record.is_since_0_3() && !known.is_since_0_3();
+        if known.key != record.key || known.address != record.address {
             self.bind_seats();
+        }
+        if is_upgraded && self.has_seat(record.id()) {
+            self.owner.seek_promise(Duration::ZERO);
         }
     }
 }
@@ -124,6 +180,10 @@ impl Machine {
 impl PersistentState {
     /// Applies the configured electors. The current address of an elector stands for its seat.
     pub(super) fn configure_electors(&mut self, settings: &Settings) {
+        // An edit that names this node as an elector is a step of the manual procedure.
+        if self.election.written != settings.written_electors {
+            self.arrival = Arrival::Configured;
+        }
         let own = self
             .private_key
             .as_ref()

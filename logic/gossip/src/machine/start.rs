@@ -18,8 +18,9 @@ use crate::keyring::Keyring;
 use crate::limits::is_plausible_session;
 use crate::node::{Node, Reach};
 use crate::owner::{Owner, OwnerSettings, StoredClaim};
-use crate::record::{FIRST_VERSION, Identity, Record, name_hash};
+use crate::record::{Identity, Record, name_hash};
 use crate::record_store::RecordStore;
+use crate::removals::Removals;
 use crate::signature::{PrivateKey, Signature};
 use crate::swim::Swim;
 use crate::transit::NodeId;
@@ -32,6 +33,7 @@ impl Machine {
         now: Time,
     ) -> (Self, Vec<Output>) {
         let mut rng = StdRng::from_seed(settings.seed);
+        let is_first_start = state.is_none();
         let mut state = match state {
             // Another name at another address is another node, which has a copy of the disk. An elector never drops its grants.
             Some(copy) if copy.former_name(&settings).is_some() && copy.has_moved(&settings) => {
@@ -41,6 +43,7 @@ impl Machine {
                     known: copy.known,
                     election: copy.election,
                     rotation: copy.rotation,
+                    removals: copy.removals,
                     ..PersistentState::default()
                 }
             }
@@ -50,6 +53,7 @@ impl Machine {
                 ..PersistentState::default()
             },
         };
+        let is_edited = state.election.written != settings.written_electors;
         state.configure_electors(&settings);
         if let Some(address) = state
             .discovered_address
@@ -62,7 +66,7 @@ impl Machine {
             .private_key
             .take()
             .unwrap_or_else(|| PrivateKey::new(rng.random()));
-        // A session in the future is the result of a wrong clock or of a damaged file. Peers would reject it.
+        // Only a damaged file has such a session. Peers would reject it.
         if !is_plausible_session(state.session, now.wall) {
             state.session = 0;
         }
@@ -80,16 +84,24 @@ impl Machine {
             address,
             instance: state.instance,
             session,
-            version: FIRST_VERSION,
+            version: settings.first_version,
             generation: session,
             slot: state.claim.map(|claim| claim.slot),
             forgotten: false,
             key: private_key.public(),
             signature: Signature::default(),
         };
+        let age = confirmation_age(&state, &settings, now);
+        let is_promise_valid = match age {
+            Err(FenceReason::Renamed) => false,
+            // Otherwise, the name of an elector resolves to another address.
+            Err(FenceReason::ElectorsChanged) => !is_edited,
+            _ => true,
+        };
         let stored_claim = state.claim.map(|claim| StoredClaim {
             claim,
-            age: confirmation_age(&state, &settings, now),
+            age,
+            is_kept: state.is_claim_kept && is_promise_valid,
         });
         let owner_settings = OwnerSettings {
             name: settings.name.clone(),
@@ -98,6 +110,8 @@ impl Machine {
             electors: state.election.list.addresses.clone(),
             slots: settings.slots,
             quarantine: settings.quarantine,
+            keeps_slot: settings.keeps_slots,
+            former_slot: state.former_slot,
         };
         let owner = Owner::new(
             owner_settings,
@@ -129,6 +143,11 @@ impl Machine {
             .cloned()
             .chain([settings.name.clone()])
             .collect();
+        state
+            .down_since
+            .retain(|name, _| restored.contains_key(name));
+        let removals = Removals::new(&state.removals);
+        let is_removed = removals.contains(private_key.public());
         let mut machine = Self {
             instance: state.instance,
             session,
@@ -136,12 +155,18 @@ impl Machine {
             records: RecordStore::new(own, private_key.clone()),
             private_key,
             restored,
+            removals,
+            down_since: state.down_since,
+            arrival: state.arrival,
+            is_founder: false,
+            recovery: None,
             elector,
             election: state.election,
             change: Change::default(),
             resigned_until: Duration::ZERO,
             nat: Nat::new(state.site, now.monotonic),
             keyring: Keyring::new(&settings.keys, state.rotation),
+            rest: super::rest::Rest::default(),
             coordinator: None,
             rotation_progress: RotationProgress::Idle,
             claim: owner.state(now.monotonic),
@@ -157,7 +182,7 @@ impl Machine {
             next_duplicate_notice: now.monotonic,
             discovery_attempts: 0,
             records_store_due: None,
-            has_left: false,
+            has_left: is_removed,
             duplicate: None,
             probation: previous_address.map(|address| Probation::new(address, now)),
             malformed: 0,
@@ -172,6 +197,7 @@ impl Machine {
             machine.bind_seats();
         }
         machine.take_own_seats();
+        machine.is_founder = is_first_start && machine.is_elector();
         // The session number must be on disk before a datagram contains it.
         machine.store(now);
         machine.announce_tunnel_keys();

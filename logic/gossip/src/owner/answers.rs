@@ -1,6 +1,6 @@
 //! The electors' answers to the current attempt.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -11,6 +11,8 @@ struct Answer {
     /// When the answered claim was sent.
     sent: Duration,
     granted: bool,
+    /// Whether the elector has promised to keep the grant.
+    is_promise: bool,
 }
 
 /// The newest answer of each elector, by its configured address.
@@ -40,9 +42,30 @@ impl Answers {
                     elector: elector.to_owned(),
                     sent,
                     granted,
+                    is_promise: false,
                 },
             );
         }
+    }
+
+    /// Marks the stored answer to the claim sent at `sent` as a promise.
+    pub fn mark_promise(&mut self, address: SocketAddr, sent: Duration) {
+        if let Some(answer) = self.0.get_mut(&address) {
+            answer.is_promise |= answer.granted && answer.sent == sent;
+        }
+    }
+
+    /// Number of electors that have promised to keep the grant. Two addresses of one elector count once.
+    pub fn promises(&self) -> usize {
+        let promises = self.0.values().filter(|answer| answer.is_promise);
+        let electors: BTreeSet<&str> = promises.map(|answer| &*answer.elector).collect();
+        electors.len()
+    }
+
+    /// Whether an elector has granted a claim from after this time without a promise.
+    pub fn lacks_promise(&self, after: Option<Duration>) -> bool {
+        let mut answers = self.0.values();
+        answers.any(|answer| answer.granted && !answer.is_promise && Some(answer.sent) > after)
     }
 
     /// Number of electors that denied the slot.

@@ -19,6 +19,8 @@ fn owner(inherited: Option<StoredClaim>) -> Owner {
         electors: electors(),
         slots: 4,
         quarantine: 24 * HOUR,
+        keeps_slot: false,
+        former_slot: None,
     };
     Owner::new(setup, 0, inherited, 1, Duration::ZERO)
 }
@@ -185,12 +187,35 @@ fn denied_owner_loses_its_slot_and_reports_exhaustion() {
 }
 
 #[test]
-fn slots_of_live_nodes_are_not_requested() {
+fn slots_that_were_taken_away_are_requested_last_and_those_of_live_nodes_never() {
     let mut owner = owner(None);
-    let taken = || OwnedSlots::from([(0, true), (1, false), (2, true), (3, true)]);
-    let now = owner.next_tick();
-    let sent = owner.tick(taken, now);
-    assert!(matches!(&sent[0].1, Message::Claim(claim) if claim.slot == 1));
+    owner.settings.slots = 5;
+    let owned = OwnedSlots::from([
+        (0, SlotUse::TakenAway(2)),
+        (1, SlotUse::Alive),
+        (2, SlotUse::TakenAway(1)),
+        (3, SlotUse::Silent),
+    ]);
+    let order: Vec<u32> = std::iter::from_fn(|| owner.next_slot(&owned)).collect();
+    assert_eq!(order, [4, 3, 2, 0]);
+}
+
+#[test]
+fn claim_is_never_fenced_while_the_electors_promise_to_keep_it() {
+    let (mut owner, ..) = holder();
+    owner.settings.keeps_slot = true;
+    let (claim, now) = next_request(&mut owner);
+    let years = now + 20_000 * HOUR;
+    answer(&mut owner, 0, &claim, true, now);
+    assert!(!owner.may_assign_addresses(years));
+    answer(&mut owner, 1, &claim, true, now);
+    assert!(owner.may_assign_addresses(years) && owner.take_needs_store());
+    let of_older_elector = ClaimRequest {
+        terms: Terms::default(),
+        ..claim
+    };
+    answer(&mut owner, 2, &of_older_elector, true, now);
+    assert!(owner.may_assign_addresses(now) && !owner.may_assign_addresses(years));
 }
 
 #[test]
@@ -202,6 +227,7 @@ fn stored_claim_is_usable_only_if_recent() {
     let held = owner(Some(StoredClaim {
         claim,
         age: Ok(5 * HOUR),
+        is_kept: false,
     }));
     assert!(
         held.may_assign_addresses(HOUR)
@@ -214,7 +240,11 @@ fn stored_claim_is_usable_only_if_recent() {
             FenceReason::ElectorsChanged,
         ),
     ] {
-        let mut fenced = owner(Some(StoredClaim { claim, age }));
+        let mut fenced = owner(Some(StoredClaim {
+            claim,
+            age,
+            is_kept: false,
+        }));
         let now = Duration::ZERO;
         assert_eq!(
             fenced.state(now),
@@ -235,6 +265,7 @@ fn stored_claim_is_usable_only_if_recent() {
             attempt: 5,
         },
         age: Ok(HOUR),
+        is_kept: false,
     }));
     assert_eq!(outside.claim(), None);
 }

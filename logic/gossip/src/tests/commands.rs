@@ -13,13 +13,13 @@ fn cluster() -> Net {
 }
 
 impl Net {
-    fn command(&mut self, node: u8, input: Input) {
+    pub(super) fn command(&mut self, node: u8, input: Input) {
         let now = self.time();
         let outputs = self.nodes.get_mut(&node).unwrap().handle(input, now);
         self.carry_out(node, outputs);
     }
 
-    fn rotate(&mut self, node: u8, absent: AbsentNodes) {
+    pub(super) fn rotate(&mut self, node: u8, absent: AbsentNodes) {
         self.command(node, Input::RotateKey(Key::from_random([node; 32]), absent));
     }
 

@@ -101,6 +101,7 @@ fn slot_of_another_node_cannot_be_claimed() {
             attempt: granted.attempt + 1,
             sent: 0,
             elector: address(0),
+            terms: wire::Terms::default(),
         };
         let release = Message::Release {
             instance: granted.instance,

@@ -1,4 +1,4 @@
-//! Input from faulty members, unknown_key_senders, damaged disks and later versions: no panic, and the node keeps its own record.
+//! Input from faulty members, strangers, damaged disks and later versions: no panic, and the node keeps its own record.
 
 use super::wire::{ClaimRequest, Message};
 use super::*;
@@ -72,6 +72,7 @@ fn claim() -> impl Strategy<Value = ClaimRequest> {
                 attempt,
                 sent,
                 elector,
+                terms: wire::Terms::default(),
             },
         )
 }

@@ -96,7 +96,7 @@ pub fn run(seed: u64) -> Summary {
 }
 
 /// On any node, to any list, without the checks of the command.
-fn change_electors(world: &mut World) {
+pub fn change_electors(world: &mut World) {
     let mut list: Vec<SocketAddr> = (0..world.hosts.len()).map(address).collect();
     let host = world.rng.random_range(0..list.len());
     list.shuffle(&mut world.rng);

@@ -10,6 +10,7 @@
 mod anywhere;
 mod commands;
 mod faults;
+mod kept;
 mod measurements;
 mod routers;
 mod world;
@@ -112,6 +113,20 @@ fn nodes_agree_after_new_addresses_and_forced_recoveries() {
         "{seeds} seeds; {moves} new addresses, {recoveries} forced recoveries; in {conflicts} runs two sides used one slot"
     );
     assert!(moves >= seeds / 2 && recoveries >= seeds / 2 && conflicts >= seeds / 30);
+}
+
+#[test]
+fn kept_slot_stays_with_its_owner_also_beside_the_previous_release() {
+    let summaries = run_seeds(COMMAND_SEEDS, kept::run);
+    let seeds = summaries.len() as u64;
+    let sum = |field: fn(&kept::Summary) -> u64| summaries.iter().map(field).sum::<u64>();
+    let (alone, fenced) = (sum(|it| it.alone), sum(|it| it.fenced));
+    let (changes, recoveries) = (sum(|it| it.changes), sum(|it| it.recoveries));
+    println!(
+        "{seeds} seeds; observed {alone} owners without confirmation and {fenced} fenced ones; {changes} lists, {recoveries} of them forced"
+    );
+    assert!(alone >= seeds / 2 && fenced >= seeds / 4);
+    assert!(changes >= seeds / 2 && recoveries >= seeds / 10);
 }
 
 /// The times are simulated, so the results do not depend on the machine.

@@ -155,6 +155,7 @@ fn warm_start(world: &mut World, nodes: usize) -> Option<Instant> {
         session,
         attempt: 1,
         key: private_key(host).public(),
+        is_kept: false,
     };
     let grants: Vec<Grant> = (0..nodes).map(grant).collect();
     for host in 0..nodes {

@@ -7,9 +7,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
+use gossip::election::Reply;
 use gossip::limits::SEAL_OVERHEAD;
+use gossip::record::{FIRST_VERSION, FIRST_VERSION_WITH_ROAMING};
 use gossip::seal::Opened;
-use gossip::wire::{ListMessage, Message};
+use gossip::wire::{ListMessage, Message, Terms};
 use gossip::{
     ClaimState, Input, Key, Machine, Output, PersistentState, PublicKey, Reach, Settings,
     StateWriter, Time,
@@ -51,6 +53,8 @@ pub struct Host {
     /// Its address behind a router, if it has one.
     pub private: Option<IpAddr>,
     pub is_hidden: bool,
+    /// Whether it stands for a node of release 0.2.0, from its next start on.
+    pub is_previous_release: bool,
     /// When a hidden host last sent to each address. Its router passes only the answers.
     pub dialed: BTreeMap<SocketAddr, Instant>,
     pub machine: Option<Machine>,
@@ -143,6 +147,7 @@ pub struct World {
     /// Whether to check the invariants after every event.
     pub checked: bool,
     pub has_automatic_electors: bool,
+    pub keeps_slots: bool,
 }
 
 pub fn address(host: usize) -> SocketAddr {
@@ -156,6 +161,7 @@ impl World {
             address: address(n),
             private: None,
             is_hidden: false,
+            is_previous_release: false,
             dialed: BTreeMap::new(),
             machine: None,
             disk: None,
@@ -183,6 +189,7 @@ impl World {
             events: 0,
             checked: true,
             has_automatic_electors: false,
+            keeps_slots: false,
         }
     }
 
@@ -219,6 +226,12 @@ impl World {
             keys: vec![Key::from_secret(b"not used to encrypt")],
             slots: self.cluster.slots,
             quarantine: self.cluster.quarantine,
+            keeps_slots: self.keeps_slots && !host.is_previous_release,
+            first_version: if host.is_previous_release {
+                FIRST_VERSION_WITH_ROAMING
+            } else {
+                FIRST_VERSION
+            },
             seed: std::array::from_fn(|_| self.rng.next_u32() as u8),
         };
         let host = &mut self.hosts[number];
@@ -310,6 +323,12 @@ impl World {
         let Some((to, from)) = self.route(number, to) else {
             return;
         };
+        let understood = if self.hosts[to].is_previous_release {
+            as_previous_release_reads(&bytes)
+        } else {
+            Some(bytes)
+        };
+        let Some(bytes) = understood else { return };
         let datagram = Rc::new(self.datagram(number, bytes));
         let copies = if self.network.repeat > 0.0 && self.rng.random_bool(self.network.repeat) {
             3
@@ -501,6 +520,27 @@ impl World {
             _ => {}
         }
     }
+}
+
+/// The part of a message that release 0.2.0 understands.
+fn as_previous_release_reads(bytes: &[u8]) -> Option<Vec<u8>> {
+    let (mut message, mut summary) = Message::decode_with_summary(bytes).unwrap();
+    summary.removals = 0;
+    match &mut message {
+        Message::Removals { .. } => return None,
+        Message::Claim(claim)
+        | Message::Answer { of: claim, .. }
+        | Message::List(ListMessage::Claim { claim, .. } | ListMessage::Answer { of: claim, .. }) =>
+        {
+            claim.terms = Terms::default();
+        }
+        Message::List(ListMessage::Reply {
+            reply: Reply::Grants(page),
+            ..
+        }) => page.grants.iter_mut().for_each(|it| it.is_kept = false),
+        _ => {}
+    }
+    Some(message.encode_with(summary).unwrap())
 }
 
 /// Checks that an elector grants each slot to one owner, and each owner one slot. A handover can leave contested slots.

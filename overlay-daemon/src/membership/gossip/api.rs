@@ -1,4 +1,4 @@
-//! The requests of `heddle electors` and `heddle gossip-key`, which only the daemon's Unix socket accepts.
+//! The requests of `heddle electors`, `heddle gossip-key` and `heddle forget --stolen`, which only the daemon's Unix socket accepts.
 
 use std::net::SocketAddr;
 
@@ -6,7 +6,7 @@ use axum::extract::{self, Path};
 use axum::http::{StatusCode, Uri};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use gossip::{AbsentNodes, RotationProgress};
+use gossip::{AbsentNodes, Newcomer, Predecessor, PublicKey, RotationProgress};
 use node_api::Problem;
 use node_api::socket::electors::{ElectorsStatus, Verb};
 use tokio::sync::oneshot;
@@ -26,18 +26,38 @@ pub(super) enum Order {
     Resign(Responder<()>),
     ShowRotation(Responder<RotationProgress>),
     RotateKey(AbsentNodes, Responder<()>),
+    Expel(String, Responder<()>),
+    Identify(String, PublicKey, Responder<KeyStanding>),
+    Examine(Newcomer, Responder<()>),
+    ShowPredecessor(Newcomer, Responder<Option<Predecessor>>),
+    Admit(Newcomer, Responder<()>),
 }
+
+/// What the cluster knows about the key of a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyStanding {
+    /// It is that of the member with the host's name.
+    Member,
+    /// Its node has left or was removed.
+    Removed,
+    /// Nothing.
+    Unknown,
+}
+
+const NOT_STARTED: &str = "the daemon has not started to gossip: `heddle status` shows why";
 
 /// The body of an error is one sentence.
 type Response<T> = Result<Json<T>, (StatusCode, String)>;
 
 pub(in crate::membership) fn routes() -> Router<State> {
     let electors = |extract::State(state)| order(state, Order::ShowElectors);
+    let expel = |extract::State(state), Path(node)| order(state, |to| Order::Expel(node, to));
     let resign = |extract::State(state)| order(state, Order::Resign);
     let rotation = |extract::State(state)| order(state, Order::ShowRotation);
     Router::new()
         .route("/electors", get(electors))
         .route("/resign", post(resign))
+        .route("/expel/{node}", post(expel))
         .route("/electors/{verb}", post(change_electors))
         .route("/gossip-key/rotation", get(rotation).post(rotate_key))
 }
@@ -55,21 +75,35 @@ async fn change_electors(
 async fn rotate_key(extract::State(state): extract::State<State>, uri: Uri) -> Response<()> {
     let absent = match uri.query() {
         Some("force") => AbsentNodes::Exclude,
+        Some("defer") => AbsentNodes::Defer,
         _ => AbsentNodes::Wait,
     };
     order(state, |to| Order::RotateKey(absent, to)).await
 }
 
 async fn order<T>(state: State, new: impl FnOnce(Responder<T>) -> Order) -> Response<T> {
-    let (responder, response) = oneshot::channel();
-    // A closed queue drops the responder.
-    let _ = state.queue().send(new(responder)).await;
-    match response.await {
-        Ok(Ok(value)) => Ok(Json(value)),
-        Ok(Err(problem)) => Err((StatusCode::CONFLICT, problem.to_string())),
-        Err(_) => Err((
-            StatusCode::SERVICE_UNAVAILABLE,
-            "the daemon has not started to gossip: `heddle status` shows why".to_owned(),
-        )),
+    match submit(&state, new).await {
+        Some(Ok(value)) => Ok(Json(value)),
+        Some(Err(problem)) => Err((StatusCode::CONFLICT, problem.to_string())),
+        None => Err((StatusCode::SERVICE_UNAVAILABLE, NOT_STARTED.to_owned())),
     }
+}
+
+/// The result of an order from within the daemon.
+pub(super) async fn ask<T>(
+    state: &State,
+    new: impl FnOnce(Responder<T>) -> Order,
+) -> Result<T, Problem> {
+    let result = submit(state, new).await;
+    result.unwrap_or_else(|| Err(Problem::new("this node", NOT_STARTED)))
+}
+
+/// `None` if no task takes the order.
+async fn submit<T>(
+    state: &State,
+    new: impl FnOnce(Responder<T>) -> Order,
+) -> Option<Result<T, Problem>> {
+    let (responder, response) = oneshot::channel();
+    state.queue().send(new(responder)).await.ok()?;
+    response.await.ok()
 }

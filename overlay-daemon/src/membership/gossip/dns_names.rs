@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use gossip::Reach;
+use gossip::{PersistentState, Reach};
 use node_api::Problem;
 use node_api::config::{Config, PublicAddress};
 use node_api::view::is_host;
@@ -20,7 +20,7 @@ pub(super) async fn refresh(
     reach: watch::Sender<Reach>,
 ) {
     loop {
-        tokio::time::sleep(RESOLVE_INTERVAL).await;
+        async_util::ticks::next(RESOLVE_INTERVAL).await;
         let (known, public) = (electors.borrow().clone(), reach.borrow().public());
         if let Ok(resolved) = resolve_electors(&config, &known).await {
             publish(&electors, resolved);
@@ -29,6 +29,31 @@ pub(super) async fn refresh(
             publish(&reach, resolved);
         }
     }
+}
+
+/// The addresses of the electors. A host without a name server starts with the stored ones.
+pub(super) async fn electors_at_start(
+    config: &Config,
+    state: Option<&PersistentState>,
+) -> Result<Vec<SocketAddr>, Problem> {
+    let stored = state
+        .filter(|state| state.election.written == config.electors)
+        .map(|state| state.election.list.addresses.clone())
+        .unwrap_or_default();
+    match resolve_electors(config, &stored).await {
+        Err(_) if !stored.is_empty() => Ok(stored),
+        resolved => resolved,
+    }
+}
+
+/// The same for `public_address`.
+pub(super) async fn reach_at_start(
+    config: &Config,
+    state: Option<&PersistentState>,
+) -> Result<Reach, Problem> {
+    let stored = state.and_then(|state| state.discovered_address);
+    let resolved = resolve_reach(config, stored).await;
+    resolved.or_else(|problem| stored.map(Reach::Public).ok_or(problem))
 }
 
 /// The meaning of `public_address` at a start. Of several addresses of a name, `current` is preferred, then IPv4.
@@ -61,7 +86,7 @@ pub async fn resolve_reach(config: &Config, current: Option<IpAddr>) -> Result<R
 
 /// The addresses of the electors, in the order of the configuration. If a name has several addresses, one in `current` is preferred,
 /// because name servers return them in changing order.
-pub(super) async fn resolve_electors(
+async fn resolve_electors(
     config: &Config,
     current: &[SocketAddr],
 ) -> Result<Vec<SocketAddr>, Problem> {

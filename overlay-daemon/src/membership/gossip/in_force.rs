@@ -27,10 +27,12 @@ pub(super) fn of(gossip: &Gossip, config: &Config, now: Time) -> GossipInForce {
     GossipInForce {
         electors,
         site_electors,
+        other_addresses: super::nat::other_addresses(gossip, &state),
         public_address: match (&config.public_address, gossip.record().reach()) {
             (Some(PublicAddress::Auto), Reach::Public(address)) => {
                 Some(PublicAddress::Address(address))
             }
+            (Some(PublicAddress::Auto), Reach::Local) => None,
             (configured, _) => configured.clone(),
         },
         has_sites: gossip.nodes().any(|member| member.reach != Reach::Local),

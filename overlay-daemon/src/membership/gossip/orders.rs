@@ -2,11 +2,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use gossip::{AbsentNodes, Electors, Gossip, Input, Key, Liveness, Member, Reach, Refusal, Time};
+use gossip::{
+    AbsentNodes, Electors, Gossip, Input, Key, Liveness, Member, PublicKey, Reach, Refusal, Time,
+};
 use node_api::Problem;
 use node_api::socket::electors::{ChangeState, ElectorsStatus, ListedElector, Verb};
 
-use super::api::{Order, Responder};
+use super::api::{KeyStanding, Order, Responder};
 use crate::system::random::random;
 
 /// Responds to an order. `obstacle` is the reason why this node cannot store a change.
@@ -25,6 +27,15 @@ pub(super) fn input(order: Order, gossip: &Gossip, obstacle: Option<&Problem>, n
         Order::RotateKey(absent, to) => {
             respond(to, can_store.and_then(|()| rotate_key(gossip, absent)))
         }
+        Order::Expel(node, to) => respond(to, can_store.and_then(|()| expel(gossip, node))),
+        Order::Identify(node, key, to) => {
+            respond(to, Ok((identify(gossip, &node, key), Input::Tick)))
+        }
+        Order::Examine(newcomer, to) => respond(to, Ok(((), Input::Examine(newcomer)))),
+        Order::ShowPredecessor(newcomer, to) => {
+            respond(to, Ok((gossip.predecessor(&newcomer, now), Input::Tick)))
+        }
+        Order::Admit(newcomer, to) => respond(to, Ok(((), Input::Admit(newcomer)))),
     }
 }
 
@@ -131,6 +142,30 @@ fn address_of(gossip: &Gossip, electors: &Electors, node: &str) -> Result<Socket
         Problem::new("cannot change the electors", cause)
             .with_remedy("write a name or an address that `heddle peers` lists")
     })
+}
+
+fn expel(gossip: &Gossip, node: String) -> Result<((), Input), Problem> {
+    let refusal = |cause: &str| Problem::new(format!("cannot remove {node}"), cause);
+    if gossip.is_removed(gossip.record().key) {
+        return Err(refusal("this node is no member any more")
+            .with_remedy("run the command on another one"));
+    }
+    if !gossip.knows(&node) {
+        return Err(refusal("the cluster has no node with this name")
+            .with_remedy("write a name that `heddle nodes` lists"));
+    }
+    Ok(((), Input::Forget(node)))
+}
+
+fn identify(gossip: &Gossip, node: &str, key: PublicKey) -> KeyStanding {
+    let is_member = |member: &Member| member.node.name == node && member.key == Some(key);
+    if gossip.is_removed(key) {
+        KeyStanding::Removed
+    } else if gossip.nodes().any(is_member) {
+        KeyStanding::Member
+    } else {
+        KeyStanding::Unknown
+    }
 }
 
 fn rotate_key(gossip: &Gossip, absent: AbsentNodes) -> Result<((), Input), Problem> {

@@ -6,19 +6,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gossip::keyring::Phase;
-use gossip::{ClaimState, Electors, Gossip, Liveness, Member, NameConflict, Reach, Time};
+use gossip::{Arrival, ClaimState, Electors, Gossip, Liveness, Member, NameConflict, Reach, Time};
 use ipnetwork::IpNetwork;
+use jiff::Timestamp;
 use node_api::config::Config;
 use node_api::status::Warning;
 use node_api::view::InvalidNode;
 use node_api::{Node, Problem, Severity};
 
-use super::nat;
 use super::state_file::StateFile;
-use super::warnings::{ignored_edit, missing_electors, no_gossip, older_version, warnings};
+use super::warnings::{
+    ignored_edit, missing_electors, no_gossip, older_version, scarce_cidrs, warnings,
+};
+use super::{evidence, nat};
 use crate::membership::ABOUT_GOSSIP;
 use crate::membership::reachability::Reachability;
-use crate::membership::source::{Membership, PeerLiveness};
+use crate::membership::source::{Membership, Outage, PeerLiveness};
 use crate::system::name_conflict;
 
 /// After this time a node knows all others: 1,000 nodes that start simultaneously need half of it in the simulation.
@@ -34,6 +37,7 @@ pub(super) fn membership(
 ) -> Membership {
     let name = &config.node_name;
     match gossip.name_conflict() {
+        _ if gossip.is_removed(gossip.record().key) => return excluded(removed()),
         Some(NameConflict::CloneOf(at)) => return excluded(name_conflict::clone_of(name, at.ip())),
         Some(NameConflict::LostTo(at)) => return excluded(name_conflict::duplicate(name, at)),
         _ if gossip.may_be_clone() => return Membership::default(),
@@ -44,17 +48,18 @@ pub(super) fn membership(
         is_settled: now.monotonic > SETTLE_TIME,
         own_cidrs: own_cidrs(gossip, config),
         may_assign_addresses: gossip.may_assign_addresses(now) && state_file.is_claim_stored(),
-        warnings: warnings(gossip, now, &config.node_name),
+        warnings: warnings(gossip, now),
         ..Membership::default()
     };
     membership.problems.extend(state_file.problem().cloned());
     let translation = nat::unexpected_translation(gossip, config, now);
     membership
         .problems
-        .extend(claim_problem(gossip, config, translation.as_ref()));
+        .extend(claim_problem(gossip, config, translation.as_ref(), now));
     membership
         .warnings
         .extend(translation.into_iter().chain(nat::older_nodes(gossip)));
+    membership.warnings.extend(scarce_cidrs(gossip, config));
     membership.notes.extend(nat::note(gossip, config));
     let electors = gossip.electors(now);
     // Until then, electors that run may be unknown.
@@ -98,6 +103,12 @@ fn excluded(problem: Problem) -> Membership {
         problems: vec![problem],
         ..Membership::default()
     }
+}
+
+fn removed() -> Problem {
+    Problem::new("this node", "it was removed from the cluster").with_remedy(
+        "run `heddle join TOKEN` to return, or `heddle leave --force` to clean this host",
+    )
 }
 
 fn add_peers(
@@ -151,6 +162,11 @@ fn add_peers(
                 .saturating_sub(member.since.max(last_answer.unwrap_or_default()));
             // The kernel of a relay forwards without its daemon.
             let may_relay = has_hidden_nodes && electors.includes(name);
+            if !reachability.is_answering(name) || is_replaced() {
+                let endpoint = endpoints.first().copied().filter(|_| !is_replaced());
+                let outage = outage(member, endpoint, now);
+                membership.outages.insert(name.clone(), outage);
+            }
             if is_replaced() || silence > grace && !may_relay {
                 continue;
             }
@@ -170,9 +186,10 @@ fn add_peers(
             .into(),
         );
     }
-    membership
-        .warnings
-        .extend((!silent.is_empty()).then(|| no_gossip(&silent, config.gossip_port)));
+    if !silent.is_empty() {
+        let remedy = evidence::no_gossip_remedy(gossip, config.gossip_port, now);
+        membership.warnings.push(no_gossip(&silent, remedy));
+    }
     membership
         .warnings
         .extend((!older.is_empty()).then(|| older_version(&older)));
@@ -185,6 +202,16 @@ fn add_peers(
             remedy: "check the underlay; run `heddle forget` for nodes that will never return"
                 .into(),
         });
+    }
+}
+
+fn outage(member: &Member, endpoint: Option<IpAddr>, now: Time) -> Outage {
+    let seconds = i64::try_from(member.down_since.unwrap_or(now.wall.as_secs()));
+    let since = seconds.ok().and_then(|it| Timestamp::from_second(it).ok());
+    Outage {
+        since: since.unwrap_or_default(),
+        endpoint,
+        pod_cidrs: member.node.pod_cidrs.clone(),
     }
 }
 
@@ -208,9 +235,21 @@ fn claim_problem(
     gossip: &Gossip,
     config: &Config,
     translation: Option<&Warning>,
+    now: Time,
 ) -> Option<Problem> {
     match gossip.claim() {
         ClaimState::Held { .. } => None,
+        ClaimState::Searching { .. } if gossip.arrival() == Arrival::Lost => {
+            let cause = format!(
+                "it has lost its state in {}, and the electors have not taken it back",
+                config.state_dir.display()
+            );
+            let remedy = format!(
+                "if this lasts, run `heddle join TOKEN` with a token of another node, or restore a backup; only if the cluster has no other node, run `heddle electors set --force {}`",
+                config.node_name
+            );
+            Some(Problem::new("this node", cause).with_remedy(remedy))
+        }
         ClaimState::Searching { tried, .. } => {
             if let Some(Warning { text, remedy, .. }) = translation {
                 return Some(
@@ -222,10 +261,7 @@ fn claim_problem(
                 "it has no pod CIDR yet: no majority of the electors has granted one ({tried} of {} were denied)",
                 config.slots()
             );
-            let remedy = format!(
-                "check that UDP port {} is open to the electors and that \"keys\" are the same on all nodes",
-                config.gossip_port
-            );
+            let remedy = evidence::searching_remedy(gossip, now);
             Some(Problem::new("this node", cause).with_remedy(remedy))
         }
         ClaimState::Fenced { reason, .. } => {

@@ -134,7 +134,7 @@ pub(super) fn load(path: &Path) -> Result<Option<PersistentState>, Problem> {
     match files::read_up_to(path, Limit::Large) {
         Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| {
             Problem::new(path.display(), format!("the file is damaged: {error}"))
-                .with_remedy("restore it, or remove it if this node has no pods")
+                .with_remedy("restore it from a backup, or run `heddle join TOKEN` here")
         }),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(Problem::new(

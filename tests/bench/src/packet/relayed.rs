@@ -178,6 +178,8 @@ fn greet(internet: &Internet, relay: &Member) -> Result {
             keys: vec![Key::from_secret(config.keys[0].reveal().as_bytes())],
             slots: config.slots(),
             quarantine: Settings::QUARANTINE,
+            keeps_slots: true,
+            first_version: gossip::record::FIRST_VERSION,
             seed: [number; 32],
         };
         let state = PersistentState {

@@ -1,0 +1,138 @@
+//! Removes nodes for good, and spreads the [removals](crate::removals). A node that learns of its own one falls silent.
+
+use std::net::SocketAddr;
+
+use super::Machine;
+use super::name_owners::Sender;
+use crate::interface::Time;
+use crate::record::Record;
+use crate::removals::{REMOVALS_PER_MESSAGE, Removal};
+use crate::signature::PublicKey;
+use crate::transit::{Lane, NodeId};
+use crate::wire::{Message, Summary};
+
+impl Machine {
+    /// Whether the node with this key has left or was removed.
+    pub fn is_removed(&self, key: PublicKey) -> bool {
+        self.removals.contains(key)
+    }
+
+    /// Whether the named node is a member, or the last node with this name was one.
+    pub fn knows(&self, name: &str) -> bool {
+        self.known_record(name).is_some()
+    }
+
+    /// Removes the named node, and takes its slot away.
+    pub(super) fn expel(&mut self, name: &str, now: Time) {
+        let Some(record) = self.known_record(name).cloned() else {
+            return;
+        };
+        // The former name of a renamed node has its key.
+        let is_renamed = record.forgotten && self.member_records().any(|it| it.key == record.key);
+        if record.key != self.record().key && !is_renamed {
+            self.remove(record.key, name, record.slot, now);
+        }
+        // A node of protocol version 1 has no key.
+        self.forget(name, now);
+    }
+
+    pub(super) fn remove(&mut self, key: PublicKey, name: &str, slot: Option<u32>, now: Time) {
+        if self.removals.contains(key) {
+            return;
+        }
+        tracing::info!(node = name, "the node is removed from the cluster");
+        let removal = self.removals.next(key, name, slot);
+        self.send_to_members(removal);
+        self.merge_removals(&[removal], now);
+        self.begin_recovery(NodeId::of(key), now);
+    }
+
+    /// Removes this node, which has no pods any more, so that no backup of it can return.
+    pub(super) fn announce_departure(&mut self) {
+        let own = self.records.own();
+        let removal = self.removals.next(own.key, &own.node.name, None);
+        self.send_to_members(removal);
+        self.removals.merge(&[removal]);
+    }
+
+    fn send_to_members(&mut self, removal: Removal) {
+        let peers = self.member_records().skip(1).filter(|it| it.is_since_0_3());
+        for address in peers.map(|record| record.address).collect::<Vec<_>>() {
+            self.send(address, &single(removal));
+        }
+    }
+
+    pub(super) fn merge_removals(&mut self, removals: &[Removal], now: Time) {
+        let has_changed = self.removals.merge(removals);
+        if !has_changed {
+            return;
+        }
+        let removed = self.member_records().filter(|it| self.is_removed(it.key));
+        let names: Vec<String> = removed.map(|record| record.node.name.clone()).collect();
+        // Afterwards, a seat without a holder would pass to the next host at its address.
+        self.bind_seats_of(&names);
+        for name in names {
+            self.forget(&name, now);
+        }
+        self.release_removed_grants();
+        self.owner.search_again(now.monotonic);
+        if self.is_removed(self.record().key) {
+            self.owner.lose("the node was removed", now.monotonic);
+            self.claim = self.owner.state(now.monotonic);
+            self.has_left = true;
+        }
+        self.changed = true;
+        self.store(now);
+    }
+
+    pub(super) fn release_removed_grants(&mut self) {
+        self.elector
+            .remove(|grant| self.removals.contains(grant.key));
+    }
+
+    /// Whether the sender should have the same removals as this node, but has others.
+    pub(super) fn has_other_removals(&self, sender: &Sender, summary: Summary) -> bool {
+        summary.removals != self.removals.hash()
+            && self
+                .known_record(&sender.name)
+                .is_none_or(Record::is_since_0_3)
+    }
+
+    /// Sends all removals, and requests those of the sender.
+    pub(super) fn exchange_removals(&mut self, sender: &Sender) {
+        self.reply_with_removals(sender);
+        let request = Message::Removals {
+            removals: Vec::new(),
+            wants_reply: true,
+        };
+        self.send(self.address_of(sender), &request);
+    }
+
+    pub(super) fn reply_with_removals(&mut self, sender: &Sender) {
+        let all: Vec<Removal> = self.removals.iter().copied().collect();
+        for part in all.chunks(REMOVALS_PER_MESSAGE) {
+            let message = Message::Removals {
+                removals: part.to_vec(),
+                wants_reply: false,
+            };
+            self.send(self.address_of(sender), &message);
+        }
+    }
+
+    /// Tells a removed node that it is. It may be at any address, also behind NAT.
+    pub(super) fn notify_removed(&mut self, to: SocketAddr, key: PublicKey, now: Time) {
+        if let Some(removal) = self.removals.of(key).copied()
+            && self.is_notice_due(now)
+        {
+            self.postpone_notices(now);
+            self.transmit(to, NodeId::of(key).address(Lane::ANY), &single(removal));
+        }
+    }
+}
+
+fn single(removal: Removal) -> Message {
+    Message::Removals {
+        removals: vec![removal],
+        wants_reply: false,
+    }
+}

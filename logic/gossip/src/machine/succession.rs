@@ -1,0 +1,123 @@
+//! A new installation replaces a member, its *predecessor*. It has another key and none of the predecessor's grants, so it gets a seat only
+//! by a change of the list.
+//!
+//! | the new installation has | the predecessor |
+//! |---|---|
+//! | its name, and a token or its address | is removed as soon as it has failed to answer |
+//! | only its name | loses the name, and is removed after the quarantine |
+//! | only its address | stays a member, because it may return at another address, but loses its seat |
+
+use super::Machine;
+use super::name_owners::Sender;
+use crate::claim::Grant;
+use crate::election::Holders;
+use crate::interface::{Arrival, Newcomer, Predecessor, Time};
+use crate::node::Reach;
+use crate::record::Record;
+use crate::signature::PublicKey;
+
+impl Machine {
+    /// How this installation has come to the cluster.
+    pub fn arrival(&self) -> Arrival {
+        self.arrival
+    }
+
+    /// The result of [`crate::Input::Examine`]; `None` while an answer is awaited.
+    pub fn predecessor(&self, newcomer: &Newcomer, now: Time) -> Option<Predecessor> {
+        let mut predecessor = Predecessor::None;
+        for record in self.replaceable_by(newcomer) {
+            let is_silent = self.is_silent(record, now)?;
+            if record.node.name == newcomer.name {
+                predecessor = if is_silent {
+                    Predecessor::Gone
+                } else {
+                    Predecessor::Running
+                };
+            }
+        }
+        Some(predecessor)
+    }
+
+    pub(super) fn examine(&mut self, newcomer: &Newcomer, now: Time) {
+        let records = self.replaceable_by(newcomer);
+        let names: Vec<String> = records.map(|record| record.node.name.clone()).collect();
+        for name in names {
+            self.begin_check(&name, now);
+        }
+    }
+
+    pub(super) fn admit(&mut self, newcomer: &Newcomer, now: Time) {
+        let records = self.replaceable_by(newcomer);
+        let silent = records.filter(|record| self.is_silent(record, now) == Some(true));
+        for record in silent.cloned().collect::<Vec<_>>() {
+            if record.node.name == newcomer.name {
+                self.expel(&newcomer.name, now);
+            } else {
+                self.begin_recovery(record.id(), now);
+            }
+        }
+    }
+
+    /// The member with the newcomer's name, and an elector at its address.
+    fn replaceable_by(&self, newcomer: &Newcomer) -> impl Iterator<Item = &Record> {
+        self.member_records().skip(1).filter(move |record| {
+            record.node.name == newcomer.name
+                || self.has_seat(record.id()) && newcomer.address.is_some_and(|ip| record.is_at(ip))
+        })
+    }
+
+    /// Removes the predecessor of a sender that has just taken over its name at its address.
+    pub(super) fn follow_reinstallation(&mut self, sender: &Sender, now: Time) {
+        let is_replaced = self.known_record(&sender.name).is_some_and(|known| {
+            ![sender.key, PublicKey::default()].contains(&known.key)
+                && !known.forgotten
+                && known.session < sender.session
+                && known.is_at(sender.address.ip())
+        });
+        if is_replaced {
+            self.expel(&sender.name, now);
+        }
+    }
+
+    /// Removes the silent owners whose names belong to other nodes. No list shows them, so the operator could not forget them.
+    pub(super) fn remove_nameless_owners(&mut self, now: Time) {
+        let silent = self.elector.silent(now.monotonic);
+        let nameless = silent.filter(|grant| grant.is_kept && self.has_lost_name(grant));
+        for grant in nameless.cloned().collect::<Vec<_>>() {
+            self.remove(grant.key, &grant.owner, Some(grant.slot), now);
+        }
+    }
+
+    pub(super) fn has_lost_name(&self, grant: &Grant) -> bool {
+        self.known_record(&grant.owner)
+            .is_some_and(|record| record.key != grant.key && record.instance != grant.instance)
+    }
+
+    /// Gives up the seat and the claim of a founder if the record shows that its cluster is not new: it is older, and has its address.
+    pub(super) fn notice_predecessor(&mut self, record: &Record, now: Time) {
+        let own = self.records.own();
+        let is_predecessor = self.is_founder
+            && record.key != own.key
+            && record.slot.is_some()
+            && record.session < own.session
+            && record.reach() != Reach::Hidden
+            && record.address == own.address
+            && record.is_signed();
+        if !is_predecessor {
+            return;
+        }
+        tracing::warn!("this host was a node of the cluster before, and has lost that state");
+        let own = own.id();
+        self.is_founder = false;
+        self.arrival = Arrival::Lost;
+        if self.election.list.number == 0 {
+            let holders = self.election.list.holders.by_seat.values_mut();
+            for holder in holders.filter(|holder| **holder == own) {
+                *holder = Holders::PREDECESSOR;
+            }
+        }
+        self.owner
+            .lose("this node was not an elector", now.monotonic);
+        self.store(now);
+    }
+}

@@ -1,0 +1,148 @@
+//! The keys of the nodes that have left the cluster or were removed from it. The set only grows, so all copies converge by their union.
+//!
+//! A tombstone cannot serve this purpose: it ends one name up to one session, and the next node with that name replaces it.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::record::name_hash;
+use crate::signature::PublicKey;
+use crate::transit::NodeId;
+
+/// Beyond this number, the oldest removal is dropped.
+const MAX_REMOVALS: usize = 1024;
+/// The removals that fit into a datagram.
+pub const REMOVALS_PER_MESSAGE: usize = 16;
+
+/// The end of a node's membership. The order is that of the events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Removal {
+    /// Higher than that of every removal that its author knew.
+    pub number: u64,
+    /// The key of the node.
+    pub key: PublicKey,
+    /// [`name_hash`] of its name.
+    pub name: u64,
+    /// The slot that was taken away from it, and that it may still use. `None` if the node has left.
+    pub slot: Option<u32>,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Removals {
+    by_key: BTreeMap<PublicKey, Removal>,
+    hash: u64,
+}
+
+impl Removal {
+    fn hash(&self) -> u64 {
+        let hash = Sha256::digest(postcard::to_allocvec(self).unwrap_or_default());
+        u64::from_be_bytes(std::array::from_fn(|index| hash[index]))
+    }
+}
+
+impl Removals {
+    /// Starts with the stored removals.
+    pub fn new(stored: &[Removal]) -> Self {
+        let mut removals = Self::default();
+        removals.merge(stored);
+        removals
+    }
+
+    /// Equal on nodes with the same removals; 0 without any.
+    pub fn hash(&self) -> u64 {
+        self.hash
+    }
+
+    /// All removals.
+    pub fn iter(&self) -> impl Iterator<Item = &Removal> {
+        self.by_key.values()
+    }
+
+    /// The removal of the node with this key.
+    pub fn of(&self, key: PublicKey) -> Option<&Removal> {
+        self.by_key.get(&key)
+    }
+
+    /// The removal of the node with this id.
+    pub fn of_id(&self, id: NodeId) -> Option<&Removal> {
+        self.iter().find(|removal| NodeId::of(removal.key) == id)
+    }
+
+    /// Whether the node with this key was removed.
+    pub fn contains(&self, key: PublicKey) -> bool {
+        self.by_key.contains_key(&key)
+    }
+
+    /// A removal that follows all known ones.
+    pub fn next(&self, key: PublicKey, name: &str, slot: Option<u32>) -> Removal {
+        let last = self.iter().map(|removal| removal.number).max();
+        Removal {
+            number: last.unwrap_or_default().saturating_add(1),
+            key,
+            name: name_hash(name),
+            slot,
+        }
+    }
+
+    /// Adds removals; returns whether the set has changed. Of two for one key, the earlier one counts.
+    pub fn merge(&mut self, removals: &[Removal]) -> bool {
+        let before = self.hash;
+        // All nodes of protocol version 1 have the default key.
+        for removal in removals.iter().filter(|it| it.key != PublicKey::default()) {
+            let known = self.by_key.entry(removal.key).or_insert(*removal);
+            *known = (*known).min(*removal);
+        }
+        while self.by_key.len() > MAX_REMOVALS
+            && let Some(oldest) = self.iter().min().copied()
+        {
+            self.by_key.remove(&oldest.key);
+        }
+        self.hash = self.iter().fold(0, |hash, removal| hash ^ removal.hash());
+        self.hash != before
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::MAX_PAYLOAD;
+    use crate::wire::{Message, Summary};
+
+    fn removal(number: u64, node: usize) -> Removal {
+        Removal {
+            number,
+            key: format!("{:064x}", node + 1).parse().unwrap(),
+            name: u64::MAX,
+            slot: Some(u32::MAX),
+        }
+    }
+
+    #[test]
+    fn copies_converge_in_any_order_and_are_bounded() {
+        let mut all: Vec<Removal> = (0..MAX_REMOVALS + 5)
+            .map(|node| removal(node as u64, node))
+            .collect();
+        all.push(removal(9999, 100));
+        let forwards = Removals::new(&all);
+        let mut backwards = Removals::default();
+        for part in all.rchunks(100) {
+            backwards.merge(part);
+        }
+        assert_eq!(forwards.hash(), backwards.hash());
+        assert_eq!(forwards.iter().count(), MAX_REMOVALS);
+        assert_eq!(forwards.of(all[100].key), Some(&all[100]));
+        assert!(!backwards.merge(&all[..5]));
+    }
+
+    #[test]
+    fn largest_message_fits_into_a_datagram() {
+        let message = Message::Removals {
+            removals: vec![removal(u64::MAX, 0); REMOVALS_PER_MESSAGE],
+            wants_reply: true,
+        };
+        assert!(message.encode_with(Summary::default()).unwrap().len() <= MAX_PAYLOAD);
+    }
+}

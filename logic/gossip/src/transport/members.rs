@@ -1,0 +1,63 @@
+//! The part of [`Gossip`] for members that return, are replaced or were removed.
+
+use std::net::SocketAddr;
+
+use super::Gossip;
+use crate::interface::{Arrival, Newcomer, Output, Predecessor, Time};
+use crate::seal::Opened;
+use crate::signature::PublicKey;
+
+impl Gossip {
+    /// Whether the node with this key has left the cluster or was removed from it.
+    pub fn is_removed(&self, key: PublicKey) -> bool {
+        self.machine.is_removed(key)
+    }
+
+    /// Whether the named node is a member, or the last node with this name was one.
+    pub fn knows(&self, name: &str) -> bool {
+        self.machine.knows(name)
+    }
+
+    /// How this installation has come to the cluster.
+    pub fn arrival(&self) -> Arrival {
+        self.machine.arrival()
+    }
+
+    /// The result of [`crate::Input::Examine`]; `None` while an answer is awaited.
+    pub fn predecessor(&self, newcomer: &Newcomer, now: Time) -> Option<Predecessor> {
+        self.machine.predecessor(newcomer, now)
+    }
+
+    /// The encrypted answer to a datagram with a [former key](crate::keyring::Rotation::former), which has no other effect. `None` for
+    /// other datagrams.
+    pub(super) fn answer_former_key(
+        &mut self,
+        from: SocketAddr,
+        bytes: &[u8],
+        now: Time,
+    ) -> Option<Vec<Output>> {
+        let former = self.keyring().former().to_vec();
+        if former.is_empty() {
+            return None;
+        }
+        let answer = former.chunks(1).find_map(|key| {
+            self.seal.set_keys(key);
+            let datagram = self.open_from_member(bytes, now)?;
+            let outputs = self.machine.answer_former_key(from, &datagram, now);
+            Some(self.encrypt(outputs))
+        });
+        self.seal.set_keys(self.machine.keyring().keys());
+        answer
+    }
+
+    /// Decrypts a datagram whose sender is or was a member.
+    fn open_from_member(&mut self, bytes: &[u8], now: Time) -> Option<Opened> {
+        let machine = &self.machine;
+        machine.receivers().find_map(|receiver| {
+            let opened = self.seal.open(bytes, receiver, now.wall, |header| {
+                machine.is_present_or_former_member(header)
+            });
+            opened.ok()
+        })
+    }
+}

@@ -1,0 +1,57 @@
+//! Who a host with a valid token is: a new node, the new installation of a member, or a member that lacks the gossip key.
+
+use std::net::IpAddr;
+
+use gossip::{Newcomer, Predecessor};
+use node_api::Problem;
+
+use super::messages::{AdmittedAs, Refusal, Request};
+use crate::core::State;
+use crate::membership::gossip::{KeyStanding, newcomers};
+use crate::membership::source::Membership;
+
+/// Examines the host that has sent a request from `source`. It can take some seconds, and changes nothing.
+pub(super) async fn examine(
+    state: &State,
+    request: &Request,
+    source: IpAddr,
+) -> Result<AdmittedAs, Refusal> {
+    let name = &request.node_name;
+    let failed = |problem: Problem| {
+        tracing::warn!(node = name, %source, "cannot admit a node: {problem}");
+        Refusal::IssuerFailed
+    };
+    if let Some(key) = request.node_key {
+        match newcomers::identify(state, name, key)
+            .await
+            .map_err(failed)?
+        {
+            KeyStanding::Member => return Ok(AdmittedAs::Member),
+            KeyStanding::Unknown => return Err(Refusal::UnknownNode),
+            KeyStanding::Removed => {}
+        }
+    }
+    let predecessor = newcomers::examine(state, &newcomer(request, source)).await;
+    match predecessor.map_err(failed)? {
+        Predecessor::Gone => Ok(AdmittedAs::Successor),
+        Predecessor::Running if !is_at(state, name, source) => Err(Refusal::NameInUse),
+        // The daemon of a host that joins again may still run.
+        Predecessor::Running | Predecessor::None => Ok(AdmittedAs::New),
+    }
+}
+
+pub(super) fn newcomer(request: &Request, source: IpAddr) -> Newcomer {
+    // A router's address stands for all hosts of its site.
+    let is_own = request.connection.is_none_or(|it| it.local == source);
+    Newcomer {
+        name: request.node_name.clone(),
+        address: is_own.then_some(source),
+    }
+}
+
+fn is_at(state: &State, name: &str, address: IpAddr) -> bool {
+    let membership = state.watch::<Membership>();
+    let membership = membership.borrow();
+    let mut nodes = membership.nodes.iter();
+    nodes.any(|node| node.name == name && node.endpoints.contains(&address))
+}

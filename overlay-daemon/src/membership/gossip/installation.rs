@@ -1,0 +1,139 @@
+//! What `state_dir` says about this host's part in its cluster, and the first state of a new installation.
+//!
+//! A missing state file means a first start only if nothing else shows that the host was a node.
+
+use std::io;
+use std::path::Path;
+
+use cni::files;
+use gossip::election::Election;
+use gossip::{Arrival, PersistentState, PrivateKey, PublicKey};
+use node_api::Problem;
+use node_api::config::Config;
+use node_api::state_files::{GOSSIP, NODE, NODE_KEY};
+use node_host::leases::leases;
+
+use super::state_file;
+use crate::core::state_files;
+use crate::system::random::random;
+
+/// The part of a configured host in its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// It has not met the cluster yet.
+    New,
+    /// It is the node with this key, as far as it knows.
+    Member(PublicKey),
+    /// It was removed, or its state is damaged.
+    Ended,
+    /// It has lost its state, and has not got a CIDR since.
+    Lost,
+}
+
+/// Reads the standing of this host.
+pub fn standing(config: &Config) -> Standing {
+    let state = match state_file::load(&GOSSIP.path(&config.state_dir)) {
+        Ok(Some(state)) => state,
+        Ok(None) if was_node(config) => return Standing::Lost,
+        Ok(None) => return Standing::New,
+        Err(_) => return Standing::Ended,
+    };
+    match state.private_key.as_ref().map(PrivateKey::public) {
+        Some(key) if state.removals.iter().any(|removal| removal.key == key) => Standing::Ended,
+        _ if state.claim.is_none() && state.arrival == Arrival::Lost => Standing::Lost,
+        Some(key) if state.claim.is_some() || !state.known.is_empty() => Standing::Member(key),
+        _ => Standing::New,
+    }
+}
+
+/// Writes the first state for `heddle init` or `heddle join`, unless the host has one.
+///
+/// # Errors
+/// If it cannot be written.
+pub fn begin_installation(config: &Config, arrival: Arrival) -> Result<(), Problem> {
+    let path = GOSSIP.path(&config.state_dir);
+    if path.exists() {
+        return Ok(());
+    }
+    let state = first_state(config, arrival)?;
+    serde_json::to_vec(&state)
+        .map_err(io::Error::from)
+        .and_then(|bytes| state_files::write_blocking(&path, &bytes))
+        .map_err(|error| Problem::new(path.display(), format!("cannot write it: {error}")))
+}
+
+/// Gives up the identity of this node, whose daemon must not run. A damaged file is kept under another name.
+///
+/// # Errors
+/// If the file cannot be removed.
+pub fn end_installation(config: &Config) -> Result<(), Problem> {
+    let path = GOSSIP.path(&config.state_dir);
+    let removed = if state_file::load(&path).is_ok() {
+        std::fs::remove_file(&path)
+    } else {
+        // An empty file is not set aside.
+        files::set_aside(&path).and_then(|_| std::fs::remove_file(&path))
+    };
+    match removed {
+        Err(error) if !files::is_missing(&error) => {
+            let cause = format!("cannot remove it: {error}");
+            Err(Problem::new(path.display(), cause))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The state with which the daemon starts if there is no file; `None` at a first start.
+pub(super) fn replace_missing_state(config: &Config) -> Result<Option<PersistentState>, Problem> {
+    if !was_node(config) {
+        return Ok(None);
+    }
+    tracing::warn!(
+        "{} is missing, although this host was a node: it returns as a new one",
+        GOSSIP.path(&config.state_dir).display()
+    );
+    first_state(config, Arrival::Lost).map(Some)
+}
+
+/// Deletes the key of another membership source, which would hide a later loss of the state.
+pub(super) fn forget_other_source(config: &Config) {
+    let path = NODE_KEY.path(&config.state_dir);
+    if let Err(error) = std::fs::remove_file(&path)
+        && !files::is_missing(&error)
+    {
+        tracing::warn!(file = %path.display(), %error, "cannot delete the file");
+    }
+}
+
+/// Whether this host has had a CIDR by gossip. The conflist outlasts the loss of all of `state_dir`.
+fn was_node(config: &Config) -> bool {
+    let is_file = |path: &Path| path.symlink_metadata().is_ok_and(|it| it.is_file());
+    let traces = [
+        NODE.path(&config.state_dir),
+        config.conflist_path(),
+        config.disabled_conflist_path(),
+    ];
+    traces.iter().any(|path| is_file(path)) && !is_file(&NODE_KEY.path(&config.state_dir))
+}
+
+fn first_state(config: &Config, arrival: Arrival) -> Result<PersistentState, Problem> {
+    Ok(PersistentState {
+        instance: u64::from_be_bytes(random()?),
+        election: Election {
+            written: config.electors.clone(),
+            ..Election::default()
+        },
+        arrival,
+        former_slot: slot_with_pods(config),
+        ..PersistentState::default()
+    })
+}
+
+/// The slot in which this host has leases. Without readable leases, the node gets another one.
+fn slot_with_pods(config: &Config) -> Option<u32> {
+    let address = leases(&config.network).ok()?.first()?.address;
+    (0..config.slots()).find(|slot| {
+        let cidrs = config.cidrs_of_slot(*slot);
+        cidrs.iter().any(|cidr| cidr.contains(address))
+    })
+}

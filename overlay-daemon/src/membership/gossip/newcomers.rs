@@ -1,0 +1,42 @@
+//! What the issuer of a token has to know about a host that presents it, and what it tells the protocol.
+
+use std::time::Duration;
+
+use gossip::{Newcomer, Predecessor, PublicKey};
+use node_api::Problem;
+
+use super::api::{KeyStanding, Order, ask};
+use crate::core::State;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What the key of a host that calls itself this node stands for.
+///
+/// # Errors
+/// If gossip does not run.
+pub async fn identify(state: &State, name: &str, key: PublicKey) -> Result<KeyStanding, Problem> {
+    ask(state, |to| Order::Identify(name.to_owned(), key, to)).await
+}
+
+/// Tests whether the members that a newcomer would replace still answer, which takes up to five seconds.
+///
+/// # Errors
+/// If gossip does not run.
+pub async fn examine(state: &State, newcomer: &Newcomer) -> Result<Predecessor, Problem> {
+    ask(state, |to| Order::Examine(newcomer.clone(), to)).await?;
+    loop {
+        let result = ask(state, |to| Order::ShowPredecessor(newcomer.clone(), to)).await?;
+        if let Some(predecessor) = result {
+            return Ok(predecessor);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Lets an examined newcomer replace those that have not answered.
+///
+/// # Errors
+/// If gossip does not run.
+pub async fn admit(state: &State, newcomer: Newcomer) -> Result<(), Problem> {
+    ask(state, |to| Order::Admit(newcomer, to)).await
+}

@@ -1,0 +1,36 @@
+//! A host that boots without any network, such as a laptop on a train. Gossip cannot start without an address, but a kept CIDR needs none.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use gossip::PersistentState;
+use node_api::config::Config;
+use tokio::sync::watch;
+
+use crate::membership::source::Membership;
+
+/// DHCP takes less. A clone is recognized only by its address, and must not use the CIDR of its original until it has one.
+const UPLINK_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Lets pods start in the stored CIDRs if the wait for an uplink lasts.
+pub(super) async fn use_kept_cidrs(
+    config: &Config,
+    state: Option<&PersistentState>,
+    out: &watch::Sender<Membership>,
+) -> Infallible {
+    tokio::time::sleep(UPLINK_TIMEOUT).await;
+    let slot = state
+        .filter(|state| state.is_claim_kept && state.name.as_ref() == Some(&config.node_name))
+        .and_then(|state| state.claim)
+        .map(|claim| claim.slot)
+        .filter(|slot| *slot < config.slots() && super::keeps_slots(config));
+    if let Some(slot) = slot {
+        out.send_replace(Membership {
+            is_known: true,
+            own_cidrs: config.cidrs_of_slot(slot),
+            may_assign_addresses: true,
+            ..Membership::default()
+        });
+    }
+    std::future::pending().await
+}
