@@ -11,7 +11,7 @@ use super::programs::{BEFORE, Programs};
 use crate::scenarios::container::Spec;
 use crate::scenarios::world::{TIMEOUT, World};
 
-const DATAGRAM_INTERVAL: Duration = Duration::from_millis(10);
+const DATAGRAM_INTERVAL: Duration = Duration::from_millis(50);
 /// Three electors, and one other host.
 const HOSTS: usize = 4;
 

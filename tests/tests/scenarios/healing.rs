@@ -1,5 +1,7 @@
 //! The end of all faults. The operator does only what the manual asks for.
 
+use std::net::IpAddr;
+
 use anyhow::{Context, ensure};
 use lab::{Result, wait};
 
@@ -21,11 +23,12 @@ impl World {
         for index in 0..self.hosts.len() {
             wait::until(TIMEOUT, "join", || join_if_necessary(self, index))?;
         }
-        for position in 0..self.departed.len() {
-            remove_departed(self, position)?;
-        }
         for index in 0..self.hosts.len() {
             settle(self, index)?;
+        }
+        // After the joins, because a lockout replaces the key.
+        for position in 0..self.departed.len() {
+            remove_departed(self, position)?;
         }
         oracle::expect_model(self)?;
         for (mut machine, _) in self.departed.drain(..) {
@@ -115,6 +118,9 @@ fn settle(world: &mut World, index: usize) -> Result {
     })?;
     if host.cidrs.is_empty() {
         host.cidrs = serde_json::from_value(status["pod_cidrs"].clone())?;
+        // Added names end with the range of their address.
+        let is_own = |address: IpAddr| host.cidrs.iter().any(|cidr| cidr.contains(address));
+        host.added_names.retain(|(_, address)| is_own(*address));
     }
     host.standing = Standing::Settled;
     resume(world, index)?;

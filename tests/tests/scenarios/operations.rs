@@ -14,14 +14,13 @@ const CONFIG: &str = "/etc/heddle/heddle.toml";
 pub const MIN_HOSTS: usize = 3;
 const MAX_HOSTS: usize = 5;
 /// Settings that may differ between the hosts of a cluster.
-const SETTINGS: [(&str, &str); 7] = [
+const SETTINGS: [(&str, &str); 6] = [
     ("fast_path", "false"),
     ("flow_history", "true"),
     ("grace_seconds", "2"),
     ("max_connections_per_pod", "5000"),
     ("multicast", "true"),
-    ("names_port", "7999"),
-    ("forward_rules", "false"),
+    ("masquerade_exclude", r#"["198.51.100.0/24"]"#),
 ];
 
 pub fn join_new_host(world: &mut World) -> Result<Outcome> {
@@ -58,6 +57,7 @@ pub fn leave(world: &mut World) -> Result<Outcome> {
     match host.heddle("leave") {
         Ok(_) => {
             let mut machine = world.hosts.remove(index).machine;
+            machine.release_daemon()?;
             machine.power_off()?;
             world.departed.push((machine, Departure::Erased));
             world.has_lost_state = true;

@@ -171,7 +171,7 @@ fn expect_names(world: &World) -> Result {
         }
     }
     let expected = expected_records(world);
-    for host in world.hosts.iter().filter(|host| host.machine.is_on()) {
+    for host in world.hosts.iter().filter(|host| host.machine.has_daemon()) {
         let listed = active_records(host)?;
         ensure!(
             listed == expected,
