@@ -115,7 +115,10 @@ impl Net {
         for (from, to, bytes) in sent {
             self.sent.push((from, to, bytes.clone()));
             let now = self.time();
-            let to = (0..=255).find(|node| address(*node) == to).unwrap();
+            // The seat of a replaced elector has a transit address.
+            let Some(to) = (0..=255).find(|node| address(*node) == to) else {
+                continue;
+            };
             if let Some(gossip) = self.nodes.get_mut(&to) {
                 let outputs = gossip.handle(Input::Datagram { from, bytes }, now);
                 self.carry_out(to, outputs);

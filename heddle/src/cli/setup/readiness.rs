@@ -77,14 +77,16 @@ fn failure(
             .first()
             .map_or("run `heddle doctor`", String::as_str);
         let failure = format!("not ready after {} s: {cause}", timeout.as_secs());
-        // The issuer has just answered by TCP, and has passed on its keys.
+        // The issuer has just answered by TCP, and has passed on its keys. NAT and unreadable gossip cause warnings.
         let is_gossip_lost = matches!(role, Role::Joining(1..))
+            && status.underlay.is_some()
+            && status.pod_cidrs.is_empty()
             && status.peers.is_empty()
-            && status.underlay.is_some();
+            && status.warnings.is_empty();
         if is_gossip_lost {
             let port = config.gossip_port;
             return Some(format!(
-                "{failure}; the issuer of the token answers by TCP, but no gossip arrives: allow UDP port {port} between the nodes"
+                "{failure}; the issuer of the token answers by TCP, so if its gossip is missing, allow UDP port {port} between the nodes"
             ));
         }
         return Some(failure);

@@ -3,6 +3,8 @@
 use super::*;
 
 const YEAR: Duration = Duration::from_secs(365 * 86_400);
+/// Longer than failure detection needs, and than the interval at which records are stored.
+const SETTLE_SECONDS: u64 = 15;
 
 /// Nodes with their own clocks, on a network that delivers a datagram if its sender has the family of the destination.
 #[derive(Default)]
@@ -42,7 +44,7 @@ impl Hosts {
         for settings in all {
             hosts.boot(hosts.hosts.len(), settings, 56 * YEAR);
         }
-        hosts.run(30);
+        hosts.run(SETTLE_SECONDS);
         hosts
     }
 
@@ -71,7 +73,7 @@ impl Hosts {
 
     fn reboot(&mut self, index: usize, clock: Duration) {
         self.boot(index, self.hosts[index].settings.clone(), clock);
-        self.run(30);
+        self.run(SETTLE_SECONDS);
     }
 
     fn handle(&mut self, index: usize, input: Input) {
@@ -171,7 +173,7 @@ fn node_returns_with_any_time_and_follows_the_correction() {
             hosts.reboot(2, right);
             hosts.assert_complete();
             hosts.hosts[index].clock = right;
-            hosts.run(30);
+            hosts.run(SETTLE_SECONDS);
             hosts.assert_complete();
             hosts.reboot(index, right);
             hosts.assert_complete();
@@ -184,7 +186,7 @@ fn node_returns_with_any_time_and_follows_the_correction() {
 fn new_node_joins_in_1970() {
     let mut hosts = Hosts::of([host(0, &[ipv4(0)], ipv4(0))]);
     hosts.boot(1, host(1, &[ipv4(1)], ipv4(0)), Duration::ZERO);
-    hosts.run(30);
+    hosts.run(SETTLE_SECONDS);
     hosts.assert_complete();
 }
 

@@ -1,7 +1,7 @@
 //! Messages about keys, ports and clocks. Each names a cause only if something that this node has seen points to it: silence alone may be a
 //! host that is off.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use gossip::{Gossip, Mismatch, Time};
@@ -66,7 +66,12 @@ fn slow_clock(sessions: &[u64], wall: Duration) -> Option<Warning> {
 
 /// What to do for a node to which no majority of the electors has granted a CIDR.
 pub(super) fn searching_remedy(gossip: &Gossip, now: Time) -> String {
+    let dialed = |elector: SocketAddr| {
+        let member = gossip.nodes().find(|member| member.address == elector);
+        member.map_or(elector, |member| gossip.dialed_address(member))
+    };
     let missing = gossip.electors(now).missing;
+    let missing = missing.into_iter().map(dialed).collect_vec();
     let own = &gossip.record().node.endpoints;
     let addresses = missing.iter().map(|elector| elector.ip()).join(", ");
     let lacks_family = missing
