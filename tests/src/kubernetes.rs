@@ -11,6 +11,7 @@ mod fake_cluster;
 mod fake_objects;
 pub mod flannel;
 mod image;
+pub mod kubeadm;
 mod kubectl;
 mod worker;
 

@@ -79,6 +79,10 @@ const SYSCTLS: [&str; 4] = [
     "kernel/panic_on_oops=1",
 ];
 
+/// The pods of kubeadm create directories in `/usr`, such as `/lib/modules`.
+const PRIVATE_USR: &str = "mkdir -p /run/usr/upper /run/usr/work
+mount -t overlay -o lowerdir=/usr,upperdir=/run/usr/upper,workdir=/run/usr/work lab /usr";
+
 const HEDDLE_PROGRAM: &str = "/opt/heddle/heddle";
 const CONTAINERD_SOCKET: &str = "/run/containerd/containerd.sock";
 const CONTAINERD_TIMEOUT: Duration = Duration::from_secs(60);
@@ -94,6 +98,8 @@ pub struct Worker {
     programs: Programs,
     disk: Disk,
     has_kube_proxy: bool,
+    /// The command line that runs kubelet, if it is not the lab's own.
+    kubelet_service: Option<Vec<String>>,
     running: Option<Running>,
 }
 
@@ -144,6 +150,7 @@ impl Worker {
             programs: programs.clone(),
             disk,
             has_kube_proxy: true,
+            kubelet_service: None,
             running: None,
         })
     }
@@ -159,6 +166,9 @@ impl Worker {
         })?;
         let cgroups = Cgroups::new(&self.name)?;
         let processes = cgroups.processes(&node)?;
+        if self.kubelet_service.is_some() {
+            processes.sh(PRIVATE_USR)?;
+        }
         processes.sh("mount --make-rshared /\nmkdir /run/sysctls")?;
         for sysctl in SYSCTLS {
             let (name, value) = sysctl.split_once('=').unwrap_or_default();
@@ -193,6 +203,11 @@ impl Worker {
     pub fn write_to_disk(&self, path: &str, content: &str) -> Result {
         let node = Node::on_disk(&self.name, &self.disk)?;
         Ok(node.run(|| fs::write(path, content))?)
+    }
+
+    /// Runs kubelet by this command line from the next boot on.
+    pub(super) fn set_kubelet_service(&mut self, words: Vec<String>) {
+        self.kubelet_service = Some(words);
     }
 
     /// Changes the switch port, and with it the node's address, from the next boot on.
@@ -383,6 +398,9 @@ impl Worker {
     }
 
     fn launch_kubelet(&self, processes: &Processes) -> Result<Daemon> {
+        if let Some(words) = &self.kubelet_service {
+            return start(processes, words);
+        }
         let flags = [
             "--config=/etc/kubernetes/kubelet.yaml",
             "--kubeconfig=/etc/kubernetes/kubelet.kubeconfig",

@@ -96,23 +96,16 @@ impl SharedCluster {
                 Cluster::start_prepared(&nodes, Worker::disable_kube_proxy)?
             }
         };
-        import_heddle_images(&kubernetes)?;
+        import_heddle_images(&kubernetes.workers)?;
         Self::of(kubernetes, setup)
     }
 
     /// A running cluster without a pod network.
     pub fn of(kubernetes: Cluster, setup: Setup) -> Result<SharedCluster> {
-        // The snapshots must contain the rules of kube-proxy.
-        for worker in kubernetes
-            .workers
-            .iter()
-            .filter(|worker| worker.has_kube_proxy())
-        {
-            wait::until(TIMEOUT, "rules of kube-proxy", || {
-                let rules = inspect::ruleset(worker.node().space())?;
-                ensure!(rules.contains("KUBE-SEP"), "none on {}", worker.name());
-                Ok(())
-            })?;
+        for worker in &kubernetes.workers {
+            if worker.has_kube_proxy() {
+                wait_for_kube_proxy(worker)?;
+            }
         }
         let initial_state = kubernetes.workers.iter().map(snapshot);
         Ok(SharedCluster {
@@ -289,7 +282,7 @@ impl SharedCluster {
 }
 
 /// Imports the Heddle image into every node, with its own name and as [`NEXT_IMAGE`].
-fn import_heddle_images(kubernetes: &Cluster) -> Result {
+pub fn import_heddle_images(workers: &[Worker]) -> Result {
     let directory = tempfile::tempdir()?;
     for (file, name) in [("current.tar", oci::HEDDLE), ("next.tar", NEXT_IMAGE)] {
         let file = directory.path().join(file);
@@ -299,8 +292,7 @@ fn import_heddle_images(kubernetes: &Cluster) -> Result {
             .push(("org.opencontainers.image.ref.name", name.to_owned()));
         // As in a release, the archive is for several machines.
         oci::write(&file, name, &[("aarch64", &image), ("x86_64", &image)])?;
-        kubernetes
-            .workers
+        workers
             .iter()
             .try_for_each(|worker| worker.import_image(&file))?;
     }
@@ -353,6 +345,15 @@ pub fn pod_spec(container: Value) -> Value {
         web_server[key] = value.clone();
     }
     json!({"terminationGracePeriodSeconds": 0, "containers": [web_server]})
+}
+
+/// A [`snapshot`] must contain the chains and sysctls of kube-proxy.
+pub fn wait_for_kube_proxy(worker: &Worker) -> Result {
+    wait::until(TIMEOUT, "rules of kube-proxy", || {
+        let rules = inspect::ruleset(worker.node().space())?;
+        ensure!(rules.contains("KUBE-SEP"), "none on {}", worker.name());
+        Ok(())
+    })
 }
 
 /// The state of a node that Heddle can change, without the rules of kubelet and kube-proxy, which change at any time.

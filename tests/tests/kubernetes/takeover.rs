@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use anyhow::{Context, ensure};
 use lab::inspect::{ruleset, sh};
-use lab::kubernetes::API_SERVER_IP;
+use lab::kubernetes::{API_SERVER_IP, Kubectl, Worker};
 use lab::probe::{TcpEcho, UdpEcho};
 use lab::{Need, Result, find, guide, oci};
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ const IMAGE: &str = "localhost/kube-proxy:lab";
 const DEAD_SERVER: &str = "192.0.1.9";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Proxy {
+pub enum Proxy {
     Heddle,
     KubeProxy,
 }
@@ -44,7 +44,7 @@ pub fn start_cluster() -> Result<SharedCluster> {
 
 /// After [`start_cluster`], only Heddle's rules exist.
 pub fn nodes_take_over_without_loss() -> Result {
-    fixture::with(|cluster| expect_rules(cluster, Proxy::Heddle))
+    fixture::with(|cluster| expect_rules(&cluster.kubernetes.workers, Proxy::Heddle))
 }
 
 /// The update sets `apiServers`, of which the first does not answer.
@@ -57,9 +57,9 @@ pub fn nodes_return_to_kube_proxy_and_take_over_again_without_loss() -> Result {
     fixture::consume(|cluster| {
         follow(cluster, "Complete the takeover")?;
         follow_under_load(cluster, "Return to kube-proxy")?;
-        expect_rules(cluster, Proxy::KubeProxy)?;
+        expect_rules(&cluster.kubernetes.workers, Proxy::KubeProxy)?;
         follow_under_load(cluster, "Take over")?;
-        expect_rules(cluster, Proxy::Heddle)
+        expect_rules(&cluster.kubernetes.workers, Proxy::Heddle)
     })
 }
 
@@ -179,10 +179,15 @@ fn follow_under_load(cluster: &SharedCluster, heading: &str) -> Result {
 }
 
 fn follow(cluster: &SharedCluster, heading: &str) -> Result {
+    follow_guide(&cluster.kubectl(), DIRECTORY, API_SERVER_IP, heading)
+}
+
+/// Runs a section of the guide in a directory with `conf`, for the nodes n1 to n3.
+pub fn follow_guide(kubectl: &Kubectl, directory: &str, api_server: &str, heading: &str) -> Result {
     for block in guide::commands("replace-kube-proxy", heading)? {
         let block = block
             .replace("ADDRESS1", DEAD_SERVER)
-            .replace("ADDRESS2", API_SERVER_IP);
+            .replace("ADDRESS2", api_server);
         let scripts = if block.starts_with(FOR_EACH_NODE) {
             NODES
                 .map(|(node, ..)| block.replace(FOR_EACH_NODE, &format!("node={node}\n")))
@@ -192,9 +197,7 @@ fn follow(cluster: &SharedCluster, heading: &str) -> Result {
         };
         for script in scripts {
             let start = Instant::now();
-            let mut command = cluster
-                .kubectl()
-                .script(&format!("cd {DIRECTORY}\n{script}"));
+            let mut command = kubectl.script(&format!("cd {directory}\n{script}"));
             command.deadline(2 * TIMEOUT).ok()?;
             println!(
                 "{:.1} s: {}",
@@ -206,8 +209,9 @@ fn follow(cluster: &SharedCluster, heading: &str) -> Result {
     Ok(())
 }
 
-fn expect_rules(cluster: &SharedCluster, only: Proxy) -> Result {
-    for worker in &cluster.kubernetes.workers {
+/// Each node has the rules of this proxy, and none of the other.
+pub fn expect_rules(workers: &[Worker], only: Proxy) -> Result {
+    for worker in workers {
         let space = worker.node().space();
         let rules = ruleset(space)? + &sh(space, "iptables-save; ip6tables-save")?;
         let has_kube_proxy = rules.contains("KUBE-SERVICES") || rules.contains("kube-proxy");

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use lab::kubernetes::Kubectl;
+use lab::kubernetes::{Kubectl, Worker};
 use lab::{Result, Snapshot, find, inspect};
 
 use crate::fixture;
@@ -68,7 +68,7 @@ pub fn uninstall(
     let logs = run_cleanup_jobs(&kubectl, &variables.take())?;
     clean_nodes(&kubectl)?;
     delete_objects(&kubectl)?;
-    expect_initial_state(cluster).with_context(|| logs)
+    expect_initial_state(&cluster.kubernetes.workers, &cluster.initial_state).with_context(|| logs)
 }
 
 /// The commands at the top of `cleanup.yaml`, from the line that starts with `first` to the next one that starts with `last`.
@@ -123,13 +123,8 @@ fn clean_nodes(kubectl: &Kubectl) -> Result {
 }
 
 /// Fails if a node differs from its state before Heddle was installed.
-pub fn expect_initial_state(cluster: &SharedCluster) -> Result {
-    for (worker, before) in cluster
-        .kubernetes
-        .workers
-        .iter()
-        .zip(&cluster.initial_state)
-    {
+pub fn expect_initial_state(workers: &[Worker], initial_state: &[Snapshot]) -> Result {
+    for (worker, before) in workers.iter().zip(initial_state) {
         let name = worker.name();
         let now = snapshot(worker)?;
         let lease = now
