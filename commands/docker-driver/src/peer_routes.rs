@@ -183,6 +183,12 @@ fn routes(interfaces: &[Interface], members: &NetworkMembers) -> multihoming::Pe
         .iter()
         .find(|interface| interface.is_additional && interface.networks.contains(DEFAULT));
     if let Some(interface) = default {
+        // Docker finds its default route by a lookup of the gateway, and fails to replace it if that leads through another interface.
+        for first in interfaces.iter().filter(|it| !it.is_additional) {
+            for (_, gateway) in &first.addresses {
+                first.add_route((*gateway).into(), &mut routes);
+            }
+        }
         // An address that is in no other network is in the default one.
         let subnets = interface
             .addresses
@@ -280,6 +286,7 @@ mod tests {
             [
                 "10.32.0.0/16 routed from 10.32.0.3",
                 "10.32.0.0/24 on link from 10.32.0.3",
+                "10.32.0.1/32 on link from 10.32.0.2",
                 "10.32.1.8/32 routed from 10.32.0.2",
             ]
         );

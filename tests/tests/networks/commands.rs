@@ -157,7 +157,7 @@ pub fn refusals_are_explained() -> Result {
     );
     sh(
         all["vault"].space(),
-        "ip link add other0 type veth peer name other1",
+        "ip link add other0 up type veth peer name other1; ip link set other1 up",
     )?;
     all.connect(n3, "careless", "back")?;
     expect_output(n1, "networks", true, &["careless"])?;

@@ -47,29 +47,24 @@ impl Expr {
         ]))
     }
 
-    /// `udp dport PORT @th,80,16 & 0xf840 == 0x40 @th,96,48 == 0x100000000`: a standard query with the mark, one question, and no answer
+    /// `udp dport PORT @th,80,5 0 @th,89,1 1 @th,96,48 0x100000000`: a standard query with the mark, one question, and no answer
     /// or authority records. Other protocols use port 53, too.
     pub fn marked_dns_query(port: u16) -> Self {
         /// The bit QR and the opcode, which are 0 in a standard query.
         const KIND: u16 = 0xf800;
         const COUNTS: [u8; 6] = [0, 1, 0, 0, 0, 0];
-        Self::udp_destination_port(port).then(Self(vec![
-            load_flags(),
-            mask((KIND | DNS_MARK).to_be_bytes().into()),
-            compare(DNS_MARK.to_be_bytes().into()),
-            payload(TRANSPORT_HEADER, FLAGS.offset + FLAGS.length, 6),
-            compare(COUNTS.into()),
-        ]))
+        let counts = payload(TRANSPORT_HEADER, FLAGS.offset + FLAGS.length, 6);
+        Self::udp_destination_port(port)
+            .then(flags_are(KIND, 0))
+            .then(flags_are(DNS_MARK, DNS_MARK))
+            .then(Self(vec![counts, compare(COUNTS.into())]))
     }
 
-    /// `meta l4proto udp @th,80,16 & 0x0440 == 0x0440`: a message with both marks, whatever else it contains.
+    /// `meta l4proto udp @th,89,1 1 @th,85,1 1`: a message with both marks, whatever else it contains.
     pub fn dns_message_to_be_repeated() -> Self {
-        let marks = (DNS_MARK | DNS_REPEAT_MARK).to_be_bytes();
-        Self::udp().then(Self(vec![
-            load_flags(),
-            mask(marks.into()),
-            compare(marks.into()),
-        ]))
+        Self::udp()
+            .then(flags_are(DNS_MARK, DNS_MARK))
+            .then(flags_are(DNS_REPEAT_MARK, DNS_REPEAT_MARK))
     }
 
     /// Turns an IPv4 response with SERVFAIL into a marked query to `server`, from `source` and the port of the client. It has the id and the
@@ -125,6 +120,15 @@ impl Expr {
         ));
         Self::family(address.is_ipv6()).then(Self(steps))
     }
+}
+
+/// The `bits` must be adjacent: with a gap, recent versions of `nft` list another match, which a saved ruleset would then load.
+fn flags_are(bits: u16, value: u16) -> Expr {
+    Expr(vec![
+        load_flags(),
+        mask(bits.to_be_bytes().into()),
+        compare(value.to_be_bytes().into()),
+    ])
 }
 
 fn load_flags() -> Step {
