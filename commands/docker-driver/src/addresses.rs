@@ -126,15 +126,17 @@ impl Pools {
         self.released.insert(slot, now);
     }
 
-    /// Adds a released address to its pool, if a driver without this file has leased it.
+    /// Adds a released address to its pool, if a driver without this file has leased it. It is older than the others, so it comes first.
     pub fn adopt(&mut self, pool: PoolId, address: IpAddr) {
         let mut known = self.stored.slots.values().flatten();
         if known.any(|slot| slot.contains(&address)) {
             return;
         }
-        let slot = self.released.keys().find(|slot| slot.contains(&address));
-        if let Some(slot) = slot.cloned() {
-            self.assign(pool, slot);
+        let released = self.released.keys().find(|slot| slot.contains(&address));
+        if let Some(slot) = released.cloned() {
+            let own = self.stored.slots.entry(pool.to_string()).or_default();
+            own.insert(0, slot);
+            self.store();
         }
     }
 

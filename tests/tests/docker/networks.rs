@@ -90,6 +90,10 @@ fn networks_are_isolated(mut site: Site) -> Result {
     site.run_all(&[
         &format!("{CREATE} --opt com.docker.network.bridge.enable_icc=true my.net"),
         "network connect my.net worker",
+        // The network `heddle` has both families, so Docker moves the gateway of a container without ports there.
+        &format!("run -d --name moved --network my.net {IMAGE} sleep 600"),
+        "network connect heddle moved",
+        "rm -f moved",
     ])?;
     ensure!(site.heddle("networks")?.contains("my-net-"));
     site.run_all(&["rm -f app worker"])?;

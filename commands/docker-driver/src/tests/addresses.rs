@@ -68,6 +68,8 @@ async fn container_of_an_older_driver_keeps_its_addresses() {
     let first = docker.start("app", "heddle").await;
     docker.remove_state_file(DOCKER_ADDRESSES.name);
     docker.start_driver();
+    docker.start("job", "heddle").await;
+    docker.disconnect("job", "heddle").await;
     docker.disconnect("app", "heddle").await;
     assert_eq!(docker.start("app", "heddle").await, first);
 }
