@@ -18,33 +18,30 @@ use crate::progress;
 use crate::release::{self, Programs, RELEASE};
 use crate::row::{Findings, Row};
 
-const SIZES: [u8; 2] = [3, 20];
 /// The time after a change in which a node is not idle yet.
 const SETTLING: Duration = Duration::from_secs(30);
 /// The longest interval of an idle node's periodic messages.
 const WINDOW: Duration = Duration::from_secs(120);
-const FAILURES: u32 = 8;
+const FAILURES: u32 = 6;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// This build, then the release.
 type Both<T> = [T; 2];
 
-pub fn run() -> Result<Findings> {
+pub fn run(size: u8) -> Result<Findings> {
     let mut findings = Findings::default();
-    let Some(programs) = both_programs("idle", &mut findings)? else {
+    let label = Label {
+        id: format!("idle_{size}"),
+        what: format!("{size} idle nodes"),
+    };
+    let Some(programs) = both_programs(&label.id, &mut findings)? else {
         return Ok(findings);
     };
-    for size in SIZES {
-        let label = Label {
-            id: format!("idle.{size}"),
-            what: format!("{size} idle nodes"),
-        };
-        progress(&label.what);
-        let mut lans = [Lan::new(&programs[0], size)?, Lan::new(&programs[1], size)?];
-        let nodes = lans.each_ref().map(|lan| lan.members.iter().collect());
-        findings.rows.extend(costs(&[(&label, nodes)])?);
-        findings.rows.extend(dead_peer(&label, &mut lans)?);
-    }
+    progress(&label.what);
+    let mut lans = [Lan::new(&programs[0], size)?, Lan::new(&programs[1], size)?];
+    let nodes = lans.each_ref().map(|lan| lan.members.iter().collect());
+    findings.rows.extend(costs(&[(&label, nodes)])?);
+    findings.rows.extend(dead_peer(&label, &mut lans)?);
     Ok(findings)
 }
 
@@ -118,7 +115,8 @@ fn form_cluster(programs: &Programs, members: &mut [Member], options: &str) -> R
     let (first, others) = members.split_first_mut().context("no nodes")?;
     first.init(options)?;
     for member in &mut *others {
-        member.join(first)?;
+        // On a busy machine, the first daemon can be too slow for the command.
+        wait::until(wait::TIMEOUT, "a join", || member.join(first))?;
     }
     for member in &*members {
         member.wait_ready(members.len() - 1)?;
@@ -184,6 +182,9 @@ fn costs(groups: &[(&Label, Both<Vec<&Member>>)]) -> Result<Vec<Row>> {
         let wakeups = rates(|it| it.wakeups);
         rows.push(label.row("bytes", "sent", "bytes a second", bytes));
         rows.push(label.row("wakeups", "wake-ups", "a second", wakeups));
+    }
+    for row in &rows {
+        progress(&format!("{}: {:.1}, {:.1?}", row.what, row.ours, row.peer));
     }
     Ok(rows)
 }

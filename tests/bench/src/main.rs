@@ -57,7 +57,7 @@ use crate::side::Side;
 type Section = fn(&[Side]) -> Result<Findings>;
 
 /// The sections, in the order of the table.
-const SECTIONS: [(&str, Section); 32] = [
+const SECTIONS: [(&str, Section); 34] = [
     ("start", start::run),
     ("pod", pod::run),
     ("leases", leases::run),
@@ -78,8 +78,10 @@ const SECTIONS: [(&str, Section); 32] = [
     ("checks", |_| packet::checks::run()),
     ("encryption", |_| packet::encrypted::run()),
     ("relay", |_| packet::relayed::run()),
-    ("idle", |_| idle::run()),
+    ("idle_3", |_| idle::run(3)),
+    ("idle_20", |_| idle::run(20)),
     ("idle_nat", |_| idle::nat::run()),
+    ("idle_relay", |_| idle::nat::run_failover()),
     ("policy", |_| policy::run()),
     ("flows", |_| flows::run()),
     ("services", |_| services::run()),

@@ -6,6 +6,8 @@ use lab::overlay::{Cluster, Member, Placed};
 use lab::probe::{UdpEcho, exchange_datagram, transfer};
 use lab::{Result, Space, wait};
 
+use crate::compatibility::programs::cnitool;
+
 /// Enough for the fast path to take over.
 const TRANSFER_BYTES: u64 = 2 << 20;
 
@@ -23,9 +25,7 @@ pub fn pods_survive_a_changed_uplink_in_both_directions() -> Result {
             let link = sh(pod.pod.space(), "ip link show eth0")?;
             ensure!(link.contains(&format!("mtu {} ", mtu - 50)), "{link}");
         }
-        let netns = pods[0].pod.netns().display();
-        let check = format!("cnitool check heddle {netns}");
-        first.heddle(&check).env("CNI_PATH", "/opt/cni/bin").ok()?;
+        cnitool("check", "heddle", &pods[0].pod).ok()?;
     }
     Ok(())
 }
@@ -73,10 +73,9 @@ fn expect_path_mtus(member: &Member, expected: [u32; 2]) -> Result {
         member.heddle("doctor").output()?;
         let peers = member.status()?["peers"].take();
         let routes = sh(member.node.space(), "ip route show 10.32.3.0/24")?;
-        let cache = sh(member.node.space(), "ip route show cache")?;
         let is_measured = peers["n2"]["mtu"] == expected[0] && peers["n3"]["mtu"] == expected[1];
         let is_routed = routes.contains("mtu") == (expected[1] < 1450);
-        ensure!(is_measured && is_routed, "{peers:#}\n{routes}{cache}");
+        ensure!(is_measured && is_routed, "{peers:#}\n{routes}");
         Ok(())
     })
 }

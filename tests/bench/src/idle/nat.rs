@@ -7,7 +7,7 @@ use lab::overlay::{Internet, Member, Placed, wait_for_route};
 use lab::probe::{LossMeter, UdpEcho, ping_within};
 use lab::{Need, Result, wait};
 
-use super::{FAILURES, Label, both_programs, costs, form_cluster, mean_of_failures};
+use super::{Both, FAILURES, Label, both_programs, costs, form_cluster, mean_of_failures};
 use crate::progress;
 use crate::release::Programs;
 use crate::row::Findings;
@@ -16,43 +16,55 @@ const PING_INTERVAL: Duration = Duration::from_millis(50);
 
 pub fn run() -> Result<Findings> {
     let mut findings = Findings::default();
-    if let Some(why) = Need::Link("wireguard").missing() {
-        let reason = format!("idle_nat (see `make bench-encryption`): {why}");
-        findings.skipped.push(reason);
+    let Some(homes) = both_homes("idle_nat", &["r1"], &mut findings)? else {
         return Ok(findings);
-    }
-    let Some([ours, released]) = both_programs("idle_nat", &mut findings)? else {
-        return Ok(findings);
-    };
-    let both = |relays, nat| -> Result<_> {
-        Ok([
-            Homes::new(&ours, relays, nat)?,
-            Homes::new(&released, relays, nat)?,
-        ])
     };
     let label = |id: &str, what: &str| Label {
         id: format!("idle_nat.{id}"),
-        what: format!("idle behind NAT, {what}"),
+        what: what.to_owned(),
     };
-    for (nat, path) in [(Nat::Preserving, "direct"), (Nat::Random, "relayed")] {
-        progress(&format!("idle behind NAT: {path}"));
-        let homes = both(&["r1"], nat)?;
-        let hosts = homes.each_ref().map(|it| it.members[1..].iter().collect());
-        let servers = homes.each_ref().map(|it| vec![&it.members[0]]);
-        findings.rows.extend(costs(&[
-            (&label(path, path), hosts),
-            (
-                &label(&format!("{path}.server"), &format!("{path}, the server")),
-                servers,
-            ),
-        ])?);
-    }
-    let mut homes = both(&["r1", "r2"], Nat::Random)?;
+    let hosts = homes.each_ref().map(|it| it.members[1..].iter().collect());
+    let servers = homes.each_ref().map(|it| vec![&it.members[0]]);
+    findings.rows = costs(&[
+        (&label("host", "2 idle hosts behind NAT"), hosts),
+        (&label("relay", "their relay"), servers),
+    ])?;
+    Ok(findings)
+}
+
+pub fn run_failover() -> Result<Findings> {
+    let mut findings = Findings::default();
+    let label = Label {
+        id: "idle_relay".into(),
+        what: "2 idle hosts with 2 relays".into(),
+    };
+    let Some(mut homes) = both_homes(&label.id, &["r1", "r2"], &mut findings)? else {
+        return Ok(findings);
+    };
     let seconds = mean_of_failures(&mut homes, Homes::fail_relay)?.map(|[seconds]| seconds);
-    let row =
-        label("failover", "two relays").row("gap", "interruption by a failed one", "s", seconds);
+    let row = label.row("gap", "interruption by a failed relay", "s", seconds);
     findings.rows.push(row.runs(FAILURES as usize));
     Ok(findings)
+}
+
+/// `None` if the section is skipped.
+fn both_homes(
+    section: &str,
+    relays: &'static [&'static str],
+    findings: &mut Findings,
+) -> Result<Option<Both<Homes>>> {
+    if let Some(why) = Need::Link("wireguard").missing() {
+        let reason = format!("{section} (see `make bench-encryption`): {why}");
+        findings.skipped.push(reason);
+        return Ok(None);
+    }
+    let Some([ours, released]) = both_programs(section, findings)? else {
+        return Ok(None);
+    };
+    progress(section);
+    let homes = [Homes::new(&ours, relays)?, Homes::new(&released, relays)?];
+    progress(&format!("{section}: the clusters run"));
+    Ok(Some(homes))
 }
 
 struct Homes {
@@ -65,22 +77,21 @@ struct Homes {
 }
 
 impl Homes {
-    /// With [`Nat::Random`], the two hosts have no direct path.
-    fn new(programs: &Programs, relays: &'static [&'static str], nat: Nat) -> Result<Self> {
+    /// The two hosts have no direct path, which costs the most.
+    fn new(programs: &Programs, relays: &'static [&'static str]) -> Result<Self> {
         let internet = Internet::new()?;
         let servers = relays.iter().zip(11..);
         let servers = servers.map(|(name, number)| internet.server(name, number));
         let mut members = servers.collect::<Result<Vec<_>>>()?;
-        let is_relayed = matches!(nat, Nat::Random);
         let (a, first) = internet.home("a", 10, Nat::Preserving)?;
-        let (b, second) = internet.home("b", 20, nat)?;
+        let (b, second) = internet.home("b", 20, Nat::Random)?;
         members.extend([a, b]);
         form_cluster(programs, &mut members, "--encrypt")?;
         for relay in &relays[1..] {
             members[0].heddle(&format!("electors add {relay}")).ok()?;
         }
         let hosts = &members[relays.len()..];
-        wait_for_route(&hosts[0], &hosts[1], if is_relayed { relays } else { &[] })?;
+        wait_for_route(&hosts[0], &hosts[1], relays)?;
         let pods = [hosts[0].add_pod("pod")?, hosts[1].add_pod("pod")?];
         ping_within(pods[0].pod.space(), pods[1].addresses[0], wait::TIMEOUT)?;
         Ok(Self {
