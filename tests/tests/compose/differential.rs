@@ -11,7 +11,7 @@ use lab::{Random, Result, wait};
 
 use super::facts::{self, Facts};
 use super::project::{Driver, Port, Project};
-use super::site::{Host, Site};
+use super::site::{Host, ROUTER, Site};
 
 const DRIVERS: [Driver; 2] = [Driver::Bridge, Driver::Heddle];
 /// An observation takes some seconds.
@@ -60,7 +60,10 @@ fn compare(site: &Site, mut random: Random, rounds: usize) -> Result {
         ];
         steps.extend(random.shuffled(all));
     }
-    let _servers = facts::serve(site.router())?;
+    let _servers: Vec<_> = ROUTER
+        .iter()
+        .map(|address| facts::serve(site.router(), address.parse()?))
+        .collect::<Result<_>>()?;
     let mut twins = Twins {
         site,
         project: Project::random(&mut random),

@@ -146,7 +146,7 @@ impl<'a> Instance<'a> {
 pub fn observe(all: &[Instance], router: &Space, model: &Project, project: &str) -> Result<Facts> {
     let _servers: Vec<_> = all
         .iter()
-        .map(|instance| serve(&instance.space))
+        .map(|instance| serve(&instance.space, Ipv6Addr::UNSPECIFIED.into()))
         .collect::<Result<_>>()?;
     let mut facts = Facts::new();
     let mut probes = Vec::new();
@@ -173,10 +173,13 @@ pub fn observe(all: &[Instance], router: &Space, model: &Project, project: &str)
     Ok(facts.iter().map(|fact| without(project, fact)).collect())
 }
 
-/// Servers on the wildcard address. That for UDP leaves the source of its replies to the kernel.
-pub fn serve(space: &Space) -> Result<(TcpEcho, UdpEcho)> {
-    let any = (Ipv6Addr::UNSPECIFIED, PORT).into();
-    Ok((TcpEcho::start(space, any)?, UdpEcho::start(space, any)?))
+/// On the wildcard address, the server for UDP leaves the source of its replies to the kernel.
+pub fn serve(space: &Space, address: IpAddr) -> Result<(TcpEcho, UdpEcho)> {
+    let address = (address, PORT).into();
+    Ok((
+        TcpEcho::start(space, address)?,
+        UdpEcho::start(space, address)?,
+    ))
 }
 
 fn add_connections<'a>(
@@ -316,8 +319,9 @@ impl Probe<'_> {
         let Some(witness) = self.witness else {
             return Ok(Some(self.fact.clone()));
         };
-        let name = witness.confirmed_name(exchanged.seen.ip().to_canonical())?;
-        let name = name.as_deref().unwrap_or("an unknown client");
+        let seen = exchanged.seen.ip().to_canonical();
+        let name = witness.confirmed_name(seen)?;
+        let name = name.unwrap_or_else(|| seen.to_string());
         Ok(Some(format!("{} as {name}", self.fact)))
     }
 }
