@@ -89,7 +89,11 @@ impl NameStore {
             .unwrap_or_default())
     }
 
-    fn details(&self, address: IpAddr) -> io::Result<Option<LeaseDetails>> {
+    /// What is stored about one lease; `None` without a valid file.
+    ///
+    /// # Errors
+    /// If a file cannot be read.
+    pub fn details(&self, address: IpAddr) -> io::Result<Option<LeaseDetails>> {
         let bytes = match files::read_own(&self.path(address)) {
             Err(error) if files::is_missing(&error) => return Ok(None),
             read => read?,
