@@ -7,9 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use netlink::wireguard::{Change, Device, PublicKey};
-
-use super::silent_peers::renewal;
+use netlink::wireguard::{Change, Device, Peer, PublicKey};
 
 /// Longer than the round trip of most underlays.
 const HANDSHAKE_TIME: Duration = Duration::from_millis(250);
@@ -53,10 +51,21 @@ impl FirstHandshakes {
     }
 }
 
+/// The changes that add a peer again with the same settings.
+pub(super) fn renewal(key: PublicKey, peer: &Peer) -> [Change; 2] {
+    [
+        Change::RemovePeer(key),
+        Change::SetPeer {
+            key,
+            endpoint: peer.endpoint,
+            keepalive: peer.keepalive,
+            allowed_ips: peer.allowed_ips.clone(),
+        },
+    ]
+}
+
 #[cfg(test)]
 mod tests {
-    use netlink::wireguard::Peer;
-
     use super::*;
 
     #[test]

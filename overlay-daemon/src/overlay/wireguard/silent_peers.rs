@@ -9,7 +9,7 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use netlink::Handle;
-use netlink::wireguard::{self, Change, Device};
+use netlink::wireguard::{self, Device};
 use node_api::TunnelKeys;
 use node_api::names::TUNNELS;
 use tokio::task::spawn_blocking;
@@ -17,6 +17,7 @@ use tokio::time::sleep;
 use tracing::{debug, info};
 
 use super::devices::KEEPALIVE_SECONDS;
+use super::first_handshakes::renewal;
 use super::state::{RELAYED, key_of};
 use crate::core::State;
 use crate::membership::{Membership, OwnNode};
@@ -122,19 +123,6 @@ fn check(suspects: Suspects) -> netlink::Result<Suspects> {
         }
     }
     Ok(undecided)
-}
-
-/// The changes that add a peer again with the same settings.
-pub(super) fn renewal(key: wireguard::PublicKey, peer: &wireguard::Peer) -> [Change; 2] {
-    [
-        Change::RemovePeer(key),
-        Change::SetPeer {
-            key,
-            endpoint: peer.endpoint,
-            keepalive: peer.keepalive,
-            allowed_ips: peer.allowed_ips.clone(),
-        },
-    ]
 }
 
 impl Suspect {
