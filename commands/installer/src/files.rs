@@ -48,6 +48,13 @@ impl State {
     }
 }
 
+/// Whether a path is a regular file with these bytes. False if it cannot be read.
+pub fn has_content(path: &Path, bytes: &[u8]) -> bool {
+    let metadata = path.symlink_metadata();
+    let may_be_equal = metadata.is_ok_and(|it| it.is_file() && it.len() == bytes.len() as u64);
+    may_be_equal && fs::read(path).is_ok_and(|content| content == bytes)
+}
+
 /// The SHA-256 in hex.
 pub fn digest(bytes: &[u8]) -> String {
     hex(&Sha256::digest(bytes))

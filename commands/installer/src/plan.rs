@@ -65,6 +65,16 @@ impl<'a> Content<'a> {
         is_ours || manifest.installed(state, path)
     }
 
+    /// Whether a path has this content. A comparison is much faster than a checksum, and each standard name may be a copy of the program.
+    fn is_at(&self, path: &Path) -> Result<bool> {
+        match self {
+            Self::File { bytes, .. } | Self::Standard { bytes, .. } => {
+                Ok(files::has_content(path, bytes))
+            }
+            Self::Link(_) => Ok(State::of(path)? == State::Present(self.fingerprint())),
+        }
+    }
+
     fn fingerprint(&self) -> Fingerprint {
         match self {
             Self::File { digest, .. } | Self::Standard { digest, .. } => {
@@ -163,7 +173,7 @@ pub fn unlisted(files: &[(PathBuf, Content)], manifest: &Manifest) -> Result<Vec
         .filter(|(_, content)| content.is_program() || !matches!(content, Content::File { .. }));
     for (path, content) in programs {
         let state = State::Present(content.fingerprint());
-        if manifest.installed(&state, path) || State::of(path)? != state {
+        if manifest.installed(&state, path) || !content.is_at(path)? {
             continue;
         }
         entries.push(Entry::Installed(content.fingerprint(), path.clone()));
@@ -187,14 +197,14 @@ pub fn plan<'a>(
     let mut steps = Vec::new();
     let mut skipped = Vec::new();
     for (path, content) in files {
-        let state = State::of(path)?;
-        if state == State::Present(content.fingerprint()) {
+        if content.is_at(path)? {
             // The program is also replaced if it has lost the right to execute it.
             if !content.has_mode(path) {
                 steps.push(Step::Write(path, content));
             }
             continue;
         }
+        let state = State::of(path)?;
         if state != State::Absent && !content.owns(&state, path, manifest) {
             if !replace || state == State::Other {
                 if content.is_program() {

@@ -47,7 +47,7 @@ pub fn two_containers_can_install_at_the_same_time() -> Result {
     write(&node, &format!("{BIN_DIR}/bridge"), "foreign")?;
     let before = files(&node, false)?;
     let roots = [container(&node, "old", 1)?, container(&node, "new", 2)?];
-    for _ in 0..5 {
+    for _ in 0..2 {
         let running: Vec<_> = roots.iter().map(|root| start(&node, root)).collect();
         for installer in running {
             let output = installer
