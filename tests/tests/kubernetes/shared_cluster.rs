@@ -347,11 +347,17 @@ pub fn pod_spec(container: Value) -> Value {
     json!({"terminationGracePeriodSeconds": 0, "containers": [web_server]})
 }
 
-/// A [`snapshot`] must contain the chains and sysctls of kube-proxy.
+/// A [`snapshot`] must contain the chains and sysctls of kube-proxy, which writes each family on its own.
 pub fn wait_for_kube_proxy(worker: &Worker) -> Result {
     wait::until(TIMEOUT, "rules of kube-proxy", || {
         let rules = inspect::ruleset(worker.node().space())?;
         ensure!(rules.contains("KUBE-SEP"), "none on {}", worker.name());
+        let ipv6 = inspect::sh(worker.node().space(), "ip6tables-save -t nat")?;
+        ensure!(
+            ipv6.contains("-A KUBE-POSTROUTING"),
+            "none for IPv6 on {}",
+            worker.name()
+        );
         Ok(())
     })
 }
