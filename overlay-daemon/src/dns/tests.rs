@@ -148,7 +148,7 @@ fn reverse_names_for_docker_are_those_of_its_own_resolver() {
     let entry = names::Entry {
         cidrs: zone.cluster_cidrs.clone(),
         is_hidden: false,
-        table: names::Table::new([record].into_iter()).0.into(),
+        table: names::Table::new([record]).0.into(),
     };
     zone.directory.update(|content| content.insert("n2", entry));
     let viewer = Viewer::Container("shop".parse().unwrap());

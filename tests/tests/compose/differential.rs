@@ -1,5 +1,6 @@
 //! A random project goes through random steps, once with Docker's bridge driver on one host, and once with Heddle. After each step, the
 //! [`facts`] of both are equal. `HEDDLE_SEED` selects the project of the short cases.
+#![allow(clippy::print_stdout)]
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
