@@ -66,6 +66,11 @@ pub(super) fn missing_electors(electors: &Electors, config: &Config) -> Option<W
         (Severity::Error, text, remedy.to_owned())
     } else if electors.missing.is_empty() {
         return None;
+    } else if electors.are_automatic && electors.nodes.iter().any(|(_, node)| node.is_none()) {
+        let text = format!("{down}; a seat is vacant, because its node was removed");
+        let remedy =
+            "the next host that joins takes it; `heddle electors set` chooses other electors";
+        (Severity::Warning, text, remedy.to_owned())
     } else {
         let text = format!("{down}; the others are a majority");
         let remedy =
