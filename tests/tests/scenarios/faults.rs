@@ -9,7 +9,7 @@ use super::world::{Host, Standing, World};
 const LEASES: &str = "/var/lib/cni/networks/heddle";
 const FLUSHES: [&str; 4] = [
     "nft flush ruleset",
-    "ip route flush root 10.32.0.0/12 scope global",
+    "ip nexthop flush",
     "nft flush ruleset; ip neighbour flush nud all dev eth0",
     "! ip link show vxlan.heddle 2>/dev/null || ip link delete vxlan.heddle",
 ];
