@@ -7,8 +7,8 @@ use node_api::Problem;
 
 use super::messages::{AdmittedAs, Refusal, Request};
 use crate::core::State;
-use crate::membership::gossip::{KeyStanding, newcomers};
-use crate::membership::source::Membership;
+use crate::membership::gossip::newcomers;
+use crate::membership::source::{KeyStanding, Membership};
 
 /// Examines the host that has sent a request from `source`. It can take some seconds, and changes nothing.
 pub(super) async fn examine(

@@ -30,7 +30,6 @@ use node_api::{Problem, TunnelKeys};
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 
-pub use self::api::KeyStanding;
 use self::api::Order;
 pub use self::dns_names::resolve_reach;
 use self::dns_names::{RESOLVE_INTERVAL, electors_at_start, reach_at_start};

@@ -140,6 +140,17 @@ pub struct GossipInForce {
     pub is_elector: bool,
 }
 
+/// What the cluster knows about the key of a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyStanding {
+    /// It is that of the member with the host's name.
+    Member,
+    /// Its node has left or was removed.
+    Removed,
+    /// Nothing.
+    Unknown,
+}
+
 /// A command of the operator.
 #[derive(Debug)]
 pub enum Command {

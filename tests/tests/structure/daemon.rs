@@ -12,7 +12,7 @@ const SHARED: [&str; 6] = ["system", "core", "nft", "kube", "peers", "enforcemen
 const ENTRY_POINTS: [&str; 4] = ["commands", "fuzzing", "inspect", "testing"];
 
 /// The modules with the outputs of a feature and their types, which other features may use.
-const PUBLISHED: [&str; 21] = [
+const PUBLISHED: [&str; 22] = [
     "reachability::peers",
     "names::directory",
     "names::members",
@@ -21,6 +21,7 @@ const PUBLISHED: [&str; 21] = [
     "policy::explainer",
     "policy::explanation",
     "load_balancer::holders",
+    "membership::gossip::newcomers",
     "membership::kubernetes::facts",
     "membership::sites",
     "membership::source",

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use crate::core::State;
 use crate::core::produces;
+use crate::membership::source::KeyStanding;
 
 produces!(crate::membership::MembershipFeature: Order);
 
@@ -31,17 +32,6 @@ pub(super) enum Order {
     Examine(Newcomer, Responder<()>),
     ShowPredecessor(Newcomer, Responder<Option<Predecessor>>),
     Admit(Newcomer, Responder<()>),
-}
-
-/// What the cluster knows about the key of a host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyStanding {
-    /// It is that of the member with the host's name.
-    Member,
-    /// Its node has left or was removed.
-    Removed,
-    /// Nothing.
-    Unknown,
 }
 
 const NOT_STARTED: &str = "the daemon has not started to gossip: `heddle status` shows why";

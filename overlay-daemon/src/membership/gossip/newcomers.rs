@@ -5,8 +5,9 @@ use std::time::Duration;
 use gossip::{Newcomer, Predecessor, PublicKey};
 use node_api::Problem;
 
-use super::api::{KeyStanding, Order, ask};
+use super::api::{Order, ask};
 use crate::core::State;
+use crate::membership::source::KeyStanding;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -8,7 +8,8 @@ use gossip::{
 use node_api::Problem;
 use node_api::socket::electors::{ChangeState, ElectorsStatus, ListedElector, Verb};
 
-use super::api::{KeyStanding, Order, Responder};
+use super::api::{Order, Responder};
+use crate::membership::source::KeyStanding;
 use crate::system::random::random;
 
 /// Responds to an order. `obstacle` is the reason why this node cannot store a change.
