@@ -36,7 +36,7 @@ pub fn signed_datagrams_of_all_releases_are_accepted() -> Result {
 }
 
 /// Two upgraded nodes with the same state. One receives a datagram of its peer, the other one only altered copies. The second one starts
-/// later, so when it has removed the peer, the grace period of the first one has ended too.
+/// later, so when it has removed its routes, the grace period of the first one has ended too.
 pub fn only_authentic_datagrams_keep_routes() -> Result {
     let release = Release {
         commit: UNSIGNED.to_owned(),
@@ -58,9 +58,10 @@ pub fn only_authentic_datagrams_keep_routes() -> Result {
         altered[index] ^= 1;
         socket.send_to(&altered, GOSSIP)?;
     }
-    wait::until(TIMEOUT, "removal of the peer", || {
+    wait::until(TIMEOUT, "removal of the routes to the peer", || {
         let status = other.first.status()?;
-        ensure!(status["peers"]["n2"].is_null() && !has_route(&other)?);
+        let peer = &status["peers"]["n2"];
+        ensure!(peer["state"] == "down" && peer["path"] == "none" && !has_route(&other)?);
         Ok(())
     })?;
     let log = other.first.log();
