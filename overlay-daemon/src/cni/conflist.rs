@@ -140,14 +140,17 @@ impl Conflist {
     /// # Errors
     /// If it still has pods.
     pub(super) fn delete_outdated_bridge(&self, pod_cidrs: &[IpNetwork]) -> Result<(), Problem> {
-        let old_cidrs = self.cidrs_of(&self.stored());
-        // Running pods are not affected by a family that is added or removed.
-        let is_replaced =
-            |old: &IpNetwork| same_family(pod_cidrs, *old).is_some_and(|new| new != *old);
-        if old_cidrs.iter().any(is_replaced) {
-            self.delete_bridge(&old_cidrs, pod_cidrs)?;
+        if self.has_other_cidrs(pod_cidrs) {
+            self.delete_bridge(&self.cidrs_of(&self.stored()), pod_cidrs)?;
         }
         Ok(())
+    }
+
+    /// Whether one of these pod CIDRs replaces one of the file. Running pods are not affected by a family that is added or removed.
+    pub(super) fn has_other_cidrs(&self, pod_cidrs: &[IpNetwork]) -> bool {
+        let is_replaced =
+            |old: &IpNetwork| same_family(pod_cidrs, *old).is_some_and(|new| new != *old);
+        self.cidrs_of(&self.stored()).iter().any(is_replaced)
     }
 
     /// The content of the file.

@@ -173,7 +173,8 @@ impl FileWriter {
                     .map_err(|panic| Problem::new("conflist", panic))??;
                 self.record_written_conflist();
             }
-            None if !self.conflist.exists() => {
+            // With the file of a former CIDR, a pod would get an address that this node no longer owns.
+            None if !self.conflist.exists() || self.conflist.has_other_cidrs(&cidrs) => {
                 return missing("not written yet: the kernel state is incomplete");
             }
             // An existing conflist stays: running pods are not affected, and the runtime needs it for DEL.
