@@ -431,7 +431,12 @@ impl Change {
             Change::DeleteNexthop(nexthop) => nexthop.delete(),
             Change::AddRoute(route) if desired.appends_routes => route.append(),
             Change::AddRoute(route) => route.create(),
-            Change::ReplaceRoute(route) => route.replace(),
+            Change::ReplaceRoute(route) => {
+                // Without any metric, the kernel would keep those of the old route (`fib_find_info_nh`, net/ipv4/fib_semantics.c).
+                let mut route = route.clone();
+                route.mtu.get_or_insert(0);
+                route.replace()
+            }
             Change::DeleteRoute(route) => route.delete(),
         }
     }
