@@ -222,7 +222,7 @@ pub fn partial_problems_are_reported_and_the_rest_works() -> Result {
     )?;
     first.wait_for("the blocked path", |status| {
         let peer = &status["peers"]["n3"];
-        peer["state"] == "unreachable" && peer["reason"].to_string().contains("UDP port 8472")
+        peer["state"] == "unreachable" && peer["reason"].to_string().contains("no reply")
     })?;
     sh(cluster.fabric.space(), "nft delete table inet block")?;
     first.wait_ready(2).map(drop)
