@@ -15,8 +15,8 @@ use serde_json::json;
 
 /// What each plugin of a chain needs for one pod: processes, netlink messages, and system calls ([`Trace::work`]).
 const COUNTS: [(&str, &str, [usize; 3]); 10] = [
-    ("ADD", "bridge", [0, 34, 169]),
-    ("ADD", "portmap", [0, 16, 65]),
+    ("ADD", "bridge", [0, 34, 179]),
+    ("ADD", "portmap", [0, 17, 66]),
     ("ADD", "firewall", [0, 40, 66]),
     ("ADD", "bandwidth", [0, 14, 36]),
     ("ADD", "tuning", [0, 10, 83]),
@@ -24,12 +24,12 @@ const COUNTS: [(&str, &str, [usize; 3]); 10] = [
     ("DEL", "bandwidth", [1, 7, 41]),
     ("DEL", "firewall", [0, 44, 62]),
     ("DEL", "portmap", [0, 32, 56]),
-    ("DEL", "bridge", [1, 26, 81]),
+    ("DEL", "bridge", [1, 26, 90]),
 ];
 
 /// Thousands of instructions for the same calls of the shipped program on x86_64.
 #[cfg(target_arch = "x86_64")]
-const INSTRUCTIONS: [usize; 10] = [828, 493, 872, 326, 388, 233, 220, 854, 417, 504];
+const INSTRUCTIONS: [usize; 10] = [828, 493, 872, 326, 388, 233, 220, 854, 438, 504];
 
 pub fn cases() -> Vec<Case> {
     let shipped = Need::Shipped("heddle-cni");

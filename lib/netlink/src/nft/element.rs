@@ -294,8 +294,8 @@ fn decode(element: ListAttribute<SetElementAttribute>) -> Option<Element> {
 
 /// Decodes an address, alone or with a port. Each is padded to registers of four bytes.
 fn target(mut bytes: Vec<u8>) -> Option<Value> {
-    if let Some(address) = Key(bytes.clone()).address() {
-        return Some(Value::Address(address));
+    if matches!(bytes.len(), 4 | 16) {
+        return Key(bytes).address().map(Value::Address);
     }
     let port = bytes.split_off(bytes.len().checked_sub(4)?);
     let address = Key(bytes).address()?;
