@@ -127,7 +127,15 @@ impl Member {
             true => nix::sys::signal::SIGSTOP,
             false => nix::sys::signal::SIGCONT,
         };
-        daemon.signal(signal)
+        daemon.signal(signal)?;
+        // One thread takes the signal, and the others run until it has had its turn.
+        wait::until(wait::TIMEOUT, "the effect of the signal", || {
+            for task in fs::read_dir(format!("/proc/{}/task", daemon.pid()))? {
+                let status = fs::read_to_string(task?.path().join("status"))?;
+                ensure!(status.contains("(stopped)") == pause, "{status}");
+            }
+            Ok(())
+        })
     }
 
     /// The log of the daemon since its start.
