@@ -116,7 +116,9 @@ test-systemd: machine-deps programs packages ## The packages on machines with sy
 	@$(call run_tests,,$(if $(CASE),systemd::$(CASE),--part systemd),HEDDLE_SYSTEM="$(CURDIR)/target/fresh/systemd" $(PACKAGES) RUST_TEST_THREADS=4)
 
 runtime-deps: machine-deps # The container runtimes of the machines with systemd.
-	@scripts/conda-forge.sh $(TOOLS) nomad docker-compose
+	@scripts/conda-forge.sh $(TOOLS) nomad docker-compose traefik
+	@scripts/require.sh $(RUNTIME) dockerd:docker.io /usr/lib/postgresql/15/bin/postgres:postgresql-15
+	@scripts/unpack-deb.sh $(TOOLS) nginx /usr/sbin/nginx
 	@$(CURRENT_DOCKER)
 	@scripts/conda-forge.sh $(TOOLS)/podman5/bin libseccomp netavark podman
 
@@ -259,9 +261,9 @@ bench: kubernetes previous-dist ## Heddle, the reference plugins and the kernel'
 	cargo build --locked --quiet --release -p bench --features program
 	@$(SHIPPED) HEDDLE_BEFORE="$(BEFORE_DIST)" HEDDLE_K8S_BIN="$(K8S_BIN)" $(AS_ROOT) $(WITH_TOOLS) RUST_LIB_BACKTRACE=0 $(OUTPUT)/release/bench
 
-bench-encryption: kernel-deps build test-deps ## WireGuard with Heddle and with flanneld, in virtual machines with Debian's kernels (KERNEL=6.12: only that; BENCH=relay: relays)
+bench-encryption: kernel-deps build test-deps previous-dist ## WireGuard with Heddle and with flanneld, in virtual machines with Debian's kernels (KERNEL=6.12: only that; BENCH=relay: relays)
 	cargo build --locked --quiet --release -p bench --features program
-	@KERNEL="$(KERNEL)" SUITES= tests/kernels/run.sh env $(SHIPPED) BENCH=$(or $(BENCH),encryption) $(AS_ROOT) tests/kernels/boot.sh $(OUTPUT)/release/bench
+	@KERNEL="$(KERNEL)" SUITES= tests/kernels/run.sh env $(SHIPPED) HEDDLE_BEFORE="$(BEFORE_DIST)" BENCH=$(or $(BENCH),encryption) $(AS_ROOT) tests/kernels/boot.sh $(OUTPUT)/release/bench
 
 bench-virtio: kernel-deps kubernetes ## The workloads between two virtual machines with Linux 6.12, in instructions
 	cargo build --locked --quiet --release -p bench --features program
@@ -310,7 +312,7 @@ deps: ## The programs for `make test-all`: Debian's packages, cnitool, Helm, kub
 	@scripts/require.sh --optional $(COMPILER) $(FOR_TEST) $(FOR_ALL)
 	@test -x $(TOOLS)/cnitool || GOBIN=$(TOOLS) go install $(CNITOOL) || echo "cnitool is not installed, which requires Go: its tests are skipped"
 	@scripts/conda-forge.sh $(TOOLS) kubernetes-helm kubernetes-client || echo "helm or kubectl is not installed: their tests are skipped"
-	@scripts/conda-forge.sh $(TOOLS) nomad || echo "nomad is not installed: its tests are skipped"
+	@scripts/conda-forge.sh $(TOOLS) nomad docker-compose || echo "nomad or Compose is not installed: their tests are skipped"
 	@scripts/conda-forge.sh $(TOOLS)/podman5/bin libseccomp netavark podman || echo "podman 5 is not installed: its tests are skipped"
 	@$(CURRENT_DOCKER) || echo "the current Docker is not installed: its tests are skipped"
 	@scripts/unpack-programs.sh $(TOOLS)/with-current-nftables sid $(CURRENT_NFTABLES) || echo "the current nftables is not installed: its tests are skipped"

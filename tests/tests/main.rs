@@ -8,6 +8,7 @@ mod bgp;
 mod bridge;
 mod chaos;
 mod compatibility;
+mod compose;
 mod dns;
 mod docker;
 mod doctor;
@@ -29,6 +30,7 @@ mod kubectl;
 mod lab;
 mod links;
 mod load_balancer;
+mod members;
 mod migration;
 mod missing_modules;
 mod multicast;
@@ -43,6 +45,7 @@ mod podman;
 mod portmap;
 mod relays;
 mod runtimes;
+mod scenarios;
 mod services;
 mod status_page;
 mod symlinks;
@@ -60,6 +63,7 @@ fn main() -> ExitCode {
         ("bridge", bridge::cases()),
         ("chaos", chaos::cases()),
         ("compatibility", compatibility::cases()),
+        ("compose", compose::cases()),
         ("dns", dns::cases()),
         ("docker", docker::cases()),
         ("doctor", doctor::cases()),
@@ -81,6 +85,7 @@ fn main() -> ExitCode {
         ("lab", lab::cases()),
         ("links", links::cases()),
         ("load_balancer", load_balancer::cases()),
+        ("members", members::cases()),
         ("migration", migration::cases()),
         ("missing_modules", missing_modules::cases()),
         ("multicast", multicast::cases()),
@@ -95,6 +100,7 @@ fn main() -> ExitCode {
         ("portmap", portmap::cases()),
         ("relays", relays::cases()),
         ("runtimes", runtimes::cases()),
+        ("scenarios", scenarios::cases()),
         ("services", services::cases()),
         ("status_page", status_page::cases()),
         ("symlinks", symlinks::cases()),
