@@ -1,6 +1,6 @@
 //! Follows the names and the networks that `host-local` stores beside its leases.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsFd;
@@ -10,18 +10,18 @@ use std::time::Duration;
 
 use cni::identity;
 use ipam::{LeaseDetails, NameStore};
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use node_host::leases;
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{sleep, timeout};
 
 use super::members;
 use super::outputs::LocalMember;
 use super::scope::ScopedName;
 
-/// All files are read at this interval, for example because of a new mount.
+/// The files are also read at this interval, for example because of a new mount.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval without inotify, whose instances and watches are limited for each user, and after an error.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,32 +72,17 @@ pub(super) struct LeaseWatch {
     leases: PathBuf,
     /// With a duplicate of its descriptor, only for its readiness: `AsyncFd` has no safe constructor.
     inotify: Option<(Inotify, UnixDatagram)>,
-    /// `None` if changes may have been missed, so that all files have to be read.
-    known: Option<Known>,
-}
-
-/// The content of the files. Only the changed ones are read again, so that a start costs no more on a full node.
-#[derive(Debug)]
-struct Known {
-    details: BTreeMap<IpAddr, LeaseDetails>,
-    changed: BTreeSet<IpAddr>,
-    /// A new or replaced directory has another descriptor.
-    watches: [WatchDescriptor; 2],
-    /// When all files have to be read again.
-    expiry: Instant,
+    is_reliable: bool,
 }
 
 impl LeaseWatch {
     pub fn new(network: &str) -> Self {
-        Self::in_directory(leases::directory(network))
-    }
-
-    fn in_directory(leases: PathBuf) -> Self {
+        let leases = leases::directory(network);
         Self {
             store: NameStore::new(&leases),
             leases,
             inotify: open().ok(),
-            known: None,
+            is_reliable: false,
         }
     }
 
@@ -111,79 +96,27 @@ impl LeaseWatch {
     }
 
     pub async fn read(&mut self) -> io::Result<Leases> {
-        let watches = self.renew_watches();
-        let is_valid =
-            |known: &Known| Some(known.watches) == watches && Instant::now() < known.expiry;
-        let known = self.known.take().filter(is_valid);
-        let expiry = known
-            .as_ref()
-            .map_or(Instant::now() + RESYNC_INTERVAL, |known| known.expiry);
-        let store = self.store.clone();
-        let read = move || -> io::Result<_> {
-            // Only `read_all` tells a damaged file from a failure of this process.
-            let details = match known.map(|known| known.read_changed(&store)) {
-                Some(Ok(details)) => details,
-                Some(Err(_)) | None => store.read_all()?,
-            };
-            Ok((Leases::from(details.clone()), details))
-        };
-        let (leases, details) = spawn_blocking(read).await??;
-        self.known = watches.map(|watches| Known {
-            details,
-            changed: BTreeSet::new(),
-            watches,
-            expiry,
+        let is_watched = self.inotify.as_ref().is_some_and(|(inotify, _)| {
+            while inotify.read_events().is_ok() {}
+            watch(inotify, self.store.directory()) && watch(inotify, &self.leases)
         });
-        Ok(leases)
+        let store = self.store.clone();
+        let names = spawn_blocking(move || store.read_all().map(Leases::from)).await?;
+        self.is_reliable = is_watched && names.is_ok();
+        names
     }
 
     /// Returns when the names may differ from those of the last [`Self::read`].
-    pub async fn changed(&mut self) {
-        let (Some((inotify, descriptor)), Some(known)) = (&self.inotify, &self.known) else {
+    pub async fn changed(&self) {
+        let Some((inotify, descriptor)) = self.inotify.as_ref().filter(|_| self.is_reliable) else {
             return sleep(POLL_INTERVAL).await;
         };
         let read = || Ok(inotify.read_events()?);
-        let events = timeout_at(known.expiry, descriptor.async_io(Interest::READABLE, read)).await;
-        match events {
-            Ok(Ok(events)) => note(&mut self.known, &events),
-            Ok(Err(_)) | Err(_) => self.known = None,
-        }
-    }
-
-    /// Takes the pending events, and watches both directories. `None` if that is not possible.
-    fn renew_watches(&mut self) -> Option<[WatchDescriptor; 2]> {
-        let (inotify, _) = self.inotify.as_ref()?;
-        while let Ok(events) = inotify.read_events() {
-            note(&mut self.known, &events);
-        }
-        let names = watch(inotify, self.store.directory())?;
-        Some([names, watch(inotify, &self.leases)?])
-    }
-}
-
-impl Known {
-    fn read_changed(mut self, store: &NameStore) -> io::Result<BTreeMap<IpAddr, LeaseDetails>> {
-        for address in self.changed {
-            match store.details(address)? {
-                Some(details) => self.details.insert(address, details),
-                None => self.details.remove(&address),
-            };
-        }
-        Ok(self.details)
-    }
-}
-
-/// In both directories, a file has the name of its address. An event without a name tells of lost events, or of the end of a directory.
-fn note(known: &mut Option<Known>, events: &[InotifyEvent]) {
-    if events.iter().any(|event| event.name.is_none()) {
-        *known = None;
-    }
-    if let Some(known) = known {
-        let names = events
-            .iter()
-            .filter_map(|event| event.name.as_ref()?.to_str());
-        let addresses = names.filter_map(|name| name.parse::<IpAddr>().ok());
-        known.changed.extend(addresses);
+        let _ = timeout(
+            RESYNC_INTERVAL,
+            descriptor.async_io(Interest::READABLE, read),
+        )
+        .await;
     }
 }
 
@@ -193,8 +126,8 @@ fn open() -> io::Result<(Inotify, UnixDatagram)> {
     Ok((inotify, descriptor))
 }
 
-/// Watches a directory. The daemon cannot create a missing one, so it then watches the parent. `None` if that has failed.
-fn watch(inotify: &Inotify, directory: &Path) -> Option<WatchDescriptor> {
+/// Watches a directory. The daemon cannot create a missing one, so it then watches the parent. Returns whether that has worked.
+fn watch(inotify: &Inotify, directory: &Path) -> bool {
     let flags = AddWatchFlags::IN_CREATE
         | AddWatchFlags::IN_DELETE
         | AddWatchFlags::IN_MOVE
@@ -202,58 +135,12 @@ fn watch(inotify: &Inotify, directory: &Path) -> Option<WatchDescriptor> {
     let add = || inotify.add_watch(directory, flags);
     match add() {
         Err(nix::Error::ENOENT) => {
-            let parent = watch(inotify, directory.parent()?)?;
             // The directory may have appeared before the watch of its parent.
-            match add() {
-                Err(nix::Error::ENOENT) => Some(parent),
-                added => added.ok(),
-            }
+            directory
+                .parent()
+                .is_some_and(|parent| watch(inotify, parent))
+                && matches!(add(), Ok(_) | Err(nix::Error::ENOENT))
         }
-        added => added.ok(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs;
-
-    use ipam::read_lease;
-    use tempfile::TempDir;
-
-    use super::*;
-
-    fn add(watch: &LeaseWatch, address: IpAddr, name: &str) {
-        fs::create_dir_all(&watch.leases).unwrap();
-        let file = watch.leases.join(address.to_string());
-        fs::write(file, format!("{name}\r\neth0")).unwrap();
-        let lease = read_lease(&watch.leases, address).unwrap().unwrap();
-        watch.store.set(&lease, &[name.to_owned()]).unwrap();
-    }
-
-    async fn names(watch: &mut LeaseWatch) -> Vec<String> {
-        let leases = watch.read().await.unwrap();
-        leases.names.into_values().flatten().collect()
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn only_changed_files_are_read_until_the_interval_ends() {
-        let root = TempDir::new().unwrap();
-        let mut watch = LeaseWatch::in_directory(root.path().join("heddle"));
-        let [web, db] = [2, 3].map(|last| IpAddr::from([10, 32, 0, last]));
-        assert!(names(&mut watch).await.is_empty());
-        add(&watch, web, "web");
-        assert_eq!(names(&mut watch).await, ["web"]);
-
-        // A write through another directory causes no event.
-        let hidden = root.path().join("link");
-        fs::hard_link(watch.directory().join(web.to_string()), &hidden).unwrap();
-        fs::write(hidden, "damaged").unwrap();
-        add(&watch, db, "db");
-        assert_eq!(names(&mut watch).await, ["web", "db"]);
-        fs::remove_file(watch.leases.join(db.to_string())).unwrap();
-        assert_eq!(names(&mut watch).await, ["web"]);
-
-        sleep(RESYNC_INTERVAL).await;
-        assert!(names(&mut watch).await.is_empty());
+        added => added.is_ok(),
     }
 }
