@@ -32,6 +32,8 @@ use super::queries::{self, Existing};
 use super::sandbox::{self, Sandbox};
 
 const SCRATCH: &str = "/run/heddle-docker/netns";
+/// How long a disconnection waits for a stopped daemon, which delays `docker stop`.
+const DISCONNECTION_PATIENCE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub struct System {
@@ -163,13 +165,13 @@ impl Host for System {
     }
 
     fn await_rules(&self, container: &Container) {
-        // The daemon reads all leases and writes the rules before any response. A stopped one must not delay `docker stop`.
+        // The daemon reads all leases and writes the rules before any response.
         let request = json!(admission_of(container.first()));
         let response = daemon::post(
             &self.run_dir.join(SOCKET),
             admission::PATH,
             &request,
-            Duration::ZERO,
+            DISCONNECTION_PATIENCE,
         );
         if let Err(error) = response {
             warn!(%error, "a container keeps the network that it has left until the daemon runs");
