@@ -1,4 +1,5 @@
-//! Colour for the words that tell whether something works. It is added after the text has been escaped and wrapped.
+//! Colour for the words that tell whether something works. The colour is added after the text has been escaped and
+//! wrapped.
 
 use std::env;
 use std::io::{self, IsTerminal};
@@ -22,18 +23,21 @@ pub fn is_wanted() -> bool {
 /// Colours the label at the start of a line, or else the cells that consist of a state.
 pub fn highlight(line: &str) -> String {
     if let Some((label, rest)) = line.split_once(' ')
-        && let Some(colour) = of_label(label)
+        && let Some(colour) = colour_of_label(label)
     {
         return format!("{} {rest}", paint(label, colour));
     }
-    let mut cells = line.split(GAP).map(|cell| match of_state(cell.trim()) {
-        Some(colour) => paint(cell, colour),
-        None => cell.to_owned(),
-    });
+    let mut cells = line
+        .split(GAP)
+        .map(|cell| match colour_of_state(cell.trim()) {
+            Some(colour) => paint(cell, colour),
+            None => cell.to_owned(),
+        });
     cells.join(GAP)
 }
 
-fn of_label(label: &str) -> Option<u8> {
+/// The colour of a word of [`crate::output::label`]; `None` for any other word.
+fn colour_of_label(label: &str) -> Option<u8> {
     match label {
         "ok" => Some(GREEN),
         "note" => Some(YELLOW),
@@ -42,7 +46,8 @@ fn of_label(label: &str) -> Option<u8> {
     }
 }
 
-fn of_state(state: &str) -> Option<u8> {
+/// The colour of the state of a node, peer or session; `None` for any other text.
+fn colour_of_state(state: &str) -> Option<u8> {
     match state {
         "established" | "ready" | "up" => Some(GREEN),
         "probing" | "waiting" | "suspect" => Some(YELLOW),
@@ -51,6 +56,7 @@ fn of_state(state: &str) -> Option<u8> {
     }
 }
 
+/// Encloses a text in the control sequences that set and reset its colour.
 fn paint(text: &str, colour: u8) -> String {
     format!("\u{1b}[{colour}m{text}\u{1b}[0m")
 }

@@ -31,12 +31,13 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// `max_response` limits the body of each response, in bytes.
+    /// Begins HTTP/1 on a connected stream. `max_response` limits the body of each response, in bytes.
     pub async fn over(
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         max_response: usize,
     ) -> Result<Self, Error> {
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        // This task does the I/O. If it fails, `send` returns the error.
         tokio::spawn(connection);
         Ok(Self {
             sender,
@@ -62,11 +63,12 @@ impl Connection {
             None => head.body(Full::default())?,
         };
         self.sender.ready().await?;
-        let (head, body) = self.sender.send_request(request).await?.into_parts();
-        let body = Limited::new(body, self.max_response).collect().await;
-        Ok(Response::from_parts(
-            head,
-            body.map_err(Error::Body)?.to_bytes(),
-        ))
+        let response = self.sender.send_request(request).await?;
+        let (head, body) = response.into_parts();
+        let body = Limited::new(body, self.max_response)
+            .collect()
+            .await
+            .map_err(Error::Body)?;
+        Ok(Response::from_parts(head, body.to_bytes()))
     }
 }

@@ -1,6 +1,10 @@
-//! Policies in the files that kubectl takes.
+//! Reads and writes policies in the files that kubectl takes.
 //!
-//! What the API server would reject is an error here, as is an unknown field: ignoring it would change the meaning of a policy.
+//! `files` reads the bytes, and `documents` splits them into objects. This module finds the kind of each object, checks
+//! it against the shapes in `api`, and converts it to a policy. `yaml` writes suggested policies.
+//!
+//! What the API server would reject is an error here, as is an unknown field: ignoring it would change the meaning of a
+//! policy.
 
 mod api;
 mod documents;
@@ -18,9 +22,7 @@ pub use self::files::read_each;
 pub use self::shape::Mistake;
 pub use self::yaml::write;
 
-const NAMESPACED: (&str, &str) = ("NetworkPolicy", "networking.k8s.io/v1");
-const OF_CLUSTER: (&str, &str) = ("ClusterNetworkPolicy", "policy.networking.k8s.io/v1alpha2");
-/// The other kinds in the API groups of the policies. Any further one is misspelt.
+/// The other kinds in the API groups of the policies. A kind in these groups that is not listed is misspelt.
 const RELATED_KINDS: [&str; 6] = [
     "Ingress",
     "IngressClass",
@@ -33,13 +35,13 @@ const RELATED_KINDS: [&str; 6] = [
 /// Why a file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It cannot be read or parsed.
+    /// The file cannot be read or parsed.
     #[error(transparent)]
     File(#[from] k8s_access::documents::Error),
     /// An object is invalid.
     #[error("{object}: {mistake}")]
     Invalid {
-        /// Its kind and name, or its position.
+        /// The object's kind and name, or its position in the file.
         object: String,
         /// The field, its value and the remedy.
         mistake: Mistake,
@@ -49,7 +51,7 @@ pub enum Error {
 /// The objects of a file.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Contents {
-    /// In their order.
+    /// The policies, in the order of the file.
     pub policies: Vec<AnyPolicy>,
     /// The names of the Namespaces.
     pub namespaces: Vec<String>,
@@ -57,7 +59,7 @@ pub struct Contents {
     pub skipped: Vec<String>,
 }
 
-/// Reads the policies to apply. `namespace` is for those that name none.
+/// Reads the policies to apply. A policy that names no namespace gets `namespace`.
 ///
 /// # Errors
 /// The first mistake.
@@ -67,10 +69,12 @@ pub fn read(bytes: &[u8], namespace: &str) -> Result<Contents, Error> {
         let description = describe(&object, position);
         let name = object["metadata"]["name"].as_str().map(str::to_owned);
         let is_namespace = object["kind"] == "Namespace";
-        match policy(object, namespace) {
+        match parse_policy(object, namespace) {
             Ok(Some(policy)) => contents.policies.push(policy),
             Ok(None) => {
-                contents.namespaces.extend(name.filter(|_| is_namespace));
+                if is_namespace && let Some(name) = name {
+                    contents.namespaces.push(name);
+                }
                 contents.skipped.push(description);
             }
             Err(mistake) => {
@@ -84,7 +88,7 @@ pub fn read(bytes: &[u8], namespace: &str) -> Result<Contents, Error> {
     Ok(contents)
 }
 
-/// The policies to delete, as `namespace/name` or `ClusterNetworkPolicy/name`. Their specifications do not matter.
+/// The policies to delete, as `namespace/name` or `ClusterNetworkPolicy/name`. The field `spec` is ignored.
 ///
 /// # Errors
 /// The first mistake.
@@ -99,14 +103,16 @@ pub fn names(bytes: &[u8], namespace: &str) -> Result<Vec<String>, Error> {
             object: description.clone(),
             mistake,
         };
-        if let Some(kind) = kind(&object).map_err(invalid)? {
+        if let Some(kind) = policy_kind(&object).map_err(invalid)? {
             api::OBJECT.check(&object, "").map_err(invalid)?;
-            names.push(convert(kind, object, namespace).map_err(invalid)?.name());
+            let policy = convert(kind, object, namespace).map_err(invalid)?;
+            names.push(policy.name());
         }
     }
     Ok(names)
 }
 
+/// Names an object in messages: by its kind and name, or else by its position in the file.
 fn describe(object: &Value, position: usize) -> String {
     match (object["kind"].as_str(), object["metadata"]["name"].as_str()) {
         (Some(kind), Some(name)) => format!("{kind} {name}"),
@@ -114,76 +120,104 @@ fn describe(object: &Value, position: usize) -> String {
     }
 }
 
+/// The kinds of objects that are policies.
 #[derive(Clone, Copy, Debug)]
-enum Kind {
+enum PolicyKind {
     Namespaced,
     Cluster,
 }
 
-fn policy(object: Value, namespace: &str) -> Result<Option<AnyPolicy>, Mistake> {
-    let Some(kind) = kind(&object)? else {
+impl PolicyKind {
+    const ALL: [Self; 2] = [Self::Namespaced, Self::Cluster];
+
+    /// The value of the field `kind`.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Namespaced => "NetworkPolicy",
+            Self::Cluster => "ClusterNetworkPolicy",
+        }
+    }
+
+    /// The supported value of the field `apiVersion`.
+    fn api_version(self) -> &'static str {
+        match self {
+            Self::Namespaced => "networking.k8s.io/v1",
+            Self::Cluster => "policy.networking.k8s.io/v1alpha2",
+        }
+    }
+}
+
+/// Validates an object and converts it to a policy. `None` if the object has another kind.
+fn parse_policy(object: Value, namespace: &str) -> Result<Option<AnyPolicy>, Mistake> {
+    let Some(kind) = policy_kind(&object)? else {
         return Ok(None);
     };
     api::OBJECT.check(&object, "")?;
     match (kind, &object["spec"]) {
-        (Kind::Namespaced, Value::Null) => {}
-        (Kind::Namespaced, spec) => api::POLICY.check(spec, "spec")?,
-        (Kind::Cluster, spec) => api::CLUSTER_POLICY.check(spec, "spec")?,
+        // The API server accepts a NetworkPolicy without `spec`.
+        (PolicyKind::Namespaced, Value::Null) => {}
+        (PolicyKind::Namespaced, spec) => api::POLICY.check(spec, "spec")?,
+        (PolicyKind::Cluster, spec) => api::CLUSTER_POLICY.check(spec, "spec")?,
     }
     convert(kind, object, namespace).map(Some)
 }
 
-/// `None` for objects of other kinds, which include the NetworkPolicies of other projects.
-fn kind(object: &Value) -> Result<Option<Kind>, Mistake> {
-    let (Some(kind), Some(version)) = (object["kind"].as_str(), object["apiVersion"].as_str())
-    else {
-        return Err(Mistake::Missing("kind or apiVersion".to_owned()));
-    };
-    let own_group = group(version);
-    let is_foreign = own_group.contains('.') && !own_group.contains("k8s");
-    for (found, (name, supported)) in [(Kind::Namespaced, NAMESPACED), (Kind::Cluster, OF_CLUSTER)]
+/// Which kind of policy an object is. `None` for objects of other kinds, which include the NetworkPolicies of other
+/// projects. Fails if `kind` or `apiVersion` is missing, or looks like a mistake in that of a policy.
+fn policy_kind(object: &Value) -> Result<Option<PolicyKind>, Mistake> {
+    let missing = || Mistake::Missing("kind or apiVersion".to_owned());
+    let kind_name = object["kind"].as_str().ok_or_else(missing)?;
+    let api_version = object["apiVersion"].as_str().ok_or_else(missing)?;
+    let group = api_group(api_version);
+
+    let is_of_other_project = group.contains('.') && !group.contains("k8s");
+    if let Some(kind) = PolicyKind::ALL
+        .into_iter()
+        .find(|kind| kind.name() == kind_name)
     {
-        if kind == name && version == supported {
-            return Ok(Some(found));
+        if api_version == kind.api_version() {
+            return Ok(Some(kind));
         }
-        if kind == name && !is_foreign {
-            return Err(Mistake::value(
-                "apiVersion",
-                &object["apiVersion"],
-                &format!("use {supported:?}"),
-            ));
+        if !is_of_other_project {
+            let remedy = format!("use {:?}", kind.api_version());
+            return Err(Mistake::value("apiVersion", &object["apiVersion"], &remedy));
         }
     }
-    let is_of_policies = [NAMESPACED, OF_CLUSTER]
+
+    let is_group_of_policies = PolicyKind::ALL
         .iter()
-        .any(|(_, version)| group(version) == own_group);
-    if is_of_policies && !RELATED_KINDS.contains(&kind) {
-        let remedy = format!("use {:?} or {:?}", NAMESPACED.0, OF_CLUSTER.0);
+        .any(|kind| api_group(kind.api_version()) == group);
+    if is_group_of_policies && !RELATED_KINDS.contains(&kind_name) {
+        let remedy = format!(
+            "use {:?} or {:?}",
+            PolicyKind::Namespaced.name(),
+            PolicyKind::Cluster.name()
+        );
         return Err(Mistake::value("kind", &object["kind"], &remedy));
     }
     Ok(None)
 }
 
-fn group(version: &str) -> &str {
-    version.split('/').next().unwrap_or(version)
+/// The part of an `apiVersion` before the slash.
+fn api_group(api_version: &str) -> &str {
+    api_version.split('/').next().unwrap_or(api_version)
 }
 
-fn convert(kind: Kind, mut object: Value, namespace: &str) -> Result<AnyPolicy, Mistake> {
-    if object["metadata"]["namespace"]
-        .as_str()
-        .is_none_or(str::is_empty)
-    {
+/// Deserialises a validated object. If it names no namespace, it gets `namespace`.
+fn convert(kind: PolicyKind, mut object: Value, namespace: &str) -> Result<AnyPolicy, Mistake> {
+    let own_namespace = object["metadata"]["namespace"].as_str();
+    if own_namespace.is_none_or(str::is_empty) {
         object["metadata"]["namespace"] = namespace.into();
     }
     remove_nulls(&mut object);
     let policy = match kind {
-        Kind::Namespaced => serde_json::from_value(object).map(AnyPolicy::Namespaced),
-        Kind::Cluster => serde_json::from_value(object).map(AnyPolicy::Cluster),
+        PolicyKind::Namespaced => AnyPolicy::Namespaced(serde_json::from_value(object)?),
+        PolicyKind::Cluster => AnyPolicy::Cluster(serde_json::from_value(object)?),
     };
-    Ok(policy?)
+    Ok(policy)
 }
 
-/// For the API server, a field without a value is absent.
+/// Removes the fields that are `null`, at any depth. For the API server, such a field is absent.
 fn remove_nulls(value: &mut Value) {
     match value {
         Value::Object(fields) => {

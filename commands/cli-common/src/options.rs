@@ -182,8 +182,9 @@ pub struct Suggest {
     pub period: Period,
 }
 
-/// Accepts the keywords, and lists them in the help.
+/// The parser of `--proto`: accepts the keywords of the protocols, and lists them in the help.
 fn protocol_parser() -> impl TypedValueParser<Value = Protocol> {
+    // clap passes on only these keywords, so the default is never used.
     PossibleValuesParser::new(Protocol::ALL.map(Protocol::keyword))
         .map(|keyword| Protocol::from_keyword(&keyword).unwrap_or_default())
 }

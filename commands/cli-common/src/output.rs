@@ -15,11 +15,13 @@ use terminal_size::{Width, terminal_size_of};
 
 use crate::colour;
 
+/// The width at which no line is wrapped: for `-o wide`, pipes and files.
+pub const UNLIMITED_COLUMNS: usize = usize::MAX;
 /// Lines are not wrapped to less than this.
 const MIN_COLUMNS: usize = 40;
-/// If there is less space in the line of a table, the last column is on the next line.
-const MIN_LAST_COLUMN: usize = 14;
-/// Of the lines that continue a row of a table.
+/// If a line of a table has less space left than this, the last column begins on the next line.
+const MIN_LAST_COLUMN: usize = 15;
+/// The indentation of the lines that continue a row of a table.
 const ROW_INDENT: &str = "    ";
 /// The exit code of clap for a wrong command line.
 const EXIT_USAGE: u8 = 2;
@@ -28,6 +30,7 @@ const EX_DATAERR: u8 = 65;
 const EX_UNAVAILABLE: u8 = 69;
 const EX_CONFIG: u8 = 78;
 
+/// Set when a write to stdout has failed because the reader has closed the pipe.
 static IS_PIPE_BROKEN: AtomicBool = AtomicBool::new(false);
 
 /// The exit code of a command that has done its work, or why it has not.
@@ -41,7 +44,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// With the exit code 1.
+    /// A failure with the exit code 1.
     pub fn new(error: impl Display) -> Self {
         Self {
             message: error.to_string(),
@@ -57,7 +60,7 @@ impl Failure {
         }
     }
 
-    /// The same for an error that must not have the exit code 1.
+    /// Keeps the message, with the exit code of [`Self::unavailable`]: for commands whose exit code 1 is a verdict.
     pub fn into_unavailable(self) -> Self {
         Self::unavailable(self.message)
     }
@@ -94,7 +97,7 @@ impl Failure {
         }
     }
 
-    /// Prints the message.
+    /// Prints the message to stderr, and returns the exit code.
     pub fn report(self) -> ExitCode {
         print_error(&self.message);
         ExitCode::from(self.code)
@@ -113,9 +116,10 @@ impl<E: std::error::Error> From<E> for Failure {
     }
 }
 
-/// Prints a message to stderr. If this fails, there is no other place to report it.
+/// Prints a message to stderr.
 pub fn print_error(message: &str) {
-    writeln!(io::stderr(), "heddle: {}", escape(message)).ok();
+    // If stderr fails, there is no other place to report it.
+    let _ = writeln!(io::stderr(), "heddle: {}", escape(message));
 }
 
 /// Prints lines of text. Use [`wrapped`] for texts that could contain a line feed from outside.
@@ -138,14 +142,14 @@ pub fn print_in_colour(text: &str) -> Result<()> {
 /// Prints a text that this program has generated. If the reader has closed the pipe, as `head` does, the rest is discarded.
 pub fn print_verbatim(text: &str) -> Result<()> {
     let mut stdout = io::stdout().lock();
-    match writeln!(stdout, "{text}").and_then(|()| stdout.flush()) {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            Err(Failure::new(format!("cannot write to stdout: {error}")))
-        }
-        result => {
-            IS_PIPE_BROKEN.fetch_or(result.is_err(), Ordering::Relaxed);
+    let written = writeln!(stdout, "{text}").and_then(|()| stdout.flush());
+    match written {
+        Ok(()) => Ok(()),
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => {
+            IS_PIPE_BROKEN.store(true, Ordering::Relaxed);
             Ok(())
         }
+        Err(error) => Err(Failure::new(format!("cannot write to stdout: {error}"))),
     }
 }
 
@@ -159,11 +163,12 @@ pub fn is_reader_gone() -> bool {
 
         let stdout = io::stdout();
         let mut polled = [PollFd::new(stdout.as_fd(), PollFlags::empty())];
-        if poll(&mut polled, PollTimeout::ZERO).is_ok()
-            && polled[0]
-                .revents()
-                .is_some_and(|events| events.contains(PollFlags::POLLERR))
-        {
+        // poll(2) shows a closed pipe without a write. If the call fails, the next write finds out.
+        let events = match poll(&mut polled, PollTimeout::ZERO) {
+            Ok(_) => polled[0].revents(),
+            Err(_) => None,
+        };
+        if events.is_some_and(|events| events.contains(PollFlags::POLLERR)) {
             return true;
         }
     }
@@ -174,7 +179,7 @@ pub fn is_reader_gone() -> bool {
 pub fn block_on(command: impl Future<Output = Result>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        // Most blocking jobs belong to the start. Their threads would idle for ten seconds.
+        // Most blocking jobs run at the start. By default, their threads would then idle for ten seconds.
         .thread_keep_alive(Duration::from_secs(1))
         .build();
     let result = match runtime {
@@ -217,20 +222,24 @@ impl Format {
         value: &T,
         text: impl FnOnce(&T, usize) -> String,
     ) -> Result<()> {
-        match self.output {
-            _ if self.json => print(&serde_json::to_string_pretty(value)?),
+        let output = if self.json {
+            Some(Output::Json)
+        } else {
+            self.output
+        };
+        match output {
             Some(Output::Json) => print(&serde_json::to_string_pretty(value)?),
             Some(Output::Yaml) => print(serde_saphyr::to_string(&value)?.trim_end()),
-            Some(Output::Wide) => print_in_colour(text(value, usize::MAX).trim_end()),
-            None => print_in_colour(
-                text(
-                    value,
-                    self.columns
-                        .or_else(terminal_columns)
-                        .map_or(usize::MAX, |columns| columns.max(MIN_COLUMNS)),
-                )
-                .trim_end(),
-            ),
+            Some(Output::Wide) => print_in_colour(text(value, UNLIMITED_COLUMNS).trim_end()),
+            None => print_in_colour(text(value, self.width()).trim_end()),
+        }
+    }
+
+    /// The number of columns to which the text for people is wrapped.
+    fn width(self) -> usize {
+        match self.columns.or_else(terminal_columns) {
+            Some(columns) => columns.max(MIN_COLUMNS),
+            None => UNLIMITED_COLUMNS,
         }
     }
 }
@@ -242,13 +251,14 @@ pub fn terminal_columns() -> Option<usize> {
 
 /// The exit code of a command that finds problems.
 pub fn exit_code(is_good: bool) -> ExitCode {
-    match is_good {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+    if is_good {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     }
 }
 
-/// In at most four columns. Scripts search the output for these words.
+/// The word for a severity, of at most four letters. Scripts search the output for these words.
 pub fn label(severity: Severity) -> &'static str {
     match severity {
         Severity::Ok => "ok",
@@ -257,8 +267,8 @@ pub fn label(severity: Severity) -> &'static str {
     }
 }
 
-/// Escapes a text and wraps it to a width. The lines after the first are indented by the length of `head`. A long word is not broken, so that
-/// it can be copied.
+/// Escapes a text and wraps it to a width. The first line begins with `head`, and the others are indented by its
+/// length. A long word is not broken, so that it can be copied.
 pub fn wrapped(columns: usize, head: &str, text: &str) -> String {
     let head = escape(head);
     let indent = " ".repeat(head.chars().count());
@@ -268,6 +278,11 @@ pub fn wrapped(columns: usize, head: &str, text: &str) -> String {
         .break_words(false)
         .word_splitter(textwrap::WordSplitter::NoHyphenation);
     textwrap::fill(&escape(text), options)
+}
+
+/// As [`wrapped`], with a line feed at the end.
+pub fn wrapped_line(columns: usize, head: &str, text: &str) -> String {
+    wrapped(columns, head, text) + "\n"
 }
 
 /// A round trip time, as the status page shows it.
@@ -288,46 +303,56 @@ pub fn counted(number: usize, noun: &str) -> String {
 
 /// Rows with aligned columns. The last column is wrapped. A column for which the line has no space begins a further line.
 pub fn table<const N: usize>(columns: usize, rows: &[[String; N]]) -> String {
-    let widths: [usize; N] = std::array::from_fn(|column| {
-        let widths = rows.iter().map(|row| row[column].chars().count());
-        widths.max().unwrap_or(0)
-    });
-    let last_cells = rows.iter().filter_map(|row| row.last());
-    let words = last_cells.flat_map(|cell| cell.split(' '));
-    let last_width = words
-        .map(|word| word.chars().count())
-        .fold(MIN_LAST_COLUMN + 1, usize::max);
+    let widths = column_widths(rows);
+    let last_width = min_width_of_last_column(rows);
     let mut text = String::new();
     for cells in rows {
-        let mut line = String::new();
-        let Some((last, others)) = cells.split_last() else {
+        let Some((last_cell, other_cells)) = cells.split_last() else {
             continue;
         };
-        for (cell, width) in others.iter().zip(widths) {
-            if !line.is_empty() && line.chars().count() + width > columns {
+        let mut line = String::new();
+        for (cell, width) in other_cells.iter().zip(widths) {
+            let is_line_full = !line.is_empty() && line.chars().count() + width > columns;
+            if is_line_full {
                 text += line.trim_end();
                 text.push('\n');
-                ROW_INDENT.clone_into(&mut line);
+                line = ROW_INDENT.to_owned();
             }
             line += &format!("{cell:<width$}  ");
         }
-        text += &if last.is_empty() {
-            line.trim_end().to_owned()
+        if last_cell.is_empty() {
+            text += line.trim_end();
         } else if line.chars().count() + last_width <= columns {
-            wrapped(columns, &line, last)
+            text += &wrapped(columns, &line, last_cell);
         } else {
-            format!(
-                "{}\n{}",
-                line.trim_end(),
-                wrapped(columns, ROW_INDENT, last)
-            )
-        };
+            text += line.trim_end();
+            text.push('\n');
+            text += &wrapped(columns, ROW_INDENT, last_cell);
+        }
         text.push('\n');
     }
     text
 }
 
-/// The stderr of the daemon. `tracing_subscriber` writes each event in one call.
+/// For each column, the number of characters in its longest cell.
+pub fn column_widths<const N: usize>(rows: &[[String; N]]) -> [usize; N] {
+    std::array::from_fn(|column| {
+        let lengths = rows.iter().map(|row| row[column].chars().count());
+        lengths.max().unwrap_or(0)
+    })
+}
+
+/// The space that the last column needs when it is wrapped: its longest word, but at least [`MIN_LAST_COLUMN`].
+fn min_width_of_last_column<const N: usize>(rows: &[[String; N]]) -> usize {
+    let last_cells = rows.iter().filter_map(|row| row.last());
+    let words = last_cells.flat_map(|cell| cell.split(' '));
+    words
+        .map(|word| word.chars().count())
+        .fold(MIN_LAST_COLUMN, usize::max)
+}
+
+/// A writer for the log of the daemon that escapes each event, so that it stays one line. `tracing_subscriber` writes
+/// each event in one call.
 #[derive(Clone, Copy, Debug)]
 pub struct EscapedLog<W>(pub W);
 

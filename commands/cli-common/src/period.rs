@@ -26,22 +26,26 @@ impl Period {
     }
 }
 
-fn parse_time(text: &str) -> std::result::Result<Timestamp, &'static str> {
-    let ago = || {
-        Timestamp::now()
-            .checked_sub(parse_duration(text).ok()?)
-            .ok()
-    };
-    let remedy = "use an age like 90s, 10m or 2d, or a time like 2030-01-31T12:00:00Z";
-    text.parse().ok().or_else(ago).ok_or(remedy)
+/// Parses a timestamp, or an age that is counted back from the present.
+fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
+    // The remedy replaces the errors of both parsers, since it is unknown which form the user meant.
+    const REMEDY: &str = "use an age like 90s, 10m or 2d, or a time like 2030-01-31T12:00:00Z";
+    if let Ok(time) = text.parse::<Timestamp>() {
+        return Ok(time);
+    }
+    let age = parse_duration(text).map_err(|_| REMEDY)?;
+    Timestamp::now().checked_sub(age).map_err(|_| REMEDY)
 }
 
+/// Parses a duration such as `90s` or `2d`, and ignores its sign. Only `0` needs no unit.
 pub(crate) fn parse_duration(text: &str) -> Result<SignedDuration, &'static str> {
-    let span = if text == "0" {
-        Ok(Span::new())
-    } else {
-        text.parse()
-    };
-    span.and_then(|span: Span| span.abs().to_duration(SpanRelativeTo::days_are_24_hours()))
-        .map_err(|_| "use a duration like 90s, 10m or 2d")
+    // The remedy replaces the errors of jiff, which describe its own formats.
+    const REMEDY: &str = "use a duration like 90s, 10m or 2d";
+    if text == "0" {
+        return Ok(SignedDuration::ZERO);
+    }
+    let span: Span = text.parse().map_err(|_| REMEDY)?;
+    span.abs()
+        .to_duration(SpanRelativeTo::days_are_24_hours())
+        .map_err(|_| REMEDY)
 }

@@ -7,13 +7,16 @@ use serde_json::Value;
 use super::shape::Shape::{self, Any, Both, List, Map, Object, OneOf, Required, Tested};
 
 const UNLIMITED: usize = usize::MAX;
-/// The length of each list in a ClusterNetworkPolicy.
+/// The greatest length of each list in a ClusterNetworkPolicy.
 const MAX_ITEMS: usize = 25;
+const MAX_PRIORITY: u64 = 1000;
+/// The greatest lengths of names.
+const MAX_RULE_NAME: usize = 100;
 const MAX_SUBDOMAIN: usize = 253;
 const MAX_LABEL: usize = 63;
 const MAX_PORT_NAME: usize = 15;
 
-/// Without its specification.
+/// A policy of either kind. The content of `spec` is checked by [`POLICY`] or [`CLUSTER_POLICY`].
 pub const OBJECT: Shape = Object(&[
     ("apiVersion", Any),
     ("kind", Any),
@@ -93,7 +96,11 @@ pub const CLUSTER_POLICY: Shape = Object(&[
 ]);
 
 const PRIORITY: Shape = Tested(
-    |value| value.as_u64().is_some_and(|priority| priority <= 1000),
+    |value| {
+        value
+            .as_u64()
+            .is_some_and(|priority| priority <= MAX_PRIORITY)
+    },
     "use a number from 0 to 1000",
 );
 const INGRESS_RULE: Shape = Object(&[
@@ -112,7 +119,7 @@ const RULE_NAME: Shape = Tested(
     |value| {
         value
             .as_str()
-            .is_some_and(|name| name.chars().count() <= 100)
+            .is_some_and(|name| name.chars().count() <= MAX_RULE_NAME)
     },
     "use a text of at most 100 characters",
 );
@@ -173,19 +180,23 @@ const NAME: Shape = Tested(
 const TEXT: Shape = Tested(Value::is_string, "use a text in quotes");
 const NUMBER: Shape = Tested(Value::is_i64, "use a whole number without quotes");
 
-/// The compiler names a text that is no CIDR.
+/// Whether each CIDR in `except` of an `ipBlock` is a smaller part of its `cidr`. A text that is no CIDR passes this
+/// test, because the compiler of policies reports it.
 fn has_valid_exceptions(block: &Value) -> bool {
-    let parse = |value: &Value| value.as_str()?.parse::<IpNetwork>().ok();
-    let mut exceptions = block["except"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(parse);
-    parse(&block["cidr"]).is_none_or(|cidr| {
-        exceptions.all(|except| cidr.contains(except.ip()) && cidr.prefix() < except.prefix())
-    })
+    let parse_cidr = |value: &Value| value.as_str()?.parse::<IpNetwork>().ok();
+    let Some(cidr) = parse_cidr(&block["cidr"]) else {
+        return true;
+    };
+    let Some(exceptions) = block["except"].as_array() else {
+        return true;
+    };
+    exceptions
+        .iter()
+        .filter_map(parse_cidr)
+        .all(|exception| cidr.contains(exception.ip()) && cidr.prefix() < exception.prefix())
 }
 
+/// Whether a text is a valid name of a container port: a short DNS label with at least one letter.
 fn is_port_name(name: &str) -> bool {
     name.len() <= MAX_PORT_NAME
         && is_dns_label(name)
@@ -193,6 +204,7 @@ fn is_port_name(name: &str) -> bool {
         && name.bytes().any(|byte| byte.is_ascii_lowercase())
 }
 
+/// Whether a text is a valid key of a Kubernetes label: `NAME` or `DOMAIN/NAME`.
 fn is_label_key(key: &str) -> bool {
     match key.split_once('/') {
         Some((prefix, name)) => is_subdomain(prefix) && is_label_name(name),
@@ -212,7 +224,7 @@ fn is_dns_label(name: &str) -> bool {
     is_word(name, "-") && !name.bytes().any(|byte| byte.is_ascii_uppercase())
 }
 
-/// Letters and digits, with the `separators` only between them.
+/// Whether a text consists of letters and digits, with the `separators` only between them.
 fn is_word(word: &str, separators: &str) -> bool {
     let is_alphanumeric = |character: char| character.is_ascii_alphanumeric();
     word.starts_with(is_alphanumeric)

@@ -1,4 +1,4 @@
-//! The files that the options name.
+//! Reads the files and directories that options such as `--filename` name.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use k8s_access::documents::load;
 use super::Error;
 use crate::output::{Failure, Result, print_error};
 
-/// As for kubectl.
+/// The extensions of the files that are read in a directory, as by kubectl.
 const EXTENSIONS: [&str; 3] = ["json", "yaml", "yml"];
 
 /// Parses each file. A directory stands for its manifests, in the order of their names.
@@ -21,22 +21,22 @@ pub fn read_each<T>(
     let mut files = Vec::new();
     for path in paths {
         if path.is_dir() {
-            list(path, is_recursive, &mut files).map_err(|error| invalid(path, &error))?;
+            add_manifests(path, is_recursive, &mut files).map_err(|error| invalid(path, &error))?;
         } else {
             files.push(path.clone());
         }
     }
-    let read = |file: &PathBuf| {
+    let read_and_parse = |file: &PathBuf| {
         let bytes = load(file).map_err(|error| invalid(file, &Error::from(error)))?;
         if let Some(line) = second_kind(&bytes) {
             print_error(&format!(
                 "warning: {}: line {line} has a second \"kind\", so only the last object counts: separate objects by a line with ---",
-                name(file)
+                display_name(file)
             ));
         }
         parse(&bytes).map_err(|error| invalid(file, &error))
     };
-    files.iter().map(read).collect()
+    files.iter().map(read_and_parse).collect()
 }
 
 /// The number of the first line that repeats the key `kind` of a YAML document. kubectl silently takes the last of equal keys.
@@ -55,30 +55,34 @@ fn second_kind(bytes: &[u8]) -> Option<usize> {
     None
 }
 
-/// Links to directories are not followed.
-fn list(directory: &Path, is_recursive: bool, files: &mut Vec<PathBuf>) -> io::Result<()> {
+/// Appends the manifests of a directory to `files`, sorted by name. Links to directories are not followed.
+fn add_manifests(directory: &Path, is_recursive: bool, files: &mut Vec<PathBuf>) -> io::Result<()> {
     let mut entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
     entries.sort_by_key(fs::DirEntry::file_name);
     for entry in entries {
         let path = entry.path();
-        if !entry.file_type()?.is_dir() {
-            files.extend(Some(path).filter(|path| {
-                path.extension()
-                    .and_then(OsStr::to_str)
-                    .is_some_and(|end| EXTENSIONS.contains(&end))
-            }));
-        } else if is_recursive {
-            list(&path, is_recursive, files)?;
+        if entry.file_type()?.is_dir() {
+            if is_recursive {
+                add_manifests(&path, is_recursive, files)?;
+            }
+        } else if has_manifest_extension(&path) {
+            files.push(path);
         }
     }
     Ok(())
 }
 
-fn invalid(path: &Path, error: &dyn std::error::Error) -> Failure {
-    Failure::invalid_input(format!("{}: {error}", name(path)))
+fn has_manifest_extension(path: &Path) -> bool {
+    let extension = path.extension().and_then(OsStr::to_str);
+    extension.is_some_and(|extension| EXTENSIONS.contains(&extension))
 }
 
-fn name(path: &Path) -> String {
+fn invalid(path: &Path, error: &dyn std::error::Error) -> Failure {
+    Failure::invalid_input(format!("{}: {error}", display_name(path)))
+}
+
+/// How messages name a file.
+fn display_name(path: &Path) -> String {
     match path.to_str() {
         Some("-") => "the standard input".to_owned(),
         _ => path.display().to_string(),

@@ -3,23 +3,26 @@
 use itertools::Itertools;
 use serde_json::{Map, Value};
 
+/// The names of the fields of an object, with their shapes.
 type Fields = &'static [(&'static str, Shape)];
 
+/// What a JSON value must look like.
 #[derive(Clone, Copy, Debug)]
 pub enum Shape {
     Any,
+    /// An object that has no other fields than these.
     Object(Fields),
     /// An object with exactly one of the fields.
     OneOf(Fields),
     /// A field that must have a value.
     Required(&'static Shape),
-    /// With the least and the greatest length.
+    /// A list: the shape of its items, its least length and its greatest length.
     List(&'static Shape, usize, usize),
-    /// With the shapes of its keys and values.
+    /// An object with arbitrary keys: the shape of its keys, and that of its values.
     Map(&'static Shape, &'static Shape),
     /// A value that passes a test, and the remedy for others.
     Tested(fn(&Value) -> bool, &'static str),
-    /// Both shapes, in this order.
+    /// A value that has both shapes. The first is checked first.
     Both(&'static Shape, &'static Shape),
 }
 
@@ -31,7 +34,7 @@ pub enum Mistake {
     Value {
         /// The field.
         path: String,
-        /// The beginning of its value, as JSON.
+        /// The beginning of the field's value, as JSON.
         value: String,
         /// What is valid.
         remedy: String,
@@ -41,7 +44,7 @@ pub enum Mistake {
     Unknown {
         /// The field.
         path: String,
-        /// Those that exist in its place.
+        /// The names of the fields that the object may have.
         known: String,
     },
     /// A required field is absent.
@@ -63,14 +66,16 @@ impl Mistake {
 }
 
 impl Shape {
+    /// Returns the first mistake in `value`. `path` names the value in messages, such as `spec.ingress[0]`.
     pub fn check(self, value: &Value, path: &str) -> Result<(), Mistake> {
         let wrong = |remedy: &str| Err(Mistake::value(path, value, remedy));
         match (self, value) {
             (Self::Any, _) => Ok(()),
             (Self::Required(shape), _) => shape.check(value, path),
-            (Self::Both(first, second), _) => first
-                .check(value, path)
-                .and_then(|()| second.check(value, path)),
+            (Self::Both(first, second), _) => {
+                first.check(value, path)?;
+                second.check(value, path)
+            }
             (Self::Tested(test, _), _) if test(value) => Ok(()),
             (Self::Tested(_, remedy), _) => wrong(remedy),
             (Self::Object(known), Value::Object(fields)) => check_fields(known, fields, path),
@@ -82,10 +87,11 @@ impl Shape {
                 }
             }
             (Self::Map(keys, values), Value::Object(fields)) => {
-                fields.iter().try_for_each(|(key, value)| {
+                for (key, value) in fields {
                     keys.check(&key.as_str().into(), &format!("a key of {path}"))?;
-                    values.check(value, &format!("{path}.{key}"))
-                })
+                    values.check(value, &format!("{path}.{key}"))?;
+                }
+                Ok(())
             }
             (Self::Object(_) | Self::OneOf(_) | Self::Map(..), _) => wrong("use an object"),
             (Self::List(_, min, _), Value::Array(items)) if items.len() < min => {
@@ -95,22 +101,21 @@ impl Shape {
                 wrong(&format!("use at most {max} items"))
             }
             (Self::List(shape, ..), Value::Array(items)) => {
-                let mut items = items.iter().enumerate();
-                items.try_for_each(|(position, item)| {
-                    shape.check(item, &format!("{path}[{position}]"))
-                })
+                for (position, item) in items.iter().enumerate() {
+                    shape.check(item, &format!("{path}[{position}]"))?;
+                }
+                Ok(())
             }
             (Self::List(..), _) => wrong("use a list"),
         }
     }
 }
 
+/// Checks that an object has only `known` fields, that each has its shape, and that no required one is missing.
 fn check_fields(known: Fields, fields: &Map<String, Value>, path: &str) -> Result<(), Mistake> {
     let path_of = |key: &str| format!("{path}.{key}").trim_start_matches('.').to_owned();
-    if let Some(key) = fields
-        .keys()
-        .find(|key| known.iter().all(|(name, _)| name != key))
-    {
+    let is_known = |key: &str| known.iter().any(|(name, _)| *name == key);
+    if let Some(key) = fields.keys().find(|key| !is_known(key)) {
         return Err(Mistake::Unknown {
             path: path_of(key),
             known: names(known),
@@ -132,6 +137,7 @@ fn names(fields: Fields) -> String {
     fields.iter().map(|(name, _)| name).join(", ")
 }
 
+/// A value as JSON, cut to a length that suits a message.
 fn abridged(value: &Value) -> String {
     const MAX_LENGTH: usize = 100;
     let mut text = value.to_string();

@@ -15,10 +15,9 @@ fn applied(bytes: &[u8]) -> Vec<String> {
 
 #[test]
 fn files_are_read_as_people_save_them() {
-    let object =
-        json!({"apiVersion": NAMESPACED.1, "kind": NAMESPACED.0, "metadata": {"name": "p"}});
+    let object = json!({"apiVersion": PolicyKind::Namespaced.api_version(), "kind": PolicyKind::Namespaced.name(), "metadata": {"name": "p"}});
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s"}});
-    let typed = json!({"apiVersion": NAMESPACED.1, "kind": "NetworkPolicyList", "items": [{"metadata": {"name": "p"}}]});
+    let typed = json!({"apiVersion": PolicyKind::Namespaced.api_version(), "kind": "NetworkPolicyList", "items": [{"metadata": {"name": "p"}}]});
     let calico = "apiVersion: projectcalico.org/v3\nkind: NetworkPolicy\nmetadata: {name: c}\n";
     for text in [
         format!("\u{feff}# comment\n---\n{HEAD}---\n# nothing\n---\n").replace('\n', "\r\n"),

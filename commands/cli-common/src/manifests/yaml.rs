@@ -9,7 +9,7 @@ use flows::Suggestion;
 use itertools::Itertools;
 use serde_json::Value;
 
-use super::{NAMESPACED, OF_CLUSTER};
+use super::PolicyKind;
 
 /// The fields that precede the others, which are sorted by name.
 const ORDER: [&str; 16] = [
@@ -41,12 +41,25 @@ const COMMENT_COLUMNS: usize = 120;
 /// # Errors
 /// If a policy cannot be represented as JSON.
 pub fn write(namespace: &str, suggestion: &Suggestion) -> serde_json::Result<String> {
+    let mut lines = header(namespace, suggestion);
+    for suggested in &suggestion.cluster_policies {
+        let object = serde_json::to_value(&suggested.policy)?;
+        lines.extend(document(PolicyKind::Cluster, &suggested.subject, object));
+    }
+    for suggested in &suggestion.policies {
+        let object = serde_json::to_value(&suggested.policy)?;
+        lines.extend(document(PolicyKind::Namespaced, &suggested.subject, object));
+    }
+    Ok(lines.join("\n"))
+}
+
+/// The comments at the top of the file: what was observed, and what is missing from the records.
+fn header(namespace: &str, suggestion: &Suggestion) -> Vec<String> {
     let Suggestion {
-        cluster_policies,
-        policies,
         flows,
         notes,
         basis,
+        ..
     } = suggestion;
     let period = basis.period();
     let mut lines = vec![
@@ -57,32 +70,28 @@ pub fn write(namespace: &str, suggestion: &Suggestion) -> serde_json::Result<Str
             "Observed {period}; allowed flows: {flows}. Connections that are neither open nor of this period will be refused."
         )),
     ];
-    for (label, texts) in [
-        ("INCOMPLETE", &basis.problems),
-        ("Gap", &basis.gaps),
-        ("Note", notes),
-    ] {
-        lines.extend(
-            texts
-                .iter()
-                .map(|text| comment(&format!("{label}: {text}"))),
-        );
+    for problem in &basis.problems {
+        lines.push(comment(&format!("INCOMPLETE: {problem}")));
     }
-    let of_cluster = cluster_policies
-        .iter()
-        .map(|one| (OF_CLUSTER, &one.subject, serde_json::to_value(&one.policy)));
-    let namespaced = policies
-        .iter()
-        .map(|one| (NAMESPACED, &one.subject, serde_json::to_value(&one.policy)));
-    for ((kind, version), subject, object) in of_cluster.chain(namespaced) {
-        let mut object = object?;
-        (object["kind"], object["apiVersion"]) = (kind.into(), version.into());
-        lines.extend(["---".to_owned(), comment(subject)]);
-        lines.extend(block(&object));
+    for gap in &basis.gaps {
+        lines.push(comment(&format!("Gap: {gap}")));
     }
-    Ok(lines.join("\n"))
+    for note in notes {
+        lines.push(comment(&format!("Note: {note}")));
+    }
+    lines
 }
 
+/// The lines of one policy. `subject` describes its pods, and becomes a comment.
+fn document(kind: PolicyKind, subject: &str, mut object: Value) -> Vec<String> {
+    object["kind"] = kind.name().into();
+    object["apiVersion"] = kind.api_version().into();
+    let mut lines = vec!["---".to_owned(), comment(subject)];
+    lines.extend(block(&object));
+    lines
+}
+
+/// A text as YAML comment, wrapped to several lines if necessary.
 fn comment(text: &str) -> String {
     let options = textwrap::Options::new(COMMENT_COLUMNS)
         .initial_indent("# ")
@@ -92,17 +101,11 @@ fn comment(text: &str) -> String {
     textwrap::fill(&printable(text), options)
 }
 
-/// The lines of a value, without indentation.
+/// The lines of a value in YAML's block style, without indentation. Fields that are `null` are omitted.
 fn block(value: &Value) -> Vec<String> {
     let mut lines = Vec::new();
     match value {
         Value::Object(fields) if !is_inline(value) => {
-            let rank = |key: &str| {
-                ORDER
-                    .iter()
-                    .position(|first| *first == key)
-                    .unwrap_or(ORDER.len())
-            };
             let fields = fields.iter().filter(|(_, value)| !value.is_null());
             for (key, value) in fields.sorted_by_key(|(key, _)| (rank(key), *key)) {
                 if is_inline(value) {
@@ -115,12 +118,10 @@ fn block(value: &Value) -> Vec<String> {
         }
         Value::Array(items) if !is_inline(value) => {
             for item in items {
-                let indents = ["- "].into_iter().chain(std::iter::repeat("  "));
-                lines.extend(
-                    indents
-                        .zip(block(item))
-                        .map(|(indent, line)| format!("{indent}{line}")),
-                );
+                for (index, line) in block(item).iter().enumerate() {
+                    let indent = if index == 0 { "- " } else { "  " };
+                    lines.push(format!("{indent}{line}"));
+                }
             }
         }
         _ => lines.push(inline(value)),
@@ -128,7 +129,15 @@ fn block(value: &Value) -> Vec<String> {
     lines
 }
 
-/// Scalars, lists of texts, and empty objects.
+/// The position of a field in [`ORDER`]. All other fields share the rank after the last one.
+fn rank(key: &str) -> usize {
+    ORDER
+        .iter()
+        .position(|listed| *listed == key)
+        .unwrap_or(ORDER.len())
+}
+
+/// Whether a value is written on one line: a scalar, a list of texts, or an empty object.
 fn is_inline(value: &Value) -> bool {
     match value {
         Value::Object(fields) => fields.values().all(Value::is_null),
@@ -137,6 +146,7 @@ fn is_inline(value: &Value) -> bool {
     }
 }
 
+/// The one line of a value for which [`is_inline`] holds.
 fn inline(value: &Value) -> String {
     match value {
         Value::Object(_) => "{}".to_owned(),
@@ -146,27 +156,29 @@ fn inline(value: &Value) -> String {
     }
 }
 
+/// A text as YAML scalar: in quotes, unless it is an ordinary word.
 fn scalar(text: &str) -> Cow<'_, str> {
-    let is_plain = text.starts_with(|first: char| first.is_ascii_alphabetic())
-        && text
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte))
-        && !KEYWORDS
-            .iter()
-            .any(|keyword| keyword.eq_ignore_ascii_case(text));
-    if is_plain {
+    let starts_with_letter = text.starts_with(|first: char| first.is_ascii_alphabetic());
+    let is_word = text
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte));
+    let is_keyword = KEYWORDS
+        .iter()
+        .any(|keyword| keyword.eq_ignore_ascii_case(text));
+    if starts_with_letter && is_word && !is_keyword {
         return text.into();
     }
-    // A string of JSON is one of YAML.
-    printable(&Value::from(text).to_string()).into()
+    // A JSON string is also a valid YAML string.
+    let quoted = Value::from(text).to_string();
+    printable(&quoted).into()
 }
 
-/// Also without the characters that are line breaks in YAML 1.1, or that YAML forbids.
+/// Escapes control characters, and the characters that are line breaks in YAML 1.1 or that YAML forbids.
 fn printable(text: &str) -> String {
-    let special = ['\u{2028}', '\u{2029}', '\u{feff}', '\u{fffe}', '\u{ffff}'];
-    special
-        .into_iter()
-        .fold(escape(text).into_owned(), |text, character| {
-            text.replace(character, &format!("\\u{:04x}", u32::from(character)))
-        })
+    let mut printable = escape(text).into_owned();
+    for character in ['\u{2028}', '\u{2029}', '\u{feff}', '\u{fffe}', '\u{ffff}'] {
+        let escaped = format!("\\u{:04x}", u32::from(character));
+        printable = printable.replace(character, &escaped);
+    }
+    printable
 }
