@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::error::Result;
 use super::files;
 use super::lock::DirectoryLock;
-use super::manifest::{Entry, Manifest};
+use super::manifest::{Manifest, ManifestEntry};
 use super::notice::{Notice, Report};
 use super::options::Options;
 use super::plan::{Content, Step, changes, plan, unlisted};
@@ -20,12 +20,13 @@ use super::signals::BlockedSignals;
 pub enum Outcome {
     Unchanged,
     Updated,
-    /// There was no manifest.
+    /// This was the first installation: the directory had no manifest.
     New,
 }
 
-/// Installs files for one runtime, or those of the daemon. The first executable one must run afterwards. After an error, a previous installation remains as it was, as far as it was not yet updated, and
-/// a new one is removed.
+/// Installs the files for one runtime, or those of the daemon. The first executable file must run afterwards.
+///
+/// After an error, a new installation is removed. A previous installation keeps the files that were not yet updated.
 pub fn install(
     directories: &Directories,
     files: &[(PathBuf, Content)],
@@ -38,7 +39,9 @@ pub fn install(
         for change in changes(&steps) {
             report(&Notice::Planned(change));
         }
-        report_unchanged(directories, &steps, report);
+        if steps.is_empty() {
+            report_unchanged(directories, report);
+        }
         return Ok(Outcome::Unchanged);
     }
     let mut installation = Installation {
@@ -53,18 +56,43 @@ pub fn install(
     result
 }
 
-fn report_unchanged(directories: &Directories, steps: &[Step], report: Report) {
-    if steps.is_empty() {
-        let Directories { bin, conf, .. } = directories.clone();
-        report(&Notice::Unchanged(bin, conf));
+fn report_unchanged(directories: &Directories, report: Report) {
+    report(&Notice::Unchanged(
+        directories.bin.clone(),
+        directories.conf.clone(),
+    ));
+}
+
+/// Checks that the first program among the installed files runs.
+fn verify_program(files: &[(PathBuf, Content)]) -> Result<()> {
+    match files.iter().find(|(_, content)| content.is_program()) {
+        Some((path, _)) => program::verify(path),
+        None => Ok(()),
     }
 }
 
-fn verify(files: &[(PathBuf, Content)]) -> Result<()> {
-    let program = files.iter().find(|(_, content)| content.is_program());
-    program.map_or(Ok(()), |(path, _)| program::verify(path))
+/// Whether an installation would change neither a file nor the manifest.
+fn is_up_to_date(bin: &Path, files: &[(PathBuf, Content)], options: &Options) -> Result<bool> {
+    let manifest = Manifest::read(bin)?;
+    // The installation plans again, and reports the skipped files then.
+    let steps = plan(files, &manifest, options.replace, &mut |_notice| ())?;
+    Ok(steps.is_empty() && unlisted(files, &manifest)?.is_empty())
 }
 
+/// Adds the entries of files that are in place already to the manifest, and writes it.
+fn complete_manifest(manifest: &mut Manifest, unlisted: Vec<ManifestEntry>) -> Result<()> {
+    if unlisted.is_empty() {
+        return Ok(());
+    }
+    manifest.extend(unlisted);
+    match manifest.write() {
+        // On a read-only file system, the files belong to the image of the system.
+        Err(error) if error.is_read_only() => Ok(()),
+        result => result,
+    }
+}
+
+/// An installation in progress, with what its rollback needs to know.
 struct Installation {
     signals: BlockedSignals,
     created_dirs: Vec<PathBuf>,
@@ -73,6 +101,7 @@ struct Installation {
 }
 
 impl Installation {
+    /// Locks the directory, plans the changes, records them in the manifest, and makes them.
     fn run(
         &mut self,
         directories: &Directories,
@@ -81,57 +110,55 @@ impl Installation {
         report: Report,
     ) -> Result<Outcome> {
         let bin = &directories.bin;
-        let manifest = Manifest::read(bin)?;
-        let is_unchanged = plan(files, &manifest, options.replace, &mut |_| ())?.is_empty()
-            && unlisted(files, &manifest)?.is_empty();
-        // The lock file would change the directory's time of modification.
-        let _lock = match is_unchanged {
-            true => None,
-            false => Some(self.lock(bin)?),
+        // Without a change, no lock is taken: the lock file would change the directory's time of modification.
+        let _lock = if is_up_to_date(bin, files, options)? {
+            None
+        } else {
+            Some(self.lock(bin)?)
         };
+        // Another installation may have changed the directory before this one got the lock.
         let mut manifest = Manifest::read(bin)?;
         let steps = plan(files, &manifest, options.replace, report)?;
         let unlisted = unlisted(files, &manifest)?;
         if steps.is_empty() {
-            if !unlisted.is_empty() {
-                manifest.extend(unlisted);
-                // On a read-only file system, the files belong to the image of the system.
-                match manifest.write() {
-                    Err(error) if error.is_read_only() => {}
-                    result => result?,
-                }
-            }
-            verify(files)?;
-            report_unchanged(directories, &steps, report);
+            complete_manifest(&mut manifest, unlisted)?;
+            verify_program(files)?;
+            report_unchanged(directories, report);
             return Ok(Outcome::Unchanged);
         }
         self.signals.check()?;
+
+        // The manifest is written before the files, so that it lists them even if the installation is killed.
         files::remove_temporary(manifest.path());
-        // A removal keeps the directory for configurations, which runtimes watch.
-        let dirs = files.iter().filter_map(|(path, _)| path.parent());
-        for dir in dirs.filter(|dir| directories.conf.as_deref() != Some(dir)) {
-            files::create_dir(dir, &mut self.created_dirs)?;
+        for dir in files.iter().filter_map(|(path, _)| path.parent()) {
+            if directories.conf.as_deref() != Some(dir) {
+                files::create_dir(dir, &mut self.created_dirs)?;
+            }
         }
-        manifest.extend(self.created_dirs.iter().cloned().map(Entry::Dir));
-        manifest.extend(steps.iter().map(Step::manifest_entry).chain(unlisted));
+        manifest.extend(self.created_dirs.iter().cloned().map(ManifestEntry::Dir));
+        manifest.extend(steps.iter().map(Step::manifest_entry));
+        manifest.extend(unlisted);
         manifest.write()?;
         self.is_first = !manifest.exists();
         files::sync_dir(bin)?;
+
+        // The directory for configurations stays out of the manifest: runtimes watch it, so a removal must keep it.
         if let Some(conf) = &directories.conf {
             files::create_dir(conf, &mut self.created_dirs)?;
         }
         self.apply(&steps)?;
-        verify(files)?;
+        verify_program(files)?;
         for change in changes(&steps) {
             report(&Notice::Done(change));
         }
-        Ok(match self.is_first {
-            true => Outcome::New,
-            false => Outcome::Updated,
+        Ok(if self.is_first {
+            Outcome::New
+        } else {
+            Outcome::Updated
         })
     }
 
-    /// Creates the directory if necessary, and locks it.
+    /// Creates the directory if necessary, and locks it. Tries again if another process removes it in between.
     fn lock(&mut self, bin: &Path) -> Result<DirectoryLock> {
         loop {
             files::create_dir(bin, &mut self.created_dirs)?;
@@ -141,7 +168,7 @@ impl Installation {
         }
     }
 
-    /// Stages all files before it renames the first one.
+    /// Carries out the steps. All files are staged before the first one gets its final name.
     fn apply(&self, steps: &[Step]) -> Result<()> {
         let mut staged = Vec::new();
         for step in steps {
@@ -159,10 +186,14 @@ impl Installation {
         self.signals.check()
     }
 
-    /// Reports nothing, since the changes were not reported either.
+    /// Removes the files of a first installation, and the created directories that are empty. Reports nothing, since
+    /// the changes were not reported either.
     fn roll_back(&mut self, bin: &Path) {
         if self.is_first {
-            remove::remove_files(bin, false, &mut |_| ()).ok();
+            let dry_run = false;
+            // The caller returns the error that caused the rollback. If this removal fails too, the manifest remains,
+            // and `--uninstall` can finish it.
+            let _ = remove::remove_files(bin, dry_run, &mut |_notice| ());
         }
         files::remove_empty_dirs(self.created_dirs.drain(..));
     }

@@ -1,5 +1,5 @@
-//! The network drivers for runtimes without CNI: podman 5 and Docker. They have their own directory and manifest, so that they do not
-//! depend on the directories of other runtimes.
+//! Installs the network drivers for runtimes without CNI: podman 5 and Docker. The drivers have their own directory and
+//! manifest, so that they do not depend on the directories of other runtimes.
 
 use std::path::{Path, PathBuf};
 
@@ -18,8 +18,11 @@ use super::standard_names;
 pub const DIR: &str = "/usr/local/libexec/heddle";
 /// The first of podman's default `netavark_plugin_dirs`. podman lists each file in it as a driver.
 const NETAVARK_DIR: &str = "/usr/local/libexec/netavark";
+/// The target of the driver's symbolic link in [`NETAVARK_DIR`]: the program in [`DIR`].
 const NETAVARK_TARGET: &str = "../heddle/heddle-cni";
-/// The default `network_config_dir` of root.
+/// The first major version of podman that does not use CNI.
+const PODMAN_WITHOUT_CNI: u32 = 5;
+/// podman's default `network_config_dir` for root.
 const PODMAN_NETWORKS: &str = "/etc/containers/networks";
 /// With this link, systemd starts the driver for Docker whenever it starts the daemon.
 const DOCKER_LINK: &str = "/etc/systemd/system/heddle.service.wants/heddle-docker.service";
@@ -29,7 +32,7 @@ const DOCKER_UNITS: [&str; 2] = [
     "/usr/lib/systemd/system/heddle-docker.service",
 ];
 
-/// Sets up the drivers for the runtimes on this machine. That for Docker is a part of `heddle`, and needs its unit.
+/// Sets up the drivers for the runtimes on this machine. The driver for Docker is a part of `heddle`, and needs its unit.
 pub fn install(program: &Program, options: &Options, report: Report) -> Result<()> {
     let mut directories = Directories {
         bin: resolve(DIR.as_ref())?,
@@ -53,18 +56,24 @@ pub fn install(program: &Program, options: &Options, report: Report) -> Result<(
         return Ok(());
     }
     report(&Notice::Drivers(directories.reasons.clone()));
-    apply::install(&directories, &files, options, report).map(drop)
+    apply::install(&directories, &files, options, report)?;
+    Ok(())
 }
 
-/// Whether Docker's daemon is installed. Its client alone does not count.
+/// Whether Docker's daemon is installed. Docker's client alone does not count.
 pub fn has_docker() -> bool {
     find_in_path("dockerd").is_some()
 }
 
+/// The systemd unit of the driver for Docker, if Docker is installed and the unit exists or is being installed.
 fn docker_unit(options: &Options) -> Option<&'static str> {
+    if !has_docker() {
+        return None;
+    }
     let is_planned = |unit: &Path| options.daemon_files.iter().any(|file| file.path == unit);
-    let mut units = DOCKER_UNITS.into_iter().filter(|_| has_docker());
-    units.find(|unit| Path::new(unit).exists() || is_planned(unit.as_ref()))
+    DOCKER_UNITS
+        .into_iter()
+        .find(|unit| Path::new(unit).exists() || is_planned(unit.as_ref()))
 }
 
 /// podman on this machine.
@@ -75,20 +84,22 @@ pub struct Podman {
 }
 
 impl Podman {
-    /// `None` if it is not installed.
+    /// The podman in `PATH`; `None` if there is none that runs.
     pub fn find() -> Option<Self> {
-        let output = program::run(&find_in_path("podman")?, "--version").ok()?;
+        let podman = find_in_path("podman")?;
+        // A podman that cannot print its version starts no containers either, so it needs no driver.
+        let output = program::run(&podman, "--version").ok()?;
+        // The output is "podman version 5.8.2".
         let version = output.split_whitespace().nth(2)?.to_owned();
         Some(Self { version })
     }
 
-    /// Whether it needs the driver. Earlier versions use CNI.
+    /// Whether this podman needs the driver. Versions before 5 use CNI, as is assumed for a version that is no number.
     pub fn needs_driver(&self) -> bool {
-        self.version
-            .split('.')
-            .next()
-            .and_then(|major| major.parse().ok())
-            >= Some(5_u32)
+        let major = self.version.split('.').next().unwrap_or_default();
+        major
+            .parse::<u32>()
+            .is_ok_and(|major| major >= PODMAN_WITHOUT_CNI)
     }
 
     /// Whether the driver is installed.
@@ -102,6 +113,7 @@ impl Podman {
     }
 }
 
+/// The file that defines the network `heddle` for podman.
 fn podman_network() -> PathBuf {
     Path::new(PODMAN_NETWORKS)
         .join(netavark::DRIVER)

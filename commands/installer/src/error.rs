@@ -57,7 +57,7 @@ pub enum Error {
     BackupExists {
         /// The file that would be replaced.
         path: PathBuf,
-        /// Its backup.
+        /// The name that its backup would get.
         backup: PathBuf,
     },
     /// The configuration of a runtime is invalid, so its directories are unknown.

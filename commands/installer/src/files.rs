@@ -11,9 +11,11 @@ use sha2::{Digest, Sha256};
 
 use super::error::{Error, Result};
 
+const READ_BUFFER_BYTES: usize = 64 * 1024;
+
 /// What exists at a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum State {
+pub enum FileState {
     Absent,
     Present(Fingerprint),
     /// A directory, a device or a socket.
@@ -29,7 +31,8 @@ pub enum Fingerprint {
     Link(String),
 }
 
-impl State {
+impl FileState {
+    /// Reads what is at a path, without following a symbolic link.
     pub fn of(path: &Path) -> Result<Self> {
         let failed = |error| Error::file("read", path)(error);
         let kind = match path.symlink_metadata() {
@@ -48,11 +51,15 @@ impl State {
     }
 }
 
-/// Whether a path is a regular file with these bytes. False if it cannot be read.
+/// Whether a path is a regular file with these bytes. False if it cannot be read: [`FileState::of`] tells why.
 pub fn has_content(path: &Path, bytes: &[u8]) -> bool {
-    let metadata = path.symlink_metadata();
-    let may_be_equal = metadata.is_ok_and(|it| it.is_file() && it.len() == bytes.len() as u64);
-    may_be_equal && fs::read(path).is_ok_and(|content| content == bytes)
+    let Ok(metadata) = path.symlink_metadata() else {
+        return false;
+    };
+    if !metadata.is_file() || metadata.len() != bytes.len() as u64 {
+        return false;
+    }
+    fs::read(path).is_ok_and(|content| content == bytes)
 }
 
 /// The SHA-256 in hex.
@@ -63,7 +70,7 @@ pub fn digest(bytes: &[u8]) -> String {
 fn file_digest(path: &Path) -> io::Result<String> {
     let mut file = File::open(path)?;
     let mut digest = Sha256::new();
-    let mut buffer = vec![0; 1 << 16];
+    let mut buffer = vec![0; READ_BUFFER_BYTES];
     loop {
         match file.read(&mut buffer)? {
             0 => return Ok(hex(&digest.finalize())),
@@ -80,13 +87,16 @@ fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }
 
-/// Whether two paths are hard links to the same file.
+/// Whether two paths are hard links to the same file. False if one of them does not exist or cannot be examined.
 pub fn is_same(one: &Path, other: &Path) -> bool {
-    let identity = |path: &Path| {
-        let metadata = path.symlink_metadata();
-        metadata.map(|metadata| (metadata.dev(), metadata.ino()))
-    };
-    matches!((identity(one), identity(other)), (Ok(one), Ok(other)) if one == other)
+    match (one.symlink_metadata(), other.symlink_metadata()) {
+        (Ok(one), Ok(other)) => is_same_inode(&one, &other),
+        _ => false,
+    }
+}
+
+pub fn is_same_inode(one: &fs::Metadata, other: &fs::Metadata) -> bool {
+    one.dev() == other.dev() && one.ino() == other.ino()
 }
 
 /// A complete file under a temporary name, which is removed when this is dropped.
@@ -97,10 +107,10 @@ pub struct StagedFile {
 }
 
 impl StagedFile {
-    /// A file that is written to disk with its mode.
+    /// Stages a regular file, and writes it to disk with its mode.
     pub fn file(path: &Path, bytes: &[u8], mode: u32) -> Result<Self> {
         Self::new(path, |temporary| {
-            // The content may be a secret.
+            // The content may be a secret, so only the owner can open the file until it has its mode.
             let mut options = File::options();
             let mut file = options
                 .write(true)
@@ -121,9 +131,11 @@ impl StagedFile {
         Self::new(path, |temporary| fs::hard_link(original, temporary))
     }
 
+    /// Chooses a random temporary name beside `path`, at which `create` creates the file.
     fn new(path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> Result<Self> {
-        let number = SysRng.try_next_u64();
-        let number = number.map_err(|error| Error::file("write", path)(io::Error::other(error)))?;
+        let number = SysRng
+            .try_next_u64()
+            .map_err(|error| Error::file("write", path)(io::Error::other(error)))?;
         // Constructed before the file exists, so that an incomplete file is removed, too.
         let staged = Self {
             path: path.to_owned(),
@@ -152,7 +164,8 @@ impl StagedFile {
 
 impl Drop for StagedFile {
     fn drop(&mut self) {
-        fs::remove_file(&self.temporary).ok();
+        // After `publish`, the name is usually gone. A file that remains is found by `remove_temporary`.
+        let _ = fs::remove_file(&self.temporary);
     }
 }
 
@@ -163,14 +176,20 @@ fn temporary_prefix(path: &Path) -> String {
 }
 
 /// Removes the temporary files for a path that a killed installation left.
+///
+/// Errors are ignored: such a file only takes space, since no program reads it and each new one has another name.
 pub fn remove_temporary(path: &Path) {
+    let Some(Ok(siblings)) = path.parent().map(fs::read_dir) else {
+        return;
+    };
     let prefix = temporary_prefix(path);
-    let siblings = path.parent().map(fs::read_dir).into_iter().flatten();
-    for sibling in siblings.flatten().flatten() {
+    for sibling in siblings.flatten() {
         let name = sibling.file_name();
-        let number = name.to_str().and_then(|name| name.strip_prefix(&prefix));
-        if number.is_some_and(|number| number.starts_with(|first: char| first.is_ascii_digit())) {
-            fs::remove_file(sibling.path()).ok();
+        let suffix = name.to_str().and_then(|name| name.strip_prefix(&prefix));
+        let is_temporary =
+            suffix.is_some_and(|suffix| suffix.starts_with(|first: char| first.is_ascii_digit()));
+        if is_temporary {
+            let _ = fs::remove_file(sibling.path());
         }
     }
 }
@@ -197,16 +216,17 @@ pub fn create_dir(dir: &Path, created: &mut Vec<PathBuf>) -> Result<()> {
     fs::set_permissions(dir, Permissions::from_mode(0o755)).map_err(Error::file("create", dir))
 }
 
-/// Removes those of the directories that are empty, children first.
+/// Removes the directories among `dirs` that are empty, children first.
 pub fn remove_empty_dirs(dirs: impl IntoIterator<Item = PathBuf>) {
     let mut dirs: Vec<_> = dirs.into_iter().collect();
     dirs.sort();
     for dir in dirs.iter().rev() {
-        fs::remove_dir(dir).ok();
+        // This fails for a directory that is in use or gone. An empty one that remains does no harm.
+        let _ = fs::remove_dir(dir);
     }
 }
 
-/// Removes a file. It is no error if it does not exist.
+/// Removes a file, if it exists.
 pub fn remove(path: &Path) -> Result<()> {
     match fs::remove_file(path) {
         Err(error) if !is_absent(&error) => Err(Error::file("remove", path)(error)),

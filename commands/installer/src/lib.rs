@@ -1,7 +1,7 @@
 //! `heddle install`: installs `heddle-cni` and the names of its plugins where container runtimes expect them, optionally the daemon, and
 //! removes them.
 //!
-//! An installation first plans all changes, and ends if there are none. It records them in the manifest, stages every file under
+//! An installation first plans all changes, and ends if there are none. It records the changes in the manifest, stages every file under
 //! a temporary name in its directory, and then renames the files. Therefore a file that has its final name is complete, and the
 //! manifest lists it, even if the installation is killed.
 //!
@@ -15,7 +15,8 @@
 //! - `plan`, `apply`: what has to change, and doing it
 //! - `remove`: `--uninstall`, and the rollback of a failed installation
 //! - `node`: what else `--uninstall` restores on the node
-//! - `manifest`, `files`, `lock`, `signals`: what these use
+//! - `manifest`, `files`, `lock`, `signals`: the list of installed files, atomic writes, the lock of a directory, and
+//!   postponed signals
 //! - [`kernel`]: probes for kernel features, also used by `heddle doctor`
 
 mod apply;
@@ -65,44 +66,54 @@ pub fn run(options: &Options, report: Report) -> Result<()> {
     }
     let program = Program::read(options.from.as_deref())?;
     for directories in runtimes::directories(options)? {
-        let Directories { bin, reasons, .. } = directories.clone();
-        report(&Notice::PluginDir(bin, reasons));
+        report(&Notice::PluginDir(
+            directories.bin.clone(),
+            directories.reasons.clone(),
+        ));
         let launcher = launcher(&directories.bin, options);
-        let files = files(&directories, &program, launcher.as_deref());
+        let files = wanted_files(&directories, &program, launcher.as_deref());
         apply::install(&directories, &files, options, report)?;
         if let Some(conf) = &directories.conf {
             report_preceding_conf(conf, report);
         }
     }
-    let daemon_dir = options.daemon_dir.as_deref();
-    let daemon = daemon_dir.map(|dir| install_daemon(dir, options, report));
-    let daemon = daemon.transpose()?;
+    let daemon_outcome = match &options.daemon_dir {
+        Some(dir) => install_daemon(dir, options, report)?,
+        None => Outcome::Unchanged,
+    };
     if options.bin_dir.is_none() {
         drivers::install(&program, options, report)?;
     }
-    match daemon {
-        Some(Outcome::New) => report(&Notice::ConfigureDaemon),
-        Some(Outcome::Updated) => report(&Notice::RestartDaemon),
-        Some(Outcome::Unchanged) | None => {}
+    match daemon_outcome {
+        Outcome::New => report(&Notice::ConfigureDaemon),
+        Outcome::Updated => report(&Notice::RestartDaemon),
+        Outcome::Unchanged => {}
     }
     if !options.dry_run {
-        match kernel::missing_features() {
-            None => report(&Notice::KernelNotChecked),
-            Some(missing) => missing
-                .into_iter()
-                .for_each(|feature| report(&Notice::MissingFeature(feature))),
-        }
+        report_missing_features(report);
     }
     Ok(())
 }
 
+fn report_missing_features(report: Report) {
+    let Some(missing) = kernel::missing_features() else {
+        report(&Notice::KernelNotChecked);
+        return;
+    };
+    for feature in missing {
+        report(&Notice::MissingFeature(feature));
+    }
+}
+
+/// Installs the files of the daemon. Their manifest is in `dir`, the directory of the daemon's program.
 fn install_daemon(dir: &Path, options: &Options, report: Report) -> Result<Outcome> {
     let directories = Directories {
         bin: resolve(dir)?,
         ..Directories::default()
     };
-    let files = options.daemon_files.iter();
-    let files: Vec<_> = files
+    let files: Vec<_> = options
+        .daemon_files
+        .iter()
         .map(|file| (file.path.clone(), Content::file(&file.bytes, file.mode)))
         .collect();
     apply::install(&directories, &files, options, report)
@@ -113,7 +124,10 @@ pub fn is_installed(dir: &Path) -> bool {
     dir.join(manifest::NAME).exists()
 }
 
-/// A launcher contains the path by which the runtime knows the directory. Only `--bin-dir` can name another one.
+/// The content of the files with standard names in `bin`; `None` if they have to be copies of the program.
+///
+/// A launcher contains the path of the program, which must be valid for the runtime. Only `--bin-dir` can name the
+/// directory by another path than the runtime does.
 fn launcher(bin: &Path, options: &Options) -> Option<String> {
     if options.bin_dir.is_some() && standard_names::may_have_another_path(bin) {
         return None;
@@ -121,49 +135,61 @@ fn launcher(bin: &Path, options: &Options) -> Option<String> {
     standard_names::launcher_in(bin)
 }
 
-/// The files of the program, and with `--with-conf` the configuration.
-fn files<'a>(
+/// The files of the program, and with `--with-conf` the example configuration.
+fn wanted_files<'a>(
     directories: &Directories,
     program: &'a Program,
     launcher: Option<&'a str>,
 ) -> Vec<(PathBuf, Content<'a>)> {
     let mut files = plan::plugin_files(&directories.bin, program, launcher);
-    files.extend(directories.conf.as_ref().map(|conf| {
+    if let Some(conf) = &directories.conf {
         let content = Content::file(EXAMPLE_CONFLIST.as_bytes(), 0o644);
-        (conf.join(CONFLIST_NAME), content)
-    }));
+        files.push((conf.join(CONFLIST_NAME), content));
+    }
     files
 }
 
-/// Runtimes use the configuration whose name sorts first.
+/// Reports a configuration whose name sorts before that of the example, because runtimes use the first one.
 fn report_preceding_conf(conf: &Path, report: Report) {
-    let entries = fs::read_dir(conf).into_iter().flatten().flatten();
-    let names = entries.map(|entry| PathBuf::from(entry.file_name()));
-    let first = names
-        .filter(|name| {
-            let extension = name.extension().and_then(|extension| extension.to_str());
-            extension.is_some_and(|extension| CONF_EXTENSIONS.contains(&extension))
-        })
-        .min();
-    if let Some(first) = first.filter(|first| first.as_os_str() < CONFLIST_NAME) {
+    // The notice is only a hint, so what cannot be read is left out. With `--dry-run`, the directory may not exist.
+    let Ok(entries) = fs::read_dir(conf) else {
+        return;
+    };
+    let names = entries
+        .flatten()
+        .map(|entry| PathBuf::from(entry.file_name()));
+    let first = names.filter(|name| has_conf_extension(name)).min();
+    if let Some(first) = first
+        && first.as_os_str() < CONFLIST_NAME
+    {
         report(&Notice::PrecedingConf(conf.join(first)));
     }
 }
 
-/// Uninstalls from `--bin-dir`; or from all directories in which plugins may be installed and from those of drivers and daemon, and restores the
-/// node.
+fn has_conf_extension(name: &Path) -> bool {
+    let extension = name.extension().and_then(|extension| extension.to_str());
+    extension.is_some_and(|extension| CONF_EXTENSIONS.contains(&extension))
+}
+
+/// With `--bin-dir`, uninstalls the plugins there. Without it, restores the node, and uninstalls the drivers and the
+/// plugins of all known directories. The daemon is uninstalled if the options name its directory.
 fn uninstall(options: &Options, report: Report) -> Result<()> {
-    let mut found = options.bin_dir.is_none() && node::restore(options.dry_run, report)?;
-    let daemon_dir = options.daemon_dir.as_deref().map(resolve).transpose()?;
-    let drivers_dir = options
-        .bin_dir
-        .is_none()
-        .then(|| resolve(drivers::DIR.as_ref()));
-    let dirs = runtimes::bin_dirs(options)?.into_iter();
-    for bin in dirs.chain(drivers_dir.transpose()?).chain(daemon_dir) {
-        found |= remove::uninstall(&bin, options.dry_run, report)?;
+    let is_for_whole_node = options.bin_dir.is_none();
+    let mut has_found_any = false;
+    if is_for_whole_node {
+        has_found_any = node::restore(options.dry_run, report)?;
     }
-    if !found {
+    let daemon_dir = options.daemon_dir.as_deref().map(resolve).transpose()?;
+    let mut dirs = Vec::from_iter(runtimes::bin_dirs(options)?);
+    if is_for_whole_node {
+        dirs.push(resolve(drivers::DIR.as_ref())?);
+    }
+    dirs.extend(daemon_dir);
+    for dir in dirs {
+        let had_manifest = remove::uninstall(&dir, options.dry_run, report)?;
+        has_found_any |= had_manifest;
+    }
+    if !has_found_any {
         report(&Notice::NothingToRemove(options.bin_dir.clone()));
     }
     Ok(())

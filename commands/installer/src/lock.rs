@@ -5,7 +5,7 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use nix::fcntl::OFlag;
 
 use super::error::{Error, Result};
+use super::files;
 use super::signals::BlockedSignals;
 
 const NAME: &str = ".heddle.lock";
@@ -23,7 +24,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub struct DirectoryLock {
     path: PathBuf,
-    /// `None` on a full or read-only file system, where installations are not synchronised.
+    /// The locked file. `None` on a file system that is full, read-only or without locks, where installations are not
+    /// synchronised.
     file: Option<File>,
 }
 
@@ -69,11 +71,13 @@ impl DirectoryLock {
                 },
             };
             match file.try_lock() {
-                // The previous owner may have deleted the file in the meantime.
                 Ok(()) if is_at(&file, &path) => {
-                    let file = Some(file);
-                    return Ok(Some(Self { path, file }));
+                    return Ok(Some(Self {
+                        path,
+                        file: Some(file),
+                    }));
                 }
+                // The previous owner has deleted the file since it was opened, so its lock protects nothing: retry.
                 Ok(()) => {}
                 Err(TryLockError::WouldBlock) => return Err(Error::Locked(path)),
                 // This file system has no locks.
@@ -86,13 +90,16 @@ impl DirectoryLock {
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
         if self.file.is_some() {
-            fs::remove_file(&self.path).ok();
+            // A file that remains is unlocked, and the next installation uses it.
+            let _ = fs::remove_file(&self.path);
         }
     }
 }
 
+/// Whether `path` still names the open `file`. False if the path cannot be examined, as after the file's deletion.
 fn is_at(file: &File, path: &Path) -> bool {
-    let identity = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
-    let current = path.symlink_metadata().map(identity);
-    matches!((file.metadata().map(identity), current), (Ok(file), Ok(path)) if file == path)
+    match (path.symlink_metadata(), file.metadata()) {
+        (Ok(named), Ok(open)) => files::is_same_inode(&named, &open),
+        _ => false,
+    }
 }

@@ -9,14 +9,15 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use super::error::{Error, Result};
-use super::files::{Fingerprint, StagedFile, State};
+use super::files::{FileState, Fingerprint, StagedFile};
 use super::program;
 
 /// The name of the file in the plugin directory.
 pub const NAME: &str = ".heddle.manifest";
 
+/// One line of the manifest.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Entry {
+pub enum ManifestEntry {
     /// An installed file or link.
     Installed(Fingerprint, PathBuf),
     /// Another program's file that has a backup.
@@ -25,7 +26,8 @@ pub enum Entry {
     Dir(PathBuf),
 }
 
-impl Entry {
+impl ManifestEntry {
+    /// `None` for a line that has none of the known forms.
     fn parse(line: &str) -> Option<Self> {
         let (kind, rest) = line.split_once(' ')?;
         let installed = |fingerprint: fn(String) -> Fingerprint| {
@@ -41,14 +43,14 @@ impl Entry {
         }
     }
 
-    fn path(&mut self) -> &mut PathBuf {
+    fn path_mut(&mut self) -> &mut PathBuf {
         match self {
             Self::Installed(_, path) | Self::Backup(path) | Self::Dir(path) => path,
         }
     }
 }
 
-impl fmt::Display for Entry {
+impl fmt::Display for ManifestEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Installed(Fingerprint::File(digest), path) => {
@@ -63,30 +65,32 @@ impl fmt::Display for Entry {
     }
 }
 
+/// The manifest of one directory, in memory.
 #[derive(Debug)]
 pub struct Manifest {
     path: PathBuf,
     exists: bool,
-    entries: BTreeSet<Entry>,
-    /// The paths that the directory had for the installations.
+    entries: BTreeSet<ManifestEntry>,
+    /// See [`Self::recorded_dirs`].
     recorded_dirs: BTreeSet<PathBuf>,
 }
 
 impl Manifest {
-    /// Reads the manifest of a plugin directory. It is empty if the file does not exist.
+    /// Reads the manifest of a plugin directory. The manifest is empty if the file does not exist.
     pub fn read(bin: &Path) -> Result<Self> {
         let path = bin.join(NAME);
-        let (text, exists) = match cni::files::read_text(&path) {
-            Ok(text) => (text, true),
-            Err(error) if error.kind() == ErrorKind::NotFound => (String::new(), false),
+        let text = match cni::files::read_text(&path) {
+            Ok(text) => Some(text),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => return Err(Error::file("read", &path)(error)),
         };
-        let mut entries: Vec<_> = text.lines().filter_map(Entry::parse).collect();
+        let lines = text.iter().flat_map(|text| text.lines());
+        let mut entries: Vec<_> = lines.filter_map(ManifestEntry::parse).collect();
         let recorded_dirs = recorded_dirs(&entries);
         relocate(&mut entries, &recorded_dirs, bin);
         Ok(Self {
             path,
-            exists,
+            exists: text.is_some(),
             entries: entries.into_iter().collect(),
             recorded_dirs,
         })
@@ -96,7 +100,7 @@ impl Manifest {
         &self.path
     }
 
-    /// The paths that the directory had for the installations.
+    /// The paths under which the installations knew the manifest's directory. A container may mount it elsewhere.
     pub fn recorded_dirs(&self) -> &BTreeSet<PathBuf> {
         &self.recorded_dirs
     }
@@ -107,13 +111,13 @@ impl Manifest {
     }
 
     /// Whether an installation created this file with this content.
-    pub fn installed(&self, state: &State, path: &Path) -> bool {
+    pub fn installed(&self, state: &FileState, path: &Path) -> bool {
         match state {
-            State::Present(fingerprint) => {
-                let entry = Entry::Installed(fingerprint.clone(), path.to_owned());
+            FileState::Present(fingerprint) => {
+                let entry = ManifestEntry::Installed(fingerprint.clone(), path.to_owned());
                 self.entries.contains(&entry)
             }
-            State::Absent | State::Other => false,
+            FileState::Absent | FileState::Other => false,
         }
     }
 
@@ -125,18 +129,20 @@ impl Manifest {
     /// Whether an installation created a regular file with this path.
     pub fn lists_regular(&self, path: &Path) -> bool {
         self.entries.iter().any(
-            |entry| matches!(entry, Entry::Installed(Fingerprint::File(_), listed) if listed == path),
+            |entry| matches!(entry, ManifestEntry::Installed(Fingerprint::File(_), listed) if listed == path),
         )
     }
 
+    /// Whether an installation moved another program's file from this path to its backup.
     pub fn has_backup(&self, path: &Path) -> bool {
-        self.entries.contains(&Entry::Backup(path.to_owned()))
+        self.entries
+            .contains(&ManifestEntry::Backup(path.to_owned()))
     }
 
     pub fn installed_files(&self) -> BTreeSet<&Path> {
         let files = self.entries.iter().filter_map(|entry| match entry {
-            Entry::Installed(_, path) => Some(path.as_path()),
-            Entry::Backup(_) | Entry::Dir(_) => None,
+            ManifestEntry::Installed(_, path) => Some(path.as_path()),
+            ManifestEntry::Backup(_) | ManifestEntry::Dir(_) => None,
         });
         files.collect()
     }
@@ -144,15 +150,16 @@ impl Manifest {
     /// The directories that installations created.
     pub fn dirs(&self) -> impl Iterator<Item = PathBuf> + '_ {
         self.entries.iter().filter_map(|entry| match entry {
-            Entry::Dir(path) => Some(path.clone()),
-            Entry::Installed(..) | Entry::Backup(_) => None,
+            ManifestEntry::Dir(path) => Some(path.clone()),
+            ManifestEntry::Installed(..) | ManifestEntry::Backup(_) => None,
         })
     }
 
-    pub fn extend(&mut self, entries: impl IntoIterator<Item = Entry>) {
+    pub fn extend(&mut self, entries: impl IntoIterator<Item = ManifestEntry>) {
         self.entries.extend(entries);
     }
 
+    /// Replaces the file of the manifest atomically.
     pub fn write(&self) -> Result<()> {
         let lines = self.entries.iter().map(|entry| format!("{entry}\n"));
         let text: String = lines.collect();
@@ -160,12 +167,15 @@ impl Manifest {
     }
 }
 
-/// The program is always in the same directory as the manifest, so its entries show the paths of that directory.
-fn recorded_dirs(entries: &[Entry]) -> BTreeSet<PathBuf> {
+/// The paths of the manifest's directory at the time of the installations. The program is always in that directory, so
+/// they are the parents of the program's entries.
+fn recorded_dirs(entries: &[ManifestEntry]) -> BTreeSet<PathBuf> {
     entries
         .iter()
         .filter_map(|entry| match entry {
-            Entry::Installed(Fingerprint::File(_), path) if path.ends_with(program::NAME) => {
+            ManifestEntry::Installed(Fingerprint::File(_), path)
+                if path.ends_with(program::NAME) =>
+            {
                 path.parent()
             }
             _ => None,
@@ -174,13 +184,14 @@ fn recorded_dirs(entries: &[Entry]) -> BTreeSet<PathBuf> {
         .collect()
 }
 
-/// Adapts the paths if the directory has another path than at the time of the installation, for example because a container mounts it.
-fn relocate(entries: &mut [Entry], previous: &BTreeSet<PathBuf>, bin: &Path) {
-    for path in entries.iter_mut().map(Entry::path) {
-        if path
+/// Replaces the `previous` paths of the directory by its present path `bin` in all entries. They differ, for example,
+/// if a container mounts the directory.
+fn relocate(entries: &mut [ManifestEntry], previous: &BTreeSet<PathBuf>, bin: &Path) {
+    for path in entries.iter_mut().map(ManifestEntry::path_mut) {
+        let is_in_directory = path
             .parent()
-            .is_some_and(|parent| previous.contains(parent))
-        {
+            .is_some_and(|parent| previous.contains(parent));
+        if is_in_directory {
             *path = bin.join(path.file_name().unwrap_or_default());
         } else if previous.contains(path) {
             *path = bin.to_owned();
@@ -202,8 +213,8 @@ mod tests {
                     file 34cd /opt/cni/bin/heddle-cni\nlink heddle-cni /opt/cni/bin/a b\nsaved /opt/cni/bin/a b\ninvalid\n";
         fs::write(bin.join(NAME), text).unwrap();
         let manifest = Manifest::read(bin).unwrap();
-        let link = State::Present(Fingerprint::Link("heddle-cni".into()));
-        let file = |digest: &str| State::Present(Fingerprint::File(digest.into()));
+        let link = FileState::Present(Fingerprint::Link("heddle-cni".into()));
+        let file = |digest: &str| FileState::Present(Fingerprint::File(digest.into()));
         assert!(manifest.exists());
         assert!(manifest.installed(&link, &bin.join("a b")));
         assert!(manifest.has_backup(&bin.join("a b")));

@@ -1,8 +1,8 @@
-//! What plugins keep for the next pod after the last one is deleted: bridges with their addresses, IP forwarding, lock files, and the
-//! last addresses of the example network.
+//! Restores the node for `--uninstall`: removes what plugins keep for the next pod after the last one is deleted. That
+//! is bridges with their addresses, IP forwarding, lock files, and the last addresses of the example network.
 
 use std::fs::{self, File};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
@@ -23,9 +23,9 @@ const ENABLED_SYSCTLS: &str = "/run/heddle-cni/forwarding";
 const RUN_DIR: &str = "/run/heddle-cni";
 /// The leases of the network in `conf/10-heddle.conflist`.
 const LEASES: &str = "/var/lib/cni/networks/heddle";
-/// Their index (`ipam/src/host_local/conf.rs`).
+/// The index of these leases (`ipam/src/host_local/conf.rs`).
 const LEASE_INDEX: &str = "/var/lib/cni/networks/.heddle/heddle";
-/// Their names.
+/// The names of the containers that have these leases.
 const LEASE_NAMES: &str = "/var/lib/cni/networks/.heddle/.names/heddle";
 /// Container runtimes and plugins create these directories when they need them.
 const SHARED_DIRS: [&str; 5] = [
@@ -36,40 +36,39 @@ const SHARED_DIRS: [&str; 5] = [
     "/var/lib/cni/results",
 ];
 
-/// Removes it, unless there are still pods. Returns `false` if there was nothing.
+/// Removes what the plugins keep on the node, unless there are still pods. Returns `false` if it found neither pods nor
+/// anything to remove.
 ///
 /// # Errors
 /// The first error; the removal can be repeated.
 pub fn restore(dry_run: bool, report: Report) -> Result<bool> {
-    // The plugins create the file with the first pod.
-    let _lock = File::open(HOST_LOCK).and_then(|file| file.lock().map(|()| file));
+    // The lock keeps ADD from using a bridge that is being removed. The removal goes on without it: the plugins create
+    // the file only with the first pod, and a user who may not open it cannot remove a bridge either.
+    let _lock = lock_host();
     let mut handle = Handle::new()?;
     let links = handle.links()?;
-    let (own, others): (Vec<_>, Vec<_>) = links
+    let (own_bridges, other_bridges): (Vec<_>, Vec<_>) = links
         .iter()
         .filter(|link| link.kind.as_deref() == Some("bridge"))
         .partition(|link| link.alias.as_deref() == Some(BRIDGE_ALIAS));
-    let is_of_a_pod = |link: &&Link| {
-        let alias = link.alias.as_deref().unwrap_or_default();
-        let is_port = own.iter().any(|bridge| link.master == Some(bridge.index));
-        // The daemon's port for multicast is a VXLAN device.
-        alias.starts_with(POD_ALIAS_PREFIX) || (is_port && link.vxlan.is_none())
-    };
-    let links_of_pods = links.iter().filter(is_of_a_pod).count();
+    let links_of_pods = links
+        .iter()
+        .filter(|link| belongs_to_pod(link, &own_bridges))
+        .count();
     if links_of_pods > 0 {
         report(&Notice::PodsRemain(links_of_pods));
         return Ok(true);
     }
 
     let mut objects = Vec::new();
-    for bridge in own {
+    for bridge in own_bridges {
         if !dry_run {
             handle.execute(vec![link::delete(bridge.index)])?;
         }
         objects.push(format!("the bridge {}", bridge.name));
     }
-    // The containers on another bridge also need it.
-    if others.is_empty() {
+    // The containers on another program's bridge also need forwarding.
+    if other_bridges.is_empty() {
         for key in enabled_sysctls()? {
             if !dry_run {
                 sysctl::ensure(&key, "0")?;
@@ -77,19 +76,7 @@ pub fn restore(dry_run: bool, report: Report) -> Result<bool> {
             objects.push(format!("the setting {key} = 1"));
         }
     }
-    let mut dirs = vec![RUN_DIR];
-    if !has_lease(Path::new(LEASES))? {
-        dirs.extend([LEASES, LEASE_INDEX, LEASE_NAMES]);
-    }
-    for dir in dirs.into_iter().filter(|dir| Path::new(dir).exists()) {
-        if !dry_run {
-            fs::remove_dir_all(dir).map_err(Error::file("remove", Path::new(dir)))?;
-        }
-        objects.push(dir.to_owned());
-    }
-    if !dry_run {
-        files::remove_empty_dirs(SHARED_DIRS.map(PathBuf::from));
-    }
+    objects.extend(remove_state_dirs(dry_run)?);
     if objects.is_empty() {
         return Ok(false);
     }
@@ -97,6 +84,44 @@ pub fn restore(dry_run: bool, report: Report) -> Result<bool> {
     Ok(true)
 }
 
+/// Waits for [`HOST_LOCK`], which is held until the file is closed.
+fn lock_host() -> io::Result<File> {
+    let file = File::open(HOST_LOCK)?;
+    file.lock()?;
+    Ok(file)
+}
+
+/// Whether a link has the alias of a pod's link, or is a port of one of the plugins' bridges.
+fn belongs_to_pod(link: &Link, own_bridges: &[&Link]) -> bool {
+    let alias = link.alias.as_deref().unwrap_or_default();
+    let is_port = own_bridges
+        .iter()
+        .any(|bridge| link.master == Some(bridge.index));
+    // The daemon's port for multicast is a VXLAN device.
+    alias.starts_with(POD_ALIAS_PREFIX) || (is_port && link.vxlan.is_none())
+}
+
+/// Removes the plugins' run directory, and the directories of the example network unless it has a lease. Returns the
+/// directories that existed.
+fn remove_state_dirs(dry_run: bool) -> Result<Vec<String>> {
+    let mut dirs = vec![RUN_DIR];
+    if !has_lease(Path::new(LEASES))? {
+        dirs.extend([LEASES, LEASE_INDEX, LEASE_NAMES]);
+    }
+    let mut removed = Vec::new();
+    for dir in dirs.into_iter().filter(|dir| Path::new(dir).exists()) {
+        if !dry_run {
+            fs::remove_dir_all(dir).map_err(Error::file("remove", Path::new(dir)))?;
+        }
+        removed.push(dir.to_owned());
+    }
+    if !dry_run {
+        files::remove_empty_dirs(SHARED_DIRS.map(PathBuf::from));
+    }
+    Ok(removed)
+}
+
+/// The keys of the sysctls that the plugins have switched on.
 fn enabled_sysctls() -> Result<Vec<String>> {
     match cni::files::read_text(ENABLED_SYSCTLS.as_ref()) {
         Ok(text) => Ok(text.lines().map(str::to_owned).collect()),

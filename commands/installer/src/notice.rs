@@ -7,7 +7,7 @@ use super::files;
 use super::kernel::Feature;
 use super::manifest;
 
-/// More files of one directory are counted instead of listed.
+/// If a change has more files than this, its message counts them instead of listing them.
 const MAX_NAMES: usize = 20;
 
 /// Receives the notices of an installation.
@@ -18,7 +18,7 @@ pub type Report<'a> = &'a mut dyn FnMut(&Notice);
 pub enum Notice {
     /// The plugin directory, and why it was chosen.
     PluginDir(PathBuf, Vec<&'static str>),
-    /// These runtimes get a network driver.
+    /// The runtimes that get a network driver.
     Drivers(Vec<&'static str>),
     /// A change that was made.
     Done(Change),
@@ -39,7 +39,7 @@ pub enum Notice {
     NodeRestored {
         /// The bridges, settings and directories.
         objects: Vec<String>,
-        /// Whether they still exist.
+        /// Whether the objects still exist.
         dry_run: bool,
     },
     /// This number of links belongs to pods, so what the plugins keep on the node was not removed.
@@ -63,20 +63,20 @@ pub enum Notice {
 pub struct Change {
     /// What was done.
     pub action: Action,
-    /// With which files.
+    /// The files with which it was done.
     pub files: Files,
 }
 
 /// What an installation does with a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// It was created or replaced.
+    /// The file was created or replaced.
     Installed,
-    /// It was created as a link to the program.
+    /// The file was created as a link to the program.
     Linked,
-    /// It was renamed to its backup.
+    /// The file was renamed to its backup.
     Kept,
-    /// It was removed.
+    /// The file was removed.
     Removed,
     /// The backup got its original name.
     Restored,

@@ -4,10 +4,15 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use super::error::{Error, Result};
-use super::files::{self, Fingerprint, StagedFile, State};
-use super::manifest::{Entry, Manifest};
+use super::files::{self, FileState, Fingerprint, StagedFile};
+use super::manifest::{Manifest, ManifestEntry};
 use super::notice::{Action, Change, Notice, Report};
 use super::program::{self, Program};
+
+/// The bit of a mode that lets the owner execute the file.
+pub const OWNER_EXECUTE: u32 = 0o100;
+/// The bits of a mode for owner, group and others.
+const PERMISSION_BITS: u32 = 0o777;
 
 /// The content of a path after the installation.
 #[derive(Clone, Debug)]
@@ -40,38 +45,41 @@ impl<'a> Content<'a> {
 
     /// Whether this is `heddle` or `heddle-cni`.
     pub fn is_program(&self) -> bool {
-        matches!(self, Self::File { mode, .. } if mode & 0o100 != 0)
+        matches!(self, Self::File { mode, .. } if mode & OWNER_EXECUTE != 0)
     }
 
+    /// Whether the file at `path` has the wanted permissions. Only those of executable files matter.
     fn has_mode(&self, path: &Path) -> bool {
-        let mode = match self {
+        let wanted = match self {
             Self::File { mode, .. } if self.is_program() => *mode,
             Self::Standard { .. } => program::MODE,
             Self::File { .. } | Self::Link(_) => return true,
         };
-        let metadata = path.metadata();
-        metadata.is_ok_and(|metadata| metadata.permissions().mode() & 0o777 == mode)
+        // A file that cannot be examined is written again.
+        path.metadata()
+            .is_ok_and(|metadata| metadata.permissions().mode() & PERMISSION_BITS == wanted)
     }
 
-    /// Whether a file with another content is ours all the same.
-    fn owns(&self, state: &State, path: &Path, manifest: &Manifest) -> bool {
+    /// Whether the file at `path`, whose `state` differs from this content, belongs to Heddle and may be overwritten.
+    fn owns(&self, state: &FileState, path: &Path, manifest: &Manifest) -> bool {
         let is_ours = match self {
             // Nobody edits the program or its prefixed names, so another content is damage, for example by a full disk.
             Self::File { .. } => self.is_program() && manifest.lists(path),
             Self::Link(target) => *target == program::NAME && manifest.lists(path),
             // Releases before 0.3.0 installed links, and their manifest may be lost.
-            Self::Standard { .. } => *state == State::Present(program::link()),
+            Self::Standard { .. } => *state == FileState::Present(program::link()),
         };
         is_ours || manifest.installed(state, path)
     }
 
-    /// Whether a path has this content. A comparison is much faster than a checksum, and each standard name may be a copy of the program.
+    /// Whether a path has this content. Files are compared byte by byte: that is much faster than a checksum, and each
+    /// standard name may be a copy of the program.
     fn is_at(&self, path: &Path) -> Result<bool> {
         match self {
             Self::File { bytes, .. } | Self::Standard { bytes, .. } => {
                 Ok(files::has_content(path, bytes))
             }
-            Self::Link(_) => Ok(State::of(path)? == State::Present(self.fingerprint())),
+            Self::Link(_) => Ok(FileState::of(path)? == FileState::Present(self.fingerprint())),
         }
     }
 
@@ -85,6 +93,7 @@ impl<'a> Content<'a> {
     }
 }
 
+/// One file operation of an installation.
 #[derive(Debug)]
 pub enum Step<'a> {
     /// Another program's file gets the name of its backup.
@@ -102,15 +111,16 @@ impl Step<'_> {
         }
     }
 
-    pub fn manifest_entry(&self) -> Entry {
+    pub fn manifest_entry(&self) -> ManifestEntry {
         match self {
-            Self::Backup(path) => Entry::Backup((*path).to_owned()),
+            Self::Backup(path) => ManifestEntry::Backup((*path).to_owned()),
             Self::Write(path, content) => {
-                Entry::Installed(content.fingerprint(), (*path).to_owned())
+                ManifestEntry::Installed(content.fingerprint(), (*path).to_owned())
             }
         }
     }
 
+    /// How this step is reported.
     fn action(&self) -> (Action, PathBuf) {
         match self {
             Self::Backup(path) => (Action::Kept, (*path).to_owned()),
@@ -121,6 +131,7 @@ impl Step<'_> {
         }
     }
 
+    /// Creates the file of this step under a temporary name.
     pub fn stage(&self) -> Result<StagedFile> {
         let target = self.target();
         match self {
@@ -146,10 +157,10 @@ pub fn plugin_files<'a>(
         bin.join(program::NAME),
         Content::file(&program.bytes, program::MODE),
     )];
-    let bytes = launcher.map_or(&program.bytes[..], str::as_bytes);
+    let standard_bytes = launcher.map_or(&program.bytes[..], str::as_bytes);
     let standard = Content::Standard {
-        bytes,
-        digest: files::digest(bytes),
+        bytes: standard_bytes,
+        digest: files::digest(standard_bytes),
     };
     for name in &program.plugins {
         let prefixed = format!("{}{name}", program::PREFIX);
@@ -164,27 +175,31 @@ pub fn changes(steps: &[Step]) -> Vec<Change> {
     Change::group(steps.iter().map(Step::action))
 }
 
-/// The manifest entries of the program and of its other names that are missing in the manifest, because it was lost. Configurations
-/// with the same content may belong to the operator.
-pub fn unlisted(files: &[(PathBuf, Content)], manifest: &Manifest) -> Result<Vec<Entry>> {
+/// The entries that a lost manifest lacks: for the program and its other names that are in place already, and for their
+/// backups. Configurations are left out, since one with the same content may belong to the operator.
+pub fn unlisted(files: &[(PathBuf, Content)], manifest: &Manifest) -> Result<Vec<ManifestEntry>> {
     let mut entries = Vec::new();
-    let programs = files
-        .iter()
-        .filter(|(_, content)| content.is_program() || !matches!(content, Content::File { .. }));
-    for (path, content) in programs {
-        let state = State::Present(content.fingerprint());
+    for (path, content) in files {
+        let is_data_file = matches!(content, Content::File { .. }) && !content.is_program();
+        if is_data_file {
+            continue;
+        }
+        let state = FileState::Present(content.fingerprint());
         if manifest.installed(&state, path) || !content.is_at(path)? {
             continue;
         }
-        entries.push(Entry::Installed(content.fingerprint(), path.clone()));
-        if State::of(&files::backup_path(path))? != State::Absent {
-            entries.push(Entry::Backup(path.clone()));
+        entries.push(ManifestEntry::Installed(
+            content.fingerprint(),
+            path.clone(),
+        ));
+        if FileState::of(&files::backup_path(path))? != FileState::Absent {
+            entries.push(ManifestEntry::Backup(path.clone()));
         }
     }
     Ok(entries)
 }
 
-/// Compares the files with their wanted content. Without `replace`, files of other programs are skipped and reported.
+/// The steps that give the files their wanted content. Without `replace`, files of other programs are skipped and reported.
 ///
 /// # Errors
 /// If another program's file has the name of our program, or the name of a backup is in use.
@@ -204,9 +219,11 @@ pub fn plan<'a>(
             }
             continue;
         }
-        let state = State::of(path)?;
-        if state != State::Absent && !content.owns(&state, path, manifest) {
-            if !replace || state == State::Other {
+        let state = FileState::of(path)?;
+        let is_foreign = state != FileState::Absent && !content.owns(&state, path, manifest);
+        if is_foreign {
+            let may_replace = replace && state != FileState::Other;
+            if !may_replace {
                 if content.is_program() {
                     return Err(Error::ForeignProgram(path.clone()));
                 }
@@ -214,7 +231,7 @@ pub fn plan<'a>(
                 continue;
             }
             let backup = files::backup_path(path);
-            if State::of(&backup)? != State::Absent && !manifest.has_backup(path) {
+            if FileState::of(&backup)? != FileState::Absent && !manifest.has_backup(path) {
                 let path = path.clone();
                 return Err(Error::BackupExists { path, backup });
             }
@@ -222,6 +239,7 @@ pub fn plan<'a>(
         }
         steps.push(Step::Write(path, content));
     }
+    // All skipped files have the same action, so this groups them by directory.
     for Change { files, .. } in Change::group(skipped) {
         report(&Notice::Skipped(files));
     }

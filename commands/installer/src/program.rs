@@ -16,9 +16,10 @@ pub const PREFIX: &str = "heddle-";
 /// The permissions of the program and of the files with standard names.
 pub const MODE: u32 = 0o755;
 
+/// `heddle-cni`, as it is to be installed.
 #[derive(Debug)]
 pub struct Program {
-    /// The content of the file. It is read once, so that checksum and installed file agree.
+    /// The content of the file, which is read once, so that checksum and installed file agree.
     pub bytes: Vec<u8>,
     /// The names of the plugins.
     pub plugins: Vec<String>,
@@ -28,7 +29,7 @@ impl Program {
     /// Reads a program and runs it to list its plugins; by default the one in the directory of the running program.
     pub fn read(from: Option<&Path>) -> Result<Self, Error> {
         let path = from.map_or_else(default_path, Path::to_owned);
-        // A name without a slash would be searched in PATH.
+        // A name without a slash would be searched in PATH. A path that cannot be resolved fails the next check.
         let path = path.canonicalize().unwrap_or(path);
         if !path.is_file() {
             return Err(Error::NoProgram(path));
@@ -46,12 +47,13 @@ impl Program {
 /// # Errors
 /// If it does not run, for example because its file system does not allow it.
 pub fn verify(path: &Path) -> Result<(), Error> {
-    run(path, "--version")
-        .map(drop)
-        .map_err(|source| Error::NotExecutable {
+    match run(path, "--version") {
+        Ok(_version) => Ok(()),
+        Err(source) => Err(Error::NotExecutable {
             path: path.to_owned(),
             source,
-        })
+        }),
+    }
 }
 
 /// A symbolic link to the program in its directory.
@@ -61,13 +63,17 @@ pub fn link() -> Fingerprint {
 
 /// `heddle-cni` in the directory of the running program.
 pub fn default_path() -> PathBuf {
-    env::current_exe().map_or_else(|_| NAME.into(), |path| path.with_file_name(NAME))
+    match env::current_exe() {
+        Ok(running) => running.with_file_name(NAME),
+        // Without /proc, the current directory is the best guess. The callers check the file.
+        Err(_) => NAME.into(),
+    }
 }
 
 fn list_plugins(program: &Path) -> Result<Vec<String>, RunError> {
     let output = run(program, "--list")?;
     let names: Vec<_> = output.lines().map(str::to_owned).collect();
-    if names.is_empty() || !names.iter().all(|name| is_name(name)) {
+    if names.is_empty() || !names.iter().all(|name| is_plugin_name(name)) {
         return Err(RunError::NoPlugins);
     }
     Ok(names)
@@ -84,13 +90,13 @@ pub fn run(program: &Path, option: &'static str) -> Result<String, RunError> {
         // `Stdio::null` would need /dev/null, which a container image may not have.
         .stdin(Stdio::inherit())
         .output()?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(RunError::Failed(option, output.status)),
+    if !output.status.success() {
+        return Err(RunError::Failed(option, output.status));
     }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-fn is_name(text: &str) -> bool {
+fn is_plugin_name(text: &str) -> bool {
     let mut letters = text.bytes();
     letters.all(|letter| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == b'-')
 }

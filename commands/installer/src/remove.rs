@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::error::{Error, Result};
-use super::files::{self, State};
+use super::files::{self, FileState};
 use super::lock::DirectoryLock;
 use super::manifest::Manifest;
 use super::notice::{Action, Change, Notice, Report};
@@ -19,19 +19,24 @@ pub fn uninstall(bin: &Path, dry_run: bool, report: Report) -> Result<bool> {
     if !bin.is_dir() {
         return Ok(false);
     }
+    // Signals are postponed only while waiting for the lock. An interrupted removal can be repeated.
     let signals = BlockedSignals::new();
-    let lock = match dry_run {
-        true => None,
-        false => DirectoryLock::new(bin, &signals)?,
+    let lock = if dry_run {
+        None
+    } else {
+        DirectoryLock::new(bin, &signals)?
     };
     drop(signals);
-    let dirs = remove_files(bin, dry_run, report)?;
+    let created_dirs = remove_files(bin, dry_run, report)?;
+    // The lock file has to go first, or its directory would not be empty.
     drop(lock);
-    let had_manifest = dirs.is_some();
+    let Some(created_dirs) = created_dirs else {
+        return Ok(false);
+    };
     if !dry_run {
-        files::remove_empty_dirs(dirs.into_iter().flatten());
+        files::remove_empty_dirs(created_dirs);
     }
-    Ok(had_manifest)
+    Ok(true)
 }
 
 /// As [`uninstall`], for a caller that holds the lock. Returns the directories that the installation created, or `None` if there is
@@ -46,11 +51,14 @@ pub fn remove_files(bin: &Path, dry_run: bool, report: Report) -> Result<Option<
     }
     let mut changes = Vec::new();
     let result = remove_listed(&manifest, dry_run, report, &mut changes);
+    // The changes before an error are reported too.
     for change in Change::group(changes) {
-        report(&match dry_run {
-            true => Notice::Planned(change),
-            false => Notice::Done(change),
-        });
+        let notice = if dry_run {
+            Notice::Planned(change)
+        } else {
+            Notice::Done(change)
+        };
+        report(&notice);
     }
     result?;
     Ok(Some(manifest.dirs().collect()))
@@ -69,13 +77,13 @@ fn remove_listed(
             files::remove_temporary(&files::backup_path(path));
         }
         if let Some(removal) = Removal::plan(path, manifest)? {
-            changes.extend(removal.apply(dry_run, report)?);
+            removal.apply(dry_run, report, changes)?;
         }
     }
-    changes.extend(Removal::Remove(manifest.path().to_owned()).apply(dry_run, report)?);
-    Ok(())
+    Removal::Remove(manifest.path().to_owned()).apply(dry_run, report, changes)
 }
 
+/// What `--uninstall` does with one file of the manifest.
 enum Removal {
     Remove(PathBuf),
     /// Replace the file by its backup.
@@ -91,39 +99,54 @@ enum Removal {
 }
 
 impl Removal {
+    /// Decides what to do with an installed file. `None` if it is gone and has no backup.
     fn plan(path: &Path, manifest: &Manifest) -> Result<Option<Self>> {
-        let state = State::of(path)?;
+        let state = FileState::of(path)?;
         let path = path.to_owned();
         let backup = files::backup_path(&path);
-        let has_backup = manifest.has_backup(&path) && State::of(&backup)? != State::Absent;
-        let is_modified = state != State::Absent && !manifest.installed(&state, &path);
-        Ok(match has_backup.then_some(backup) {
+        let exists = state != FileState::Absent;
+        let has_backup = manifest.has_backup(&path) && FileState::of(&backup)? != FileState::Absent;
+        let is_modified = exists && !manifest.installed(&state, &path);
+        let removal = if has_backup && files::is_same(&path, &backup) {
             // The installation was killed between the creation of the backup and the replacement of the file.
-            Some(backup) if files::is_same(&path, &backup) => Some(Self::Remove(backup)),
-            backup if is_modified => Some(Self::Keep { path, backup }),
-            Some(backup) => Some(Self::Restore { path, backup }),
-            None => (state != State::Absent).then_some(Self::Remove(path)),
-        })
+            Self::Remove(backup)
+        } else if is_modified {
+            Self::Keep {
+                path,
+                backup: has_backup.then_some(backup),
+            }
+        } else if has_backup {
+            Self::Restore { path, backup }
+        } else if exists {
+            Self::Remove(path)
+        } else {
+            return Ok(None);
+        };
+        Ok(Some(removal))
     }
 
-    fn apply(self, dry_run: bool, report: Report) -> Result<Option<(Action, PathBuf)>> {
-        Ok(match self {
-            Self::Keep { path, backup } => {
-                report(&Notice::Modified { path, backup });
-                None
-            }
+    /// Carries out the removal, and appends it to `changes`. A file that is kept is reported at once instead.
+    fn apply(
+        self,
+        dry_run: bool,
+        report: Report,
+        changes: &mut Vec<(Action, PathBuf)>,
+    ) -> Result<()> {
+        match self {
+            Self::Keep { path, backup } => report(&Notice::Modified { path, backup }),
             Self::Remove(path) => {
                 if !dry_run {
                     files::remove(&path)?;
                 }
-                Some((Action::Removed, path))
+                changes.push((Action::Removed, path));
             }
             Self::Restore { path, backup } => {
                 if !dry_run {
                     fs::rename(backup, &path).map_err(Error::file("write", &path))?;
                 }
-                Some((Action::Restored, path))
+                changes.push((Action::Restored, path));
             }
-        })
+        }
+        Ok(())
     }
 }

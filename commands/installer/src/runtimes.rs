@@ -14,29 +14,30 @@ use super::program;
 
 pub const DEFAULT_BIN: &str = "/opt/cni/bin";
 const DEFAULT_CONF: &str = "/etc/cni/net.d";
-/// The configurations of containerd, each with the path whose existence shows that it is used. Without a table `cni`, containerd has the
-/// default directories. k3s writes that table only while it runs flannel (k3s, `pkg/agent/config/config.go`).
-const CONTAINERD: [(&str, &str, &str); 4] = [
-    (
-        "containerd",
-        "/etc/containerd/config.toml",
-        "/etc/containerd/config.toml",
-    ),
-    (
-        "k3s",
-        "/var/lib/rancher/k3s/agent",
-        "/var/lib/rancher/k3s/agent/etc/containerd/config.toml",
-    ),
-    (
-        "RKE2",
-        "/var/lib/rancher/rke2/agent",
-        "/var/lib/rancher/rke2/agent/etc/containerd/config.toml",
-    ),
-    (
-        "k0s",
-        "/etc/k0s/containerd.toml",
-        "/etc/k0s/containerd.toml",
-    ),
+/// containerd, and the distributions of Kubernetes that contain it. Without a table `cni` in its configuration,
+/// containerd has the default directories. k3s writes that table only while it runs flannel (k3s,
+/// `pkg/agent/config/config.go`).
+const CONTAINERD: [ContainerdVariant; 4] = [
+    ContainerdVariant {
+        name: "containerd",
+        marker: "/etc/containerd/config.toml",
+        config: "/etc/containerd/config.toml",
+    },
+    ContainerdVariant {
+        name: "k3s",
+        marker: "/var/lib/rancher/k3s/agent",
+        config: "/var/lib/rancher/k3s/agent/etc/containerd/config.toml",
+    },
+    ContainerdVariant {
+        name: "RKE2",
+        marker: "/var/lib/rancher/rke2/agent",
+        config: "/var/lib/rancher/rke2/agent/etc/containerd/config.toml",
+    },
+    ContainerdVariant {
+        name: "k0s",
+        marker: "/etc/k0s/containerd.toml",
+        config: "/etc/k0s/containerd.toml",
+    },
 ];
 const CRIO: &str = "/etc/crio";
 /// The plugin directories of k3s while it runs flannel. An installation there remains when flannel is disabled.
@@ -66,8 +67,17 @@ pub struct Directories {
     pub reasons: Vec<&'static str>,
 }
 
+/// One way in which containerd is installed.
+struct ContainerdVariant {
+    name: &'static str,
+    /// The path whose existence shows that this variant is used.
+    marker: &'static str,
+    config: &'static str,
+}
+
 /// A runtime on this machine, or the reason for the default directories.
-struct Found {
+#[derive(Default)]
+struct FoundRuntime {
     reason: &'static str,
     dirs: CniDirectories,
 }
@@ -77,64 +87,80 @@ struct Found {
 /// # Errors
 /// If the configuration of a runtime cannot be read.
 pub fn directories(options: &Options) -> Result<Vec<Directories>> {
-    let is_given = options.bin_dir.is_some() && (options.conf_dir.is_some() || !options.with_conf);
-    let found = match is_given {
-        true => vec![Found {
-            reason: "",
-            dirs: CniDirectories::default(),
-        }],
-        false => find()?,
-    };
+    let are_all_given =
+        options.bin_dir.is_some() && (options.conf_dir.is_some() || !options.with_conf);
+    if are_all_given {
+        return Ok(vec![choose_directories(options, FoundRuntime::default())?]);
+    }
     let mut all: Vec<Directories> = Vec::new();
-    for Found {
-        reason,
-        dirs: found,
-    } in found
-    {
-        let reason = match options.bin_dir {
-            Some(_) => "--bin-dir",
-            None => reason,
-        };
-        let bin = options.bin_dir.clone().or(found.bin);
-        let conf = options.conf_dir.clone().or(found.conf);
-        let conf = options
-            .with_conf
-            .then(|| resolve(&conf.unwrap_or_else(|| DEFAULT_CONF.into())));
-        let bin = resolve(&bin.unwrap_or_else(|| DEFAULT_BIN.into()))?;
-        let conf = conf.transpose()?;
-        let known = all
+    for runtime in find_runtimes()? {
+        let chosen = choose_directories(options, runtime)?;
+        // Runtimes with the same directories share one installation.
+        let same = all
             .iter_mut()
-            .find(|dirs| dirs.bin == bin && dirs.conf == conf);
-        match known {
-            Some(known) if known.reasons.contains(&reason) => {}
-            Some(known) => known.reasons.push(reason),
-            None => all.push(Directories {
-                bin,
-                conf,
-                reasons: vec![reason],
-            }),
+            .find(|known| known.bin == chosen.bin && known.conf == chosen.conf);
+        let Some(same) = same else {
+            all.push(chosen);
+            continue;
+        };
+        for reason in chosen.reasons {
+            if !same.reasons.contains(&reason) {
+                same.reasons.push(reason);
+            }
         }
     }
     Ok(all)
 }
 
-/// The directories of a runtime in which `heddle-cni` is installed, with that for configurations.
+/// The directories for one runtime. Each is that of the options, or else that of the runtime, or else the default.
+fn choose_directories(options: &Options, runtime: FoundRuntime) -> Result<Directories> {
+    let reason = if options.bin_dir.is_some() {
+        "--bin-dir"
+    } else {
+        runtime.reason
+    };
+    let bin = options
+        .bin_dir
+        .clone()
+        .or(runtime.dirs.bin)
+        .unwrap_or_else(|| DEFAULT_BIN.into());
+    let conf = options
+        .conf_dir
+        .clone()
+        .or(runtime.dirs.conf)
+        .unwrap_or_else(|| DEFAULT_CONF.into());
+    Ok(Directories {
+        bin: resolve(&bin)?,
+        conf: if options.with_conf {
+            Some(resolve(&conf)?)
+        } else {
+            None
+        },
+        reasons: vec![reason],
+    })
+}
+
+/// The first plugin directory that contains `heddle-cni`, and the directory for configurations that belongs to it.
 ///
 /// # Errors
-/// If it is not installed, or as [`directories`].
+/// If `heddle-cni` is not installed, or as [`directories`].
 pub fn installed_plugins() -> Result<(PathBuf, PathBuf)> {
     let options = Options {
         with_conf: true,
         ..Options::default()
     };
-    let configured = directories(&options)?.into_iter();
-    let configured = configured.map(|found| (found.bin, found.conf));
-    let known = bin_dirs(&options)?.into_iter().map(|bin| (bin, None));
-    let installed = configured
-        .chain(known)
-        .find(|(bin, _)| bin.join(program::NAME).is_file());
-    let (bin, conf) = installed.ok_or(Error::NotInstalled)?;
-    Ok((bin, conf.unwrap_or_else(|| DEFAULT_CONF.into())))
+    let configured = directories(&options)?;
+    let known_bins = bin_dirs(&options)?;
+    let has_program = |bin: &Path| bin.join(program::NAME).is_file();
+    if let Some(found) = configured.into_iter().find(|dirs| has_program(&dirs.bin)) {
+        let conf = found.conf.unwrap_or_else(|| DEFAULT_CONF.into());
+        return Ok((found.bin, conf));
+    }
+    let bin = known_bins
+        .into_iter()
+        .find(|bin| has_program(bin))
+        .ok_or(Error::NotInstalled)?;
+    Ok((bin, DEFAULT_CONF.into()))
 }
 
 /// The given plugin directory, or all in which plugins may be installed.
@@ -145,7 +171,9 @@ pub fn bin_dirs(options: &Options) -> Result<BTreeSet<PathBuf>> {
     if let Some(dir) = &options.bin_dir {
         return Ok([resolve(dir)?].into());
     }
-    let found = find()?.into_iter().filter_map(|found| found.dirs.bin);
+    let found = find_runtimes()?
+        .into_iter()
+        .filter_map(|runtime| runtime.dirs.bin);
     let known = [DEFAULT_BIN]
         .iter()
         .chain(&PODMAN)
@@ -154,17 +182,24 @@ pub fn bin_dirs(options: &Options) -> Result<BTreeSet<PathBuf>> {
     found.chain(known).map(|dir| resolve(&dir)).collect()
 }
 
-/// One element for each runtime on this machine.
-fn find() -> Result<Vec<Found>> {
+/// The runtimes on this machine with their configured directories. The list is never empty.
+fn find_runtimes() -> Result<Vec<FoundRuntime>> {
     let mut all = Vec::new();
-    let mut add = |reason, dirs| all.push(Found { reason, dirs });
-    for (name, sign, file) in CONTAINERD {
-        if Path::new(sign).exists() {
-            add(name, conf::containerd(Path::new(file))?);
+    for variant in CONTAINERD {
+        if Path::new(variant.marker).exists() {
+            let dirs = conf::containerd(Path::new(variant.config))?;
+            all.push(FoundRuntime {
+                reason: variant.name,
+                dirs,
+            });
         }
     }
     if Path::new(CRIO).is_dir() {
-        add("CRI-O", conf::crio(Path::new(CRIO))?);
+        let dirs = conf::crio(Path::new(CRIO))?;
+        all.push(FoundRuntime {
+            reason: "CRI-O",
+            dirs,
+        });
     }
     let snap = Path::new(MICROK8S);
     if snap.is_dir() {
@@ -172,19 +207,20 @@ fn find() -> Result<Vec<Found>> {
             bin: Some(snap.join("opt/cni/bin")),
             conf: Some(snap.join("args/cni-network")),
         };
-        add("MicroK8s", dirs);
+        all.push(FoundRuntime {
+            reason: "MicroK8s",
+            dirs,
+        });
     }
     let has_nomad = Path::new(NOMAD).is_dir() || is_in_path("nomad");
     if all.is_empty() {
-        let only_podman = is_in_path("podman") && !is_in_path("containerd");
-        let mut dirs = PODMAN.iter().map(PathBuf::from);
-        let bin = dirs.find(|dir| only_podman && dir.is_dir());
+        let bin = podman_bin_dir();
         let reason = match bin {
             Some(_) => "podman",
             None if has_nomad => "default",
             None => "default: no configured container runtime was found",
         };
-        all.push(Found {
+        all.push(FoundRuntime {
             reason,
             dirs: CniDirectories { bin, conf: None },
         });
@@ -193,12 +229,20 @@ fn find() -> Result<Vec<Found>> {
     if has_nomad {
         let mut dirs = conf::nomad(Path::new(NOMAD))?;
         dirs.conf.get_or_insert_with(|| NOMAD_CONF.into());
-        all.push(Found {
+        all.push(FoundRuntime {
             reason: "Nomad",
             dirs,
         });
     }
     Ok(all)
+}
+
+/// The first existing plugin directory of podman, if podman is installed and containerd is not.
+fn podman_bin_dir() -> Option<PathBuf> {
+    if !is_in_path("podman") || is_in_path("containerd") {
+        return None;
+    }
+    PODMAN.iter().map(PathBuf::from).find(|dir| dir.is_dir())
 }
 
 fn is_in_path(program: &str) -> bool {
@@ -218,16 +262,25 @@ pub fn find_in_path(program: &str) -> Option<PathBuf> {
 /// If a manifest cannot contain it.
 pub fn resolve(dir: &Path) -> Result<PathBuf> {
     let invalid = || Error::InvalidPath(dir.to_owned());
+    // This fails only for an empty path, or if the current directory is gone.
     let path = absolute(dir).map_err(|_| invalid())?;
-    let resolved = path.ancestors().find_map(|existing| {
-        let rest = path.strip_prefix(existing).ok()?;
-        let resolved = existing.canonicalize().ok()?.join(rest);
-        // Collecting the components removes a trailing slash.
-        Some(resolved.components().collect::<PathBuf>())
-    });
-    let resolved = resolved.unwrap_or(path);
+    let resolved = resolve_existing_part(&path).unwrap_or(path);
     match resolved.to_str() {
         Some(text) if !text.contains('\n') => Ok(resolved),
         _ => Err(invalid()),
     }
+}
+
+/// Resolves the symbolic links in the longest beginning of `path` that exists, and appends the rest unchanged.
+fn resolve_existing_part(path: &Path) -> Option<PathBuf> {
+    for ancestor in path.ancestors() {
+        // An ancestor that does not exist yet cannot be resolved, so its parent is tried.
+        if let Ok(resolved) = ancestor.canonicalize()
+            && let Ok(rest) = path.strip_prefix(ancestor)
+        {
+            // Collecting the components removes a trailing slash.
+            return Some(resolved.join(rest).components().collect());
+        }
+    }
+    None
 }

@@ -11,44 +11,57 @@ const TERMINATING: [Signal; 3] = [Signal::SIGHUP, Signal::SIGINT, Signal::SIGTER
 /// process.
 #[derive(Debug)]
 pub struct BlockedSignals {
+    /// The mask that is restored on drop.
     previous_mask: Option<SigSet>,
+    /// Receives the blocked signals. `None` if they are not blocked.
     pending: Option<SignalFd>,
 }
 
 impl BlockedSignals {
-    /// If the signals cannot be blocked, they terminate the process at once, as usual.
+    /// Blocks the signals. If that fails, the installation goes on: a signal then terminates the process at once, which
+    /// the manifest makes as harmless as SIGKILL.
     pub fn new() -> Self {
+        Self::try_new().unwrap_or(Self {
+            previous_mask: None,
+            pending: None,
+        })
+    }
+
+    fn try_new() -> nix::Result<Self> {
         let signals: SigSet = TERMINATING.into_iter().collect();
         let flags = SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC;
-        let pending = SignalFd::with_flags(&signals, flags).ok();
-        let previous_mask = match pending {
-            Some(_) => SigSet::thread_get_mask().ok(),
-            None => None,
-        };
-        if pending.is_some() {
-            signals.thread_block().ok();
-        }
-        Self {
-            previous_mask,
-            pending,
-        }
+        let pending = SignalFd::with_flags(&signals, flags)?;
+        let previous_mask = SigSet::thread_get_mask()?;
+        signals.thread_block()?;
+        Ok(Self {
+            previous_mask: Some(previous_mask),
+            pending: Some(pending),
+        })
     }
 
     /// Fails if one of the signals is pending.
     pub fn check(&self) -> Result<()> {
-        let Some(Ok(Some(pending))) = self.pending.as_ref().map(SignalFd::read_signal) else {
+        let Some(pending) = &self.pending else {
             return Ok(());
         };
-        let number = i32::try_from(pending.ssi_signo).unwrap_or_default();
-        let name = Signal::try_from(number).map_or("a signal", Signal::as_str);
-        Err(Error::Interrupted(name))
+        // A signal that cannot be read stays pending, and terminates the process when it is unblocked.
+        let Ok(Some(received)) = pending.read_signal() else {
+            return Ok(());
+        };
+        let signal = TERMINATING
+            .into_iter()
+            .find(|signal| *signal as u32 == received.ssi_signo);
+        Err(Error::Interrupted(
+            signal.map_or("a signal", Signal::as_str),
+        ))
     }
 }
 
 impl Drop for BlockedSignals {
     fn drop(&mut self) {
         if let Some(previous) = &self.previous_mask {
-            previous.thread_set_mask().ok();
+            // pthread_sigmask(3) fails only for an invalid operation.
+            let _ = previous.thread_set_mask();
         }
     }
 }

@@ -17,6 +17,7 @@ pub fn launcher_in(bin: &Path) -> Option<String> {
 
 /// Whether the runtime may know a directory by another path, as when a container mounts `/opt/cni/bin` at `/host/opt/cni/bin`.
 pub fn may_have_another_path(dir: &Path) -> bool {
+    // If the mounts cannot be read, the result is `true`, and the copies that are then installed work at any path.
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     !is_mounted_in_place(dir, &mounts)
 }
@@ -24,13 +25,14 @@ pub fn may_have_another_path(dir: &Path) -> bool {
 /// Whether the mount that contains `dir` has the same path as in its file system (proc_pid_mountinfo(5), fields 4 and 5).
 fn is_mounted_in_place(dir: &Path, mounts: &str) -> bool {
     let containing = mounts.lines().filter_map(|line| {
+        // The mount's id, its parent's id and the device come first.
         let mut fields = line.split(' ').skip(3);
         let root = fields.next()?;
-        let point = fields.next()?;
-        dir.starts_with(point).then_some((root, point))
+        let mount_point = fields.next()?;
+        dir.starts_with(mount_point).then_some((root, mount_point))
     });
-    let innermost = containing.max_by_key(|(_, point)| point.len());
-    innermost.is_some_and(|(root, point)| point == "/" || point == root)
+    let innermost = containing.max_by_key(|(_, mount_point)| mount_point.len());
+    innermost.is_some_and(|(root, mount_point)| mount_point == "/" || mount_point == root)
 }
 
 #[cfg(test)]

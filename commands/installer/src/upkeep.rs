@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 use cni::files::{Limit, read_up_to};
 
 use super::error::{Error, Result};
-use super::files::{self, Fingerprint, StagedFile, State};
+use super::files::{self, FileState, Fingerprint, StagedFile};
 use super::lock::DirectoryLock;
 use super::manifest::Manifest;
 use super::options::Options;
+use super::plan::OWNER_EXECUTE;
 use super::{drivers, program, runtimes, standard_names};
 
 /// What to do about damage on a node of Kubernetes.
@@ -28,18 +29,18 @@ pub const REMEDY_ON_HOSTS: &str =
 pub struct Damage {
     /// The file.
     pub path: PathBuf,
-    /// How it differs.
+    /// How the file differs.
     pub kind: DamageKind,
 }
 
 /// How a file differs from the manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DamageKind {
-    /// It does not exist.
+    /// The file does not exist.
     Missing,
-    /// It has another content.
+    /// The file has another content.
     Changed,
-    /// It has lost the permission to execute it.
+    /// The file has lost its execute permission.
     NotExecutable,
 }
 
@@ -54,7 +55,7 @@ impl fmt::Display for DamageKind {
 }
 
 impl Damage {
-    /// Whether it concerns the program or a prefixed name, which Heddle's own conflists use.
+    /// Whether the damage concerns the program or a prefixed name, which Heddle's own conflists use.
     pub fn is_essential(&self) -> bool {
         is_prefixed(&self.path)
     }
@@ -62,14 +63,19 @@ impl Damage {
 
 /// The plugin directories that the runtimes of this host may use.
 pub fn directories() -> BTreeSet<PathBuf> {
-    // A runtime with an invalid configuration uses no directory.
-    let configured = runtimes::directories(&Options::default()).unwrap_or_default();
-    let configured = configured.into_iter().map(|directories| directories.bin);
-    let fixed = [runtimes::DEFAULT_BIN, drivers::DIR].map(Path::new);
-    let fixed = fixed
-        .into_iter()
-        .filter_map(|dir| runtimes::resolve(dir).ok());
-    configured.chain(fixed).collect()
+    let mut dirs = BTreeSet::new();
+    // If the configuration of a runtime is invalid or unreadable, only the fixed directories are known.
+    // `heddle install` reports that error.
+    if let Ok(configured) = runtimes::directories(&Options::default()) {
+        dirs.extend(configured.into_iter().map(|directories| directories.bin));
+    }
+    for fixed in [runtimes::DEFAULT_BIN, drivers::DIR] {
+        // Nothing can have been installed in a directory that cannot be resolved.
+        if let Ok(dir) = runtimes::resolve(Path::new(fixed)) {
+            dirs.insert(dir);
+        }
+    }
+    dirs
 }
 
 /// The path of `heddle-cni` in a plugin directory.
@@ -82,7 +88,8 @@ pub fn program_in(bin: &Path) -> PathBuf {
 /// # Errors
 /// If it does not run, or is another program.
 pub fn identify(bin: &Path) -> Result<()> {
-    program::Program::read(Some(&program_in(bin))).map(drop)
+    program::Program::read(Some(&program_in(bin)))?;
+    Ok(())
 }
 
 /// The damaged files of a directory, the program first. A directory without a manifest has none.
@@ -117,9 +124,10 @@ pub fn repair(bin: &Path) -> Result<Vec<Damage>> {
     Ok(damaged)
 }
 
+/// The damaged plugin files of a directory: first the program, then its prefixed names, then the standard names.
 fn damage_in(bin: &Path, manifest: &Manifest) -> Result<Vec<Damage>> {
     let mut damaged = Vec::new();
-    // The directory of the daemon's program has a manifest too.
+    // The directory of the daemon's program has a manifest too, but no plugins.
     if !manifest.lists(&program_in(bin)) {
         return Ok(damaged);
     }
@@ -130,23 +138,30 @@ fn damage_in(bin: &Path, manifest: &Manifest) -> Result<Vec<Damage>> {
             damaged.push(Damage { path, kind });
         }
     }
+    // A repair follows this order, and may copy the program to the standard names.
     damaged.sort_by_key(|damage| {
-        (
-            !damage.path.ends_with(program::NAME),
-            !damage.is_essential(),
-        )
+        if damage.path.ends_with(program::NAME) {
+            0
+        } else if damage.is_essential() {
+            1
+        } else {
+            2
+        }
     });
     Ok(damaged)
 }
 
+/// How one installed file differs from the manifest. A standard name is only checked for its existence, since another
+/// installer may take it over.
 fn damage_of(path: &Path, manifest: &Manifest) -> Result<Option<DamageKind>> {
     if !is_prefixed(path) {
-        // The links of releases before 0.3.0 must not come back.
+        // Only regular files count: the links of releases before 0.3.0 must not come back. A name that cannot be
+        // examined counts as missing, which is safe because its repair replaces no file.
         let is_missing = manifest.lists_regular(path) && path.symlink_metadata().is_err();
         return Ok(is_missing.then_some(DamageKind::Missing));
     }
-    let state = State::of(path)?;
-    Ok(if state == State::Absent {
+    let state = FileState::of(path)?;
+    Ok(if state == FileState::Absent {
         Some(DamageKind::Missing)
     } else if !manifest.installed(&state, path) {
         Some(DamageKind::Changed)
@@ -157,26 +172,33 @@ fn damage_of(path: &Path, manifest: &Manifest) -> Result<Option<DamageKind>> {
     })
 }
 
+/// Whether the name of a file starts with `heddle-`, as only the names of Heddle do.
 fn is_prefixed(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default();
     name.to_string_lossy().starts_with(program::PREFIX)
 }
 
+/// Whether the owner may execute a file. A file that cannot be examined cannot be executed either.
 fn is_executable(path: &Path) -> bool {
-    let metadata = path.metadata();
-    metadata.is_ok_and(|metadata| metadata.permissions().mode() & 0o100 != 0)
+    path.metadata()
+        .is_ok_and(|metadata| metadata.permissions().mode() & OWNER_EXECUTE != 0)
 }
 
-/// The content of `source`, or else of the `installed` program itself, if the manifest lists that content.
+/// The content that the manifest lists for the path `installed`: that of `source`, or else of `installed` itself.
 fn intact_program(source: &Path, installed: &Path, manifest: &Manifest) -> Result<Vec<u8>> {
-    [source, installed]
-        .into_iter()
-        .filter_map(|file| read_up_to(file, Limit::Large).ok())
-        .find(|bytes| lists_content(manifest, installed, bytes))
-        .ok_or(Error::NoIntactCopy)
+    for candidate in [source, installed] {
+        // A file that cannot be read is no intact copy.
+        let Ok(bytes) = read_up_to(candidate, Limit::Large) else {
+            continue;
+        };
+        if lists_content(manifest, installed, &bytes) {
+            return Ok(bytes);
+        }
+    }
+    Err(Error::NoIntactCopy)
 }
 
-/// The launcher that an installation wrote, or else a copy of the program.
+/// The content with which a standard name is restored: the launcher that an installation wrote, or else a copy of the program.
 fn standard_content(bin: &Path, path: &Path, manifest: &Manifest) -> Result<Vec<u8>> {
     let dirs = manifest.recorded_dirs().iter();
     let mut launchers = dirs.filter_map(|dir| standard_names::launcher_in(dir));
@@ -186,7 +208,8 @@ fn standard_content(bin: &Path, path: &Path, manifest: &Manifest) -> Result<Vec<
     intact_program(&program_in(bin), path, manifest)
 }
 
+/// Whether an installation wrote a file with these bytes to this path.
 fn lists_content(manifest: &Manifest, path: &Path, bytes: &[u8]) -> bool {
-    let state = State::Present(Fingerprint::File(files::digest(bytes)));
+    let state = FileState::Present(Fingerprint::File(files::digest(bytes)));
     manifest.installed(&state, path)
 }

@@ -17,15 +17,19 @@ pub struct CniDirectories {
 }
 
 impl CniDirectories {
-    /// Later values override earlier ones.
-    fn set(&mut self, bin: Option<&Value>, conf: Option<&Value>) {
-        self.bin = bin.and_then(first).or(self.bin.take());
-        self.conf = conf.and_then(first).or(self.conf.take());
+    /// Replaces the directories for which a value names a path, and keeps the others.
+    fn override_with(&mut self, bin: Option<&Value>, conf: Option<&Value>) {
+        if let Some(bin) = bin.and_then(first_path) {
+            self.bin = Some(bin);
+        }
+        if let Some(conf) = conf.and_then(first_path) {
+            self.conf = Some(conf);
+        }
     }
 }
 
 /// The path in a string, or in the first element of an array. An empty string counts as no path.
-fn first(value: &Value) -> Option<PathBuf> {
+fn first_path(value: &Value) -> Option<PathBuf> {
     let text = match value {
         Value::Array(values) => values.first()?.as_str(),
         value => value.as_str(),
@@ -43,18 +47,20 @@ pub fn containerd(main: &Path) -> Result<CniDirectories> {
         "io.containerd.cri.v1.runtime",
     ];
     let mut found = CniDirectories::default();
+    // A stack: the imports of a file are read right after it, and override it.
     let mut files = vec![main.to_owned()];
     let mut seen = BTreeSet::new();
     while let Some(file) = files.pop() {
-        if !seen.insert(file.clone()) {
+        let is_new = seen.insert(file.clone());
+        if !is_new {
             continue;
         }
-        let table = read(&file)?;
+        let table = read_toml(&file)?;
         for plugin in PLUGINS {
-            let cni = value(&table, &["plugins", plugin, "cni"]).and_then(Value::as_table);
+            let cni = nested_value(&table, &["plugins", plugin, "cni"]).and_then(Value::as_table);
             if let Some(cni) = cni {
-                found.set(cni.get("bin_dir"), cni.get("conf_dir"));
-                found.set(cni.get("bin_dirs"), None);
+                found.override_with(cni.get("bin_dir"), cni.get("conf_dir"));
+                found.override_with(cni.get("bin_dirs"), None);
             }
         }
         let imports = table.get("imports").and_then(Value::as_array);
@@ -62,7 +68,7 @@ pub fn containerd(main: &Path) -> Result<CniDirectories> {
         // Relative patterns are relative to the directory of the importing file.
         let dir = file.parent().unwrap_or(&file);
         let imported: Vec<_> = patterns
-            .flat_map(|pattern| matching(&dir.join(pattern)))
+            .flat_map(|pattern| matching_files(&dir.join(pattern)))
             .collect();
         files.extend(imported.into_iter().rev());
     }
@@ -73,27 +79,26 @@ pub fn containerd(main: &Path) -> Result<CniDirectories> {
 /// (crio.conf.d(5)).
 pub fn crio(dir: &Path) -> Result<CniDirectories> {
     let mut found = CniDirectories::default();
-    let drop_ins = matching(&dir.join("crio.conf.d/*"));
+    let drop_ins = matching_files(&dir.join("crio.conf.d/*"));
     for file in [dir.join("crio.conf")].into_iter().chain(drop_ins) {
-        let table = read(&file)?;
-        let key = |name| value(&table, &["crio", "network", name]);
-        found.set(key("plugin_dirs"), key("network_dir"));
+        let table = read_toml(&file)?;
+        let key = |name| nested_value(&table, &["crio", "network", name]);
+        found.override_with(key("plugin_dirs"), key("network_dir"));
     }
     Ok(found)
 }
 
 /// Nomad's `cni_path`, a list with colons, and `cni_config_dir`, in HCL or JSON. Later files override earlier ones.
 pub fn nomad(dir: &Path) -> Result<CniDirectories> {
-    let mut files = ["*.hcl", "*.json"]
-        .map(|pattern| matching(&dir.join(pattern)))
-        .concat();
+    let mut files = matching_files(&dir.join("*.hcl"));
+    files.extend(matching_files(&dir.join("*.json")));
     files.sort();
     let mut found = CniDirectories::default();
     for file in files {
         let text = read_text(&file)?;
         let bin = nomad_value(&text, "cni_path").and_then(|list| list.split(':').next());
         let conf = nomad_value(&text, "cni_config_dir");
-        found.set(
+        found.override_with(
             bin.map(Value::from).as_ref(),
             conf.map(Value::from).as_ref(),
         );
@@ -101,28 +106,35 @@ pub fn nomad(dir: &Path) -> Result<CniDirectories> {
     Ok(found)
 }
 
-/// The string after `KEY =` or `"KEY":`, outside comments. Only the block `client` has the keys of interest.
+/// The string after `KEY =` or `"KEY":`, outside comments. Blocks are ignored, since only the block `client` has the
+/// keys of interest.
 fn nomad_value<'a>(mut text: &'a str, key: &str) -> Option<&'a str> {
+    /// The start and the end of each kind of comment.
     const COMMENTS: [(&str, &str); 3] = [("#", "\n"), ("//", "\n"), ("/*", "*/")];
-    let mut previous = "";
+    let is_separator = |character: char| character.is_whitespace() || "=:,{}[]".contains(character);
+    let ends_word = |character: char| !character.is_alphanumeric() && character != '_';
+    // Each round consumes a comment or a token, which is a quoted string or a word. The value is the token after `key`.
+    let mut previous_token = "";
     loop {
-        text = text.trim_start_matches(|c: char| c.is_whitespace() || "=:,{}[]".contains(c));
+        text = text.trim_start_matches(is_separator);
         if let Some((_, end)) = COMMENTS.iter().find(|(start, _)| text.starts_with(start)) {
-            text = text.split_once(end)?.1;
+            let (_comment, rest) = text.split_once(end)?;
+            text = rest;
             continue;
         }
         let (token, rest) = match text.strip_prefix('"') {
             Some(quoted) => quoted.split_once('"')?,
-            None => text.split_once(|c: char| !c.is_alphanumeric() && c != '_')?,
+            None => text.split_once(ends_word)?,
         };
-        if previous == key {
+        if previous_token == key {
             return Some(token);
         }
-        (previous, text) = (token, rest);
+        previous_token = token;
+        text = rest;
     }
 }
 
-/// Empty if the file does not exist.
+/// The content of a file; empty if the file does not exist.
 fn read_text(file: &Path) -> Result<String> {
     match cni::files::read_text(file) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
@@ -130,7 +142,8 @@ fn read_text(file: &Path) -> Result<String> {
     }
 }
 
-fn read(file: &Path) -> Result<Table> {
+/// Parses a TOML file. The table is empty if the file does not exist.
+fn read_toml(file: &Path) -> Result<Table> {
     let text = read_text(file)?;
     text.parse().map_err(|error: toml::de::Error| {
         let line = error
@@ -144,19 +157,25 @@ fn read(file: &Path) -> Result<Table> {
     })
 }
 
-fn value<'a>(table: &'a Table, path: &[&str]) -> Option<&'a Value> {
-    let (first, rest) = path.split_first()?;
-    let start = table.get(*first);
-    rest.iter().fold(start, |value, key| value?.get(key))
+/// The value at a path of keys, such as `["crio", "network"]`.
+fn nested_value<'a>(table: &'a Table, path: &[&str]) -> Option<&'a Value> {
+    let (first_key, other_keys) = path.split_first()?;
+    let mut value = table.get(*first_key)?;
+    for key in other_keys {
+        value = value.get(key)?;
+    }
+    Some(value)
 }
 
 /// The files that match a glob pattern, sorted.
-fn matching(pattern: &Path) -> Vec<PathBuf> {
-    let paths = pattern
-        .to_str()
-        .and_then(|pattern| glob::glob(pattern).ok());
-    let paths = paths.into_iter().flatten().flatten();
-    paths.filter(|path| path.is_file()).collect()
+///
+/// An invalid pattern matches nothing. A directory that cannot be read is skipped, as by Go's `filepath.Glob`: a
+/// user who may not read a runtime's directory then gets the default directories, which the installation prints.
+fn matching_files(pattern: &Path) -> Vec<PathBuf> {
+    let Some(Ok(matches)) = pattern.to_str().map(glob::glob) else {
+        return Vec::new();
+    };
+    matches.flatten().filter(|path| path.is_file()).collect()
 }
 
 #[cfg(test)]
