@@ -1,7 +1,9 @@
-//! Decides the addresses of all Services. It does no I/O and keeps no state: the status of the Services is the only record.
+//! Decides the addresses of all Services. The allocator does no I/O and keeps no state: the status of the Services is
+//! the only record.
 //!
 //! 1. In the order of their age, the Services keep the addresses that they have, as far as these are still valid.
-//! 2. In the same order, they get those that they lack. An address that a Service gives up is not assigned until its status shows that.
+//! 2. In the same order, the Services get the addresses that they lack. An address that a Service gives up is not
+//!    assigned until its status shows that.
 //!
 //! So the changes of a plan can be written in any order, and any of them may fail. A plan for n Services takes O(n log n), whatever the
 //! size of the pools.
@@ -37,7 +39,7 @@ pub struct Decision {
 pub enum Change {
     /// Write these addresses, with the annotation and the finalizer.
     Assign(Vec<IpAddr>),
-    /// Remove all three.
+    /// Remove the addresses, the annotation and the finalizer.
     Release,
     /// Another controller has replaced the addresses: remove the annotation and the finalizer.
     Disown,
@@ -49,6 +51,7 @@ pub fn plan<'a>(
     nodes: impl IntoIterator<Item = IpNetwork>,
     services: impl IntoIterator<Item = (&'a Key, &'a Service)>,
 ) -> Vec<Decision> {
+    // The oldest Service comes first, but one whose terms of sharing have changed yields to all others.
     let services = services
         .into_iter()
         .sorted_by_key(|(key, service)| (service.has_new_terms, &service.created, *key))
@@ -71,13 +74,16 @@ pub fn plan<'a>(
             .copied()
             .collect(),
     };
-    let claims = services
+    let mut allocations = Vec::with_capacity(services.len());
+    for (key, service) in services {
+        allocations.push(allocator.keep_valid_addresses(key, service));
+    }
+    for allocation in &mut allocations {
+        allocator.add_missing_addresses(allocation);
+    }
+    allocations
         .into_iter()
-        .map(|(key, service)| allocator.keep(key, service))
-        .collect_vec();
-    claims
-        .into_iter()
-        .filter_map(|claim| allocator.complete(claim).into_decision())
+        .filter_map(Allocation::into_decision)
         .collect()
 }
 
@@ -88,88 +94,101 @@ fn requested_addresses(config: &LoadBalancer, request: &Request) -> impl Iterato
             .pool_of(*address)
             .is_some_and(|pool| pool.serves_namespace(&request.namespace))
     };
-    request
-        .addresses
-        .iter()
-        .flatten()
-        .copied()
-        .filter(is_allowed)
+    request.valid_addresses().iter().copied().filter(is_allowed)
 }
 
+/// The state of one plan.
 struct Allocator<'a> {
     config: &'a LoadBalancer,
     reserved: &'a Reserved,
+    /// The first choice for a new address, which avoids `external_ips`.
     free: FreeAddresses<'a>,
     /// The second choice, which includes `external_ips`.
     free_or_external: FreeAddresses<'a>,
     holders: Holders<'a>,
-    /// No Service gets these by chance.
+    /// The addresses that Services request explicitly. No other Service gets one of them by chance.
     requested: BTreeSet<IpAddr>,
-    /// Any user can name any number of them, so they are only avoided while a pool has other addresses.
+    /// The `spec.externalIPs` of all Services. Any user can name any number of addresses there, so they are only
+    /// avoided while a pool has others.
     external_ips: BTreeSet<IpAddr>,
 }
 
 /// A Service with the addresses that it has been given so far.
-struct Claim<'a> {
+struct Allocation<'a> {
     key: &'a Key,
     service: &'a Service,
     /// Whether another controller is responsible.
     is_foreign: bool,
-    /// `None` if it is to have no address from the pools.
+    /// `None` if the Service is to have no address from the pools.
     request: Option<&'a Request>,
     addresses: Vec<IpAddr>,
     problem: Option<AllocationProblem>,
 }
 
 impl<'a> Allocator<'a> {
-    fn keep(&mut self, key: &'a Key, service: &'a Service) -> Claim<'a> {
+    /// Step 1: lets a Service keep those of its addresses that are still valid, and blocks the others.
+    fn keep_valid_addresses(&mut self, key: &'a Key, service: &'a Service) -> Allocation<'a> {
         let is_served = self.config.serves_class(service.class.as_deref());
         let is_ours = |address: &IpAddr| {
-            service.recorded.iter().flatten().contains(address)
-                || is_served && self.config.pool_of(*address).is_some()
+            let is_recorded = service
+                .recorded
+                .as_ref()
+                .is_some_and(|recorded| recorded.contains(address));
+            is_recorded || (is_served && self.config.pool_of(*address).is_some())
         };
         let is_foreign = service.has_hostname || !service.assigned.iter().all(is_ours);
-        let mut claim = Claim {
+        let request = if is_served && !is_foreign {
+            service.request.as_ref()
+        } else {
+            None
+        };
+        let mut allocation = Allocation {
             key,
             service,
             is_foreign,
-            request: service
-                .request
-                .as_ref()
-                .filter(|_| is_served && !is_foreign),
+            request,
             addresses: Vec::new(),
             problem: None,
         };
         for &address in service.assigned.iter().chain(&service.promised) {
-            if claim.addresses.contains(&address) {
-                continue;
-            }
-            let family = IpFamily::of(address);
-            let wanted = claim.request.filter(|request| {
-                request.families.contains(&family)
-                    && claim.address(family).is_none()
-                    && request
-                        .address(family)
-                        .is_none_or(|requested| requested == address)
-            });
-            match wanted.map(|request| (request, self.check_kept(request, address))) {
-                Some((request, Ok(()))) => {
-                    self.holders.add(address, key, request);
-                    claim.addresses.push(address);
-                    if self.reserved.end_of(address).is_some() {
-                        claim.problem = Some(AllocationProblem::ClaimedByNode(address));
-                    }
-                }
-                Some((_, Err(problem))) => {
-                    claim.problem = Some(problem);
-                    self.holders.block(address, key);
-                }
-                None => self.holders.block(address, key),
+            if !allocation.addresses.contains(&address) {
+                self.keep_or_block(&mut allocation, address);
             }
         }
-        claim
+        allocation
     }
 
+    /// Adds a present address of a Service to its allocation, if the Service wants it and may have it. Otherwise the
+    /// address is blocked, because it is still in the Service's status.
+    fn keep_or_block(&mut self, allocation: &mut Allocation<'a>, address: IpAddr) {
+        let Some(request) = allocation.request else {
+            self.holders.block(address, allocation.key);
+            return;
+        };
+        let family = IpFamily::of(address);
+        let needs_family =
+            request.families.contains(&family) && allocation.address(family).is_none();
+        let requests_another = request
+            .address(family)
+            .is_some_and(|requested| requested != address);
+        if !needs_family || requests_another {
+            self.holders.block(address, allocation.key);
+            return;
+        }
+        if let Err(problem) = self.check_kept(request, address) {
+            allocation.problem = Some(problem);
+            self.holders.block(address, allocation.key);
+            return;
+        }
+        self.holders.add(address, allocation.key, request);
+        allocation.addresses.push(address);
+        if self.reserved.contains(address) {
+            allocation.problem = Some(AllocationProblem::ClaimedByNode(address));
+        }
+    }
+
+    /// Checks that a Service may keep an address: the address is in a pool that the Service may use, and its other
+    /// holders share it.
     fn check_kept(&self, request: &Request, address: IpAddr) -> Result<(), AllocationProblem> {
         let pool = self
             .config
@@ -184,130 +203,175 @@ impl<'a> Allocator<'a> {
         self.holders.check_sharing(address, request)
     }
 
+    /// Checks that a Service may get an address: as [`Self::check_kept`], and the address is neither of a Node nor
+    /// blocked.
     fn check_new(&self, request: &Request, address: IpAddr) -> Result<(), AllocationProblem> {
         self.check_kept(request, address)?;
-        if self.reserved.end_of(address).is_some() {
+        if self.reserved.contains(address) {
             return Err(AllocationProblem::NodeAddress(address));
         }
         self.holders.check_unblocked(address)
     }
 
-    fn complete(&mut self, mut claim: Claim<'a>) -> Claim<'a> {
-        let Some(request) = claim.request else {
-            return claim;
+    /// Step 2: gives a Service the addresses that it lacks. After a problem, it has only those that it has kept.
+    fn add_missing_addresses(&mut self, allocation: &mut Allocation<'a>) {
+        let Some(request) = allocation.request else {
+            return;
         };
-        let kept = claim.addresses.len();
-        if let Err(problem) = self.choose_missing(request, &mut claim) {
-            claim.addresses.truncate(kept);
-            claim.problem = Some(problem);
+        let kept_count = allocation.addresses.len();
+        if let Err(problem) = self.choose_missing(request, allocation) {
+            allocation.addresses.truncate(kept_count);
+            allocation.problem = Some(problem);
         }
-        for address in &claim.addresses[kept..] {
-            self.holders.add(*address, claim.key, request);
+        for address in &allocation.addresses[kept_count..] {
+            self.holders.add(*address, allocation.key, request);
         }
-        let position = |address: &IpAddr| {
+        // The status lists the addresses in the order of `spec.ipFamilies`.
+        allocation.addresses.sort_by_key(|address| {
             request
                 .families
                 .iter()
                 .position(|family| *family == IpFamily::of(*address))
-        };
-        claim.addresses.sort_by_key(position);
-        claim
+        });
     }
 
-    /// Adds addresses to `claim`, but does not take them yet.
+    /// Adds the requested addresses to `allocation`, and a chosen one for each family that still has none. The caller
+    /// records the Service as their holder.
     fn choose_missing(
         &mut self,
         request: &Request,
-        claim: &mut Claim,
+        allocation: &mut Allocation,
     ) -> Result<(), AllocationProblem> {
-        if let Some(name) = &request.pool {
-            let pool = self
-                .config
-                .pools
-                .iter()
-                .find(|pool| pool.name == *name)
-                .ok_or_else(|| AllocationProblem::UnknownPool(name.clone()))?;
-            if !pool.serves_namespace(&request.namespace) {
-                return Err(AllocationProblem::OtherNamespaces(name.clone()));
-            }
-        }
+        self.check_requested_pool(request)?;
         for address in request.addresses.clone()? {
-            if !claim.addresses.contains(&address) {
+            if !allocation.addresses.contains(&address) {
                 self.check_new(request, address)?;
-                claim.addresses.push(address);
+                allocation.addresses.push(address);
             }
         }
         let mut shortages = Vec::new();
         for &family in &request.families {
-            if claim.address(family).is_none() {
-                match self.choose(request, family, claim.addresses.first().copied()) {
-                    Ok(address) => claim.addresses.push(address),
+            if allocation.address(family).is_none() {
+                let sibling = allocation.addresses.first().copied();
+                match self.choose(request, family, sibling) {
+                    Ok(address) => allocation.addresses.push(address),
                     Err(problem) => shortages.push(problem),
                 }
             }
         }
-        // Pools of only one family are no reason to warn a Service that merely prefers both.
+        // Only one shortage is reported, and an exhausted pool rather than a missing one.
         let is_no_pool =
             |problem: &AllocationProblem| matches!(problem, AllocationProblem::NoPool(_));
-        match shortages.into_iter().min_by_key(is_no_pool) {
-            Some(problem) if !request.accepts_one_family || claim.addresses.is_empty() => {
-                return Err(problem);
-            }
-            Some(problem) if !is_no_pool(&problem) => claim.problem = Some(problem),
-            _ => {}
+        let exhaustion = shortages.iter().find(|problem| !is_no_pool(problem));
+        let Some(shortage) = exhaustion.or(shortages.first()) else {
+            return Ok(());
+        };
+        let is_satisfied = request.accepts_one_family && !allocation.addresses.is_empty();
+        if !is_satisfied {
+            return Err(shortage.clone());
+        }
+        // Pools of only one family are no reason to warn a Service that merely prefers both.
+        if let Some(exhaustion) = exhaustion {
+            allocation.problem = Some(exhaustion.clone());
         }
         Ok(())
     }
 
-    /// An address that the Service can share, or else a free one. The pool of `sibling`, its address of the other family, comes first.
+    /// Checks that the pool which a Service names, if any, exists and serves its namespace.
+    fn check_requested_pool(&self, request: &Request) -> Result<(), AllocationProblem> {
+        let Some(name) = &request.pool else {
+            return Ok(());
+        };
+        let Some(pool) = self.config.pools.iter().find(|pool| pool.name == *name) else {
+            return Err(AllocationProblem::UnknownPool(name.clone()));
+        };
+        if !pool.serves_namespace(&request.namespace) {
+            return Err(AllocationProblem::OtherNamespaces(name.clone()));
+        }
+        Ok(())
+    }
+
+    /// An address that the Service can share, or else a free one. `sibling` is its address of the other family.
     fn choose(
         &mut self,
         request: &Request,
         family: IpFamily,
         sibling: Option<IpAddr>,
     ) -> Result<IpAddr, AllocationProblem> {
+        let pools = self.usable_pools(request, family, sibling);
+        // An address that fails the check is merely no candidate.
+        let is_shareable = |address: &IpAddr| {
+            pools.iter().any(|pool| pool.contains(*address))
+                && self.check_new(request, *address).is_ok()
+        };
+        if let Some(shared) = self.holders.with_key_of(request, family).find(is_shareable) {
+            return Ok(shared);
+        }
+        for pool in &pools {
+            if let Some(free) = self.find_free(pool, family) {
+                return Ok(free);
+            }
+        }
+        Err(match pools[..] {
+            [] => AllocationProblem::NoPool(family),
+            [pool] => AllocationProblem::Exhausted(family, format!("the pool {:?}", pool.name)),
+            _ => AllocationProblem::Exhausted(family, "all pools with auto_assign".to_owned()),
+        })
+    }
+
+    /// The pools from which a Service may get an address of a family, in the order in which they are tried: the pool of
+    /// `sibling`, then pools that are limited to some namespaces, then the others.
+    fn usable_pools(
+        &self,
+        request: &Request,
+        family: IpFamily,
+        sibling: Option<IpAddr>,
+    ) -> Vec<&'a Pool> {
         let has_sibling = |pool: &Pool| sibling.is_some_and(|address| pool.contains(address));
-        let is_allowed = |pool: &&Pool| match &request.pool {
+        let is_selected = |pool: &Pool| match &request.pool {
             Some(name) => pool.name == *name,
             None => pool.auto_assign || has_sibling(pool),
         };
-        let pools = self
+        let has_family = |pool: &Pool| {
+            pool.addresses
+                .iter()
+                .any(|range| IpFamily::of(range.first()) == family)
+        };
+        let mut pools = self
             .config
             .pools
             .iter()
-            .filter(is_allowed)
-            .filter(|pool| pool.serves_namespace(&request.namespace))
             .filter(|pool| {
-                pool.addresses
-                    .iter()
-                    .any(|range| IpFamily::of(range.first()) == family)
+                is_selected(pool) && pool.serves_namespace(&request.namespace) && has_family(pool)
             })
-            .sorted_by_key(|pool| (!has_sibling(pool), pool.namespaces.is_empty()))
             .collect_vec();
-        let shared = self.holders.with_key_of(request, family).find(|address| {
-            pools.iter().any(|pool| pool.contains(*address))
-                && self.check_new(request, *address).is_ok()
+        // `false` sorts first.
+        pools.sort_by_key(|pool| {
+            let lacks_sibling = !has_sibling(pool);
+            let serves_all_namespaces = pool.namespaces.is_empty();
+            (lacks_sibling, serves_all_namespaces)
         });
+        pools
+    }
+
+    /// The first address of a pool that no Service holds or requests, and if possible none names in `externalIPs`.
+    fn find_free(&mut self, pool: &'a Pool, family: IpFamily) -> Option<IpAddr> {
         let is_taken =
             |address: IpAddr| self.holders.contains(address) || self.requested.contains(&address);
-        let is_named = |address: IpAddr| is_taken(address) || self.external_ips.contains(&address);
-        shared
-            .or_else(|| {
-                pools.iter().find_map(|pool| {
-                    self.free
-                        .first(pool, family, is_named)
-                        .or_else(|| self.free_or_external.first(pool, family, is_taken))
-                })
-            })
-            .ok_or_else(|| match pools[..] {
-                [] => AllocationProblem::NoPool(family),
-                [pool] => AllocationProblem::Exhausted(family, format!("the pool {:?}", pool.name)),
-                _ => AllocationProblem::Exhausted(family, "all pools with auto_assign".to_owned()),
-            })
+        let is_taken_or_external =
+            |address: IpAddr| is_taken(address) || self.external_ips.contains(&address);
+        if let Some(address) = self
+            .free
+            .advance_to_free(pool, family, is_taken_or_external)
+        {
+            return Some(address);
+        }
+        self.free_or_external
+            .advance_to_free(pool, family, is_taken)
     }
 }
 
-impl Claim<'_> {
+impl Allocation<'_> {
     fn address(&self, family: IpFamily) -> Option<IpAddr> {
         self.addresses
             .iter()
@@ -315,6 +379,7 @@ impl Claim<'_> {
             .find(|address| IpFamily::of(*address) == family)
     }
 
+    /// `None` if there is nothing to write or report.
     fn into_decision(self) -> Option<Decision> {
         let Service {
             assigned,
@@ -325,14 +390,22 @@ impl Claim<'_> {
         let change = if self.is_foreign {
             recorded.is_some().then_some(Change::Disown)
         } else if self.addresses.is_empty() {
-            (recorded.is_some() || !assigned.is_empty()).then_some(Change::Release)
+            let has_addresses = recorded.is_some() || !assigned.is_empty();
+            has_addresses.then_some(Change::Release)
         } else {
             let is_written = *assigned == self.addresses
                 && recorded.as_ref() == Some(assigned)
                 && *has_finalizer;
-            (!is_written).then_some(Change::Assign(self.addresses))
+            if is_written {
+                None
+            } else {
+                Some(Change::Assign(self.addresses))
+            }
         };
-        (change.is_some() || self.problem.is_some()).then(|| Decision {
+        if change.is_none() && self.problem.is_none() {
+            return None;
+        }
+        Some(Decision {
             key: self.key.clone(),
             change,
             problem: self.problem,

@@ -25,30 +25,38 @@ const MAX_CONCURRENT_WRITES: usize = 8;
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(200);
 /// The pause after a plan, in multiples of its duration, so that most of the time is left for the watches and the writes.
 const PAUSE_AFTER_PLAN: u32 = 4;
-/// The API server deletes Events after an hour.
+/// The Event about a lasting problem is repeated after this time, because the API server deletes Events after an hour.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30 * 60);
+/// Without a change, a plan is still made after this time, so that it finds the reminders that are due.
+const MAX_PLAN_INTERVAL: Duration = Duration::from_secs(REMINDER_INTERVAL.as_secs() / 4);
 
-/// Starts with new lists, which contain everything that an earlier leader has written.
+/// Assigns addresses until the future is dropped. Starts with new lists of Services and Nodes, which contain everything
+/// that a previous leader has written.
 pub async fn run(client: &Client, config: &LoadBalancer) -> Infallible {
     let mut services = client.subscribe::<ApiService>();
     let mut nodes = client.subscribe::<ApiNode>();
     let mut leader = Leader::new();
     let mut writes = JoinSet::new();
     loop {
-        while writes.len() < MAX_CONCURRENT_WRITES
-            && let Some(write) = leader.next_write()
-        {
+        while writes.len() < MAX_CONCURRENT_WRITES {
+            let Some(write) = leader.begin_next_write() else {
+                break;
+            };
             writes.spawn(send(client.clone(), write));
         }
+        let next_plan = leader.plan_at.max(leader.rest_until);
         tokio::select! {
             event = services.next() => leader.apply_service(event),
             event = nodes.next() => leader.apply_node(event),
+            // No task is aborted, and a panic ends the program, so joining does not fail.
             Some(Ok((write, result))) = writes.join_next() => leader.finish(&write, result),
-            () = sleep_until(leader.plan_at.max(leader.rest_until)), if leader.is_synced() => leader.plan(config),
+            () = sleep_until(next_plan), if leader.is_synced() => leader.plan(config),
         }
     }
 }
 
+/// Sends a write, and returns it with its result. A conflict or a deleted Service is not logged: the watch will show
+/// the new state.
 async fn send(client: Client, write: Write) -> (Write, Result<(), ApiError>) {
     let result = write.send(&client).await;
     if let Err(error) = &result
@@ -60,28 +68,34 @@ async fn send(client: Client, write: Write) -> (Write, Result<(), ApiError>) {
     (write, result)
 }
 
+/// What the leader knows of the cluster, and what it has yet to write.
 struct Leader {
-    services: BTreeMap<Key, Entry>,
+    services: BTreeMap<Key, TrackedService>,
+    /// The addresses and pod CIDRs of each Node.
     nodes: BTreeMap<Key, Vec<IpNetwork>>,
     has_all_services: bool,
     has_all_nodes: bool,
-    /// The rest of the last plan.
+    /// The writes of the last plan that have not been sent yet.
     queue: VecDeque<Write>,
+    /// When the next plan is due.
     plan_at: Instant,
+    /// No plan begins before this time, even if it is due.
     rest_until: Instant,
 }
 
-struct Entry {
+/// A Service with the state of the writes for it.
+struct TrackedService {
     service: Service,
     /// Whether a change of this version is on its way, or has succeeded.
     is_changing: bool,
     /// The last problem in an Event, and its time.
     reported: Option<(AllocationProblem, Instant)>,
     backoff: Backoff,
+    /// After a failed write: the earliest time for the next one.
     retry_at: Option<Instant>,
 }
 
-impl Entry {
+impl TrackedService {
     fn new(service: Service) -> Self {
         Self {
             service,
@@ -106,38 +120,54 @@ impl Leader {
         }
     }
 
+    /// Whether the lists of Services and Nodes are complete, as a plan requires.
     fn is_synced(&self) -> bool {
         self.has_all_services && self.has_all_nodes
     }
 
+    /// Makes the next plan due at `time` at the latest.
     fn plan_by(&mut self, time: Instant) {
         self.plan_at = self.plan_at.min(time);
     }
 
     fn apply_service(&mut self, event: Event<ApiService>) {
-        let (key, new) = match event {
-            Event::Set { key, object, .. } => (key, Service::of(object)),
-            Event::Remove { key, .. } => (key, None),
-            other => return follow_lists(&mut self.has_all_services, &other),
-        };
-        let old = self.services.remove(&key);
-        if old.is_some() || new.is_some() {
+        match event {
+            Event::Set { key, object, .. } => match Service::of(object) {
+                Some(service) => self.update_service(key, service),
+                None => self.remove_service(&key),
+            },
+            Event::Remove { key, .. } => self.remove_service(&key),
+            other => update_completeness(&mut self.has_all_services, &other),
+        }
+    }
+
+    fn remove_service(&mut self, key: &Key) {
+        let removed = self.services.remove(key);
+        if removed.is_some() {
             self.plan_by(Instant::now());
         }
-        let Some(mut service) = new else { return };
-        let entry = match old.filter(|old| old.service.uid == service.uid) {
+    }
+
+    /// Stores a version of a Service. A new version ends the writes for the old one; only the last Event is remembered.
+    fn update_service(&mut self, key: Key, mut service: Service) {
+        let old = self.services.remove(&key);
+        // With another UID, the Service was deleted and created again.
+        let tracked = match old.filter(|old| old.service.uid == service.uid) {
+            // A new list repeats the versions that are known.
             Some(old) if old.service.version == service.version => old,
             Some(old) => {
-                service.has_new_terms = !service.assigned.is_empty()
-                    && (old.service.has_new_terms || old.service.sharing() != service.sharing());
-                Entry {
+                let have_terms_changed =
+                    old.service.has_new_terms || old.service.sharing() != service.sharing();
+                service.has_new_terms = have_terms_changed && !service.assigned.is_empty();
+                TrackedService {
                     reported: old.reported,
-                    ..Entry::new(service)
+                    ..TrackedService::new(service)
                 }
             }
-            None => Entry::new(service),
+            None => TrackedService::new(service),
         };
-        self.services.insert(key, entry);
+        self.services.insert(key, tracked);
+        self.plan_by(Instant::now());
     }
 
     fn apply_node(&mut self, event: Event<ApiNode>) {
@@ -149,108 +179,126 @@ impl Leader {
                 }
                 self.nodes.insert(key, networks);
             }
-            Event::Remove { key, .. } => drop(self.nodes.remove(&key)),
-            other => return follow_lists(&mut self.has_all_nodes, &other),
+            Event::Remove { key, .. } => {
+                self.nodes.remove(&key);
+            }
+            other => {
+                update_completeness(&mut self.has_all_nodes, &other);
+                return;
+            }
         }
         self.plan_by(Instant::now());
     }
 
+    /// Decides the addresses of all Services, and replaces the queue by the writes that are due.
     fn plan(&mut self, config: &LoadBalancer) {
         let start = Instant::now();
         let services = self
             .services
             .iter()
-            .map(|(key, entry)| (key, &entry.service));
+            .map(|(key, tracked)| (key, &tracked.service));
         let decisions = allocator::plan(config, self.nodes.values().flatten().copied(), services);
         self.forget_settled(&decisions);
-        self.plan_at = start + REMINDER_INTERVAL / 4;
-        let mut writes: Vec<Write> = decisions
-            .into_iter()
-            .filter_map(|decision| self.due(decision, start))
-            .collect();
+        self.plan_at = start + MAX_PLAN_INTERVAL;
+        let mut changes = Vec::new();
+        let mut warnings = Vec::new();
+        for decision in decisions {
+            match self.schedule(decision, start) {
+                Some(write) if write.decision.change.is_some() => changes.push(write),
+                Some(write) => warnings.push(write),
+                None => {}
+            }
+        }
         // Addresses are more urgent than warnings.
-        writes.sort_by_key(|write| write.decision.change.is_none());
-        self.queue = writes.into();
+        self.queue = changes.into_iter().chain(warnings).collect();
         self.rest_until = Instant::now() + start.elapsed() * PAUSE_AFTER_PLAN;
     }
 
-    /// A Service without a decision has valid addresses, and no problem.
+    /// Forgets the changed terms and the reported problem of each Service without a decision: its addresses are valid.
     fn forget_settled(&mut self, decisions: &[Decision]) {
-        let open: BTreeSet<&Key> = decisions.iter().map(|decision| &decision.key).collect();
-        for (_, entry) in self
-            .services
-            .iter_mut()
-            .filter(|(key, _)| !open.contains(key))
-        {
-            entry.service.has_new_terms = false;
-            entry.reported = None;
+        let unsettled: BTreeSet<&Key> = decisions.iter().map(|decision| &decision.key).collect();
+        for (key, tracked) in &mut self.services {
+            if !unsettled.contains(key) {
+                tracked.service.has_new_terms = false;
+                tracked.reported = None;
+            }
         }
     }
 
-    /// The part of a decision that is to be sent now.
-    fn due(&mut self, mut decision: Decision, now: Instant) -> Option<Write> {
-        let entry = self
-            .services
-            .get(&decision.key)
-            .filter(|entry| !entry.is_changing)?;
-        if let Some(time) = entry.retry_at.filter(|time| *time > now) {
-            self.plan_by(time);
+    /// Returns the write for the part of a decision that is due. If the Service waits for a retry, a plan is scheduled
+    /// for that time instead.
+    fn schedule(&mut self, mut decision: Decision, now: Instant) -> Option<Write> {
+        let tracked = self.services.get(&decision.key)?;
+        if tracked.is_changing {
             return None;
         }
-        if let Some((reported, time)) = &entry.reported {
-            decision
-                .problem
-                .take_if(|problem| problem == reported && now < *time + REMINDER_INTERVAL);
+        if let Some(retry_at) = tracked.retry_at
+            && retry_at > now
+        {
+            self.plan_by(retry_at);
+            return None;
         }
-        (decision.change.is_some() || decision.problem.is_some()).then(|| Write {
+        if let Some((reported, reported_at)) = &tracked.reported {
+            let is_recent = now < *reported_at + REMINDER_INTERVAL;
+            if is_recent && decision.problem.as_ref() == Some(reported) {
+                decision.problem = None;
+            }
+        }
+        if decision.change.is_none() && decision.problem.is_none() {
+            return None;
+        }
+        Some(Write {
             decision,
-            uid: entry.service.uid.clone(),
-            version: entry.service.version.clone(),
+            uid: tracked.service.uid.clone(),
+            version: tracked.service.version.clone(),
         })
     }
 
-    fn next_write(&mut self) -> Option<Write> {
+    /// Takes the next write from the queue, and records it as sent. Writes for outdated versions are dropped.
+    fn begin_next_write(&mut self) -> Option<Write> {
         loop {
             let write = self.queue.pop_front()?;
-            let Some(entry) = self.entry_of(&write) else {
+            let Some(tracked) = self.tracked_for(&write) else {
                 continue;
             };
             let Decision {
                 change, problem, ..
             } = &write.decision;
-            entry.is_changing = change.is_some();
+            tracked.is_changing = change.is_some();
             if let Some(Change::Assign(addresses)) = change {
-                entry
-                    .service
-                    .promised
-                    .retain(|address| !addresses.contains(address));
-                entry.service.promised.extend(addresses);
+                let promised = &mut tracked.service.promised;
+                promised.retain(|address| !addresses.contains(address));
+                promised.extend(addresses);
             }
-            entry.reported = problem.clone().map(|problem| (problem, Instant::now()));
+            tracked.reported = problem.clone().map(|problem| (problem, Instant::now()));
             return Some(write);
         }
     }
 
+    /// Arranges the repetition of a write that has failed. A success changes nothing until the watch shows the new
+    /// version.
     fn finish(&mut self, write: &Write, result: Result<(), ApiError>) {
         let Err(error) = result else { return };
-        if let Some(entry) = self.services.get_mut(&write.decision.key) {
-            entry.reported = None;
+        // The Event may not have been written, whichever version the Service has by now.
+        if let Some(tracked) = self.services.get_mut(&write.decision.key) {
+            tracked.reported = None;
         }
-        if let Some(entry) = self.entry_of(write) {
-            entry.is_changing = false;
-            entry.retry_at = Some(Instant::now() + entry.backoff.after(&error));
+        if let Some(tracked) = self.tracked_for(write) {
+            tracked.is_changing = false;
+            tracked.retry_at = Some(Instant::now() + tracked.backoff.after(&error));
         }
         self.plan_by(Instant::now());
     }
 
-    /// `None` if the Service has changed since the write was planned.
-    fn entry_of(&mut self, write: &Write) -> Option<&mut Entry> {
-        let entry = self.services.get_mut(&write.decision.key);
-        entry.filter(|entry| entry.service.version == write.version)
+    /// The Service of a write; `None` if it has changed since the write was planned.
+    fn tracked_for(&mut self, write: &Write) -> Option<&mut TrackedService> {
+        let tracked = self.services.get_mut(&write.decision.key);
+        tracked.filter(|tracked| tracked.service.version == write.version)
     }
 }
 
-fn follow_lists<T>(is_complete: &mut bool, event: &Event<T>) {
+/// Clears `is_complete` when a watch begins to list its objects, and sets it when the list is complete.
+fn update_completeness<T>(is_complete: &mut bool, event: &Event<T>) {
     match event {
         Event::Listing { .. } => *is_complete = false,
         Event::Synced { .. } => *is_complete = true,

@@ -15,8 +15,10 @@ use tracing::{info, warn};
 
 const LEASES: Kind = Kind::new("/apis/coordination.k8s.io/v1/leases");
 const NAME: &str = "heddle-controller";
-/// The defaults of Kubernetes' own controllers. The leader gives up before a candidate takes over.
+/// A candidate takes over a Lease that is unchanged for this time. This and the next two times are the defaults of
+/// Kubernetes' own controllers.
 const DURATION_SECONDS: u32 = 15;
+/// The leader gives up this long after its last renewal, and so before a candidate takes over.
 const RENEW_DEADLINE: Duration = Duration::from_secs(10);
 const RETRY_PERIOD: Duration = Duration::from_secs(2);
 
@@ -43,7 +45,18 @@ struct LeaseSpec {
     lease_transitions: i32,
 }
 
-/// One candidate.
+/// The result of an attempt to acquire or renew the Lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Attempt {
+    /// This candidate has the Lease.
+    Won,
+    /// Another candidate has the Lease.
+    Lost,
+    /// A request has failed, so the holder is unknown.
+    Failed,
+}
+
+/// The part of one candidate in the election.
 pub struct Election<'a> {
     client: &'a Client,
     namespace: &'a str,
@@ -74,7 +87,8 @@ impl<'a> Election<'a> {
     pub async fn win(&mut self) -> Instant {
         loop {
             let deadline = Instant::now() + RENEW_DEADLINE;
-            if self.attempt().await == Some(true) && Instant::now() < deadline {
+            let attempt = self.attempt().await;
+            if attempt == Attempt::Won && Instant::now() < deadline {
                 info!("{} is the leader", self.identity);
                 return deadline;
             }
@@ -87,101 +101,112 @@ impl<'a> Election<'a> {
         loop {
             let renewal = timeout_at(deadline, async {
                 sleep(RETRY_PERIOD).await;
-                (Instant::now(), self.attempt().await)
+                let start = Instant::now();
+                let attempt = self.attempt().await;
+                (start, attempt)
             });
             match renewal.await {
-                Ok((start, Some(true))) => deadline = start + RENEW_DEADLINE,
-                Ok((_, None)) => {}
-                Ok((_, Some(false))) | Err(_) => {
-                    return warn!("{} is no longer the leader", self.identity);
+                Ok((start, Attempt::Won)) => deadline = start + RENEW_DEADLINE,
+                // The term lasts until the deadline, so the next attempt may still renew it.
+                Ok((_, Attempt::Failed)) => {}
+                // Another candidate has the Lease, or the deadline has passed.
+                Ok((_, Attempt::Lost)) | Err(_) => {
+                    warn!("{} is no longer the leader", self.identity);
+                    return;
                 }
             }
         }
     }
 
-    /// Lets another candidate take over at once. If this fails, the Lease expires.
+    /// Lets another candidate take over at once. If this fails or takes too long, the Lease expires instead.
     pub async fn resign(&self) {
-        let release = async {
-            let lease: Lease = self.client.get(LEASES, self.namespace, NAME).await?;
-            if lease.spec.holder_identity != self.identity {
-                return Ok(());
-            }
-            self.replace(
-                &lease.metadata,
-                LeaseSpec {
-                    holder_identity: String::new(),
-                    ..lease.spec
-                },
-            )
-            .await
-        };
-        if let Ok(Err(error)) = timeout(RETRY_PERIOD, release).await {
+        if let Ok(Err(error)) = timeout(RETRY_PERIOD, self.release()).await {
             warn!("{error}");
         }
     }
 
-    /// Whether this candidate has the Lease; `None` if that is unknown.
-    async fn attempt(&mut self) -> Option<bool> {
+    /// Removes this candidate from the Lease, if it is the holder.
+    async fn release(&self) -> Result<(), ApiError> {
+        let lease: Lease = self.client.get(LEASES, self.namespace, NAME).await?;
+        if lease.spec.holder_identity != self.identity {
+            return Ok(());
+        }
+        let without_holder = LeaseSpec {
+            holder_identity: String::new(),
+            ..lease.spec
+        };
+        self.replace(&lease.metadata, without_holder).await
+    }
+
+    /// Tries to acquire or renew the Lease. A failure is published for `/readyz`, and logged unless it is a repetition.
+    async fn attempt(&mut self) -> Attempt {
         let result = self.acquire_or_renew().await;
-        let failure = result
-            .as_ref()
-            .err()
-            .filter(|error| error.kind != ErrorKind::Conflict);
-        let problem = failure.map(|error| error.problem.clone());
-        if let Some(problem) = problem
-            .as_ref()
-            .filter(|problem| self.problem.borrow().as_ref() != Some(problem))
+        let problem = match &result {
+            // A conflict only means that another candidate was faster.
+            Err(error) if error.kind != ErrorKind::Conflict => Some(error.problem.clone()),
+            _ => None,
+        };
+        if let Some(problem) = &problem
+            && self.problem.borrow().as_ref() != Some(problem)
         {
             warn!("{problem}");
         }
         publish(&self.problem, problem);
-        result.ok()
+        result.unwrap_or(Attempt::Failed)
     }
 
-    async fn acquire_or_renew(&mut self) -> Result<bool, ApiError> {
+    /// Writes this candidate into the Lease, unless another one holds it and it has not expired.
+    async fn acquire_or_renew(&mut self) -> Result<Attempt, ApiError> {
         let Lease { metadata, spec } = match self.client.get(LEASES, self.namespace, NAME).await {
             Err(error) if error.kind == ErrorKind::NotFound => {
-                let lease =
-                    json!({"metadata": {"name": NAME}, "spec": self.renewed(LeaseSpec::default())});
-                return self
-                    .client
-                    .create(LEASES, self.namespace, &lease)
-                    .await
-                    .map(|()| true);
+                let spec = self.renewed(LeaseSpec::default());
+                let lease = json!({"metadata": {"name": NAME}, "spec": spec});
+                self.client.create(LEASES, self.namespace, &lease).await?;
+                return Ok(Attempt::Won);
             }
             lease => lease?,
         };
-        self.observed
-            .take_if(|(version, _)| *version != metadata.resource_version);
-        let (_, since) = self
-            .observed
-            .get_or_insert_with(|| (metadata.resource_version.clone(), Instant::now()));
+        let unchanged_since = self.observe(&metadata.resource_version);
         let has_expired =
-            since.elapsed() >= Duration::from_secs(spec.lease_duration_seconds.into());
-        if spec.holder_identity != self.identity && !spec.holder_identity.is_empty() && !has_expired
-        {
-            return Ok(false);
+            unchanged_since.elapsed() >= Duration::from_secs(spec.lease_duration_seconds.into());
+        let has_other_holder =
+            !spec.holder_identity.is_empty() && spec.holder_identity != self.identity;
+        if has_other_holder && !has_expired {
+            return Ok(Attempt::Lost);
         }
-        self.replace(&metadata, self.renewed(spec))
-            .await
-            .map(|()| true)
+        self.replace(&metadata, self.renewed(spec)).await?;
+        Ok(Attempt::Won)
     }
 
+    /// Records the present version of the Lease, and returns when this candidate first saw that version.
+    fn observe(&mut self, version: &str) -> Instant {
+        if let Some((known_version, first_seen)) = &self.observed
+            && known_version == version
+        {
+            return *first_seen;
+        }
+        let now = Instant::now();
+        self.observed = Some((version.to_owned(), now));
+        now
+    }
+
+    /// The content of the Lease after this candidate has acquired or renewed it.
     fn renewed(&self, mut spec: LeaseSpec) -> LeaseSpec {
         // `MicroTime` requires exactly six digits.
         spec.renew_time = Some(format!("{:.6}", Timestamp::now()));
         spec.lease_duration_seconds = DURATION_SECONDS;
         if spec.holder_identity != self.identity {
             spec.holder_identity.clone_from(&self.identity);
-            spec.lease_transitions = spec
-                .lease_transitions
-                .saturating_add(spec.acquire_time.is_some().into());
+            let had_holder = spec.acquire_time.is_some();
+            if had_holder {
+                spec.lease_transitions = spec.lease_transitions.saturating_add(1);
+            }
             spec.acquire_time.clone_from(&spec.renew_time);
         }
         spec
     }
 
-    /// Fails if the Lease has changed since it was read.
+    /// Writes the Lease. Fails with a conflict if it has changed since the version in `read`.
     async fn replace(&self, read: &Metadata, spec: LeaseSpec) -> Result<(), ApiError> {
         let patch = json!({"metadata": {"resourceVersion": read.resource_version}, "spec": spec});
         self.client

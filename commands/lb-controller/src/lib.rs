@@ -1,9 +1,9 @@
-//! `heddle controller`: assigns the addresses of `[load_balancer]` to Services. It is a process of its own, because the right to write the
-//! status of Services redirects any address, and so must not be on every node.
+//! `heddle controller`: assigns the addresses of `[load_balancer]` to Services. The controller is a process of its own,
+//! because the right to write the status of Services redirects any address, and so must not be on every node.
 //!
 //! # Layout
 //! - `lease`: one replica leads
-//! - `leader`, `writes`: its loop, and its requests
+//! - `leader`, `writes`: the leader's loop, and its requests
 //! - `allocator`, `problem`, `service`: the decisions, without I/O
 
 mod allocator;
@@ -46,16 +46,15 @@ pub async fn run(config: &Config, namespace: &str, http: Option<SocketAddr>) -> 
         )
     })?;
     let listen = |kind| signal(kind).map_err(|error| Problem::new("signals", error));
-    let (mut terminate, mut interrupt) = (
-        listen(SignalKind::terminate())?,
-        listen(SignalKind::interrupt())?,
-    );
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut interrupt = listen(SignalKind::interrupt())?;
     let client = Client::load_stateless(config).map_err(Fatal::Configuration)?;
     let (problem, readiness) =
         watch::channel(Some(Problem::new("API server", "it has not answered yet")));
     if let Some(address) = http {
         serve_health(address, readiness).await?;
     }
+    // Two replicas on one node must have different identities.
     let nonce = SysRng
         .try_next_u32()
         .map_err(|error| Problem::new("random numbers", error))?;
@@ -70,6 +69,7 @@ pub async fn run(config: &Config, namespace: &str, http: Option<SocketAddr>) -> 
     Ok(())
 }
 
+/// Takes part in the election for ever, and does the work of the leader during each term.
 async fn compete(election: &mut Election<'_>, client: &Client, pools: &LoadBalancer) -> Infallible {
     loop {
         let deadline = election.win().await;

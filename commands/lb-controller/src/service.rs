@@ -13,21 +13,29 @@ use super::problem::AllocationProblem;
 
 /// The finalizer of Kubernetes' own controller for load balancers.
 pub const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
-/// The annotation with the addresses that Heddle has assigned. It distinguishes them, and the finalizer, from those of other controllers.
+/// The annotation with the addresses that Heddle has assigned. The annotation distinguishes them, and the finalizer,
+/// from those of other controllers.
 pub const RECORD: &str = "heddle.dev/load-balancer-addresses";
 /// The prefixes of MetalLB's annotations, in the order of their precedence.
 const METALLB_PREFIXES: [&str; 2] = ["metallb.io", "metallb.universe.tf"];
-/// Of a value in a message, in characters.
+/// [`RECORD`] has at most one address of each family.
+const MAX_RECORDED_ADDRESSES: usize = 2;
+/// A pod CIDR with a shorter prefix is ignored. A kubelet can register its Node with any pod CIDR, and could otherwise
+/// reserve all addresses of the pools.
+const MIN_POD_PREFIX_IPV4: u8 = 16;
+const MIN_POD_PREFIX_IPV6: u8 = 48;
+/// The greatest length of a value in a message, in characters.
 const MAX_QUOTED_LENGTH: usize = 100;
 
+/// A Service, as far as it matters for addresses.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Service {
     pub uid: String,
     pub version: String,
-    /// In RFC 3339 and UTC, so that older ones sort first.
+    /// The time of creation in RFC 3339 and UTC, so that older ones sort first.
     pub created: String,
     pub class: Option<String>,
-    /// `None` if it is no LoadBalancer, or is being deleted.
+    /// `None` if the Service is no LoadBalancer, or is being deleted.
     pub request: Option<Request>,
     /// The addresses in the status.
     pub assigned: Vec<IpAddr>,
@@ -35,9 +43,10 @@ pub struct Service {
     pub has_hostname: bool,
     /// The addresses in [`RECORD`].
     pub recorded: Option<Vec<IpAddr>>,
-    /// The addresses of writes that were sent for this version. They may have taken effect, or may still do so.
+    /// The addresses of writes that were sent for this version. These writes may have taken effect, or may still do so.
     pub promised: Vec<IpAddr>,
-    /// Whether its terms of sharing have changed since its addresses were last found valid. It then yields to the others, whatever its age.
+    /// Whether the terms of sharing have changed since the addresses were last found valid. The Service then yields to
+    /// the others, whatever its age.
     pub has_new_terms: bool,
     pub has_finalizer: bool,
     pub external_ips: Vec<IpAddr>,
@@ -57,7 +66,7 @@ pub struct Request {
     /// `ipFamilyPolicy: PreferDualStack`.
     pub accepts_one_family: bool,
     pub pool: Option<String>,
-    /// At most one of each of the `families`.
+    /// The explicitly requested addresses, at most one of each of the `families`; or why they are invalid.
     pub addresses: Result<Vec<IpAddr>, AllocationProblem>,
     pub sharing: Option<Sharing>,
 }
@@ -65,8 +74,15 @@ pub struct Request {
 impl Request {
     /// The requested address of a family.
     pub fn address(&self, family: IpFamily) -> Option<IpAddr> {
-        let mut addresses = self.addresses.iter().flatten().copied();
-        addresses.find(|address| IpFamily::of(*address) == family)
+        self.valid_addresses()
+            .iter()
+            .copied()
+            .find(|address| IpFamily::of(*address) == family)
+    }
+
+    /// The requested addresses; none if they are invalid. The allocator reports that problem from `addresses`.
+    pub fn valid_addresses(&self) -> &[IpAddr] {
+        self.addresses.as_deref().unwrap_or_default()
     }
 }
 
@@ -74,19 +90,20 @@ impl Request {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sharing {
     pub key: String,
-    pub ports: BTreeSet<Port>,
+    pub ports: BTreeSet<SharedPort>,
     /// The selector, with `externalTrafficPolicy: Local`: only a node with one of those pods can hold the address.
     pub local_selector: Option<BTreeMap<String, String>>,
 }
 
+/// A port that a Service occupies on a shared address.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Port {
+pub struct SharedPort {
     pub port: u16,
     pub protocol: String,
 }
 
 impl Service {
-    /// `None` if the Service has nothing to do with external addresses.
+    /// Converts an object of the API. `None` if the Service has nothing to do with external addresses.
     pub fn of(object: ApiService) -> Option<Self> {
         let ApiService {
             metadata,
@@ -94,12 +111,12 @@ impl Service {
             status,
         } = object;
         let ingress = status.load_balancer.ingress.unwrap_or_default();
-        let external_ips = addresses(spec.external_ips.iter().flatten().map(String::as_str));
-        let assigned = addresses(ingress.iter().map(|entry| entry.ip.as_str()));
+        let external_ips = parse_addresses(spec.external_ips.iter().flatten().map(String::as_str));
+        let assigned = parse_addresses(ingress.iter().map(|entry| entry.ip.as_str()));
         let recorded = metadata
             .annotations
             .get(RECORD)
-            .map(|text| addresses(text.split(',').take(2)));
+            .map(|text| parse_addresses(text.split(',').take(MAX_RECORDED_ADDRESSES)));
         let is_wanted = spec.kind == "LoadBalancer" && metadata.deletion_timestamp.is_none();
         if !is_wanted && ingress.is_empty() && recorded.is_none() && external_ips.is_empty() {
             return None;
@@ -121,6 +138,7 @@ impl Service {
     }
 }
 
+/// The value of one of MetalLB's annotations; `None` if it is missing or blank.
 fn metallb_annotation<'a>(metadata: &'a Metadata, name: &str) -> Option<&'a str> {
     METALLB_PREFIXES
         .iter()
@@ -129,44 +147,50 @@ fn metallb_annotation<'a>(metadata: &'a Metadata, name: &str) -> Option<&'a str>
         .filter(|value| !value.is_empty())
 }
 
+/// What a Service of the type LoadBalancer asks for in its `spec` and its annotations.
 fn request(spec: &ServiceSpec, metadata: &Metadata) -> Request {
-    let sharing = |key: &str| Sharing {
-        key: key.to_owned(),
-        ports: spec
-            .ports
-            .iter()
-            .flatten()
-            .filter_map(|port| {
-                Some(Port {
-                    port: port.port?.try_into().ok()?,
-                    protocol: port.protocol.clone().unwrap_or_default(),
-                })
-            })
-            .collect(),
-        local_selector: (spec.external_traffic_policy.as_deref() == Some("Local"))
-            .then(|| spec.selector.clone()),
-    };
     Request {
         namespace: metadata.namespace.clone(),
         families: spec.ip_families.clone(),
         accepts_one_family: spec.ip_family_policy == "PreferDualStack",
         pool: metallb_annotation(metadata, "address-pool").map(shortened),
         addresses: requested_addresses(spec, metallb_annotation(metadata, "loadBalancerIPs")),
-        sharing: metallb_annotation(metadata, "allow-shared-ip").map(sharing),
+        sharing: metallb_annotation(metadata, "allow-shared-ip")
+            .map(|key| sharing_terms(key, spec)),
     }
 }
 
+fn sharing_terms(key: &str, spec: &ServiceSpec) -> Sharing {
+    let ports = spec.ports.iter().flatten().filter_map(|port| {
+        Some(SharedPort {
+            // The API server rejects a Service whose port is missing or out of range.
+            port: port.port?.try_into().ok()?,
+            protocol: port.protocol.clone().unwrap_or_default(),
+        })
+    });
+    let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
+    Sharing {
+        key: key.to_owned(),
+        ports: ports.collect(),
+        local_selector: is_local.then(|| spec.selector.clone()),
+    }
+}
+
+/// The addresses in the annotation `loadBalancerIPs`, a list with commas, and in `spec.loadBalancerIP`, without
+/// repetitions.
 fn requested_addresses(
     spec: &ServiceSpec,
     annotation: Option<&str>,
 ) -> Result<Vec<IpAddr>, AllocationProblem> {
-    let field = Some(spec.load_balancer_ip.as_str()).filter(|text| !text.is_empty());
+    let mut texts = Vec::new();
+    if let Some(list) = annotation {
+        texts.extend(list.split(','));
+    }
+    if !spec.load_balancer_ip.is_empty() {
+        texts.push(spec.load_balancer_ip.as_str());
+    }
     let mut requested: Vec<IpAddr> = Vec::new();
-    for text in annotation
-        .into_iter()
-        .flat_map(|list| list.split(','))
-        .chain(field)
-    {
+    for text in texts {
         let address = text
             .trim()
             .parse()
@@ -220,26 +244,33 @@ struct NodeAddress {
 }
 
 impl ApiNode {
-    /// Its addresses and those of its pods.
+    /// The addresses of the Node, and its pod CIDRs.
     pub fn networks(&self) -> Vec<IpNetwork> {
         let entries = self
             .status
             .addresses
             .iter()
             .filter(|entry| ::services::api::is_ip_type(&entry.r#type));
-        let own = addresses(entries.map(|entry| entry.address.as_str()));
-        // A kubelet can register its Node with any pod CIDR.
-        let pods = self
-            .spec
-            .pod_cidrs
-            .iter()
-            .filter_map(|text| text.parse().ok())
-            .filter(|cidr: &IpNetwork| cidr.prefix() >= IpFamily::of(cidr.ip()).choose(16, 48));
-        own.into_iter().map(IpNetwork::from).chain(pods).collect()
+        let own = parse_addresses(entries.map(|entry| entry.address.as_str()));
+        let mut networks: Vec<_> = own.into_iter().map(IpNetwork::from).collect();
+        for text in &self.spec.pod_cidrs {
+            // A text that is no CIDR reserves nothing.
+            let Ok(cidr) = text.parse::<IpNetwork>() else {
+                continue;
+            };
+            let min_prefix =
+                IpFamily::of(cidr.ip()).choose(MIN_POD_PREFIX_IPV4, MIN_POD_PREFIX_IPV6);
+            if cidr.prefix() >= min_prefix {
+                networks.push(cidr);
+            }
+        }
+        networks
     }
 }
 
-fn addresses<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<IpAddr> {
+/// The IP addresses among the texts. Any other text, such as the empty `ip` of an ingress with a host name, cannot
+/// conflict with an address of a pool, and is skipped.
+fn parse_addresses<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<IpAddr> {
     texts.filter_map(|text| text.parse().ok()).collect()
 }
 

@@ -21,7 +21,7 @@ pub struct Write {
 }
 
 impl Write {
-    /// Fails with a conflict if the Service has another version.
+    /// Patches the Service, and records Events on it. Fails with a conflict if the Service has another version.
     pub async fn send(&self, client: &Client) -> Result<(), ApiError> {
         let Decision {
             key,
@@ -29,6 +29,7 @@ impl Write {
             problem,
         } = &self.decision;
         if let Some(change) = change {
+            // The key of a Service is always `namespace/name`.
             let (namespace, name) = key.split_once('/').unwrap_or_default();
             client
                 .patch_namespaced_status(ApiService::KIND, namespace, name, &self.patch(change))
@@ -36,7 +37,7 @@ impl Write {
         }
         if let Some(problem) = problem {
             warn!("Service {key}: {problem}");
-            self.record(
+            self.record_event(
                 client,
                 Severity::Warning,
                 problem.reason(),
@@ -48,7 +49,7 @@ impl Write {
             Some(Change::Assign(addresses)) => {
                 let message = format!("assigned {}", addresses.iter().join(" and "));
                 info!("Service {key}: {message}");
-                self.record(client, Severity::Ok, "IPAllocated", &message)
+                self.record_event(client, Severity::Ok, "IPAllocated", &message)
                     .await?;
             }
             Some(Change::Release) => info!("Service {key}: released its addresses"),
@@ -60,7 +61,8 @@ impl Write {
         Ok(())
     }
 
-    /// The subresource `status` also accepts metadata, so one patch changes all atomically, without the right to change `spec`.
+    /// The strategic merge patch for a change. The subresource `status` also accepts metadata, so one patch changes
+    /// addresses, annotation and finalizer atomically, without the right to change `spec`.
     fn patch(&self, change: &Change) -> Value {
         let mut patch =
             json!({"metadata": {"resourceVersion": self.version, "annotations": {RECORD: null}}});
@@ -81,7 +83,7 @@ impl Write {
         patch
     }
 
-    async fn record(
+    async fn record_event(
         &self,
         client: &Client,
         severity: Severity,

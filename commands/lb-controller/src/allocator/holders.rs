@@ -7,44 +7,49 @@ use base::IpFamily;
 use k8s_client::Key;
 
 use crate::problem::{AllocationProblem, Obstacle};
-use crate::service::{Port, Request, Sharing};
+use crate::service::{Request, SharedPort, Sharing};
 
 /// The number of addresses with its sharing key that a Service tries before it takes a free one.
 const MAX_CANDIDATES: usize = 16;
 
+/// Which Services have which addresses, as far as the plan has got.
 #[derive(Default)]
 pub struct Holders<'a> {
     holdings: BTreeMap<IpAddr, Holding<'a>>,
     /// The addresses that a Service gives up, or has from another controller.
     blocked: BTreeMap<IpAddr, &'a Key>,
+    /// The held addresses, by the sharing key of their first holder.
     by_sharing_key: BTreeMap<(&'a str, IpFamily), Vec<IpAddr>>,
 }
 
+/// The Services that have one address.
 struct Holding<'a> {
+    /// The Service that got the address first, which messages name.
     first: &'a Key,
     /// The terms of the first holder.
     sharing: Option<&'a Sharing>,
-    /// Those of all holders.
-    ports: BTreeSet<&'a Port>,
+    /// The ports of all holders.
+    ports: BTreeSet<&'a SharedPort>,
 }
 
 impl<'a> Holders<'a> {
+    /// Records the Service `key` as a holder of an address.
     pub fn add(&mut self, address: IpAddr, key: &'a Key, request: &'a Request) {
         let sharing = request.sharing.as_ref();
-        let holding = self.holdings.entry(address).or_insert_with(|| {
-            if let Some(sharing) = sharing {
-                let group = (sharing.key.as_str(), IpFamily::of(address));
-                self.by_sharing_key.entry(group).or_default().push(address);
-            }
-            Holding {
-                first: key,
-                sharing,
-                ports: BTreeSet::new(),
-            }
+        let is_first_holder = !self.holdings.contains_key(&address);
+        let holding = self.holdings.entry(address).or_insert_with(|| Holding {
+            first: key,
+            sharing,
+            ports: BTreeSet::new(),
         });
-        holding
-            .ports
-            .extend(sharing.iter().flat_map(|sharing| &sharing.ports));
+        let Some(sharing) = sharing else {
+            return;
+        };
+        holding.ports.extend(&sharing.ports);
+        if is_first_holder {
+            let group = (sharing.key.as_str(), IpFamily::of(address));
+            self.by_sharing_key.entry(group).or_default().push(address);
+        }
     }
 
     /// Prevents new holders of an address.
@@ -52,11 +57,12 @@ impl<'a> Holders<'a> {
         self.blocked.insert(address, key);
     }
 
+    /// Whether an address is held or blocked.
     pub fn contains(&self, address: IpAddr) -> bool {
         self.holdings.contains_key(&address) || self.blocked.contains_key(&address)
     }
 
-    /// Addresses whose holders have the same sharing key.
+    /// The first addresses whose holders have the sharing key of `request`.
     pub fn with_key_of(
         &self,
         request: &'a Request,
@@ -69,6 +75,7 @@ impl<'a> Holders<'a> {
         group.into_iter().flatten().copied().take(MAX_CANDIDATES)
     }
 
+    /// Checks that an address has no holder, or that its holders can share it with a Service that has this request.
     pub fn check_sharing(
         &self,
         address: IpAddr,
@@ -77,28 +84,33 @@ impl<'a> Holders<'a> {
         let Some(holding) = self.holdings.get(&address) else {
             return Ok(());
         };
-        holding.obstacle(request).map_or(Ok(()), |obstacle| {
-            Err(in_use(address, holding.first, obstacle))
-        })
+        match holding.obstacle(request) {
+            Some(obstacle) => Err(in_use(address, holding.first, obstacle)),
+            None => Ok(()),
+        }
     }
 
     pub fn check_unblocked(&self, address: IpAddr) -> Result<(), AllocationProblem> {
-        self.blocked.get(&address).map_or(Ok(()), |key| {
-            Err(in_use(address, key, Obstacle::Unavailable))
-        })
+        match self.blocked.get(&address) {
+            Some(holder) => Err(in_use(address, holder, Obstacle::Unavailable)),
+            None => Ok(()),
+        }
     }
 }
 
 impl Holding<'_> {
+    /// Why a Service with this request cannot join the holders; `None` if it can.
     fn obstacle(&self, request: &Request) -> Option<Obstacle> {
-        let both = self.sharing.zip(request.sharing.as_ref());
-        let Some((held, new)) = both.filter(|(held, new)| held.key == new.key) else {
+        let (Some(held), Some(new)) = (self.sharing, &request.sharing) else {
             return Some(Obstacle::Key);
         };
-        // Services without a selector have unrelated endpoints.
-        if held.local_selector != new.local_selector
-            || new.local_selector.as_ref().is_some_and(BTreeMap::is_empty)
-        {
+        if held.key != new.key {
+            return Some(Obstacle::Key);
+        }
+        // With `externalTrafficPolicy: Local`, both must have the same pods. Services without a selector have
+        // unrelated endpoints.
+        let is_local_without_selector = new.local_selector.as_ref().is_some_and(BTreeMap::is_empty);
+        if held.local_selector != new.local_selector || is_local_without_selector {
             return Some(Obstacle::Policy);
         }
         let taken = new.ports.iter().find(|port| self.ports.contains(port))?;

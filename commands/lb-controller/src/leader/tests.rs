@@ -38,7 +38,7 @@ fn send_all(leader: &mut Leader) -> Vec<String> {
             decision.key
         )
     };
-    std::iter::from_fn(|| leader.next_write())
+    std::iter::from_fn(|| leader.begin_next_write())
         .map(describe)
         .collect()
 }
@@ -81,7 +81,7 @@ async fn service_that_breaks_the_terms_of_sharing_yields_even_if_it_is_older() {
         report(&mut leader, key, object);
     }
     leader.plan(&config());
-    let Decision { key, change, .. } = leader.next_write().unwrap().decision;
+    let Decision { key, change, .. } = leader.begin_next_write().unwrap().decision;
     assert_eq!((&*key, change), ("a", Some(Change::Release)));
-    assert!(leader.next_write().is_none());
+    assert!(leader.begin_next_write().is_none());
 }
