@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
-use lab::overlay::{Internet, Member};
+use lab::overlay::{Internet, Member, is_ready};
 use lab::probe::http_request;
 use lab::{Result, wait};
 use serde_json::Value;
@@ -22,6 +22,8 @@ use crate::row::{Findings, Row};
 const SETTLING: Duration = Duration::from_secs(30);
 /// The longest interval of an idle node's periodic messages.
 const WINDOW: Duration = Duration::from_secs(120);
+/// For a node to join or to become ready. The release's programs may be unoptimised, and 40 daemons share the processors.
+const PATIENCE: Duration = Duration::from_secs(300);
 const FAILURES: u32 = 6;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -38,7 +40,10 @@ pub fn run(size: u8) -> Result<Findings> {
         return Ok(findings);
     };
     progress(&label.what);
-    let mut lans = [Lan::new(&programs[0], size)?, Lan::new(&programs[1], size)?];
+    let mut lans = [
+        Lan::new("this build", &programs[0], size)?,
+        Lan::new(RELEASE, &programs[1], size)?,
+    ];
     let nodes = lans.each_ref().map(|lan| lan.members.iter().collect());
     findings.rows.extend(costs(&[(&label, nodes)])?);
     findings.rows.extend(dead_peer(&label, &mut lans)?);
@@ -67,12 +72,14 @@ impl Label {
 
 /// Nodes on one switch, each with a container.
 struct Lan {
+    /// The name of the programs, for the progress.
+    build: &'static str,
     members: Vec<Member>,
     _internet: Internet,
 }
 
 impl Lan {
-    fn new(programs: &Programs, size: u8) -> Result<Self> {
+    fn new(build: &'static str, programs: &Programs, size: u8) -> Result<Self> {
         let internet = Internet::new()?;
         let servers = (1..=size).map(|number| internet.server(&format!("n{number}"), 10 + number));
         let mut members = servers.collect::<Result<Vec<_>>>()?;
@@ -81,30 +88,68 @@ impl Lan {
             member.add_pod("pod")?;
         }
         Ok(Self {
+            build,
             members,
             _internet: internet,
         })
     }
 
-    /// Kills the last daemon, and starts it again. Returns the seconds until the first node has doubted it, and has given it up.
+    /// Kills the last daemon, and starts it again. Returns the seconds until the first node has reported it in any other
+    /// state than `established`, and until it has reported it as `down`.
     fn fail(&mut self) -> Result<[f64; 2]> {
         let peers = self.members.len() - 1;
         let (last, others) = self.members.split_last_mut().context("no nodes")?;
+        let observer = &others[0];
+        // Otherwise a doubt from before the failure would count as its detection.
+        wait_until_ready(observer, peers)?;
+        // The daemon falls silent at the signal, and `stop` returns only after its exit.
+        let killed = Instant::now();
         last.stop(true)?;
-        let start = Instant::now();
-        let seconds_until = |is_reached: fn(&Value) -> bool| -> Result<f64> {
-            while !is_reached(&status(&others[0])?["peers"][last.node.name()]["state"]) {
-                ensure!(start.elapsed() < wait::TIMEOUT, "the node is not missed");
-                thread::sleep(POLL_INTERVAL);
-            }
-            Ok(start.elapsed().as_secs_f64())
-        };
-        let doubted = seconds_until(|state| state != "established")?;
-        let down = seconds_until(|state| state == "down")?;
+        let changes = watch_until_down(observer, last.node.name(), killed)?;
         last.start()?;
-        others[0].wait_ready(peers)?;
-        Ok([doubted, down])
+        wait_until_ready(observer, peers)?;
+
+        let described = changes
+            .iter()
+            .map(|change| format!("{} after {:.1} s", change.state, change.seconds));
+        progress(&format!(
+            "{}: {}",
+            self.build,
+            Vec::from_iter(described).join(", ")
+        ));
+        let first = changes.first().context("no change")?;
+        let down = changes.last().context("no change")?;
+        Ok([first.seconds, down.seconds])
     }
+}
+
+/// A new state of a peer in the status.
+struct StateChange {
+    state: String,
+    /// Since the failure.
+    seconds: f64,
+}
+
+/// The states that an established peer goes through after its daemon was killed, up to `down`.
+fn watch_until_down(observer: &Member, peer: &str, killed: Instant) -> Result<Vec<StateChange>> {
+    let mut changes = Vec::new();
+    let mut previous = "established".to_owned();
+    while previous != "down" {
+        ensure!(killed.elapsed() < wait::TIMEOUT, "{peer} stays {previous}");
+        thread::sleep(POLL_INTERVAL);
+        let status = status(observer)?;
+        let state = status["peers"][peer]["state"]
+            .as_str()
+            .unwrap_or("unlisted");
+        if state != previous {
+            previous = state.to_owned();
+            changes.push(StateChange {
+                state: state.to_owned(),
+                seconds: killed.elapsed().as_secs_f64(),
+            });
+        }
+    }
+    Ok(changes)
 }
 
 /// The first node runs `heddle init` with these options.
@@ -114,17 +159,29 @@ fn form_cluster(programs: &Programs, members: &mut [Member], options: &str) -> R
     }
     let (first, others) = members.split_first_mut().context("no nodes")?;
     first.init(options)?;
-    for member in &mut *others {
+    for (member, peers) in others.iter_mut().zip(1..) {
         // On a busy machine, the first daemon can be too slow for the command.
-        wait::until(wait::TIMEOUT, "a join", || member.join(first))?;
+        wait::until(PATIENCE, "a join", || member.join(first))?;
+        // The work of several joins at once would keep the first daemon from answering.
+        wait_until_ready(first, peers)?;
     }
     for member in &*members {
-        member.wait_ready(members.len() - 1)?;
+        wait_until_ready(member, members.len() - 1)?;
     }
     Ok(())
 }
 
-/// Without a process for each request, which would take longer than the interval.
+/// Waits until a node is ready and has this number of established peers.
+fn wait_until_ready(member: &Member, peers: usize) -> Result {
+    let what = format!("readiness of {} with {peers} peers", member.node.name());
+    wait::until(PATIENCE, &what, || {
+        let status = status(member)?;
+        ensure!(is_ready(&status, peers), "{status:#}");
+        Ok(())
+    })
+}
+
+/// The status, from the socket: a process for each request would take longer than [`POLL_INTERVAL`].
 fn status(member: &Member) -> Result<Value> {
     let socket = member
         .node

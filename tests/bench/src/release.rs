@@ -5,7 +5,7 @@ use std::{env, fs, thread};
 
 use anyhow::{Context, ensure};
 use lab::kubernetes::FakeApiServer;
-use lab::overlay::Member;
+use lab::overlay::{Member, PROGRAM};
 use lab::{Fabric, Result, find};
 
 use crate::changes::{RANKS, time};
@@ -30,14 +30,15 @@ type Both<T> = [T; 2];
 
 /// Both programs of a build.
 pub struct Programs {
-    heddle: Vec<u8>,
+    /// Nodes share this file: an unoptimised build is too large for a copy in the memory of each.
+    heddle: PathBuf,
     pub heddle_cni: Vec<u8>,
 }
 
 impl Programs {
     pub fn built() -> Result<Self> {
         Ok(Self {
-            heddle: fs::read(find::heddle()?)?,
+            heddle: find::heddle()?,
             heddle_cni: fs::read(find::heddle_cni()?)?,
         })
     }
@@ -46,14 +47,15 @@ impl Programs {
     pub fn released() -> Result<Self> {
         let directory = directory().context("HEDDLE_BEFORE is not set")?;
         Ok(Self {
-            heddle: read(&directory, "heddle")?,
+            heddle: directory.join("heddle"),
             heddle_cni: read(&directory, "heddle-cni")?,
         })
     }
 
     /// Replaces the programs of a node whose daemon is not started.
     pub fn install(&self, member: &Member) -> Result {
-        member.replace_program(&self.heddle)?;
+        member.node.remove_program(PROGRAM)?;
+        member.node.add_program(&self.heddle, PROGRAM)?;
         let write = || fs::write("/opt/cni/bin/heddle-cni", &self.heddle_cni);
         Ok(member.node.run(write)?)
     }

@@ -1,4 +1,4 @@
-//! The same for two hosts behind NAT and their server, and the interruption by a failed relay.
+//! The costs of two idle hosts behind NAT and of their relay, and the interruption by a failed relay.
 
 use std::time::Duration;
 
@@ -7,7 +7,9 @@ use lab::overlay::{Internet, Member, Placed, wait_for_route};
 use lab::probe::{LossMeter, UdpEcho, ping_within};
 use lab::{Need, Result, wait};
 
-use super::{Both, FAILURES, Label, both_programs, costs, form_cluster, mean_of_failures};
+use super::{
+    Both, FAILURES, Label, both_programs, costs, form_cluster, mean_of_failures, wait_until_ready,
+};
 use crate::progress;
 use crate::release::Programs;
 use crate::row::Findings;
@@ -54,8 +56,7 @@ fn both_homes(
     findings: &mut Findings,
 ) -> Result<Option<Both<Homes>>> {
     if let Some(why) = Need::Link("wireguard").missing() {
-        let reason = format!("{section} (see `make bench-encryption`): {why}");
-        findings.skipped.push(reason);
+        findings.skipped.push(format!("{section}: {why}"));
         return Ok(None);
     }
     let Some([ours, released]) = both_programs(section, findings)? else {
@@ -116,7 +117,7 @@ impl Homes {
         meter.wait_for_echo()?;
         let gap = meter.stop()?.longest_gap;
         self.internet.fabric.plugged(&relay.node, true)?;
-        relay.wait_ready(self.members.len() - 1)?;
+        wait_until_ready(relay, self.members.len() - 1)?;
         Ok([gap.as_secs_f64()])
     }
 }
