@@ -1,7 +1,7 @@
 # Heddle's everyday commands. `make demo` and `make test` require root (or sudo) to create namespaces.
 .DEFAULT_GOAL := build
 .PHONY: build portability demo programs test test-changed test-selected test-all test-part test-docs try fresh test-package test-systemd \
-        test-runtimes test-firewalls runtime-deps test-kernels test-relays test-lacking kubernetes test-k8s test-k8s-kernel conformance policy-conformance soak bench bench-encryption bench-virtio bench-peers \
+        test-runtimes test-firewalls runtime-deps test-kernels test-relays test-lacking kubernetes test-k8s test-k8s-kernel conformance policy-conformance soak bench bench-peers \
         fast-path lint compiler test-deps deps lint-deps machine-deps kernel-deps kubernetes-deps previous-release older-release oldest-release previous-dist cargo-install install clean
 
 # The directory of the built programs.
@@ -255,19 +255,14 @@ previous-dist: compiler
 	@test -x $(BEFORE_DIST)/heddle-cni || { source=$$(mktemp -d) && git archive $(PREVIOUS) | tar -x -C $$source && \
 	 env -u CARGO_TARGET_DIR $(MAKE) -C $$source build && install -D -t $(BEFORE_DIST) $$source/dist/heddle $$source/dist/heddle-cni && rm -rf $$source; }
 
-bench: kubernetes previous-dist ## Heddle, the reference plugins and the kernel's minimum, into docs/develop/benchmarks (BENCH=pod,chain: only those; BENCH=quick: 3 minutes)
+# The benchmark starts its virtual machines itself, as root. The user must own the directory of their kernels, for `make test-kernels`.
+bench: kubernetes previous-dist ## Heddle beside its peers, into docs/develop/benchmarks (BENCH=pod,chain: prints only those, and with KEEP=1 stores them; BENCH=quick: 3 minutes)
 	-@scripts/unpack-deb.sh $(TOOLS) aardvark-dns /usr/lib/podman/aardvark-dns
 	-@$(CURRENT_DOCKER)
+	-@$(MAKE) --no-print-directory kernel-deps
+	@mkdir -p target/kernels
 	cargo build --locked --quiet --release -p bench --features program
 	@$(SHIPPED) HEDDLE_BEFORE="$(BEFORE_DIST)" HEDDLE_K8S_BIN="$(K8S_BIN)" $(AS_ROOT) $(WITH_TOOLS) RUST_LIB_BACKTRACE=0 $(OUTPUT)/release/bench
-
-bench-encryption: kernel-deps build test-deps previous-dist ## WireGuard with Heddle and with flanneld, in virtual machines with Debian's kernels (KERNEL=6.12: only that; BENCH=relay: relays)
-	cargo build --locked --quiet --release -p bench --features program
-	@KERNEL="$(KERNEL)" SUITES= tests/kernels/run.sh env $(SHIPPED) HEDDLE_BEFORE="$(BEFORE_DIST)" BENCH=$(or $(BENCH),encryption) $(AS_ROOT) tests/kernels/boot.sh $(OUTPUT)/release/bench
-
-bench-virtio: kernel-deps kubernetes ## The workloads between two virtual machines with Linux 6.12, in instructions
-	cargo build --locked --quiet --release -p bench --features program
-	@KERNEL=6.12 SUITES= tests/kernels/run.sh env $(SHIPPED) HEDDLE_K8S_BIN="$(K8S_BIN)" BENCH=virtio $(AS_ROOT) tests/kernels/pair.sh $(OUTPUT)/release/bench
 
 bench-peers: ## The latest reference plugins, and flannel, for `make bench` and the migration from flannel (requires Go and a C compiler)
 	GOBIN=$(PEERS) go install $(addprefix $(PLUGINS)/plugins/,$(PEER_PLUGINS:%=%@latest))

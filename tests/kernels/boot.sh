@@ -36,8 +36,8 @@ done
 # are then those of a slow but real machine, whatever the load on this one. Vector instructions take longer to emulate than the code
 # that they replace. (The module kvm_pvm only runs kernels that were built for it.)
 processor="-accel tcg -icount shift=0 -cpu qemu64,+rdrand"
-# The machines of pair.sh always count instructions.
-if [ -z "${HEDDLE_MACHINE:-}" ] && [ -w /dev/kvm ] && { [ -d /sys/module/kvm_intel ] || [ -d /sys/module/kvm_amd ]; }; then processor="-accel kvm -cpu host -smp 2"; fi
+# The machines of the benchmark set HEDDLE_EMULATED, and always count instructions.
+if [ -z "${HEDDLE_EMULATED:-}" ] && [ -w /dev/kvm ] && { [ -d /sys/module/kvm_intel ] || [ -d /sys/module/kvm_amd ]; }; then processor="-accel kvm -cpu host -smp 2"; fi
 # With fixed addresses, QEMU translates each program only once.
 parameters="norandmaps mitigations=off init_on_alloc=0 cryptomgr.notests no_timer_check"
 case "$*" in

@@ -20,7 +20,7 @@ boot() {
     done
     mkdir -p "$HEDDLE_KERNEL/$machine"
     ln -sf ../files ../initramfs "$HEDDLE_KERNEL/$machine"
-    HEDDLE_MACHINE=$machine HEDDLE_DEVICES=$devices HEDDLE_KERNEL=$HEDDLE_KERNEL/$machine \
+    HEDDLE_EMULATED=1 HEDDLE_MACHINE=$machine HEDDLE_DEVICES=$devices HEDDLE_KERNEL=$HEDDLE_KERNEL/$machine \
         exec timeout 3600 "$(dirname "$0")/boot.sh" sh -c 'modprobe virtio_net && modprobe br_netfilter && exec "$@"' - "$@"
 }
 

@@ -8,7 +8,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use curve25519_dalek::MontgomeryPoint;
 use lab::kubernetes::{self, FakeApiServer};
 use lab::{Daemon, Node, Result, find};
-use netlink::{Mac, RouteFilter, wireguard};
+use netlink::{Handle, Mac, RouteFilter, wireguard};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -24,6 +24,8 @@ pub const DEVICE: &str = "flannel.1";
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Backend {
     Vxlan,
+    /// Routes to the nodes of the same segment.
+    HostGateway,
     Wireguard,
 }
 
@@ -31,6 +33,7 @@ impl Backend {
     fn name(self) -> &'static str {
         match self {
             Self::Vxlan => "vxlan",
+            Self::HostGateway => "host-gw",
             Self::Wireguard => "wireguard",
         }
     }
@@ -62,6 +65,7 @@ pub fn node(
     let annotations = &mut node["metadata"]["annotations"];
     let data = match backend {
         Backend::Vxlan => json!({"VNI": 1, "VtepMAC": mac.to_string()}),
+        Backend::HostGateway => Value::Null,
         Backend::Wireguard => {
             let key = BASE64_STANDARD.encode(public_key(&name));
             annotations["heddle.dev/wireguard-keys"] = key.clone().into();
@@ -126,24 +130,24 @@ impl Flanneld {
                 "--iface=eth0",
             ],
         )?);
-        peers::wait_for_routes(&self.node, size, |handle| {
-            if self.backend == Backend::Wireguard {
-                // It has one route for all peers. Reading them delays flanneld, hence the pause.
+        peers::wait_for_routes(&self.node, size, |handle| self.programmed_peers(handle))
+            .with_context(|| self.log())?;
+        Ok(start.elapsed())
+    }
+
+    /// The number of peers that flanneld has written to the kernel.
+    fn programmed_peers(&self, handle: &mut Handle) -> Result<usize> {
+        match self.backend {
+            Backend::Vxlan => routes_to_peers(handle, DEVICE),
+            Backend::HostGateway => routes_to_peers(handle, "eth0"),
+            Backend::Wireguard => {
+                // flanneld has one route for all peers. Reading the device's peers delays flanneld, hence the pause.
                 std::thread::sleep(Duration::from_secs(1));
                 let link = handle.link("flannel-wg")?.context("no device")?;
                 let device = wireguard::Handle::new()?.device(link.index)?;
-                return Ok(device.unwrap_or_default().peers.len());
+                Ok(device.unwrap_or_default().peers.len())
             }
-            let link = handle.link(DEVICE)?.context(DEVICE)?;
-            let of_device = RouteFilter {
-                dev: Some(link.index),
-                ..RouteFilter::default()
-            };
-            let routes = handle.routes(of_device)?;
-            Ok(routes.iter().filter(|route| route.gw.is_some()).count())
-        })
-        .with_context(|| self.log())?;
-        Ok(start.elapsed())
+        }
     }
 
     /// The running daemon.
@@ -157,4 +161,18 @@ impl Flanneld {
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(15)..].join("\n")
     }
+}
+
+/// The number of routes through a gateway on this device, without default routes.
+fn routes_to_peers(handle: &mut Handle, device: &'static str) -> Result<usize> {
+    let link = handle.link(device)?.context(device)?;
+    let of_device = RouteFilter {
+        dev: Some(link.index),
+        ..RouteFilter::default()
+    };
+    let routes = handle.routes(of_device)?;
+    let to_peers = routes
+        .iter()
+        .filter(|route| route.gw.is_some() && route.dst.prefix() > 0);
+    Ok(to_peers.count())
 }

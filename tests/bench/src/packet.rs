@@ -66,12 +66,18 @@ struct Figures {
 }
 
 /// A path of Heddle, the prefix of its ids, its description, and the paths that it is compared with.
-const SIDES: [(&str, &str, &str, &[&str]); 8] = [
+const SIDES: [(&str, &str, &str, &[&str]); 10] = [
     (
         paths::SLOW,
         "packet",
         "through VXLAN, without eBPF",
         &[paths::FLANNEL, paths::BY_HAND],
+    ),
+    (
+        paths::SLOW_DUAL_STACK,
+        "packet.dual_stack",
+        "through VXLAN, without eBPF, if pods also have IPv6",
+        &[paths::FLANNEL],
     ),
     (
         paths::FAST,
@@ -83,18 +89,24 @@ const SIDES: [(&str, &str, &str, &[&str]); 8] = [
         paths::DIRECT,
         "packet.direct",
         "on a direct path",
-        &[paths::FLANNEL],
+        &[paths::HOST_GATEWAY],
     ),
     (
         paths::DIRECT_SLOW,
         "packet.direct.slow",
         "on a direct path, without eBPF",
-        &[paths::FLANNEL],
+        &[paths::HOST_GATEWAY],
     ),
     (
         paths::NEAR,
         "packet.near",
         "between pods of one node",
+        &[paths::NEAR_FLANNEL],
+    ),
+    (
+        paths::NEAR_SLOW,
+        "packet.near.slow",
+        "between pods of one node, without eBPF",
         &[paths::NEAR_FLANNEL],
     ),
     (

@@ -3,6 +3,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::times::Times;
 
+/// The unit of a microsecond of work in an emulated machine, whose clock counts instructions.
+pub const KILO_INSTRUCTIONS: &str = "1,000 instructions";
+
 /// A figure of Heddle, compared with a peer and with the kernel's minimum, if these were measured.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Row {
@@ -95,15 +98,25 @@ impl Row {
 }
 
 /// The result of a section.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Findings {
     pub rows: Vec<Row>,
+    /// The sections in virtual machines, whose findings are serialised, have no plots.
+    #[serde(skip)]
     pub plots: Vec<Plot>,
     /// What was not measured, with the reason.
     pub skipped: Vec<String>,
 }
 
 impl Findings {
+    /// The findings of a section that cannot run. `reason` names the section.
+    pub fn skipped(reason: String) -> Findings {
+        Findings {
+            skipped: vec![reason],
+            ..Findings::default()
+        }
+    }
+
     /// Appends other findings.
     pub fn extend(&mut self, other: Findings) {
         self.rows.extend(other.rows);

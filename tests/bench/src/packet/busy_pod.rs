@@ -21,7 +21,7 @@ const FLOWS: u32 = PORTS as u32 * SOCKETS as u32;
 pub fn run() -> Result<Findings> {
     let mut sides = Vec::new();
     for name in ["Heddle", "without flows"] {
-        let cluster = paths::heddle("")?;
+        let cluster = paths::heddle(paths::Families::Both, "")?;
         let path = paths::between_pods(name, &cluster)?;
         sides.push((cluster, path, Times::default()));
     }

@@ -4,7 +4,7 @@ use lab::Result;
 use lab::inspect::sh;
 use lab::overlay::Cluster;
 
-use super::paths;
+use super::paths::{self, Families};
 use crate::progress;
 use crate::row::{Findings, Row};
 use crate::times::{MEDIAN, Times};
@@ -28,7 +28,7 @@ pub fn run() -> Result<Findings> {
 fn compare() -> Result<[f64; 2]> {
     let mut sides = Vec::new();
     for name in [WITH, WITHOUT] {
-        let cluster = paths::heddle("routing = \"vxlan\"\nfast_path = false")?;
+        let cluster = paths::heddle(Families::Both, "routing = \"vxlan\"\nfast_path = false")?;
         let path = paths::between_pods(name, &cluster)?;
         for member in &cluster.members {
             // A running daemon would restore the rules, and uses the processor.

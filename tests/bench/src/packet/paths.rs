@@ -1,14 +1,17 @@
 //! The measured paths: pairs of nodes that are connected by one veth pair, with a pod on each node.
+//!
+//! Heddle's and flannel's nodes are alike in all that neither product decides: the uplink with its MTU and offloads, the
+//! MTU of pods, hairpin mode on their ports, br_netfilter, and IPv4 as the only family of pods.
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use lab::inspect::sh;
 use lab::kubernetes::{ApiResponse, FakeApiServer};
-use lab::overlay::{Cluster, Member, gossip_config};
+use lab::overlay::{CLUSTER, Cluster, Member, gossip_config};
 use lab::{Fabric, Node, Pod, Result, Space, find, wait};
 use netlink::link::{self, Veth};
 use netlink::netns::Netns;
@@ -24,12 +27,15 @@ use crate::release::Programs;
 
 pub const BARE: &str = "two pods on a bare link";
 pub const SLOW: &str = "Heddle";
+pub const SLOW_DUAL_STACK: &str = "Heddle, IPv4 and IPv6";
 pub const FAST: &str = "Heddle, fast path";
 pub const DIRECT: &str = "Heddle, direct";
 pub const DIRECT_SLOW: &str = "Heddle, direct, without eBPF";
 pub const NEAR: &str = "Heddle, same node";
+pub const NEAR_SLOW: &str = "Heddle, same node, without eBPF";
 pub const BY_HAND: &str = "VXLAN by hand, no rules";
 pub const FLANNEL: &str = "flannel's data path";
+pub const HOST_GATEWAY: &str = "flannel's host-gw";
 pub const NEAR_FLANNEL: &str = "flannel's, same node";
 
 /// The bridge on nodes without Heddle; flannel uses this name.
@@ -41,25 +47,44 @@ const ATTACHED: Duration = Duration::from_secs(30);
 /// The pod on the second node without Heddle.
 const FAR_POD: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 99, 2, 2));
 
+/// The MTU that Heddle gives pods unless it encrypts, and that flannel gives them with VXLAN.
+const POD_MTU: u16 = 1450;
+
+/// Two nodes without Heddle, each with a pod.
+pub type NodePair = [(Node, Pod); 2];
+
+/// The address families of the pods of a cluster. The measured packets are always those of IPv4.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Families {
+    /// As with flannel.
+    Ipv4,
+    Both,
+}
+
 /// All paths, and the nodes that they use.
 pub struct Paths {
     pub all: Vec<TestPath>,
+    /// Begins with those of [`SLOW`] and [`FAST`].
     clusters: Vec<Cluster>,
-    by_hand: [[(Node, Pod); 2]; 2],
+    flannel: NodePair,
+    _other_pairs: [NodePair; 2],
     _near: Pod,
     services: Vec<ServicePath>,
 }
 
 impl Paths {
     pub fn new() -> Result<Paths> {
-        let (plain, flannel) = (pair()?, flannel()?);
+        let plain = pair()?;
         tunnel(&plain)?;
+        let host_gateway = flannel(Backend::HostGateway)?;
+        let flannel = flannel(Backend::Vxlan)?;
         let near = flannel[0].0.pod("near")?;
         plug(&flannel[0].0, &near, 1, 3)?;
         let mut all = vec![
             bare_link()?,
             between_pair(BY_HAND, &plain),
             between_pair(FLANNEL, &flannel),
+            between_pair(HOST_GATEWAY, &host_gateway),
         ];
         all.push(TestPath {
             name: NEAR_FLANNEL,
@@ -78,7 +103,8 @@ impl Paths {
         Ok(Paths {
             all,
             clusters: own.clusters,
-            by_hand: [plain, flannel],
+            flannel,
+            _other_pairs: [plain, host_gateway],
             _near: near,
             services,
         })
@@ -86,7 +112,7 @@ impl Paths {
 
     /// Adds pods to the bridge of the first node of [`FLANNEL`], [`SLOW`] and [`FAST`].
     pub fn fill(&self, pods: u16) -> Result {
-        let [_, [(node, _), _]] = &self.by_hand;
+        let (node, _) = &self.flannel[0];
         fill(node, BRIDGE, pods)?;
         for (name, cluster) in [SLOW, FAST].into_iter().zip(&self.clusters) {
             let member = &cluster.members[0];
@@ -122,38 +148,69 @@ pub struct OwnPaths {
 impl OwnPaths {
     /// `programs` replace those of this build.
     pub fn new(programs: Option<&Programs>) -> Result<Self> {
-        let (mut all, mut clusters) = (Vec::new(), Vec::new());
-        for (name, config) in [
-            (SLOW, "routing = \"vxlan\"\nfast_path = false"),
-            (FAST, "routing = \"vxlan\""),
-            (DIRECT, ""),
-            (DIRECT_SLOW, "fast_path = false"),
+        const VXLAN_WITHOUT_EBPF: &str = "routing = \"vxlan\"\nfast_path = false";
+        let mut all = Vec::new();
+        let mut clusters = Vec::new();
+        for (name, families, config) in [
+            (SLOW, Families::Ipv4, VXLAN_WITHOUT_EBPF),
+            (FAST, Families::Ipv4, "routing = \"vxlan\""),
+            (SLOW_DUAL_STACK, Families::Both, VXLAN_WITHOUT_EBPF),
         ] {
-            let cluster = started(programs, config)?;
+            let cluster = started(programs, families, config)?;
             all.push(between_pods(name, &cluster)?);
             clusters.push(cluster);
         }
-        let member = &clusters[2].members[0];
-        let (from, to) = (member.add_pod("from")?, member.add_pod("to")?);
-        member.wait_for("the fast path", |status| status["fast_path"]["links"] == 3)?;
-        all.push(TestPath {
-            name: NEAR,
-            from: from.pod.space().clone(),
-            to: to.pod.space().clone(),
-            address: to.addresses[0],
-            service: None,
-        });
+        for (direct, near, config) in [
+            (DIRECT, NEAR, ""),
+            (DIRECT_SLOW, NEAR_SLOW, "fast_path = false"),
+        ] {
+            let cluster = started(programs, Families::Ipv4, config)?;
+            wait_for_path(&cluster, "direct")?;
+            all.push(between_pods(direct, &cluster)?);
+            all.push(within_node(near, &cluster.members[0])?);
+            clusters.push(cluster);
+        }
         Ok(Self { all, clusters })
     }
+}
+
+/// Waits until both nodes reach each other on this kind of path, as their status names it.
+pub fn wait_for_path(cluster: &Cluster, kind: &str) -> Result {
+    for (member, peer) in cluster.members.iter().zip(["n2", "n1"]) {
+        member.wait_for(&format!("{kind} path"), |status| {
+            status["peers"][peer]["path"] == kind
+        })?;
+    }
+    Ok(())
+}
+
+/// Adds two pods to a node that has one, and waits for their fast path if there is one.
+fn within_node(name: &'static str, member: &Member) -> Result<TestPath> {
+    let from = member.add_pod("from")?;
+    let to = member.add_pod("to")?;
+    wait_for_fast_path(member, 3)?;
+    Ok(TestPath {
+        name,
+        from: from.pod.space().clone(),
+        to: to.pod.space().clone(),
+        address: to.addresses[0],
+        service: None,
+    })
+}
+
+/// Waits until this number of pods have the eBPF programs, unless the node has no fast path.
+fn wait_for_fast_path(member: &Member, pods: u64) -> Result {
+    member.wait_for("the fast path", |status| {
+        status["fast_path"].is_null() || status["fast_path"]["links"] == pods
+    })?;
+    Ok(())
 }
 
 /// Adds a pod to both nodes, and waits for their fast path if there is one.
 pub fn between_pods(name: &'static str, cluster: &Cluster) -> Result<TestPath> {
     let pods = cluster.pods()?;
     for member in &cluster.members {
-        member.wait_for("the fast path", |status| {
-            status["fast_path"].is_null() || status["fast_path"]["links"] == 1
-        })?;
+        wait_for_fast_path(member, 1)?;
     }
     Ok(TestPath {
         name,
@@ -165,7 +222,7 @@ pub fn between_pods(name: &'static str, cluster: &Cluster) -> Result<TestPath> {
 }
 
 /// The path between the pods of a [`pair`].
-pub fn between_pair(name: &'static str, pair: &[(Node, Pod); 2]) -> TestPath {
+pub fn between_pair(name: &'static str, pair: &NodePair) -> TestPath {
     TestPath {
         name,
         from: pair[0].1.space().clone(),
@@ -175,8 +232,8 @@ pub fn between_pair(name: &'static str, pair: &[(Node, Pod); 2]) -> TestPath {
     }
 }
 
-/// flannel requires it.
-pub fn enable_br_netfilter(pair: &[(Node, Pod); 2]) -> Result {
+/// flannel requires br_netfilter. Heddle's nodes have it too, because it is the default of a new network namespace.
+fn enable_br_netfilter(pair: &NodePair) -> Result {
     let command = "sysctl -qw net.bridge.bridge-nf-call-iptables=1";
     pair.iter()
         .try_for_each(|(node, _)| sh(node.space(), command).map(drop))
@@ -226,19 +283,23 @@ pub fn cable(fabric: &Fabric, nodes: [&Node; 2]) -> Result {
 }
 
 /// Two nodes with the daemon.
-pub fn heddle(config: &str) -> Result<Cluster> {
-    started(None, config)
+pub fn heddle(families: Families, config: &str) -> Result<Cluster> {
+    started(None, families, config)
 }
 
-fn started(programs: Option<&Programs>, config: &str) -> Result<Cluster> {
-    let mut cluster = not_started(programs, &gossip_config(&["192.0.1.11"], config))?;
+fn started(programs: Option<&Programs>, families: Families, config: &str) -> Result<Cluster> {
+    let mut cluster = not_started(programs, families, &gossip_config(&["192.0.1.11"], config))?;
     cluster.start()?;
     cluster.ready()?;
     Ok(cluster)
 }
 
 /// Two nodes whose daemons have this configuration, and are not started. `programs` replace those of this build.
-pub fn not_started(programs: Option<&Programs>, config: &str) -> Result<Cluster> {
+pub fn not_started(
+    programs: Option<&Programs>,
+    families: Families,
+    config: &str,
+) -> Result<Cluster> {
     let fabric = Fabric::new()?;
     fabric.switch(1)?;
     let member = |name, host| Member::new(&fabric, name, 1, host, config);
@@ -248,20 +309,32 @@ pub fn not_started(programs: Option<&Programs>, config: &str) -> Result<Cluster>
             .iter()
             .try_for_each(|member| programs.install(member))?;
     }
+    if families == Families::Ipv4 {
+        let range = CLUSTER[0];
+        let script = format!(
+            r#"sed -i 's|^cluster_cidrs.*|cluster_cidrs = ["{range}"]|' /etc/heddle/heddle.toml"#
+        );
+        for member in &members {
+            sh(member.node.space(), &script)?;
+        }
+    }
     cable(&fabric, [&members[0].node, &members[1].node])?;
     Ok(Cluster { fabric, members })
 }
 
-/// Two nodes with flannel's data path.
-pub fn flannel() -> Result<[(Node, Pod); 2]> {
+/// Two nodes with flannel's data path. If flanneld is not installed, its routes and rules are made by hand.
+pub fn flannel(backend: Backend) -> Result<NodePair> {
     let pair = pair()?;
-    match flanneld::name() {
-        Some(_) => configure_by_flanneld(&pair, Backend::Vxlan)?,
-        None => {
-            tunnel(&pair)?;
-            for (node, own) in pair.iter().map(|(node, _)| node).zip([1, 2]) {
-                add_flannel_rules(node, own)?;
-            }
+    if flanneld::name().is_some() {
+        configure_by_flanneld(&pair, backend)?;
+    } else {
+        match backend {
+            Backend::Vxlan => tunnel(&pair)?,
+            Backend::HostGateway => route_directly(&pair)?,
+            Backend::Wireguard => bail!(flanneld::MISSING),
+        }
+        for ((node, _), own) in pair.iter().zip([1, 2]) {
+            add_flannel_rules(node, own)?;
         }
     }
     enable_br_netfilter(&pair)?;
@@ -284,7 +357,7 @@ fn bare_link() -> Result<TestPath> {
 }
 
 /// Two nodes with a bridge and a pod each.
-pub fn pair() -> Result<[(Node, Pod); 2]> {
+fn pair() -> Result<NodePair> {
     let fabric = Fabric::new()?;
     fabric.switch(1)?;
     let place = |name: &str, host: u8| -> Result<(Node, Pod)> {
@@ -309,7 +382,7 @@ pub fn pair() -> Result<[(Node, Pod); 2]> {
 }
 
 /// Joins two nodes by VXLAN devices with what flannel's have, made by `ip`.
-fn tunnel(pair: &[(Node, Pod); 2]) -> Result {
+fn tunnel(pair: &NodePair) -> Result {
     for ((node, _), (own, other)) in pair.iter().zip([(1, 2), (2, 1)]) {
         let script = format!(
             "ip link add flannel.1 up mtu 1450 address 02:00:00:00:99:0{own} type vxlan id 1 local 192.0.1.1{own} dev eth0 dstport 8472 nolearning\n\
@@ -323,8 +396,17 @@ fn tunnel(pair: &[(Node, Pod); 2]) -> Result {
     Ok(())
 }
 
+/// Joins two nodes by the routes of flannel's backend `host-gw`, made by `ip`.
+fn route_directly(pair: &NodePair) -> Result {
+    for ((node, _), other) in pair.iter().zip([2, 1]) {
+        node.space()
+            .route(&format!("10.99.{other}.0/24"), &format!("192.0.1.1{other}"))?;
+    }
+    Ok(())
+}
+
 /// Runs flanneld on two nodes until it has configured them. Each has its own fake API server.
-pub fn configure_by_flanneld(pair: &[(Node, Pod); 2], backend: Backend) -> Result {
+fn configure_by_flanneld(pair: &NodePair, backend: Backend) -> Result {
     let server = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 8001);
     let nodes: BTreeMap<String, Value> = [("h1", 1), ("h2", 2)]
         .map(|(name, own)| {
@@ -343,12 +425,14 @@ pub fn configure_by_flanneld(pair: &[(Node, Pod); 2], backend: Backend) -> Resul
     Ok(())
 }
 
-/// Attaches a pod to the bridge, with host number `host` in the subnet of node `own`.
+/// Attaches a pod to the bridge, with host number `host` in the subnet of node `own`. The port is in hairpin mode, as
+/// the conflists of flannel and Heddle request.
 fn plug(node: &Node, pod: &Pod, own: u8, host: u8) -> Result {
     let netns = pod.netns().display();
     let script = format!(
-        "ip link add p{host} mtu 1450 type veth peer name eth0 mtu 1450 netns {netns}\n\
-         ip link set p{host} master {BRIDGE} up"
+        "ip link add p{host} mtu {POD_MTU} type veth peer name eth0 mtu {POD_MTU} netns {netns}\n\
+         ip link set p{host} master {BRIDGE} up\n\
+         bridge link set dev p{host} hairpin on"
     );
     sh(node.space(), &script)?;
     let script = format!(

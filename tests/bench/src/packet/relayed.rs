@@ -25,9 +25,7 @@ const FAILURES: u8 = 3;
 pub fn run() -> Result<Findings> {
     let mut findings = Findings::default();
     match Need::Link("wireguard").missing() {
-        Some(why) => findings
-            .skipped
-            .push(format!("relay (see `make bench-encryption`): {why}")),
+        Some(why) => findings.skipped.push(format!("relay: {why}")),
         None => findings.rows = [memory()?, traffic()?].concat(),
     }
     for row in &mut findings.rows {

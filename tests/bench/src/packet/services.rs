@@ -8,10 +8,12 @@ use anyhow::Context;
 use lab::inspect::sh;
 use lab::kubernetes::{self, FakeApiServer, FakeObjects};
 use lab::overlay::{CLUSTER, Cluster, NODES};
-use lab::{Daemon, Node, Pod, Result, find, wait};
+use lab::{Daemon, Node, Result, find, wait};
 use serde_json::json;
 
-use super::{TestPath, cpu_time, paths};
+use super::paths::{self, Families, NodePair};
+use super::{TestPath, cpu_time};
+use crate::flanneld::Backend;
 use crate::release::Programs;
 
 pub const OWN: &str = "Heddle's Services";
@@ -33,14 +35,14 @@ const SERVER_OF_KUBE_PROXY: SocketAddr =
 pub struct ServicePath {
     pub path: TestPath,
     pub cluster: Option<Cluster>,
-    _flannel: Option<[(Node, Pod); 2]>,
+    _flannel: Option<NodePair>,
 }
 
 impl ServicePath {
     /// `name` is one of the constants above. `programs` replace those of this build.
     pub fn new(programs: Option<&Programs>, name: &'static str) -> Result<Self> {
         if name == FLANNEL {
-            let pair = paths::flannel()?;
+            let pair = paths::flannel(Backend::Vxlan)?;
             let path = with_kube_proxy(
                 paths::between_pair(name, &pair),
                 [&pair[0].0, &pair[1].0],
@@ -92,13 +94,15 @@ fn with_heddle(programs: Option<&Programs>, name: &'static str) -> Result<(Clust
     };
     let mut cluster = paths::not_started(
         programs,
+        Families::Ipv4,
         &format!("membership = \"kubernetes\"\nkubeconfig = \"{KUBECONFIG}\"\n{VXLAN}\n{config}"),
     )?;
     let objects = FakeObjects::default();
     for member in &cluster.members {
         let nodes = NODES[..2].iter().map(|(name, endpoints, number)| {
             let (name, mut node) = kubernetes::new_node(name, &endpoints.join(","), *number);
-            // The peer writes it only to its own server.
+            node["spec"]["podCIDRs"] = json!([node["spec"]["podCIDR"]]);
+            // The peer writes the annotation only to its own server.
             node["metadata"]["annotations"] = json!({"heddle.dev/endpoints": endpoints.join(",")});
             (name, node)
         });

@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use anyhow::Context;
-use lab::{Result, wait};
+use lab::{Result, find, wait};
 
 use super::client::{self, Client, WORKLOADS};
 use super::server::Server;
 use super::{SIDES, paced, rows};
 use crate::packet::services::ServicePath;
 use crate::progress;
-use crate::row::Findings;
+use crate::row::{Findings, KILO_INSTRUCTIONS};
 
 /// Emulation is slow, and counts vary less than times.
 const TICKS: u32 = 20;
@@ -32,13 +32,11 @@ pub fn next_card() -> String {
 }
 
 pub fn run() -> Result<Findings> {
+    if let Err(missing) = find::kubernetes() {
+        return Ok(Findings::skipped(format!("virtio: {missing}")));
+    }
+    let machine = machine().context("HEDDLE_MACHINE is not set")?;
     let mut findings = Findings::default();
-    let Some(machine) = machine() else {
-        findings
-            .skipped
-            .push("workloads over virtio (see `make bench-virtio`)".into());
-        return Ok(findings);
-    };
     let mut times = [[Duration::ZERO; SIDES.len()]; WORKLOADS.len()];
     for (position, name) in SIDES.into_iter().enumerate() {
         let mut side = ServicePath::new(None, name)?;
@@ -68,7 +66,7 @@ pub fn run() -> Result<Findings> {
     for (workload, times) in WORKLOADS.iter().zip(times).filter(|_| machine == 0) {
         findings
             .rows
-            .extend(rows("virtio", "1,000 instructions", workload, TICKS, times));
+            .extend(rows("virtio", KILO_INSTRUCTIONS, workload, TICKS, times));
     }
     Ok(findings)
 }

@@ -1,0 +1,69 @@
+//! The limits that the project has set for some costs, as a ratio to the cost of a peer in the same run.
+use lab::report::Table;
+
+use crate::row::Row;
+
+pub const HEADER: [&str; 5] = [
+    "goal",
+    "compared with",
+    "Heddle's cost ÷ that",
+    "at most",
+    "met",
+];
+
+/// The ids of rows, each with the highest ratio that meets the goal.
+const LIMITS: [(&str, f64); 11] = [
+    ("packet.udp.p50", 1.0),
+    ("packet.tcp.p50", 1.0),
+    ("packet.crr.p50", 1.0),
+    ("packet.cpu", 1.0),
+    ("packet.near.crr.p50", 1.0),
+    ("packet.fast_path.udp.p50", 0.62),
+    ("packet.fast_path.tcp.p50", 0.62),
+    ("encryption.udp.p50", 1.0),
+    ("encryption.tcp.p50", 1.0),
+    ("encryption.megabyte", 1.0),
+    ("docker_crowd.start", 1.5),
+];
+/// The beginnings of the ids of the workloads. No workload may cost more than with any of its peers.
+const WORKLOADS: [&str; 2] = ["workloads.", "virtio."];
+
+/// Prints the goals that these rows measure, if there are any.
+pub fn print(rows: &[Row]) {
+    let goals: Vec<_> = rows.iter().filter_map(cells).collect();
+    if goals.is_empty() {
+        return;
+    }
+    let mut table = Table::new(&HEADER);
+    for goal in goals {
+        table.row(goal);
+    }
+    println!("{table}");
+}
+
+/// The cells for a row, in the order of [`HEADER`]; `None` if the row has no goal.
+pub fn cells(row: &Row) -> Option<[String; 5]> {
+    let limit = limit(&row.id)?;
+    let (compared_with, ratio) = match &row.peer_name {
+        Some(peer) => (peer.as_str(), row.ratio_peer?.recip()),
+        None => ("its floor", row.ratio_floor?),
+    };
+    // The limits have two decimals.
+    let is_met = ratio < limit + 0.005;
+    let verdict = if is_met { "yes" } else { "no" };
+    Some([
+        format!("{} ({})", row.what, row.unit),
+        compared_with.to_owned(),
+        format!("{ratio:.3}"),
+        format!("{limit:.2}"),
+        verdict.to_owned(),
+    ])
+}
+
+fn limit(id: &str) -> Option<f64> {
+    if WORKLOADS.iter().any(|prefix| id.starts_with(prefix)) {
+        return Some(1.0);
+    }
+    let found = LIMITS.into_iter().find(|(limited, _)| *limited == id);
+    found.map(|(_, limit)| limit)
+}

@@ -1,0 +1,172 @@
+//! The first page of the results: answers to the questions of a user, on about one screen.
+use crate::output::{figure, markdown};
+use crate::results::{Results, StoredRow};
+use crate::row::{KILO_INSTRUCTIONS, Row};
+
+const INTRODUCTION: &str = "# Benchmarks
+
+`make bench` writes this page. The nodes are virtual and share one machine, so compare the two sides of a row rather than
+absolute times. [The details](details.md) have all figures and machines, and [performance.md](../performance.md) the method.
+";
+const ABOUT_GAPS: &str = "## Where is Heddle behind?
+
+The largest gap to another program in each part of the benchmark, if it exceeds 5 %. The
+[complete list](details.md#where-heddle-is-behind) also has the smaller ones and the 99th percentiles, which vary between runs.
+";
+const NOT_MEASURED: &str = "not measured";
+
+/// Each question with its answers: the id of a row, and a description.
+const QUESTIONS: [(&str, &[(&str, &str)]); 5] = [
+    (
+        "How fast does a pod start?",
+        &[
+            ("pod.add.v4", "attach it (`bridge`, `host-local`)"),
+            ("chain.add", "attach it with all chained plugins"),
+        ],
+    ),
+    (
+        "How fast are pods between nodes?",
+        &[
+            ("packet.fast_path.tcp.p50", "VXLAN: TCP round trip"),
+            ("packet.tcp.p50", "VXLAN: TCP round trip without eBPF"),
+            ("packet.fast_path.crr.p50", "VXLAN: short TCP connection"),
+            ("packet.fast_path.stream", "VXLAN: one TCP stream"),
+            ("packet.direct.tcp.p50", "direct route: TCP round trip"),
+            ("packet.direct.stream", "direct route: one TCP stream"),
+            ("encryption.tcp.p50", "encrypted: TCP round trip"),
+            ("encryption.megabyte", "encrypted: a megabyte of a stream"),
+        ],
+    ),
+    (
+        "How fast are Services?",
+        &[
+            ("workloads.http", "CPU time of an HTTP request"),
+            (
+                "services.10000.change",
+                "apply a change among 10,000 Services",
+            ),
+        ],
+    ),
+    (
+        "How much memory does the daemon need?",
+        &[
+            ("served.memory.10", "with 10 peers"),
+            ("services.1000.memory", "with 1,000 Services"),
+        ],
+    ),
+    (
+        "What does an idle node cost?",
+        &[
+            ("served.idle.cpu.1000", "share of a core, with 1,000 peers"),
+            ("idle_3.bytes", "sent, with gossip among 3 nodes"),
+            ("idle_nat.host.bytes", "sent, behind NAT"),
+        ],
+    ),
+];
+
+/// The beginnings of the names of the peers that a user could run instead of Heddle. Other peers are earlier releases,
+/// Heddle with other settings, or kernel objects made by hand.
+const OTHER_PROGRAMS: [&str; 4] = ["reference", "flannel", "kube-", "aardvark"];
+/// With a lower ratio, Heddle costs over 5 % more than the peer.
+const NOTABLE_GAP: f64 = 1.0 / 1.05;
+
+pub fn page(results: &Results) -> String {
+    let answers = markdown(
+        ["question", "figure", "Heddle", "compared with", "commit"],
+        answers(results),
+    );
+    let gaps = largest_gaps(results).map(|stored| {
+        let row = &stored.row;
+        [
+            row.what.clone(),
+            with_unit(row.ours, &row.unit),
+            peer(row),
+            stored.origin.commit.clone(),
+        ]
+    });
+    let gaps = markdown(["figure", "Heddle", "compared with", "commit"], gaps);
+    [INTRODUCTION, &answers, ABOUT_GAPS, &gaps].join("\n")
+}
+
+fn answers(results: &Results) -> Vec<[String; 5]> {
+    let mut lines = Vec::new();
+    for (question, answers) in QUESTIONS {
+        for (position, &(id, what)) in answers.iter().enumerate() {
+            let question = if position == 0 {
+                format!("**{question}**")
+            } else {
+                String::new()
+            };
+            let what = what.to_owned();
+            lines.push(match find(results, id) {
+                Some(StoredRow { row, origin, .. }) => [
+                    question,
+                    what,
+                    with_unit(row.ours, &row.unit),
+                    peer(row),
+                    origin.commit.clone(),
+                ],
+                None => [
+                    question,
+                    what,
+                    NOT_MEASURED.to_owned(),
+                    String::new(),
+                    String::new(),
+                ],
+            });
+        }
+    }
+    lines
+}
+
+/// The row with this id. Of two releases of the reference plugins, the later one is the peer.
+fn find<'a>(results: &'a Results, id: &str) -> Option<&'a StoredRow> {
+    let beside_later_reference = format!("{id}/reference");
+    let mut rows = results.rows.iter();
+    rows.rfind(|stored| stored.row.id == id || stored.row.id.starts_with(&beside_later_reference))
+}
+
+/// For each section with a notable gap, the row in which Heddle is furthest behind another program.
+fn largest_gaps(results: &Results) -> impl Iterator<Item = &StoredRow> {
+    let sections = results
+        .rows
+        .chunk_by(|one, next| one.section == next.section);
+    sections.filter_map(|rows| {
+        let gaps = rows
+            .iter()
+            .filter_map(|stored| Some((notable_gap(&stored.row)?, stored)));
+        let (_, largest) = gaps.min_by(|one, other| one.0.total_cmp(&other.0))?;
+        Some(largest)
+    })
+}
+
+/// The ratio of a row, if the row belongs to the summary's list of gaps.
+fn notable_gap(row: &Row) -> Option<f64> {
+    let peer = row.peer_name.as_ref()?;
+    let is_other_program = OTHER_PROGRAMS.iter().any(|name| peer.starts_with(name));
+    if !is_other_program || row.id.contains("p99") {
+        return None;
+    }
+    row.ratio_peer.filter(|ratio| *ratio < NOTABLE_GAP)
+}
+
+/// The peer's figure and name.
+fn peer(row: &Row) -> String {
+    match (row.peer, &row.peer_name) {
+        (Some(value), Some(name)) => format!("{}, {name}", with_unit(value, &row.unit)),
+        _ => NOT_MEASURED.to_owned(),
+    }
+}
+
+/// Large values get a larger unit.
+fn with_unit(value: f64, unit: &str) -> String {
+    match unit {
+        "µs" if value >= 1e3 => format!("{} ms", figure(value / 1e3)),
+        KILO_INSTRUCTIONS if value >= 1e3 => {
+            format!("{} million instructions", figure(value / 1e3))
+        }
+        KILO_INSTRUCTIONS => format!("{} thousand instructions", figure(value)),
+        "count" => figure(value),
+        _ => format!("{} {unit}", figure(value)),
+    }
+}
