@@ -5,7 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use netlink::nft::{Chain, Element, Expr, Fingerprint, Handle, Key, Table, Transaction};
+use netlink::nft::{Element, Expr, Fingerprint, Handle, Key, Table, Transaction};
 
 /// The set and the key of an element.
 type Place = (String, Key);
@@ -79,7 +79,7 @@ impl Contents {
     /// Adds a regular chain with these rules, unless it has been added.
     pub fn define_chain(&mut self, name: &str, rules: &[Expr]) {
         self.define(name, |transaction| {
-            transaction.add_chain(&Chain { name, hook: None });
+            transaction.add_regular_chain(name);
             for rule in rules {
                 transaction.add_rule(name, rule.clone(), None);
             }

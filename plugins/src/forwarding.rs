@@ -4,6 +4,7 @@
 use std::fs::OpenOptions;
 use std::io::{self, Write};
 
+use base::IpFamily;
 use cni::{Result, in_place};
 use ipnetwork::IpNetwork;
 use netlink::sysctl;
@@ -19,10 +20,16 @@ const RECORD: &str = "/run/heddle-cni/forwarding";
 /// # Errors
 /// If a sysctl cannot be written.
 pub fn enable(addresses: &[IpNetwork]) -> Result<()> {
-    for is_ipv6 in [false, true] {
-        if addresses.iter().any(|address| address.is_ipv6() == is_ipv6) {
-            let key = key(is_ipv6);
-            let convert = if is_ipv6 { ipv6_sysctl } else { kernel };
+    for family in IpFamily::ALL {
+        if addresses
+            .iter()
+            .any(|address| IpFamily::of(address.ip()) == family)
+        {
+            let key = key(family);
+            let convert = match family {
+                IpFamily::Ipv4 => kernel,
+                IpFamily::Ipv6 => ipv6_sysctl,
+            };
             if sysctl::ensure(key, "1").map_err(convert)? {
                 // Without the record, forwarding only stays enabled when the plugins are removed.
                 let _ = record(key);
@@ -49,9 +56,6 @@ fn record(key: &str) -> io::Result<()> {
 }
 
 /// The sysctl that enables forwarding for an address family.
-pub fn key(is_ipv6: bool) -> &'static str {
-    match is_ipv6 {
-        true => "net/ipv6/conf/all/forwarding",
-        false => "net/ipv4/ip_forward",
-    }
+pub fn key(family: IpFamily) -> &'static str {
+    family.choose("net/ipv4/ip_forward", "net/ipv6/conf/all/forwarding")
 }

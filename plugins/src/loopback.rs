@@ -1,5 +1,6 @@
 //! `loopback`: brings up the pod's `lo`.
 
+use base::IpFamily;
 use cni::{AddResult, Call, Code, Error, Interface, IpConfig, Plugin, Result};
 use netlink::{Handle, Link, Mac, link};
 
@@ -38,17 +39,18 @@ impl Plugin for Loopback {
             return Ok(previous.clone());
         }
         // One address per family, IPv4 first, as in the result of the reference plugin.
-        let first = |is_ipv6: bool| {
+        let first = |family: IpFamily| {
             addresses
                 .iter()
-                .find(move |address| address.network.is_ipv6() == is_ipv6)
+                .find(move |address| IpFamily::of(address.network.ip()) == family)
         };
         Ok(AddResult {
             interfaces: vec![Interface {
                 name: lo.name,
                 ..interface::result_entry(call, Some(Mac::default()), Some(lo.mtu))?
             }],
-            ips: [first(false), first(true)]
+            ips: IpFamily::ALL
+                .map(first)
                 .into_iter()
                 .flatten()
                 .map(|address| IpConfig {

@@ -8,7 +8,7 @@ mod reference;
 
 use cni::{Call, Code, Error, Result, identity};
 use ipnetwork::IpNetwork;
-use netlink::nft::{Expr, Handle, Hook, Key, Op, Type};
+use netlink::nft::{Expr, Handle, Hook, IpFamily, Key, Op, Type};
 
 use crate::contents::Contents;
 use crate::error::Failures;
@@ -30,12 +30,12 @@ const MAPS: VerdictMaps = VerdictMaps {
         Map {
             name: IPV4,
             key: Type::Ipv4Address,
-            rule: Expr::source_v4_vmap,
+            rule: |map| Expr::source_vmap(IpFamily::Ipv4, map),
         },
         Map {
             name: IPV6,
             key: Type::Ipv6Address,
-            rule: Expr::source_v6_vmap,
+            rule: |map| Expr::source_vmap(IpFamily::Ipv6, map),
         },
     ],
     chain_prefix: "masq-",

@@ -8,7 +8,7 @@
 mod removal;
 
 use cni::{Call, Code, Error, Result, identity};
-use netlink::nft::{Chain, Element, Expr, Handle, Hook, Key, Set, Table, Transaction, Type, Value};
+use netlink::nft::{Element, Expr, Handle, Hook, Key, Table, Transaction, Type, Value};
 
 use crate::contents::Contents;
 use crate::error::kernel;
@@ -30,7 +30,7 @@ pub struct VerdictMaps {
     /// Rules of the base chain before the lookups.
     pub first_rules: &'static [fn() -> Expr],
     /// Sets that rules refer to.
-    pub sets: &'static [Set<'static>],
+    pub sets: &'static [Set],
     /// The maps, in the order of the lookups.
     pub maps: &'static [Map],
     /// Prefix of the names of the chains to which elements jump.
@@ -38,6 +38,15 @@ pub struct VerdictMaps {
     /// Number of rules in each of these chains: a chain whose use count is not higher is unused. `None` if it varies; the
     /// rules are then counted.
     pub rules_per_chain: Option<u32>,
+}
+
+/// A set that the rules of attachments refer to.
+#[derive(Debug)]
+pub struct Set {
+    /// Name of the set.
+    pub name: &'static str,
+    /// Type of its keys.
+    pub key: Type,
 }
 
 /// A verdict map.
@@ -205,10 +214,7 @@ impl VerdictMaps {
             self.create(transaction);
         }
         for Entry { chain, rules, .. } in missing {
-            transaction.add_chain(&Chain {
-                name: chain,
-                hook: None,
-            });
+            transaction.add_regular_chain(chain);
             for rule in rules {
                 transaction.add_rule(chain, rule.clone(), None);
             }
@@ -219,20 +225,15 @@ impl VerdictMaps {
     /// Creates the table, the sets, the maps and the base chain.
     fn create(&self, transaction: &mut Transaction) {
         transaction.add_table();
-        transaction.add_chain(&Chain {
-            name: self.base_chain,
-            hook: Some(self.hook),
-        });
+        transaction.add_base_chain(self.base_chain, self.hook);
         for rule in self.first_rules {
             transaction.add_rule(self.base_chain, rule(), None);
         }
-        self.sets.iter().for_each(|set| transaction.add_set(set));
+        for set in self.sets {
+            transaction.add_set(set.name, set.key);
+        }
         for map in self.maps {
-            transaction.add_set(&Set {
-                name: map.name,
-                key: map.key,
-                verdicts: true,
-            });
+            transaction.add_verdict_map(map.name, map.key);
             transaction.add_rule(self.base_chain, (map.rule)(map.name), None);
         }
     }

@@ -7,7 +7,7 @@
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use netlink::nft::{Chain, Expr, Family, Handle, Hook, Op, Table, Transaction};
+use netlink::nft::{Expr, Family, Handle, Hook, Op, Table, Transaction};
 use node_host::resolver_files::parse_servers;
 
 use super::container::Container;
@@ -76,10 +76,7 @@ fn has_loopback_resolver() -> bool {
 /// The hook `input` also sees what a packet socket sends.
 fn fill(transaction: &mut Transaction) {
     transaction.add_table();
-    transaction.add_chain(&Chain {
-        name: INPUT,
-        hook: Some(Hook::LATE_INPUT),
-    });
+    transaction.add_base_chain(INPUT, Hook::LATE_INPUT);
     for rule in [
         Expr::dns_message_to_be_repeated().then(Expr::accept()),
         Expr::reject_tcp(),

@@ -15,8 +15,8 @@ use std::sync::Mutex;
 use base::IpFamily;
 use ipnetwork::IpNetwork;
 use netlink::nft::{
-    Chain, Concatenation, DataMap, Element, Expr, Family, Handle, Hook, Key, KeyPart, Op, Set,
-    Table, Transaction, Type, Value,
+    Chain, Concatenation, DataMap, Element, Expr, Family, Handle, Hook, Key, KeyPart, Op, Table,
+    Transaction, Type, Value,
 };
 
 use super::endpoint::Endpoint;
@@ -174,17 +174,13 @@ impl Gwbridge {
             }
         }
         for family in IpFamily::ALL {
-            let key = family.choose(Type::Ipv4Address, Type::Ipv6Address);
+            let key = Type::address(family);
             transaction.add_map(&DataMap {
                 name: targets(family),
                 key,
                 value: key,
             });
-            transaction.add_set(&Set {
-                name: unplugged(family),
-                key,
-                verdicts: false,
-            });
+            transaction.add_set(unplugged(family), key);
             let is_unplugged = |part| Concatenation::new(family, &[part]).in_set(unplugged(family));
             transaction.add_rule(PROXY, Expr::address_dnat(family, targets(family)), None);
             // The container would send its reply to the proxy's address through the unplugged interface.

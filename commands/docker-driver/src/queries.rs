@@ -16,9 +16,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 
-use netlink::nft::{
-    Chain, DNS_MARK, DNS_REPEAT_MARK, Expr, Family, Handle, Hook, Op, Table, Transaction,
-};
+use netlink::nft::{DNS_MARK, DNS_REPEAT_MARK, Expr, Family, Handle, Hook, Op, Table, Transaction};
 use node_host::resolver_files::DNS_PORT;
 
 use super::container::Container;
@@ -76,10 +74,7 @@ pub fn redirect(container: &Container, port: u16, existing: Existing) -> Result<
             (REDIRECT, Hook::DNAT_OUTPUT.shifted(10)),
             (SOURCE, Hook::SNAT_POSTROUTING),
         ] {
-            transaction.add_chain(&Chain {
-                name,
-                hook: Some(hook),
-            });
+            transaction.add_base_chain(name, hook);
         }
         let to_resolver = || Expr::destination(RESOLVER.into(), Op::Equal);
         transaction.add_rule(MARK, to_resolver().then(Expr::mark_dns_query(marks)), None);
@@ -115,10 +110,7 @@ fn repeat_failures(transaction: &mut Transaction, own: Ipv4Addr, server: SocketA
         (REPEAT, Hook::RAW_REROUTE, repeat),
         (RESPOND, Hook::LATE_INPUT, respond),
     ] {
-        transaction.add_chain(&Chain {
-            name,
-            hook: Some(hook),
-        });
+        transaction.add_base_chain(name, hook);
         transaction.add_rule(name, rule, None);
     }
 }

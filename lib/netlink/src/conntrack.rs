@@ -5,6 +5,7 @@ pub(crate) mod state;
 
 use std::net::IpAddr;
 
+use base::IpFamily;
 use netlink_packet_core::{DefaultNla, NLA_F_NESTED, NlasIterator, Parseable};
 use netlink_packet_netfilter::conntrack::{
     ConntrackAttribute, IPTuple, ProtoTuple, Protocol, Tuple as TuplePart,
@@ -129,14 +130,14 @@ impl Handle {
     /// If the kernel has no connection tracking or no `CONFIG_NF_CT_NETLINK`.
     pub fn connections(
         &mut self,
-        v6: bool,
+        family: IpFamily,
         protocol: u8,
         port: Option<u16>,
     ) -> Result<Vec<Connection>> {
         let mut parts = vec![ProtoTuple::Protocol(Protocol::from(protocol))];
         parts.extend(port.map(ProtoTuple::DestinationPort));
         let wanted = ConntrackAttribute::CtaTupleOrig(vec![TuplePart::Proto(parts)]);
-        let mut query = message(family(v6), &wanted);
+        let mut query = message(netfilter_family(family), &wanted);
         query.extend(filter(port.is_some()));
         let found = self
             .0
@@ -209,7 +210,7 @@ impl Handle {
     /// The kernel's error.
     pub fn connection(&mut self, protocol: u8, packet: &Tuple) -> Result<Option<Connection>> {
         let query = message(
-            family(packet.source.is_ipv6()),
+            netfilter_family(IpFamily::of(packet.source)),
             &ConntrackAttribute::CtaTupleOrig(tuple(protocol, packet)),
         );
         let object = || format!("the connection of {}", packet.source);
@@ -226,7 +227,7 @@ impl Handle {
                 DELETE,
                 0,
                 &Bytes(message(
-                    family(connection.original.source.is_ipv6()),
+                    netfilter_family(IpFamily::of(connection.original.source)),
                     &ConntrackAttribute::CtaTupleOrig(tuple(
                         connection.protocol,
                         &connection.original,
@@ -273,12 +274,8 @@ fn tuple(protocol: u8, packet: &Tuple) -> Vec<TuplePart> {
     ]
 }
 
-fn family(v6: bool) -> NetfilterProtoFamily {
-    if v6 {
-        NetfilterProtoFamily::IPv6
-    } else {
-        NetfilterProtoFamily::IPv4
-    }
+fn netfilter_family(family: IpFamily) -> NetfilterProtoFamily {
+    family.choose(NetfilterProtoFamily::IPv4, NetfilterProtoFamily::IPv6)
 }
 
 fn message(family: NetfilterProtoFamily, attribute: &ConntrackAttribute) -> Vec<u8> {

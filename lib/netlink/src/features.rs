@@ -3,13 +3,12 @@
 use std::net::Ipv4Addr;
 use std::thread;
 
+use base::IpFamily;
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, unshare};
 
 use crate::error::Result;
-use crate::nft::{
-    self, Chain, DataMap, Expr, Family, Hook, Key, ServiceKey, Set, Table, Transaction, Type,
-};
+use crate::nft::{self, DataMap, Expr, Family, Hook, Key, ServiceKey, Table, Transaction, Type};
 use crate::{Handle, conntrack, tc};
 
 /// A kernel feature.
@@ -185,7 +184,7 @@ fn has_dnat() -> Result<bool> {
             value: Type::Ipv4AddressPort,
         });
         let key = ServiceKey {
-            v6: false,
+            family: IpFamily::Ipv4,
             by_address: false,
         };
         Expr::service_dnat(key, MAP)
@@ -239,17 +238,10 @@ fn accepts(
         name: TABLE,
     });
     transaction.add_table();
-    transaction.add_chain(&Chain {
-        name: CHAIN,
-        hook: Some(hook),
-    });
+    transaction.add_base_chain(CHAIN, hook);
     let rule = rule(&mut transaction);
     transaction.add_rule(CHAIN, rule, None);
-    transaction.add_set(&Set {
-        name: SET,
-        key: Type::InterfaceName,
-        verdicts: false,
-    });
+    transaction.add_set(SET, Type::InterfaceName);
     let duplicates = [SET; 2].map(|name| Key::interface(name).into());
     transaction.add_elements(SET, &duplicates);
     match nft::Handle::new()?.commit(&transaction) {

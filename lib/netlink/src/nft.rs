@@ -1,12 +1,12 @@
 //! nftables over netlink: atomic [`Transaction`]s, and queries.
 //!
 //! ```no_run
-//! use netlink::nft::{Chain, Expr, Family, Handle, Hook, Op, Table, Transaction};
+//! use netlink::nft::{Expr, Family, Handle, Hook, Op, Table, Transaction};
 //!
 //! let table = Table { family: Family::Inet, name: "example" };
 //! let mut batch = Transaction::new(table);
 //! batch.add_table();
-//! batch.add_chain(&Chain { name: "postrouting", hook: Some(Hook::SNAT_POSTROUTING) });
+//! batch.add_base_chain("postrouting", Hook::SNAT_POSTROUTING);
 //! batch.add_rule("postrouting", Expr::source("10.0.0.0/24".parse()?, Op::Equal).then(Expr::masquerade()), None);
 //! Handle::new()?.commit(&batch)?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
@@ -41,5 +41,5 @@ pub use self::handle::Handle;
 pub use self::message::{Family, Table};
 pub use self::notifications::{Notification, Notifications, TablePart};
 pub use self::rule::{RuleHandle, RuleInfo};
-pub use self::set::{DataMap, DynamicMap, DynamicSet, Key, NetworkSet, Set, Type};
+pub use self::set::{DataMap, DynamicMap, DynamicSet, Key, Type};
 pub use self::transaction::{SetChange, Transaction};

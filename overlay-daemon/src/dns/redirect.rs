@@ -12,7 +12,7 @@ use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::conntrack;
 use netlink::nft::{
-    Chain, Concatenation, DataMap, Element, Expr, Family, Hook, IpFamily, Key, KeyPart, Op, Table,
+    Concatenation, DataMap, Element, Expr, Family, Hook, IpFamily, Key, KeyPart, Op, Table,
     Transaction, Type, Value,
 };
 use nix::unistd::geteuid;
@@ -92,10 +92,7 @@ fn fill(transaction: &mut Transaction, servers: &[IpAddr], port: u16, docker: Do
         (RESPONSES, Hook::OUTPUT),
     ];
     for (name, hook) in NAT_CHAINS.into_iter().chain(others) {
-        transaction.add_chain(&Chain {
-            name,
-            hook: Some(hook),
-        });
+        transaction.add_base_chain(name, hook);
     }
     for address in servers {
         // Port 53 of a loopback address belongs to the host's own resolver.
@@ -163,7 +160,7 @@ fn redirect_port(transaction: &mut Transaction, gateway: IpAddr, port: u16) {
 fn delete_stale_flows(servers: &[IpNetwork], port: u16) {
     let delete = |network: &IpNetwork| {
         let mut handle = conntrack::Handle::new()?;
-        let mut flows = handle.connections(network.is_ipv6(), UDP, Some(DNS_PORT))?;
+        let mut flows = handle.connections(IpFamily::of(network.ip()), UDP, Some(DNS_PORT))?;
         flows.retain(|flow| {
             network.contains(flow.original.destination) && flow.reply.source_port != port
         });

@@ -6,9 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use netlink::nft::{
-    Chain, Element, Expr, IpFamily, Key, NetworkSet, Set, Transaction, Type, Value,
-};
+use netlink::nft::{Element, Expr, IpFamily, Key, Transaction, Type, Value};
 use policy::{
     ChainName, Changes, Direction, Elements, Peer, Ports, Rule, RuleSet, Service, SetBase, SetName,
     Verdict,
@@ -40,12 +38,8 @@ pub fn add(transaction: &mut Transaction, rules: &RuleSet) {
         (Direction::Ingress, &rules.ingress),
     ] {
         for family in IpFamily::ALL {
-            let key = family.choose(Type::Ipv4Address, Type::Ipv6Address);
-            transaction.add_set(&Set {
-                name: map(direction, family),
-                key,
-                verdicts: true,
-            });
+            let key = Type::address(family);
+            transaction.add_verdict_map(map(direction, family), key);
         }
         change_entries(transaction, Operation::Add, direction, entries);
     }
@@ -53,20 +47,10 @@ pub fn add(transaction: &mut Transaction, rules: &RuleSet) {
 
 /// The rules that jump to the chain of the source, and to that of the destination.
 pub fn jumps(family: IpFamily) -> [Expr; 2] {
-    let (egress, ingress) = (
-        map(Direction::Egress, family),
-        map(Direction::Ingress, family),
-    );
-    match family {
-        IpFamily::Ipv4 => [
-            Expr::source_v4_vmap(egress),
-            Expr::destination_v4_vmap(ingress),
-        ],
-        IpFamily::Ipv6 => [
-            Expr::source_v6_vmap(egress),
-            Expr::destination_v6_vmap(ingress),
-        ],
-    }
+    [
+        Expr::source_vmap(family, map(Direction::Egress, family)),
+        Expr::destination_vmap(family, map(Direction::Ingress, family)),
+    ]
 }
 
 fn map(direction: Direction, family: IpFamily) -> &'static str {
@@ -148,23 +132,17 @@ fn add_set(transaction: &mut Transaction, name: &SetName, elements: &Elements) {
     let (family, name) = (name.family(), name.as_str());
     let key = match (elements, family) {
         (Elements::Networks(networks), _) => {
-            let is_ipv4 = family == IpFamily::Ipv4;
-            transaction.add_network_set(&NetworkSet { name, is_ipv4 });
+            transaction.add_network_set(name, family);
             let networks: Vec<_> = networks.iter().copied().collect();
             return transaction.add_networks(name, &networks);
         }
-        (Elements::Addresses(_), IpFamily::Ipv4) => Type::Ipv4Address,
-        (Elements::Addresses(_), IpFamily::Ipv6) => Type::Ipv6Address,
+        (Elements::Addresses(_), _) => Type::address(family),
         (Elements::SharedAddresses(_), _) => numbered_address(family),
         (Elements::Services(_), IpFamily::Ipv4) => Type::Ipv4Service,
         (Elements::Services(_), IpFamily::Ipv6) => Type::Ipv6Service,
         (Elements::SharedServices(_), _) => numbered_service(family),
     };
-    transaction.add_set(&Set {
-        name,
-        key,
-        verdicts: false,
-    });
+    transaction.add_set(name, key);
     transaction.add_elements(name, &keys(elements));
 }
 
@@ -209,10 +187,7 @@ fn add_chains<'a>(
     names: impl Iterator<Item = &'a ChainName> + Clone,
 ) {
     for name in names.clone() {
-        transaction.add_chain(&Chain {
-            name: name.as_str(),
-            hook: None,
-        });
+        transaction.add_regular_chain(name.as_str());
     }
     names.for_each(|name| add_rules(transaction, rules, name));
 }
@@ -259,11 +234,9 @@ fn matches(rule: &Rule, direction: Direction) -> Vec<Expr> {
 }
 
 fn peer_matches(peer: &Peer, direction: Direction) -> Vec<Expr> {
-    let in_set = |set: &SetName| match (direction, set.family()) {
-        (Direction::Ingress, IpFamily::Ipv4) => Expr::source_v4_in_set(set.as_str()),
-        (Direction::Ingress, IpFamily::Ipv6) => Expr::source_v6_in_set(set.as_str()),
-        (Direction::Egress, IpFamily::Ipv4) => Expr::destination_v4_in_set(set.as_str()),
-        (Direction::Egress, IpFamily::Ipv6) => Expr::destination_v6_in_set(set.as_str()),
+    let in_set = |set: &SetName| match direction {
+        Direction::Ingress => Expr::source_in_set(set.family(), set.as_str()),
+        Direction::Egress => Expr::destination_in_set(set.family(), set.as_str()),
     };
     match peer {
         Peer::Any => vec![Expr::default()],
@@ -297,7 +270,7 @@ fn port_matches(ports: &Ports) -> Vec<Expr> {
             .collect(),
         Ports::Services(sets) => names(sets)
             .map(|set| {
-                let service = Expr::service_in_set(set.family() == IpFamily::Ipv4, set.as_str());
+                let service = Expr::service_in_set(set.family(), set.as_str());
                 match sets.number {
                     Some(number) => service.numbered(numbered_service(set.family()), number),
                     None => service,

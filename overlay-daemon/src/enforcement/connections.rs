@@ -16,6 +16,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
 
+use base::IpFamily;
 use netlink::conntrack::{Connection, Handle, Tuple};
 use policy::{Changes, Protocol, RuleSet};
 use tracing::warn;
@@ -175,8 +176,8 @@ fn list(requests: &Receiver<()>, report: &dyn Fn(Vec<Connection>)) {
 fn udp_connections() -> netlink::Result<Vec<Connection>> {
     let mut conntrack = Handle::new()?;
     let mut connections = Vec::new();
-    for is_ipv6 in [false, true] {
-        connections.extend(conntrack.connections(is_ipv6, Protocol::Udp.number(), None)?);
+    for family in IpFamily::ALL {
+        connections.extend(conntrack.connections(family, Protocol::Udp.number(), None)?);
     }
     let own: BTreeSet<IpAddr> = netlink::Handle::new()?
         .addresses(None)?

@@ -2,7 +2,7 @@
 
 use domain_rules::{Grant, GrantChanges};
 use netlink::nft::{
-    Concatenation, Element, Expr, Handle, IpFamily, Key, KeyPart, Op, Set, Table, Transaction, Type,
+    Concatenation, Element, Expr, Handle, IpFamily, Key, KeyPart, Op, Table, Transaction, Type,
 };
 use policy::Domains;
 
@@ -12,11 +12,10 @@ fn set(family: IpFamily) -> &'static str {
 
 pub fn add_sets(transaction: &mut Transaction) {
     for family in IpFamily::ALL {
-        transaction.add_set(&Set {
-            name: set(family),
-            key: family.choose(Type::Ipv4PairNumbered, Type::Ipv6PairNumbered),
-            verdicts: false,
-        });
+        transaction.add_set(
+            set(family),
+            family.choose(Type::Ipv4PairNumbered, Type::Ipv6PairNumbered),
+        );
     }
 }
 

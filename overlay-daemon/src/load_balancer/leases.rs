@@ -4,10 +4,9 @@
 //! reaching the node's own ports through them.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::time::Duration;
 
-use netlink::nft::{self, Chain, Expr, Family, Hook, Table, Transaction};
+use netlink::nft::{self, Expr, Family, Hook, IpFamily, Table, Transaction};
 use netlink::{Handle, LeasedAddress};
 use node_api::names::PROTOCOL;
 use tracing::warn;
@@ -122,10 +121,7 @@ pub(super) fn remove() -> netlink::Result<bool> {
 
 /// The packets of Services do not match: they have been translated, or taken by IPVS.
 fn fill(transaction: &mut Transaction, held: &BTreeSet<LeasedAddress>) {
-    transaction.add_chain(&Chain {
-        name: UNSERVED,
-        hook: None,
-    });
+    transaction.add_regular_chain(UNSERVED);
     for allowed in Expr::neighbour_discovery()
         .into_iter()
         .chain([Expr::ct_state_established_related()])
@@ -139,35 +135,17 @@ fn fill(transaction: &mut Transaction, held: &BTreeSet<LeasedAddress>) {
         None,
     );
     transaction.add_rule(UNSERVED, Expr::drop_packet(), None);
-    transaction.add_chain(&Chain {
-        name: INPUT,
-        hook: Some(Hook::LATE_INPUT),
-    });
-    let (v4, v6): (Vec<_>, Vec<_>) = held.iter().map(|lease| lease.ip).partition(IpAddr::is_ipv4);
-    for (name, key, addresses, packets) in [
-        (
-            HELD_V4,
-            nft::Type::Ipv4Address,
-            v4,
-            Expr::destination_v4_in_set(HELD_V4),
-        ),
-        (
-            HELD_V6,
-            nft::Type::Ipv6Address,
-            v6,
-            Expr::destination_v6_in_set(HELD_V6),
-        ),
-    ] {
-        transaction.add_set(&nft::Set {
-            name,
-            key,
-            verdicts: false,
-        });
-        let elements: Vec<_> = addresses
-            .into_iter()
-            .map(|ip| nft::Key::from(ip).into())
+    transaction.add_base_chain(INPUT, Hook::LATE_INPUT);
+    for family in IpFamily::ALL {
+        let set = family.choose(HELD_V4, HELD_V6);
+        let elements: Vec<_> = held
+            .iter()
+            .filter(|lease| IpFamily::of(lease.ip) == family)
+            .map(|lease| nft::Key::from(lease.ip).into())
             .collect();
-        transaction.add_elements(name, &elements);
-        transaction.add_rule(INPUT, packets.then(Expr::goto(UNSERVED)), None);
+        transaction.add_set(set, nft::Type::address(family));
+        transaction.add_elements(set, &elements);
+        let to_held_address = Expr::destination_in_set(family, set);
+        transaction.add_rule(INPUT, to_held_address.then(Expr::goto(UNSERVED)), None);
     }
 }

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnetwork::IpNetwork;
 use netlink::nft::{
-    Chain, Element, Expr, Family, FrameSource, Hook, Key, Set, Table, Transaction, Type, Value,
+    Chain, Element, Expr, Family, FrameSource, Hook, Key, Table, Transaction, Type, Value,
 };
 use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::{Isolation, NO_COMMON_NETWORK};
@@ -79,13 +79,8 @@ impl Segment {
 
     /// `log_group` is `None` if the kernel cannot log packets.
     pub fn fill(&self, transaction: &mut Transaction, log_group: Option<u16>) {
-        for name in [CLASSES, CLOSED] {
-            transaction.add_set(&Set {
-                name,
-                key: Type::InterfaceName,
-                verdicts: name == CLASSES,
-            });
-        }
+        transaction.add_verdict_map(CLASSES, Type::InterfaceName);
+        transaction.add_set(CLOSED, Type::InterfaceName);
         for (name, hook, rules) in [
             (REFUSE, None, refuse_rules(log_group)),
             (FORWARD, Some(Hook::FORWARD.shifted(-200)), forward_rules()),
@@ -105,12 +100,8 @@ impl Segment {
             .keys()
             .filter(|class| !old.reached.contains_key(*class))
         {
-            transaction.add_set(&Set {
-                name,
-                key: Type::InterfaceName,
-                verdicts: false,
-            });
-            transaction.add_chain(&Chain { name, hook: None });
+            transaction.add_set(name, Type::InterfaceName);
+            transaction.add_regular_chain(name);
             transaction.add_rule(
                 name,
                 Expr::output_interface_in_set(name).then(Expr::accept()),

@@ -12,7 +12,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use base::Protocol;
 use cni::networks::NAME_SERVERS;
 use ipnetwork::IpNetwork;
-use netlink::nft::{Chain, Element, Expr, Hook, IpFamily, Key, Op, Set, Transaction, Type};
+use netlink::nft::{Chain, Element, Expr, Hook, IpFamily, Key, Op, Transaction, Type};
 use node_api::gateway;
 use node_host::resolver_files::DNS_PORT;
 use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
@@ -57,11 +57,7 @@ pub(super) fn fill(
     }
     compiled::add(transaction, rules);
     for family in IpFamily::ALL {
-        transaction.add_set(&Set {
-            name: members(family),
-            key: family.choose(Type::Ipv4Address, Type::Ipv6Address),
-            verdicts: false,
-        });
+        transaction.add_set(members(family), Type::address(family));
     }
     change_members(transaction, Operation::Add, &rules.known);
 
@@ -147,11 +143,7 @@ fn add_query_rules(transaction: &mut Transaction, node: &Surroundings) {
 /// such as the temporary ones of IPv6, get the address of its VXLAN device.
 fn host_source_rule(pod_cidr: IpNetwork, endpoints: &[IpAddr]) -> Expr {
     let family = IpFamily::of(pod_cidr.ip());
-    let mut rule = family
-        .choose(
-            Expr::destination_v4_in_set(members(family)),
-            Expr::destination_v6_in_set(members(family)),
-        )
+    let mut rule = Expr::destination_in_set(family, members(family))
         .then(Expr::destination(pod_cidr, Op::NotEqual))
         .then(Expr::source(pod_cidr, Op::NotEqual));
     for endpoint in endpoints.iter().filter(|it| IpFamily::of(**it) == family) {

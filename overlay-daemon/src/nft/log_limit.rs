@@ -3,7 +3,6 @@
 //! Each source has a token bucket. Sources that are no pods can be forged, so they first pass smaller limits, which bound what they take of
 //! the buckets and of the total. All rules are in one chain, because the kernel validates it again for each rule that can lead to it.
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use base::Protocol;
@@ -50,7 +49,7 @@ pub fn add_sets(transaction: &mut Transaction) {
         for buckets in [SOURCES, OUTSIDE] {
             transaction.add_dynamic_set(&DynamicSet {
                 name: &buckets.set(family),
-                key: family.choose(Type::Ipv4Address, Type::Ipv6Address),
+                key: Type::address(family),
                 size: buckets.size,
                 timeout: Some(TIMEOUT),
             });
@@ -118,8 +117,7 @@ impl Buckets {
     }
 
     fn exceeded(&self, family: IpFamily) -> Expr {
-        let any = family.choose(IpAddr::from([0_u8; 4]), IpAddr::from([0_u8; 16]));
-        Expr::source_over_rate(&self.set(family), any, self.rate.0, self.rate.1)
+        Expr::source_over_rate(&self.set(family), family, self.rate.0, self.rate.1)
     }
 }
 

@@ -22,7 +22,7 @@ use std::net::IpAddr;
 
 use gossip::transit;
 use ipnetwork::IpNetwork;
-use netlink::nft::{Chain, Element, Expr, Handle, Hook, Key, Op, Set, Transaction, Type};
+use netlink::nft::{Chain, Element, Expr, Handle, Hook, IpFamily, Key, Op, Transaction, Type};
 use node_api::channel::Kind;
 use node_api::config::{Config, Encryption};
 use node_api::names::MULTICAST_VNI_BIT;
@@ -159,21 +159,14 @@ impl Firewall {
     /// Adds the content to a new table, with these peers instead of its own.
     fn fill(&self, transaction: &mut Transaction, peers: &BTreeSet<IpAddr>, extras: Extras) {
         for (name, key) in [(PEERS_V4, Type::Ipv4Address), (PEERS_V6, Type::Ipv6Address)] {
-            transaction.add_set(&Set {
-                name,
-                key,
-                verdicts: false,
-            });
+            transaction.add_set(name, key);
         }
         let rules = self.rules(extras);
         self.add_limit_sets(transaction);
         detoured::add(transaction, &self.detoured);
         if extras >= Extras::Log {
             log_limit::add_sets(transaction);
-            transaction.add_chain(&Chain {
-                name: log_limit::CHAIN,
-                hook: None,
-            });
+            transaction.add_regular_chain(log_limit::CHAIN);
         }
         let guards = Guard::ALL.into_iter().map(|guard| (guard.chain(), None));
         let chains = guards
@@ -264,8 +257,8 @@ impl Firewall {
 /// Packets to the underlay address of a peer.
 fn to_peers() -> [Expr; 2] {
     [
-        Expr::destination_v4_in_set(PEERS_V4),
-        Expr::destination_v6_in_set(PEERS_V6),
+        Expr::destination_in_set(IpFamily::Ipv4, PEERS_V4),
+        Expr::destination_in_set(IpFamily::Ipv6, PEERS_V6),
     ]
 }
 

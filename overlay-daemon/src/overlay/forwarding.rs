@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
-use netlink::nft::{Chain, Expr, Family, Hook, IpFamily, Op, Table, Transaction};
+use netlink::nft::{Expr, Family, Hook, IpFamily, Op, Table, Transaction};
 use netlink::sysctl::Tree;
 use netlink::{Handle, Link};
 use node_api::Problem;
@@ -235,10 +235,7 @@ impl Host<'_> {
 
 impl Restriction {
     fn fill(&self, transaction: &mut Transaction) {
-        transaction.add_chain(&Chain {
-            name: CHAIN,
-            hook: Some(Hook::FORWARD),
-        });
+        transaction.add_base_chain(CHAIN, Hook::FORWARD);
         let mut accepted = vec![
             Expr::ct_state_established_related(),
             Expr::output_interface(&self.bridge, Op::Equal),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
-use netlink::nft::{Chain, Element, Expr, Hook, IpFamily, Key, Op, Set, Transaction, Type};
+use netlink::nft::{Chain, Element, Expr, Hook, IpFamily, Key, Op, Transaction, Type};
 use node_api::names::POLICY_LOG_PREFIX;
 use policy::RuleSet;
 
@@ -81,11 +81,7 @@ pub(super) fn fill(
             IpFamily::Ipv6 => (Type::Ipv6Address, Type::Ipv6Pair),
         };
         for (name, key) in [(sets.known, address), (sets.own, pair)] {
-            transaction.add_set(&Set {
-                name,
-                key,
-                verdicts: false,
-            });
+            transaction.add_set(name, key);
         }
     }
     if network.log_group.is_some() {
@@ -134,7 +130,7 @@ fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
     // Pods of one node reach each other through the gateway. An ICMP redirect would make them bypass it.
     let mut rules: Vec<_> = FIXED_SETS
         .iter()
-        .map(|sets| Expr::redirect(sets.family == IpFamily::Ipv4))
+        .map(|sets| Expr::redirect(sets.family))
         .map(|redirect| (OUTPUT, to_pods().then(redirect).then(Expr::drop_packet())))
         .collect();
     for chain in [FORWARD, INPUT, OUTPUT] {
@@ -147,10 +143,7 @@ fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
     rules.push((FORWARD, Expr::jump(PODS)));
     for sets in &FIXED_SETS {
         let [from, to] = compiled::jumps(sets.family);
-        let from_known = sets.family.choose(
-            Expr::source_v4_in_set(sets.known),
-            Expr::source_v6_in_set(sets.known),
-        );
+        let from_known = Expr::source_in_set(sets.family, sets.known);
         let cidrs = network.pod_cidrs.iter();
         for cidr in cidrs.filter(|cidr| IpFamily::of(cidr.ip()) == sets.family) {
             // Pods that have not been admitted.
@@ -190,7 +183,7 @@ fn verdict_rules(reset: ServiceReset) -> Vec<(&'static str, Expr)> {
     let mut rules = Vec::new();
     // NetworkPolicies do not apply to a pod that reaches itself through a Service. ClusterNetworkPolicies of the other direction still do.
     for sets in &FIXED_SETS {
-        let hairpin = Expr::addresses_in_set(sets.family == IpFamily::Ipv4, sets.own);
+        let hairpin = Expr::addresses_in_set(sets.family, sets.own);
         rules.push((REFUSE, hairpin.then(Expr::return_from_chain())));
     }
     for chain in [REFUSE, DENY] {

@@ -104,10 +104,7 @@ impl Layout {
             transaction.add_chain(&Chain { name, hook });
         }
         for (name, hook) in ENTRIES {
-            transaction.add_chain(&Chain {
-                name,
-                hook: Some(hook),
-            });
+            transaction.add_base_chain(name, hook);
             transaction.add_rule(name, Expr::goto(SERVICES), None);
         }
         for group in [Group::Main, Group::Local] {
@@ -286,8 +283,7 @@ impl Layout {
         let redirects = IpFamily::ALL.map(|family| {
             (
                 REDIRECTS,
-                Expr::output_interface(&self.bridge, Op::Equal)
-                    .then(Expr::redirect(family == IpFamily::Ipv4)),
+                Expr::output_interface(&self.bridge, Op::Equal).then(Expr::redirect(family)),
             )
         });
         redirects
@@ -352,16 +348,10 @@ fn add_choice(transaction: &mut Transaction, group: Group) {
             .and(slot)
             .dnat(&Set::Slots(group).name(family))
     };
-    transaction.add_chain(&Chain {
-        name: entry,
-        hook: None,
-    });
+    transaction.add_regular_chain(entry);
     for size in (0..=MAX_ENDPOINTS.ilog2()).map(|exponent| 1 << exponent) {
         let name = format!("{entry}-{size}");
-        transaction.add_chain(&Chain {
-            name: &name,
-            hook: None,
-        });
+        transaction.add_regular_chain(&name);
         for family in IpFamily::ALL {
             // Only the larger sizes have empty slots.
             let moduli = if size > 2 {

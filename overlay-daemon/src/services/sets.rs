@@ -94,9 +94,7 @@ impl Set {
                 Type::Ipv6ServiceClientNumbered,
             ),
             Self::Affinity => family.choose(Type::Ipv4ServiceClient, Type::Ipv6ServiceClient),
-            Self::Addresses | Self::Announced => {
-                family.choose(Type::Ipv4Address, Type::Ipv6Address)
-            }
+            Self::Addresses | Self::Announced => Type::address(family),
             Self::Hairpins => family.choose(Type::Ipv4Pair, Type::Ipv6Pair),
             _ => family.choose(Type::Ipv4Service, Type::Ipv6Service),
         }
@@ -116,11 +114,7 @@ pub(super) fn declare(transaction: &mut Transaction) {
                     map,
                     size: MAX_AFFINITIES,
                 }),
-                _ => transaction.add_set(&nft::Set {
-                    name,
-                    key,
-                    verdicts: false,
-                }),
+                _ => transaction.add_set(name, key),
             }
         }
     }

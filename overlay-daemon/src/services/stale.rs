@@ -82,11 +82,9 @@ impl StaleState {
                 .iter()
                 .any(|frontend| IpFamily::of(frontend.address) == family)
             {
-                let mut flows = self.conntrack.connections(
-                    family == IpFamily::Ipv6,
-                    Protocol::Udp.number(),
-                    None,
-                )?;
+                let mut flows = self
+                    .conntrack
+                    .connections(family, Protocol::Udp.number(), None)?;
                 flows.retain(|flow| self.is_stale(compiler, flow));
                 self.conntrack.delete(&flows)?;
                 count += flows.len() as u64;

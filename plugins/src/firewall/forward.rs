@@ -11,9 +11,10 @@
 
 use std::net::IpAddr;
 
+use base::IpFamily;
 use cni::{Call, Result, identity};
 use ipnetwork::IpNetwork;
-use netlink::nft::{Chain, ChainInfo, Expr, Handle, Hook, RuleHandle, Table, Transaction};
+use netlink::nft::{ChainInfo, Expr, Handle, Hook, RuleHandle, Table, Transaction};
 
 use super::conf::FirewallConf;
 use crate::error::{ignore_missing, kernel};
@@ -53,10 +54,7 @@ pub fn add(
             if nft.chain(table, FORWARD)?.is_none() {
                 // As `iptables` creates it.
                 transaction.add_table();
-                transaction.add_chain(&Chain {
-                    name: FORWARD,
-                    hook: Some(Hook::FORWARD),
-                });
+                transaction.add_base_chain(FORWARD, Hook::FORWARD);
             }
             add_chains(nft, table, transaction)?;
             let admin = admin_chain(nft, table, conf, transaction)?;
@@ -79,7 +77,7 @@ fn add_chains(
 ) -> netlink::Result<()> {
     for name in CHAINS {
         if nft.chain(table, name)?.is_none() {
-            transaction.add_chain(&Chain { name, hook: None });
+            transaction.add_regular_chain(name);
         }
     }
     let forward = nft.rule_handles(table, FORWARD)?;
@@ -119,7 +117,7 @@ fn admin_chain(
     let name = conf.admin_chain.as_deref().unwrap_or(DEFAULT_ADMIN_CHAIN);
     let exists = nft.chain(table, name)?.is_some();
     if !exists && conf.admin_chain.is_some() {
-        transaction.add_chain(&Chain { name, hook: None });
+        transaction.add_regular_chain(name);
     }
     Ok((exists || conf.admin_chain.is_some()).then(|| name.to_owned()))
 }
@@ -307,8 +305,11 @@ pub fn check(
 /// Each table with the addresses of its family.
 fn by_table(addresses: &[IpNetwork]) -> [(Table, Vec<IpAddr>); 2] {
     let [ipv4, ipv6] = TABLES;
-    [(ipv4, false), (ipv6, true)].map(|(table, v6)| {
-        let family = addresses.iter().filter(|address| address.is_ipv6() == v6);
-        (table, family.map(IpNetwork::ip).collect())
+    [(ipv4, IpFamily::Ipv4), (ipv6, IpFamily::Ipv6)].map(|(table, family)| {
+        let ips = addresses.iter().map(IpNetwork::ip);
+        (
+            table,
+            ips.filter(|ip| IpFamily::of(*ip) == family).collect(),
+        )
     })
 }

@@ -11,13 +11,13 @@
 use cni::{AddResult, Call, Error, Result, identity};
 use ipnetwork::IpNetwork;
 use netlink::Handle;
-use netlink::nft::{self, Expr, Hook, Key, Op, Set, Transaction, Type};
+use netlink::nft::{self, Expr, Hook, IpFamily, Key, Op, Transaction, Type};
 
 use super::conf::{FirewallConf, IngressPolicy};
 use crate::contents::Contents;
 use crate::error::kernel;
 use crate::interface::check::check_failed;
-use crate::rules::{Entry, Map, VerdictMaps};
+use crate::rules::{Entry, Map, Set, VerdictMaps};
 use crate::shared_table::{NAME, TABLE};
 
 const IPV4: &str = "firewall4";
@@ -33,18 +33,17 @@ const MAPS: VerdictMaps = VerdictMaps {
     sets: &[Set {
         name: BRIDGES,
         key: Type::InterfaceName,
-        verdicts: false,
     }],
     maps: &[
         Map {
             name: IPV4,
             key: Type::Ipv4Address,
-            rule: Expr::destination_v4_vmap,
+            rule: |map| Expr::destination_vmap(IpFamily::Ipv4, map),
         },
         Map {
             name: IPV6,
             key: Type::Ipv6Address,
-            rule: Expr::destination_v6_vmap,
+            rule: |map| Expr::destination_vmap(IpFamily::Ipv6, map),
         },
     ],
     chain_prefix: CHAIN_PREFIX,

@@ -8,6 +8,7 @@ use std::io::{ErrorKind, Write};
 use std::net::IpAddr;
 use std::process::{Command, Stdio};
 
+use base::IpFamily;
 use cni::{Call, Code, Error, Result, identity};
 
 use crate::error::Failures;
@@ -19,19 +20,19 @@ struct Legacy {
     program: &'static str,
     /// Lists the tables that exist.
     tables: &'static str,
-    is_ipv6: bool,
+    address_family: IpFamily,
 }
 
 const FAMILIES: [Legacy; 2] = [
     Legacy {
         program: "iptables",
         tables: "/proc/net/ip_tables_names",
-        is_ipv6: false,
+        address_family: IpFamily::Ipv4,
     },
     Legacy {
         program: "ip6tables",
         tables: "/proc/net/ip6_tables_names",
-        is_ipv6: true,
+        address_family: IpFamily::Ipv6,
     },
 ];
 
@@ -42,7 +43,9 @@ const FAMILIES: [Legacy; 2] = [
 pub fn add(call: &Call, addresses: &[IpAddr]) -> Result<()> {
     let owner = rules::owner_comment(call);
     for family in FAMILIES.iter().filter(|family| family.has_filter_table()) {
-        let addresses = addresses.iter().filter(|ip| ip.is_ipv6() == family.is_ipv6);
+        let addresses = addresses
+            .iter()
+            .filter(|ip| IpFamily::of(**ip) == family.address_family);
         let changes: String = addresses.map(|ip| pod_rules(*ip, &owner)).collect();
         family.restore(&changes)?;
     }
@@ -98,7 +101,9 @@ fn remove_owned(is_owned: impl Fn(&str) -> bool) -> Result<()> {
 pub fn check(call: &Call, addresses: &[IpAddr]) -> Result<()> {
     let label = rules::owner_comment(call);
     for family in FAMILIES.iter().filter(|family| family.has_filter_table()) {
-        let addresses = addresses.iter().filter(|ip| ip.is_ipv6() == family.is_ipv6);
+        let addresses = addresses
+            .iter()
+            .filter(|ip| IpFamily::of(**ip) == family.address_family);
         let expected: usize = addresses
             .map(|ip| pod_rules(*ip, &label).lines().count())
             .sum();

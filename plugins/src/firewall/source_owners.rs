@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use cni::Result;
-use netlink::nft::{Element, Family, Handle, Key, Set, Table, Transaction, Type};
+use netlink::nft::{Element, Family, Handle, Key, Table, Transaction, Type};
 
 use crate::error::kernel;
 
@@ -41,11 +41,7 @@ fn fill(
 ) -> netlink::Result<()> {
     transaction.add_table();
     for (name, key) in [(IPV4, Type::Ipv4Address), (IPV6, Type::Ipv6Address)] {
-        transaction.add_set(&Set {
-            name,
-            key,
-            verdicts: false,
-        });
+        transaction.add_set(name, key);
     }
     for address in addresses {
         let set = if address.is_ipv4() { IPV4 } else { IPV6 };

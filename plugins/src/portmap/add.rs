@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use cni::{Call, Code, Error, Result, identity};
-use netlink::nft::{Chain, Element, Expr, Handle, Key, Transaction, Value};
+use netlink::nft::{Element, Expr, Handle, Key, Transaction, Value};
 
 use super::localhost;
 use super::plan::{Entry, Plan};
@@ -120,7 +120,7 @@ pub fn add_masquerade_chain(transaction: &mut Transaction, bit: u8) {
 }
 
 fn add_chain(transaction: &mut Transaction, name: &str, rules: Vec<Expr>) {
-    transaction.add_chain(&Chain { name, hook: None });
+    transaction.add_regular_chain(name);
     for rule in rules {
         transaction.add_rule(name, rule, None);
     }

@@ -1,6 +1,7 @@
 //! Parser for `conditionsV4` and `conditionsV6`: further conditions for packets to host ports, in the syntax of `nft` or,
 //! where the meaning is the same, of `iptables`.
 
+use base::IpFamily;
 use cni::{Error, Result};
 use ipnetwork::IpNetwork;
 use netlink::nft::{Expr, Op};
@@ -9,9 +10,9 @@ use netlink::nft::{Expr, Op};
 ///
 /// # Errors
 /// Code 7 with the supported syntax for anything else.
-pub fn parse(key: &str, arguments: &[String], v6: bool) -> Result<Option<Expr>> {
+pub fn parse(key: &str, arguments: &[String], family: IpFamily) -> Result<Option<Expr>> {
     let mut tokens = arguments.iter().flat_map(|text| text.split_whitespace());
-    let parser = Parser { key, v6 };
+    let parser = Parser { key, family };
     let mut conditions: Option<Expr> = None;
     while let Some(token) = tokens.next() {
         let condition = parser.condition(token, &mut tokens)?;
@@ -25,7 +26,7 @@ pub fn parse(key: &str, arguments: &[String], v6: bool) -> Result<Option<Expr>> 
 
 struct Parser<'a> {
     key: &'a str,
-    v6: bool,
+    family: IpFamily,
 }
 
 impl Parser<'_> {
@@ -51,7 +52,7 @@ impl Parser<'_> {
                 let is_supported = match token {
                     "th" => field == "sport",
                     "meta" => ["mark", "iifname"].contains(&field),
-                    _ => token == self.family() && ["saddr", "daddr"].contains(&field),
+                    _ => token == self.family_keyword() && ["saddr", "daddr"].contains(&field),
                 };
                 if !is_supported {
                     return Err(self.error(&format!("{token} {field}")));
@@ -87,7 +88,7 @@ impl Parser<'_> {
         match field {
             "saddr" | "daddr" => {
                 let network: IpNetwork = value.parse().map_err(|_| error())?;
-                if network.is_ipv6() != self.v6 {
+                if IpFamily::of(network.ip()) != self.family {
                     return Err(error());
                 }
                 Ok(match field {
@@ -119,12 +120,12 @@ impl Parser<'_> {
         }
     }
 
-    fn family(&self) -> &'static str {
-        if self.v6 { "ip6" } else { "ip" }
+    fn family_keyword(&self) -> &'static str {
+        self.family.choose("ip", "ip6")
     }
 
     fn error(&self, position: &str) -> Error {
-        let family = self.family();
+        let family = self.family_keyword();
         Error::invalid_config(format!(
             "syntax error in key {:?} at {position:?}: supported are the nft expressions \
              \"{family} saddr [!=] ADDRESS[/LENGTH]\", \"{family} daddr [!=] ADDRESS[/LENGTH]\", \
@@ -150,11 +151,14 @@ mod tests {
             "iifname wan*",
             "-i wan+",
         ] {
-            assert!(matches!(parse_text(text, false), Ok(Some(_))), "{text}");
+            assert!(
+                matches!(parse_text(text, IpFamily::Ipv4), Ok(Some(_))),
+                "{text}"
+            );
         }
         let text = "ip6 saddr fd00::/8 -d fd88::1";
-        assert!(matches!(parse_text(text, true), Ok(Some(_))));
-        assert!(matches!(parse_text("", false), Ok(None)));
+        assert!(matches!(parse_text(text, IpFamily::Ipv6), Ok(Some(_))));
+        assert!(matches!(parse_text("", IpFamily::Ipv4), Ok(None)));
     }
 
     #[test]
@@ -169,7 +173,9 @@ mod tests {
             ("tcp dport 80", "tcp"),
             ("iifname interface-name-too-long", "interface-name-too-long"),
         ] {
-            let message = parse_text(text, false).err().map(|error| error.msg);
+            let message = parse_text(text, IpFamily::Ipv4)
+                .err()
+                .map(|error| error.msg);
             let message = message.unwrap_or_default();
             assert!(
                 message.contains(&format!("at {position:?}")),
@@ -179,8 +185,8 @@ mod tests {
         }
     }
 
-    fn parse_text(text: &str, v6: bool) -> Result<Option<Expr>> {
+    fn parse_text(text: &str, family: IpFamily) -> Result<Option<Expr>> {
         let arguments: Vec<String> = text.split(' ').map(str::to_owned).collect();
-        parse("conditionsV4", &arguments, v6)
+        parse("conditionsV4", &arguments, family)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use base::Protocol;
+use base::{IpFamily, Protocol};
 use cni::{Call, Error, Result};
 use netlink::nft::Expr;
 use serde::Deserialize;
@@ -24,7 +24,7 @@ pub struct PortmapConf {
     /// Ports that the node itself uses, such as those of the daemon.
     pub reserved_ports: Vec<(Protocol, u16)>,
     /// Conditions for packets to which the mappings apply, for IPv4 and IPv6.
-    pub conditions: [Option<Expr>; 2],
+    conditions: [Option<Expr>; 2],
 }
 
 /// A port mapping.
@@ -102,15 +102,21 @@ impl PortmapConf {
                 .map(|text| reserved_port(text))
                 .collect::<Result<_>>()?,
             conditions: [
-                condition::parse("conditionsV4", &keys.conditions_v4, false)?,
-                condition::parse("conditionsV6", &keys.conditions_v6, true)?,
+                condition::parse("conditionsV4", &keys.conditions_v4, IpFamily::Ipv4)?,
+                condition::parse("conditionsV6", &keys.conditions_v6, IpFamily::Ipv6)?,
             ],
         })
     }
 
+    /// The conditions for the packets of an address family; `None` if the mappings apply to all of them.
+    pub fn conditions(&self, family: IpFamily) -> Option<&Expr> {
+        let [ipv4, ipv6] = &self.conditions;
+        family.choose(ipv4, ipv6).as_ref()
+    }
+
     /// Whether an address family has the default settings, for which a pod needs no policy.
-    pub fn is_default(&self, v6: bool) -> bool {
-        let conditions = &self.conditions[usize::from(v6)];
+    pub fn is_default(&self, family: IpFamily) -> bool {
+        let conditions = self.conditions(family);
         self.snat && !self.masq_all && self.mark_bit == DEFAULT_MARK_BIT && conditions.is_none()
     }
 }

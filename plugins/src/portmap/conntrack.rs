@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use base::Protocol;
+use base::{IpFamily, Protocol};
 use cni::Result;
 use netlink::conntrack::{Connection, Handle};
 use netlink::nft::Key;
@@ -73,10 +73,10 @@ fn delete(
     mappings: &[UdpMapping],
     is_invalid: impl Fn(&UdpMapping, &Connection) -> bool,
 ) -> Result<()> {
-    for v6 in [false, true] {
+    for family in IpFamily::ALL {
         let mappings: Vec<_> = mappings
             .iter()
-            .filter(|mapping| mapping.target.0.is_ipv6() == v6)
+            .filter(|mapping| IpFamily::of(mapping.target.0) == family)
             .collect();
         let Some(first) = mappings.first() else {
             continue;
@@ -84,7 +84,7 @@ fn delete(
         let is_single_port = mappings.iter().all(|mapping| mapping.port == first.port);
         let port = is_single_port.then_some(first.port);
         let mut handle = Handle::new().map_err(kernel)?;
-        let flows = match handle.connections(v6, Protocol::Udp.number(), port) {
+        let flows = match handle.connections(family, Protocol::Udp.number(), port) {
             // The kernel has no connection tracking, or does not support this request.
             Err(error) if error.is_unsupported() => return Ok(()),
             flows => flows.map_err(kernel)?,

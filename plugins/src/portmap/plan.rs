@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 
+use base::IpFamily;
 use cni::{AddResult, Call, Error, Result, identity};
 use ipnetwork::IpNetwork;
 use netlink::nft::{Expr, Key, Op};
@@ -50,8 +51,8 @@ pub struct Entry {
 /// A chain that packets pass before they are sent to the pod.
 #[derive(Debug)]
 pub struct Policy {
-    /// Whether it is for IPv6.
-    pub v6: bool,
+    /// The address family of the packets.
+    pub family: IpFamily,
     /// Name of the chain.
     pub chain: String,
     /// Rules of the chain.
@@ -85,9 +86,9 @@ impl Plan {
             )));
         }
         let owner = rules::owner_comment(call);
-        let addresses = [false, true].map(|v6| {
+        let addresses = IpFamily::ALL.map(|family| {
             let mut addresses = attachment_ips(call, previous).map(|ip| ip.address);
-            addresses.find(|address| address.is_ipv6() == v6)
+            addresses.find(|address| IpFamily::of(address.ip()) == family)
         });
         let links = match conf.snat {
             true => links_to(addresses)?,
@@ -99,7 +100,7 @@ impl Plan {
                 let Some(mut entry) = address.and_then(|address| entry(mapping, address)) else {
                     continue;
                 };
-                if conf.is_default(entry.maps.service.v6) {
+                if conf.is_default(entry.maps.service.family) {
                     entry.hairpin_link.clone_from(link);
                 }
                 entries.push(entry);
@@ -127,7 +128,7 @@ impl Plan {
     /// The policy for the entries in `maps`.
     pub fn policy(&self, maps: &PortMaps) -> Option<&Policy> {
         let mut policies = self.policies.iter();
-        policies.find(|policy| policy.v6 == maps.service.v6)
+        policies.find(|policy| policy.family == maps.service.family)
     }
 }
 
@@ -156,14 +157,14 @@ fn links_to(addresses: [Option<IpNetwork>; 2]) -> Result<[Option<String>; 2]> {
 /// The entry for one address of the pod; `None` if the mapping's host address is of the other family.
 fn entry(mapping: &Mapping, address: IpNetwork) -> Option<Entry> {
     let (protocol, port) = (mapping.protocol, mapping.host_port);
-    let v6 = address.is_ipv6();
-    if mapping.host_ip.is_some_and(|ip| ip.is_ipv6() != v6) {
+    let family = IpFamily::of(address.ip());
+    if mapping.host_ip.is_some_and(|ip| IpFamily::of(ip) != family) {
         return None;
     }
     let host_ip = mapping.host_ip.filter(|ip| !ip.is_unspecified());
     let name = format!("{port}/{}", protocol.keyword());
     Some(Entry {
-        maps: PortMaps::of(v6, host_ip.is_some()),
+        maps: PortMaps::of(family, host_ip.is_some()),
         key: match host_ip {
             None => Key::service(protocol.number(), port),
             Some(ip) => Key::service_at(ip, protocol.number(), port),
@@ -204,8 +205,8 @@ fn policy(
     address: IpNetwork,
     link: Option<&str>,
 ) -> Option<Policy> {
-    let v6 = address.is_ipv6();
-    if conf.is_default(v6) {
+    let family = IpFamily::of(address.ip());
+    if conf.is_default(family) {
         return None;
     }
     let mark = || Expr::set_mark_bits(1 << conf.mark_bit);
@@ -214,7 +215,7 @@ fn policy(
         (true, false, Some(link)) => vec![Expr::input_interface(link, Op::Equal).then(mark())],
         _ => Vec::new(),
     };
-    let rules = match &conf.conditions[usize::from(v6)] {
+    let rules = match conf.conditions(family) {
         None => marks,
         Some(condition) => marks
             .into_iter()
@@ -226,8 +227,8 @@ fn policy(
             .collect(),
     };
     (!rules.is_empty()).then(|| Policy {
-        v6,
-        chain: table::policy_chain(&identity::digest(owner, 16), v6),
+        family,
+        chain: table::policy_chain(&identity::digest(owner, 16), family),
         rules,
     })
 }

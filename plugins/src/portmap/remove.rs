@@ -201,7 +201,7 @@ impl Row {
     fn is_standby_for(&self, target: &Self) -> bool {
         let service = |row: &Self| {
             let (_, protocol, port) = row.element.key.as_service()?;
-            Some((row.maps.service.v6, protocol, port))
+            Some((row.maps.service.family, protocol, port))
         };
         let owners = self
             .element

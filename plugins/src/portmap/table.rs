@@ -14,9 +14,8 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use netlink::nft::{
-    Chain, ChainInfo, DataMap, Expr, Hook, Key, Op, ServiceKey, Set, Transaction, Type,
-};
+use base::IpFamily;
+use netlink::nft::{Chain, ChainInfo, DataMap, Expr, Hook, Key, Op, ServiceKey, Transaction, Type};
 
 use super::conf::DEFAULT_MARK_BIT;
 use crate::shared_table::TablePart;
@@ -56,56 +55,67 @@ pub struct PortMaps {
 
 /// All maps in the order of the lookups.
 pub const PORT_MAPS: [PortMaps; 4] = [
-    port_maps(
-        false,
-        true,
-        ["hostip_ports4", "hostip_policies4", "hostip_returns4"],
-    ),
-    port_maps(
-        false,
-        false,
-        ["hostports4", "hostport_policies4", "hostport_returns4"],
-    ),
-    port_maps(
-        true,
-        true,
-        ["hostip_ports6", "hostip_policies6", "hostip_returns6"],
-    ),
-    port_maps(
-        true,
-        false,
-        ["hostports6", "hostport_policies6", "hostport_returns6"],
-    ),
-];
-
-const fn port_maps(v6: bool, by_address: bool, names: [&'static str; 3]) -> PortMaps {
-    let [targets, policies, hairpins] = names;
     PortMaps {
-        service: ServiceKey { v6, by_address },
-        targets,
-        policies,
-        hairpins,
-    }
-}
+        service: ServiceKey {
+            family: IpFamily::Ipv4,
+            by_address: true,
+        },
+        targets: "hostip_ports4",
+        policies: "hostip_policies4",
+        hairpins: "hostip_returns4",
+    },
+    PortMaps {
+        service: ServiceKey {
+            family: IpFamily::Ipv4,
+            by_address: false,
+        },
+        targets: "hostports4",
+        policies: "hostport_policies4",
+        hairpins: "hostport_returns4",
+    },
+    PortMaps {
+        service: ServiceKey {
+            family: IpFamily::Ipv6,
+            by_address: true,
+        },
+        targets: "hostip_ports6",
+        policies: "hostip_policies6",
+        hairpins: "hostip_returns6",
+    },
+    PortMaps {
+        service: ServiceKey {
+            family: IpFamily::Ipv6,
+            by_address: false,
+        },
+        targets: "hostports6",
+        policies: "hostport_policies6",
+        hairpins: "hostport_returns6",
+    },
+];
 
 impl PortMaps {
     /// The maps of an address family, with or without the host's address in the key.
-    pub fn of(v6: bool, by_address: bool) -> &'static Self {
+    pub fn of(family: IpFamily, by_address: bool) -> &'static Self {
         const ALL: &[PortMaps; 4] = &PORT_MAPS;
-        &ALL[usize::from(v6) * 2 + usize::from(!by_address)]
+        let [one_ipv4, any_ipv4, one_ipv6, any_ipv6] = ALL;
+        if by_address {
+            family.choose(one_ipv4, one_ipv6)
+        } else {
+            family.choose(any_ipv4, any_ipv6)
+        }
     }
 
     /// Maps and key of a mapping on standby: another network of the same container has the host port. The key contains the
     /// pod's address, which no packet for the host has. When the other mapping is removed, this one replaces it.
     pub fn standby(target: IpAddr, protocol: u8, port: u16) -> (&'static Self, Key) {
-        let maps = Self::of(target.is_ipv6(), true);
+        let maps = Self::of(IpFamily::of(target), true);
         (maps, Key::service_at(target, protocol, port))
     }
 }
 
 /// Name of the chain with an attachment's policy.
-pub fn policy_chain(digest: &str, v6: bool) -> String {
-    format!("{CHAIN_PREFIX}{digest}-{}", if v6 { 6 } else { 4 })
+pub fn policy_chain(digest: &str, family: IpFamily) -> String {
+    format!("{CHAIN_PREFIX}{digest}-{}", family.choose(4, 6))
 }
 
 /// Name of the chain that masquerades packets with this bit in their mark.
@@ -126,37 +136,24 @@ pub fn masquerade_rules(bit: u8) -> Vec<Expr> {
 pub fn create(transaction: &mut Transaction) {
     transaction.add_table();
     for maps in &PORT_MAPS {
-        let (key, key_with_link) = match maps.service {
-            ServiceKey {
-                by_address: false, ..
-            } => (Type::Service, Type::ServiceInterface),
-            ServiceKey { v6: false, .. } => (Type::Ipv4Service, Type::Ipv4ServiceInterface),
-            ServiceKey { v6: true, .. } => (Type::Ipv6Service, Type::Ipv6ServiceInterface),
+        let ServiceKey { family, by_address } = maps.service;
+        let (key, key_with_link) = if by_address {
+            family.choose(
+                (Type::Ipv4Service, Type::Ipv4ServiceInterface),
+                (Type::Ipv6Service, Type::Ipv6ServiceInterface),
+            )
+        } else {
+            (Type::Service, Type::ServiceInterface)
         };
         transaction.add_map(&DataMap {
             name: maps.targets,
             key,
-            value: match maps.service.v6 {
-                true => Type::Ipv6AddressPort,
-                false => Type::Ipv4AddressPort,
-            },
+            value: family.choose(Type::Ipv4AddressPort, Type::Ipv6AddressPort),
         });
-        transaction.add_set(&Set {
-            name: maps.policies,
-            key,
-            verdicts: true,
-        });
-        transaction.add_set(&Set {
-            name: maps.hairpins,
-            key: key_with_link,
-            verdicts: false,
-        });
+        transaction.add_verdict_map(maps.policies, key);
+        transaction.add_set(maps.hairpins, key_with_link);
     }
-    transaction.add_set(&Set {
-        name: LOCALNET_LINKS,
-        key: Type::InterfaceName,
-        verdicts: false,
-    });
+    transaction.add_set(LOCALNET_LINKS, Type::InterfaceName);
     for (name, hook, rules) in fixed_chains() {
         transaction.add_chain(&Chain { name, hook });
         for rule in rules {

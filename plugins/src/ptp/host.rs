@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use base::IpFamily;
 use cni::{AddResult, Code, Error, Result};
 use ipnetwork::IpNetwork;
 use netlink::{Handle, Link, Route, RouteFilter, address, link, sysctl};
@@ -127,7 +128,7 @@ pub fn check(host: &mut Handle, host_end: &Link, result: &AddResult) -> Result<(
                 ip.address.ip()
             )));
         }
-        let forwarding = forwarding::key(ip.address.is_ipv6());
+        let forwarding = forwarding::key(IpFamily::of(ip.address.ip()));
         if sysctl::get(forwarding).map_err(kernel)? == "0" {
             return Err(check_failed(format!(
                 "IP forwarding is disabled on the host: run `sysctl -w {forwarding}=1`"

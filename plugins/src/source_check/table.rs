@@ -9,9 +9,7 @@ use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 use netlink::nft::FrameSource::{ArpFrame, ArpSender, Ipv4, Ipv6, NeighbourAdvertisement};
-use netlink::nft::{
-    Chain, ChainInfo, DynamicSet, Expr, FrameSource, Hook, Op, Set, Transaction, Type,
-};
+use netlink::nft::{Chain, ChainInfo, DynamicSet, Expr, FrameSource, Hook, Op, Transaction, Type};
 
 use crate::shared_table::TablePart;
 
@@ -132,14 +130,10 @@ pub fn create(transaction: &mut Transaction) {
         (IPV4, Type::InterfaceMacIpv4),
         (IPV6, Type::InterfaceMacIpv6),
         (TARGETS, Type::InterfaceMacTarget),
-        (RANGES, Type::InterfaceName),
     ] {
-        transaction.add_set(&Set {
-            name,
-            key,
-            verdicts: name == RANGES,
-        });
+        transaction.add_set(name, key);
     }
+    transaction.add_verdict_map(RANGES, Type::InterfaceName);
     transaction.add_dynamic_set(&DynamicSet {
         name: DROPS,
         key: Type::InterfaceName,
@@ -172,7 +166,7 @@ pub fn range_chain(port: &str) -> String {
 
 /// Creates the chain that accepts these ranges. Each rule has its range as a comment, for `heddle trace`.
 pub fn create_range_chain(transaction: &mut Transaction, name: &str, ranges: &[IpNetwork]) {
-    transaction.add_chain(&Chain { name, hook: None });
+    transaction.add_regular_chain(name);
     transaction.flush_chain(name);
     for (rule, range) in range_rules(ranges) {
         transaction.add_rule(name, rule, Some(&range.to_string()));

@@ -1,9 +1,10 @@
 //! Reads and corrects the state of single conntrack entries. The attributes are those of include/uapi/linux/netfilter/nfnetlink_conntrack.h.
 
+use base::IpFamily;
 use netlink_packet_core::{DefaultNla, NLA_F_NESTED};
 use netlink_packet_netfilter::conntrack::ConntrackAttribute;
 
-use super::{Connection, GET, HEADER, Handle, SUBSYSTEM, Tuple, family, message, tuple};
+use super::{Connection, GET, HEADER, Handle, SUBSYSTEM, Tuple, message, netfilter_family, tuple};
 use crate::error::Result;
 use crate::nft::rule::find;
 use crate::request::{Bytes, Request, emit};
@@ -150,7 +151,7 @@ impl Handle {
 
 fn query(protocol: u8, packet: &Tuple) -> Vec<u8> {
     message(
-        family(packet.source.is_ipv6()),
+        netfilter_family(IpFamily::of(packet.source)),
         &ConntrackAttribute::CtaTupleOrig(tuple(protocol, packet)),
     )
 }

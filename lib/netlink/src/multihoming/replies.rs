@@ -12,8 +12,8 @@ use nix::errno::Errno;
 use crate::error::Result;
 use crate::netns::Netns;
 use crate::nft::{
-    Chain, Concatenation, DataMap, DynamicMap, DynamicSet, Expr, Family, Handle, Hook, KeyPart, Op,
-    Table, Transaction, Type,
+    Concatenation, DataMap, DynamicMap, DynamicSet, Expr, Family, Handle, Hook, KeyPart, Op, Table,
+    Transaction, Type,
 };
 
 const TABLE: Table = Table {
@@ -45,10 +45,7 @@ pub(super) fn keep_asked_address(netns: &Netns) -> Result<()> {
 fn fill(transaction: &mut Transaction) {
     transaction.add_table();
     for (name, hook) in [(REQUESTS, Hook::LATE_INPUT), (REPLIES, Hook::RAW_REROUTE)] {
-        transaction.add_chain(&Chain {
-            name,
-            hook: Some(hook),
-        });
+        transaction.add_base_chain(name, hook);
     }
     for family in IpFamily::ALL {
         add_family(transaction, family);
@@ -63,7 +60,7 @@ fn add_family(transaction: &mut Transaction, family: IpFamily) {
         map: DataMap {
             name: asked,
             key: family.choose(Type::Ipv4AddressPorts, Type::Ipv6AddressPorts),
-            value: family.choose(Type::Ipv4Address, Type::Ipv6Address),
+            value: Type::address(family),
         },
         size: MAX_FLOWS,
     });

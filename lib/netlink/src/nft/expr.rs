@@ -13,7 +13,7 @@ mod xt;
 
 use std::net::IpAddr;
 
-use base::Mac;
+use base::{IpFamily, Mac};
 use ipnetwork::IpNetwork;
 use netlink_packet_core::NLA_F_NESTED;
 use netlink_packet_netfilter::nftables::{
@@ -126,13 +126,13 @@ enum Field {
 }
 
 impl Field {
-    /// Loads the field from a header of the address family of `family`.
-    fn load(self, family: IpAddr) -> Step {
+    /// Loads the field from the IP header of `family`.
+    fn load(self, family: IpFamily) -> Step {
         let (offset, length) = match (family, self) {
-            (IpAddr::V4(_), Self::Source) => (12, 4),
-            (IpAddr::V4(_), Self::Destination) => (16, 4),
-            (IpAddr::V6(_), Self::Source) => (8, 16),
-            (IpAddr::V6(_), Self::Destination) => (24, 16),
+            (IpFamily::Ipv4, Self::Source) => (12, 4),
+            (IpFamily::Ipv4, Self::Destination) => (16, 4),
+            (IpFamily::Ipv6, Self::Source) => (8, 16),
+            (IpFamily::Ipv6, Self::Destination) => (24, 16),
         };
         payload(NETWORK_HEADER, offset, length)
     }
@@ -161,24 +161,14 @@ impl Expr {
         ])
     }
 
-    /// `ip saddr vmap @MAP`.
-    pub fn source_v4_vmap(map: &str) -> Self {
-        Self::family(false).then(Self(vec![payload(NETWORK_HEADER, 12, 4), verdict_of(map)]))
+    /// `ip saddr vmap @MAP`, or `ip6 saddr`.
+    pub fn source_vmap(family: IpFamily, map: &str) -> Self {
+        Self::of_family(family).then(Self(vec![Field::Source.load(family), verdict_of(map)]))
     }
 
-    /// `ip6 saddr vmap @MAP`.
-    pub fn source_v6_vmap(map: &str) -> Self {
-        Self::family(true).then(Self(vec![payload(NETWORK_HEADER, 8, 16), verdict_of(map)]))
-    }
-
-    /// `ip daddr vmap @MAP`.
-    pub fn destination_v4_vmap(map: &str) -> Self {
-        Self::family(false).then(Self(vec![payload(NETWORK_HEADER, 16, 4), verdict_of(map)]))
-    }
-
-    /// `ip6 daddr vmap @MAP`.
-    pub fn destination_v6_vmap(map: &str) -> Self {
-        Self::family(true).then(Self(vec![payload(NETWORK_HEADER, 24, 16), verdict_of(map)]))
+    /// `ip daddr vmap @MAP`, or `ip6 daddr`.
+    pub fn destination_vmap(family: IpFamily, map: &str) -> Self {
+        Self::of_family(family).then(Self(vec![Field::Destination.load(family), verdict_of(map)]))
     }
 
     /// `iifname vmap @MAP`.
@@ -186,24 +176,14 @@ impl Expr {
         Self(vec![load_meta(MetaKey::Iifname), verdict_of(map)])
     }
 
-    /// `ip saddr @SET`.
-    pub fn source_v4_in_set(set: &str) -> Self {
-        Self::family(false).then(Self(vec![payload(NETWORK_HEADER, 12, 4), member(set)]))
+    /// `ip saddr @SET`, or `ip6 saddr`.
+    pub fn source_in_set(family: IpFamily, set: &str) -> Self {
+        Self::of_family(family).then(Self(vec![Field::Source.load(family), member(set)]))
     }
 
-    /// `ip6 saddr @SET`.
-    pub fn source_v6_in_set(set: &str) -> Self {
-        Self::family(true).then(Self(vec![payload(NETWORK_HEADER, 8, 16), member(set)]))
-    }
-
-    /// `ip daddr @SET`.
-    pub fn destination_v4_in_set(set: &str) -> Self {
-        Self::family(false).then(Self(vec![payload(NETWORK_HEADER, 16, 4), member(set)]))
-    }
-
-    /// `ip6 daddr @SET`.
-    pub fn destination_v6_in_set(set: &str) -> Self {
-        Self::family(true).then(Self(vec![payload(NETWORK_HEADER, 24, 16), member(set)]))
+    /// `ip daddr @SET`, or `ip6 daddr`.
+    pub fn destination_in_set(family: IpFamily, set: &str) -> Self {
+        Self::of_family(family).then(Self(vec![Field::Destination.load(family), member(set)]))
     }
 
     /// `udp dport PORT`.
@@ -342,31 +322,24 @@ impl Expr {
     }
 
     fn within(field: Field, network: IpNetwork, op: Op) -> Self {
-        Self::family(network.is_ipv6()).then(Self::masked(field, network, op))
+        Self::of_family(IpFamily::of(network.ip())).then(Self::masked(field, network, op))
     }
 
     /// Does not check the address family.
     fn masked(field: Field, network: IpNetwork, op: Op) -> Self {
         Self(vec![
-            field.load(network.ip()),
+            field.load(IpFamily::of(network.ip())),
             mask(bytes(network.mask())),
             compared(bytes(network.network()), op),
         ])
     }
 
-    /// `meta nfproto ipv4` or `ipv6`.
-    pub fn of_family(family: base::IpFamily) -> Self {
-        Self::family(family == base::IpFamily::Ipv6)
-    }
-
     /// `meta nfproto ipv4` or `ipv6`, required before expressions that read the header of that family.
-    fn family(v6: bool) -> Self {
-        /// `NFPROTO_IPV4` and `NFPROTO_IPV6`.
-        const PROTOCOLS: [u8; 2] = [2, 10];
-        Self(vec![
-            load_meta(MetaKey::Nfproto),
-            compare(vec![PROTOCOLS[usize::from(v6)]]),
-        ])
+    pub fn of_family(family: IpFamily) -> Self {
+        const NFPROTO_IPV4: u8 = 2;
+        const NFPROTO_IPV6: u8 = 10;
+        let protocol = family.choose(NFPROTO_IPV4, NFPROTO_IPV6);
+        Self(vec![load_meta(MetaKey::Nfproto), compare(vec![protocol])])
     }
 }
 

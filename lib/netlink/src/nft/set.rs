@@ -94,15 +94,11 @@ pub enum Type {
     Ipv6Flow,
 }
 
-/// A new set or verdict map.
+/// What all kinds of new sets and maps have.
 #[derive(Debug)]
-pub struct Set<'a> {
-    /// Name.
+pub(super) struct Set<'a> {
     pub name: &'a str,
-    /// Type of the keys.
     pub key: Type,
-    /// Whether it is a verdict map.
-    pub verdicts: bool,
 }
 
 /// A new set to which rules add elements.
@@ -143,6 +139,11 @@ pub struct DynamicMap<'a> {
 pub struct Key(pub(super) Vec<u8>);
 
 impl Type {
+    /// `ipv4_addr` or `ipv6_addr`.
+    pub fn address(family: IpFamily) -> Self {
+        family.choose(Self::Ipv4Address, Self::Ipv6Address)
+    }
+
     /// The number of a concatenation consists of the numbers of its parts, six bits each.
     fn number(self) -> u32 {
         /// `inet_proto . inet_service`.
@@ -241,47 +242,31 @@ impl Type {
 
 impl<'a> Set<'a> {
     fn plain(name: &'a str, key: Type) -> Self {
-        Self {
-            name,
-            key,
-            verdicts: false,
-        }
+        Self { name, key }
     }
 
-    /// `id` identifies the set within the transaction.
+    /// The attributes of a plain set, to which the other kinds add theirs. `id` identifies the set within the transaction.
     pub(super) fn attributes(&self, table: Table, id: u32) -> Vec<SetAttribute> {
-        let mut attributes = vec![
+        vec![
             SetAttribute::Table(table.name.to_owned()),
             SetAttribute::Name(self.name.to_owned()),
             SetAttribute::KeyType(self.key.number()),
             SetAttribute::KeyLen(self.key.length()),
             SetAttribute::Id(id),
             SetAttribute::UserData(self.key.user_data()),
-        ];
-        if self.verdicts {
-            attributes.push(SetAttribute::Flags(SetFlags::Map));
-            attributes.push(SetAttribute::DataType(VERDICT));
-        }
+        ]
+    }
+
+    pub(super) fn verdict_map_attributes(&self, table: Table, id: u32) -> Vec<SetAttribute> {
+        let mut attributes = self.attributes(table, id);
+        attributes.push(SetAttribute::Flags(SetFlags::Map));
+        attributes.push(SetAttribute::DataType(VERDICT));
         attributes
     }
-}
 
-/// A new set of networks (`flags interval`).
-#[derive(Debug)]
-pub struct NetworkSet<'a> {
-    /// Name.
-    pub name: &'a str,
-    /// Whether it contains IPv4 networks; otherwise it contains IPv6 networks.
-    pub is_ipv4: bool,
-}
-
-impl NetworkSet<'_> {
-    pub(super) fn attributes(&self, table: Table, id: u32) -> Vec<SetAttribute> {
-        let key = match self.is_ipv4 {
-            true => Type::Ipv4Address,
-            false => Type::Ipv6Address,
-        };
-        let mut attributes = Set::plain(self.name, key).attributes(table, id);
+    /// The attributes of a set of ranges (`flags interval`).
+    pub(super) fn interval_attributes(&self, table: Table, id: u32) -> Vec<SetAttribute> {
+        let mut attributes = self.attributes(table, id);
         attributes.push(SetAttribute::Flags(SetFlags::Interval));
         attributes
     }

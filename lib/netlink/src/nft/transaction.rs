@@ -1,5 +1,6 @@
 //! Transactions: the kernel executes all of their messages or none.
 
+use base::IpFamily;
 use ipnetwork::IpNetwork;
 use netlink_packet_core::{
     DefaultNla, NLA_F_NESTED, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REQUEST, Nla,
@@ -10,7 +11,7 @@ use netlink_packet_netfilter::nftables::{
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterProtoFamily};
 use nix::errno::Errno;
 
-use super::chain::Chain;
+use super::chain::{Chain, Hook};
 use super::element::Element;
 use super::expr::Expr;
 use super::fingerprint::Fingerprint;
@@ -18,7 +19,7 @@ use super::message::{
     Attributes, DELETE_CHAIN, DELETE_ELEMENT, DELETE_RULE, DELETE_SET, DELETE_TABLE, NEW_CHAIN,
     NEW_ELEMENT, NEW_RULE, NEW_SET, NEW_TABLE, SUBSYSTEM, Table, comment, message, names,
 };
-use super::set::{DataMap, DynamicMap, DynamicSet, Key, NetworkSet, Set};
+use super::set::{DataMap, DynamicMap, DynamicSet, Key, Set, Type};
 use super::{chain, element};
 use crate::error::{Error, Result};
 use crate::request::emit;
@@ -106,7 +107,20 @@ impl Transaction {
         );
     }
 
-    /// Adds a chain if it does not exist. Equals `nft add chain`.
+    /// Adds a chain that packets enter at `hook`, if it does not exist.
+    pub fn add_base_chain(&mut self, name: &str, hook: Hook) {
+        self.add_chain(&Chain {
+            name,
+            hook: Some(hook),
+        });
+    }
+
+    /// Adds a chain that packets enter only by a jump, if it does not exist.
+    pub fn add_regular_chain(&mut self, name: &str) {
+        self.add_chain(&Chain { name, hook: None });
+    }
+
+    /// Adds a chain of either kind if it does not exist. Equals `nft add chain`.
     pub fn add_chain(&mut self, chain: &Chain) {
         let attributes = chain.attributes(self.table);
         self.push(
@@ -186,11 +200,18 @@ impl Transaction {
         self.require_modules(modules);
     }
 
-    /// Adds a set or verdict map if it does not exist. Equals `nft add set`, `nft add map`.
-    pub fn add_set(&mut self, set: &Set) {
+    /// Adds a set if it does not exist. Equals `nft add set`.
+    pub fn add_set(&mut self, name: &str, key: Type) {
         self.sets += 1;
-        let attributes = set.attributes(self.table, self.sets);
-        self.push_set(NEW_SET, &attributes, "create", set.name);
+        let attributes = Set { name, key }.attributes(self.table, self.sets);
+        self.push_set(NEW_SET, &attributes, "create", name);
+    }
+
+    /// Adds a map from keys to verdicts if it does not exist. Equals `nft add map` with `type KEY : verdict`.
+    pub fn add_verdict_map(&mut self, name: &str, key: Type) {
+        self.sets += 1;
+        let attributes = Set { name, key }.verdict_map_attributes(self.table, self.sets);
+        self.push_set(NEW_SET, &attributes, "create", name);
     }
 
     /// Adds a set for rules that add elements, if it does not exist. Equals `nft add set` with `flags dynamic`.
@@ -201,10 +222,11 @@ impl Transaction {
     }
 
     /// Adds a set of networks if it does not exist. Equals `nft add set` with `flags interval`.
-    pub fn add_network_set(&mut self, set: &NetworkSet) {
+    pub fn add_network_set(&mut self, name: &str, family: IpFamily) {
         self.sets += 1;
-        let attributes = set.attributes(self.table, self.sets);
-        self.push_set(NEW_SET, &attributes, "create", set.name);
+        let key = Type::address(family);
+        let attributes = Set { name, key }.interval_attributes(self.table, self.sets);
+        self.push_set(NEW_SET, &attributes, "create", name);
     }
 
     /// Adds networks to a new set of networks. They must be sorted, and must not overlap. Equals `nft add element`.

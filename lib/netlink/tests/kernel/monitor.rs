@@ -236,22 +236,15 @@ pub fn lost_ruleset_events_are_reported_as_overrun() {
     let mut handle = nft::Handle::new().unwrap();
     let mut transaction = Transaction::new(TABLE);
     transaction.add_table();
-    let set = nft::Set {
-        name: "many",
-        key: nft::Type::Ipv4Address,
-        verdicts: false,
-    };
-    transaction.add_set(&set);
+
+    transaction.add_set("many", nft::Type::Ipv4Address);
     let keys =
         (0..100_000_u32).map(|number| nft::Key::from(std::net::IpAddr::from(number.to_be_bytes())));
-    transaction.add_elements(set.name, &keys.map(Into::into).collect::<Vec<_>>());
+    transaction.add_elements("many", &keys.map(Into::into).collect::<Vec<_>>());
     handle.commit(&transaction).unwrap();
     assert!(changed_tables(&mut monitor).contains(&None));
     let mut end = Transaction::new(TABLE);
-    end.add_chain(&nft::Chain {
-        name: "end",
-        hook: None,
-    });
+    end.add_regular_chain("end");
     handle.commit(&end).unwrap();
     assert_eq!(changed_tables(&mut monitor), [Some(TABLE.name.to_owned())]);
 }

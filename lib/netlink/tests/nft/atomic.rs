@@ -6,26 +6,16 @@ use std::time::{Duration, Instant};
 
 use netlink::Error;
 use netlink::netns::Netns;
-use netlink::nft::{Chain, Expr, Handle, Hook, Set, Transaction, Type};
+use netlink::nft::{Expr, Handle, Hook, IpFamily, Transaction, Type};
 use nix::errno::Errno;
 
 use crate::sandbox::{another_netns, run};
 use crate::tools::*;
 
-const CHAIN: Chain = Chain {
-    name: "c",
-    hook: None,
-};
-const SET: Set = Set {
-    name: "s",
-    key: Type::Ipv4Address,
-    verdicts: false,
-};
-
 fn with_chain_and_set(transaction: &mut Transaction) {
     transaction.add_table();
-    transaction.add_chain(&CHAIN);
-    transaction.add_set(&SET);
+    transaction.add_regular_chain("c");
+    transaction.add_set("s", Type::Ipv4Address);
 }
 
 #[track_caller]
@@ -42,10 +32,7 @@ pub fn failed_transaction_changes_nothing() {
     let error = refused(|transaction| {
         transaction.add_rule("c", Expr::accept(), None);
         transaction.add_elements("s", &[element(key("10.0.0.1"))]);
-        transaction.add_chain(&Chain {
-            name: "new",
-            hook: None,
-        });
+        transaction.add_regular_chain("new");
         transaction.add_rule("c", Expr::jump("nowhere"), None);
         transaction.add_rule("c", Expr::drop_packet(), None);
     });
@@ -67,10 +54,7 @@ pub fn failed_transaction_changes_nothing() {
 pub fn errors_name_modules_that_may_be_missing() {
     let refused_text = |add: fn(&mut Transaction)| refused(add).to_string();
     let nat = refused_text(|transaction| {
-        transaction.add_chain(&Chain {
-            name: "c",
-            hook: Some(Hook::SNAT_POSTROUTING),
-        });
+        transaction.add_base_chain("c", Hook::SNAT_POSTROUTING);
     });
     assert!(nat.ends_with("run `modprobe -a nft_chain_nat`)"), "{nat}");
     let rule = refused_text(|transaction| {
@@ -86,7 +70,7 @@ pub fn errors_name_modules_that_may_be_missing() {
 }
 
 pub fn errors_name_the_object() {
-    let error = refused(|transaction| transaction.add_chain(&CHAIN));
+    let error = refused(|transaction| transaction.add_regular_chain("c"));
     assert_error(&error, Errno::ENOENT, "create nftables chain c");
     let error = refused(Transaction::delete_table);
     assert_error(&error, Errno::ENOENT, "delete nftables table t");
@@ -100,13 +84,10 @@ pub fn errors_name_the_object() {
     let error = refused(|transaction| transaction.delete_elements("s", &missing));
     assert_error(&error, Errno::ENOENT, "delete elements in nftables set s");
     commit(|transaction| {
-        transaction.add_chain(&Chain {
-            name: "user",
-            hook: Some(Hook::FORWARD),
-        });
+        transaction.add_base_chain("user", Hook::FORWARD);
         transaction.add_rule(
             "user",
-            Expr::source_v4_in_set("s").then(Expr::jump("c")),
+            Expr::source_in_set(IpFamily::Ipv4, "s").then(Expr::jump("c")),
             None,
         );
     });
@@ -115,13 +96,7 @@ pub fn errors_name_the_object() {
     assert!(error.is_busy());
     let error = refused(|transaction| transaction.delete_set("s"));
     assert_error(&error, Errno::EBUSY, "delete nftables set s");
-    let error = refused(|transaction| {
-        let other = Set {
-            key: Type::Ipv6Address,
-            ..SET
-        };
-        transaction.add_set(&other);
-    });
+    let error = refused(|transaction| transaction.add_set("s", Type::Ipv6Address));
     assert_error(&error, Errno::EEXIST, "create nftables set s");
 }
 

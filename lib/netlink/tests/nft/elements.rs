@@ -1,32 +1,18 @@
 //! Elements of sets and maps: queries, addition and deletion.
 use std::net::IpAddr;
 
-use netlink::nft::{Chain, DataMap, Element, Handle, Key, Set, Type, Value};
+use netlink::nft::{DataMap, Element, Handle, Key, Type, Value};
 use serde_json::Value as Json;
 
 use crate::sandbox::run;
 use crate::tools::*;
 
-const SET: Set = Set {
-    name: "s",
-    key: Type::Ipv4Address,
-    verdicts: false,
-};
-const MAP: Set = Set {
-    name: "m",
-    key: Type::Ipv6Address,
-    verdicts: true,
-};
-
 fn make() -> Handle {
     commit(|transaction| {
         transaction.add_table();
-        transaction.add_chain(&Chain {
-            name: "pod",
-            hook: None,
-        });
-        transaction.add_set(&SET);
-        transaction.add_set(&MAP);
+        transaction.add_regular_chain("pod");
+        transaction.add_set("s", Type::Ipv4Address);
+        transaction.add_verdict_map("m", Type::Ipv6Address);
     });
     Handle::new().unwrap()
 }
@@ -120,16 +106,8 @@ pub fn keys_are_parsed_by_type() {
         let map = |name, key, value| DataMap { name, key, value };
         transaction.add_map(&map("at4", Type::Ipv4Service, Type::Ipv4AddressPort));
         transaction.add_map(&map("at6", Type::Ipv6Service, Type::Ipv6AddressPort));
-        transaction.add_set(&Set {
-            name: "any",
-            key: Type::Service,
-            verdicts: true,
-        });
-        transaction.add_set(&Set {
-            name: "ports",
-            key: Type::InterfaceName,
-            verdicts: false,
-        });
+        transaction.add_verdict_map("any", Type::Service);
+        transaction.add_set("ports", Type::InterfaceName);
         transaction.add_elements("at4", std::slice::from_ref(&at4));
         transaction.add_elements("at6", std::slice::from_ref(&at6));
         transaction.add_elements("any", std::slice::from_ref(&any));

@@ -3,7 +3,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use netlink::nft::{
-    Chain, DataMap, DynamicSet, Expr, Fingerprint, Handle, Hook, NetworkSet, Op, ServiceKey, Set,
+    Chain, DataMap, DynamicSet, Expr, Fingerprint, Handle, Hook, IpFamily, Op, ServiceKey,
     Transaction, Type,
 };
 
@@ -38,11 +38,11 @@ fn fill(transaction: &mut Transaction) {
         ("numbered", Type::Ipv6Numbered, false),
         ("services", Type::Ipv6Service, false),
     ] {
-        transaction.add_set(&Set {
-            name,
-            key,
-            verdicts,
-        });
+        if verdicts {
+            transaction.add_verdict_map(name, key);
+        } else {
+            transaction.add_set(name, key);
+        }
     }
     transaction.add_map(&DataMap {
         name: "targets",
@@ -55,10 +55,7 @@ fn fill(transaction: &mut Transaction) {
         size: 100,
         timeout: Some(Duration::from_secs(30)),
     });
-    transaction.add_network_set(&NetworkSet {
-        name: "networks",
-        is_ipv4: true,
-    });
+    transaction.add_network_set("networks", IpFamily::Ipv4);
     let networks = ["0.0.0.0/8", "10.0.0.0/24", "10.0.1.0/24", "255.0.0.0/8"];
     transaction.add_networks(
         "networks",
@@ -66,7 +63,7 @@ fn fill(transaction: &mut Transaction) {
     );
     transaction.add_elements("s", &[element(key("0.0.0.0")), element(key("10.0.0.1"))]);
     transaction.add_elements("m", &[jump(key("10.0.0.1"), "d", "note")]);
-    transaction.add_rule("base", Expr::source_v4_vmap("m"), None);
+    transaction.add_rule("base", Expr::source_vmap(IpFamily::Ipv4, "m"), None);
     transaction.add_rule("base", Expr::default().counted(), None);
 }
 
@@ -75,15 +72,15 @@ pub fn dump_equals_the_transactions() {
     assert_eq!(dumped(), expected);
     write(&mut expected, fill);
     let service = ServiceKey {
-        v6: false,
+        family: IpFamily::Ipv4,
         by_address: false,
     };
     for rule in [
-        Expr::source_v6_in_set("numbered").numbered(Type::Ipv6Numbered, 0),
-        Expr::service_in_set(false, "services"),
+        Expr::source_in_set(IpFamily::Ipv6, "numbered").numbered(Type::Ipv6Numbered, 0),
+        Expr::service_in_set(IpFamily::Ipv6, "services"),
         Expr::service_dnat(service, "targets"),
         Expr::source_missing_in_set("10.0.0.0/8".parse().unwrap(), "s"),
-        Expr::source_over_rate("seen", IpAddr::from([0; 4]), 100, 100),
+        Expr::source_over_rate("seen", IpFamily::Ipv4, 100, 100),
         Expr::sender_is_root(Op::NotEqual).then(Expr::over_rate(50, 100)),
         Expr::udp().then(Expr::set_udp_destination_port(8472)),
         Expr::source_ports(&(600..=1023), Op::Equal).then(Expr::notrack()),

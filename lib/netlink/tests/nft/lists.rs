@@ -1,5 +1,5 @@
 //! Lists of chains and rules.
-use netlink::nft::{Chain, ChainInfo, Expr, Family, Handle, Hook, RuleInfo, Table};
+use netlink::nft::{ChainInfo, Expr, Family, Handle, Hook, RuleInfo, Table};
 
 use crate::sandbox::run;
 use crate::tools::*;
@@ -20,14 +20,8 @@ fn make() -> Handle {
     foreign();
     commit(|transaction| {
         transaction.add_table();
-        transaction.add_chain(&Chain {
-            name: "c",
-            hook: None,
-        });
-        transaction.add_chain(&Chain {
-            name: "base",
-            hook: Some(Hook::FORWARD),
-        });
+        transaction.add_regular_chain("c");
+        transaction.add_base_chain("base", Hook::FORWARD);
         transaction.add_rule("base", Expr::jump("c"), Some("first"));
         transaction.add_rule("base", Expr::jump("c"), None);
         transaction.add_rule("c", Expr::drop_packet(), Some("in c: ä"));
@@ -160,10 +154,7 @@ pub fn a_thousand_rules_and_chains_are_listed() {
         transaction.add_table();
         for number in 0..1000 {
             let name = format!("chain{number}");
-            transaction.add_chain(&Chain {
-                name: &name,
-                hook: None,
-            });
+            transaction.add_regular_chain(&name);
             transaction.add_rule(&name, Expr::accept(), Some(&name));
         }
     });

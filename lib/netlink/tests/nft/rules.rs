@@ -1,6 +1,6 @@
 //! Compares encoded rules with those that `nft` creates from text.
 use ipnetwork::IpNetwork;
-use netlink::nft::{Chain, Expr, Family, Handle, Hook, Op, Set, Table, Transaction, Type};
+use netlink::nft::{Expr, Family, Handle, Hook, IpFamily, Op, Table, Transaction, Type};
 
 use crate::text::same;
 use crate::tools::*;
@@ -33,24 +33,15 @@ fn same_rules(rules: Vec<(&str, Expr)>) {
             ("v6", Type::Ipv6Address, true),
             ("vif", Type::InterfaceName, true),
         ] {
-            transaction.add_set(&Set {
-                name,
-                key,
-                verdicts,
-            });
+            if verdicts {
+                transaction.add_verdict_map(name, key);
+            } else {
+                transaction.add_set(name, key);
+            }
         }
-        transaction.add_chain(&Chain {
-            name: "other",
-            hook: None,
-        });
-        transaction.add_chain(&Chain {
-            name: "c",
-            hook: Some(Hook::DNAT_PREROUTING),
-        });
-        transaction.add_chain(&Chain {
-            name: "p",
-            hook: Some(Hook::SNAT_POSTROUTING),
-        });
+        transaction.add_regular_chain("other");
+        transaction.add_base_chain("c", Hook::DNAT_PREROUTING);
+        transaction.add_base_chain("p", Hook::SNAT_POSTROUTING);
         for (_, rule) in rules {
             transaction.add_rule("c", rule, None);
         }
@@ -129,16 +120,19 @@ pub fn network_matches_equal_those_of_nft() {
 
 pub fn set_and_map_lookups_equal_those_of_nft() {
     same_rules(vec![
-        ("ip saddr vmap @v4", Expr::source_v4_vmap("v4")),
-        ("ip6 saddr vmap @v6", Expr::source_v6_vmap("v6")),
+        ("ip saddr vmap @v4", Expr::source_vmap(IpFamily::Ipv4, "v4")),
+        (
+            "ip6 saddr vmap @v6",
+            Expr::source_vmap(IpFamily::Ipv6, "v6"),
+        ),
         ("iifname vmap @vif", Expr::input_interface_vmap("vif")),
         (
             "ip saddr @s4 drop",
-            Expr::source_v4_in_set("s4").then(Expr::drop_packet()),
+            Expr::source_in_set(IpFamily::Ipv4, "s4").then(Expr::drop_packet()),
         ),
         (
             "ip6 saddr @s6 drop",
-            Expr::source_v6_in_set("s6").then(Expr::drop_packet()),
+            Expr::source_in_set(IpFamily::Ipv6, "s6").then(Expr::drop_packet()),
         ),
         (
             "iifname @sif drop",
@@ -246,18 +240,9 @@ pub fn statements_equal_those_of_nft() {
         name: "n",
     });
     transaction.add_table();
-    transaction.add_chain(&Chain {
-        name: "p",
-        hook: Some(Hook::SNAT_POSTROUTING),
-    });
-    transaction.add_chain(&Chain {
-        name: "r",
-        hook: Some(Hook::RAW_PREROUTING),
-    });
-    transaction.add_chain(&Chain {
-        name: "o",
-        hook: Some(Hook::RAW_OUTPUT),
-    });
+    transaction.add_base_chain("p", Hook::SNAT_POSTROUTING);
+    transaction.add_base_chain("r", Hook::RAW_PREROUTING);
+    transaction.add_base_chain("o", Hook::RAW_OUTPUT);
     transaction.add_rule("p", Expr::masquerade(), None);
     transaction.add_rule("r", Expr::notrack(), None);
     transaction.add_rule(

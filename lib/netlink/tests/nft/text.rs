@@ -1,6 +1,6 @@
 //! Compares the objects that transactions create with those that `nft` creates from text.
 use netlink::nft::{
-    Chain, DataMap, Element, Expr, Family, Handle, Hook, Key, Op, ServiceKey, Set, Table,
+    DataMap, Element, Expr, Family, Handle, Hook, IpFamily, Key, Op, ServiceKey, Table,
     Transaction, Type, Value,
 };
 
@@ -62,15 +62,9 @@ pub fn base_chains_have_the_requested_hook() {
         &format!("table inet t {{\n{chains}chain plain {{ }}\n}}"),
         |transaction| {
             for (name, hook, _) in hooks {
-                transaction.add_chain(&Chain {
-                    name,
-                    hook: Some(hook),
-                });
+                transaction.add_base_chain(name, hook);
             }
-            transaction.add_chain(&Chain {
-                name: "plain",
-                hook: None,
-            });
+            transaction.add_regular_chain("plain");
         },
     );
 }
@@ -82,19 +76,9 @@ pub fn bridge_table_filters_frames() {
     };
     let mut transaction = Transaction::new(table);
     transaction.add_table();
-    transaction.add_chain(&Chain {
-        name: "c",
-        hook: Some(Hook::BRIDGE_PREROUTING),
-    });
-    transaction.add_set(&Set {
-        name: "ports",
-        key: Type::InterfaceName,
-        verdicts: true,
-    });
-    transaction.add_chain(&Chain {
-        name: "pod",
-        hook: None,
-    });
+    transaction.add_base_chain("c", Hook::BRIDGE_PREROUTING);
+    transaction.add_verdict_map("ports", Type::InterfaceName);
+    transaction.add_regular_chain("pod");
     let mac = "02:00:00:00:00:07".parse().unwrap();
     transaction.add_rule("c", Expr::input_interface_vmap("ports"), None);
     transaction.add_rule(
@@ -118,7 +102,7 @@ pub fn bridge_table_filters_frames() {
 }
 
 pub fn service_maps_translate_addresses_and_ports() {
-    let service = |v6, by_address| ServiceKey { v6, by_address };
+    let service = |family, by_address| ServiceKey { family, by_address };
     let script = "table inet t {
         map any { type inet_proto . inet_service : verdict; }
         map at4 { type ipv4_addr . inet_proto . inet_service : verdict; }
@@ -141,34 +125,25 @@ pub fn service_maps_translate_addresses_and_ports() {
         }
     }";
     same(script, |transaction| {
-        let verdicts = true;
-        transaction.add_set(&Set {
-            name: "any",
-            key: Type::Service,
-            verdicts,
-        });
-        transaction.add_set(&Set {
-            name: "at4",
-            key: Type::Ipv4Service,
-            verdicts,
-        });
+        transaction.add_verdict_map("any", Type::Service);
+        transaction.add_verdict_map("at4", Type::Ipv4Service);
         let map = |name, key, value| DataMap { name, key, value };
         transaction.add_map(&map("to4", Type::Service, Type::Ipv4AddressPort));
         transaction.add_map(&map("to6", Type::Service, Type::Ipv6AddressPort));
         transaction.add_map(&map("at6to6", Type::Ipv6Service, Type::Ipv6AddressPort));
-        transaction.add_chain(&Chain {
-            name: "c",
-            hook: Some(Hook::DNAT_PREROUTING),
-        });
+        transaction.add_base_chain("c", Hook::DNAT_PREROUTING);
         let rules = [
-            Expr::service_vmap(service(false, false), "any"),
-            Expr::service_vmap(service(false, true), "at4"),
-            Expr::service_dnat(service(false, false), "to4"),
-            Expr::service_dnat(service(true, false), "to6"),
-            Expr::service_dnat(service(true, true), "at6to6"),
-            Expr::service_interface_in_set(service(false, false), "by").then(Expr::accept()),
-            Expr::service_interface_in_set(service(false, true), "by4").then(Expr::accept()),
-            Expr::service_interface_in_set(service(true, true), "by6").then(Expr::accept()),
+            Expr::service_vmap(service(IpFamily::Ipv4, false), "any"),
+            Expr::service_vmap(service(IpFamily::Ipv4, true), "at4"),
+            Expr::service_dnat(service(IpFamily::Ipv4, false), "to4"),
+            Expr::service_dnat(service(IpFamily::Ipv6, false), "to6"),
+            Expr::service_dnat(service(IpFamily::Ipv6, true), "at6to6"),
+            Expr::service_interface_in_set(service(IpFamily::Ipv4, false), "by")
+                .then(Expr::accept()),
+            Expr::service_interface_in_set(service(IpFamily::Ipv4, true), "by4")
+                .then(Expr::accept()),
+            Expr::service_interface_in_set(service(IpFamily::Ipv6, true), "by6")
+                .then(Expr::accept()),
             Expr::output_interface("lo", Op::NotEqual).then(Expr::accept()),
         ];
         for (name, key) in [
@@ -176,11 +151,7 @@ pub fn service_maps_translate_addresses_and_ports() {
             ("by4", Type::Ipv4ServiceInterface),
             ("by6", Type::Ipv6ServiceInterface),
         ] {
-            transaction.add_set(&Set {
-                name,
-                key,
-                verdicts: false,
-            });
+            transaction.add_set(name, key);
         }
         let key = Key::service(6, 80).with_interface("br0");
         assert_eq!(
@@ -208,23 +179,15 @@ pub fn elements_of_each_key_type_equal_those_of_nft() {
         chain pod { }
     }";
     same(script, |transaction| {
-        let set = |name, key, verdicts| Set {
-            name,
-            key,
-            verdicts,
-        };
-        transaction.add_set(&set("s4", Type::Ipv4Address, false));
-        transaction.add_set(&set("s6", Type::Ipv6Address, false));
-        transaction.add_set(&set("sif", Type::InterfaceName, false));
-        transaction.add_set(&set("v6", Type::Ipv6Address, true));
-        transaction.add_set(&set("any", Type::Service, true));
+        transaction.add_set("s4", Type::Ipv4Address);
+        transaction.add_set("s6", Type::Ipv6Address);
+        transaction.add_set("sif", Type::InterfaceName);
+        transaction.add_verdict_map("v6", Type::Ipv6Address);
+        transaction.add_verdict_map("any", Type::Service);
         let map = |name, key, value| DataMap { name, key, value };
         transaction.add_map(&map("at4", Type::Ipv4Service, Type::Ipv4AddressPort));
         transaction.add_map(&map("at6", Type::Ipv6Service, Type::Ipv6AddressPort));
-        transaction.add_chain(&Chain {
-            name: "pod",
-            hook: None,
-        });
+        transaction.add_regular_chain("pod");
         let to = |key, target: &str, port, comment: Option<&str>| Element {
             key,
             value: Some(Value::AddressPort(target.parse().unwrap(), port)),
@@ -263,15 +226,8 @@ pub fn comments_of_the_maximum_length_are_displayed() {
         }}"
     );
     same(&script, |transaction| {
-        transaction.add_set(&Set {
-            name: "s",
-            key: Type::Ipv4Address,
-            verdicts: false,
-        });
-        transaction.add_chain(&Chain {
-            name: "c",
-            hook: None,
-        });
+        transaction.add_set("s", Type::Ipv4Address);
+        transaction.add_regular_chain("c");
         let commented = Element {
             comment: Some(long.clone()),
             ..element(key("10.0.0.1"))

@@ -123,11 +123,13 @@ impl Config {
                 ));
             }
         }
-        let count = |is_ipv6| {
+        let count = |family| {
             let ranges = self.cluster_cidrs.iter();
-            ranges.filter(|range| range.is_ipv6() == is_ipv6).count()
+            ranges
+                .filter(|range| IpFamily::of(range.ip()) == family)
+                .count()
         };
-        if count(false) > 1 || count(true) > 1 {
+        if count(IpFamily::Ipv4) > 1 || count(IpFamily::Ipv6) > 1 {
             let ranges = self.cluster_cidrs.iter().join(", ");
             let cause = format!("{ranges} contains two ranges of the same address family");
             return Err(invalid("cluster_cidrs", cause, "keep one range per family"));

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use base::Mac;
+use base::{IpFamily, Mac};
 use ipnetwork::IpNetwork;
 
 use crate::{Node, contains, same_family};
@@ -85,15 +85,18 @@ pub fn validate(
             Arc::make_mut(&mut node).pod_cidrs[index] = cidr;
         }
     }
-    for is_ipv6 in [false, true] {
-        let endpoints = node.endpoints.iter().filter(|ip| ip.is_ipv6() == is_ipv6);
+    for family in IpFamily::ALL {
+        let endpoints = node
+            .endpoints
+            .iter()
+            .filter(|ip| IpFamily::of(**ip) == family);
         if endpoints.count() > 1 {
             return Err(InvalidNode::SeveralEndpoints);
         }
         let cidrs = node
             .pod_cidrs
             .iter()
-            .filter(|cidr| cidr.is_ipv6() == is_ipv6);
+            .filter(|cidr| IpFamily::of(cidr.ip()) == family);
         if cidrs.count() > 1 {
             return Err(InvalidNode::SeveralPodCidrs);
         }

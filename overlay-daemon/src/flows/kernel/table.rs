@@ -42,10 +42,7 @@ pub(super) fn fill(transaction: &mut Transaction, bridge: &str, group: u16) {
         ("answer-sent", Hook::OUTPUT.shifted(-110)),
         ("answer-arriving", Hook::LATE_INPUT.shifted(-110)),
     ] {
-        transaction.add_chain(&Chain {
-            name,
-            hook: Some(hook),
-        });
+        transaction.add_base_chain(name, hook);
         for packets in [from_pods(), Expr::output_interface(bridge, Op::Equal)] {
             transaction.add_rule(
                 name,

@@ -4,45 +4,41 @@
 use std::collections::BTreeSet;
 
 use ipnetwork::IpNetwork;
-use netlink::nft::{Chain, Expr, NetworkSet, Transaction};
+use netlink::nft::{Expr, IpFamily, Transaction};
 
 pub(super) const CHAIN: &str = "detoured";
-const SETS: [NetworkSet; 2] = [
-    NetworkSet {
-        name: "detoured4",
-        is_ipv4: true,
-    },
-    NetworkSet {
-        name: "detoured6",
-        is_ipv4: false,
-    },
-];
 
 /// Adds the chain and its sets to a new table.
 pub(super) fn add(transaction: &mut Transaction, cidrs: &BTreeSet<IpNetwork>) {
-    transaction.add_chain(&Chain {
-        name: CHAIN,
-        hook: None,
-    });
+    transaction.add_regular_chain(CHAIN);
     fill(transaction, cidrs);
 }
 
 pub(super) fn replace(transaction: &mut Transaction, cidrs: &BTreeSet<IpNetwork>) {
     transaction.flush_chain(CHAIN);
-    for set in SETS {
-        transaction.delete_set(set.name);
+    for family in IpFamily::ALL {
+        transaction.delete_set(set_name(family));
     }
     fill(transaction, cidrs);
 }
 
 fn fill(transaction: &mut Transaction, cidrs: &BTreeSet<IpNetwork>) {
-    for (set, source_in) in SETS
-        .iter()
-        .zip([Expr::source_v4_in_set, Expr::source_v6_in_set])
-    {
-        let of_family = cidrs.iter().filter(|cidr| cidr.is_ipv4() == set.is_ipv4);
-        transaction.add_network_set(set);
-        transaction.add_networks(set.name, &of_family.copied().collect::<Vec<_>>());
-        transaction.add_rule(CHAIN, source_in(set.name).then(Expr::accept()), None);
+    for family in IpFamily::ALL {
+        let set = set_name(family);
+        let of_family = cidrs
+            .iter()
+            .filter(|cidr| IpFamily::of(cidr.ip()) == family);
+        let networks: Vec<IpNetwork> = of_family.copied().collect();
+        transaction.add_network_set(set, family);
+        transaction.add_networks(set, &networks);
+        transaction.add_rule(
+            CHAIN,
+            Expr::source_in_set(family, set).then(Expr::accept()),
+            None,
+        );
     }
+}
+
+fn set_name(family: IpFamily) -> &'static str {
+    family.choose("detoured4", "detoured6")
 }

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use base::daemon_table::{BLOCKED_V4, BLOCKED_V6};
-use netlink::nft::{DynamicSet, Expr, Handle, Hook, Op, Transaction, Type};
+use netlink::nft::{DynamicSet, Expr, Handle, Hook, IpFamily, Op, Transaction, Type};
 use node_api::Guard;
 
 use super::rules::Rules;
@@ -87,13 +87,16 @@ impl Firewall {
             }
         }
         let [v4, v6] = BLOCKED;
-        for blocked in [Expr::source_v4_in_set(v4), Expr::source_v6_in_set(v6)] {
+        for blocked in [
+            Expr::source_in_set(IpFamily::Ipv4, v4),
+            Expr::source_in_set(IpFamily::Ipv6, v6),
+        ] {
             rules.drop(POD_CONNECTIONS, blocked, guard);
         }
         for cidr in self.sources.iter().filter(|_| extras >= Extras::RateLimits) {
             let set = RATES[usize::from(cidr.is_ipv6())];
             let rate = limit.max(MIN_CONNECTION_RATE);
-            let flood = Expr::source_over_rate(set, cidr.ip(), rate, rate);
+            let flood = Expr::source_over_rate(set, IpFamily::of(cidr.ip()), rate, rate);
             rules.drop(POD_CONNECTIONS, flood, guard);
         }
         let all = Expr::default().counted();

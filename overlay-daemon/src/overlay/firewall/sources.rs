@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use netlink::nft::{Expr, Hook, Op};
+use netlink::nft::{Expr, Hook, IpFamily, Op};
 use node_api::Guard;
 use node_api::names::{DEVICE, TUNNEL};
 
@@ -118,11 +118,9 @@ impl Firewall {
     }
 }
 
-/// Datagrams of a peer itself, not of its pods, with the address family of `family`.
-fn from_peer(family: IpAddr) -> Expr {
-    let peers = match family {
-        IpAddr::V4(_) => Expr::source_v4_in_set(PEERS_V4),
-        IpAddr::V6(_) => Expr::source_v6_in_set(PEERS_V6),
-    };
+/// Datagrams of a peer itself, not of its pods, with the address family of `address`.
+fn from_peer(address: IpAddr) -> Expr {
+    let family = IpFamily::of(address);
+    let peers = Expr::source_in_set(family, family.choose(PEERS_V4, PEERS_V6));
     Expr::source_ports(&POD_SOURCE_PORTS, Op::NotEqual).then(peers)
 }

@@ -96,10 +96,7 @@ fn fill(transaction: &mut Transaction, config: &Config) {
         transaction.add_chain(&Chain { name, hook });
     }
     if config.relayed_ports().is_some() {
-        transaction.add_chain(&Chain {
-            name: TRANSIT,
-            hook: None,
-        });
+        transaction.add_regular_chain(TRANSIT);
     }
     let rules = rules(config);
     let comment = rule_comment(&rules);

@@ -5,8 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
 use netlink::nft::{
-    Chain, Concatenation, DynamicSet, Expr, Hook, IpFamily, Key, KeyPart, Op, Set, Transaction,
-    Type,
+    Chain, Concatenation, DynamicSet, Expr, Hook, IpFamily, Key, KeyPart, Op, Transaction, Type,
 };
 use node_api::config::Config;
 
@@ -110,12 +109,8 @@ impl AnswerTable {
                 timeout: Some(LEASE_TIME),
             });
             for family in IpFamily::ALL {
-                let key = family.choose(Type::Ipv4Address, Type::Ipv6Address);
-                transaction.add_set(&Set {
-                    name: selected(family),
-                    key,
-                    verdicts: false,
-                });
+                let key = Type::address(family);
+                transaction.add_set(selected(family), key);
                 transaction.add_dynamic_set(&DynamicSet {
                     name: rates(family),
                     key,
@@ -168,7 +163,6 @@ impl AnswerTable {
             ),
         ];
         for family in IpFamily::ALL {
-            let any = family.choose(IpAddr::from([0_u8; 4]), IpAddr::from([0_u8; 16]));
             let to_selected =
                 || Concatenation::new(family, &[KeyPart::Destination]).in_set(selected(family));
             let read = if self.has_history {
@@ -176,7 +170,12 @@ impl AnswerTable {
             } else {
                 to_selected()
             };
-            let flood = read.then(Expr::destination_over_rate(rates(family), any, RATE, BURST));
+            let flood = read.then(Expr::destination_over_rate(
+                rates(family),
+                family,
+                RATE,
+                BURST,
+            ));
             rules.push((ANSWERS, flood.then(Expr::accept())));
             let held = to_selected().then(lease(family).in_set(LEASE));
             rules.extend(queue.map(|queue| (ANSWERS, held.then(queue.clone()))));

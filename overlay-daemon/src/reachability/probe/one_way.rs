@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::IpFamily;
 use ipnetwork::IpNetwork;
 use node_api::channel::Kind;
 use node_api::status::Received;
@@ -171,12 +172,14 @@ impl OneWayProbes {
 
 /// The addresses of a peer's VXLAN device, one for each address family that both nodes have.
 fn common(paths: &PeerPaths, own: &[IpAddr]) -> impl Iterator<Item = IpAddr> {
-    let families = [true, false].into_iter();
-    let families = families.filter(|is_ipv4| own.iter().any(|own| own.is_ipv4() == *is_ipv4));
-    families.filter_map(|is_ipv4| {
-        let mut addresses = paths.cidrs().map(IpNetwork::network);
-        addresses.find(|address| address.is_ipv4() == is_ipv4)
-    })
+    let is_own = |family: &IpFamily| own.iter().any(|own| IpFamily::of(*own) == *family);
+    IpFamily::ALL
+        .into_iter()
+        .filter(is_own)
+        .filter_map(|family| {
+            let mut addresses = paths.cidrs().map(IpNetwork::network);
+            addresses.find(|address| IpFamily::of(*address) == family)
+        })
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Expressions that decide which pods may connect: lookups of addresses and ports, and rejections.
 
+use base::IpFamily;
 use ipnetwork::IpNetwork;
 use netlink_packet_core::NLA_F_NESTED;
 use netlink_packet_netfilter::nftables::{
@@ -8,8 +9,8 @@ use netlink_packet_netfilter::nftables::{
 
 use super::service::header;
 use super::{
-    Expr, NETWORK_HEADER, Op, ServiceKey, Step, TRANSPORT_HEADER, attribute, compare, load_meta,
-    member, payload, untyped,
+    Expr, Field, NETWORK_HEADER, Op, ServiceKey, Step, TRANSPORT_HEADER, attribute, compare,
+    load_meta, member, payload, untyped,
 };
 use crate::nft::set::Type;
 
@@ -33,18 +34,19 @@ impl Expr {
 
     /// `ip saddr NETWORK ip saddr != @SET`, with the address family of the network.
     pub fn source_missing_in_set(network: IpNetwork, set: &str) -> Self {
-        let (offset, length) = if network.is_ipv4() { (12, 4) } else { (8, 16) };
-        Self::source(network, Op::Equal).then(Self::missing_in_set(offset, length, set))
+        Self::missing_in_set(Field::Source, network, set)
     }
 
     /// `ip daddr NETWORK ip daddr != @SET`, with the address family of the network.
     pub fn destination_missing_in_set(network: IpNetwork, set: &str) -> Self {
-        let (offset, length) = if network.is_ipv4() { (16, 4) } else { (24, 16) };
-        Self::destination(network, Op::Equal).then(Self::missing_in_set(offset, length, set))
+        Self::missing_in_set(Field::Destination, network, set)
     }
 
-    fn missing_in_set(offset: u32, length: u32, set: &str) -> Self {
-        Self(vec![payload(NETWORK_HEADER, offset, length)]).but_not_in_set(set)
+    fn missing_in_set(field: Field, network: IpNetwork, set: &str) -> Self {
+        let address = field.load(IpFamily::of(network.ip()));
+        Self::within(field, network, Op::Equal)
+            .then(Self(vec![address]))
+            .but_not_in_set(set)
     }
 
     /// `!= @SET` for the value that the previous expression has compared.
@@ -81,14 +83,13 @@ impl Expr {
     }
 
     /// `ip saddr . ip daddr @SET`, or the same for IPv6.
-    pub fn addresses_in_set(is_ipv4: bool, set: &str) -> Self {
+    pub fn addresses_in_set(family: IpFamily, set: &str) -> Self {
         // One load could read both fields, but `nft` cannot load its own listing of such a rule.
-        let (offset, length, second) = if is_ipv4 {
-            (12, 4, Register::Reg32_01)
-        } else {
-            (8, 16, Register::Reg2)
+        let (offset, length, second) = match family {
+            IpFamily::Ipv4 => (12, 4, Register::Reg32_01),
+            IpFamily::Ipv6 => (8, 16, Register::Reg2),
         };
-        Self::family(!is_ipv4).then(Self(vec![
+        Self::of_family(family).then(Self(vec![
             payload(NETWORK_HEADER, offset, length),
             header(second, NETWORK_HEADER, offset + length, length),
             member(set),
@@ -96,12 +97,12 @@ impl Expr {
     }
 
     /// `ip daddr . meta l4proto . th dport @SET`, or the same for IPv6.
-    pub fn service_in_set(is_ipv4: bool, set: &str) -> Self {
+    pub fn service_in_set(family: IpFamily, set: &str) -> Self {
         let key = ServiceKey {
-            v6: !is_ipv4,
+            family,
             by_address: true,
         };
-        Self::family(!is_ipv4)
+        Self::of_family(family)
             .then(Self(key.load()))
             .then(Self(vec![member(set)]))
     }
@@ -141,10 +142,10 @@ impl Expr {
     }
 
     /// `icmp type redirect`, or `icmpv6 type nd-redirect`.
-    pub fn redirect(is_ipv4: bool) -> Self {
-        match is_ipv4 {
-            true => Self::icmp(ICMP, 5),
-            false => Self::icmp(ICMPV6, 137),
+    pub fn redirect(family: IpFamily) -> Self {
+        match family {
+            IpFamily::Ipv4 => Self::icmp(ICMP, 5),
+            IpFamily::Ipv6 => Self::icmp(ICMPV6, 137),
         }
     }
 

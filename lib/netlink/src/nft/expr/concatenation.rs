@@ -138,7 +138,7 @@ impl Concatenation {
 
     /// The expressions that load the key, and the first free register.
     fn loaded(&self) -> (Expr, Position) {
-        let mut rule = Expr::family(self.family == IpFamily::Ipv6);
+        let mut rule = Expr::of_family(self.family);
         let end = self.load(&self.parts, Position(0), &mut rule.0);
         (rule, end)
     }

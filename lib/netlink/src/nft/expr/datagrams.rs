@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
+use base::IpFamily;
 use ipnetwork::IpNetwork;
 use netlink_packet_core::NLA_F_NESTED;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
@@ -59,8 +60,9 @@ impl Expr {
         let host_mask: Vec<u8> = bytes(address.mask()).iter().map(|byte| !byte).collect();
         let parts = bytes(address.ip()).into_iter().zip(&host_mask);
         let host_part = parts.map(|(byte, mask)| byte & mask).collect();
-        Self::family(address.is_ipv6()).then(Self(vec![
-            Field::Destination.load(address.ip()),
+        let family = IpFamily::of(address.ip());
+        Self::of_family(family).then(Self(vec![
+            Field::Destination.load(family),
             mask(host_mask),
             compare(host_part),
         ]))
@@ -69,7 +71,7 @@ impl Expr {
     /// `ip daddr ADDRESS`, after an expression that has checked the address family.
     pub fn destination_address(address: IpAddr) -> Self {
         Self(vec![
-            Field::Destination.load(address),
+            Field::Destination.load(IpFamily::of(address)),
             compare(bytes(address)),
         ])
     }

@@ -118,7 +118,7 @@ impl Expr {
             "nat",
             &Vec::from_iter(FIELDS.into_iter().zip(values)),
         ));
-        Self::family(address.is_ipv6()).then(Self(steps))
+        Self::of_family(IpFamily::of(address)).then(Self(steps))
     }
 }
 

@@ -1,7 +1,6 @@
 //! Expressions that limit the rate of packets.
 
-use std::net::IpAddr;
-
+use base::IpFamily;
 use netlink_packet_core::NLA_F_NESTED;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
@@ -55,17 +54,17 @@ impl Expr {
         Self(vec![Step::new("limit", Self::limit(rate, burst))])
     }
 
-    /// `update @SET { ip saddr limit rate over RATE/second burst BURST packets }`, with the address family of `family`.
-    pub fn source_over_rate(set: &str, family: IpAddr, rate: u32, burst: u32) -> Self {
+    /// `update @SET { ip saddr limit rate over RATE/second burst BURST packets }`, or `ip6 saddr`.
+    pub fn source_over_rate(set: &str, family: IpFamily, rate: u32, burst: u32) -> Self {
         Self::address_over_rate(Field::Source, set, family, rate, burst)
     }
 
     /// The same with `ip daddr`.
-    pub fn destination_over_rate(set: &str, family: IpAddr, rate: u32, burst: u32) -> Self {
+    pub fn destination_over_rate(set: &str, family: IpFamily, rate: u32, burst: u32) -> Self {
         Self::address_over_rate(Field::Destination, set, family, rate, burst)
     }
 
-    fn address_over_rate(field: Field, set: &str, family: IpAddr, rate: u32, burst: u32) -> Self {
+    fn address_over_rate(field: Field, set: &str, family: IpFamily, rate: u32, burst: u32) -> Self {
         /// `NFTA_EXPR_NAME`, `NFTA_EXPR_DATA`.
         const NAME: u16 = 1;
         const DATA: u16 = 2;
@@ -85,7 +84,7 @@ impl Expr {
             attribute(KEY, &u32::from(Register::Reg1).to_be_bytes()),
             attribute(EXPRESSION | NLA_F_NESTED, &limit.concat()),
         ];
-        Self::family(family.is_ipv6()).then(Self(vec![
+        Self::of_family(family).then(Self(vec![
             field.load(family),
             Step::new("dynset", fields.concat()),
         ]))

@@ -1,5 +1,6 @@
 //! Expressions that change packets. Recent kernels reject them in user namespaces (`nft_payload_set_init`, net/netfilter/nft_payload.c).
 
+use base::IpFamily;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
 use super::{
@@ -75,8 +76,8 @@ impl Expr {
             ])
         };
         [
-            Self::family(false).then(restore(IPV4_ADDRESS, IPV4_DESTINATION)),
-            Self::family(true).then(restore(IPV6_ADDRESS, IPV6_DESTINATION)),
+            Self::of_family(IpFamily::Ipv4).then(restore(IPV4_ADDRESS, IPV4_DESTINATION)),
+            Self::of_family(IpFamily::Ipv6).then(restore(IPV6_ADDRESS, IPV6_DESTINATION)),
         ]
     }
 }

@@ -9,8 +9,8 @@ use super::{Expr, NETWORK_HEADER, Step, TRANSPORT_HEADER, member, untyped};
 /// The key of a service map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServiceKey {
-    /// IPv6 instead of IPv4.
-    pub v6: bool,
+    /// The address family of the packets.
+    pub family: IpFamily,
     /// Whether the key contains the destination address: `ip daddr . meta l4proto . th dport`.
     pub by_address: bool,
 }
@@ -18,33 +18,28 @@ pub struct ServiceKey {
 impl Expr {
     /// `meta l4proto . th dport vmap @MAP`.
     pub fn service_vmap(service: ServiceKey, map: &str) -> Self {
-        Self::family(service.v6)
+        Self::of_family(service.family)
             .then(Self(service.load()))
             .then(look_up(map, Register::Verdict))
     }
 
     /// `meta l4proto . th dport . iifname @SET`.
     pub fn service_interface_in_set(service: ServiceKey, set: &str) -> Self {
-        let link = match (service.by_address, service.v6) {
+        let link = match (service.by_address, service.family) {
             (false, _) => Register::Reg32_02,
-            (true, false) => Register::Reg32_03,
-            (true, true) => Register::Reg32_06,
+            (true, IpFamily::Ipv4) => Register::Reg32_03,
+            (true, IpFamily::Ipv6) => Register::Reg32_06,
         };
-        Self::family(service.v6)
+        Self::of_family(service.family)
             .then(Self(service.load()))
             .then(Self(vec![meta(MetaKey::Iifname, link), member(set)]))
     }
 
     /// `dnat ip to meta l4proto . th dport map @MAP`.
     pub fn service_dnat(service: ServiceKey, map: &str) -> Self {
-        let family = if service.v6 {
-            IpFamily::Ipv6
-        } else {
-            IpFamily::Ipv4
-        };
-        Self::family(service.v6)
+        Self::of_family(service.family)
             .then(Self(service.load()))
-            .then(Self::dnat_by_map(family, map))
+            .then(Self::dnat_by_map(service.family, map))
     }
 
     /// Translates to the address and port that a map has for the loaded key.
@@ -77,14 +72,14 @@ impl Expr {
 impl ServiceKey {
     /// Loads the parts of the key into consecutive registers of four bytes.
     pub(super) fn load(self) -> Vec<Step> {
-        let (mut steps, protocol, port) = match (self.by_address, self.v6) {
+        let (mut steps, protocol, port) = match (self.by_address, self.family) {
             (false, _) => (Vec::new(), Register::Reg1, Register::Reg32_01),
-            (true, false) => (
+            (true, IpFamily::Ipv4) => (
                 vec![header(Register::Reg1, NETWORK_HEADER, 16, 4)],
                 Register::Reg32_01,
                 Register::Reg32_02,
             ),
-            (true, true) => (
+            (true, IpFamily::Ipv6) => (
                 vec![header(Register::Reg1, NETWORK_HEADER, 24, 16)],
                 Register::Reg2,
                 Register::Reg32_05,

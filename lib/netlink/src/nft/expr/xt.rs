@@ -1,6 +1,6 @@
 //! Expressions that the `iptables` program can display, for rules in its tables.
 
-use base::Protocol;
+use base::{IpFamily, Protocol};
 use ipnetwork::IpNetwork;
 use netlink_packet_core::{DefaultNla, NLA_F_NESTED};
 use netlink_packet_netfilter::nftables::MetaKey;
@@ -113,6 +113,9 @@ impl Expr {
         if network != IpNetwork::from(address) {
             return Self::masked(field, network, Op::Equal);
         }
-        Self(vec![field.load(address), compare(bytes(address))])
+        Self(vec![
+            field.load(IpFamily::of(address)),
+            compare(bytes(address)),
+        ])
     }
 }
