@@ -18,9 +18,10 @@ mod leasing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
+use base::sync::Mutex;
 use cni::Attachment;
 use node_api::config::Config;
 use tracing::warn;
@@ -31,7 +32,7 @@ use super::container::Container;
 use super::endpoint::Endpoint;
 use super::error::Error;
 use super::host::Host;
-use super::locks::{ContainerLock, ContainerLocks, lock};
+use super::locks::{ContainerLock, ContainerLocks};
 
 #[derive(Debug)]
 pub struct Driver {
@@ -59,7 +60,7 @@ impl Driver {
             containers: ContainerLocks::default(),
         };
         driver.delete_stale(|_| false)?;
-        for endpoint in lock(&driver.endpoints).values() {
+        for endpoint in driver.endpoints.lock().values() {
             if !endpoint.details.leaves_ports_to_docker {
                 driver.host.hold_ports(endpoint, &endpoint.mappings());
             }
@@ -80,18 +81,18 @@ impl Driver {
 
     /// Docker's ids of the networks with endpoints, except for `heddle`.
     pub fn network_ids(&self) -> BTreeSet<String> {
-        let endpoints = lock(&self.endpoints);
+        let endpoints = self.endpoints.lock();
         let ids = endpoints.values().map(|it| it.details.network_id.clone());
         ids.flatten().collect()
     }
 
     pub fn find(&self, is_meant: impl Fn(&Endpoint) -> bool) -> Option<Endpoint> {
-        let endpoints = lock(&self.endpoints);
+        let endpoints = self.endpoints.lock();
         endpoints.values().find(|it| is_meant(it)).cloned()
     }
 
     fn container(&self, sandbox: &Path) -> Option<Container> {
-        let endpoints = lock(&self.endpoints);
+        let endpoints = self.endpoints.lock();
         let is_inside = |it: &&Endpoint| it.details.sandbox.as_deref() == Some(sandbox);
         Container::all(endpoints.values().filter(is_inside)).pop()
     }
@@ -109,13 +110,13 @@ impl Driver {
     fn save(&self, endpoint: &Endpoint) -> Result<(), Error> {
         self.host.save(endpoint)?;
         let attachment = endpoint.conf.attachment.clone();
-        lock(&self.endpoints).insert(attachment, endpoint.clone());
+        self.endpoints.lock().insert(attachment, endpoint.clone());
         Ok(())
     }
 
     /// After a failure, [`Driver::collect`] tries again.
     fn inform_daemon(&self) {
-        let endpoints = lock(&self.endpoints);
+        let endpoints = self.endpoints.lock();
         let written = self.host.inform_daemon(&Vec::from_iter(endpoints.values()));
         if let Err(error) = written {
             warn!(%error, "the daemon does not learn of `--dns` and of volumes");

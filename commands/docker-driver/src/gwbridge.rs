@@ -10,9 +10,9 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Mutex;
 
 use base::IpFamily;
+use base::sync::Mutex;
 use ipnetwork::IpNetwork;
 use netlink::nft::{
     Chain, Concatenation, DataMap, Element, Expr, Family, Handle, Hook, Key, KeyPart, Op, Table,
@@ -21,7 +21,6 @@ use netlink::nft::{
 
 use super::endpoint::Endpoint;
 use super::error::Error;
-use super::locks::lock;
 
 /// The name of the network, and of its link unless an administrator has created the network.
 pub const GWBRIDGE: &str = "docker_gwbridge";
@@ -74,12 +73,12 @@ impl Gwbridge {
     }
 
     pub fn link_name(&self) -> String {
-        lock(&self.content).link_name.clone()
+        self.content.lock().link_name.clone()
     }
 
     /// Returns whether the name has changed. [`Self::repair`] adapts the table.
     pub fn set_link_name(&self, name: &str) -> bool {
-        let mut content = lock(&self.content);
+        let mut content = self.content.lock();
         let is_new = content.link_name != name;
         name.clone_into(&mut content.link_name);
         is_new
@@ -87,7 +86,7 @@ impl Gwbridge {
 
     /// Creates the table if it is missing.
     pub fn guard(&self) -> Result<(), Error> {
-        let mut content = lock(&self.content);
+        let mut content = self.content.lock();
         content.is_needed = true;
         let mut nft = Handle::new()?;
         if !nft.has_table(TABLE)? {
@@ -98,7 +97,7 @@ impl Gwbridge {
 
     /// Replaces the translations that lead to these endpoints.
     pub fn lead(&self, endpoints: &[Endpoint], wanted: &[(IpAddr, IpAddr)]) -> Result<(), Error> {
-        let mut content = lock(&self.content);
+        let mut content = self.content.lock();
         let mut new = content.translations.clone();
         new.retain(|_, target| !endpoints.iter().any(|it| it.has_address(*target)));
         // Docker may have given an address to the next container before the driver has deleted the previous one.
@@ -127,7 +126,7 @@ impl Gwbridge {
 
     /// Writes the table again if its rules are not the wanted ones, as after `nft flush ruleset`.
     pub fn repair(&self) -> Result<(), Error> {
-        let content = lock(&self.content);
+        let content = self.content.lock();
         if !content.is_needed {
             return Ok(());
         }

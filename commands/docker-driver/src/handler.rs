@@ -17,7 +17,6 @@ use super::catalog::Catalog;
 use super::driver::{Driver, Joined};
 use super::error::Error;
 use super::host::Host;
-use super::locks::lock;
 use super::protocol::{AddressRequest, Call, MANAGED, NAME, NewEndpoint, PoolId, PoolRequest};
 use super::upkeep::Upkeep;
 use super::{network, options};
@@ -66,7 +65,7 @@ impl Handler {
             Call::Join(join) => return Ok(join_response(&driver.call(|it| it.join(join)).await?)),
             Call::ReleasePool(old) => {
                 let release = move |it: &Arc<Driver>| {
-                    lock(&it.pools).give_back(old.pool);
+                    it.pools.lock().give_back(old.pool);
                     Ok(())
                 };
                 driver.call(release).await?;
@@ -143,7 +142,7 @@ fn request_pool(driver: &Driver, request: &PoolRequest) -> Result<Value, Error> 
     };
     // The request for the IPv4 address leases both addresses.
     let id = if is_of_user && cidr.is_ipv4() {
-        lock(&driver.pools).take()
+        driver.pools.lock().take()
     } else {
         PoolId { cidr, is_of_user }
     };

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+
+use base::sync::{Condvar, Mutex};
 
 #[derive(Debug, Default)]
 pub struct ContainerLocks {
@@ -20,8 +21,7 @@ pub struct ContainerLock<'a> {
 impl ContainerLocks {
     pub fn acquire(&self, sandbox: &Path) -> ContainerLock<'_> {
         let is_locked = |locked: &mut BTreeSet<PathBuf>| locked.contains(sandbox);
-        let waited = self.released.wait_while(lock(&self.locked), is_locked);
-        let mut locked = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut locked = self.released.wait_while(self.locked.lock(), is_locked);
         locked.insert(sandbox.to_owned());
         ContainerLock {
             all: self,
@@ -32,12 +32,7 @@ impl ContainerLocks {
 
 impl Drop for ContainerLock<'_> {
     fn drop(&mut self) {
-        lock(&self.all.locked).remove(&self.sandbox);
+        self.all.locked.lock().remove(&self.sandbox);
         self.all.released.notify_all();
     }
-}
-
-/// Locks a mutex, also after a panic of its last holder.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -8,10 +8,11 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use base::sync::Mutex;
 use cni::networks::{DEFAULT, Networks};
 use ipnetwork::IpNetwork;
 use netlink::Handle;
@@ -63,9 +64,7 @@ impl PeerRoutes {
             containers: Arc::default(),
         };
         let follower = routes.clone();
-        thread::Builder::new()
-            .name("peer-routes".into())
-            .spawn(move || follower.follow_file())
+        base::spawn_thread("peer-routes", move || follower.follow_file())
             .map_err(Error::io("start a thread"))?;
         Ok(routes)
     }
@@ -76,7 +75,7 @@ impl PeerRoutes {
             return;
         };
         let endpoints = container.endpoints();
-        let mut containers = self.lock();
+        let mut containers = self.containers.lock();
         let followed = match containers.entry(sandbox.clone()) {
             Entry::Vacant(_) if endpoints.len() == 1 => return,
             entry => entry.or_default(),
@@ -107,7 +106,7 @@ impl PeerRoutes {
     }
 
     fn update_all(&self) {
-        let mut containers = self.lock();
+        let mut containers = self.containers.lock();
         containers.retain(|sandbox, _| sandbox.exists());
         if containers.is_empty() {
             return;
@@ -124,12 +123,6 @@ impl PeerRoutes {
         network_members::read(&self.run_dir)
             .inspect_err(|error| warn!(%error, "cannot read {}", network_members::FILE))
             .ok()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Followed>> {
-        self.containers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

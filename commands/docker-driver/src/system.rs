@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::Duration;
 
+use base::sync::Mutex;
 use cni::admission::{self, Admission};
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
 use cni::{Attachment, daemon, identity};
@@ -25,7 +25,6 @@ use super::endpoint::Endpoint;
 use super::error::Error;
 use super::gwbridge::Gwbridge;
 use super::host::{Gateway, Host, NodeNetwork, Phase};
-use super::locks::lock;
 use super::peer_routes::PeerRoutes;
 use super::ports::HeldPorts;
 use super::queries::{self, Existing};
@@ -132,7 +131,7 @@ impl Host for System {
             ..endpoint.conf.clone()
         };
         self.runtime.del(&self.stored_conflist()?, &conf)?;
-        lock(&self.held_ports).remove(&conf.attachment);
+        self.held_ports.lock().remove(&conf.attachment);
         Ok(())
     }
 
@@ -231,7 +230,7 @@ impl Host for System {
     }
 
     fn hold_ports(&self, endpoint: &Endpoint, wanted: &[PortMapping]) -> Vec<PortMapping> {
-        let mut all = lock(&self.held_ports);
+        let mut all = self.held_ports.lock();
         all.remove(&endpoint.conf.attachment);
         let held = HeldPorts::take(wanted);
         let mappings = held.mappings.clone();

@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::sync::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -18,7 +19,6 @@ use super::error::Error;
 use super::events::Events;
 use super::gwbridge::GWBRIDGE;
 use super::inspection::Inspection;
-use super::locks::lock;
 use super::network;
 
 /// The time between two passes.
@@ -94,7 +94,7 @@ impl Upkeep {
     async fn follow_events(&self, mut events: Events) -> Result<(), Error> {
         while let Some(event) = events.next().await? {
             let id = event.container();
-            let mut readings = lock(&self.readings);
+            let mut readings = self.readings.lock();
             if matches!(readings.get(id), Some(Reading::Running | Reading::Outdated)) {
                 readings.insert(id.to_owned(), Reading::Outdated);
                 continue;
@@ -139,9 +139,9 @@ impl Upkeep {
         let containers: BTreeSet<&String> = members().map(|(id, _)| id).collect();
         self.forget_readings(|id| !containers.contains(id));
         for id in containers.iter().filter(|id| !id.starts_with("ep-")) {
-            let is_unread = !lock(&self.readings).contains_key(*id);
+            let is_unread = !self.readings.lock().contains_key(*id);
             if is_unread {
-                lock(&self.readings).insert((*id).clone(), Reading::Running);
+                self.readings.lock().insert((*id).clone(), Reading::Running);
                 // A task, so that the end of this dockerd does not leave it running for ever.
                 let reading = tokio::spawn(self.clone().read_until_current((*id).clone()));
                 let failed = Error::io("read a container");
@@ -162,14 +162,16 @@ impl Upkeep {
     }
 
     fn forget_readings(&self, is_meant: impl Fn(&String) -> bool) {
-        lock(&self.readings).retain(|id, reading| *reading != Reading::Done || !is_meant(id));
+        self.readings
+            .lock()
+            .retain(|id, reading| *reading != Reading::Done || !is_meant(id));
     }
 
     /// One task for each container, so that an older inspection cannot overtake a newer one.
     async fn read_until_current(self, id: String) {
         loop {
             let described = self.read(&id).await;
-            let mut readings = lock(&self.readings);
+            let mut readings = self.readings.lock();
             let former = readings.remove(&id);
             match described {
                 _ if former == Some(Reading::Outdated) => {

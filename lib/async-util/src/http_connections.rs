@@ -2,11 +2,12 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
+use base::sync::Mutex;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
@@ -99,12 +100,12 @@ impl Connections {
     ) {
         self.close_oldest_of(self.limit);
         let task = tokio::spawn(connection).abort_handle();
-        self.lock().push_back(Connection { task, is_handled });
+        self.open.lock().push_back(Connection { task, is_handled });
     }
 
     /// Closes one if at least `count` wait for their clients.
     fn close_oldest_of(&self, count: usize) {
-        let mut open = self.lock();
+        let mut open = self.open.lock();
         open.retain(|connection| !connection.task.is_finished());
         let is_idle = |connection: &Connection| !connection.is_handled.load(Ordering::Relaxed);
         if open.iter().filter(|connection| is_idle(connection)).count() < count {
@@ -114,10 +115,6 @@ impl Connections {
         if let Some(oldest) = position.and_then(|position| open.remove(position)) {
             oldest.task.abort();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Connection>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,5 +1,5 @@
-//! The types that most crates share: address families, MAC addresses, transport protocols, problems with their remedies, and safe
-//! text about them. The crate builds for any operating system.
+//! The types that most crates share: address families, MAC addresses, transport protocols, problems with their remedies, safe
+//! text about them, locks and threads. The crate builds for any operating system.
 
 pub mod daemon_table;
 mod escape;
@@ -8,6 +8,8 @@ mod mac;
 mod problem;
 mod protocol;
 mod severity;
+pub mod sync;
+mod thread;
 
 pub use escape::escape;
 pub use family::IpFamily;
@@ -15,3 +17,4 @@ pub use mac::{Mac, ParseMacError};
 pub use problem::{Fatal, Problem, error_chain};
 pub use protocol::Protocol;
 pub use severity::Severity;
+pub use thread::spawn_thread;

@@ -1,8 +1,9 @@
 //! The client certificate. It is not parsed, because rustls refuses one of X.509 version 1, which the API server accepts.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use base::Problem;
+use base::sync::Mutex;
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::ring::sign::any_supported_type;
@@ -30,7 +31,7 @@ struct Current {
 impl ClientCertificate {
     /// Changes with the certificate. A connection keeps the certificate of its handshake, so it must not get later requests.
     pub fn generation(&self) -> u64 {
-        self.lock().generation
+        self.0.lock().generation
     }
 
     /// Reads the certificate of `user`. After an error, the former one stays.
@@ -62,7 +63,7 @@ impl ClientCertificate {
             return Err(Problem::new(CERTIFICATE, "it contains no certificate")
                 .with_remedy("use the format PEM"));
         };
-        let mut current = self.lock();
+        let mut current = self.0.lock();
         if current
             .certified
             .as_ref()
@@ -89,24 +90,20 @@ impl ClientCertificate {
     }
 
     pub(crate) fn clear(&self) {
-        let mut current = self.lock();
+        let mut current = self.0.lock();
         if current.certified.is_some() {
             current.certified = None;
             current.generation += 1;
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, Current> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl ResolvesClientCert for ClientCertificate {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        self.lock().certified.clone()
+        self.0.lock().certified.clone()
     }
 
     fn has_certs(&self) -> bool {
-        self.lock().certified.is_some()
+        self.0.lock().certified.is_some()
     }
 }

@@ -2,7 +2,6 @@
 
 use std::io::{self, IsTerminal, Read};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::thread;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -68,7 +67,7 @@ impl Process {
         let pipe = child.stdout.take().ok_or_else(broken_pipe)?;
         let (sender, receiver) = oneshot::channel();
         // Not a blocking task: the runtime would wait for it at exit.
-        thread::Builder::new().spawn(move || {
+        base::spawn_thread("issuer-output", move || {
             let mut output = Vec::new();
             let read = pipe.take(MAX_OUTPUT).read_to_end(&mut output);
             sender.send(read.map(|_| output))
@@ -101,7 +100,7 @@ impl Drop for Process {
         );
         let killed = child.kill();
         // A killed process can stay in a system call, for example on NFS.
-        let reap = |()| thread::Builder::new().spawn(move || child.wait());
+        let reap = |()| base::spawn_thread("issuer-exit", move || child.wait());
         if let Err(error) = killed.and_then(reap) {
             tracing::warn!("cannot end the credential plugin: {error}");
         }

@@ -2,9 +2,10 @@
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use base::Problem;
+use base::sync::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto;
 use rustls::pki_types::pem::PemObject;
@@ -87,7 +88,7 @@ impl RotatedFile {
     }
 
     fn reload(&self) -> Authorities {
-        let mut roots = self.roots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut roots = self.roots.lock();
         match Self::read(&self.path) {
             Ok(current) => *roots = current,
             Err(problem) => tracing::warn!("the former certificate authorities stay: {problem}"),

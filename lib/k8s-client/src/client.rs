@@ -7,8 +7,9 @@ mod namespaced;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use base::sync::Mutex;
 use node_api::Problem;
 use node_api::config::Config;
 use serde::Serialize;
@@ -130,10 +131,7 @@ impl Client {
     /// As [`Self::subscribe_unscoped`], with a journal at `path`. It has the serialized models, which must deserialize to equal ones.
     pub fn subscribe_stored<T: Resource + Serialize>(&self, path: &Path) -> Subscription<T> {
         let journal = Journal::new(path);
-        self.journals
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(journal.clone());
+        self.journals.lock().push(journal.clone());
         self.start_watch(Some((journal, serde_json::to_vec::<T>)))
     }
 
@@ -150,11 +148,7 @@ impl Client {
 
     /// Writes the pending changes of all journals.
     pub async fn flush(&self) {
-        let journals = self
-            .journals
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let journals = self.journals.lock().clone();
         futures_util::future::join_all(journals.iter().map(Journal::flush)).await;
     }
 

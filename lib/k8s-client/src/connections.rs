@@ -1,9 +1,9 @@
 //! Connections to the API server. All requests share one HTTP/2 connection, which pings supervise. HTTP/1.1 has no pings, so an idle
 //! connection could be dead unnoticed: each request gets a new one.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use base::sync::Mutex;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http2;
@@ -109,12 +109,12 @@ impl Connections {
     }
 
     pub fn is_multiplexed(&self) -> bool {
-        self.current().sender.is_some()
+        self.current.lock().sender.is_some()
     }
 
     /// Makes the next request open a new connection, to another server if there is one. Otherwise, open watches stay on the old one.
     pub fn discard(&self) {
-        std::mem::take(&mut *self.current()).fail();
+        std::mem::take(&mut *self.current.lock()).fail();
     }
 
     /// `request` must be idempotent and have an absolute URI.
@@ -129,7 +129,7 @@ impl Connections {
                 // The rest of this request's time limit would count against the next server.
                 Err(error) if current.is_over() => return Err(error),
                 Err(_) if !current.is_open() => {}
-                Err(_) => self.current().sender = None,
+                Err(_) => self.current.lock().sender = None,
             }
         }
         let (mut current, link) = self.connect().await?;
@@ -164,7 +164,7 @@ impl Connections {
         } else {
             Some(link)
         };
-        *self.current() = current.clone();
+        *self.current.lock() = current.clone();
         Ok((current, link))
     }
 
@@ -176,13 +176,9 @@ impl Connections {
 
     /// The server checks the certificate of the connection for each request. Open watches are not checked again, and stay on the old one.
     fn open_connection(&self) -> Option<Current> {
-        let current = self.current().clone();
+        let current = self.current.lock().clone();
         let is_usable = current.is_open() && current.certificate == self.certificate.generation();
         is_usable.then_some(current)
-    }
-
-    fn current(&self) -> MutexGuard<'_, Current> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -10,9 +10,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hasher};
 use std::mem::take;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use base::sync::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
@@ -120,7 +121,7 @@ impl Journal {
             let snapshot = Snapshot::read(&journal.0.path)
                 .inspect_err(|error| warn!("{} is ignored: {error}", journal.0.path.display()))
                 .ok()??;
-            lock(&journal.0.file).length = snapshot.length;
+            journal.0.file.lock().length = snapshot.length;
             let mut content = journal.content();
             for object in &snapshot.objects {
                 content.note(&object.key, &object.json);
@@ -212,7 +213,7 @@ impl Journal {
     }
 
     fn write(&self) -> usize {
-        let mut file = lock(&self.0.file);
+        let mut file = self.0.file.lock();
         let mut content = self.content();
         if !take(&mut content.is_checkpoint_due) && content.pending.is_empty() {
             return 0;
@@ -247,10 +248,6 @@ impl Journal {
     }
 
     fn content(&self) -> MutexGuard<'_, Content> {
-        lock(&self.0.content)
+        self.0.content.lock()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -4,10 +4,11 @@
 //! RFC 8305. A server that fails afterwards loses its [`Turn`].
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use base::sync::Mutex;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hyper::Uri;
@@ -87,7 +88,7 @@ impl Servers {
 
     /// Replaces the endpoints. Those that stay keep their standing.
     pub fn set_endpoints(&self, new: impl IntoIterator<Item = Arc<Server>>) {
-        let mut endpoints = self.endpoints();
+        let mut endpoints = self.endpoints.lock();
         let keep = |new: Arc<Server>| {
             endpoints
                 .iter()
@@ -143,7 +144,7 @@ impl Servers {
 
     /// The servers that need no translation, the preferred one first.
     fn direct(&self) -> Vec<Arc<Server>> {
-        let endpoints = self.endpoints();
+        let endpoints = self.endpoints.lock();
         let mut seen = BTreeSet::new();
         self.configured
             .iter()
@@ -152,12 +153,6 @@ impl Servers {
             .sorted_by_key(|server| server.standing.last_failure())
             .cloned()
             .collect()
-    }
-
-    fn endpoints(&self) -> MutexGuard<'_, Vec<Arc<Server>>> {
-        self.endpoints
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

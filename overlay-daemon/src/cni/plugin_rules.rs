@@ -3,7 +3,6 @@
 //! A thread runs the plugins' own repair at the start, and whenever another program has changed one of their tables or the host's firewall.
 
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use cni_plugins::repair::{self, Outcome};
@@ -88,9 +87,7 @@ pub fn start(state: &State) -> Result<(), Problem> {
     let output = state.output::<PluginRules>();
     output.send_modify(|rules| rules.is_pending = true);
     let paths = state.shared::<RecordedPaths>();
-    thread::Builder::new()
-        .name("plugin-rules".into())
-        .spawn(move || run(&changes, &paths, &output))
+    base::spawn_thread("plugin-rules", move || run(&changes, &paths, &output))
         .map(drop)
         .map_err(|error| {
             Problem::new(

@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 use std::future::pending;
-use std::thread;
 use std::time::Duration;
 
 use async_util::ticks;
@@ -93,10 +92,7 @@ impl Context {
             let _ = finished.send(());
             drop(end);
         };
-        thread::Builder::new()
-            .name(name.into())
-            .spawn(run)
-            .map_err(failed)?;
+        base::spawn_thread(name, run).map_err(failed)?;
         self.spawn(async move {
             result
                 .await

@@ -2,9 +2,10 @@
 
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use axum::Router;
+use base::sync::Mutex;
 use netlink::nft::Table;
 use node_api::Problem;
 use node_api::config::Config;
@@ -95,7 +96,7 @@ impl State {
 
     /// The container of type `V` for the data of type `T`.
     fn value<T: Produced, V: Clone + Default + Send + 'static>(&self) -> V {
-        let mut values = self.0.values.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut values = self.0.values.lock();
         let create = || -> Box<dyn Any + Send> {
             if let Err(problem) = check_producer::<T>(self.0.features) {
                 // The first problem ends the daemon.
@@ -166,7 +167,7 @@ impl State {
     /// Publishes the output [`Health`] for the current conditions. Returns when it has to be updated at the latest.
     pub fn update_health(&self) -> Option<Instant> {
         let (conditions, now) = (self.conditions(), Instant::now());
-        let mut tracker = self.0.health.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tracker = self.0.health.lock();
         let health = if self.is_stopping() {
             tracker.finish(&conditions)
         } else {

@@ -12,9 +12,10 @@ use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use base::sync::Mutex;
 use cni::files::{self, Durability, Limit};
 use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
@@ -88,7 +89,7 @@ pub(super) struct PendingWrites {
 impl PendingWrites {
     /// Replaces the pending write of a file. Any thread can call this.
     pub fn set(&self, path: PathBuf, job: Job) {
-        let mut jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut jobs = self.jobs.lock();
         jobs.insert(path, job);
         self.added.notify_one();
     }
@@ -109,7 +110,7 @@ impl PendingWrites {
     /// Returns when all earlier writes have ended.
     pub async fn flush(&self) {
         let _flushing = self.flushing.lock().await;
-        let jobs = std::mem::take(&mut *self.jobs.lock().unwrap_or_else(PoisonError::into_inner));
+        let jobs = std::mem::take(&mut *self.jobs.lock());
         if !jobs.is_empty() {
             // A job logs its own error.
             let _ = spawn_blocking(|| jobs.into_values().for_each(|job| job())).await;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 
+use base::sync::Mutex;
 use cni::files::{self, Durability};
 use netlink::sysctl::Tree;
 use node_api::Problem;
@@ -84,7 +84,7 @@ pub fn ensure(config: &Config, key: &str, value: &str) -> Result<(), Problem> {
 }
 
 fn save(config: &Config, key: &str, before: String, now: &str) -> io::Result<()> {
-    let _saving = SAVING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _saving = SAVING.lock();
     let mut saved = read(config).unwrap_or_else(|error| {
         state_files::set_aside(&file(config), error);
         BTreeMap::new()

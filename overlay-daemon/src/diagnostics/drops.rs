@@ -5,10 +5,11 @@ use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_util::ticks;
+use base::sync::Mutex;
 use netlink::nft;
 use node_api::Guard;
 use node_api::names::DEVICES;
@@ -58,7 +59,7 @@ impl DropCounters {
 
     /// The dropped packets, at most a second old.
     pub fn current(&self) -> Drops {
-        let mut locked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locked = self.0.lock();
         let Readings {
             recent: readings,
             nft,

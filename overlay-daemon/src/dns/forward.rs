@@ -4,10 +4,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use base::Protocol;
+use base::sync::{Mutex, MutexGuard};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hickory_proto::op::ResponseCode;
@@ -108,7 +108,7 @@ impl Forwarder {
 
     fn idle(&self, server: SocketAddr) -> MutexGuard<'_, Vec<UdpSocket>> {
         let idle = &self.idle[usize::from(server.is_ipv6())];
-        idle.lock().unwrap_or_else(PoisonError::into_inner)
+        idle.lock()
     }
 }
 

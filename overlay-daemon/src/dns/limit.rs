@@ -2,7 +2,9 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use base::sync::{Mutex, MutexGuard};
 
 /// While more than half of the total is in use, the limit of a client is divided by this.
 const SCARCITY_DIVISOR: usize = 16;
@@ -61,7 +63,7 @@ impl Limit {
     }
 
     fn lock(&self) -> MutexGuard<'_, Used> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
+        self.used.lock()
     }
 }
 

@@ -2,9 +2,9 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use base::sync::Mutex;
 use cni::admission;
 use hickory_proto::op::ResponseCode;
 use ipnetwork::IpNetwork;
@@ -102,13 +102,13 @@ impl Resolver {
             Lookup::Foreign if viewer.is_internal() => return Ok(self.failure(query)),
             Lookup::Foreign => match self.chosen_by(client) {
                 Some(servers) => return Err(Pending::Servers(servers)),
-                None => look_up_in_hosts(query, &lock(&self.hosts).current()),
+                None => look_up_in_hosts(query, &self.hosts.lock().current()),
             },
             lookup => lookup,
         };
         match lookup {
             Lookup::Found(mut records) => {
-                records.shuffle(&mut *lock(&self.random));
+                records.shuffle(&mut *self.random.lock());
                 self.counters.count(Outcome::Answered);
                 Ok(self.zone.respond(query, Some(&records)))
             }
@@ -173,21 +173,21 @@ impl Resolver {
     }
 
     async fn ask(&self, query: &Query, servers: &[SocketAddr]) -> Option<Vec<u8>> {
-        let id = lock(&self.random).random();
+        let id = self.random.lock().random();
         let response = self.forwarder.forward(query, id, servers).await?;
         self.counters.count(Outcome::Forwarded);
         Some(response)
     }
 
     fn servers_of_host(&self) -> Vec<SocketAddr> {
-        let listed = lock(&self.servers).current();
+        let listed = self.servers.lock().current();
         let others = listed.iter().filter(|server| !self.is_gateway(server.ip()));
         others.take(MAX_SERVERS).copied().collect()
     }
 
     /// `None` if the client resolves other names as the host does, which a gateway address among its servers means too.
     fn chosen_by(&self, client: IpAddr) -> Option<Vec<SocketAddr>> {
-        let all = lock(&self.chosen_servers).current();
+        let all = self.chosen_servers.lock().current();
         let servers = all.0.get(&client)?.iter().take(MAX_SERVERS);
         let has_gateway = servers.clone().any(|server| self.is_gateway(*server));
         (!has_gateway).then(|| {
@@ -210,8 +210,4 @@ impl Resolver {
             .find(|(range, _)| range.contains(address))?;
         IpNetwork::new(IpNetwork::new(address, *prefix).ok()?.network(), *prefix).ok()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,7 +1,8 @@
 //! The [`Book`] of this node. A thread that takes its changes keeps the lock until the kernel has them.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use base::sync::{Mutex, MutexGuard};
 use domain_rules::Book;
 
 /// Clones share it.
@@ -10,6 +11,6 @@ pub struct SharedBook(Arc<Mutex<Book>>);
 
 impl SharedBook {
     pub fn lock(&self) -> MutexGuard<'_, Book> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -53,8 +53,7 @@ impl Connections {
     ) -> std::io::Result<Self> {
         let (requests, receiver) = sync_channel(1);
         let conntrack = Handle::new().map_err(std::io::Error::other)?;
-        let builder = thread::Builder::new().name("policy-udp".into());
-        builder.spawn(move || list(&receiver, &report))?;
+        base::spawn_thread("policy-udp", move || list(&receiver, &report))?;
         Ok(Self {
             paths: Box::new(paths),
             conntrack,

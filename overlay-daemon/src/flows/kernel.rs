@@ -12,8 +12,6 @@ mod collector;
 mod reader;
 mod table;
 
-use std::thread;
-
 use ::flows::Sighting;
 use netlink::nft::Family;
 use netlink::nft::Table;
@@ -64,9 +62,7 @@ pub(super) fn start(
 ) -> Result<(), Problem> {
     context.track::<Health>();
     let reader = Reader::new(&context.config, &context.state)?;
-    let thread = thread::Builder::new().name("nflog".into());
-    thread
-        .spawn(move || reader.run(sink))
+    base::spawn_thread("nflog", move || reader.run(sink))
         .map(drop)
         .map_err(|error| Problem::new("flows", format!("cannot start: {error}")))
 }

@@ -1,9 +1,10 @@
 //! The thread that records what the kernel reports, and the access to its results.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use base::sync::{Mutex, MutexGuard};
 use flows::{End, Filter, Flow, Listing, Sighting, Tenancy};
 use jiff::Timestamp;
 use node_api::config::Config;
@@ -103,7 +104,7 @@ impl Inbox {
     }
 
     fn waiting(&self) -> MutexGuard<'_, Batch> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 }
 

@@ -2,8 +2,9 @@
 
 use std::collections::HashSet;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use base::sync::{Mutex, MutexGuard};
 use flows::{Coverage, Departure, Filter, Flow, Gap, History, Verdict};
 use jiff::Timestamp;
 use node_api::Guard;
@@ -19,7 +20,7 @@ pub(super) struct SharedRecords(Arc<Mutex<Records>>);
 
 impl SharedRecords {
     pub fn lock(&self) -> MutexGuard<'_, Records> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The matching flows, which it shares with the history until they change there.

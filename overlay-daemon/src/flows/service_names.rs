@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use base::sync::Mutex;
 use flows::Flow;
 use futures_util::FutureExt;
 use jiff::{SignedDuration, Timestamp};
@@ -47,7 +48,7 @@ impl ServiceNames {
     pub fn name(&self, flow: &Flow) -> Option<Arc<str>> {
         let service = flow.service.as_ref()?;
         self.used.notify_one();
-        let frontends = self.frontends();
+        let frontends = self.frontends.lock();
         let find = |address| {
             frontends.get(&Frontend {
                 address,
@@ -64,7 +65,7 @@ impl ServiceNames {
             let client = kube::client(&state, &config).await?;
             let services = state.shared::<ServiceStore>().reader(&client, &config);
             self.follow(services, &state.shared()).await;
-            *self.frontends() = HashMap::new();
+            *self.frontends.lock() = HashMap::new();
         }
     }
 
@@ -108,19 +109,13 @@ impl ServiceNames {
     }
 
     fn replace(&self, service: &Key, old: &[Frontend], new: &[Frontend]) {
-        let mut frontends = self.frontends();
+        let mut frontends = self.frontends.lock();
         for frontend in old {
             if frontends.get(frontend) == Some(service) {
                 frontends.remove(frontend);
             }
         }
         frontends.extend(new.iter().map(|frontend| (*frontend, service.clone())));
-    }
-
-    fn frontends(&self) -> MutexGuard<'_, HashMap<Frontend, Key>> {
-        self.frontends
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeSet;
 use std::future::pending;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use base::sync::Mutex;
 use k8s_client::{Client, Subscription};
 use node_api::config::Config;
 use node_api::state_files;
@@ -60,7 +61,7 @@ pub struct Reader {
 impl ServiceStore {
     /// Unless the configuration needs endpoints, the store has neither slices nor journals.
     pub fn reader(&self, client: &Client, config: &Config) -> Reader {
-        let mut current = lock(&self.0);
+        let mut current = self.0.lock();
         let running = current.upgrade().unwrap_or_else(|| {
             let (content, mut task) = (Arc::default(), JoinSet::new());
             task.spawn(follow(client.clone(), config.clone(), Arc::clone(&content)));
@@ -70,7 +71,7 @@ impl ServiceStore {
             })
         });
         *current = Arc::downgrade(&running);
-        let mut content = lock(&running.content);
+        let mut content = running.content.lock();
         let inbox = Arc::new(Inbox {
             keys: Mutex::new(ChangedKeys {
                 services: content.store.services().keys().cloned().collect(),
@@ -94,8 +95,8 @@ impl Reader {
 
     /// Passes the changes since the last call to `apply`, during which the store is locked.
     pub fn read(&self, apply: impl FnOnce(&Store, ChangedKeys)) -> Progress {
-        let content = lock(&self.running.content);
-        apply(&content.store, std::mem::take(&mut lock(&self.inbox.keys)));
+        let content = self.running.content.lock();
+        apply(&content.store, std::mem::take(&mut self.inbox.keys.lock()));
         content.services.and(&content.slices)
     }
 }
@@ -108,7 +109,7 @@ async fn follow(client: Client, config: Config, content: Arc<Mutex<Content>>) {
                 Some(super::subscribe(&client, &config, state_files::SLICES)),
             )
         } else {
-            lock(&content).slices.origin = Origin::ApiServer;
+            content.lock().slices.origin = Origin::ApiServer;
             (client.subscribe(), None)
         };
     loop {
@@ -120,14 +121,14 @@ async fn follow(client: Client, config: Config, content: Arc<Mutex<Content>>) {
         };
         tokio::select! {
             event = services.next() => {
-                let mut content = lock(&content);
+                let mut content = content.lock();
                 match content.services.apply(event) {
                     Some((key, object)) => content.set_service(key, object.and_then(ApiService::into_model).map(Arc::new)),
                     None => services.assume_known(content.restore_services(&config)),
                 }
             }
             (event, slices) = next_slice => {
-                let mut content = lock(&content);
+                let mut content = content.lock();
                 match content.slices.apply(event) {
                     Some((key, object)) => content.set_slice(key, object.and_then(ApiSlice::into_model).map(Arc::new)),
                     None => slices.assume_known(content.restore_slices(&config)),
@@ -154,7 +155,7 @@ impl Content {
     /// Readers are not woken for each object of the first list.
     fn note_change(&self, services: &[Key], slice: Option<&Key>) {
         for reader in self.readers.iter().filter_map(Weak::upgrade) {
-            let mut keys = lock(&reader.keys);
+            let mut keys = reader.keys.lock();
             keys.services.extend(services.iter().cloned());
             keys.slices.extend(slice.cloned());
         }
@@ -201,10 +202,6 @@ fn former_copy(progress: &mut Progress, config: &Config) -> FormerCopy {
         return copy;
     }
     FormerCopy::default()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

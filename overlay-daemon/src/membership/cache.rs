@@ -1,8 +1,9 @@
 //! The nodes on disk: a rebooted node forwards traffic even if the membership source is unreachable.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use base::sync::Mutex;
 use ipnetwork::IpNetwork;
 use node_api::{KnownAddresses, Node};
 use serde::{Deserialize, Serialize};
@@ -38,7 +39,7 @@ pub(super) fn open(
             let (membership, stored) = (membership.clone(), Arc::clone(&stored));
             cache.store_with(move || {
                 let current = complete(&membership.borrow())?;
-                let mut stored = stored.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut stored = stored.lock();
                 (stored.replace(current.clone()).as_ref() != Some(&current)).then_some(current)
             });
         }

@@ -7,7 +7,6 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use async_util::ticks;
@@ -78,13 +77,11 @@ fn watch_directory(file: &Path) -> Arc<Notify> {
         && inotify.add_watch(directory, complete_files).is_ok()
     {
         // If the thread cannot be started, polling remains.
-        let _ = thread::Builder::new()
-            .name("nodes-file".into())
-            .spawn(move || {
-                while inotify.read_events().is_ok() {
-                    notify.notify_one();
-                }
-            });
+        let _ = base::spawn_thread("nodes-file", move || {
+            while inotify.read_events().is_ok() {
+                notify.notify_one();
+            }
+        });
     }
     changes
 }

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::Deref;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use base::sync::RwLock;
 use cni::networks::Networks;
 use names::{Entry, Index};
 use tokio::sync::watch;
@@ -88,11 +89,11 @@ impl Content {
 impl Directory {
     /// A consistent view. It blocks changes, so it must not be held across an `await`.
     pub fn read(&self) -> impl Deref<Target = Content> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 
     /// Changes the content. Only this feature and tests do that.
     pub fn update<T>(&self, update: impl FnOnce(&mut Content) -> T) -> T {
-        update(&mut self.0.write().unwrap_or_else(PoisonError::into_inner))
+        update(&mut self.0.write())
     }
 }

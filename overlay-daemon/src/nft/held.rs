@@ -2,8 +2,8 @@
 //! ends, so they pass before that.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use base::sync::Mutex;
 use netlink::nfqueue::Queue;
 use tracing::warn;
 
@@ -24,7 +24,7 @@ pub(crate) struct HeldPackets(OwnedFd);
 impl HeldPackets {
     /// See [`Queue::bind`].
     pub fn bind(number: u16) -> netlink::Result<Self> {
-        let mut shared = lock();
+        let mut shared = SHARED.lock();
         let queue = Queue::bind(number)?;
         let socket = queue.as_fd().try_clone_to_owned();
         let socket = socket.map_err(|source| netlink::Error::Io {
@@ -40,14 +40,15 @@ impl HeldPackets {
 
     /// Lets all packets pass until the process ends, whatever the reader is doing.
     pub fn stop() {
-        let mut shared = lock();
+        let mut shared = SHARED.lock();
         shared.is_stopped = true;
         shared.send(Queue::release_all);
     }
 
     /// See [`Queue::drain`]. A packet may have passed already.
     pub fn drain(&mut self, each: impl FnMut(u32, &[u8])) -> netlink::Result<()> {
-        lock()
+        SHARED
+            .lock()
             .queue
             .as_mut()
             .map_or(Ok(()), |queue| queue.drain(each))
@@ -55,7 +56,8 @@ impl HeldPackets {
 
     /// See [`Queue::release`].
     pub fn release(&mut self, id: u32) -> netlink::Result<()> {
-        lock()
+        SHARED
+            .lock()
             .queue
             .as_mut()
             .map_or(Ok(()), |queue| queue.release(id))
@@ -70,7 +72,7 @@ impl AsFd for HeldPackets {
 
 impl Drop for HeldPackets {
     fn drop(&mut self) {
-        let mut shared = lock();
+        let mut shared = SHARED.lock();
         shared.send(Queue::release_all);
         shared.queue = None;
     }
@@ -86,15 +88,11 @@ impl Shared {
 
 /// Runs a transaction that deletes base chains. No packet is held meanwhile.
 pub(crate) fn without_held_packets<T>(commit: impl FnOnce() -> T) -> T {
-    let mut shared = lock();
+    let mut shared = SHARED.lock();
     shared.send(Queue::release_all);
     let result = commit();
     if !shared.is_stopped {
         shared.send(Queue::hold);
     }
     result
-}
-
-fn lock() -> MutexGuard<'static, Shared> {
-    SHARED.lock().unwrap_or_else(PoisonError::into_inner)
 }

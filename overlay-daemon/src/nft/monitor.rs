@@ -1,10 +1,11 @@
 //! The thread that reads the notifications of nftables for the whole process, and reports changes by table.
 
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, io, thread};
 
+use base::sync::Mutex;
 use netlink::nft::{Handle, Notification, Notifications, Table, TablePart};
 use nix::libc::{BPF_ABS, BPF_ALU, BPF_AND, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W};
 use socket2::{SockFilter, SockRef};
@@ -70,7 +71,7 @@ impl Monitor {
     ) -> netlink::Result<KernelTable> {
         let table = KernelTable::unmonitored(table)?;
         self.subscribe(Subject::Managed(table.expectation()), Box::new(on_drift))?;
-        self.lock().ignore_sender(table.port_id()?)?;
+        self.0.lock().ignore_sender(table.port_id()?)?;
         Ok(table)
     }
 
@@ -80,7 +81,7 @@ impl Monitor {
     /// If no socket can be opened.
     pub fn share(&self, table: &KernelTable) -> netlink::Result<KernelTable> {
         let table = table.with_another_socket()?;
-        self.lock().ignore_sender(table.port_id()?)?;
+        self.0.lock().ignore_sender(table.port_id()?)?;
         Ok(table)
     }
 
@@ -110,7 +111,7 @@ impl Monitor {
     }
 
     fn subscribe(&self, subject: Subject, callback: Box<dyn Fn() + Send>) -> netlink::Result<()> {
-        let mut subscriptions = self.lock();
+        let mut subscriptions = self.0.lock();
         if subscriptions.socket.is_none() {
             subscriptions.socket = Some(self.start()?);
             subscriptions.attach_filter()?;
@@ -129,9 +130,7 @@ impl Monitor {
         let failed = |source| io_error("start the monitor of nftables", source);
         let socket = notifications.as_fd().try_clone_to_owned().map_err(failed)?;
         let monitor = self.clone();
-        thread::Builder::new()
-            .name("nftables".into())
-            .spawn(move || monitor.run(notifications, handle))
+        base::spawn_thread("nftables", move || monitor.run(notifications, handle))
             .map_err(failed)?;
         Ok(socket)
     }
@@ -140,7 +139,7 @@ impl Monitor {
         let mut next_check = None;
         loop {
             wait_readable([notifications.as_fd()], next_check);
-            let list = &mut self.lock().list;
+            let list = &mut self.0.lock().list;
             let mut notify = |notification: Notification| {
                 list.iter_mut().for_each(|entry| entry.note(&notification));
             };
@@ -152,10 +151,6 @@ impl Monitor {
             let pending = list.iter_mut().filter_map(|entry| entry.check(&mut handle));
             next_check = pending.min();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Subscriptions> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,7 +1,8 @@
 //! A managed table in the kernel.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use base::sync::{Mutex, MutexGuard};
 use netlink::nft::{Fingerprint, Handle, Key, Table, Transaction};
 use tracing::debug;
 
@@ -152,7 +153,7 @@ impl Expectation {
     }
 
     fn lock(&self) -> MutexGuard<'_, Written> {
-        self.written.lock().unwrap_or_else(PoisonError::into_inner)
+        self.written.lock()
     }
 }
 

@@ -72,7 +72,7 @@ pub fn start(context: &mut Context) -> Result<(), Problem> {
             has_failed = result.is_err();
         }
     };
-    let thread = thread::Builder::new().name("connections".into()).spawn(run);
+    let thread = base::spawn_thread("connections", run);
     let failed = |error| Problem::new("connection limit", format!("cannot start: {error}"));
     let thread = thread.map_err(failed)?;
     context.spawn_endless(async move {

@@ -1,7 +1,5 @@
 //! The handle of the thread that compares the kernel state with the desired state and writes the differences.
 
-use std::thread;
-
 use node_api::Problem;
 use node_api::config::Config;
 
@@ -25,10 +23,7 @@ impl Reconciler {
             |error: std::io::Error| Problem::new("reconciler", format!("cannot start: {error}"));
         let inbox = Inbox::new().map_err(cannot_start)?;
         let host = KernelHost::new(config, state, inbox.clone())?;
-        thread::Builder::new()
-            .name("netlink".into())
-            .spawn(move || worker::run(host))
-            .map_err(cannot_start)?;
+        base::spawn_thread("netlink", move || worker::run(host)).map_err(cannot_start)?;
         Ok(Self { inbox })
     }
 

@@ -1,8 +1,9 @@
 //! Tells the channel to the peers which nodes the overlay reaches.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use base::sync::Mutex;
 use ipnetwork::IpNetwork;
 use tokio::sync::watch;
 
@@ -54,7 +55,7 @@ impl Roster for RoutedNodes {
 
     fn is_peer_address(&self, address: IpAddr) -> bool {
         let peers = self.peers();
-        let mut index = self.index.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut index = self.index.lock();
         if index.peers.as_ptr() != Arc::as_ptr(&peers) {
             index.peers = Arc::downgrade(&peers);
             index.addresses = peers

@@ -17,8 +17,9 @@ mod tests;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use base::sync::Mutex;
 use node_api::channel::{Kind, MAX_MESSAGE};
 use tokio::sync::{SetOnce, mpsc};
 use tokio::task::yield_now;
@@ -146,7 +147,9 @@ impl Channel {
 
     /// The number of datagrams of a registered kind that were too long, or did not come from a peer.
     pub fn rejected(&self, kind: Kind) -> u64 {
-        self.registrations()
+        self.0
+            .registrations
+            .lock()
             .get(&kind)
             .map_or(0, |registration| registration.rejected)
     }
@@ -191,7 +194,7 @@ impl Channel {
     /// The kind and the queue of a datagram that may be delivered.
     fn admit(&self, bytes: &[u8], from: IpAddr) -> Option<(Kind, mpsc::Sender<Datagram>)> {
         let kind = Kind::of(bytes)?;
-        let mut registrations = self.registrations();
+        let mut registrations = self.0.registrations.lock();
         let registration = registrations.get_mut(&kind)?;
         let fits = bytes.len() <= MAX_MESSAGE;
         let is_admitted = match Proof::required_for(kind) {
@@ -219,19 +222,12 @@ impl Channel {
                 queue: queue.clone(),
                 rejected: 0,
             };
-            self.registrations().insert(kind, registration);
+            self.0.registrations.lock().insert(kind, registration);
         }
         receiver
     }
 
     fn roster(&self) -> Option<&dyn Roster> {
         self.0.roster.get().map(Box::as_ref)
-    }
-
-    fn registrations(&self) -> MutexGuard<'_, BTreeMap<Kind, Registration>> {
-        self.0
-            .registrations
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }

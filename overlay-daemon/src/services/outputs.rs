@@ -1,8 +1,9 @@
 //! What the thread of the Services shares with the other tasks.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use base::sync::{Mutex, MutexGuard};
 use itertools::Itertools;
 use jiff::Timestamp;
 use nix::errno::Errno;
@@ -79,6 +80,6 @@ pub(super) struct SharedCompiler(Arc<Mutex<Compiler>>);
 
 impl SharedCompiler {
     pub fn lock(&self) -> MutexGuard<'_, Compiler> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

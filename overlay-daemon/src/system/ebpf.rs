@@ -1,7 +1,5 @@
 //! Loading eBPF programs, and counting those of a link.
 
-use std::thread;
-
 use aya::EbpfLoader;
 use nix::errno::Errno;
 use nix::libc::{
@@ -41,7 +39,8 @@ fn without_files<T: Send + 'static>(create: fn() -> T) -> T {
         }
         create()
     };
-    let thread = thread::Builder::new().spawn(restricted).ok();
+    // Without the thread, `create` runs here and only lacks the restriction.
+    let thread = base::spawn_thread("ebpf-loader", restricted).ok();
     thread
         .and_then(|thread| thread.join().ok())
         .unwrap_or_else(create)

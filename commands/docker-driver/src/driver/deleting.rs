@@ -11,7 +11,6 @@ use crate::container::Container;
 use crate::daemon_files;
 use crate::endpoint::Endpoint;
 use crate::error::Error;
-use crate::locks::lock;
 use crate::queries::Existing;
 
 /// Docker's API lists an endpoint within this time after the request for its address.
@@ -24,17 +23,19 @@ impl Driver {
 
     /// Deletes the endpoints for which Docker's call was missed, given the ids that Docker knows, and repairs the others.
     pub fn collect(&self, known: &BTreeSet<String>) -> Result<(), Error> {
-        lock(&self.recent).retain(|_, time| time.elapsed() < CREATION_TIMEOUT);
+        self.recent
+            .lock()
+            .retain(|_, time| time.elapsed() < CREATION_TIMEOUT);
         self.delete_stale(|endpoint| {
             let is_unknown = match &endpoint.details.id {
                 Some(id) => !known.contains(id),
                 // The previous driver may have just added it.
                 None => self.started.elapsed() > CREATION_TIMEOUT,
             };
-            is_unknown && !lock(&self.recent).contains_key(&endpoint.conf.attachment)
+            is_unknown && !self.recent.lock().contains_key(&endpoint.conf.attachment)
         })?;
         self.inform_daemon();
-        let containers = Container::all(lock(&self.endpoints).values());
+        let containers = Container::all(self.endpoints.lock().values());
         let sandboxes = containers
             .iter()
             .map(|it| it.first().details.sandbox.as_deref());
@@ -56,7 +57,7 @@ impl Driver {
         is_abandoned: impl Fn(&Endpoint) -> bool,
     ) -> Result<usize, Error> {
         // The links are read last, so that they include that of each new endpoint.
-        let mut stale: Vec<Endpoint> = lock(&self.endpoints).values().cloned().collect();
+        let mut stale: Vec<Endpoint> = self.endpoints.lock().values().cloned().collect();
         let links = self.host.links()?;
         stale.retain(|endpoint| {
             let has_link = links.contains(&identity::host_link_name(&endpoint.conf.attachment));
@@ -90,9 +91,11 @@ impl Driver {
             return Ok(());
         };
         self.host.del(&endpoint)?;
-        lock(&self.endpoints).remove(&endpoint.conf.attachment);
+        self.endpoints.lock().remove(&endpoint.conf.attachment);
         if !endpoint.has_requested_addresses() {
-            lock(&self.pools).release(endpoint.leased().collect(), Instant::now());
+            self.pools
+                .lock()
+                .release(endpoint.leased().collect(), Instant::now());
         }
         if daemon_files::mention(&endpoint) {
             self.inform_daemon();

@@ -1,7 +1,6 @@
 //! An endpoint gets its container.
 
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use tracing::warn;
@@ -129,8 +128,8 @@ impl Driver {
                 warn!(endpoint = id, %error, "the network of a container is completed after its start");
             }
         };
-        let thread = thread::Builder::new().spawn(complete);
-        thread.map(drop).map_err(Error::io("start a thread"))
+        base::spawn_thread("container-start", complete).map_err(Error::io("start a thread"))?;
+        Ok(())
     }
 
     /// Repeats `attempt` until it returns true, or the endpoint is deleted.

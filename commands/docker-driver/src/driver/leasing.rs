@@ -13,7 +13,6 @@ use netlink::Mac;
 use super::Driver;
 use crate::endpoint::Endpoint;
 use crate::error::Error;
-use crate::locks::lock;
 use crate::protocol::{NewEndpoint, PoolId};
 
 impl Driver {
@@ -43,7 +42,7 @@ impl Driver {
     /// Reverts [`Driver::request_address`] if Docker has not created the endpoint.
     pub fn release_address(&self, pool: PoolId, address: IpAddr) -> Result<(), Error> {
         self.delete(|it| it.details.id.is_none() && it.has_address(address))?;
-        lock(&self.pools).adopt(pool, address);
+        self.pools.lock().adopt(pool, address);
         Ok(())
     }
 
@@ -93,7 +92,7 @@ impl Driver {
         addresses: &[IpAddr],
     ) -> Result<Endpoint, Error> {
         endpoint.request(addresses);
-        let pools = lock(&self.pools);
+        let pools = self.pools.lock();
         self.add(&mut endpoint)?;
         drop(pools);
         self.save_new(&endpoint)?;
@@ -102,8 +101,10 @@ impl Driver {
 
     fn add_from_pool(&self, mut endpoint: Endpoint, pool: PoolId) -> Result<Endpoint, Error> {
         let node = self.host.node()?;
-        let mut pools = lock(&self.pools);
-        let leased: HashSet<IpAddr> = lock(&self.endpoints)
+        let mut pools = self.pools.lock();
+        let leased: HashSet<IpAddr> = self
+            .endpoints
+            .lock()
             .values()
             .flat_map(Endpoint::leased)
             .collect();
@@ -130,13 +131,19 @@ impl Driver {
     fn add(&self, endpoint: &mut Endpoint) -> Result<(), Error> {
         self.host.add(endpoint)?;
         let attachment = &endpoint.conf.attachment;
-        lock(&self.recent).insert(attachment.clone(), Instant::now());
-        lock(&self.endpoints).insert(attachment.clone(), endpoint.clone());
+        self.recent
+            .lock()
+            .insert(attachment.clone(), Instant::now());
+        self.endpoints
+            .lock()
+            .insert(attachment.clone(), endpoint.clone());
         Ok(())
     }
 
     fn save_new(&self, endpoint: &Endpoint) -> Result<(), Error> {
-        lock(&self.recent).insert(endpoint.conf.attachment.clone(), Instant::now());
+        self.recent
+            .lock()
+            .insert(endpoint.conf.attachment.clone(), Instant::now());
         self.save(endpoint)
     }
 }

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use base::sync::{Mutex, MutexGuard};
 use node_api::config::Config;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -19,7 +20,6 @@ use super::fake_host::{FakeHost, HostState};
 use crate::api::Api;
 use crate::error::Error;
 use crate::handler::Handler;
-use crate::locks::lock;
 use crate::protocol::Call;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -105,7 +105,7 @@ impl FakeDocker {
     }
 
     pub fn state(&self) -> MutexGuard<'_, DockerState> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     pub fn start_driver(&mut self) {
@@ -321,17 +321,17 @@ async fn respond(stream: UnixStream, state: Arc<Mutex<DockerState>>) -> std::io:
         }
     }
     let path = head.split(' ').nth(1).unwrap();
-    lock(&state).requests.push(path.to_owned());
+    state.lock().requests.push(path.to_owned());
     if path.starts_with("/events?") {
         let (sender, mut events) = mpsc::unbounded_channel();
-        lock(&state).subscriber = Some(sender);
+        state.lock().subscriber = Some(sender);
         stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
         while let Some(event) = events.recv().await {
             stream.write_all(format!("{event}\n").as_bytes()).await?;
         }
         return Ok(());
     }
-    let document = lock(&state).document(path);
+    let document = state.lock().document(path);
     let response = match document {
         Some(document) => format!("HTTP/1.1 200 OK\r\n\r\n{document}"),
         None => "HTTP/1.1 404 Not Found\r\n\r\n".to_owned(),

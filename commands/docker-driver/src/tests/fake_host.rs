@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use base::sync::{Mutex, MutexGuard};
 use cni::{Attachment, IpConfig, identity};
 use ipnetwork::IpNetwork;
 use node_host::port_mapping::PortMapping;
@@ -13,7 +13,6 @@ use crate::container::Container;
 use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::host::{Gateway, Host, NodeNetwork, Phase};
-use crate::locks::lock;
 use crate::queries::Existing;
 
 const CIDRS: [&str; 2] = ["10.32.0.0/22", "fd32::/64"];
@@ -51,7 +50,7 @@ pub struct HostState {
 
 impl FakeHost {
     pub fn state(&self) -> MutexGuard<'_, HostState> {
-        lock(&self.0)
+        self.0.lock()
     }
 
     fn work(&self, amount: usize) -> MutexGuard<'_, HostState> {

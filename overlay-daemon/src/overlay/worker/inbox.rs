@@ -3,7 +3,9 @@
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use base::sync::Mutex;
 
 use super::Wakeup;
 use crate::overlay::ReconcilerInput;
@@ -49,26 +51,19 @@ impl Inbox {
     }
 
     pub(super) fn has_input(&self) -> bool {
-        self.lock().input.is_some()
+        self.0.pending.lock().input.is_some()
     }
 
     pub(super) fn take(&self) -> Wakeup {
         let mut bytes = [0; 64];
         while matches!((&self.0.woken).read(&mut bytes), Ok(1..)) {}
-        std::mem::take(&mut self.lock())
+        std::mem::take(&mut self.0.pending.lock())
     }
 
     fn post(&self, change: impl FnOnce(&mut Wakeup)) {
-        change(&mut self.lock());
+        change(&mut self.0.pending.lock());
         // This fails only if the socket is full, so that the thread wakes up anyway.
         let _ = (&self.0.wake).write(&[1]);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Wakeup> {
-        self.0
-            .pending
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeSet, HashSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use base::sync::{Mutex, MutexGuard};
 use domain_rules::{GrantChanges, Reply, Streams};
 use ipnetwork::IpNetwork;
 use netlink::conntrack;
@@ -62,7 +62,7 @@ impl Learner {
         Self {
             resolvers: Resolvers::new(config, state),
             book,
-            table: table.into(),
+            table: Mutex::new(table),
             cluster: Mutex::new(Cluster {
                 membership,
                 configured: config.cluster_cidrs.clone(),
@@ -117,7 +117,6 @@ impl Learner {
         if let Err(error) = self
             .table
             .lock()
-            .unwrap_or_else(PoisonError::into_inner)
             .patch(|transaction| grants::change(transaction, &changes))
         {
             debug!(%error, "cannot write resolved addresses, so the table is replaced");
@@ -162,7 +161,7 @@ impl Learner {
 
     /// A host that becomes a node loses its grants.
     fn cluster(&self) -> MutexGuard<'_, Cluster> {
-        let mut cluster = self.cluster.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cluster = self.cluster.lock();
         if cluster.update() {
             self.book
                 .lock()

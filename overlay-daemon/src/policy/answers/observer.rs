@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::os::fd::AsFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::sync::Mutex;
 use domain_rules::{Reply, Streams};
 use netlink::nflog::Listener;
 use tracing::debug;
@@ -48,10 +49,10 @@ impl Observer {
         let _worker = Worker::start("dns-names", move |end| {
             let mut cleanup = Instant::now();
             while end.wait(Some(socket.as_fd()), cleanup) {
-                let read = lock(&shared).read();
+                let read = shared.lock().read();
                 pause_after_error(read);
                 if Instant::now() >= cleanup {
-                    lock(&shared).streams.retain(|pod, _| learner.knows(*pod));
+                    shared.lock().streams.retain(|pod, _| learner.knows(*pod));
                     cleanup = Instant::now() + CLEANUP_INTERVAL;
                 }
             }
@@ -61,7 +62,7 @@ impl Observer {
 
     /// Reads what the thread has not read yet. The caller must not have locked the book.
     pub fn catch_up(&self) {
-        if let Err(error) = lock(&self.copies).read() {
+        if let Err(error) = self.copies.lock().read() {
             debug!(%error, "flows may lack the latest domain names");
         }
     }
@@ -77,8 +78,4 @@ impl Copies {
         });
         lost.map(drop)
     }
-}
-
-fn lock(copies: &Mutex<Copies>) -> MutexGuard<'_, Copies> {
-    copies.lock().unwrap_or_else(PoisonError::into_inner)
 }

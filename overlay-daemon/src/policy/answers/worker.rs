@@ -4,7 +4,7 @@ use std::io::{self, Read};
 use std::net::Shutdown;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Instant;
 
 use crate::system::poll::wait_readable;
@@ -24,11 +24,7 @@ impl Worker {
             end.set_nonblocking(true)?;
             Ok(Self {
                 signal,
-                thread: Some(
-                    thread::Builder::new()
-                        .name(name.into())
-                        .spawn(move || run(&End(end)))?,
-                ),
+                thread: Some(base::spawn_thread(name, move || run(&End(end)))?),
             })
         };
         start().map_err(|source| netlink::Error::Io {
