@@ -3,25 +3,14 @@
 use std::io;
 use std::path::Path;
 
-use cni::files::{self, Durability, Limit};
+use cni::files::{self, Durability};
+use node_host::state_file::{self, IfDamaged};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tracing::warn;
 
 /// The default value stands for a missing file, and for a damaged one, which is kept under another name.
 pub fn load<T: DeserializeOwned + Default>(path: &Path) -> T {
-    let read = || -> io::Result<T> {
-        let bytes = files::read_up_to(path, Limit::Large)?;
-        Ok(serde_json::from_slice(&bytes)?)
-    };
-    let error = match read() {
-        Ok(value) => return value,
-        Err(error) if files::is_missing(&error) => return T::default(),
-        Err(error) => error,
-    };
-    let kept = files::set_aside(path);
-    warn!(%error, path = %path.display(), ?kept, "cannot read a file of the driver, which starts without it");
-    T::default()
+    state_file::load(path, IfDamaged::SetAside).unwrap_or_default()
 }
 
 /// Removes the file for the default value.

@@ -1,7 +1,6 @@
 //! How a new attachment waits until the daemon has put the rules of its networks in force.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -41,24 +40,14 @@ pub struct Admission {
 /// Code 5 if it exists and cannot be read.
 pub fn ruled_addresses(socket: &Path) -> Result<RuledAddresses> {
     let path = socket.with_file_name(FILE);
-    let read = || -> io::Result<RuledAddresses> {
-        Ok(serde_json::from_slice(&files::read_up_to(
-            &path,
-            files::Limit::Large,
-        )?)?)
-    };
-    match read() {
-        Err(error) if files::is_missing(&error) => Ok(RuledAddresses::new()),
-        read => read.map_err(|error| {
-            Error::new(
-                Code::Io,
-                format!(
-                    "cannot read {}: {error}: restart the heddle daemon",
-                    path.display()
-                ),
-            )
-        }),
-    }
+    let addresses = files::read_json(&path, files::Limit::Large).map_err(|error| {
+        let file = path.display();
+        Error::new(
+            Code::Io,
+            format!("cannot read {file}: {error}: restart the heddle daemon"),
+        )
+    })?;
+    Ok(addresses.unwrap_or_default())
 }
 
 impl Admission {

@@ -2,6 +2,7 @@
 //! configuration.
 
 mod aside;
+mod json;
 mod pasted;
 mod read;
 
@@ -13,6 +14,7 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::OFlag;
 
 pub use self::aside::set_aside;
+pub use self::json::{JsonError, read_json};
 pub use self::pasted::{Lookalike, explain_json_error};
 pub use self::read::{
     Limit, read, read_own, read_stream, read_text, read_text_up_to, read_up_to,

@@ -10,6 +10,7 @@ pub mod resolver_files;
 pub mod routing_rules;
 pub mod runtime;
 pub mod source_check;
+pub mod state_file;
 pub mod tables;
 pub mod volumes;
 

@@ -18,10 +18,8 @@ pub type NetworkMembers = BTreeMap<String, BTreeSet<IpAddr>>;
 /// # Errors
 /// If the file cannot be read or is damaged.
 pub fn read(run_dir: &Path) -> io::Result<NetworkMembers> {
-    match files::read_up_to(&run_dir.join(FILE), Limit::Large) {
-        Err(error) if files::is_missing(&error) => Ok(NetworkMembers::new()),
-        bytes => Ok(serde_json::from_slice(&bytes?)?),
-    }
+    let members = files::read_json(&run_dir.join(FILE), Limit::Large)?;
+    Ok(members.unwrap_or_default())
 }
 
 /// Replaces the file, or removes it if there are no networks.

@@ -2,22 +2,15 @@
 
 use std::io::{BufWriter, Write};
 use std::marker::PhantomData;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
+use node_host::state_file::{self, IfDamaged};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::warn;
 
 use super::State;
 use super::state_files::{self, PendingWrites};
-
-/// Reads a file that the caller does not write. A damaged file is ignored.
-pub fn load<T: DeserializeOwned>(path: &Path) -> Option<T> {
-    state_files::read(path).unwrap_or_else(|error| {
-        warn!("{} is damaged and ignored: {error}", path.display());
-        None
-    })
-}
 
 /// Has a file deleted within two seconds or at exit. Does not block.
 pub fn remove(state: &State, path: PathBuf) {
@@ -47,12 +40,9 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Cache<T> {
         }
     }
 
-    /// Reads the file of an earlier daemon. A damaged file is [set aside](state_files::set_aside).
+    /// Reads the file of an earlier daemon. A damaged file is [set aside](state_file::set_aside).
     pub fn load(&self) -> Option<T> {
-        state_files::read(&self.path).unwrap_or_else(|error| {
-            state_files::set_aside(&self.path, error);
-            None
-        })
+        state_file::load(&self.path, IfDamaged::SetAside)
     }
 
     /// Has the value written within two seconds or at exit, unless a newer one replaces it. Does not block.

@@ -4,11 +4,11 @@
 //! - A [cache](super::cache) is written later, and at exit.
 //! - [`write_blocking`] is for the start of a feature, before any task runs.
 //!
-//! A file is never overwritten after a failed read. Its feature either waits until it is readable, or calls [`set_aside`] and begins again.
+//! A file is never overwritten after a failed read. Its feature either waits until it is readable, or sets the file aside and begins again:
+//! see [`node_host::state_file`].
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -16,37 +16,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::sync::Mutex;
-use cni::files::{self, Durability, Limit};
-use serde::de::DeserializeOwned;
+use cni::files::{self, Durability};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use tracing::warn;
 
 /// Changes of a cache within this time are written together.
 const WRITE_DELAY: Duration = Duration::from_secs(2);
-
-/// Reads a JSON file; `None` if it does not exist.
-///
-/// # Errors
-/// If the file cannot be read or is damaged.
-pub fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
-    match files::read_up_to(path, Limit::Large) {
-        Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
-        Err(error) if files::is_missing(&error) => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
-/// Keeps an unreadable file under another name, so that the next write does not destroy it, and logs that with its `cause`.
-pub fn set_aside(path: &Path, cause: impl Display) {
-    let file = path.display();
-    match files::set_aside(path) {
-        Ok(Some(kept)) => warn!("{file} is damaged and kept as {}: {cause}", kept.display()),
-        Ok(None) => {}
-        Err(error) => warn!("{file} is damaged ({cause}) and cannot be renamed: {error}"),
-    }
-}
 
 /// Replaces a file atomically and durably, on another thread. Creates its directory if it is missing. Only root can read the file.
 ///

@@ -6,15 +6,15 @@ use std::io;
 use std::path::PathBuf;
 
 use base::sync::Mutex;
-use cni::files::{self, Durability};
+use cni::files::{self, Durability, Limit};
 use netlink::sysctl::Tree;
 use node_api::Problem;
 use node_api::config::Config;
 use node_api::names::{DEVICE, TUNNEL};
+use node_host::state_file;
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
-use super::state_files;
 use crate::system::clocks::boot_id;
 
 /// Held while a thread changes the file.
@@ -41,13 +41,13 @@ impl SavedValue {
 
 /// The sysctls that the daemon has changed, by their keys. Those of earlier boots are left out: the administrator may have set them since.
 pub fn changed(config: &Config) -> BTreeMap<String, SavedValue> {
-    // A missing or damaged file means that nothing is restored.
+    // A missing or damaged file means that nothing is restored. `save` logs the damage, and sets the file aside.
     read(config).unwrap_or_default()
 }
 
 fn read(config: &Config) -> io::Result<BTreeMap<String, SavedValue>> {
     let mut saved: BTreeMap<String, SavedValue> =
-        state_files::read(&file(config))?.unwrap_or_default();
+        files::read_json(&file(config), Limit::Large)?.unwrap_or_default();
     let boot = boot_id();
     saved.retain(|_, value| value.boot.is_none() || value.boot == boot);
     Ok(saved)
@@ -86,7 +86,7 @@ pub fn ensure(config: &Config, key: &str, value: &str) -> Result<(), Problem> {
 fn save(config: &Config, key: &str, before: String, now: &str) -> io::Result<()> {
     let _saving = SAVING.lock();
     let mut saved = read(config).unwrap_or_else(|error| {
-        state_files::set_aside(&file(config), error);
+        state_file::set_aside(&file(config), error);
         BTreeMap::new()
     });
     // The settings of an interface end with it.

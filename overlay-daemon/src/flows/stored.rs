@@ -18,6 +18,7 @@ use flate2::write::GzEncoder;
 use flows::{Coverage, Filter, Flow, History, Pod};
 use node_api::Interner;
 use node_api::config::Config;
+use node_host::state_file;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
@@ -71,7 +72,7 @@ impl HistoryFile {
             Err(error) if files::is_missing(&error) => {}
             Err(error) => {
                 let cause = format!("{error}: the history of flows begins again");
-                state_files::set_aside(&self.path, cause);
+                state_file::set_aside(&self.path, cause);
             }
         }
     }

@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use async_util::http_connections::Connections;
 use base::Protocol;
+use cni::files::{self, Limit};
 use node_api::Problem;
 use node_api::config::{Config, PublicAddress};
 use node_api::socket::tokens::ListedToken;
+use node_host::state_file;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
@@ -90,11 +92,11 @@ impl Issuer {
             problem: None,
         };
         let path = issuer.path();
-        match state_files::read(&path) {
+        match files::read_json(&path, Limit::Large) {
             Ok(store) => issuer.store = store.unwrap_or_default(),
             Err(error) => {
                 let cause = format!("{error}: its tokens are not valid any more");
-                state_files::set_aside(&path, cause);
+                state_file::set_aside(&path, cause);
             }
         }
         issuer

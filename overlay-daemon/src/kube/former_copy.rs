@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use node_api::config::Config;
+use node_host::state_file::{self, IfDamaged};
 use serde::Deserialize;
 use services::{Environment, Key, Service, Slice};
-
-use crate::core::cache;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -20,6 +19,7 @@ pub struct FormerCopy {
 impl FormerCopy {
     /// Blocks.
     pub fn load(config: &Config) -> Option<Self> {
-        cache::load(&node_api::state_files::PROXY.path(&config.state_dir))
+        let path = node_api::state_files::PROXY.path(&config.state_dir);
+        state_file::load(&path, IfDamaged::Ignore)
     }
 }

@@ -7,6 +7,7 @@ use node_api::Problem;
 use node_api::config::{Config, MembershipKind};
 use node_api::host::identity::{Identity, listed_original};
 use node_host::host_addresses;
+use node_host::state_file::{self, IfDamaged};
 
 use super::source::{Inputs, Membership, OwnNode, publish_problem};
 use crate::core::{State, state_files};
@@ -49,9 +50,8 @@ pub(super) async fn record(config: Config, state: State) -> Infallible {
         let is_member = membership.borrow_and_update().may_assign_addresses;
         if is_member && !current.endpoints.is_empty() && stored.as_ref() != Some(&current) {
             let path = Identity::path(&config.state_dir);
-            if let Err(error) = state_files::read::<Identity>(&path) {
-                state_files::set_aside(&path, error);
-            }
+            // The content is not needed: loading keeps a damaged file from being overwritten.
+            state_file::load::<Identity>(&path, IfDamaged::SetAside);
             let bytes = serde_json::to_vec(&current).unwrap_or_default();
             if let Err(error) = state_files::write(path.clone(), bytes).await {
                 tracing::warn!(file = %path.display(), %error, "cannot store the node's name");

@@ -1,10 +1,12 @@
 //! The key pair with which this node signs the addresses of its new pods, and authenticates itself to other nodes. Gossip has its own.
 
-use std::io::{self, ErrorKind};
+use std::io;
 
+use cni::files::{self, JsonError, Limit};
 use gossip::PrivateKey;
 use node_api::Problem;
 use node_api::config::Config;
+use node_host::state_file;
 use rand::TryRng;
 use rand::rngs::SysRng;
 
@@ -20,15 +22,13 @@ pub(super) fn load(config: &Config) -> Result<PrivateKey, Problem> {
         let cause = format!("cannot read or write the key: {error}");
         Problem::new(path.display(), cause)
     };
-    let stored = match cni::files::read(&path) {
-        Ok(bytes) => serde_json::from_slice(&bytes).ok(),
-        Err(error) if error.kind() == ErrorKind::NotFound => None,
-        Err(error) => return Err(failed(error)),
-    };
-    if let Some(key) = stored {
-        return Ok(key);
+    match files::read_json(&path, Limit::Default) {
+        Ok(Some(key)) => return Ok(key),
+        Ok(None) => {}
+        // The parser's message could quote the secret.
+        Err(JsonError::Damaged(_)) => state_file::set_aside(&path, "it contains no key"),
+        Err(JsonError::Unreadable(error)) => return Err(failed(error)),
     }
-    state_files::set_aside(&path, "it contains no key");
     let mut random = [0; 32];
     SysRng
         .try_fill_bytes(&mut random)

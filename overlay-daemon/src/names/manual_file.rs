@@ -1,8 +1,8 @@
 //! The file with the operator's changes of names. No other node has a copy, so it is not written while it cannot be read.
 
-use std::io;
 use std::path::{Path, PathBuf};
 
+use cni::files::{self, JsonError, Limit};
 use node_api::status::Warning;
 use node_api::{Problem, Severity};
 
@@ -18,7 +18,7 @@ pub(super) struct ManualFile {
     /// `None` until the file has been read or written.
     content: Option<Manual>,
     /// Why the last read has failed.
-    error: Option<io::Error>,
+    error: Option<JsonError>,
 }
 
 impl ManualFile {
@@ -37,7 +37,7 @@ impl ManualFile {
         if self.content.is_some() {
             return;
         }
-        match state_files::read(&self.path) {
+        match files::read_json(&self.path, Limit::Large) {
             Ok(content) => {
                 self.content = content;
                 self.error = None;

@@ -2,7 +2,6 @@
 //! without a word, and Docker's resolver prefers the local one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::path::PathBuf;
 
 use cni::files::{self, Limit};
@@ -24,13 +23,9 @@ impl VolumesFile {
         let Some(path) = &self.0 else {
             return Vec::new();
         };
-        let read = || -> io::Result<Vec<ServiceWithVolume>> {
-            let bytes = files::read_up_to(path, Limit::Default)?;
-            Ok(serde_json::from_slice(&bytes)?)
-        };
-        match read() {
-            Ok(services) => duplicates(&services, &directory.read().index, node),
-            Err(error) if files::is_missing(&error) => Vec::new(),
+        match files::read_json::<Vec<ServiceWithVolume>>(path, Limit::Default) {
+            Ok(Some(services)) => duplicates(&services, &directory.read().index, node),
+            Ok(None) => Vec::new(),
             Err(error) => {
                 let text = format!("cannot read {}: {error}", path.display());
                 vec![warning(text, "systemctl restart heddle-docker")]

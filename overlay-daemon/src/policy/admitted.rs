@@ -5,9 +5,10 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use cni::files::{self, Durability, Limit};
+use cni::files::{self, Durability};
 use node_api::Problem;
 use node_host::leases::leases;
+use node_host::state_file::{self, IfDamaged};
 use policy::Pod;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
@@ -43,17 +44,14 @@ impl AdmittedPods {
     /// Without a file, policies were not enabled before. All existing pods keep their connectivity until the API server has reported
     /// the policies.
     pub fn read(network: &str, file: PathBuf) -> Self {
-        let stored = files::read_up_to(&file, Limit::Large)
-            .ok()
-            .and_then(|content| serde_json::from_slice(&content).ok())
-            .unwrap_or_else(|| Self {
-                others: lease_owners(network)
-                    .unwrap_or_default()
-                    .into_iter()
-                    .map(|(address, owner)| (address, Some(owner)))
-                    .collect(),
-                ..Self::default()
-            });
+        let stored = state_file::load(&file, IfDamaged::Ignore).unwrap_or_else(|| Self {
+            others: lease_owners(network)
+                .unwrap_or_default()
+                .into_iter()
+                .map(|(address, owner)| (address, Some(owner)))
+                .collect(),
+            ..Self::default()
+        });
         Self {
             file,
             network: network.to_owned(),

@@ -18,6 +18,7 @@ use std::time::Duration;
 use async_util::ticks;
 use node_api::config::Config;
 use node_api::status::PolicyState;
+use node_host::state_file::{self, IfDamaged};
 use policy::description::{Description, PodScope, Versions};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, Interval};
@@ -205,7 +206,8 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         if self.progress.has(source) {
             return Vec::new();
         }
-        let Some(mut cached) = cache::load::<Store>(&self.former_copy) else {
+        let Some(mut cached) = state_file::load::<Store>(&self.former_copy, IfDamaged::Ignore)
+        else {
             return Vec::new();
         };
         let mut scope = PodScope::Cluster;

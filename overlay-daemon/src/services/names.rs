@@ -7,12 +7,12 @@ use k8s_client::stored_objects;
 use node_api::config::Config;
 use node_api::socket::services::ServiceNames;
 use node_api::state_files;
+use node_host::state_file::{self, IfDamaged};
 use services::api::{ApiService, ApiServiceCidr};
 use services::{Compiler, Frontend, FrontendKind, Service};
 
 use super::environment;
 use super::settings::service_settings;
-use crate::core::cache;
 use crate::kube::former_copy::FormerCopy;
 use crate::membership::kubernetes::facts::stored_node_facts;
 
@@ -23,9 +23,9 @@ pub fn stored_service_names(config: &Config, address: IpAddr) -> ServiceNames {
         .unwrap_or_default();
     let mut compiler = service_settings(config).compiler();
     *compiler.next_environment_mut() = stored.environment;
-    compiler.prefer_owners(
-        cache::load(&state_files::PROXY_OWNERS.path(&config.state_dir)).unwrap_or_default(),
-    );
+    let owners_file = state_files::PROXY_OWNERS.path(&config.state_dir);
+    let owners = state_file::load(&owners_file, IfDamaged::Ignore);
+    compiler.prefer_owners(owners.unwrap_or_default());
     for (key, service) in stored.services {
         compiler.set_service(key, Some(service));
     }

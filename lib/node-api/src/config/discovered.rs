@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use cni::files;
+use cni::files::{self, Limit};
 use ipnetwork::IpNetwork;
 
 use super::{Config, MembershipKind};
@@ -17,8 +17,10 @@ impl Config {
 
     /// The ranges in that file. A damaged file has none, and is replaced when they are discovered again.
     pub fn stored_cidrs(&self) -> Vec<IpNetwork> {
-        let bytes = files::read(&self.discovered_cidrs_file()).unwrap_or_default();
-        serde_json::from_slice(&bytes).unwrap_or_default()
+        match files::read_json(&self.discovered_cidrs_file(), Limit::Default) {
+            Ok(Some(cidrs)) => cidrs,
+            Ok(None) | Err(_) => Vec::new(),
+        }
     }
 
     /// Adds the stored ranges of the families for which none is configured.

@@ -26,7 +26,8 @@ impl Identity {
 
     /// `None` if the file is missing or damaged.
     pub fn load(state_dir: &Path) -> Option<Self> {
-        serde_json::from_slice(&files::read(&Self::path(state_dir)).ok()?).ok()
+        // The daemon logs a damaged file, and sets it aside, before it writes a new one.
+        files::read_json(&Self::path(state_dir), Limit::Default).unwrap_or(None)
     }
 
     /// Whether a host with these addresses may be another one. Without a global address, its network is not configured yet.

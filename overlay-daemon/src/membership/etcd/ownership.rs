@@ -3,11 +3,10 @@
 //! Other nodes can take over a claim after `quarantine_seconds` without contact between its owner and etcd. The owner therefore assigns no new
 //! addresses after half of this time. After a restart only the wall clock shows how much time has passed, so the limit is a quarter.
 
-use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cni::files;
+use cni::files::{self, JsonError, Limit};
 use ipnetwork::IpNetwork;
 use node_api::Problem;
 use serde::{Deserialize, Serialize};
@@ -57,13 +56,15 @@ impl Ownership {
         quarantine: Duration,
         origin: Origin,
     ) -> Result<Self, Problem> {
-        let stored: Option<Content> = match files::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| {
-                Problem::new(path.display(), format!("the file is damaged: {error}"))
-                    .with_remedy("restore it, or remove it if this node has no pods")
-            })?,
-            Err(error) if error.kind() == ErrorKind::NotFound => None,
-            Err(error) => {
+        let stored: Option<Content> = match files::read_json(&path, Limit::Default) {
+            Ok(stored) => stored,
+            Err(JsonError::Damaged(error)) => {
+                let problem = Problem::new(path.display(), format!("the file is damaged: {error}"));
+                return Err(
+                    problem.with_remedy("restore it, or remove it if this node has no pods")
+                );
+            }
+            Err(JsonError::Unreadable(error)) => {
                 let cause = format!("cannot read it: {error}");
                 return Err(Problem::new(path.display(), cause));
             }

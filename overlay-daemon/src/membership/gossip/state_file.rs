@@ -1,11 +1,11 @@
 //! The file with the persistent state of the gossip protocol.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use cni::files::{self, Limit};
+use cni::files::{self, JsonError, Limit};
 use gossip::{PersistentState, StateWriter};
 use node_api::Problem;
 use tokio::task::JoinHandle;
@@ -131,15 +131,13 @@ impl StateFile {
 /// # Errors
 /// If the file is damaged or cannot be read. The node must not start without it: it may have granted slots.
 pub(super) fn load(path: &Path) -> Result<Option<PersistentState>, Problem> {
-    match files::read_up_to(path, Limit::Large) {
-        Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| {
+    files::read_json(path, Limit::Large).map_err(|error| match error {
+        JsonError::Damaged(error) => {
             Problem::new(path.display(), format!("the file is damaged: {error}"))
                 .with_remedy("restore it from a backup, or run `heddle join TOKEN` here")
-        }),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(Problem::new(
-            path.display(),
-            format!("cannot read it: {error}"),
-        )),
-    }
+        }
+        JsonError::Unreadable(error) => {
+            Problem::new(path.display(), format!("cannot read it: {error}"))
+        }
+    })
 }

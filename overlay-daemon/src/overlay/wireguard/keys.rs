@@ -20,7 +20,7 @@ use node_api::config::{Config, Encryption, MembershipKind};
 use node_api::host::identity;
 use node_api::state_files::StateFile;
 use node_api::tunnel_keys::{decode_key, encode_key};
-use node_host::host_addresses;
+use node_host::{host_addresses, state_file};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use tokio::sync::{mpsc, watch};
@@ -70,7 +70,7 @@ pub fn load_keys(config: &Config) -> Result<Option<OwnKeys>, Problem> {
         Some([first, second]) => [*first, *second],
         _ => {
             if !is_copied {
-                state_files::set_aside(&path, "it contains no key");
+                state_file::set_aside(&path, "it contains no key");
             }
             let key = new_key(config)?;
             [key, key]
