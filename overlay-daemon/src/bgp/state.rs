@@ -140,12 +140,8 @@ fn remedy(failure: &Failure, peer: &BgpPeer) -> String {
 impl BgpState {
     /// Sessions that are not established, and routes that peers do not get.
     pub fn warnings(&self) -> Vec<Warning> {
-        let warning = |text, remedy| Warning {
-            about: ABOUT,
-            verdict: Severity::Error,
-            text,
-            remedy,
-        };
+        let warning =
+            |text: String, remedy: String| Warning::new(ABOUT, Severity::Error, text, remedy);
         let without_bfd = self
             .sessions
             .iter()

@@ -50,15 +50,14 @@ enum Change {
 
 impl PluginRules {
     pub fn warnings(&self) -> impl Iterator<Item = Warning> {
-        self.failures
-            .iter()
-            .take(MAX_WARNINGS)
-            .map(|failure| Warning {
-                about: ABOUT,
-                verdict: Severity::Error,
-                text: format!("cannot restore the rules of a container: {failure}"),
-                remedy: "create the container again; the daemon also keeps trying".into(),
-            })
+        self.failures.iter().take(MAX_WARNINGS).map(|failure| {
+            Warning::new(
+                ABOUT,
+                Severity::Error,
+                format!("cannot restore the rules of a container: {failure}"),
+                "create the container again; the daemon also keeps trying",
+            )
+        })
     }
 }
 

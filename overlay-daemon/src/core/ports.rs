@@ -109,18 +109,18 @@ fn warning(binding: Binding, error: &io::Error) -> Warning {
         Number::SameOnAllNodes => format!(", or set \"{key}\" to another port on all nodes"),
         Number::Fixed(_) | Number::OfService => String::new(),
     };
-    Warning {
-        about: About::PORTS,
-        verdict: Severity::Error,
-        text: format!(
+    Warning::new(
+        About::PORTS,
+        Severity::Error,
+        format!(
             "\"{key}\": {}: {effect}",
             bind_error(protocol, number, error)
         ),
-        remedy: format!(
+        format!(
             "stop that process{replace}; the daemon tries again every {} s",
             RETRY_INTERVAL.as_secs()
         ),
-    }
+    )
 }
 
 #[cfg(test)]

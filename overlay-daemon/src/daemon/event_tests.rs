@@ -189,12 +189,12 @@ fn the_same_change_of_many_peers_is_one_event() {
 fn invalid_policies_cause_an_event_when_they_appear_and_when_they_are_corrected() {
     let old = established();
     let mut new = old.clone();
-    new.warnings.push(Warning {
-        about: About::new("policy"),
-        verdict: Severity::Warning,
-        text: "NetworkPolicy default/p: invalid".into(),
-        remedy: "correct the policy".into(),
-    });
+    new.warnings.push(Warning::new(
+        About::new("policy"),
+        Severity::Warning,
+        "NetworkPolicy default/p: invalid",
+        "correct the policy",
+    ));
     let event = |severity, text: &str| (EventKind::Problem, severity, format!("policies: {text}"));
     let text = "NetworkPolicy default/p: invalid";
     assert_eq!(events(&old, &new), [event(Severity::Warning, text)]);

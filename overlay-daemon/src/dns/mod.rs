@@ -107,17 +107,17 @@ impl Feature for Dns {
     fn conditions(&self, state: &State, conditions: &mut Conditions) {
         let failure = state.watch::<ServerFailure>().borrow().0.clone();
         conditions.warn(failure.map(|problem| {
-            Warning {
-                about: About::PORTS,
-                verdict: Severity::Error,
-                text: format!(
+            Warning::new(
+                About::PORTS,
+                Severity::Error,
+                format!(
                     "containers cannot resolve names: {}: {}",
                     problem.subject, problem.cause
                 ),
-                remedy: problem
+                problem
                     .remedy
                     .unwrap_or_else(|| "correct that; the daemon tries again every second".into()),
-            }
+            )
         }));
     }
 

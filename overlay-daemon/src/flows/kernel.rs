@@ -70,12 +70,12 @@ pub(super) fn start(
 pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
     let health = state.watch::<Health>();
     let health = health.borrow();
-    conditions.warn(health.problem.clone().map(|text| Warning {
-        about: ABOUT,
-        verdict: Severity::Warning,
-        text,
-        remedy: health.remedy.clone(),
-    }));
+    conditions.warn(
+        health
+            .problem
+            .clone()
+            .map(|text| Warning::new(ABOUT, Severity::Warning, text, health.remedy.clone())),
+    );
 }
 
 pub(super) fn cleanup(cleanup: &mut Cleanup) {

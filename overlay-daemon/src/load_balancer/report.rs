@@ -119,25 +119,27 @@ pub(super) fn warnings(faults: &BTreeMap<IpAddr, Fault>) -> impl Iterator<Item =
                 .filter(|(_, other)| **other == fault)
                 .map(|(address, _)| *address)
                 .collect();
-            (!addresses.is_empty()).then(|| Warning {
-                about: ABOUT,
-                verdict: Severity::Warning,
-                text: format!("{} {}", fault.text(), list(&addresses)),
-                remedy: fault.remedy(),
+            (!addresses.is_empty()).then(|| {
+                Warning::new(
+                    ABOUT,
+                    Severity::Warning,
+                    format!("{} {}", fault.text(), list(&addresses)),
+                    fault.remedy(),
+                )
             })
         })
 }
 
 pub(super) fn warning(problem: &Problem) -> Warning {
-    Warning {
-        about: ABOUT,
-        verdict: Severity::Error,
-        text: format!("{}: {}", problem.subject, problem.cause),
-        remedy: problem
+    Warning::new(
+        ABOUT,
+        Severity::Error,
+        format!("{}: {}", problem.subject, problem.cause),
+        problem
             .remedy
             .clone()
             .unwrap_or_else(|| "see the daemon's log; it tries again".into()),
-    }
+    )
 }
 
 fn list(addresses: &[IpAddr]) -> String {

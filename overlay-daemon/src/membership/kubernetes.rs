@@ -295,15 +295,10 @@ impl NodeWatcher<'_> {
         // Kubernetes assigns a CIDR to one Node only, and does not reassign it while the Node exists.
         membership.may_assign_addresses = true;
         if self.config.network_policy && !self.has_key {
-            membership.warnings.push(Warning {
-                about: ABOUT_POLICY,
-                verdict: Severity::Warning,
-                text: "other nodes allow new pods of this node up to a second late, because its key for notifications cannot be stored".into(),
-                remedy: format!(
+            membership.warnings.push(Warning::new(ABOUT_POLICY, Severity::Warning, "other nodes allow new pods of this node up to a second late, because its key for notifications cannot be stored", format!(
                     "make {} writable and restart the daemon",
                     self.config.state_dir.display()
-                ),
-            });
+                )));
         }
         let watch_error = self
             .failure
@@ -338,14 +333,14 @@ impl NodeWatcher<'_> {
             }
             None => format!("the API server {server}: {cause}"),
         };
-        Warning {
-            about: ABOUT_API,
-            verdict: Severity::Error,
+        Warning::new(
+            ABOUT_API,
+            Severity::Error,
             text,
-            remedy: format!(
+            format!(
                 "test it with `curl -k {server}readyz`; until it answers, new and changed nodes are not reachable"
             ),
-        }
+        )
     }
 
     /// This node's CIDRs. If they are missing or invalid, the previous ones stay in use for the running pods.

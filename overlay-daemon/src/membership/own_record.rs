@@ -38,12 +38,12 @@ pub(super) fn remove_cidrs_without_range(config: &Config, membership: &mut Membe
         } else {
             continue;
         };
-        membership.warnings.push(Warning {
-            about: About::ADDRESSES,
-            verdict: Severity::Warning,
-            text: format!("\"cluster_cidrs\" has no range for the pod CIDR {cidr}, so {effect}"),
-            remedy: "add the range that contains the pod CIDRs of all nodes".into(),
-        });
+        membership.warnings.push(Warning::new(
+            About::ADDRESSES,
+            Severity::Warning,
+            format!("\"cluster_cidrs\" has no range for the pod CIDR {cidr}, so {effect}"),
+            "add the range that contains the pod CIDRs of all nodes",
+        ));
     }
 }
 

@@ -43,12 +43,8 @@ impl MulticastReport {
     }
 
     pub fn warnings(&self) -> impl Iterator<Item = Warning> {
-        let warning = |text, remedy| Warning {
-            about: ABOUT,
-            verdict: Severity::Error,
-            text,
-            remedy,
-        };
+        let warning =
+            |text: String, remedy: String| Warning::new(ABOUT, Severity::Error, text, remedy);
         let failed = self.problem.clone().map(|problem| {
             let text = format!("multicast between nodes may not work: {}", problem.cause);
             let other = || "correct this, or set \"multicast\" to false".to_owned();

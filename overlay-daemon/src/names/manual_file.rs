@@ -65,12 +65,12 @@ impl ManualFile {
 
     pub fn warning(&self) -> Option<Warning> {
         let problem = self.expect_readable().err()?;
-        Some(Warning {
-            about: ABOUT,
-            verdict: Severity::Error,
-            text: format!("{}: {}", problem.subject, problem.cause),
-            remedy: REMEDY.to_owned(),
-        })
+        Some(Warning::new(
+            ABOUT,
+            Severity::Error,
+            format!("{}: {}", problem.subject, problem.cause),
+            REMEDY,
+        ))
     }
 
     /// Returns when the new content is on disk. After a failure, the old one is still in force.

@@ -121,10 +121,5 @@ impl Feature for NamesFeature {
 
 /// A warning about records, for the status.
 fn warning(text: String, remedy: &str) -> Warning {
-    Warning {
-        about: ABOUT,
-        verdict: Severity::Warning,
-        text,
-        remedy: remedy.to_owned(),
-    }
+    Warning::new(ABOUT, Severity::Warning, text, remedy)
 }

@@ -28,11 +28,13 @@ pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
             .iter()
             .flat_map(|tunnels| &tunnels.port_conflicts),
     );
-    conditions.warn(replaced.map(|text| Warning {
-        about: About::PORTS,
-        verdict: Severity::Warning,
-        text: text.clone(),
-        remedy: "stop that program and restart the daemon".into(),
+    conditions.warn(replaced.map(|text| {
+        Warning::new(
+            About::PORTS,
+            Severity::Warning,
+            text.clone(),
+            "stop that program and restart the daemon",
+        )
     }));
 }
 
@@ -40,17 +42,12 @@ pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
 fn unknown_endpoints(report: &Report) -> Option<Warning> {
     let (underlay, known) = (report.underlay.as_ref()?, &report.known_addresses);
     let is_known = known.is_empty() || known.iter().any(|ip| underlay.endpoints.contains(&ip));
-    (!is_known).then(|| Warning {
-        about: About::ADDRESSES,
-        verdict: Severity::Warning,
-        text: format!(
+    (!is_known).then(|| Warning::new(About::ADDRESSES, Severity::Warning, format!(
             "the underlay {} has {}, but not {}, to which the other nodes send their packets",
             underlay.name,
             underlay.endpoints.iter().join(", "),
             known.iter().join(", ")
-        ),
-        remedy: "unless a router translates the address, set \"underlay\" to the interface that has it, or correct this node's entry at the membership source".into(),
-    })
+        ), "unless a router translates the address, set \"underlay\" to the interface that has it, or correct this node's entry at the membership source"))
 }
 
 pub(super) fn fill(state: &State, status: &mut Status) {

@@ -27,12 +27,7 @@ pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
 fn warnings(state: &PolicyState) -> Vec<Warning> {
     let mut warnings = Vec::new();
     let mut warn = |text: String, remedy: &str| {
-        warnings.push(Warning {
-            about: ABOUT,
-            verdict: Severity::Warning,
-            text,
-            remedy: remedy.into(),
-        });
+        warnings.push(Warning::new(ABOUT, Severity::Warning, text, remedy));
     };
     for invalid in &state.invalid {
         warn(

@@ -87,10 +87,5 @@ pub(super) fn missing_ipv6(state: &State) -> Option<Warning> {
         .filter(|tunnels| !tunnels.has_ipv6)?
         .transit
         .as_ref()?;
-    transit.peers.values().chain([&transit.own]).any(|node| node.is_hidden).then(|| Warning {
-        about: About::ADDRESSES,
-        verdict: Severity::Error,
-        text: "nodes behind NAT need IPv6 inside the tunnels, which this node lacks".into(),
-        remedy: "sysctl -w net.ipv6.conf.all.disable_ipv6=0, and use an underlay with an MTU of 1360 or more".into(),
-    })
+    transit.peers.values().chain([&transit.own]).any(|node| node.is_hidden).then(|| Warning::new(About::ADDRESSES, Severity::Error, "nodes behind NAT need IPv6 inside the tunnels, which this node lacks", "sysctl -w net.ipv6.conf.all.disable_ipv6=0, and use an underlay with an MTU of 1360 or more"))
 }

@@ -124,14 +124,14 @@ impl Feature for Services {
             conditions.fail(Impact::NoNewPods, progress.watch_problem);
         } else {
             conditions.warn(progress.watch_problem.map(|problem| {
-                Warning {
-                    about: ABOUT,
-                    verdict: Severity::Error,
-                    text: format!("changes of Services are not applied: {}", problem.cause),
-                    remedy: problem
+                Warning::new(
+                    ABOUT,
+                    Severity::Error,
+                    format!("changes of Services are not applied: {}", problem.cause),
+                    problem
                         .remedy
                         .unwrap_or_else(|| "check the API server".into()),
-                }
+                )
             }));
         }
         conditions.warn(state.watch::<BlockedPorts>().borrow().warning());

@@ -65,12 +65,7 @@ impl BlockedPorts {
                 "check the limits and the capabilities of the daemon; it tries again".into(),
             )
         };
-        Some(Warning {
-            about: ABOUT,
-            verdict: Severity::Warning,
-            text,
-            remedy,
-        })
+        Some(Warning::new(ABOUT, Severity::Warning, text, remedy))
     }
 }
 

@@ -21,6 +21,23 @@ pub struct Warning {
     pub remedy: String,
 }
 
+impl Warning {
+    /// `text` is a sentence that names the affected object, and `remedy` says how to correct it.
+    pub fn new(
+        about: About,
+        verdict: Severity,
+        text: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        Self {
+            about,
+            verdict,
+            text: text.into(),
+            remedy: remedy.into(),
+        }
+    }
+}
+
 /// A lower-case word, such as `gossip`, `ports` or `policy`. Each feature defines its own, so later versions add more.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]

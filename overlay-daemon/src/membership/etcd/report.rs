@@ -128,14 +128,14 @@ impl Driver {
 
 /// An unreachable store does not affect known nodes, only changes.
 fn unreachable(Failure { error, since, .. }: &Failure) -> Warning {
-    Warning {
-        about: ABOUT_ETCD,
-        verdict: Severity::Error,
-        text: format!(
+    Warning::new(
+        ABOUT_ETCD,
+        Severity::Error,
+        format!(
             "etcd has been unavailable since {since:.0}, so new and changed nodes are not reachable: {error}"
         ),
-        remedy: error.remedy().to_owned(),
-    }
+        error.remedy(),
+    )
 }
 
 /// Peers answer probes through the overlay, but their records in etcd have expired.
@@ -147,10 +147,10 @@ fn no_record(names: &[&str]) -> Warning {
             names.first().copied().unwrap_or_default(),
         ),
     };
-    Warning {
-        about: ABOUT_ETCD,
-        verdict: Severity::Warning,
-        text: format!("{peers} cannot renew the record in etcd, although probes are answered"),
-        remedy: format!("on {example}: heddle status"),
-    }
+    Warning::new(
+        ABOUT_ETCD,
+        Severity::Warning,
+        format!("{peers} cannot renew the record in etcd, although probes are answered"),
+        format!("on {example}: heddle status"),
+    )
 }

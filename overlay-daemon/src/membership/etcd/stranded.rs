@@ -67,13 +67,13 @@ impl Stranded {
                 )
             },
         );
-        Some(Warning {
-            about: ABOUT_ETCD,
-            verdict: Severity::Error,
-            text: format!(
+        Some(Warning::new(
+            ABOUT_ETCD,
+            Severity::Error,
+            format!(
                 "pods of this node are not reachable and may have duplicate addresses: {address} is in {cidr}"
             ),
-            remedy: "delete the pods that `heddle pods` lists, then create them again".to_owned(),
-        })
+            "delete the pods that `heddle pods` lists, then create them again",
+        ))
     }
 }

@@ -44,23 +44,20 @@ fn unreadable_gossip(gossip: &Gossip, from: IpAddr, mismatch: Mismatch) -> Warni
             "compare \"cluster_cidrs\", \"node_prefix_v4\" and \"node_prefix_v6\" on both nodes; behind NAT, set \"public_address\" here",
         ),
     };
-    Warning {
-        about: ABOUT_KEYS,
-        verdict,
-        text,
-        remedy: remedy.to_owned(),
-    }
+    Warning::new(ABOUT_KEYS, verdict, text, remedy)
 }
 
 /// A session number is at least the start of its process. A single one in the future does not tell which clock is wrong.
 fn slow_clock(sessions: &[u64], wall: Duration) -> Option<Warning> {
     let is_ahead = |session: &&u64| Duration::from_micros(**session) > wall + CLOCK_TOLERANCE;
     let ahead = sessions.iter().filter(is_ahead).count();
-    (ahead > 1 && 2 * ahead > sessions.len()).then(|| Warning {
-        about: ABOUT_CLOCK,
-        verdict: Severity::Warning,
-        text: "this node's clock is behind: it shows a time before most nodes started".into(),
-        remedy: "timedatectl set-ntp true; the cluster works meanwhile".into(),
+    (ahead > 1 && 2 * ahead > sessions.len()).then(|| {
+        Warning::new(
+            ABOUT_CLOCK,
+            Severity::Warning,
+            "this node's clock is behind: it shows a time before most nodes started",
+            "timedatectl set-ntp true; the cluster works meanwhile",
+        )
     })
 }
 

@@ -148,15 +148,10 @@ pub(super) fn unexpected_translation(
     now: Time,
 ) -> Option<Warning> {
     let (seen, own) = (gossip.seen_at(now)?, gossip.record());
-    (own.reach() != Reach::Hidden).then(|| Warning {
-        about: About::ADDRESSES,
-        verdict: Severity::Error,
-        text: format!("other nodes see this node at {seen} instead of {}, as behind NAT", own.address.ip()),
-        remedy: format!(
+    (own.reach() != Reach::Hidden).then(|| Warning::new(About::ADDRESSES, Severity::Error, format!("other nodes see this node at {seen} instead of {}, as behind NAT", own.address.ip()), format!(
             "set \"public_address\" to \"{seen}\" if the router forwards the UDP ports {}, or else to \"none\", which requires encryption",
             config.public_ports().iter().join(", ")
-        ),
-    })
+        )))
 }
 
 /// Nodes of an older version would send to the private addresses of those behind NAT.
@@ -171,12 +166,12 @@ pub(super) fn older_nodes(gossip: &Gossip) -> Option<Warning> {
         .find(|member| !member.supports_roaming)?
         .node
         .name;
-    Some(Warning {
-        about: About::ADDRESSES,
-        verdict: Severity::Error,
-        text: format!(
+    Some(Warning::new(
+        About::ADDRESSES,
+        Severity::Error,
+        format!(
             "an older version of Heddle is on {older}, which cannot reach {translated} behind NAT"
         ),
-        remedy: format!("upgrade Heddle on {older}"),
-    })
+        format!("upgrade Heddle on {older}"),
+    ))
 }

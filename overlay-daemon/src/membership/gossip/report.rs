@@ -195,13 +195,12 @@ fn add_peers(
         .extend((!older.is_empty()).then(|| older_version(&older)));
     if known > 0 && membership.nodes.is_empty() {
         // Only a warning: the others may have failed, and this node still works.
-        membership.warnings.push(Warning {
-            about: ABOUT_GOSSIP,
-            verdict: Severity::Error,
-            text: format!("none of the {known} known peers is reachable"),
-            remedy: "check the underlay; run `heddle forget` for nodes that will never return"
-                .into(),
-        });
+        membership.warnings.push(Warning::new(
+            ABOUT_GOSSIP,
+            Severity::Error,
+            format!("none of the {known} known peers is reachable"),
+            "check the underlay; run `heddle forget` for nodes that will never return",
+        ));
     }
 }
 

@@ -25,12 +25,12 @@ pub(super) fn warnings(gossip: &Gossip, now: Time) -> Vec<Warning> {
 }
 
 fn same_name(other: IpAddr) -> Warning {
-    Warning {
-        about: ABOUT_GOSSIP,
-        verdict: Severity::Warning,
-        text: format!("the host at {other} has the same name as this node, and cannot join"),
-        remedy: format!("on {other}: heddle status"),
-    }
+    Warning::new(
+        ABOUT_GOSSIP,
+        Severity::Warning,
+        format!("the host at {other} has the same name as this node, and cannot join"),
+        format!("on {other}: heddle status"),
+    )
 }
 
 /// Electors are down, or do not confirm this node's claim.
@@ -77,12 +77,7 @@ pub(super) fn missing_electors(electors: &Electors, config: &Config) -> Option<W
             format!("{restore}; `heddle electors set` replaces an elector that will not return");
         (Severity::Warning, text, remedy)
     };
-    Some(Warning {
-        about: ABOUT_GOSSIP,
-        verdict,
-        text,
-        remedy,
-    })
+    Some(Warning::new(ABOUT_GOSSIP, verdict, text, remedy))
 }
 
 /// Three quarters of the CIDRs have an owner.
@@ -101,22 +96,22 @@ pub(super) fn scarce_cidrs(gossip: &Gossip, config: &Config) -> Option<Warning> 
     } else {
         "more nodes need a cluster with larger \"cluster_cidrs\"".to_owned()
     };
-    Some(Warning {
-        about: ABOUT_GOSSIP,
-        verdict: Severity::Warning,
-        text: format!("the pod CIDRs are running out: nodes own {owned} of {all}"),
+    Some(Warning::new(
+        ABOUT_GOSSIP,
+        Severity::Warning,
+        format!("the pod CIDRs are running out: nodes own {owned} of {all}"),
         remedy,
-    })
+    ))
 }
 
 /// The configuration was edited after a command, by more than a step of the manual procedure.
 pub(super) fn ignored_edit() -> Warning {
-    Warning {
-        about: ABOUT_GOSSIP,
-        verdict: Severity::Warning,
-        text: "the edit of \"electors\" is ignored: it differs by more than one elector from the list that a command has set".to_owned(),
-        remedy: "write the addresses that `heddle electors` shows, and change them with `heddle electors set`".to_owned(),
-    }
+    Warning::new(
+        ABOUT_GOSSIP,
+        Severity::Warning,
+        "the edit of \"electors\" is ignored: it differs by more than one elector from the list that a command has set",
+        "write the addresses that `heddle electors` shows, and change them with `heddle electors set`",
+    )
 }
 
 /// Peers answer probes through the overlay, but no gossip is received from them.
@@ -125,12 +120,12 @@ pub(super) fn no_gossip(names: &[&str], remedy: String) -> Warning {
         [name] => (*name).to_owned(),
         _ => format!("{} peers", names.len()),
     };
-    Warning {
-        about: ABOUT_GOSSIP,
-        verdict: Severity::Error,
-        text: format!("no gossip from {peers}, although probes through the overlay are answered"),
+    Warning::new(
+        ABOUT_GOSSIP,
+        Severity::Error,
+        format!("no gossip from {peers}, although probes through the overlay are answered"),
         remedy,
-    }
+    )
 }
 
 /// Peers use version 1 of the protocol.
@@ -140,14 +135,12 @@ pub(super) fn older_version(names: &[&str]) -> Warning {
     if !others.is_empty() {
         peers = format!("{peers} and {} more", others.len());
     }
-    Warning {
-        about: ABOUT_GOSSIP,
-        verdict: Severity::Error,
-        text: format!(
+    Warning::new(
+        ABOUT_GOSSIP,
+        Severity::Error,
+        format!(
             "gossip of an older version from {peers}: these nodes exchange no changes with this one, which keeps its routes to them"
         ),
-        remedy:
-            "upgrade them before their \"grace_seconds\" have passed; `heddle cluster status` shows the versions"
-                .to_owned(),
-    }
+        "upgrade them before their \"grace_seconds\" have passed; `heddle cluster status` shows the versions",
+    )
 }
