@@ -56,6 +56,9 @@ pub fn remove_socket() -> Result<(), Error> {
 }
 
 /// Serves connections of root, and closes all others.
+///
+/// The loop of `async_util::http_connections` does not fit: it closes idle connections, which Docker keeps for its next
+/// calls.
 pub async fn serve(listener: UnixListener, handler: Handler) -> Infallible {
     loop {
         let Ok((stream, _)) = listener.accept().await else {

@@ -6,14 +6,13 @@ use base::Problem;
 use base::sync::Mutex;
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
-use rustls::crypto::ring::sign::any_supported_type;
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use secrecy::ExposeSecret;
 
 use crate::kubeconfig::{User, data_or_file};
-use crate::x509;
+use crate::x509::{self, KeyError};
 
 const CERTIFICATE: &str = "client-certificate";
 const KEY: &str = "client-key";
@@ -59,10 +58,10 @@ impl ClientCertificate {
         let chain: Vec<_> = CertificateDer::pem_slice_iter(chain)
             .map_while(Result::ok)
             .collect();
-        let Some(leaf) = chain.first() else {
+        if chain.is_empty() {
             return Err(Problem::new(CERTIFICATE, "it contains no certificate")
                 .with_remedy("use the format PEM"));
-        };
+        }
         let mut current = self.0.lock();
         if current
             .certified
@@ -71,20 +70,17 @@ impl ClientCertificate {
         {
             return Ok(());
         }
-        let key = PrivateKeyDer::from_pem_slice(key)
-            .ok()
-            .and_then(|key| any_supported_type(&key).ok())
-            .ok_or_else(|| {
+        let certified = x509::client_certificate(chain, key).map_err(|error| match error {
+            KeyError::Missing | KeyError::Unsupported => {
                 Problem::new(KEY, "there is no usable key")
                     .with_remedy("use PEM with RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519")
-            })?;
-        if !x509::certifies(leaf, &*key) {
-            return Err(Problem::new(KEY, "it belongs to another certificate"));
-        }
+            }
+            KeyError::NotCertified => Problem::new(KEY, "it belongs to another certificate"),
+        })?;
         if current.certified.is_some() {
             tracing::info!("the client certificate for the API server has been renewed");
         }
-        current.certified = Some(Arc::new(CertifiedKey::new(chain, key)));
+        current.certified = Some(Arc::new(certified));
         current.generation += 1;
         Ok(())
     }

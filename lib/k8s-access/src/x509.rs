@@ -2,10 +2,12 @@
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::ring::sign::any_supported_type;
 use rustls::crypto::{self, WebPkiSupportedAlgorithms};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::sign::SigningKey;
+use rustls::sign::{CertifiedKey, SigningKey};
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
 /// Accepts a server by the chain of its certificate, or because the certificate itself is trusted.
@@ -90,8 +92,38 @@ impl ServerCertVerifier for Authorities {
     }
 }
 
-/// Whether a certificate was issued for a key. It is not parsed, because rustls refuses X.509 version 1.
-pub fn certifies(certificate: &CertificateDer<'_>, key: &dyn SigningKey) -> bool {
+/// Why a private key cannot be used with a client certificate. Each caller names its own setting and remedy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyError {
+    /// The text contains no unencrypted private key in PEM format.
+    Missing,
+    /// The key is not RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519.
+    Unsupported,
+    /// The first certificate of the chain was not issued for this key.
+    NotCertified,
+}
+
+/// Combines a client's certificate chain, which begins with its own certificate, with its private key.
+///
+/// # Errors
+/// If `key_pem` has no usable key for that certificate.
+pub fn client_certificate(
+    chain: Vec<CertificateDer<'static>>,
+    key_pem: &[u8],
+) -> Result<CertifiedKey, KeyError> {
+    // The libraries' errors are not passed on: that of the PEM parser can quote a line of the secret file.
+    let encoded = PrivateKeyDer::from_pem_slice(key_pem).map_err(|_| KeyError::Missing)?;
+    let key = any_supported_type(&encoded).map_err(|_| KeyError::Unsupported)?;
+    let is_certified = chain.first().is_some_and(|leaf| certifies(leaf, &*key));
+    if !is_certified {
+        return Err(KeyError::NotCertified);
+    }
+    Ok(CertifiedKey::new(chain, key))
+}
+
+/// Whether a certificate was issued for a key. The certificate is not parsed, because rustls refuses X.509 version 1,
+/// which the API server and etcd accept.
+fn certifies(certificate: &CertificateDer<'_>, key: &dyn SigningKey) -> bool {
     key.public_key().is_none_or(|public| {
         let mut parts = certificate.windows(public.len());
         parts.any(|part| part == &*public)

@@ -7,7 +7,8 @@ mod headers;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
-use netlink_packet_core::DefaultNla;
+use netlink_packet_netfilter::nflog::{ConfigCmd, ConfigFlags, ConfigMode, ConfigNla, Timeout};
+use netlink_packet_netfilter::{NetfilterHeader, NetfilterProtoFamily};
 
 pub use self::headers::Headers;
 use crate::error::Result;
@@ -22,9 +23,6 @@ const CONFIGURE: u16 = 0x0401;
 const COPIED_BYTES: u32 = 128;
 /// The kernel collects packets for at most this many hundredths of a second.
 const FLUSH_TIMEOUT: u32 = 1;
-/// `NFULA_CFG_TIMEOUT` and `NFULA_CFG_QTHRESH`: the limits of a batch, in time and in packets.
-const TIMEOUT: u16 = 4;
-const THRESHOLD: u16 = 5;
 /// These bytes hold about 40,000 packets, and are allocated only while in use.
 const QUEUE_SIZE: usize = 4 << 20;
 
@@ -54,7 +52,8 @@ impl Listener {
     /// # Errors
     /// `EPERM` if the group has a listener, `EINVAL` without the module `nfnetlink_log`.
     pub fn bind(group: u16) -> Result<Self> {
-        Self::bind_with(group, COPIED_BYTES, (TIMEOUT, FLUSH_TIMEOUT))
+        let batch_limit = ConfigNla::Timeout(Timeout::new(FLUSH_TIMEOUT));
+        Self::bind_with(group, COPIED_BYTES, batch_limit)
     }
 
     /// The same for whole packets. Each copy is pending before the packet goes on.
@@ -62,32 +61,26 @@ impl Listener {
     /// # Errors
     /// As [`Self::bind`].
     pub fn bind_for_content(group: u16) -> Result<Self> {
-        let mut listener = Self::bind_with(group, u16::MAX.into(), (THRESHOLD, 1))?;
+        let batch_limit = ConfigNla::QThresh(1);
+        let mut listener = Self::bind_with(group, u16::MAX.into(), batch_limit)?;
         listener.socket.expect_whole_packets();
         Ok(listener)
     }
 
-    fn bind_with(group: u16, copied_bytes: u32, (limit, amount): (u16, u32)) -> Result<Self> {
-        /// `NFULA_CFG_CMD` with `NFULNL_CFG_CMD_BIND`, `NFULA_CFG_MODE` with `NFULNL_COPY_PACKET`, and
-        /// `NFULA_CFG_FLAGS` with `NFULNL_CFG_F_SEQ`.
-        const COMMAND: u16 = 1;
-        const BIND: u8 = 1;
-        const MODE: u16 = 2;
-        const COPY_PACKET: u8 = 2;
-        const FLAGS: u16 = 6;
-        const NUMBERED: u16 = 1;
-        // `struct nfgenmsg` for all address families.
-        let mut message = [[0, 0], group.to_be_bytes()].concat();
-        for (kind, value) in [
-            (COMMAND, vec![BIND]),
-            (
-                MODE,
-                [&copied_bytes.to_be_bytes()[..], &[COPY_PACKET, 0]].concat(),
-            ),
-            (limit, amount.to_be_bytes().to_vec()),
-            (FLAGS, NUMBERED.to_be_bytes().to_vec()),
+    /// `batch_limit` says for how long, or how many, packets the kernel collects before it sends them.
+    fn bind_with(group: u16, copied_bytes: u32, batch_limit: ConfigNla) -> Result<Self> {
+        let mut message = emit(&NetfilterHeader::new(
+            NetfilterProtoFamily::Unspec,
+            0,
+            group,
+        ));
+        for attribute in [
+            ConfigNla::Cmd(ConfigCmd::Bind),
+            ConfigNla::Mode(ConfigMode::new_packet(copied_bytes)),
+            batch_limit,
+            ConfigNla::Flags(ConfigFlags::SEQ),
         ] {
-            message.extend(emit(&DefaultNla::new(kind, value)));
+            message.extend(emit(&attribute));
         }
         let mut socket = Socket::open(netlink_sys::protocols::NETLINK_NETFILTER)?;
         socket.set_queue_size(QUEUE_SIZE);
@@ -152,7 +145,8 @@ impl Losses {
     }
 }
 
-/// The sequence number of a message, and its packet if that is an IP packet.
+/// The sequence number of a message, and its packet if that is an IP packet. The parser of the packet crate would copy
+/// each packet.
 pub(crate) fn parse(payload: &[u8]) -> (Option<u32>, Option<Packet<'_>>) {
     /// `NFULA_TIMESTAMP`, `NFULA_PAYLOAD`, `NFULA_PREFIX`, `NFULA_SEQ`.
     const TIMESTAMP: u16 = 3;

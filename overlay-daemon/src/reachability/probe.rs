@@ -11,6 +11,7 @@ mod opinion;
 mod pace;
 mod path_mtu;
 mod peer;
+mod rounds;
 mod schedule;
 mod table;
 

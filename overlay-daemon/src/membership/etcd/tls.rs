@@ -6,13 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cni::files;
-use k8s_access::x509::{self, Authorities};
+use k8s_access::x509::{self, Authorities, KeyError};
 use node_api::Problem;
 use node_api::config::Config;
 use rustls::ClientConfig;
-use rustls::crypto::CryptoProvider;
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 pub(super) use self::handshake::HandshakeError;
@@ -34,7 +33,7 @@ pub(super) fn client_config(config: &Config) -> Result<ClientConfig, Problem> {
                 .map_err(|error| file.invalid(error, NAME_PEM))?;
         }
     }
-    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
+    let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| Problem::new("TLS", error))?
         .dangerous()
@@ -42,55 +41,36 @@ pub(super) fn client_config(config: &Config) -> Result<ClientConfig, Problem> {
     let (Some(certificate), Some(key)) = (&config.etcd_certificate, &config.etcd_key) else {
         return Ok(builder.with_no_client_auth());
     };
-    let identity = SingleCertAndKey::from(identity(certificate, key, &provider)?);
+    let identity = SingleCertAndKey::from(identity(certificate, key)?);
     Ok(builder.with_client_cert_resolver(Arc::new(identity)))
 }
 
-/// The certificate is not parsed: rustls reads only X.509 version 3, while etcd also accepts version 1.
-fn identity(
-    certificate: &Path,
-    key: &Path,
-    provider: &CryptoProvider,
-) -> Result<CertifiedKey, Problem> {
-    let chain = File {
+/// Reads the client's certificate and its private key.
+fn identity(certificate: &Path, key: &Path) -> Result<CertifiedKey, Problem> {
+    let certificate_file = File {
         key: "etcd_certificate",
         path: certificate,
-    }
-    .certificates()?;
-    let file = File {
+    };
+    let key_file = File {
         key: "etcd_key",
         path: key,
     };
-    let private = PrivateKeyDer::from_pem_slice(&file.read()?).map_err(|_| {
-        let remedy = format!(
-            "name the key, or convert it: `openssl pkey -in {} -out NEW`",
-            key.display()
-        );
-        file.invalid(
-            "it contains no unencrypted private key in PEM format",
-            &remedy,
-        )
-    })?;
-    let private = provider.key_provider.load_private_key(private).map_err(|_| {
-        file.invalid(
+    let chain = certificate_file.certificates()?;
+    let key_pem = key_file.read()?;
+    x509::client_certificate(chain, &key_pem).map_err(|error| match error {
+        KeyError::Missing => {
+            let remedy = format!("name the key, or convert it: `openssl pkey -in {} -out NEW`", key.display());
+            key_file.invalid("it contains no unencrypted private key in PEM format", &remedy)
+        }
+        KeyError::Unsupported => key_file.invalid(
             "the key is not RSA with 2048, 3072 or 4096 bits, ECDSA with P-256 or P-384, or Ed25519",
             "issue a certificate for a new key: `openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out NEW`",
-        )
-    })?;
-    let is_certified = chain
-        .first()
-        .is_some_and(|leaf| x509::certifies(leaf, &*private));
-    if !is_certified {
-        let cause = format!(
-            "it is not the key of the first certificate in {}",
-            certificate.display()
-        );
-        return Err(file.invalid(
-            cause,
-            "name the key for which \"etcd_certificate\" was issued",
-        ));
-    }
-    Ok(CertifiedKey::new(chain, private))
+        ),
+        KeyError::NotCertified => {
+            let cause = format!("it is not the key of the first certificate in {}", certificate.display());
+            key_file.invalid(cause, "name the key for which \"etcd_certificate\" was issued")
+        }
+    })
 }
 
 /// A file, and the key of the configuration that names it.

@@ -19,16 +19,13 @@ use std::time::{Duration, Instant};
 use node_api::channel::Kind;
 
 use super::endpoints::Addresses;
+use super::rounds::{ROUNDS, Rounds};
 use super::{SMALL_PAYLOAD, headers, payload, random_id};
 
 /// The time until the first test. The path may have been lost because a node was overloaded.
 const FIRST_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum time between two tests.
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
-/// The number of datagrams of a test.
-const ROUNDS: u32 = 3;
-/// The time between two of them.
-const ROUND_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The direct paths that have lost packets, by the underlay address of the peer.
 #[derive(Debug, Default)]
@@ -44,9 +41,8 @@ struct DirectPath {
     is_closed: bool,
     /// The time between the last test and the next one.
     interval: Duration,
-    next_round: Instant,
-    /// The number of datagrams that have been sent in this test.
-    rounds: u32,
+    /// The running test or, between two tests, the next one.
+    rounds: Rounds,
     sent: BTreeSet<u64>,
 }
 
@@ -66,28 +62,27 @@ impl DirectPaths {
             destination,
             is_closed: false,
             interval: FIRST_INTERVAL,
-            next_round: now,
-            rounds: 0,
+            rounds: Rounds::starting_at(now),
             sent: BTreeSet::new(),
         });
         if !path.is_closed {
             path.is_closed = true;
-            path.next_round = now + path.interval;
+            path.rounds = Rounds::starting_at(now + path.interval);
         }
     }
 
     /// When [`Self::advance`] is due.
     pub(super) fn next_round(&self) -> Option<Instant> {
         let closed = self.paths.values().filter(|path| path.is_closed);
-        closed.map(|path| path.next_round).min()
+        closed.map(|path| path.rounds.deadline()).min()
     }
 
     /// Starts the test of a closed path, unless it runs. The peer has just started one.
     pub(super) fn test_now(&mut self, endpoint: IpAddr, now: Instant) {
         if let Some(path) = self.paths.get_mut(&endpoint)
-            && path.rounds == 0
+            && path.rounds.sent() == 0
         {
-            path.next_round = now;
+            path.rounds = Rounds::starting_at(now);
         }
     }
 
@@ -95,8 +90,8 @@ impl DirectPaths {
     pub(super) fn advance(&mut self, now: Instant) -> Vec<(IpAddr, Vec<u8>)> {
         let mut datagrams = Vec::new();
         let closed = self.paths.values_mut().filter(|path| path.is_closed);
-        for path in closed.filter(|path| path.next_round <= now) {
-            if path.rounds == ROUNDS {
+        for path in closed.filter(|path| path.rounds.is_due(now)) {
+            if path.rounds.sent() == ROUNDS {
                 path.end_test(now);
                 continue;
             }
@@ -106,8 +101,7 @@ impl DirectPaths {
             let datagram = payload(Kind::DirectTest, id, path.destination, size);
             datagrams.push((path.destination, datagram));
             path.sent.insert(id);
-            path.rounds += 1;
-            path.next_round = now + ROUND_INTERVAL;
+            path.rounds.record_round(now);
         }
         datagrams
     }
@@ -134,8 +128,7 @@ impl DirectPath {
     /// use it then interrupts connections.
     fn end_test(&mut self, now: Instant) {
         self.interval = MAX_INTERVAL.min(self.interval * 2);
-        self.next_round = now + self.interval;
-        self.rounds = 0;
+        self.rounds = Rounds::starting_at(now + self.interval);
         self.sent.clear();
     }
 }
@@ -143,6 +136,7 @@ impl DirectPath {
 #[cfg(test)]
 mod tests {
     use super::super::id_of;
+    use super::super::rounds::ROUND_INTERVAL;
     use super::*;
 
     const PEER: Addresses = Addresses {

@@ -14,19 +14,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use node_api::channel::Kind;
 
 use super::opinion::Opinion;
+use super::rounds::{ROUNDS, Rounds};
 use super::{HEADER_LENGTH, random_id};
 
-/// The number of times that datagrams are sent in a test.
-const ROUNDS: u32 = 3;
-/// The same for a peer that has never replied. A link that has just come up can lose the first two solicitations, a second apart.
+/// The number of rounds for a peer that has never replied. A link that has just come up can lose the first two solicitations, a second apart.
 const FIRST_ROUNDS: u32 = 9;
-/// The time between two rounds.
-const ROUND_INTERVAL: Duration = Duration::from_millis(300);
 /// The maximum number of simultaneous tests, so that the failure of many peers does not cause a flood.
 const MAX_TESTS: usize = 8;
 /// The same while tests announce a change of this node. In larger clusters, the membership source reports it.
@@ -86,8 +83,7 @@ pub(super) struct EndpointTests {
 struct Test {
     addresses: Addresses,
     reason: Reason,
-    rounds: u32,
-    next_round: Instant,
+    rounds: Rounds,
     /// The tested addresses, by the ids of the datagrams.
     sent: BTreeMap<u64, IpAddr>,
     /// The addresses that have replied.
@@ -110,8 +106,7 @@ impl EndpointTests {
             let test = Test {
                 addresses,
                 reason,
-                rounds: 0,
-                next_round: now,
+                rounds: Rounds::starting_at(now),
                 sent: BTreeMap::new(),
                 replied: BTreeSet::new(),
             };
@@ -121,7 +116,7 @@ impl EndpointTests {
 
     /// When [`Self::advance`] is due.
     pub(super) fn next_round(&self) -> Option<Instant> {
-        self.tests.values().map(|test| test.next_round).min()
+        self.tests.values().map(|test| test.rounds.deadline()).min()
     }
 
     /// Returns the datagrams that are due, with their destinations. Ends the tests without further rounds, and returns whether an
@@ -131,16 +126,16 @@ impl EndpointTests {
         let (last_id, unreachable) = (&mut self.last_id, &mut self.unreachable);
         let count = unreachable.len();
         self.tests.retain(|_, test| {
-            if test.next_round > now {
+            if !test.rounds.is_due(now) {
                 return true;
             }
             let is_patient = test.reason == Reason::NewPeer && !test.replied.is_empty();
-            if test.rounds == if is_patient { FIRST_ROUNDS } else { ROUNDS } {
+            let limit = if is_patient { FIRST_ROUNDS } else { ROUNDS };
+            if test.rounds.sent() == limit {
                 unreachable.extend(test.silent_address());
                 return false;
             }
-            test.rounds += 1;
-            test.next_round = now + ROUND_INTERVAL;
+            test.rounds.record_round(now);
             for address in test.pending_addresses() {
                 *last_id += 1;
                 let id = ID_BIT | random_id(*last_id);
@@ -165,7 +160,7 @@ impl EndpointTests {
             let address = test.sent.remove(&id)?;
             if test.replied.is_empty() {
                 // The peer's daemon may have started just now, so earlier rounds say nothing about its other address.
-                test.rounds = 1;
+                test.rounds.forget_earlier_rounds();
             }
             test.replied.insert(address);
             let is_done = test.pending_addresses().next().is_none();
@@ -220,6 +215,9 @@ impl Test {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use super::super::rounds::ROUND_INTERVAL;
     use super::*;
 
     const OVERLAY: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 32, 3, 0));
