@@ -63,8 +63,9 @@ pub fn install(
     port: u16,
     docker: Docker,
 ) -> netlink::Result<()> {
-    if !table.verify(|transaction| fill(transaction, servers, port, docker))? {
-        table.replace(|transaction| fill(transaction, servers, port, docker))?;
+    let is_replaced =
+        table.verify_or_replace(|transaction| fill(transaction, servers, port, docker))?;
+    if is_replaced {
         delete_stale_flows(
             &servers
                 .iter()

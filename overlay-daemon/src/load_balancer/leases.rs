@@ -70,13 +70,9 @@ impl Leases {
                 .collect(),
         );
         // No address is added before the table protects it.
-        if !is_table_current
-            && !self
-                .table
-                .verify(|transaction| fill(transaction, &self.held))?
-        {
+        if !is_table_current {
             self.table
-                .replace(|transaction| fill(transaction, &self.held))?;
+                .verify_or_replace(|transaction| fill(transaction, &self.held))?;
         }
         let added = self
             .held

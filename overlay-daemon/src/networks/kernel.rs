@@ -1,19 +1,17 @@
 //! Writes both tables, and ends the connections that they no longer allow.
 
-use netlink::nft::Transaction;
 use node_api::Problem;
 use node_api::config::Config;
 use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::Isolation;
 use policy::{Changes, RuleSet};
 use tokio::sync::mpsc;
-use tracing::warn;
 
 use super::connections::Connections;
 use super::segment::{self, Ports, Segment};
 use super::table::{self, Surroundings};
 use crate::core::State;
-use crate::nft::{KernelTable, ManagedTable, Monitor, lacks_feature};
+use crate::nft::{KernelTable, ManagedTable, Monitor};
 
 pub(super) struct Kernel {
     rules: KernelTable,
@@ -65,16 +63,18 @@ impl Kernel {
         if is_current && changes.is_empty() {
             return Ok(());
         }
-        let patch = |transaction: &mut Transaction| table::update(transaction, changes, rules);
-        let fill = |transaction: &mut Transaction, log_group| {
-            table::fill(transaction, &surroundings, rules, log_group);
+        let is_patched = if is_current {
+            self.rules
+                .try_patch(|transaction| table::update(transaction, changes, rules))
+        } else {
+            false
         };
-        write(
-            &mut self.rules,
-            is_current.then_some(patch),
-            fill,
-            self.log_group,
-        )?;
+        if !is_patched {
+            self.rules
+                .replace_with_log(self.log_group, |transaction, log_group| {
+                    table::fill(transaction, &surroundings, rules, log_group);
+                })?;
+        }
         self.surroundings = Some(surroundings);
         self.connections.follow(rules);
         Ok(())
@@ -84,38 +84,24 @@ impl Kernel {
         if self.segment.is_intact() && self.written.as_ref().is_some_and(|old| old.ports == ports) {
             return Ok(());
         }
-        let old = self.written.take().filter(|_| self.segment.is_intact());
+        let old = self.written.take();
         if !ports.values().any(|port| port.is_closed) {
             return self.segment.delete().map(drop);
         }
         let new = Segment::new(ports, isolation);
-        let patch = old
-            .as_ref()
-            .map(|old| |transaction: &mut Transaction| new.update(transaction, old));
-        let fill = |transaction: &mut Transaction, log_group| new.fill(transaction, log_group);
-        write(&mut self.segment, patch, fill, self.log_group)?;
+        let is_patched = match &old {
+            Some(old) => self
+                .segment
+                .try_patch(|transaction| new.update(transaction, old)),
+            None => false,
+        };
+        if !is_patched {
+            self.segment
+                .replace_with_log(self.log_group, |transaction, log_group| {
+                    new.fill(transaction, log_group)
+                })?;
+        }
         self.written = Some(new);
         Ok(())
-    }
-}
-
-/// Replaces the table if there is no patch, or if the patch fails. Leaves out the rules that log if the kernel lacks their modules.
-fn write(
-    table: &mut impl ManagedTable,
-    patch: Option<impl FnOnce(&mut Transaction)>,
-    fill: impl Fn(&mut Transaction, Option<u16>),
-    log_group: u16,
-) -> netlink::Result<()> {
-    if let Some(patch) = patch {
-        match table.patch(patch) {
-            Ok(()) => return Ok(()),
-            Err(error) => {
-                warn!(%error, "cannot update the rules of networks: replacing their table")
-            }
-        }
-    }
-    match table.replace(|transaction| fill(transaction, Some(log_group))) {
-        Err(error) if lacks_feature(&error) => table.replace(|transaction| fill(transaction, None)),
-        replaced => replaced,
     }
 }

@@ -129,6 +129,10 @@ impl FakeTable {
 }
 
 impl ManagedTable for FakeTable {
+    fn name(&self) -> &'static str {
+        self.table.name
+    }
+
     fn is_intact(&self) -> bool {
         self.lock().is_intact
     }

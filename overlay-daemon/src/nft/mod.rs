@@ -21,6 +21,7 @@ mod monitor;
 mod table;
 
 use netlink::nft::{Family, Handle, Key, Table, Transaction};
+use tracing::warn;
 
 pub(crate) use self::held::{HeldPackets, without_held_packets};
 pub use self::monitor::Monitor;
@@ -39,7 +40,13 @@ pub(crate) const IPTABLES: [Table; 2] = [
 ];
 
 /// A table with a single writer. Each write is one atomic transaction.
+///
+/// A table that rarely changes is written with [`Self::verify_or_replace`]. A large one is written with [`Self::try_patch`]
+/// and, if that returns false, with [`Self::replace`] or [`Self::replace_with_log`].
 pub trait ManagedTable {
+    /// The name of the table.
+    fn name(&self) -> &'static str;
+
     /// Whether the table has the content that was written or verified. False at first, after drift, and after a failed write. Makes no
     /// system call.
     fn is_intact(&self) -> bool;
@@ -73,6 +80,54 @@ pub trait ManagedTable {
     /// # Errors
     /// If the dump fails.
     fn keys(&mut self, set: &str) -> netlink::Result<Vec<Key>>;
+
+    /// Patches the table if it is intact, and logs a failure. Returns false if the caller has to write the whole table.
+    #[must_use]
+    fn try_patch(&mut self, fill: impl FnOnce(&mut Transaction)) -> bool {
+        if !self.is_intact() {
+            return false;
+        }
+        match self.patch(fill) {
+            Ok(()) => true,
+            Err(error) => {
+                // Either another program has just changed the table, or the code that computes the patch has a defect.
+                warn!(table = self.name(), %error, "cannot patch the nftables table, so all of it is written again");
+                false
+            }
+        }
+    }
+
+    /// Replaces the table, with its rules that log packets if the kernel has their modules. `fill` gets `log_group`
+    /// first, and `None` for a second attempt without these rules.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    fn replace_with_log(
+        &mut self,
+        log_group: u16,
+        mut fill: impl FnMut(&mut Transaction, Option<u16>),
+    ) -> netlink::Result<()> {
+        match self.replace(|transaction| fill(transaction, Some(log_group))) {
+            Err(error) if lacks_feature(&error) => {
+                self.replace(|transaction| fill(transaction, None))
+            }
+            replaced => replaced,
+        }
+    }
+
+    /// Replaces the table unless the kernel has it already, so that its counters survive a restart of the daemon.
+    /// Returns whether it was replaced.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    fn verify_or_replace(&mut self, fill: impl Fn(&mut Transaction)) -> netlink::Result<bool> {
+        let is_current = self.verify(&fill)?;
+        if is_current {
+            return Ok(false);
+        }
+        self.replace(&fill)?;
+        Ok(true)
+    }
 }
 
 /// Deletes a table that is not managed. Returns whether it existed.
@@ -105,4 +160,58 @@ fn replacement(table: Table, fill: impl FnOnce(&mut Transaction)) -> Transaction
     transaction.add_table();
     fill(&mut transaction);
     transaction
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use nix::errno::Errno;
+
+    use super::fake::{FakeTable, Write};
+    use super::*;
+
+    fn missing_table() -> FakeTable {
+        FakeTable::new(Table {
+            family: Family::Inet,
+            name: "test",
+        })
+    }
+
+    fn add_chain(transaction: &mut Transaction) {
+        transaction.add_regular_chain("chain");
+    }
+
+    #[test]
+    fn only_an_intact_table_is_patched() {
+        let mut table = missing_table();
+        table.replace(|_| {}).unwrap();
+        assert!(table.try_patch(add_chain));
+        table.fail_writes(1);
+        assert!(!table.try_patch(add_chain), "the write fails");
+        assert!(!table.try_patch(add_chain), "the table is not intact");
+        assert_eq!(table.writes(), [Write::Replace, Write::Patch]);
+    }
+
+    #[test]
+    fn log_rules_are_left_out_only_for_a_missing_module() {
+        for (errno, expected) in [
+            (Errno::ENOENT, vec![Some(7), None]),
+            (Errno::ENOMEM, vec![Some(7)]),
+        ] {
+            let mut table = missing_table();
+            table.fail_writes_with(1, errno);
+            let mut attempts = Vec::new();
+            let replaced = table.replace_with_log(7, |_, log_group| attempts.push(log_group));
+            assert_eq!(attempts, expected);
+            assert_eq!(replaced.is_ok(), errno == Errno::ENOENT);
+        }
+    }
+
+    #[test]
+    fn an_equal_table_is_not_replaced() {
+        let mut table = missing_table();
+        assert!(table.verify_or_replace(add_chain).unwrap());
+        assert!(!table.verify_or_replace(add_chain).unwrap());
+        assert_eq!(table.writes(), [Write::Replace]);
+    }
 }

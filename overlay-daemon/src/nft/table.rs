@@ -61,6 +61,10 @@ impl KernelTable {
 }
 
 impl ManagedTable for KernelTable {
+    fn name(&self) -> &'static str {
+        self.expected.table.name
+    }
+
     fn is_intact(&self) -> bool {
         self.expected.lock().fingerprint.is_some()
     }

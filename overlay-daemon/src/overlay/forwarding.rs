@@ -104,14 +104,14 @@ impl<T: ManagedTable> HostForwarding<T> {
         if wanted.interfaces.is_empty() {
             return self.table.delete().map(usize::from);
         }
-        let fill = |transaction: &mut Transaction| wanted.fill(transaction);
-        let is_current =
-            (self.table.is_intact() && self.written == wanted) || self.table.verify(fill)?;
-        if !is_current {
-            self.table.replace(fill)?;
+        if self.table.is_intact() && self.written == wanted {
+            return Ok(0);
         }
+        let is_replaced = self
+            .table
+            .verify_or_replace(|transaction| wanted.fill(transaction))?;
         self.written = wanted;
-        Ok(usize::from(!is_current))
+        Ok(usize::from(is_replaced))
     }
 }
 

@@ -8,12 +8,11 @@ use ipnetwork::IpNetwork;
 use nix::errno::Errno;
 use node_api::config::Config;
 use policy::{Changes, RuleSet};
-use tracing::debug;
 
 use super::table::{self, LocalNetwork, ServiceReset};
 use crate::enforcement::compiled::{self, Operation};
 use crate::enforcement::grants;
-use crate::nft::{ManagedTable, lacks_feature};
+use crate::nft::ManagedTable;
 
 pub(super) struct TableWriter<T> {
     table: T,
@@ -79,7 +78,7 @@ impl<T: ManagedTable> TableWriter<T> {
             if changes.is_empty() && grants == GrantChanges::default() {
                 return Ok(Written::Nothing);
             }
-            let patched = self.table.patch(|transaction| {
+            let is_patched = self.table.try_patch(|transaction| {
                 for (operation, known) in [
                     (Operation::Delete, &changes.removed_known),
                     (Operation::Add, &changes.added_known),
@@ -89,9 +88,8 @@ impl<T: ManagedTable> TableWriter<T> {
                 compiled::update(transaction, changes, rules);
                 grants::change(transaction, &grants);
             });
-            match patched {
-                Ok(()) => return Ok(Written::Patch),
-                Err(error) => debug!(%error, "cannot patch the table, so it is replaced"),
+            if is_patched {
+                return Ok(Written::Patch);
             }
         }
         let known = &rules.known | &*self.others.insert(others.copied().collect());
@@ -106,25 +104,19 @@ impl<T: ManagedTable> TableWriter<T> {
         rules: &RuleSet,
         grants: &GrantChanges,
     ) -> netlink::Result<()> {
-        let network = &mut self.network;
-        (network.reset, network.log_group) = (ServiceReset::Rewritten, Some(self.log_group));
-        loop {
-            let fill = |transaction: &mut _| {
-                table::fill(transaction, network, known, rules);
-                grants::change(transaction, grants);
-            };
-            match self.table.replace(fill) {
-                Err(error)
-                    if error.errno() == Some(Errno::EPERM)
-                        && network.reset == ServiceReset::Rewritten =>
-                {
-                    network.reset = ServiceReset::Icmp;
-                }
-                Err(error) if lacks_feature(&error) && network.log_group.is_some() => {
-                    network.log_group = None
-                }
-                result => return result,
-            }
+        let mut replace_with = |reset| {
+            self.network.reset = reset;
+            self.table
+                .replace_with_log(self.log_group, |transaction, log_group| {
+                    self.network.log_group = log_group;
+                    table::fill(transaction, &self.network, known, rules);
+                    grants::change(transaction, grants);
+                })
+        };
+        match replace_with(ServiceReset::Rewritten) {
+            // Recent kernels refuse rules that rewrite packets in a user namespace.
+            Err(error) if error.errno() == Some(Errno::EPERM) => replace_with(ServiceReset::Icmp),
+            replaced => replaced,
         }
     }
 }

@@ -6,7 +6,6 @@ use std::collections::HashMap;
 use netlink::nft::{Handle, IpFamily, Transaction};
 use node_host::tables::SERVICES_TABLE;
 use services::{Changes, Compiler, Frontend};
-use tracing::debug;
 
 use super::rules::Layout;
 use super::sets::{self, Operation, Set};
@@ -41,21 +40,18 @@ impl Writer {
     pub fn write(&mut self, compiler: &Compiler, changes: &Changes) -> netlink::Result<Written> {
         let layout = Layout::new(&self.bridge, compiler);
         let is_same = self.layout.replace(layout.clone()).as_ref() == Some(&layout);
-        if self.table.is_intact() {
+        let is_patched = self.table.try_patch(|transaction| {
             let [deleted, added] = changes
                 .elements()
                 .map(|list| list.into_iter().filter_map(sets::encode));
-            let patched = self.table.patch(|transaction| {
-                sets::change(transaction, Operation::Delete, deleted);
-                sets::change(transaction, Operation::Add, added);
-                if !is_same {
-                    layout.rewrite(transaction);
-                }
-            });
-            match patched {
-                Ok(()) => return Ok(Written::Changes),
-                Err(error) => debug!(%error, "cannot patch the table of the Services"),
+            sets::change(transaction, Operation::Delete, deleted);
+            sets::change(transaction, Operation::Add, added);
+            if !is_same {
+                layout.rewrite(transaction);
             }
+        });
+        if is_patched {
+            return Ok(Written::Changes);
         }
         self.repair(compiler, &layout).map(Written::Everything)
     }

@@ -187,6 +187,7 @@ impl Reader {
         }
         let fill =
             |transaction: &mut Transaction| table::fill(transaction, &self.bridge, self.group);
+        // Unlike `verify_or_replace`, this also replaces a table that cannot be read, and reports the error of that write.
         if self.table.verify(fill).unwrap_or(false) {
             return Ok(());
         }

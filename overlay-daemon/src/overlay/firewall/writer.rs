@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 use node_host::tables::TABLE;
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 use super::{Extras, Firewall, PEER_SETS, detoured, peer_elements};
 use crate::nft::{ManagedTable, lacks_feature};
@@ -71,8 +71,10 @@ impl<T: ManagedTable> TableWriter<T> {
             stale == StaleObjects::Delete && !desired.accepts(ip) && written.contains(ip)
         });
         let (added, removed) = (added.copied().collect(), removed.copied().collect());
-        self.patch(desired, added, removed)
-            .or_else(|_| self.write(desired, stale))
+        match self.try_patch(desired, added, removed) {
+            Some(count) => Ok(count),
+            None => self.write(desired, stale),
+        }
     }
 
     fn synchronize(&mut self, desired: &Firewall, stale: StaleObjects) -> netlink::Result<usize> {
@@ -92,7 +94,7 @@ impl<T: ManagedTable> TableWriter<T> {
         let added = wanted.difference(&found).copied().collect();
         let removed = found.difference(&wanted).copied().collect();
         if (self.current_peers(desired).is_some() || self.adopt(desired, found)?)
-            && let Ok(count) = self.patch(desired, added, removed)
+            && let Some(count) = self.try_patch(desired, added, removed)
         {
             return Ok(count);
         }
@@ -128,32 +130,34 @@ impl<T: ManagedTable> TableWriter<T> {
         Ok(is_equal)
     }
 
-    fn patch(
+    /// Returns the number of transactions; `None` if the whole table has to be written.
+    fn try_patch(
         &mut self,
         desired: &Firewall,
         added: Vec<IpAddr>,
         removed: Vec<IpAddr>,
-    ) -> netlink::Result<usize> {
+    ) -> Option<usize> {
         let has_new_detours = self
             .written
             .as_ref()
             .is_some_and(|written| written.detoured != desired.detoured);
         if added.is_empty() && removed.is_empty() && !has_new_detours {
-            return Ok(0);
+            return Some(0);
         }
-        self.table
-            .patch(|transaction| {
-                if has_new_detours {
-                    detoured::replace(transaction, &desired.detoured);
-                }
-                for (set, elements) in peer_elements(removed.iter()) {
-                    transaction.delete_elements(set, &elements);
-                }
-                for (set, elements) in peer_elements(added.iter()) {
-                    transaction.add_elements(set, &elements);
-                }
-            })
-            .inspect_err(|error| debug!(%error, "the table differs from the expected state"))?;
+        let is_patched = self.table.try_patch(|transaction| {
+            if has_new_detours {
+                detoured::replace(transaction, &desired.detoured);
+            }
+            for (set, elements) in peer_elements(removed.iter()) {
+                transaction.delete_elements(set, &elements);
+            }
+            for (set, elements) in peer_elements(added.iter()) {
+                transaction.add_elements(set, &elements);
+            }
+        });
+        if !is_patched {
+            return None;
+        }
         info!(table = TABLE.name, "nftables table updated");
         if let Some(written) = &mut self.written {
             for peer in &removed {
@@ -162,7 +166,7 @@ impl<T: ManagedTable> TableWriter<T> {
             written.peers.extend(added);
             written.detoured.clone_from(&desired.detoured);
         }
-        Ok(1)
+        Some(1)
     }
 
     fn record(&mut self, desired: &Firewall, peers: BTreeSet<IpAddr>) {

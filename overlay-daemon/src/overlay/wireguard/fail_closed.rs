@@ -80,11 +80,10 @@ fn apply_rules(table: &mut impl ManagedTable, config: &Config) -> netlink::Resul
     if config.encryption != Encryption::Required {
         return table.delete();
     }
-    let fill = |transaction: &mut Transaction| fill(transaction, config);
-    if table.is_intact() || table.verify(fill)? {
+    if table.is_intact() {
         return Ok(false);
     }
-    table.replace(fill).map(|()| true)
+    table.verify_or_replace(|transaction| fill(transaction, config))
 }
 
 fn fill(transaction: &mut Transaction, config: &Config) {
