@@ -24,7 +24,7 @@ const MIN_CHECK_GAP: Duration = Duration::from_millis(100);
 const MAX_CHECK_GAP: Duration = Duration::from_millis(300);
 
 /// The handle of the thread, which starts with the first subscription, in the network namespace of that caller. Clones share it.
-/// Callbacks run on the thread, and must neither block nor subscribe.
+/// Callbacks run on the thread, and must not block, subscribe, or own a managed table.
 #[derive(Clone, Debug, Default)]
 pub struct Monitor(Arc<Mutex<Subscriptions>>);
 
@@ -32,9 +32,22 @@ pub struct Monitor(Arc<Mutex<Subscriptions>>);
 struct Subscriptions {
     /// A duplicate of the thread's socket; `None` until it runs.
     socket: Option<OwnedFd>,
-    /// The port ids of the managed tables' sockets.
-    own_senders: Vec<u32>,
+    writers: Vec<TableWriter>,
     list: Vec<Subscription>,
+}
+
+/// An open [`KernelTable`]. A shared table has several writers.
+#[derive(Debug)]
+struct TableWriter {
+    /// The port id of the writer's socket.
+    port_id: u32,
+    expected: Arc<Expectation>,
+}
+
+/// Removes a writer from the monitor when it is dropped.
+struct Registration {
+    monitor: Monitor,
+    port_id: u32,
 }
 
 struct Subscription {
@@ -60,7 +73,8 @@ enum Subject {
 }
 
 impl Monitor {
-    /// Opens a table. `on_drift` is called when it has ceased to be intact because of another program.
+    /// Opens a table. `on_drift` is called when it has ceased to be intact because of another program. The
+    /// subscription ends when the table, and each one that [shares](Self::share) it, has been dropped.
     ///
     /// # Errors
     /// If a socket or the thread cannot be created.
@@ -69,9 +83,9 @@ impl Monitor {
         table: Table,
         on_drift: impl Fn() + Send + 'static,
     ) -> netlink::Result<KernelTable> {
-        let table = KernelTable::unmonitored(table)?;
+        let mut table = KernelTable::unmonitored(table)?;
+        self.register_writer(&mut table)?;
         self.subscribe(Subject::Managed(table.expectation()), Box::new(on_drift))?;
-        self.0.lock().ignore_sender(table.port_id()?)?;
         Ok(table)
     }
 
@@ -80,8 +94,8 @@ impl Monitor {
     /// # Errors
     /// If no socket can be opened.
     pub fn share(&self, table: &KernelTable) -> netlink::Result<KernelTable> {
-        let table = table.with_another_socket()?;
-        self.0.lock().ignore_sender(table.port_id()?)?;
+        let mut table = table.with_another_socket()?;
+        self.register_writer(&mut table)?;
         Ok(table)
     }
 
@@ -108,6 +122,23 @@ impl Monitor {
         on_change: impl Fn() + Send + 'static,
     ) -> netlink::Result<()> {
         self.subscribe(Subject::Table(table), Box::new(on_change))
+    }
+
+    /// Makes the kernel discard the notifications about the transactions of `table` while it exists, so that a large one
+    /// cannot overrun the queue. All messages of a datagram belong to one transaction (`nft_commit_notify`,
+    /// net/netfilter/nf_tables_api.c).
+    fn register_writer(&self, table: &mut KernelTable) -> netlink::Result<()> {
+        let port_id = table.port_id()?;
+        table.keep_registration(Registration {
+            monitor: self.clone(),
+            port_id,
+        });
+        let mut subscriptions = self.0.lock();
+        subscriptions.writers.push(TableWriter {
+            port_id,
+            expected: table.expectation(),
+        });
+        subscriptions.attach_filter()
     }
 
     fn subscribe(&self, subject: Subject, callback: Box<dyn Fn() + Send>) -> netlink::Result<()> {
@@ -154,15 +185,34 @@ impl Monitor {
     }
 }
 
+impl Drop for Registration {
+    fn drop(&mut self) {
+        let mut subscriptions = self.monitor.0.lock();
+        if let Err(error) = subscriptions.remove_writer(self.port_id) {
+            warn!(%error, "cannot remove a closed socket from the filter of the nftables monitor");
+        }
+    }
+}
+
 impl Subscriptions {
-    /// Makes the kernel discard the notifications about a socket's transactions, so that a large one cannot overrun the queue. All
-    /// messages of a datagram belong to one transaction (`nft_commit_notify`, net/netfilter/nf_tables_api.c).
-    fn ignore_sender(&mut self, port_id: u32) -> netlink::Result<()> {
-        self.own_senders.push(port_id);
+    /// Forgets a writer, and the subscription of its table if that has no other writer.
+    fn remove_writer(&mut self, port_id: u32) -> netlink::Result<()> {
+        self.writers.retain(|writer| writer.port_id != port_id);
+        let has_writer = |expected: &Arc<Expectation>| {
+            self.writers
+                .iter()
+                .any(|writer| Arc::ptr_eq(&writer.expected, expected))
+        };
+        self.list
+            .retain(|subscription| match &subscription.subject {
+                Subject::Managed(expected) => has_writer(expected),
+                Subject::Chain(..) | Subject::Table(_) => true,
+            });
         self.attach_filter()
     }
 
-    /// The filter also discards the notifications about the plugins' transactions, so that a new pod does not wake the thread.
+    /// Replaces the filter of the socket, if the thread runs. The filter discards the notifications about the transactions of
+    /// the writers, and about those of the plugins, so that a new pod does not wake the thread.
     fn attach_filter(&self) -> netlink::Result<()> {
         /// The offset of `nlmsg_pid`.
         const SENDER: u32 = 12;
@@ -170,9 +220,13 @@ impl Subscriptions {
             SockFilter::new(code as u16, 0, skip_if_false, operand)
         };
         let mut program = vec![instruction(BPF_LD | BPF_W | BPF_ABS, 0, SENDER)];
-        for sender in &self.own_senders {
+        for writer in &self.writers {
             // Classic BPF loads in network byte order.
-            program.push(instruction(BPF_JMP | BPF_JEQ | BPF_K, 1, sender.to_be()));
+            program.push(instruction(
+                BPF_JMP | BPF_JEQ | BPF_K,
+                1,
+                writer.port_id.to_be(),
+            ));
             program.push(instruction(BPF_RET | BPF_K, 0, 0));
         }
         program.push(instruction(
@@ -260,4 +314,56 @@ impl Subject {
 fn io_error(doing: &str, source: io::Error) -> netlink::Error {
     let doing = doing.to_owned();
     netlink::Error::Io { doing, source }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::os::unix::net::UnixDatagram;
+
+    use netlink::nft::Family;
+
+    use super::*;
+
+    const TABLE: Table = Table {
+        family: Family::Inet,
+        name: "test",
+    };
+
+    /// A monitor that starts no thread, and thus needs no privileges: it has a socket already.
+    fn idle_monitor() -> Monitor {
+        let monitor = Monitor::default();
+        monitor.0.lock().socket = Some(UnixDatagram::unbound().unwrap().into());
+        monitor
+    }
+
+    /// The numbers of subscriptions, and of writers in the filter.
+    fn counts(monitor: &Monitor) -> (usize, usize) {
+        let subscriptions = monitor.0.lock();
+        (subscriptions.list.len(), subscriptions.writers.len())
+    }
+
+    #[test]
+    fn a_dropped_table_leaves_no_subscription_and_no_filter_entry() {
+        let monitor = idle_monitor();
+        monitor.watch_table(TABLE, || {}).unwrap();
+        let _other = monitor.manage(TABLE, || {}).unwrap();
+        for _ in 0..3 {
+            let table = monitor.manage(TABLE, || {}).unwrap();
+            assert_eq!(counts(&monitor), (3, 2));
+            drop(table);
+            assert_eq!(counts(&monitor), (2, 1));
+        }
+    }
+
+    #[test]
+    fn a_shared_table_is_monitored_until_its_last_writer_is_dropped() {
+        let monitor = idle_monitor();
+        let first = monitor.manage(TABLE, || {}).unwrap();
+        let second = monitor.share(&first).unwrap();
+        drop(first);
+        assert_eq!(counts(&monitor), (1, 1));
+        drop(second);
+        assert_eq!(counts(&monitor), (0, 0));
+    }
 }

@@ -1,5 +1,6 @@
 //! A managed table in the kernel.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use base::sync::{Mutex, MutexGuard};
@@ -11,6 +12,9 @@ use super::{ManagedTable, delete_with, replacement, without_held_packets};
 /// The writer's side of a table. [`Monitor::manage`](super::Monitor::manage) returns one whose drift is reported.
 #[derive(Debug)]
 pub struct KernelTable {
+    /// Removes this writer from the monitor when it is dropped. The field precedes `handle`, so that this happens before
+    /// another socket can get the port id.
+    registration: Option<Box<dyn Any + Send + Sync>>,
     handle: Handle,
     expected: Arc<Expectation>,
 }
@@ -39,6 +43,7 @@ impl KernelTable {
     pub fn unmonitored(table: Table) -> netlink::Result<Self> {
         let written = Mutex::default();
         Ok(Self {
+            registration: None,
             handle: Handle::new()?,
             expected: Arc::new(Expectation { table, written }),
         })
@@ -46,9 +51,15 @@ impl KernelTable {
 
     pub(super) fn with_another_socket(&self) -> netlink::Result<Self> {
         Ok(Self {
+            registration: None,
             handle: Handle::new()?,
             expected: self.expectation(),
         })
+    }
+
+    /// Keeps `registration` until the table is dropped.
+    pub(super) fn keep_registration(&mut self, registration: impl Any + Send + Sync) {
+        self.registration = Some(Box::new(registration));
     }
 
     pub(super) fn expectation(&self) -> Arc<Expectation> {
